@@ -54,7 +54,7 @@ impl Endpoint {
         listen: SocketAddr,
         server: Option<ServerParts>,
     ) -> Result<Endpoint> {
-        let runtime = Arc::new(PatientRuntime);
+        let runtime = Arc::new(PatientRuntime::current());
         let socket = runtime
             .wrap_udp_socket(socket::open(listen)?)
             .map_err(|e| Error::io("listen on UDP", listen.to_string(), &e))?;

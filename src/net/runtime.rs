@@ -13,6 +13,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
+use tokio::runtime::Handle;
 use tokio::time::{Sleep, sleep_until};
 
 /// A task polled this long ago was idle.
@@ -22,7 +23,18 @@ const PUT_OFF: Duration = Duration::from_millis(5);
 
 /// Tokio's runtime with [`Patient`] tasks and our own sockets.
 #[derive(Debug)]
-pub(crate) struct PatientRuntime;
+pub(crate) struct PatientRuntime(Handle);
+
+impl PatientRuntime {
+    /// All tasks run on the caller's runtime, whoever dials later: a connection that Raft's own thread makes
+    /// for an image carries chunks afterwards, and must not keep that thread from its timers.
+    ///
+    /// # Panics
+    /// Outside of a tokio runtime.
+    pub(crate) fn current() -> PatientRuntime {
+        PatientRuntime(Handle::current())
+    }
+}
 
 impl Runtime for PatientRuntime {
     fn new_timer(&self, at: Instant) -> Pin<Box<dyn AsyncTimer>> {
@@ -30,11 +42,11 @@ impl Runtime for PatientRuntime {
     }
 
     fn spawn(&self, task: Pin<Box<dyn Future<Output = ()> + Send>>) {
-        TokioRuntime.spawn(Box::pin(Patient {
+        self.0.spawn(Patient {
             task,
             waits: false,
             polled: None,
-        }));
+        });
     }
 
     fn wrap_udp_socket(&self, socket: std::net::UdpSocket) -> io::Result<Arc<dyn AsyncUdpSocket>> {
@@ -106,12 +118,22 @@ mod tests {
         };
         let (ended, end) = tokio::sync::oneshot::channel();
         let patient = note("patient");
-        PatientRuntime.spawn(Box::pin(async move {
+        PatientRuntime::current().spawn(Box::pin(async move {
             patient.await;
             let _ = ended.send(());
         }));
         TokioRuntime.spawn(Box::pin(note("other")));
         end.await.unwrap();
         assert_eq!(*order.lock(), ["other", "patient"]);
+    }
+
+    #[test]
+    fn tasks_run_where_the_endpoint_was_made_whoever_dials() {
+        let new = || tokio::runtime::Builder::new_current_thread().build();
+        let (home, other) = (new().unwrap(), new().unwrap());
+        let runtime = home.block_on(async { PatientRuntime::current() });
+        other.block_on(async { runtime.spawn(Box::pin(std::future::pending())) });
+        let tasks = [home, other].map(|runtime| runtime.metrics().num_alive_tasks());
+        assert_eq!(tasks, [1, 0]);
     }
 }

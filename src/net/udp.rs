@@ -173,7 +173,7 @@ mod tests {
     fn socket() -> (Arc<dyn AsyncUdpSocket>, SocketAddr) {
         let socket = UdpSocket::bind("127.0.0.1:0").unwrap();
         socket.set_nonblocking(true).unwrap();
-        let socket = PatientRuntime.wrap_udp_socket(socket).unwrap();
+        let socket = PatientRuntime::current().wrap_udp_socket(socket).unwrap();
         let address = socket.local_addr().unwrap();
         (socket, address)
     }

@@ -33,7 +33,7 @@ impl Sockets {
     pub fn endpoint(&self, env: &Env, server: Option<ServerParts>) -> Result<Endpoint> {
         self.network.bind(self.at);
         let socket = Arc::new(Socket(self.clone()));
-        Endpoint::on_socket(env, socket, Arc::new(PatientRuntime), server)
+        Endpoint::on_socket(env, socket, Arc::new(PatientRuntime::current()), server)
     }
 }
 
