@@ -1,5 +1,6 @@
 //! Raft's messages over the connections between nodes. One message carries what waited for the
-//! same node; heartbeats of all groups wait a little for each other and travel together.
+//! same node, and one answer comes for all of it; heartbeats of all groups wait a little for each other and
+//! travel together.
 
 use super::images;
 use super::peers::{Peers, odd};
@@ -76,7 +77,7 @@ impl Transport {
     fn queue(&self, node: NodeId, kind: Urgency) -> mpsc::Sender<Waiting> {
         let (send, receive) = mpsc::channel(QUEUED_MAX);
         let home = match kind {
-            Urgency::Now => &self.env,
+            Urgency::Now | Urgency::Alone => &self.env,
             Urgency::Heartbeat => &self.raft_env,
         };
         let envs = [self.env.clone(), home.clone()];
@@ -98,11 +99,6 @@ impl PeerTransport for Transport {
             let Route {
                 node, group, to, ..
             } = route;
-            let queues = self.queues(node);
-            let queue = match urgency {
-                Urgency::Now => queues.now,
-                Urgency::Heartbeat => queues.heartbeats,
-            };
             let (answer, receive) = oneshot::channel();
             let message = RaftMessage {
                 group,
@@ -115,7 +111,15 @@ impl PeerTransport for Transport {
                 answer,
             };
             let full = |_| Error::unavailable(format!("too many messages wait for node {node}"));
-            queue.try_send(waiting).map_err(full)?;
+            let queues = self.queues(node);
+            match urgency {
+                Urgency::Now => queues.now.try_send(waiting).map_err(full)?,
+                Urgency::Heartbeat => queues.heartbeats.try_send(waiting).map_err(full)?,
+                Urgency::Alone => {
+                    let (env, peers) = (self.env.clone(), self.peers.clone());
+                    send(env, peers, node, urgency, vec![waiting]).await;
+                }
+            }
             let dropped = |_| Error::unavailable("the node is stopping");
             receive.await.map_err(dropped)?
         })
@@ -143,7 +147,7 @@ async fn carry(
 ) {
     let in_flight = Arc::new(Semaphore::new(IN_FLIGHT_MAX));
     let turns = match kind {
-        Urgency::Now => 0,
+        Urgency::Now | Urgency::Alone => 0,
         Urgency::Heartbeat => HEARTBEATS_TURNS,
     };
     let mut held = None;
@@ -193,11 +197,11 @@ async fn send(env: Env, peers: Arc<Peers>, node: NodeId, kind: Urgency, batch: V
         answers.push(waiting.answer);
     }
     let call = match kind {
-        Urgency::Now => PeerCall::Raft(messages),
+        Urgency::Now | Urgency::Alone => PeerCall::Raft(messages),
         Urgency::Heartbeat => PeerCall::Heartbeats(messages),
     };
     let answered = match kind {
-        Urgency::Now => peers.call(node, &call, timeout).await,
+        Urgency::Now | Urgency::Alone => peers.call(node, &call, timeout).await,
         Urgency::Heartbeat => {
             let (answered, answer) = oneshot::channel();
             let asking = async move {

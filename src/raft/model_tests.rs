@@ -3,10 +3,12 @@
 //! its time for images.
 
 use super::log::LogStore;
+use super::message::{Ask, Envelope};
 use super::{
     AppliedMark, Committed, CommittedWhat, CutImage, PeerTransport, RaftGroup, ReceivedImage,
     Reply, Route, StagedImage, StateMachine, Timers, Urgency, group, seed_members,
 };
+use crate::codec;
 use crate::env::{Clock, Env, sim};
 use crate::error::{Error, Result};
 use crate::store::wal::{Flushed, GroupState, LogEntry, LogPosition};
@@ -427,6 +429,9 @@ impl PeerTransport for Switchboard {
         timeout: Duration,
     ) -> BoxFuture<'_, Result<Bytes>> {
         self.calls.fetch_add(1, Ordering::Relaxed);
+        let envelope: Envelope = codec::decode(&message).unwrap();
+        let is_transfer = matches!(envelope.ask, Ask::Transfer(_));
+        assert_eq!(is_transfer, urgency == Urgency::Alone);
         if urgency == Urgency::Heartbeat {
             self.heartbeats.fetch_add(1, Ordering::Relaxed);
         }

@@ -173,8 +173,10 @@ impl Link {
     }
 
     pub(super) async fn ask(&self, ask: Ask, timeout: Duration) -> RpcResult<Answer> {
-        let urgency = match self.kind {
-            Kind::Heartbeats if !self.links.asking.now() => Urgency::Heartbeat,
+        let urgency = match (&self.kind, &ask) {
+            // The heir answers once it has all entries, of which the next go when the last were answered.
+            (_, Ask::Transfer(_)) => Urgency::Alone,
+            (Kind::Heartbeats, _) if !self.links.asking.now() => Urgency::Heartbeat,
             _ => Urgency::Now,
         };
         let message = self.envelope(ask);

@@ -107,6 +107,9 @@ pub struct Route {
 pub enum Urgency {
     /// To be sent at once: entries, votes, a reader's question to the quorum.
     Now,
+    /// To be sent at once, and no other message's answer may wait for this one's: it may not come before later
+    /// messages have arrived.
+    Alone,
     /// A sign of life that may wait a little for those of other groups to the same node. It must
     /// arrive, and its answer come back, well within the heartbeat interval.
     Heartbeat,

@@ -1,5 +1,5 @@
 //! Where a node finds others that have moved, over loopback: each life of a node is at a port of its
-//! own.
+//! own. And which of Raft's messages wait for each other on the way.
 
 use super::CLUSTER;
 use crate::cluster::{Authority, Validity};
@@ -8,8 +8,10 @@ use crate::env::{Env, real, sim};
 use crate::error::{Code, Result};
 use crate::net::{ClientTls, Endpoint, Incoming, Peer, ServerParts, ServerTls, Service};
 use crate::node::peers::Peers;
+use crate::node::transport::Transport;
 use crate::proto::{Life, NodeAddress, PeerAnswer, PeerCall};
-use crate::types::{Credentials, NodeId, Subject};
+use crate::raft::{PeerTransport, Route, Urgency};
+use crate::types::{Credentials, GroupId, NodeId, ReplicaId, Subject};
 use futures::future::BoxFuture;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -18,6 +20,8 @@ use tokio::runtime::Handle;
 const ASKER: NodeId = NodeId(1);
 const MOVED: NodeId = NodeId(2);
 const WAIT: Duration = Duration::from_secs(10);
+/// A message of Raft to which no answer comes.
+const UNANSWERED: &str = "transfer";
 
 /// Both nodes' certificates.
 struct Papers([Credentials; 2]);
@@ -69,6 +73,12 @@ async fn answer(peers: &Peers, incoming: Incoming) -> Result<()> {
     };
     let answer = match codec::decode(&frame)? {
         PeerCall::Meet { life, address } => peers.met_by(from, life, &address),
+        PeerCall::Raft(messages) if messages.iter().any(|one| one.bytes == UNANSWERED) => {
+            std::future::pending().await
+        }
+        PeerCall::Raft(messages) => {
+            PeerAnswer::Raft(messages.into_iter().map(|one| Some(one.bytes)).collect())
+        }
         _ => PeerAnswer::Held(vec![Some(peers.life().start)]),
     };
     stream.send_frame(&codec::encode(&answer)).await?;
@@ -226,4 +236,28 @@ async fn until_answered(asker: &Lived, start: u64) {
         }
     };
     assert!(tokio::time::timeout(WAIT, answered).await.is_ok());
+}
+
+/// The heir of a lead answers when it has the entries behind those that are on their way.
+#[tokio::test]
+async fn entries_are_answered_while_a_message_that_goes_alone_is_not() {
+    let env = real::env(Handle::current());
+    let papers = Papers::new(&env);
+    let leader = Lived::new(&env, &papers, ASKER, 1).await;
+    let heir = Lived::new(&env, &papers, MOVED, 1).await;
+    heir.is_in_view_of(&leader);
+    let transport = Transport::new(env.clone(), env, leader.peers.clone());
+    let route = Route {
+        node: MOVED,
+        group: GroupId::FIRST,
+        from: ReplicaId(1),
+        to: ReplicaId(2),
+    };
+    tokio::select! {
+        biased;
+        ended = transport.call(route, Urgency::Alone, UNANSWERED.into(), WAIT) => panic!("{ended:?}"),
+        answer = transport.call(route, Urgency::Now, "entries".into(), WAIT) => {
+            assert_eq!(answer.unwrap(), "entries");
+        }
+    }
 }
