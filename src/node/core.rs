@@ -229,6 +229,7 @@ impl Core {
         let address = who.address.clone();
         let peers = Peers::new(env.clone(), who.id, self.life, address, tls, overtaken);
         let transport = Transport::new(env.clone(), raft_env.clone(), peers.clone());
+        let beat_now = Arc::default();
         let groups = Groups::new(GroupContext {
             env: env.clone(),
             raft_env: raft_env.clone(),
@@ -247,6 +248,7 @@ impl Core {
             root_changed: Arc::default(),
             node: who.id,
             born: Arc::default(),
+            beat_now: Arc::clone(&beat_now),
             on_end: who.on_end.clone(),
         });
         groups.set_aside(self.broken, self.mend);
@@ -280,7 +282,7 @@ impl Core {
             place_news: Default::default(),
             close_looks: Default::default(),
             root_hint: Default::default(),
-            beat_now: Default::default(),
+            beat_now,
             named: who.named,
             learners: Default::default(),
             unfit: Default::default(),

@@ -83,6 +83,9 @@ pub struct GroupContext {
     pub node: NodeId,
     /// Told when a shard was split off one that has a replica here.
     pub born: Arc<Notify>,
+    /// Told when a replica here has taken the lead: until the node's next heartbeat its group counts as
+    /// one without a leader.
+    pub beat_now: Arc<Notify>,
     /// Called when a replica that nobody can replace has stopped.
     pub on_end: OnEnd,
 }
@@ -171,7 +174,7 @@ impl Group {
             let led = led.clone();
             async move { led.learn_time(lead).await }
         };
-        let follow = follow_lead(group.raft.clone(), learn);
+        let follow = follow_lead(group.raft.clone(), context.beat_now.clone(), learn);
         context.env.spawn.spawn("shard time", Box::pin(follow));
         Ok(group)
     }
@@ -309,9 +312,10 @@ fn damage_met(raft: &RaftGroup, machine: &Machine, error: Error) -> Error {
     }
 }
 
-/// Calls `learn` each time this replica takes the lead, until the replica has stopped.
+/// Tells `beat_now` and calls `learn` each time this replica takes the lead, until the replica has stopped.
 async fn follow_lead<F: Future<Output = Result<()>>>(
     raft: Arc<RaftGroup>,
+    beat_now: Arc<Notify>,
     learn: impl Fn(Lead) -> F,
 ) {
     loop {
@@ -322,6 +326,7 @@ async fn follow_lead<F: Future<Output = Result<()>>>(
             continue;
         }
         let term = raft.term();
+        beat_now.notify_one();
         while raft.is_leader() {
             match learn(Lead { term }).await {
                 Ok(()) => break,
@@ -359,7 +364,7 @@ impl RootGroup {
             let led = led.clone();
             async move { led.learn_time(lead).await }
         };
-        let follow = follow_lead(group.raft.clone(), learn);
+        let follow = follow_lead(group.raft.clone(), context.beat_now.clone(), learn);
         context.env.spawn.spawn("root time", Box::pin(follow));
         Ok(group)
     }

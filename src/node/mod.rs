@@ -154,7 +154,7 @@ pub(crate) struct Node {
     /// Where other nodes are, as the operator says: looked at while nothing is heard of the root group.
     pub named: Vec<String>,
     /// Tell the root group now rather than in a second.
-    pub beat_now: Notify,
+    pub beat_now: Arc<Notify>,
     /// Nodes that could not take a replica of a group that this node leads, and until when others are asked
     /// first.
     pub unfit: Mutex<BTreeMap<(GroupId, NodeId), Duration>>,
