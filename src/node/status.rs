@@ -117,6 +117,7 @@ impl Node {
             Some(root) => self.places_of(&root)?,
             None => view.groups.iter().cloned().collect(),
         };
+        without_majority(&places, &beats, &view.offline, &mut health);
         let groups: Vec<GroupView> = places
             .iter()
             .map(|place| group_view(place, &members, wanted, &mut health))
@@ -314,8 +315,7 @@ fn node_view(
         .unwrap_or(100);
     let used = 100 - free.min(100);
     let mut state = "healthy";
-    let online = heard.is_some_and(|(_, age, _)| u128::from(*age) <= ONLINE_WITHIN.as_millis());
-    if offline || !online {
+    if offline || !heard.is_some_and(is_online) {
         state = if offline { "offline" } else { "silent" };
         health.yellow(format!("node {} is {state}", info.node));
     } else if used > DISK_CRITICAL {
@@ -349,6 +349,33 @@ fn node_view(
         leaders: 0,
         uptime_ms: beat.map_or(0, |beat| beat.uptime_ms),
     }
+}
+
+/// Groups whose leader is there and can do nothing. A node that a new leader of the root group has not heard yet
+/// counts as there.
+fn without_majority(
+    places: &[GroupPlace],
+    beats: &[Heard],
+    offline: &BTreeSet<NodeId>,
+    health: &mut Health,
+) {
+    let mut gone = offline.clone();
+    let silent = beats.iter().filter(|heard| !is_online(heard));
+    gone.extend(silent.map(|(node, ..)| *node));
+    for place in places.iter().filter(|place| place.leader.is_some()) {
+        let lost = place.voters.iter().filter(|(_, node)| gone.contains(node));
+        let (lost, all) = (lost.count(), place.voters.len());
+        if 2 * lost >= all {
+            health.red(format!(
+                "group {} ({}) has no majority: {lost} of its {all} nodes do not answer",
+                place.group, place.prefix
+            ));
+        }
+    }
+}
+
+fn is_online((_, age, _): &Heard) -> bool {
+    u128::from(*age) <= ONLINE_WITHIN.as_millis()
 }
 
 fn group_view(
@@ -550,11 +577,10 @@ mod tests {
         }
     }
 
-    #[test]
-    fn a_voter_on_a_removed_node_is_missing() {
-        let all = [member(1, 1), member(2, 1), member(3, 1)];
+    /// On nodes 1 to 3, of which the first leads.
+    fn place() -> GroupPlace {
         let voters = (1..=3).map(|id| (ReplicaId(id), NodeId(id)));
-        let place = GroupPlace {
+        GroupPlace {
             group: GroupId::FIRST,
             prefix: "/".into(),
             leader: Some(NodeId(1)),
@@ -568,10 +594,31 @@ mod tests {
             bytes: 0,
             deletions: 0,
             rate: 0,
+        }
+    }
+
+    #[test]
+    fn a_leader_without_a_majority_is_red() {
+        let health_of = |ages: &[u64], offline: &[u64]| {
+            let heard = |(id, age): (u64, &u64)| (NodeId(id), *age, Beat::default());
+            let beats: Vec<Heard> = (1..).zip(ages).map(heard).collect();
+            let offline = offline.iter().copied().map(NodeId).collect();
+            let mut health = Health::default();
+            without_majority(&[place()], &beats, &offline, &mut health);
+            health.word()
         };
+        assert_eq!(health_of(&[0, 9_000, 9_000], &[]), "red");
+        assert_eq!(health_of(&[0], &[2, 3]), "red");
+        assert_eq!(health_of(&[0, 0, 9_000, 9_000], &[3, 4]), "green");
+        assert_eq!(health_of(&[0], &[]), "green", "not heard yet");
+    }
+
+    #[test]
+    fn a_voter_on_a_removed_node_is_missing() {
+        let all = [member(1, 1), member(2, 1), member(3, 1)];
         let health_of = |members: &[&NodeInfo]| {
             let mut health = Health::default();
-            group_view(&place, members, 3, &mut health);
+            group_view(&place(), members, 3, &mut health);
             health.word()
         };
         assert_eq!(health_of(&[&all[0], &all[1], &all[2]]), "green");
