@@ -24,6 +24,10 @@ pub const BATCH_ITEMS_MAX: usize = 512;
 pub const BATCH_BYTES_MAX: usize = 4 * MIB as usize;
 /// Operations that are done all together or not at all.
 pub const TOGETHER_OPS_MAX: usize = 10_000;
+/// Shards that do them: all are asked at once, and each keeps its names until the slowest has answered.
+pub const TOGETHER_SHARDS_MAX: usize = 64;
+// The decision names them, and no replica could read an entry with more.
+const _: () = assert!(TOGETHER_SHARDS_MAX <= HELD_SHARDS_MAX);
 /// Entries in one page of a listing, and its bytes: a page is read under one view.
 pub const PAGE_ENTRIES_MAX: usize = 4_096;
 pub const PAGE_BYTES_MAX: usize = MIB as usize;

@@ -673,6 +673,30 @@ fn a_batch_is_done_by_several_shards_or_by_none() {
 }
 
 #[test]
+fn a_batch_over_too_many_shards_is_refused_unless_it_was_done_before() {
+    let cluster = Cluster::start(1);
+    let dirs: Vec<String> = (1..=65).map(|at| format!("/d{at}")).collect();
+    let batch = |name: &str| {
+        let line = |dir| format!("{{\"op\":\"mkdir\",\"path\":\"{dir}/{name}\"}}\n");
+        cluster.write(name, dirs.iter().map(line).collect::<String>().as_bytes());
+        cluster.dfs(&["batch", "--op-id", name, name])
+    };
+    for dir in &dirs {
+        cluster.dfs(&["mkdir", dir]).ok();
+    }
+    // The last two share the shard of `/`.
+    for dir in &dirs[..63] {
+        cluster.dfs(&["shard", "split", dir]).ok();
+    }
+    batch("early").ok();
+    cluster.dfs(&["shard", "split", &dirs[63]]).ok();
+    let said = batch("late").fails(2);
+    assert!(said.contains("line 65: 65 shards in one batch"), "{said}");
+    assert!(!cluster.dfs(&["ls", "-R", "/"]).ok().contains("late"));
+    batch("early").ok();
+}
+
+#[test]
 fn shards_and_large_directories_move_in_a_batch() {
     let cluster = Cluster::start(3);
     for file in 0..1_100 {

@@ -42,8 +42,8 @@ const BATCH_TEXT_MAX: u64 = 64 << 20;
 /// Each is judged by what was there before all of them, and no two may change one name; but a
 /// directory may be made, and behind that what is in it. Nobody sees a part of it.
 ///
-/// At most 10,000 operations, and 8 MiB with all contents of up to 256 KiB. Larger contents must be
-/// named with "from" and do not count.
+/// At most 10,000 operations in 64 shards, and 8 MiB with all contents of up to 256 KiB. Larger
+/// contents must be named with "from" and do not count.
 #[derive(clap::Args)]
 #[command(verbatim_doc_comment)]
 pub struct Args {

@@ -9,6 +9,7 @@ use super::proposer::weight_of;
 use super::shards::Owners;
 use crate::codec;
 use crate::error::{Code, Error, Result};
+use crate::limits::TOGETHER_SHARDS_MAX;
 use crate::shard::command::{Done, Op, PrepareAll, Removal, Request, TxnDone, TxnStep};
 use crate::types::{Ack, DfsPath, GroupId, Lane, OpSeq, Precondition, SessionId, ShardTime, TxnId};
 use futures::future::join_all;
@@ -25,6 +26,9 @@ pub(super) struct WaitingPart {
 /// Names that may move to other shards in one request: a few are prepared at a time, and all must be
 /// within `HOLD_MS`.
 const MOVES_MAX: usize = 256;
+
+/// The other shards of a request, each with the places of its operations in it.
+type Places = BTreeMap<GroupId, Vec<usize>>;
 
 /// What the other shards said.
 #[derive(Default)]
@@ -96,7 +100,7 @@ impl Node {
             return Ok(Default::default());
         };
         let uploads = uploads.clone();
-        let mut places: BTreeMap<GroupId, Vec<usize>> = BTreeMap::new();
+        let mut places = Places::new();
         for at in 1..request.ops.len() {
             let owner = Self::seat(request, at).map(|dir| owners.of(&dir));
             if let Some(owner) = owner.filter(|owner| *owner != shard.id) {
@@ -108,6 +112,39 @@ impl Node {
         if places.is_empty() || !first_is_here {
             return Ok(Default::default());
         }
+        let mut all = match one_shard_too_many(&places) {
+            None => self.ask_parts(shard, request, &places).await,
+            // Refused by way of the log: it may have been done before, when the shards were fewer.
+            refused => Answers {
+                refused,
+                ..Answers::default()
+            },
+        };
+        if all.refused.is_some() || all.failed.is_some() {
+            self.end_parts(shard, all.parts, false).await?;
+            all.parts = Vec::new();
+        }
+        if let Some(error) = all.failed {
+            return Err(error);
+        }
+        all.done.sort_by_key(|(at, _)| *at);
+        let others = all.parts.iter().map(|part| (part.shard, part.txn));
+        request.ops[0] = Op::TogetherWith {
+            uploads,
+            others: others.collect(),
+            done: all.done,
+            refused: all.refused,
+        };
+        Ok((all.parts, places.into_values().flatten().collect()))
+    }
+
+    /// Has each of these shards prepare the operations at its places.
+    async fn ask_parts(
+        self: &Arc<Self>,
+        shard: &Group,
+        request: &Request,
+        places: &Places,
+    ) -> Answers {
         let asked = places.iter().map(|(other, places)| {
             let ops = places.iter().map(|at| request.ops[*at].clone());
             let prepare = PrepareAll {
@@ -133,22 +170,7 @@ impl Node {
         for ((other, places), answer) in places.iter().zip(answered) {
             all.take((*other, places), answer);
         }
-        if all.refused.is_some() || all.failed.is_some() {
-            self.end_parts(shard, all.parts, false).await?;
-            all.parts = Vec::new();
-        }
-        if let Some(error) = all.failed {
-            return Err(error);
-        }
-        all.done.sort_by_key(|(at, _)| *at);
-        let others = all.parts.iter().map(|part| (part.shard, part.txn));
-        request.ops[0] = Op::TogetherWith {
-            uploads,
-            others: others.collect(),
-            done: all.done,
-            refused: all.refused,
-        };
-        Ok((all.parts, places.into_values().flatten().collect()))
+        all
     }
 
     /// The directory whose shard does an operation.
@@ -278,4 +300,17 @@ impl Node {
         }
         Ok(())
     }
+}
+
+/// The first operation beyond [`TOGETHER_SHARDS_MAX`] shards, of which the deciding one is the first.
+fn one_shard_too_many(others: &Places) -> Option<(u32, Error)> {
+    let firsts: BTreeSet<_> = others
+        .values()
+        .filter_map(|places| places.first())
+        .collect();
+    let at = firsts.into_iter().nth(TOGETHER_SHARDS_MAX - 1)?;
+    let shards = others.len() + 1;
+    let why = format!("{shards} shards in one batch (at most {TOGETHER_SHARDS_MAX})");
+    let error = Error::usage(why).hint("make several batches of it, or merge shards");
+    Some((u32::try_from(*at).unwrap_or(u32::MAX), error))
 }
