@@ -217,6 +217,31 @@ fn trees_put_moved_and_copied_again_under_their_ids_are_there_once() {
 }
 
 #[test]
+fn a_copy_goes_on_under_its_id_after_its_source_has_changed() {
+    let node = Node::start();
+    node.write("tree/d/f", b"content");
+    node.write("new", b"other");
+    node.dfs(&["put", "-r", "tree", "/from"]).ok();
+    node.dfs(&["mkdir", "/shard"]).ok();
+    node.dfs(&["shard", "split", "/shard"]).ok();
+    let targets = [("/to", "one"), ("/shard/to", "two")];
+    let copy = |(to, id)| node.dfs(&["cp", "-r", "/from", to, "--op-id", id]);
+    for target in targets {
+        copy(target).ok();
+    }
+    node.dfs(&["put", "new", "/from/a"]).ok();
+    for target in targets {
+        copy(target).ok();
+        assert_eq!(node.dfs(&["ls", "-R", target.0]).ok(), "a\nd/\nd/f\n");
+    }
+    // Somebody else's file is no copy.
+    node.dfs(&["put", "new", "/from/b"]).ok();
+    node.dfs(&["put", "tree/d/f", "/to/b"]).ok();
+    let said = copy(targets[0]).fails(10);
+    assert!(said.contains("/to/b") && !said.contains("/to/a"), "{said}");
+}
+
+#[test]
 fn a_file_put_again_under_its_id_is_described_as_the_first_time() {
     let node = Node::start();
     node.write("f", &bytes(4, 20_000_000));

@@ -1,12 +1,17 @@
 //! Copies a tree inside the cluster: a walk that makes directories and copies files by
 //! reference, many in one request; those that go to another shard one by one, with their contents, and so
 //! those that are too long for one request, without. Called by `cp -r`.
+//!
+//! A request is named by what it asks for, not by its place in the walk: a run that goes on under the same id gets
+//! the first answers where the source is as it was. Where it is not, names fall into other requests, and
+//! what is there already counts as copied if it is the same.
 
 use super::context::Context;
 use super::failure::{Failure, Outcome, report};
 use super::items::{Change, show_changed};
 use super::walk::{Listings, Step, Walk};
 use crate::client::{Client, ListOptions, OpIds, is_across};
+use crate::codec;
 use crate::error::{Code, Error, Result};
 use crate::limits::{BATCH_ITEMS_MAX, COPIED_CHUNKS_MAX};
 use crate::proto::EntryView;
@@ -15,6 +20,7 @@ use crate::shard::weight_of_copy;
 use crate::types::{DfsPath, Kind, Precondition, ReadLevel};
 use futures::stream::{self, StreamExt};
 use std::sync::atomic::{AtomicUsize, Ordering};
+use xxhash_rust::xxh3::xxh3_64;
 
 /// Files at once that go to another shard by way of this client: each has two windows of its own.
 const ACROSS_AT_ONCE: usize = 2;
@@ -40,20 +46,19 @@ pub async fn copy_tree(
             .hint("choose a target outside of it")
             .into());
     }
+    let first = first_ids(ids);
     let mut requests = Requests {
         cx,
         client,
         ids,
-        sent: 0,
+        goes_on: client.is_made_by(to, &first, "").await?,
         failed: false,
     };
     let root = client
         .stat(from, ReadLevel::Linearizable)
         .await
         .map_err(|e| e.at(from))?;
-    let made = client
-        .mkdir(to, mode(&root), false, &requests.next_ids())
-        .await;
+    let made = client.mkdir(to, mode(&root), false, &first).await;
     show_changed(cx, to, Some(from), &made.map_err(|e| e.at(to))?)?;
 
     let options = ListOptions {
@@ -111,25 +116,19 @@ struct Requests<'a> {
     cx: &'a Context,
     client: &'a Client,
     ids: &'a OpIds,
-    /// Requests so far: the same walk gives the same ids again.
-    sent: u64,
+    /// An earlier run under the same id has made the copy's own directory.
+    goes_on: bool,
     failed: bool,
 }
 
 impl Requests<'_> {
-    fn next_ids(&mut self) -> OpIds {
-        let index = self.sent;
-        self.sent += 1;
-        self.ids.part(index)
-    }
-
     /// `more`: others come after it.
     async fn send(&mut self, changes: Vec<Change>, more: bool) -> Outcome {
         if changes.is_empty() {
             return Ok(());
         }
-        let ids = self.next_ids();
-        let ops = changes.iter().map(|change| change.op.clone()).collect();
+        let ops: Vec<Op> = changes.iter().map(|change| change.op.clone()).collect();
+        let ids = self.ids.part(xxh3_64(&codec::encode(&ops)));
         let changed = self.client.change_many(ops, &ids).await?;
         let is_lacking =
             |changed: &Result<_>| matches!(changed, Err(e) if e.code == Code::Unavailable);
@@ -169,6 +168,7 @@ impl Requests<'_> {
                 Ok(changed) => {
                     show_changed(self.cx, &change.path, change.from.as_ref(), &changed)?;
                 }
+                Err(error) if error.code == Code::Exists && self.was_copied(change).await? => {}
                 Err(error) => {
                     self.failed = true;
                     report(&error.at(&change.path), self.cx.json());
@@ -181,6 +181,22 @@ impl Requests<'_> {
             return Err(Error::unavailable(why).into());
         }
         Ok(())
+    }
+
+    /// Whether what has taken a name is what an earlier run was to bring there.
+    async fn was_copied(&self, change: &Change) -> Result<bool> {
+        let Some(from) = change.from.as_ref().filter(|_| self.goes_on) else {
+            return Ok(false);
+        };
+        let both = [from.clone(), change.path.clone()];
+        let seen = self.client.stat_many(&both, ReadLevel::Linearizable);
+        Ok(match &seen.await?[..] {
+            [Ok(EntryView::File(from)), Ok(EntryView::File(to))] => {
+                from.attrs.hash == to.attrs.hash
+            }
+            [Ok(from), Ok(to)] => from.kind() == Kind::Dir && to.kind() == Kind::Dir,
+            _ => false,
+        })
     }
 }
 
