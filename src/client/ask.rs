@@ -87,7 +87,9 @@ impl Client {
         let mut frame = codec::encode(&*call);
         let timeout = self.core.timeout;
         let mut retry = Retry::within(timeout).telling();
-        let (mut to, mut open) = (to, false);
+        // What any node may be asked for is about no shard, also where it is sent on to the first one's leader.
+        let is_of_shard = !matches!(to, To::Any);
+        let (mut to, mut open, mut said) = (to, false, None);
         loop {
             let limit = match most > timeout {
                 true => most,
@@ -100,7 +102,11 @@ impl Client {
             let (asked, result) = self.attempt(to, &frame, limit).await;
             let accepted = result.and_then(|answer| self.core.seen.accept(&call, answer));
             let cause = match accepted {
-                Ok(Answer::Failed(error)) | Err(error) => error,
+                Ok(Answer::Failed(error)) => {
+                    said = Some(error.message.clone());
+                    error
+                }
+                Err(error) => after(said.as_deref(), error),
                 Ok(answer) => return Ok(answer),
             };
             // An earlier attempt may have done what this one is refused for.
@@ -130,7 +136,8 @@ impl Client {
                 return Err(cause);
             }
             let ended = retry.pause(&*self.core.env.rng, cause, pace).await;
-            ended.map_err(|error| self.shown_of(asked.shard, error))?;
+            let shard = asked.shard.filter(|_| is_of_shard);
+            ended.map_err(|error| self.shown_of(shard, error))?;
         }
     }
 
@@ -266,6 +273,15 @@ impl Client {
 
 fn decoded(reply: Result<bytes::Bytes>) -> Result<Answer> {
     codec::decode(&reply?).map_err(Error::unknown_outcome)
+}
+
+/// An attempt without an answer, behind what a node has `said` to an earlier one: that tells more than that time
+/// was up.
+pub(super) fn after(said: Option<&str>, mut error: Error) -> Error {
+    if let Some(said) = said {
+        error.message = format!("{said}; then {}", error.message);
+    }
+    error
 }
 
 /// Says which shard does not answer, where there are several: the others may be served.

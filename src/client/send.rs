@@ -1,7 +1,7 @@
 //! Sending changes exactly once (`shard/mod.rs`, "Exactly once"): the same bytes under the same
 //! number until the shard answers or the deadline ends.
 
-use super::ask::To;
+use super::ask::{To, after};
 use super::core::{Client, Turn, is_passing, odd};
 use super::opid::OpId;
 use super::options::OpIds;
@@ -247,14 +247,7 @@ impl Client {
                     said = Some(error.message.clone());
                     error
                 }
-                Err(error) => match &said {
-                    // It says more than that time was up.
-                    Some(said) => Error {
-                        message: format!("{said}; then {}", error.message),
-                        ..error
-                    },
-                    None => error,
-                },
+                Err(error) => after(said.as_deref(), error),
                 Ok(_) => return Err(unknown(request, odd("outcomes"))),
             };
             if brings {

@@ -441,13 +441,17 @@ async fn ask_in_turn<A: Future<Output = Result<PeerAnswer>>>(
     nobody: Error,
 ) -> Result<PeerAnswer> {
     let mut last = nobody;
-    for node in nodes {
+    for (nth, node) in nodes.into_iter().enumerate() {
         let mut error = match ask(node).await {
             Err(error) => error,
             answered => return answered,
         };
         // One that was asked before may have done what this one refuses.
         error.may_have_happened |= last.may_have_happened;
+        if error.code == Code::Redirect && nth > 0 {
+            // That this one does not lead says less than why the likelier ones failed.
+            error.message = last.message;
+        }
         last = error;
         if !last.code.is_retryable() && last.code != Code::Unavailable {
             break;
@@ -496,6 +500,19 @@ mod tests {
             let error = asked.await.unwrap_err();
             assert_eq!((error.code, error.may_have_happened), (code, open));
         }
+    }
+
+    #[tokio::test]
+    async fn the_leaders_reason_outlasts_followers_that_send_on() {
+        let ask = |node: NodeId| async move {
+            Err::<PeerAnswer, _>(match node.0 {
+                1 => Error::unavailable("shard 2 has no majority"),
+                _ => Error::new(Code::Redirect, "not the leader"),
+            })
+        };
+        let nodes = [1, 2, 3].map(NodeId).into();
+        let asked = ask_in_turn(nodes, ask, Error::unavailable("nobody is known"));
+        assert_eq!(asked.await.unwrap_err().message, "shard 2 has no majority");
     }
 
     #[test]
