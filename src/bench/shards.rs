@@ -18,6 +18,7 @@ use std::time::Duration;
 const SHARDS: usize = 8;
 /// Shards that are written to at once, against one.
 const ACTIVE_SHARDS: usize = 16;
+/// Files of the large directory, if nothing else is said; no more than these are made to move one by one.
 const FILES: u64 = 20_000;
 const CLIENTS: usize = 64;
 /// Moves and batches of one client.
@@ -56,7 +57,7 @@ pub async fn run(
     let files = options.files.unwrap_or(FILES);
     let mut measured = Vec::new();
     let shards: Vec<DfsPath> = bench.shards("s", SHARDS).await?;
-    measured.extend(bench.files_move(&shards, files).await?);
+    measured.extend(bench.files_move(&shards, files.min(FILES)).await?);
     measured.extend(bench.directories_move(&shards, files).await?);
     measured.extend(bench.batches(&shards).await?);
     let duration = options.duration.unwrap_or(CREATES_FOR);
