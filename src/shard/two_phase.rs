@@ -46,6 +46,8 @@ use bytes::Bytes;
 
 /// The first state machine that knows these.
 pub(super) const TWO_PHASES: u32 = 3;
+/// The first one that begins a move anew whose directory, or one in it, has become a shard meanwhile.
+const SPLIT_MEANWHILE: u32 = 13;
 
 /// What has left is kept for so much shard time after it has arrived. Longer than anybody may take who
 /// asks all shards for something.
@@ -319,23 +321,27 @@ pub(super) fn leave(
     let Some(found) = tree::find(batch, source.parent, &source.name)? else {
         return no_such();
     };
-    let (mut below, mut version) = (0, FileVersion(0));
+    let (mut below, mut version, mut nests) = (0, FileVersion(0), false);
+    let begins_anew = batch.header().state_machine >= SPLIT_MEANWHILE;
     match &found.entry {
         Entry::Dir { inode, .. } => {
             must_be_decided_below(batch, *inode)?;
             let record = batch.dir(*inode)?;
-            if record.totals.mounts > 0 {
+            nests = record.totals.mounts > 0;
+            if nests && !begins_anew {
                 return several_shards(NESTED_BELOW);
             }
             below = record.sum;
         }
         Entry::File { attrs, .. } => version = attrs.version,
+        Entry::Mount { .. } if begins_anew => nests = true,
         // What the other shard refused is its reason, not this.
         Entry::Mount { .. } if landing.is_err() && batch.header().state_machine >= MOUNTS_MOVE => {}
         Entry::Mount { .. } => return several_shards("another shard begins here"),
     }
     let key = keys::entry(source.parent, &source.name);
-    if moved::seen(&key, &found.raw, below) != seen {
+    // Shards never travel by value: there was none in what the other one has prepared.
+    if moved::seen(&key, &found.raw, below) != seen || nests && landing.is_ok() {
         return refuse(Code::Busy, "it was changed while it was being moved");
     }
     let landing = match landing {

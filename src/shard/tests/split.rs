@@ -3,9 +3,10 @@
 
 use crate::error::Code;
 use crate::shard::command::{
-    Applied, Chore, Command, Hold, NewShard, Op, PathOp, Proposal, Removal, Request, Split,
-    TxnDone, TxnStep,
+    Applied, Chore, Command, Hold, Landing, NewShard, Op, PathOp, Proposal, Removal, Request,
+    Split, TxnDone, TxnStep,
 };
+use crate::shard::moved::leaving;
 use crate::shard::part::Part;
 use crate::shard::records::{Above, Outcome, Settings};
 use crate::shard::split::{
@@ -645,5 +646,33 @@ fn tables_of_the_tree_are_those_that_the_store_knows() {
         keys::NESTED,
     ] {
         assert!(!TREE_TABLES.contains(&key));
+    }
+}
+
+/// A refusal would be the answer for good, and as a shard, or with one in it, the directory can move as well.
+#[test]
+fn a_move_begins_anew_if_a_shard_was_split_off_what_is_on_its_way() {
+    for split_at in ["/c", "/c/d"] {
+        let mut world = World::new();
+        for dir in ["/a", "/c", "/c/d"] {
+            world.op(PARENT, mkdir(dir)).unwrap();
+        }
+        world.split().unwrap();
+        world.settle();
+        let read = leaving(&world.state(PARENT), &path("/c")).unwrap();
+        let away = Op::MoveAway {
+            from: path("/c"),
+            to: path("/a/c"),
+            replace: Replacement::Never,
+            seen: read.unwrap().seen,
+            landing: Ok(Landing {
+                shard: group_of(CHILD),
+                txn: TxnId(1 << 50),
+                parent: Inode(2),
+            }),
+        };
+        world.split_off(BELOW, split_at).unwrap();
+        let refused = world.op(PARENT, away).unwrap_err();
+        assert_eq!(refused.code, Code::Busy, "{split_at}: {refused}");
     }
 }

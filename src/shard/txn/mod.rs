@@ -34,7 +34,7 @@ use work::Work;
 
 /// The state machine this build implements: highest value of `Header.state_machine`. Whoever raises it
 /// raises the package's version as well: by that nodes see whether all of them know it.
-pub const STATE_MACHINE: u32 = 12;
+pub const STATE_MACHINE: u32 = 13;
 
 /// The first state machine that knows [`Op::Together`](super::command::Op::Together).
 pub const TOGETHER: u32 = 5;
