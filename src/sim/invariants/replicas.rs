@@ -5,8 +5,9 @@ use crate::types::GroupId;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-/// Followers have everything within this time.
-const SAME_MAX: Duration = Duration::from_secs(20);
+/// Followers have everything within this time, and replicas that were replaced while their nodes were down have
+/// gone: they ask for that 21 s after their start at the latest (`node::membership`).
+const SAME_MAX: Duration = Duration::from_secs(30);
 /// Between two looks: each reads all records.
 const LOOK: Duration = Duration::from_millis(200);
 
