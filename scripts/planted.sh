@@ -92,7 +92,7 @@ for name in "${names[@]}"; do
     [ "$result" = found ] || bad=1
     printf '%-10s %-22s %s\n' "$result" "$name" "$find"
     if [ "$mode" = seed ]; then
-        sed -n 's/^VIOLATION \(.\{0,100\}\).*/           \1/p' "$work/log" | head -n 2
+        sed -n 's/^VIOLATION \(.\{0,100\}\).*/           \1/p' "$work/log" | sed -n 1,2p
     fi
 done
 exit $bad
