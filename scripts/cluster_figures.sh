@@ -104,8 +104,8 @@ figure() { # FILE PHASE KEY: a number of what `dfs bench --json` said
     sed 's/{"phase"/\n&/g' "$1" | grep "^{\"phase\":\"$2\"" | grep -o "\"$3\":[0-9.]*" | cut -d: -f2
 }
 
-leader() { # of the shard of /
-    "$dfs" --json status | tr '{' '\n' | sed -n 's/.*"shard": *1,.*"leader": *\([0-9]*\).*/\1/p' | head -n 1
+leader() { # of the root group
+    "$dfs" --json status | tr '{' '\n' | sed -n 's/.*"shard": *0,.*"leader": *\([0-9]*\).*/\1/p' | head -n 1
 }
 
 rates() {
@@ -151,6 +151,15 @@ machine() {
     note "the machine: three files of 1 GiB, synced, MiB of one per second" \
         "$(since "$from" | awk '{print 1024 / $1}')"
     rm "$work"/copy?
+    # As nodes write them: real bytes, a file and a sync for each chunk, eight chunks at once.
+    from=$(now)
+    for copy in 1 2 3; do
+        seq 0 16 1023 | xargs -P 8 -I @ dd if="$fast/large1" of="$work/copy$copy-@" bs=1M skip=@ count=16 \
+            oflag=direct conv=fdatasync status=none &
+    done
+    wait
+    note "the machine: the same in files of 16 MiB" "$(since "$from" | awk '{print 1024 / $1}')"
+    rm "$work"/copy?-*
     from=$(now)
     dd if=/dev/zero of="$fast/copy" bs=256K count=4096 status=none
     note "the machine: 1 GiB into a file in memory, MiB per second" "$(since "$from" | awk '{print 1024 / $1}')"
@@ -253,6 +262,8 @@ gaps() {
         fresh
         for try in $(seq "$tries"); do
             leads=$(leader)
+            # The last election may have given the two groups to different nodes.
+            "$dfs" shard transfer 1 --to "$leads" >/dev/null
             other=$((leads % 3 + 1))
             case $kind in
                 *leader) gap "longest pause, ${kind% *} of the leader of everything, ms" "${kind% *}" "$leads" ;;
@@ -267,7 +278,8 @@ gap() { # NAME SIGNAL PLACE: and that node is back after
     "$dfs" --timeout 20s bench meta --clients 1 --files 1500 --json >"$work/bench" 2>"$work/bench.err" &
     bench=$!
     until "$dfs" --json ls / 2>/dev/null | grep -q dfs-bench; do sleep 0.02; done
-    sleep 0.5
+    # Soon enough for a machine that makes all of the files in half a second.
+    sleep 0.15
     kill "-$2" "${pid[$3]}"
     wait "$bench" || fail "$(cat "$work/bench.err")"
     note "$1" "$(figure "$work/bench" "create.*" max_ms | sort -g | tail -n 1)"

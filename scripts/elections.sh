@@ -34,6 +34,8 @@ trap cleanup EXIT
 trap 'exit 130' INT TERM
 . scripts/apart.sh
 apart "$work"
+# New shards would have their leads moved on purpose, which changes terms as an election does.
+export DFS_SPLIT_ENTRIES=0 DFS_SPLIT_RATE=0
 export DFS_GRACE=0s
 
 fail() {
