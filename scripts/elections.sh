@@ -88,11 +88,12 @@ again() { # COMMAND: until the end; a failure is told
 
 files() { # A tree of small files, in and away again.
     "$dfs" put -q -r "$work/small" "/small$BASHPID" && "$dfs" ls -l -R "/small$BASHPID" &&
-        "$dfs" rm -r "/small$BASHPID"
-    # What is removed is cleaned up in the background: not faster than that.
+        "$dfs" rm -r "/small$BASHPID" || return
+    # What is removed is cleaned up in the background: not faster than that. `dfs bench` ends only when
+    # it sees that nothing is left.
     for _ in $(seq 60); do
-        "$dfs" --json status | grep -q '"shard":1,.*"deletions":[0-9]\{2,\}' || return 0
         sleep 1
+        "$dfs" --json status | grep -q '"shard":1,.*"deletions":[1-9]' || return 0
     done
 }
 large() {
