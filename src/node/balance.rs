@@ -5,7 +5,8 @@
 //! 1. Only groups at rest are touched: somebody leads, nobody learns, all voters are heard of. What is
 //!    being mended goes first. The root group stays where it is: its voters must be able to open the
 //!    CA.
-//! 2. A node takes part in one move at a time, and so does a group.
+//! 2. A group takes part in one move at a time, a node in one of each kind: neither kind waits for the other.
+//!    Leads may never come to rest under a load that changes, and a replica may take an hour.
 //! 3. A move makes the sum of the squares of all loads smaller: so no order of moves goes in a circle.
 //! 4. Small differences stay: they cost less than a move.
 //! 5. A group's replicas stand in as many zones and racks as before.
@@ -37,7 +38,7 @@ pub struct Move {
     pub to: NodeId,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum What {
     /// A replica; `members` takes it off the fullest of the group's nodes.
     Replica,
@@ -55,7 +56,7 @@ pub struct Cluster<'a> {
 /// What takes part in a move, or cannot.
 #[derive(Clone, Debug, Default)]
 pub struct Busy {
-    nodes: BTreeSet<NodeId>,
+    nodes: BTreeSet<(What, NodeId)>,
     groups: BTreeSet<GroupId>,
     /// Nodes without room for new data.
     full: BTreeSet<NodeId>,
@@ -65,7 +66,8 @@ pub struct Busy {
 
 impl Busy {
     pub fn begin(&mut self, step: &Move) {
-        self.nodes.extend([step.from, step.to]);
+        self.nodes
+            .extend([(step.what, step.from), (step.what, step.to)]);
         self.groups.insert(step.group);
     }
 
@@ -80,18 +82,19 @@ impl Busy {
         self.unfit.insert(node, until);
     }
 
-    fn may_get(&self, node: NodeId) -> bool {
-        !self.nodes.contains(&node) && !self.full.contains(&node)
+    fn may_give(&self, what: What, node: NodeId) -> bool {
+        !self.nodes.contains(&(what, node))
     }
 
-    fn may_get_replica(&self, node: NodeId) -> bool {
-        self.may_get(node) && !self.unfit.contains_key(&node)
+    fn may_get(&self, what: What, node: NodeId) -> bool {
+        let is_unfit = what == What::Replica && self.unfit.contains_key(&node);
+        self.may_give(what, node) && !self.full.contains(&node) && !is_unfit
     }
 
     /// It was made; the group stays where it is until [`end`](Self::end).
     pub fn rest(&mut self, step: &Move) {
-        self.nodes
-            .retain(|node| ![step.from, step.to].contains(node));
+        self.nodes.remove(&(step.what, step.from));
+        self.nodes.remove(&(step.what, step.to));
     }
 
     pub fn end(&mut self, step: &Move) {
@@ -107,12 +110,10 @@ impl Cluster<'_> {
     pub fn moves(&self) -> Vec<Move> {
         let mut busy = self.busy.clone();
         let at_rest = self.at_rest();
-        let moves = self.leads(&at_rest, &mut busy);
-        match moves.is_empty() {
-            // The replica that leads cannot leave a node: where leads are uneven, the wrong ones would.
-            true => self.replicas(&at_rest, &mut busy),
-            false => moves,
-        }
+        let mut moves = self.leads(&at_rest, &mut busy);
+        let leads_move = !moves.is_empty();
+        moves.extend(self.replicas(&at_rest, leads_move, &mut busy));
+        moves
     }
 
     fn leads(&self, at_rest: &[&GroupPlace], busy: &mut Busy) -> Vec<Move> {
@@ -131,12 +132,12 @@ impl Cluster<'_> {
         let full = fullest_first(&loads);
         let least = full.last().map_or(0, |(_, least)| *least);
         for (from, load) in full {
-            if load <= least + IDLE_LEAD + apart || busy.nodes.contains(&from) {
+            if load <= least + IDLE_LEAD + apart || !busy.may_give(What::Lead, from) {
                 continue;
             }
             let mut groups = led.remove(&from).unwrap_or_default();
             groups.sort_by_key(|place| Reverse(lead_load(place)));
-            let free = |node: &NodeId| *node != from && busy.may_get(*node);
+            let free = |node: &NodeId| *node != from && busy.may_get(What::Lead, *node);
             let idle = |place: &&GroupPlace| !busy.groups.contains(&place.group);
             let found = groups.into_iter().filter(idle).find_map(|place| {
                 let heirs = voters(place).filter_map(|node| Some((*loads.get(&node)?, node)));
@@ -159,7 +160,9 @@ impl Cluster<'_> {
         moves
     }
 
-    fn replicas(&self, at_rest: &[&GroupPlace], busy: &mut Busy) -> Vec<Move> {
+    /// The replica that leads cannot leave its node, so while `leads_move` the wrong ones might. Only what has to
+    /// move anyway does then: from a node above a fair share to one below.
+    fn replicas(&self, at_rest: &[&GroupPlace], leads_move: bool, busy: &mut Busy) -> Vec<Move> {
         let infos: HashMap<NodeId, &NodeInfo> =
             self.nodes.iter().map(|info| (info.node, info)).collect();
         let loads = self.loads(|place| voters(place).map(|node| (node, 1)).collect());
@@ -171,13 +174,17 @@ impl Cluster<'_> {
             }
         }
         let full = fullest_first(&loads);
-        let free = full.iter().filter(|(node, _)| busy.may_get_replica(*node));
+        let fair = fair(&loads);
+        let free = full.iter().filter(|(node, load)| {
+            busy.may_get(What::Replica, *node) && (!leads_move || *load < fair)
+        });
         let mut free: Vec<_> = free.collect();
         let mut moves = Vec::new();
         for (from, load) in &full {
             let emptier = free.iter().rev();
             let mut emptier = emptier.take_while(|(_, less)| less + apart < *load);
-            if busy.nodes.contains(from) || emptier.clone().next().is_none() {
+            let gives = busy.may_give(What::Replica, *from) && (!leads_move || *load > fair);
+            if !gives || emptier.clone().next().is_none() {
                 continue;
             }
             let mut groups = on.remove(from).unwrap_or_default();
@@ -264,8 +271,11 @@ fn lead_load(place: &GroupPlace) -> u64 {
 
 /// By how much two nodes may differ (rule 4).
 fn apart(loads: &Loads, least: u64, part: u64) -> u64 {
-    let fair = loads.values().sum::<u64>() / loads.len().max(1) as u64;
-    least.max(fair / part)
+    least.max(fair(loads) / part)
+}
+
+fn fair(loads: &Loads) -> u64 {
+    loads.values().sum::<u64>() / loads.len().max(1) as u64
 }
 
 fn fullest_first(loads: &Loads) -> Vec<(NodeId, u64)> {
@@ -366,7 +376,10 @@ mod tests {
                 if moves.is_empty() {
                     return made;
                 }
-                let nodes: Vec<_> = moves.iter().flat_map(|one| [one.from, one.to]).collect();
+                let ends = |one: &Move| [(one.what, one.from), (one.what, one.to)];
+                let nodes: Vec<_> = moves.iter().flat_map(ends).collect();
+                let groups: BTreeSet<_> = moves.iter().map(|one| one.group).collect();
+                assert_eq!(groups.len(), moves.len(), "rule 2: {moves:?}");
                 let distinct: BTreeSet<_> = nodes.iter().collect();
                 assert_eq!(nodes.len(), distinct.len(), "rule 2: {moves:?}");
                 let replicas = moves.iter().filter(|one| one.what == What::Replica);
@@ -412,6 +425,41 @@ mod tests {
     }
 
     #[test]
+    fn replicas_move_while_leads_never_come_to_rest() {
+        let mut world = World::new(&[""; 4]);
+        (0..40).for_each(|_| world.group([1, 2, 3], 0));
+        for _ in 0..40 {
+            let (leads, replicas): (Vec<Move>, Vec<Move>) =
+                (world.moves().into_iter()).partition(|step| step.what == What::Lead);
+            assert!(!leads.is_empty());
+            replicas.into_iter().for_each(|step| world.make(step));
+        }
+        // The first leads all, and keeps them; the others have given what they had to in any case.
+        assert_eq!(world.replicas(), [40, 30, 30, 20]);
+    }
+
+    #[test]
+    fn leads_move_while_a_replica_is_on_its_way() {
+        let mut world = World::new(&[""; 4]);
+        (0..8).for_each(|_| world.group([1, 2, 3], 5_000));
+        let mut busy = Busy::default();
+        let step = Move {
+            what: What::Replica,
+            group: GroupId(1),
+            from: NodeId(1),
+            to: NodeId(4),
+        };
+        busy.begin(&step);
+        let moves = world.moves_beside(&busy);
+        let kinds: Vec<What> = moves.iter().map(|step| step.what).collect();
+        assert_eq!(kinds, [What::Lead]);
+        // Its end frees the nodes for leads alone.
+        busy.begin(&moves[0]);
+        busy.rest(&moves[0]);
+        assert!(!busy.may_give(What::Replica, NodeId(1)));
+    }
+
+    #[test]
     fn leaders_of_busy_shards_spread() {
         let mut world = World::new(&[""; 3]);
         (0..6).for_each(|_| world.group([1, 2, 3], 1_000));
@@ -451,8 +499,8 @@ mod tests {
             let moves = world.moves_beside(&busy).into_iter();
             moves.map(|step| (step.what, step.to.0)).collect()
         };
-        assert_eq!(given(&[]), [(What::Lead, 2)]);
-        assert_eq!(given(&[2]), [(What::Lead, 3)]);
+        assert_eq!(given(&[]), [(What::Lead, 2), (What::Replica, 4)]);
+        assert_eq!(given(&[2, 4]), [(What::Lead, 3)]);
         assert_eq!(given(&[2, 3]), [(What::Replica, 4)]);
         assert!(given(&[2, 3, 4]).is_empty());
     }
