@@ -63,6 +63,11 @@ pub trait DiskFile: Send + Sync {
     fn set_len(&self, len: u64) -> BoxFuture<'_, io::Result<()>>;
     /// Writes zeros over a range so that later writes there allocate nothing.
     fn zero(&self, offset: u64, len: u64) -> BoxFuture<'_, io::Result<()>>;
+    /// Takes space for so many more bytes behind the file's end, which is at `end`. They read as zeros, and are
+    /// not written where the file system can do without (fallocate).
+    fn allocate(&self, end: u64, len: u64) -> BoxFuture<'_, io::Result<()>> {
+        self.zero(end, len)
+    }
 }
 
 /// A node's file system.

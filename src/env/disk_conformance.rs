@@ -182,6 +182,7 @@ async fn ranges_beyond_every_file_are_refused() {
 enum Step {
     Write(u64, Vec<u8>),
     Zero(u64, u64),
+    Allocate(u64),
     SetLen(u64),
     Sync,
 }
@@ -192,6 +193,7 @@ fn step() -> impl Strategy<Value = Step> {
     prop_oneof![
         (offset.clone(), data).prop_map(|(offset, data)| Step::Write(offset, data)),
         (offset.clone(), 0..6_000u64).prop_map(|(offset, len)| Step::Zero(offset, len)),
+        (0..6_000u64).prop_map(Step::Allocate),
         offset.prop_map(Step::SetLen),
         proptest::strategy::Just(Step::Sync),
     ]
@@ -201,6 +203,7 @@ async fn run(file: &dyn DiskFile, step: Step) {
     match step {
         Step::Write(offset, data) => file.write_at(offset, vec![Bytes::from(data)]).await,
         Step::Zero(offset, len) => file.zero(offset, len).await,
+        Step::Allocate(len) => file.allocate(file.len().await.unwrap(), len).await,
         Step::SetLen(len) => file.set_len(len).await,
         Step::Sync => file.sync().await,
     }

@@ -1,6 +1,6 @@
 //! Space given up in advance, so that deletes, folds and purging still work when the disk is
-//! full: `DIR/reserve` is filled with zeros at the start and cut to nothing when a fold finds no
-//! space. Used by `node`.
+//! full: `DIR/reserve` takes it soon after the start and is cut to nothing when a fold finds no
+//! space. It is allocated, not written: the log's syncs would wait behind so many zeros. Used by `node`.
 
 use crate::env::{Disk, OpenMode};
 use crate::error::{Error, Result};
@@ -16,7 +16,7 @@ pub const LOW_SPACE_BYTES: u64 = 768 * MIB;
 /// Below this a replica that cannot apply what it gets takes no more: nobody puts new data then, so that only
 /// such a one fills the disk further.
 pub const SCARCE_SPACE_BYTES: u64 = LOW_SPACE_BYTES / 2;
-/// Zeros are written in pieces of this size.
+/// Space is taken in pieces of this size.
 const STEP: u64 = 8 * MIB;
 
 /// The file `DIR/reserve`.
@@ -52,7 +52,7 @@ impl Reserve {
                 return Ok(());
             }
             let step = STEP.min(RESERVE_BYTES - at);
-            file.zero(at, step).await.map_err(failed)?;
+            file.allocate(at, step).await.map_err(failed)?;
             at += step;
         }
         Ok(())

@@ -249,4 +249,8 @@ impl DiskFile for RealFile {
     fn zero(&self, offset: u64, len: u64) -> BoxFuture<'_, io::Result<()>> {
         self.run(move |file| file::zero(file, offset, len))
     }
+
+    fn allocate(&self, end: u64, len: u64) -> BoxFuture<'_, io::Result<()>> {
+        self.run(move |file| file::allocate(file, end, len))
+    }
 }

@@ -34,6 +34,19 @@ async fn zeroed_ranges_are_allocated() {
 }
 
 #[tokio::test]
+async fn what_is_allocated_takes_space() {
+    let (dir, disk) = (tempfile::tempdir().unwrap(), disk());
+    let path = dir.path().join("a");
+    let file = create(&disk, &path).await;
+    for end in [0, 2 * MIB] {
+        file.allocate(end, 2 * MIB).await.unwrap();
+    }
+    file.sync().await.unwrap();
+    assert!(allocated(&path) >= 4 * MIB);
+    assert_eq!(file.len().await.unwrap(), 4 * MIB);
+}
+
+#[tokio::test]
 async fn files_and_directories_are_for_their_owner_alone() {
     let (dir, disk) = (tempfile::tempdir().unwrap(), disk());
     let inner = dir.path().join("x/y");

@@ -4,7 +4,8 @@
 use crate::env::WRITE_ALIGN;
 use bytes::Bytes;
 use rustix::buffer::spare_capacity;
-use rustix::fs::Advice;
+use rustix::fs::{Advice, FallocateFlags};
+use rustix::io::Errno;
 use std::fs::{File, OpenOptions};
 use std::io::{self, ErrorKind, IoSlice};
 use std::num::NonZeroU64;
@@ -111,6 +112,18 @@ pub fn zero(file: &File, offset: u64, len: u64) -> io::Result<()> {
         at = write_slices(file, at, &mut slices)?;
     }
     Ok(())
+}
+
+/// Takes space for `len` bytes behind the file's `end`; by writing zeros where the file system knows no other way.
+pub fn allocate(file: &File, end: u64, len: u64) -> io::Result<()> {
+    if len == 0 {
+        return Ok(());
+    }
+    let taken = || rustix::fs::fallocate(file, FallocateFlags::empty(), end, len);
+    match rustix::io::retry_on_intr(taken) {
+        Err(Errno::OPNOTSUPP | Errno::NOSYS) => zero(file, end, len),
+        taken => Ok(taken?),
+    }
 }
 
 /// Writes all slices; the offset behind them.
