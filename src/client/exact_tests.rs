@@ -218,6 +218,26 @@ async fn what_one_shard_did_is_told_where_another_fails() {
     assert_eq!(failed.collect::<Vec<_>>(), expected);
 }
 
+#[tokio::test(start_paused = true)]
+async fn a_change_that_is_refused_until_the_deadline_is_known_not_to_be_done() {
+    let node = TestCluster::one();
+    node.state().shard.mkdir("/d/a");
+    node.state().second = Some(Second {
+        is_stuck: true,
+        ..second()
+    });
+    let client = node.client(None).await;
+    for work_ms in [50, 400, 1_300, 3_000] {
+        node.works_for(Duration::from_millis(work_ms));
+        let made = client.change(testing::mkdir("/d/a/x"), &OpIds::Automatic);
+        let error = made.await.unwrap_err();
+        assert_eq!(error.code, Code::Unavailable);
+        assert!(!error.may_have_happened, "{work_ms} ms: {error}");
+        assert!(error.message.contains("no quorum"), "{error}");
+        assert!(node.counts().requests >= 2, "it was tried again");
+    }
+}
+
 /// Two hours pass in which nobody asks the shard for anything: it forgets all requests.
 fn forget_requests(cluster: &TestCluster) {
     let mut state = cluster.state();

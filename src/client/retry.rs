@@ -37,6 +37,8 @@ pub(crate) struct Retry {
     /// When to tell what is waited for; `None`: not, or it was told.
     tell_at: Option<Instant>,
     pause: Duration,
+    /// No attempt follows a pause unless so much time is left for it.
+    needed: Duration,
     /// Attempts that failed.
     pub(crate) failures: u32,
     /// The last ones that were followed by no pause.
@@ -49,6 +51,7 @@ impl Retry {
             deadline,
             tell_at: None,
             pause: PAUSE_MIN,
+            needed: Duration::ZERO,
             failures: 0,
             hurried: 0,
         }
@@ -82,6 +85,12 @@ impl Retry {
         self.deadline += time;
     }
 
+    /// A node has taken so long to refuse a change that is certainly not done. An attempt that is cut off by the
+    /// deadline would make that "not known": none is begun without time for such an answer, and half as much again.
+    pub(crate) fn refused_after(&mut self, took: Duration) {
+        self.needed = self.needed.max(took + took / 2);
+    }
+
     /// Waits before the next attempt; `Err` with the last cause when the time is over.
     pub(crate) async fn pause(
         &mut self,
@@ -109,7 +118,7 @@ impl Retry {
         };
         let pause = jittered(self.pause.min(most), rng.u64());
         self.pause = (self.pause * 2).min(most);
-        if Instant::now() + pause >= self.deadline {
+        if Instant::now() + pause + self.needed >= self.deadline {
             return Err(cause);
         }
         tokio::time::sleep(pause).await;

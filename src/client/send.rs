@@ -245,6 +245,9 @@ impl Client {
                 }
                 Ok(Answer::Failed(error)) => {
                     said = Some(error.message.clone());
+                    if error.code == Code::Unavailable && !open && !error.may_have_happened {
+                        retry.refused_after(began.elapsed());
+                    }
                     error
                 }
                 Err(error) => after(said.as_deref(), error),
