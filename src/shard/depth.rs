@@ -5,8 +5,9 @@
 //! # Nothing is left out
 //! All that is below a directory moves along, and what was not seen could get deeper with each move. So a
 //! look sees all directories that move, or says that it does not. It goes down from them first. Where too
-//! many names are on the way, it reads the records of all directories instead, which tell what each hangs in:
-//! millions of files cost nothing then. Shards that were split off each other have these records in one
+//! many names are on the way, which their totals mostly tell beforehand, it reads the records of all directories
+//! instead, which tell what each hangs in: millions of files cost nothing then.
+//! Shards that were split off each other have these records in one
 //! place, and there may be more than `DIRS_MAX`. Then it goes on down after all: a shard is split long
 //! before it has `NAMES_MAX`. Only below a directory with more than that nobody can tell: it cannot go
 //! deeper.
@@ -18,6 +19,7 @@ use super::apply::comes_back;
 use super::command::Op;
 use super::keys;
 use super::moved::Piece;
+use super::read;
 use super::records::{Deleted, DirRecord, Entry, decode};
 use super::refuse::{damaged, no_such};
 use super::remove::find_deleted;
@@ -31,7 +33,9 @@ use std::collections::{BTreeMap, HashMap};
 
 /// Names below what a request moves that are looked at while others may wait for it: some milliseconds.
 const GLANCE: usize = 1 << 14;
-/// The same before all directories of the shard are looked at. Hardly any request needs that.
+/// Records of directories that take as long.
+const GLANCE_DIRS: usize = GLANCE / 4;
+/// Names that are looked at before all directories of the shard are. Hardly any request needs that.
 const CLOSE_LOOK: usize = 100_000;
 /// Directories whose records are read for one request: a second, and 64 MB of memory. Those of all shards
 /// count that lie in one place.
@@ -86,7 +90,7 @@ fn deepest(ops: &[Op], mut heights: Heights<'_>) -> Result<Option<usize>> {
         let mut height = brought.height(from);
         if let Some(dir) = dir_of(&mut batch, op)? {
             match heights.of(dir)? {
-                None if heights.dirs_max == 0 => return Ok(None),
+                None if heights.look == Look::Glance => return Ok(None),
                 None => return Err(too_much().at(from)),
                 below => height = height.max(below),
             }
@@ -157,9 +161,10 @@ fn dir_of(batch: &mut Batch<'_>, op: &Op) -> Result<Option<Inode>> {
 /// cleaned up where they are then.
 struct Heights<'v> {
     view: &'v dyn SlotRead,
+    look: Look,
     /// Names that may still be looked at on the way down.
     names: usize,
-    /// Directories that may be looked at where those are not enough. 0: none.
+    /// Directories that may be looked at where those are not enough.
     dirs_max: usize,
     /// Names that may still be looked at where there are `too_many` directories.
     rest: usize,
@@ -173,15 +178,16 @@ struct Heights<'v> {
 
 impl<'v> Heights<'v> {
     fn new(view: &'v dyn SlotRead, look: Look) -> Heights<'v> {
-        let (names, dirs_max) = match look {
-            Look::Glance => (GLANCE, 0),
-            Look::Close => (CLOSE_LOOK, DIRS_MAX),
+        let (names, dirs_max, rest) = match look {
+            Look::Glance => (GLANCE, GLANCE_DIRS, 0),
+            Look::Close => (CLOSE_LOOK, DIRS_MAX, NAMES_MAX),
         };
         Heights {
             view,
+            look,
             names,
             dirs_max,
-            rest: NAMES_MAX,
+            rest,
             known: HashMap::new(),
             all: None,
             too_many: false,
@@ -196,8 +202,13 @@ impl<'v> Heights<'v> {
         if let Some(known) = self.known.get(&dir) {
             return Ok(Some(*known));
         }
-        let mut height = height_of(self.view, dir, &mut self.names)?;
-        if height.is_none() && self.dirs_max > 0 {
+        // What cannot be read is met on the way down.
+        let record = read::dir_record(self.view, dir);
+        let mut height = match record.is_ok_and(|dir| dir.totals.entries > self.names as u64) {
+            true => None,
+            false => height_of(self.view, dir, &mut self.names)?,
+        };
+        if height.is_none() {
             height = self.of_large(dir)?;
         }
         self.known.extend(height.map(|height| (dir, height)));
@@ -448,20 +459,42 @@ mod tests {
         assert_eq!(look("/a/z", 4, 302).unwrap(), Some(102));
     }
 
-    /// Looks at so many names, directories and, where there are more of these, names.
+    /// Looks at so many names, directories and, where there are more of these, names. Without directories it is
+    /// a glance.
     fn look(
         shard: &TestShard,
         from: &str,
         (names, dirs_max, rest): (usize, usize, usize),
     ) -> Result<Option<usize>> {
+        let look = match dirs_max {
+            0 => Look::Glance,
+            _ => Look::Close,
+        };
         let heights = Heights {
             names,
             dirs_max,
             rest,
-            ..Heights::new(&shard.slot, Look::Close)
+            ..Heights::new(&shard.slot, look)
         };
         let to = format!("{}/x", chain("b", 100));
         deepest(&[mv(from, &to)], heights)
+    }
+
+    #[test]
+    fn a_glance_sees_how_deep_many_files_are_and_reads_none_of_their_names() {
+        let mut shard = shard_with(&[("a", 3)]);
+        for at in 0..8 {
+            shard.op(put(&format!("/a/d/d/{at}"), "", Precondition::Absent));
+        }
+        let Ok(read::Found::Dir { inode, .. }) = read::lookup(&shard.slot, &path("/a")) else {
+            panic!("it is a directory");
+        };
+        let mut heights = Heights {
+            names: 9,
+            ..Heights::new(&shard.slot, Look::Glance)
+        };
+        assert_eq!(heights.of(inode).unwrap(), Some(3));
+        assert_eq!(heights.names, 9);
     }
 
     /// They may be those of many shards, and there are more of them each year.
