@@ -4,6 +4,7 @@ use super::Node;
 use super::bounds::{judge, must_be_known, needs_space};
 use super::clock::Lead;
 use super::group::Group;
+use super::mounts::counted;
 use super::service::Caller;
 use super::view::View;
 use crate::codec;
@@ -150,7 +151,7 @@ impl Node {
         let begun = (shard.proposer.lead(), self.views.now().newest_epoch());
         let placed = self.place_contents(&shard, &mut asked, ack).await?;
         let moving = match self.prepare_moves(&shard, &mut asked).await {
-            Err(error) if error.code == Code::Busy => return Ok(Err(error)),
+            Err(error) if error.code == Code::Busy => return Ok(Err(counted(&shard, error).await)),
             moving => moving?,
         };
         let (prepared, since) = moving.unzip();

@@ -14,6 +14,12 @@ use crate::shard::split::may_be_split;
 use crate::store::overlay::View;
 use crate::types::{DfsPath, GroupId, ReadLevel, Replacement, TxnId};
 use std::sync::Arc;
+use std::time::Duration;
+
+/// How often it is looked whether a new shard is counted, and how many times for one try of a request: a million
+/// names take about a second, and a request is tried eight times before its client is told to come again.
+const COUNT_LOOK: Duration = Duration::from_millis(5);
+const COUNT_LOOKS: u32 = 50;
 
 impl Node {
     /// Has another shard prepare the place for a name. The inner error: it refuses that.
@@ -182,6 +188,25 @@ impl Node {
             }
         }
     }
+}
+
+/// Gives `busy` back; after a while if it is about a directory that has become a shard and cannot move before it is
+/// counted. Its client would come again after growing pauses, up to twice as late as it could. Called when nothing
+/// is prepared for the request any more.
+pub(super) async fn counted(shard: &Group, busy: Error) -> Error {
+    let Some(Ok(path)) = busy.path.as_deref().map(DfsPath::parse) else {
+        return busy;
+    };
+    for _ in 0..COUNT_LOOKS {
+        let path = path.clone();
+        let look = move |view: &View| leaving(view, &path);
+        let found = shard.read(ReadLevel::Stale, look).await;
+        if !found.is_err_and(|error| error.code == Code::Busy) {
+            break;
+        }
+        tokio::time::sleep(COUNT_LOOK).await;
+    }
+    busy
 }
 
 /// Whether it may be gone at the next attempt. As the reason why a name cannot move it would be the answer to
