@@ -43,7 +43,8 @@ pub enum Workload {
 #[derive(Clone, Debug)]
 pub struct BenchOptions {
     pub workload: Workload,
-    /// Bytes of the large file of `data`; bytes of each file of `meta`. `None`: 1 GiB, 1 KiB.
+    /// Bytes of the large file of `data`; bytes of each file of `meta`, and of the creates that `shards`
+    /// compares. `None`: 1 GiB, 1 KiB, 0.
     pub size: Option<u64>,
     /// Files created by `meta`, of the small tree of `data`, and of the large directory of `shards`. `None`:
     /// 100,000; 20,000; 20,000.

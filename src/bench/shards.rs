@@ -32,6 +32,8 @@ const SMALL_DIR: u64 = 1_000;
 const DIR_MOVES: u64 = 20;
 /// How long creates in one and in several shards are compared, if nothing else is said.
 const CREATES_FOR: Duration = Duration::from_secs(5);
+/// Parts of that time.
+const TURNS: u32 = 5;
 
 /// What all phases need.
 #[derive(Clone)]
@@ -61,7 +63,7 @@ pub async fn run(
     measured.extend(bench.directories_move(&shards, files).await?);
     measured.extend(bench.batches(&shards).await?);
     let duration = options.duration.unwrap_or(CREATES_FOR);
-    measured.extend(bench.creates(duration).await?);
+    measured.extend(bench.creates(duration, options.size.unwrap_or(0)).await?);
     Ok(measured)
 }
 
@@ -84,36 +86,38 @@ impl Bench {
 
     /// Makes empty files `DIR/fN`, spread over directories.
     async fn fill(&self, dirs: &[DfsPath], count: u64) -> Result<()> {
-        self.fill_for("fill", dirs, (count, None), self.clients)
-            .await
-            .map(drop)
-    }
-
-    async fn fill_for(
-        &self,
-        phase: &str,
-        dirs: &[DfsPath],
-        (count, duration): (u64, Option<Duration>),
-        clients: usize,
-    ) -> Result<Measured> {
-        let (client, dirs) = (self.client.clone(), Arc::new(dirs.to_vec()));
-        let options = Arc::new(PutOptions {
-            resume: false,
-            ..PutOptions::default()
-        });
-        let create = move |_: usize, number: u64| -> BoxFuture<'static, Result<()>> {
-            let (client, dirs, options) = (client.clone(), dirs.clone(), options.clone());
-            Box::pin(async move {
-                let path = numbered(&dirs[number as usize % dirs.len()], "f", number)?;
-                client.put_bytes(Bytes::new(), &path, &options).await?;
-                Ok(())
-            })
-        };
         let bounds = Bounds {
             count,
-            clients,
-            duration,
+            clients: self.clients,
+            duration: None,
             bytes: 0,
+        };
+        self.create("fill", (dirs, "f"), bounds).await.map(drop)
+    }
+
+    /// Makes files `DIR/PREFIXN` of `bounds.bytes`, spread over directories.
+    async fn create(
+        &self,
+        phase: &str,
+        (dirs, prefix): (&[DfsPath], &str),
+        bounds: Bounds,
+    ) -> Result<Measured> {
+        let mut content = vec![0; bounds.bytes as usize];
+        self.env.rng.fill(&mut content);
+        let options = PutOptions {
+            resume: false,
+            ..PutOptions::default()
+        };
+        let client = self.client.clone();
+        let shared = Arc::new((dirs.to_vec(), prefix.to_owned(), options));
+        let content = Bytes::from(content);
+        let create = move |_: usize, number: u64| -> BoxFuture<'static, Result<()>> {
+            let (client, shared, content) = (client.clone(), shared.clone(), content.clone());
+            Box::pin(async move {
+                let (dirs, prefix, options) = &*shared;
+                let path = numbered(&dirs[number as usize % dirs.len()], prefix, number)?;
+                client.put_bytes(content, &path, options).await.map(drop)
+            })
         };
         measure(&self.env, phase, bounds, create).await
     }
@@ -246,21 +250,32 @@ impl Bench {
         Ok(measured)
     }
 
-    /// As many directories in one shard, and each in its own.
-    async fn creates(&self, duration: Duration) -> Result<Vec<Measured>> {
+    /// As many directories in one shard, and each in its own; files of `bytes`. The two take turns, so that a machine
+    /// whose pace changes and a database that grows are the same to both. Told is the turn with the median ratio.
+    async fn creates(&self, duration: Duration, bytes: u64) -> Result<[Measured; 2]> {
         let one = self.shards("one", 1).await?.remove(0);
         let mut inside = Vec::new();
         for number in 0..ACTIVE_SHARDS {
             inside.push(subdirectory(&self.client, &one, &format!("d{number}")).await?);
         }
         let apart = self.shards("t", ACTIVE_SHARDS).await?;
-        let (bounds, clients) = ((u64::MAX, Some(duration)), 2 * self.clients);
+        let bounds = Bounds {
+            count: u64::MAX,
+            clients: 2 * self.clients,
+            duration: Some(duration / TURNS),
+            bytes,
+        };
         let phase = format!("creates, {ACTIVE_SHARDS} shards");
-        Ok(vec![
-            self.fill_for("creates, 1 shard", &inside, bounds, clients)
-                .await?,
-            self.fill_for(&phase, &apart, bounds, clients).await?,
-        ])
+        let mut turns = Vec::new();
+        for turn in 0..TURNS {
+            let prefix = format!("f{turn}-");
+            let in_one = self.create("creates, 1 shard", (&inside, &prefix), bounds);
+            let in_many = self.create(&phase, (&apart, &prefix), bounds);
+            turns.push([in_one.await?, in_many.await?]);
+        }
+        let ratio = |[one, many]: &[Measured; 2]| many.per_second / one.per_second;
+        turns.sort_by(|a, b| ratio(a).total_cmp(&ratio(b)));
+        Ok(turns.swap_remove(turns.len() / 2))
     }
 }
 

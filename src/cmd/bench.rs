@@ -20,7 +20,8 @@ pub struct Args {
     /// administrator can
     #[arg(value_enum, default_value = "mixed")]
     workload: What,
-    /// Bytes of the large file of `data` [default: 1GiB], of each file of `meta` [default: 1KiB]
+    /// Bytes of the large file of `data` [default: 1GiB], of each file of `meta` [default: 1KiB], of
+    /// the creates that `shards` compares [default: 0]
     #[arg(long, value_name = "SIZE", value_parser = parse_size)]
     size: Option<u64>,
     /// Files of `meta` [default: 100000], of the tree of `data` and of the large directory of `shards`
