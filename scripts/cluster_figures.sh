@@ -12,6 +12,8 @@
 #   gaps     the longest pause of one client's creates when a node is killed or frozen
 #   repair   5 GiB of a node that is gone, until all copies are there again
 #   shards   a directory of a million files that becomes a shard, and nodes with many idle groups
+#   across   moves between shards, batches, creates in many shards: `dfs bench shards`
+#   million  moves of a directory with a million files
 set -euo pipefail
 cd "$(dirname "$0")/.."
 rounds=3 tries=10 dfs= parts=()
@@ -20,11 +22,11 @@ while [ $# -gt 0 ]; do
         --rounds) rounds=${2:?--rounds N}; shift 2 ;;
         --tries) tries=${2:?--tries N}; shift 2 ;;
         --binary) dfs=${2:?--binary DFS}; shift 2 ;;
-        rates | listing | idle | gaps | repair | shards) parts+=("$1"); shift ;;
-        *) sed -n '2,15s/^# \{0,1\}//p' "$0" >&2; exit 2 ;;
+        rates | listing | idle | gaps | repair | shards | across | million) parts+=("$1"); shift ;;
+        *) sed -n '2,16s/^# \{0,1\}//p' "$0" >&2; exit 2 ;;
     esac
 done
-[ ${#parts[@]} -gt 0 ] || parts=(rates listing idle gaps repair shards)
+[ ${#parts[@]} -gt 0 ] || parts=(rates listing idle gaps repair shards across million)
 if [ -z "$dfs" ]; then
     . scripts/setup.sh
     cargo build --locked --profile dist
@@ -247,6 +249,46 @@ shards() {
         done
         until_well 60
         idle_nodes " with $wanted groups"
+    done
+}
+
+across() {
+    local phase
+    for _ in $(seq "$rounds"); do
+        fresh
+        "$dfs" bench shards --files 10000 --json >"$work/bench"
+        for phase in "mv a file, 1 client" "mv a directory of 1000" "batch of 1000, "{1,8}" shards"; do
+            note "$phase, median ms" "$(figure "$work/bench" "$phase" p50_ms)"
+        done
+        note "mv a file, 64 clients, per second" "$(figure "$work/bench" "mv a file" per_second)"
+        note "mv a file, 64 clients, slowest ms" "$(figure "$work/bench" "mv a file" max_ms)"
+        creates "empty files"
+        fresh
+        "$dfs" bench shards --files 100 --size 1KiB --json >"$work/bench"
+        creates "1 KiB"
+    done
+}
+
+creates() { # OF WHAT
+    local one many
+    one=$(figure "$work/bench" "creates, 1 shard" per_second)
+    many=$(figure "$work/bench" "creates, 16 shards" per_second)
+    note "creates in one shard, $1, per second" "$one"
+    note "creates in 16 shards, $1, of those in one" "$(echo "$many $one" | awk '{print $1 / $2}')"
+}
+
+million() {
+    local phase
+    for _ in $(seq "$rounds"); do
+        fresh
+        "$dfs" bench shards --files 1000000 --duration 1s --json >"$work/bench"
+        for phase in "mv of 1000000"{" in a shard",", as a shard"}; do
+            note "$phase, median ms" "$(figure "$work/bench" "$phase" p50_ms)"
+        done
+        phase="mv of 1000000 in a shard"
+        note "$phase, slowest ms" "$(figure "$work/bench" "$phase" max_ms)"
+        phase="mv of 1000000, first time"
+        note "$phase, seconds" "$(figure "$work/bench" "$phase" seconds)"
     done
 }
 
