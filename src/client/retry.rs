@@ -91,6 +91,11 @@ impl Retry {
         self.needed = self.needed.max(took + took / 2);
     }
 
+    /// The change may have happened: only another attempt can tell, however little time it has.
+    pub(crate) fn try_to_the_end(&mut self) {
+        self.needed = Duration::ZERO;
+    }
+
     /// Waits before the next attempt; `Err` with the last cause when the time is over.
     pub(crate) async fn pause(
         &mut self,
@@ -102,7 +107,10 @@ impl Retry {
         let now = Instant::now();
         if self.tell_at.is_some_and(|at| at <= now) {
             self.tell_at = None;
-            let left = self.deadline.saturating_duration_since(now).as_secs();
+            let left = self
+                .attempt(Duration::MAX)
+                .saturating_sub(self.needed)
+                .as_secs();
             if left > 0 {
                 tracing::warn!("{}; trying for {left} s more", cause.message);
             }
@@ -187,6 +195,17 @@ mod tests {
         let cause = Error::unavailable("no leader");
         retry.pause(&rng, cause, Pace::Usual).await.unwrap();
         assert!(!due(&retry));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn time_is_left_for_a_refusal_only_while_the_outcome_is_certain() {
+        let rng = SeededRng::new(1);
+        let mut retry = Retry::within(Duration::from_secs(3));
+        let cause = || Error::unavailable("no quorum");
+        retry.refused_after(Duration::from_secs(2));
+        retry.pause(&rng, cause(), Pace::Usual).await.unwrap_err();
+        retry.try_to_the_end();
+        retry.pause(&rng, cause(), Pace::Usual).await.unwrap();
     }
 
     #[tokio::test(start_paused = true)]

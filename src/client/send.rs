@@ -204,11 +204,7 @@ impl Client {
         request: &Request,
         ack: Ack,
     ) -> Result<Option<Answered>> {
-        let frame = codec::encode(&Call::Mutate {
-            shard: shard.0,
-            request: codec::encode(request).into(),
-            ack,
-        });
+        let frame = frame_of(shard, request, ack);
         let carried = travel_max(frame.len());
         // What it takes to carry it does not count: it may have to go to another leader, too.
         let mut excused = carried * 2;
@@ -245,9 +241,6 @@ impl Client {
                 }
                 Ok(Answer::Failed(error)) => {
                     said = Some(error.message.clone());
-                    if error.code == Code::Unavailable && !open && !error.may_have_happened {
-                        retry.refused_after(began.elapsed());
-                    }
                     error
                 }
                 Err(error) => after(said.as_deref(), error),
@@ -257,6 +250,11 @@ impl Client {
                 turn.excuses(&cause, !was_read, &mut retry);
             }
             open |= cause.may_have_happened;
+            if open {
+                retry.try_to_the_end();
+            } else if was_read && cause.code != Code::Redirect {
+                retry.refused_after(began.elapsed().saturating_sub(carried));
+            }
             // A node that is busy, or is not the one to ask, has not looked at it.
             let looked_at = cause.may_have_happened || !cause.code.is_retryable();
             sendings = sendings.saturating_add(u32::from(looked_at));
@@ -342,6 +340,14 @@ fn request(id: OpId, met: ShardTime, ops: Vec<Op>) -> Request {
         held: None,
         ops,
     }
+}
+
+fn frame_of(shard: GroupId, request: &Request, ack: Ack) -> Vec<u8> {
+    codec::encode(&Call::Mutate {
+        shard: shard.0,
+        request: codec::encode(request).into(),
+        ack,
+    })
 }
 
 /// Whether contents travel with it: others of the same user may have to come first.
