@@ -17,9 +17,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// How often it is looked whether a new shard is counted, and how many times for one try of a request: a million
-/// names take about a second, and a request is tried eight times before its client is told to come again.
+/// names take about a second, and a request is tried nine times before its client is told to come again.
 const COUNT_LOOK: Duration = Duration::from_millis(5);
-const COUNT_LOOKS: u32 = 50;
+const COUNT_LOOKS: u32 = 20;
 
 impl Node {
     /// Has another shard prepare the place for a name. The inner error: it refuses that.
@@ -199,9 +199,10 @@ pub(super) async fn counted(shard: &Group, busy: Error) -> Error {
     };
     for _ in 0..COUNT_LOOKS {
         let path = path.clone();
-        let look = move |view: &View| leaving(view, &path);
-        let found = shard.read(ReadLevel::Stale, look).await;
-        if !found.is_err_and(|error| error.code == Code::Busy) {
+        let is_counted =
+            move |view: &View| Ok(!leaving(view, &path).is_err_and(|why| why.code == Code::Busy));
+        // Who cannot read now, under too much load for one, does not add to it.
+        if (shard.read(ReadLevel::Stale, is_counted).await).unwrap_or(true) {
             break;
         }
         tokio::time::sleep(COUNT_LOOK).await;
