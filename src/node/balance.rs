@@ -174,16 +174,17 @@ impl Cluster<'_> {
             }
         }
         let full = fullest_first(&loads);
-        let fair = fair(&loads);
+        // Not divided: a fair share may be less than one.
+        let (all, nodes) = (loads.values().sum::<u64>(), loads.len() as u64);
         let free = full.iter().filter(|(node, load)| {
-            busy.may_get(What::Replica, *node) && (!leads_move || *load < fair)
+            busy.may_get(What::Replica, *node) && (!leads_move || load * nodes < all)
         });
         let mut free: Vec<_> = free.collect();
         let mut moves = Vec::new();
         for (from, load) in &full {
             let emptier = free.iter().rev();
             let mut emptier = emptier.take_while(|(_, less)| less + apart < *load);
-            let gives = busy.may_give(What::Replica, *from) && (!leads_move || *load > fair);
+            let gives = busy.may_give(What::Replica, *from) && (!leads_move || load * nodes > all);
             if !gives || emptier.clone().next().is_none() {
                 continue;
             }
@@ -271,11 +272,8 @@ fn lead_load(place: &GroupPlace) -> u64 {
 
 /// By how much two nodes may differ (rule 4).
 fn apart(loads: &Loads, least: u64, part: u64) -> u64 {
-    least.max(fair(loads) / part)
-}
-
-fn fair(loads: &Loads) -> u64 {
-    loads.values().sum::<u64>() / loads.len().max(1) as u64
+    let fair = loads.values().sum::<u64>() / loads.len().max(1) as u64;
+    least.max(fair / part)
 }
 
 fn fullest_first(loads: &Loads) -> Vec<(NodeId, u64)> {
@@ -436,6 +434,12 @@ mod tests {
         }
         // The first leads all, and keeps them; the others have given what they had to in any case.
         assert_eq!(world.replicas(), [40, 30, 30, 20]);
+
+        let mut world = World::new(&[""; 13]);
+        (0..4).for_each(|_| world.group([1, 2, 3], 5_000));
+        let moves = world.moves();
+        let has = |what| moves.iter().any(|step| step.what == what);
+        assert!(has(What::Lead) && has(What::Replica), "{moves:?}");
     }
 
     #[test]
