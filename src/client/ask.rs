@@ -284,12 +284,18 @@ pub(super) fn after(said: Option<&str>, mut error: Error) -> Error {
     error
 }
 
-/// Says which shard does not answer, where there are several: the others may be served.
+/// Says which shard does not answer, where there are several: the others may be served. Not where the one that was
+/// asked has named another that takes part.
 fn naming(known: &[(DfsPath, GroupId)], shard: Option<GroupId>, error: Error) -> Error {
     let begins = known.iter().find(|(_, one)| Some(*one) == shard);
+    let other = error.message.strip_prefix("shard ");
+    let is_named = other.is_some_and(|rest| rest.starts_with(|c: char| c.is_ascii_digit()));
     match begins {
         Some((at, shard)) if known.len() > 1 && error.code == Code::Unavailable => {
-            let message = format!("shard {shard} ({at}) does not answer: {}", error.message);
+            let message = match is_named {
+                true => error.message.clone(),
+                false => format!("shard {shard} ({at}) does not answer: {}", error.message),
+            };
             Error { message, ..error }.hint("`dfs status` says what is wrong with it")
         }
         _ => error,
@@ -311,6 +317,11 @@ mod tests {
             "shard 4 (/a) does not answer: no answer"
         );
         assert_eq!(message(&known, None, silent()), "no answer");
+        let of_another = Error::unavailable("shard 4: no quorum");
+        assert_eq!(
+            message(&known, Some(GroupId(1)), of_another),
+            "shard 4: no quorum"
+        );
         assert_eq!(
             message(&known[1..], Some(GroupId(1)), silent()),
             "no answer"

@@ -34,8 +34,9 @@ impl Node {
         let to = asked.to.clone();
         let step = TxnStep::Prepare(Box::new(asked));
         let taken = self.take_step(target, step).await;
-        // It changes nothing before the decision.
         let taken = taken.map_err(|error| Error {
+            message: format!("shard {target}: {}", error.message),
+            // It changes nothing before the decision.
             may_have_happened: false,
             ..error
         });
