@@ -138,6 +138,7 @@ fn torture() {
         nodes: cluster.members.iter().map(|m| m.address.clone()).collect(),
     };
     let (known, kept) = std::thread::scope(|scope| {
+        let stop = StopAtEnd(&common);
         let running: Vec<_> = (0..clients)
             .map(|number| {
                 let client = Client::new(&way, number, dice.of(number + 1), common.clone());
@@ -169,7 +170,7 @@ fn torture() {
             check::all_run(&mut cluster);
         }
         // Also if a client has ended early, with what it found wrong.
-        common.stop.store(true, Ordering::Relaxed);
+        drop(stop);
         let ended = running.into_iter().map(|client| client.join());
         (ended.collect::<Result<Vec<_>, _>>(), keeper.join())
     });
@@ -200,6 +201,15 @@ fn torture() {
     }
     check::logs(&cluster);
     println!("torture: everything is where it must be; fsck is clean, the status green");
+}
+
+/// Clients are stopped also where a check of the nodes fails: the torture would wait for them for ever.
+struct StopAtEnd<'c>(&'c Common);
+
+impl Drop for StopAtEnd<'_> {
+    fn drop(&mut self) {
+        self.0.stop.store(true, Ordering::Relaxed);
+    }
 }
 
 /// The control: nodes whose syncs do nothing must lose something when the power goes everywhere.
