@@ -11,3 +11,4 @@ pub mod config;
 pub mod error;
 pub mod limits;
 pub mod types;
+mod values;

@@ -55,9 +55,8 @@ pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 pub const ENTRY_BYTES_MAX: usize = 8 * MIB as usize;
 /// Mutations in one log entry.
 pub const ENTRY_ITEMS_MAX: usize = 1_024;
-/// Chunks that the file copies in one request may refer to; each reference is a separate record. A
-/// single file may reach this limit on its own.
-pub const COPIED_CHUNKS_MAX: u64 = 65_536;
+/// Extents in one request. Each may become a record, and all are applied in one step.
+pub const REQUEST_EXTENTS_MAX: usize = 32_768;
 /// Entries of a shard that can be merged into its parent. The shard serves no requests during the
 /// merge, which takes a few seconds at most.
 pub const MERGED_ENTRIES_MAX: u64 = 100_000;
@@ -98,10 +97,47 @@ pub const CHUNK_BYTES_DEFAULT: u64 = 16 * MIB;
 pub const CHUNK_BYTES_MAX: u64 = 64 * MIB;
 /// Copies of each chunk, if the cluster has enough nodes.
 pub const COPIES: usize = 3;
-/// Chunk references in one manifest page (40 KiB per page).
-pub const MANIFEST_PAGE_REFS: usize = 1_024;
-/// Pages of one manifest: 2^20 pages of 16 MiB chunks are 16 PiB.
-pub const MANIFEST_PAGES_MAX: u32 = 1 << 20;
+/// Smallest chunk size that a policy may set. Below it the references would outweigh the data.
+pub const CHUNK_BYTES_MIN: u64 = 4 * KIB;
+/// The unit in which part of a chunk is verified. An extent starts at a multiple of this in its
+/// chunk, and ends at one or at the end of the chunk.
+pub const GROUP_BYTES: u64 = 64 * KIB;
+/// Extents in one page (about 12 KiB). An edit rewrites the pages that it touches.
+pub const PAGE_EXTENTS_MAX: usize = 256;
+/// Pages of one file version: 2^16 full pages of 16 MiB chunks are 256 TiB.
+pub const INDEX_PAGES_MAX: usize = 1 << 16;
+/// Size of a file, including holes: the largest `off_t`.
+pub const FILE_BYTES_MAX: u64 = i64::MAX as u64;
+/// Length of the target of a symbolic link (Linux: `PATH_MAX` less the NUL).
+pub const LINK_TARGET_BYTES_MAX: usize = 4_095;
+/// Names and values of all extended attributes of one entry (Linux `XATTR_SIZE_MAX`).
+pub const XATTRS_BYTES_MAX: usize = 64 << 10;
+/// Length of the name of an extended attribute (Linux `XATTR_NAME_MAX`).
+pub const XATTR_NAME_BYTES_MAX: usize = 255;
+/// Sources of one `concat`; the number of parts that S3 allows in an upload.
+pub const CONCAT_SOURCES_MAX: usize = 10_000;
+/// The first uid and gid that is assigned automatically, above those of imported trees.
+pub const AUTOMATIC_ID_MIN: u32 = 1 << 30;
+
+// --- readers ---
+
+/// The pages of a dropped version stay for this long, so that a reader has time to pin them.
+pub const RELEASE_DELAY_MS: u64 = 15 * 60_000;
+/// The same after `dfs gc --now`.
+pub const RELEASE_DELAY_MIN_MS: u64 = 60_000;
+/// A read of more than this, or of more than one page, pins its version before it starts.
+pub const UNPINNED_READ_BYTES_MAX: u64 = 64 * MIB;
+/// Any other read pins its version after this time, well within `RELEASE_DELAY_MIN_MS`.
+pub const PIN_AFTER: Duration = Duration::from_secs(20);
+/// A pin that is not renewed expires after this much shard time.
+pub const PIN_TTL_MS: u64 = 15 * 60_000;
+/// Pins in one shard; a user may hold a quarter. Beyond that, a read goes on without a pin.
+pub const PINS_MAX: u64 = 100_000;
+/// Lifetime of tickets and chunk proofs, in cluster time.
+pub const TICKET_TTL_MS: u64 = 15 * 60_000;
+
+// --- transfers ---
+
 /// Default bytes in flight per upload or download.
 pub const WINDOW_BYTES_DEFAULT: u64 = 128 * MIB;
 /// Chunks below this size go into packs.
@@ -129,10 +165,12 @@ pub const MERGE_ENTRIES_DEFAULT: u64 = 1_000;
 pub const MERGE_AFTER: Duration = Duration::from_secs(3_600);
 
 // --- retention (defaults) ---
-/// Superseded versions kept per file.
+/// This many superseded versions of a file are kept, whatever their age.
 pub const KEEP_VERSIONS_DEFAULT: u32 = 10;
-/// A superseded version is kept for this long.
+/// Further superseded versions are kept for this long.
 pub const KEEP_FOR_MS_DEFAULT: u64 = 30 * 24 * 3_600_000;
+/// Superseded versions of a file, however young: the default, and the most that a policy may set.
+pub const VERSIONS_MAX: u32 = 1_000;
 /// Deleted files and directories can be restored for this long, and their chunks are kept as long.
 pub const GRACE_MS_DEFAULT: u64 = 24 * 3_600_000;
 /// An upload that was not committed expires after this.

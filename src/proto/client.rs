@@ -3,32 +3,37 @@
 
 use crate::admin::{AdminRequest, AdminResponse};
 use crate::info::{
-    DeletedInfo, EntryInfo, FsckCursor, FsckPart, FsckReport, HelloResponse, NodeAddress, Overview,
-    Resolved, StatusInfo, VersionInfo,
+    Accounts, DeletedInfo, EntryInfo, ExtentPage, FsckCursor, FsckPart, HelloResponse, NodeAddress,
+    Overview, Resolved,
 };
-use crate::ticket::Ticket;
+use crate::op::{Mutation, UploadRef};
+use crate::reply::{OpResult, Origin};
+use crate::ticket::{Proof, ReadTicket, WriteTicket};
 use bytes::Bytes;
 use dfs_core::codec;
 use dfs_core::error::Error;
-use dfs_core::limits::{HAVE_HASHES_MAX, STAT_PATHS_MAX};
+use dfs_core::limits::{BATCH_ITEMS_MAX, HAVE_HASHES_MAX, REQUEST_EXTENTS_MAX, STAT_PATHS_MAX};
 use dfs_core::types::{
-    Ack, ChunkHash, DfsPath, DirVersion, FileVersion, Inode, Mac, Name, NodeId, ReadLevel,
-    ShardIndex, ShardTime, UploadId,
+    Ack, ChunkHash, ChunkId, ChunkRange, DfsPath, DirTag, FileInfo, FileVersion, GroupId, Inode,
+    Name, NodeId, PinId, Policy, ReadLevel, SessionId, ShardIndex, ShardTime, Xattrs,
 };
 use serde::{Deserialize, Serialize};
 
-/// A request from a client to a node, on `dfs-client/1`.
+/// A request from a client to a node, on `dfs-client/2`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ClientRequest {
     /// The first request on each connection. Returns identities, routes and size limits.
     Hello {
         version: String,
     },
-    /// A write: a `codec`-encoded `Request` of `dfs-shard`, for the shard that owns its paths. The
-    /// node sets the user from the client certificate.
+    /// A change, for the leader of the shard that owns its paths.
     Mutate {
-        shard: u64,
-        request: Bytes,
+        shard: GroupId,
+        mutation: Mutation,
+        /// For each range that [`Op::chunks`](crate::Op::chunks) returns, in order, a proof that
+        /// contains it. Proofs never enter the log, so a retry may carry fresh ones.
+        #[serde(deserialize_with = "codec::at_most::<_, _, REQUEST_EXTENTS_MAX>")]
+        proofs: Vec<Proof>,
         /// How many copies of each referenced chunk must be durable before the write is proposed.
         ack: Ack,
     },
@@ -50,19 +55,43 @@ pub enum ClientRequest {
         limit: u32,
         /// Include the attributes of each entry (`ls -l`).
         attrs: bool,
-        /// Respond with `NotModified` if the directory still has this version.
-        known: Option<DirVersion>,
+        /// Respond with `NotModified` if the directory still has this tag.
+        known: Option<DirTag>,
         level: ReadLevel,
     },
-    /// Returns the inline content or the chunks of a file version, one manifest page per request.
+    /// Opens file versions (`None`: the current one) for reading. The shard of the first path
+    /// serves them all, and stops early once its response is large.
     Resolve {
-        path: DfsPath,
-        version: Option<FileVersion>,
-        page: u32,
-        /// Pins the content across pages: the file must still have this inode and version.
-        pinned: Option<(Inode, FileVersion)>,
+        #[serde(deserialize_with = "codec::at_most::<_, _, BATCH_ITEMS_MAX>")]
+        files: Vec<(DfsPath, Option<FileVersion>)>,
         level: ReadLevel,
     },
+    /// Returns the page of a version that contains `offset`, with fresh proofs. Any node serves it.
+    /// Fails with `Reason::VersionExpired` if the page has been dropped.
+    Extents {
+        ticket: ReadTicket,
+        offset: u64,
+    },
+    /// Keeps a version's content for `PIN_TTL_MS` from now, or releases that hold. Any node serves
+    /// it.
+    Pin {
+        ticket: ReadTicket,
+        pin: PinId,
+        release: bool,
+    },
+    /// Exchanges a ticket, which may have expired, for a fresh one. Any node serves it.
+    RenewTicket(ReadTicket),
+    Xattrs {
+        path: DfsPath,
+        level: ReadLevel,
+    },
+    /// Returns the policies that apply to a path.
+    Policy {
+        path: DfsPath,
+        level: ReadLevel,
+    },
+    /// Returns the names of users and groups. Any node serves it.
+    Accounts,
     Versions {
         path: DfsPath,
         level: ReadLevel,
@@ -71,47 +100,37 @@ pub enum ClientRequest {
         path: DfsPath,
         level: ReadLevel,
     },
+    /// Returns the shard that now owns a directory, and the directory's path. Any node serves it.
+    /// Fails with `Reason::DirRemoved`.
+    FindDir {
+        origin: Origin,
+        dir: Inode,
+    },
     /// Returns a ticket for writing the chunks of an upload that this user has reserved.
-    UploadTicket {
-        parent: Inode,
-        upload: UploadId,
-    },
-    /// Returns a proof, to be presented to the owners, for each of these chunks that the user
-    /// already references.
-    Known {
-        parent: Inode,
-        upload: UploadId,
+    UploadTicket(UploadRef),
+    /// Returns a proof for each of these chunks that the user has stored in the shard, whether in a
+    /// file or in an upload.
+    Known(#[serde(deserialize_with = "codec::at_most::<_, _, HAVE_HASHES_MAX>")] Vec<ChunkId>),
+    /// Checks that as many owners as `ack` requires have each chunk, and keeps GC away from them
+    /// for a while. Any node accepts the request and queries the owners.
+    Confirm {
         #[serde(deserialize_with = "codec::at_most::<_, _, HAVE_HASHES_MAX>")]
-        hashes: Vec<ChunkHash>,
-    },
-    /// Checks that as many owners as `ack` requires have each chunk, and pins the chunks there.
-    /// Each hash comes with its proof. Any node accepts the request and queries the owners.
-    Pin {
-        ticket: Ticket,
-        #[serde(deserialize_with = "codec::at_most::<_, _, HAVE_HASHES_MAX>")]
-        hashes: Vec<(ChunkHash, Mac)>,
+        proofs: Vec<Proof>,
         ack: Ack,
     },
     /// Writes one chunk. The receiving node forwards it to the other owners while it arrives, so it
     /// is best sent to the first owner.
     PutChunk {
-        ticket: Ticket,
-        hash: ChunkHash,
+        ticket: WriteTicket,
+        chunk: ChunkId,
         len: u32,
         /// How many copies must be durable before the response.
         ack: Ack,
     },
+    /// Reads a valid range that `proof` contains.
     GetChunk {
-        ticket: Ticket,
-        hash: ChunkHash,
-        mac: Mac,
-        offset: u32,
-        len: u32,
-    },
-    Status,
-    Fsck {
-        path: DfsPath,
-        chunks: bool,
+        proof: Proof,
+        range: ChunkRange,
     },
     /// Purges deleted data. With `now`, does not wait for the grace period.
     Gc {
@@ -119,7 +138,7 @@ pub enum ClientRequest {
     },
     /// Returns the result of an earlier request, identified by session, slot and sequence number.
     OpStatus {
-        session: dfs_core::types::SessionId,
+        session: SessionId,
         slot: u16,
         seq: u64,
     },
@@ -132,27 +151,19 @@ pub enum ClientRequest {
     },
     /// A request that only administrators may send.
     Admin(AdminRequest),
-    /// Checks that as many owners as `ack` requires have the chunks sent for this upload, and pins
-    /// them there for a while. The response is [`ClientResponse::Pinned`].
-    Stored {
-        ticket: Ticket,
-        #[serde(deserialize_with = "codec::at_most::<_, _, HAVE_HASHES_MAX>")]
-        hashes: Vec<ChunkHash>,
-        ack: Ack,
-    },
-    /// [`ClientRequest::Status`] plus the health of the ring.
+    /// Returns the status of the cluster and the health of the ring.
     Overview,
     /// Addresses an encoded request that contains no path to a specific shard. Without this
     /// wrapper, such a request goes to the shard of `/`.
     ForShard {
-        shard: u64,
+        shard: GroupId,
         request: Bytes,
     },
     /// Renews the calling user's certificate. Carries a certificate signing request in DER.
     Renew {
         request: Bytes,
     },
-    /// Runs one part of [`ClientRequest::Fsck`], starting at the cursor of the previous response;
+    /// Runs one part of a consistency check, starting at the cursor of the previous response;
     /// `None`: the first part.
     FsckPart {
         path: DfsPath,
@@ -175,6 +186,8 @@ impl ClientRequest {
             | ClientRequest::StatMany { level, .. }
             | ClientRequest::List { level, .. }
             | ClientRequest::Resolve { level, .. }
+            | ClientRequest::Xattrs { level, .. }
+            | ClientRequest::Policy { level, .. }
             | ClientRequest::Versions { level, .. }
             | ClientRequest::Deleted { level, .. } => *level = new,
             _ => {}
@@ -191,6 +204,8 @@ impl ClientRequest {
             | ClientRequest::StatMany { level, .. }
             | ClientRequest::List { level, .. }
             | ClientRequest::Resolve { level, .. }
+            | ClientRequest::Xattrs { level, .. }
+            | ClientRequest::Policy { level, .. }
             | ClientRequest::Versions { level, .. }
             | ClientRequest::Deleted { level, .. } => match level {
                 ReadLevel::Since(since) => Some(*since),
@@ -206,46 +221,61 @@ impl ClientRequest {
 pub enum ClientResponse {
     Failed(Error),
     Hello(HelloResponse),
-    /// The encoded results (a `Vec` of the `OpResult` of `dfs-shard`) and the shard time.
     Mutated {
-        outcomes: Bytes,
+        /// One result per operation.
+        results: Vec<OpResult>,
         time: ShardTime,
         /// One write ticket for each upload that the request reserved, in order.
-        tickets: Vec<Ticket>,
+        tickets: Vec<WriteTicket>,
     },
     Stat(EntryInfo),
     StatMany(Vec<Result<EntryInfo, Error>>),
     List {
-        dir: DirVersion,
+        dir: DirTag,
         entries: Vec<(Name, EntryInfo)>,
         /// More entries follow the last one returned.
         more: bool,
     },
     NotModified,
-    Resolved(Resolved),
-    Versions(Vec<VersionInfo>),
+    /// The results for one or more of the first files of the request, in order.
+    Resolved(Vec<Result<Resolved, Error>>),
+    Extents(ExtentPage),
+    Pinned,
+    ReadTicket(ReadTicket),
+    Xattrs(Xattrs),
+    /// The directories from `/` down to the path that set any field, each with its own policy.
+    Policy(Vec<(DfsPath, Policy)>),
+    Accounts(Accounts),
+    /// Newest first; the first is the current version.
+    Versions(Vec<FileInfo>),
     Deleted(Vec<DeletedInfo>),
-    Ticket(Ticket),
-    /// In request order: a proof for each chunk that the user references.
-    Known(Vec<Option<Mac>>),
-    /// In request order: whether the chunk is stored and pinned.
-    Pinned(Vec<bool>),
-    /// The number of durable copies so far; more may follow.
+    Dir {
+        shard: GroupId,
+        path: DfsPath,
+    },
+    WriteTicket(WriteTicket),
+    /// The response to `Known` and `Confirm`, in request order: a fresh proof for each chunk that
+    /// passed.
+    Proofs(Vec<Option<Proof>>),
     PutChunk {
+        /// The number of durable copies so far; more may follow.
         copies: u32,
+        /// Covers the entire chunk.
+        proof: Proof,
     },
     /// Followed by exactly `len` raw bytes.
     Chunk {
         len: u32,
+        /// The BLAKE3 chaining values with which the client verifies the range against the chunk's
+        /// hash. Empty for an entire chunk.
+        outboard: Bytes,
     },
-    Status(StatusInfo),
-    Fsck(FsckReport),
     /// The number of deletions that remain to be purged.
     Gc {
         left: u64,
     },
     /// `None`: the shard has no record of the request.
-    OpStatus(Option<Bytes>),
+    OpStatus(Option<Vec<OpResult>>),
     Metrics(String),
     /// The owners of each chunk in request order, and the addresses of those nodes.
     Owners {

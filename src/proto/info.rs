@@ -1,80 +1,123 @@
 //! Response data of reads: entries, listings and status. Plain data. `cmd` builds its JSON output
 //! from these types and prints some unchanged, so their serialized field names must not change.
 
-use crate::ticket::Ticket;
+use crate::ticket::{Proof, ReadTicket};
 use bytes::Bytes;
 use dfs_core::types::{
-    ChunkHash, ClusterId, DirVersion, FileAttrs, GroupId, Inode, Kind, Mac, Name, NodeId,
-    RecursiveStats, ShardTime, WallTime,
+    Attrs, ChunkHash, ClusterId, ClusterIncarnation, DirTag, DirVersion, Extent, FileId, FileInfo,
+    Gid, GroupId, Kind, Name, NameRange, NodeId, RecursiveStats, ShardTime, Uid, Xattrs,
 };
 use serde::{Deserialize, Serialize};
 
-/// A file's inode and the attributes of one of its versions.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct FileInfo {
-    pub inode: Inode,
-    pub attrs: FileAttrs,
-}
-
-/// A directory's inode and attributes.
+/// The attributes of a directory.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DirInfo {
-    pub inode: Inode,
+    pub attrs: Attrs,
     pub version: DirVersion,
-    pub owner: String,
-    pub group: String,
-    pub mode: u16,
-    pub created: WallTime,
-    pub modified: WallTime,
     pub stats: RecursiveStats,
+}
+
+impl DirInfo {
+    /// Returns the validator of this state of the directory.
+    pub fn tag(&self) -> DirTag {
+        DirTag {
+            id: self.attrs.id,
+            version: self.version,
+        }
+    }
 }
 
 /// The file or directory that a name refers to.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum EntryInfo {
+    /// Anything that is not a directory.
     File(FileInfo),
     Dir(DirInfo),
-    /// An entry of a listing without attributes: only what the directory entry stores.
-    Bare {
-        inode: Inode,
-        kind: Kind,
-    },
+    /// An entry of a listing without attributes, or a mount point in any listing.
+    Bare { id: FileId, kind: Kind },
 }
 
 impl EntryInfo {
-    /// Returns whether the entry is a file or a directory.
+    /// Returns the type of the entry.
     pub fn kind(&self) -> Kind {
         match self {
-            EntryInfo::File(_) => Kind::File,
+            EntryInfo::File(file) => file.kind(),
             EntryInfo::Dir(_) => Kind::Dir,
             EntryInfo::Bare { kind, .. } => *kind,
         }
     }
+
+    /// Returns the identity of the entry.
+    pub fn id(&self) -> FileId {
+        match self {
+            EntryInfo::File(FileInfo { attrs, .. }) | EntryInfo::Dir(DirInfo { attrs, .. }) => {
+                attrs.id
+            }
+            EntryInfo::Bare { id, .. } => *id,
+        }
+    }
+
+    /// Returns the attributes, unless the entry is bare.
+    pub fn attrs(&self) -> Option<&Attrs> {
+        match self {
+            EntryInfo::File(FileInfo { attrs, .. }) | EntryInfo::Dir(DirInfo { attrs, .. }) => {
+                Some(attrs)
+            }
+            EntryInfo::Bare { .. } => None,
+        }
+    }
 }
 
-/// The location of a file version's content.
+/// A file version, with the start of its content and the right to read the rest.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Resolved {
     pub file: FileInfo,
-    /// The content itself, if it is inline.
-    pub inline: Option<Bytes>,
-    /// One page of the manifest (empty for inline content).
-    pub chunks: Vec<ChunkLocation>,
-    /// The ticket to present to the chunks' owners; it covers these chunks.
-    pub ticket: Option<Ticket>,
+    pub xattrs: Xattrs,
+    /// The first page. Inline content is one inline extent; an empty or special file has none.
+    pub first: ExtentPage,
+    /// `None` unless the content is paged.
+    pub ticket: Option<ReadTicket>,
+}
+
+/// Consecutive extents of a file version.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ExtentPage {
+    /// The offset in the file at which the first extent starts.
+    pub offset: u64,
+    pub extents: Vec<LocatedExtent>,
     /// Addresses of the owners.
     pub nodes: Vec<NodeAddress>,
 }
 
-/// One chunk of a manifest, with what a client needs to read it.
+/// An [`Extent`], with what a client needs to read it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ChunkLocation {
-    pub hash: ChunkHash,
-    pub len: u32,
-    /// Proves that the ticket covers this chunk.
-    pub mac: Mac,
-    /// Nodes that may have the chunk, in the order in which to try them.
-    pub owners: Vec<NodeId>,
+pub enum LocatedExtent {
+    Hole(u64),
+    Chunk {
+        /// Its `right` is the extent's range.
+        proof: Proof,
+        /// Nodes that may have the chunk, in the order in which to try them.
+        owners: Vec<NodeId>,
+    },
+    Inline(Bytes),
+}
+
+impl LocatedExtent {
+    /// Returns the extent itself.
+    pub fn extent(&self) -> Extent {
+        match self {
+            LocatedExtent::Hole(bytes) => Extent::Hole(*bytes),
+            LocatedExtent::Chunk { proof, .. } => Extent::Chunk(proof.right),
+            LocatedExtent::Inline(data) => Extent::Inline(data.clone()),
+        }
+    }
+}
+
+/// The names of all users and groups, in order of id.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Accounts {
+    pub users: Vec<(Uid, String)>,
+    pub groups: Vec<(Gid, String)>,
 }
 
 /// The network address of a node.
@@ -83,13 +126,6 @@ pub struct NodeAddress {
     pub node: NodeId,
     /// HOST:PORT.
     pub address: String,
-}
-
-/// One retained version of a file.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct VersionInfo {
-    pub attrs: FileAttrs,
-    pub current: bool,
 }
 
 /// A deleted entry that has not been purged yet.
@@ -107,25 +143,26 @@ pub struct DeletedInfo {
 pub struct HelloResponse {
     pub cluster: ClusterId,
     pub node: NodeId,
-    /// The caller's user name as the node sees it.
-    pub user: String,
+    pub incarnation: ClusterIncarnation,
+    /// The caller's user and primary group, each with its name.
+    pub user: (Uid, String),
+    pub group: (Gid, String),
+    /// Whether the caller is an administrator.
+    pub admin: bool,
     /// The dfs version that the node runs.
     pub version: String,
     pub routes: Vec<RouteInfo>,
     /// Addresses of the nodes in the routes, and of other nodes up to
     /// `limits::ADVERTISED_NODES_MAX`.
     pub nodes: Vec<NodeAddress>,
-    /// Content up to this many bytes is stored inline.
-    pub inline_bytes: u64,
-    pub chunk_bytes: u64,
-    /// How long deleted entries can be restored, in milliseconds of shard time.
-    pub grace_ms: u64,
 }
 
 /// The shard that owns a prefix, and its current time, for sessions that start using it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RouteInfo {
     pub prefix: String,
+    /// The shard's part of the directory at `prefix`; `None`: all of it, as always in this build.
+    pub names: Option<NameRange>,
     pub shard: GroupId,
     pub leader: Option<NodeId>,
     /// [`ShardTime::UNKNOWN`] if the responding node has no replica.

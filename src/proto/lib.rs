@@ -13,6 +13,7 @@
 //! | module | contents |
 //! |---|---|
 //! | `client`, `admin` | the requests of users and administrators, and their responses |
+//! | `op`, `reply` | the changes of the namespace, and their results |
 //! | `info`, `ticket` | the data in those responses, and the tickets for chunk access |
 //! | `peer`, `heartbeat` | the messages between nodes |
 //! | [`call`] | a typed call for each request between nodes |
@@ -24,7 +25,9 @@ mod client;
 mod heartbeat;
 mod info;
 mod join;
+mod op;
 mod peer;
+mod reply;
 mod ticket;
 
 pub use admin::{
@@ -37,13 +40,18 @@ pub use heartbeat::{
     ReplicaReport,
 };
 pub use info::{
-    ChunkLocation, DeletedInfo, DirInfo, EntryInfo, FileInfo, FsckCursor, FsckPart, FsckReport,
-    GroupInfo, HelloResponse, NodeAddress, NodeStatusInfo, Overview, Resolved, RingHealth,
-    RouteInfo, StatusInfo, VersionInfo,
+    Accounts, DeletedInfo, DirInfo, EntryInfo, ExtentPage, FsckCursor, FsckPart, FsckReport,
+    GroupInfo, HelloResponse, LocatedExtent, NodeAddress, NodeStatusInfo, Overview, Resolved,
+    RingHealth, RouteInfo, StatusInfo,
 };
 pub use join::{JoinKind, JoinRequest, JoinResponse, Joined, REQUEST_BYTES_MAX};
+pub use op::{
+    AttrChanges, Body, Data, Edit, EntryRef, ModeChange, Mutation, Op, Removal, Staged, Target,
+    UploadRef, Write, XattrChange,
+};
 pub use peer::{
     CheckedChunks, CheckedRecords, ChunkCheck, ClusterView, LogEnd, NodeInfo, NodeState,
     PeerRequest, PeerResponse, REMOVED, RaftMessage, RingEpoch, RingMember,
 };
-pub use ticket::{Ticket, TicketRight};
+pub use reply::{Effect, OpOutput, OpResult, Origin, Rejection, is_rejected, was_redirected};
+pub use ticket::{Proof, ReadTicket, Signed, VersionRef, WriteTicket};

@@ -15,7 +15,7 @@ use serde::{Serialize, de::DeserializeOwned};
 use std::cell::RefCell;
 
 /// Format version of everything that this build writes.
-pub const FORMAT: u8 = 1;
+pub const FORMAT: u8 = 2;
 
 /// The scratch buffer is freed instead of reused if it grows beyond this size.
 const SCRATCH_BYTES_MAX: usize = 64 << 10;

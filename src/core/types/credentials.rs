@@ -3,7 +3,7 @@
 //! field.
 
 use crate::error::{Code, Error, Result};
-use crate::types::ids::{ClusterId, WallTime};
+use crate::values::{ClusterId, WallTime};
 use crate::types::subject::Subject;
 use std::fmt;
 use x509_parser::prelude::{FromDer, X509Certificate};

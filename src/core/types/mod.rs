@@ -1,23 +1,15 @@
 //! Shared value types: ids, names, paths, times and attributes. Values are valid by construction.
-//! Used by all layers; depends only on `error` and `limits`.
 //!
-//! `ids` has the newtypes, `path` names and paths, and `attrs` attributes and preconditions.
-//! `subject` and `credentials` describe certificates.
+//! `path` has names and paths, and `dir` what only directories have. `subject` and `credentials`
+//! describe certificates. The other types are defined in the folder `values`.
 
-mod attrs;
 mod credentials;
-mod ids;
+mod dir;
 mod path;
 mod subject;
 
-pub use attrs::{
-    Ack, Content, FileAttrs, Kind, Precondition, ReadLevel, RecursiveStats, Replacement, ShardIndex,
-};
+pub use crate::values::*;
 pub use credentials::{CertificateInfo, Credentials, cluster_of, valid_from};
-pub use ids::{
-    CaPin, ChunkHash, ClusterId, ContentId, DirVersion, Epoch, FileVersion, GroupId, Inode,
-    Keyspace, LogIndex, Mac, NodeId, OpSeq, ReplicaId, Revision, SessionId, SessionSlot, ShardTime,
-    TxnId, UploadId, WallTime,
-};
+pub use dir::{DirOrigin, DirTag, NameRange, RecursiveStats};
 pub use path::{DfsPath, Name};
 pub use subject::{Subject, SubjectKind};

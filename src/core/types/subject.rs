@@ -3,7 +3,7 @@
 
 use crate::error::{Error, Result};
 use crate::limits::USER_NAME_BYTES_MAX;
-use crate::types::ids::NodeId;
+use crate::values::NodeId;
 use std::fmt;
 
 /// The node or user that a certificate identifies.

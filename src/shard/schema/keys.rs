@@ -1,77 +1,80 @@
 //! Pure: the key layout of all tables. A key starts with one table byte. Numbers are big-endian, so
-//! that byte order equals numeric order. The store prepends the keyspace.
+//! that byte order equals numeric order. The store prepends the keyspace. The values are the types
+//! of [`records`](crate::schema::records).
 //!
-//! | byte | table | key | value | found from | after a split |
-//! |---|---|---|---|---|---|
-//! | 01 | header | | [`Header`] | the shard | each shard has its own |
-//! | 02 | entries | parent inode u64, name | [`Entry`] | path | follows the parent |
-//! | 03 | directories | inode u64 | [`DirRecord`] | entry | follows the inode |
-//! | 04 | inline data | inode u64, content u64 | bytes | entry | follows the inode |
-//! | 05 | versions | inode u64, version u64 | [`OldVersion`] | entry | follows the inode |
-//! | 06 | manifests | inode u64, content u64, page u32 | [`ManifestPage`] | entry | follows the inode |
-//! | 07 | references | chunk hash 32 bytes, inode u64, content u64 | [`Reference`] | manifest | follows the inode |
-//! | 08 | uploads | parent inode u64, upload id 16 bytes | [`Upload`] | directory | follows the parent |
-//! | 0a | deleted | former parent inode u64, revision u64 | [`Deleted`] | directory | follows the former parent |
-//! | 0c | session slots | session 16 bytes, slot u16 | [`SessionSlotRow`] | request | copied to both |
-//! | 0d | session slots by age | minute of shard time u64, session 16 bytes, slot u16 | empty | header's horizon | copied to both |
-//! | 0e | changes | revision u64 | [`ChangeRow`] | revision | stays in the parent shard; the child starts empty |
-//! | 11 | transactions | transaction u64 | [`Transaction`] | maintenance | the child starts empty |
-//! | 12 | parent link | | [`ParentLink`] | | each shard has its own |
-//! | 13 | child shards | group u64 | [`ChildShard`] | | each shard has its own |
-//! | 14 | unreconciled | | empty | | the child has one |
-//! | 15 | intents | parent inode u64, name; 0u64 for the entire shard | transaction u64 | path | the child starts empty |
-//! | 16 | shards to destroy | group u64; 0: a child shard once existed | shard time | maintenance | each shard has its own |
-//! | 17 | evicted slots | hour of shard time u64, block u16 | Bloom filter block, 256 bytes | session slot | copied to both |
+//! # Tree tables (02 to 3f)
+//! | byte | table | key | value | reached from |
+//! |---|---|---|---|---|
+//! | 02 | entries | directory u64, name | `Entry` | its directory |
+//! | 03 | directories | inode u64 | `DirRecord` | its entry |
+//! | 04 | blobs | blob u64 | inline content, `PageIndex` or `Xattrs` | its owner |
+//! | 05 | versions | inode u64, version u64 | `OldVersion` | the file's entry |
+//! | 06 | pages | page u64 | `Page` | its owner |
+//! | 07 | references | chunk hash, redundancy 2 bytes, page u64 | `Reference` | the page |
+//! | 08 | uploads | directory u64, name, 00, upload id | `Upload` | its directory |
+//! | 09 | trash | directory u64, name, 00, inverted sequence u64 | `Deleted` | its directory |
+//! | 0a | released | shard's root u64, shard time u64, number u64 | `Released` | the shard's root |
+//! | 0b | leases (reserved) | directory u64, name, 00, holder | | its directory |
 //!
-//! A Raft snapshot copies all tables, and removing a replica removes all of them. Tables below 0c
-//! are tree tables. A split leaves their records in place, so a shard may share a keyspace with
-//! other shards. Therefore code that must be deterministic across replicas never scans an entire
-//! tree table, and it trusts an inode from a request only if that inode is reachable from the
-//! shard's root. Bytes 09 (locks), 0b (history) and 10 (released references) are reserved for
-//! future tables.
+//! A split leaves these records in place, so a shard may share a keyspace with other shards.
+//! Therefore code that must be deterministic across replicas never scans an entire tree table, and
+//! it trusts an id from a request only if that id is reachable from the shard's root. What is
+//! reachable is defined in one place, [`subtree`](crate::state::subtree).
 //!
-//! [`ParentLink`]: crate::schema::records::ParentLink
-//! [`ChildShard`]: crate::schema::records::ChildShard
-//! [`Header`]: crate::schema::records::Header
-//! [`Entry`]: crate::schema::records::Entry
-//! [`DirRecord`]: crate::schema::records::DirRecord
-//! [`OldVersion`]: crate::schema::records::OldVersion
-//! [`ManifestPage`]: crate::schema::records::ManifestPage
-//! [`Reference`]: crate::schema::records::Reference
-//! [`Upload`]: crate::schema::records::Upload
-//! [`Deleted`]: crate::schema::records::Deleted
-//! [`SessionSlotRow`]: crate::schema::records::SessionSlotRow
-//! [`ChangeRow`]: crate::schema::records::ChangeRow
-//! [`Transaction`]: crate::schema::txn_record::Transaction
+//! The rows of a directory start with (directory, name), so they can be found by name and divided
+//! by name range. The parts of a multipart upload will append a part number to the upload's key.
+//!
+//! # Tables of one shard
+//! | byte | table | key | value | after a split |
+//! |---|---|---|---|---|
+//! | 01 | header | | `Header` | each shard has its own |
+//! | 40 | session slots | session, slot u16 | `SessionSlotRow` | copied |
+//! | 41 | session slots by age | minute u64, session, slot u16 | empty | copied |
+//! | 42 | evicted slots | hour u64, block u16 | Bloom filter block | copied |
+//! | 43 | changes | revision u64 | `ChangeRow` | stays in the parent |
+//! | 44 | transactions | transaction u64 | `Transaction` | stays in the parent |
+//! | 45 | intents | directory u64, name, 00; 0u64: the shard | transaction | stays in the parent |
+//! | 46 | parent link | | `ParentLink` | each shard has its own |
+//! | 47 | child shards | group u64 | `ChildShard` | follows the mount point |
+//! | 48 | unreconciled | | empty | the child has one |
+//! | 49 | shards to destroy | group u64 | shard time | stays in the parent |
+//! | 4a | splits | revision u64 | the new shard | stays in the parent |
+//! | 4b | pins | inode u64, version u64, pin id | `Pin` | copied |
 
 use crate::schema::reject::corrupt_record;
 use bytes::Bytes;
 use dfs_core::error::Result;
 use dfs_core::types::{
-    ChunkHash, ContentId, FileVersion, GroupId, Inode, Name, Revision, SessionId, SessionSlot,
-    TxnId, UploadId,
+    BlobId, ChunkHash, ChunkId, FileVersion, GroupId, Inode, Name, PageId, PinId, Revision,
+    SessionId, SessionSlot, ShardTime, TxnId, UploadId,
 };
 
-// The table bytes. The table at the top of this file describes each one.
+// The table bytes. The tables at the top of this file describe each one.
 pub const HEADER: u8 = 0x01;
 pub const ENTRIES: u8 = 0x02;
 pub const DIRS: u8 = 0x03;
-pub const INLINE: u8 = 0x04;
+pub const BLOBS: u8 = 0x04;
 pub const VERSIONS: u8 = 0x05;
-pub const MANIFESTS: u8 = 0x06;
+pub const PAGES: u8 = 0x06;
 pub const REFERENCES: u8 = 0x07;
 pub const UPLOADS: u8 = 0x08;
-pub const DELETED: u8 = 0x0a;
-pub const SESSION_SLOTS: u8 = 0x0c;
-pub const SESSION_SLOTS_BY_AGE: u8 = 0x0d;
-pub const CHANGES: u8 = 0x0e;
-pub const TRANSACTIONS: u8 = 0x11;
-pub const PARENT_LINK: u8 = 0x12;
-pub const CHILD_SHARDS: u8 = 0x13;
-pub const UNRECONCILED: u8 = 0x14;
-pub const INTENTS: u8 = 0x15;
-pub const TO_DESTROY: u8 = 0x16;
-pub const EVICTED: u8 = 0x17;
+pub const DELETED: u8 = 0x09;
+pub const RELEASED: u8 = 0x0a;
+pub const SESSION_SLOTS: u8 = 0x40;
+pub const SESSION_SLOTS_BY_AGE: u8 = 0x41;
+pub const EVICTED: u8 = 0x42;
+pub const CHANGES: u8 = 0x43;
+pub const TRANSACTIONS: u8 = 0x44;
+pub const INTENTS: u8 = 0x45;
+pub const PARENT_LINK: u8 = 0x46;
+pub const CHILD_SHARDS: u8 = 0x47;
+pub const UNRECONCILED: u8 = 0x48;
+pub const TO_DESTROY: u8 = 0x49;
+pub const SPLITS: u8 = 0x4a;
+pub const PINS: u8 = 0x4b;
+
+/// Length of a table byte followed by one number.
+const NUMBERED_BYTES: usize = 9;
 
 fn build(table: u8, parts: &[&[u8]]) -> Bytes {
     let mut key = Vec::with_capacity(1 + parts.iter().map(|part| part.len()).sum::<usize>());
@@ -80,107 +83,87 @@ fn build(table: u8, parts: &[&[u8]]) -> Bytes {
     key.into()
 }
 
+fn numbered(table: u8, number: u64) -> Bytes {
+    build(table, &[&number.to_be_bytes()])
+}
+
+fn named(table: u8, dir: Inode, name: &Name, suffix: &[u8]) -> Bytes {
+    let name = name.as_str().as_bytes();
+    build(table, &[&dir.0.to_be_bytes(), name, &[0], suffix])
+}
+
+/// Returns the prefix of a table; [`after`] gives the end of the range.
+pub fn table(table: u8) -> Bytes {
+    build(table, &[])
+}
+
+/// Returns the prefix of the rows that a directory or file has in a table.
+pub fn rows_of(table: u8, inode: Inode) -> Bytes {
+    numbered(table, inode.0)
+}
+
 /// Returns the key of the shard's header.
 pub fn header() -> Bytes {
-    build(HEADER, &[])
+    table(HEADER)
 }
 
 /// Returns the key of a directory entry.
-pub fn entry(parent: Inode, name: &Name) -> Bytes {
-    build(
-        ENTRIES,
-        &[&parent.0.to_be_bytes(), name.as_str().as_bytes()],
-    )
-}
-
-/// Returns the prefix of a directory's entries; [`after`] gives the end of the range.
-pub fn entries_of(parent: Inode) -> Bytes {
-    build(ENTRIES, &[&parent.0.to_be_bytes()])
+pub fn entry(dir: Inode, name: &Name) -> Bytes {
+    build(ENTRIES, &[&dir.0.to_be_bytes(), name.as_str().as_bytes()])
 }
 
 /// Returns the key of a directory's record.
 pub fn dir(inode: Inode) -> Bytes {
-    build(DIRS, &[&inode.0.to_be_bytes()])
+    numbered(DIRS, inode.0)
 }
 
-/// Returns the key of a content's inline data.
-pub fn inline(inode: Inode, content: ContentId) -> Bytes {
-    build(INLINE, &[&inode.0.to_be_bytes(), &content.0.to_be_bytes()])
+/// Returns the key of inline content, a page index or a set of extended attributes.
+pub fn blob(id: BlobId) -> Bytes {
+    numbered(BLOBS, id.0)
 }
 
 /// Returns the key of an old version of a file.
 pub fn version(inode: Inode, version: FileVersion) -> Bytes {
-    build(
-        VERSIONS,
-        &[&inode.0.to_be_bytes(), &version.0.to_be_bytes()],
-    )
+    build(VERSIONS, &[&inode.0.to_be_bytes(), &version.0.to_be_bytes()])
 }
 
-/// Returns the prefix of a file's old versions.
-pub fn versions_of(inode: Inode) -> Bytes {
-    build(VERSIONS, &[&inode.0.to_be_bytes()])
+/// Returns the key of a page of extents.
+pub fn page(id: PageId) -> Bytes {
+    numbered(PAGES, id.0)
 }
 
-/// Returns the key of one page of a content's manifest.
-pub fn manifest(inode: Inode, content: ContentId, page: u32) -> Bytes {
-    build(
-        MANIFESTS,
-        &[
-            &inode.0.to_be_bytes(),
-            &content.0.to_be_bytes(),
-            &page.to_be_bytes(),
-        ],
-    )
+/// Returns the key of a page's reference to a chunk.
+pub fn reference(chunk: &ChunkId, page: PageId) -> Bytes {
+    let redundancy = [chunk.redundancy.data, chunk.redundancy.parity];
+    build(REFERENCES, &[&chunk.hash.0, &redundancy, &page.0.to_be_bytes()])
 }
 
-/// Returns the prefix of a content's manifest pages.
-pub fn manifest_of(inode: Inode, content: ContentId) -> Bytes {
-    build(
-        MANIFESTS,
-        &[&inode.0.to_be_bytes(), &content.0.to_be_bytes()],
-    )
-}
-
-/// Returns the key of a content's reference to a chunk.
-pub fn reference(chunk: &ChunkHash, inode: Inode, content: ContentId) -> Bytes {
-    build(
-        REFERENCES,
-        &[&chunk.0, &inode.0.to_be_bytes(), &content.0.to_be_bytes()],
-    )
-}
-
-/// Returns the prefix of all references to a chunk.
+/// Returns the prefix of all references to a chunk, at any redundancy.
 pub fn references_of(chunk: &ChunkHash) -> Bytes {
     build(REFERENCES, &[&chunk.0])
 }
 
-/// Parses the chunk hash from a reference's key.
-pub fn chunk_of_reference(key: &[u8]) -> Option<ChunkHash> {
-    let hash = key.get(1..33)?;
-    Some(ChunkHash(hash.try_into().ok()?))
-}
-
 /// Returns the key of an upload's reservation.
-pub fn upload(parent: Inode, upload: UploadId) -> Bytes {
-    build(UPLOADS, &[&parent.0.to_be_bytes(), &upload.0])
+pub fn upload(dir: Inode, name: &Name, upload: UploadId) -> Bytes {
+    named(UPLOADS, dir, name, &upload.0)
 }
 
-/// Returns the prefix of a directory's uploads.
-pub fn uploads_of(parent: Inode) -> Bytes {
-    build(UPLOADS, &[&parent.0.to_be_bytes()])
+/// Returns the key of a removed entry. `sequence` is from `Header::next_deletion`; it is inverted,
+/// so that the newest deletion of a name comes first.
+pub fn deleted(dir: Inode, name: &Name, sequence: u64) -> Bytes {
+    named(DELETED, dir, name, &(!sequence).to_be_bytes())
 }
 
-/// Returns the key of the deletion that a revision made in a directory.
-pub fn deleted(parent: Inode, revision: Revision) -> Bytes {
-    build(
-        DELETED,
-        &[&parent.0.to_be_bytes(), &revision.0.to_be_bytes()],
-    )
+/// Returns the prefix of the deletions of one name.
+pub fn deletions_of(dir: Inode, name: &Name) -> Bytes {
+    named(DELETED, dir, name, &[])
 }
 
-/// Returns the prefix of a directory's deletions.
-pub fn deleted_of(parent: Inode) -> Bytes {
-    build(DELETED, &[&parent.0.to_be_bytes()])
+/// Returns the key of content that the shard with this root released at a time. `number` makes the
+/// key unique.
+pub fn released(root: Inode, at: ShardTime, number: u64) -> Bytes {
+    let (root, at) = (root.0.to_be_bytes(), at.0.to_be_bytes());
+    build(RELEASED, &[&root, &at, &number.to_be_bytes()])
 }
 
 /// Returns the key of a session slot's row.
@@ -188,67 +171,10 @@ pub fn session_slot(session: SessionId, slot: SessionSlot) -> Bytes {
     build(SESSION_SLOTS, &[&session.0, &slot.0.to_be_bytes()])
 }
 
-/// Parses the session and slot from a session slot's key.
-pub fn session_slot_of(key: &[u8]) -> Option<(SessionId, SessionSlot)> {
-    let (session, slot) = key.get(1..)?.split_first_chunk()?;
-    let slot = u16::from_be_bytes(slot.try_into().ok()?);
-    Some((SessionId(*session), SessionSlot(slot)))
-}
-
 /// Returns a session slot's key in the age index; `minute` is that of its last use.
 pub fn session_slot_by_age(minute: u64, session: SessionId, slot: SessionSlot) -> Bytes {
-    build(
-        SESSION_SLOTS_BY_AGE,
-        &[&minute.to_be_bytes(), &session.0, &slot.0.to_be_bytes()],
-    )
-}
-
-/// Returns the key of a revision's change row.
-pub fn change(revision: Revision) -> Bytes {
-    build(CHANGES, &[&revision.0.to_be_bytes()])
-}
-
-/// Returns the key of the record that says where the shard is mounted.
-pub fn parent_link() -> Bytes {
-    build(PARENT_LINK, &[])
-}
-
-/// Returns the key of the marker that a shard has from its split until it is reconciled.
-pub fn unreconciled() -> Bytes {
-    build(UNRECONCILED, &[])
-}
-
-/// Returns the key of a child shard's row.
-pub fn child_shard(shard: GroupId) -> Bytes {
-    build(CHILD_SHARDS, &[&shard.0.to_be_bytes()])
-}
-
-/// Returns the key of a transaction record.
-pub fn transaction(txn: TxnId) -> Bytes {
-    build(TRANSACTIONS, &[&txn.0.to_be_bytes()])
-}
-
-/// Returns the key of the intent on a name.
-pub fn intent(parent: Inode, name: &Name) -> Bytes {
-    build(
-        INTENTS,
-        &[&parent.0.to_be_bytes(), name.as_str().as_bytes()],
-    )
-}
-
-/// Returns the prefix of a directory's intents; [`after`] gives the end of the range.
-pub fn intents_of(parent: Inode) -> Bytes {
-    build(INTENTS, &[&parent.0.to_be_bytes()])
-}
-
-/// Returns the key of the intent that freezes the entire shard. No directory has inode 0.
-pub fn freeze_intent() -> Bytes {
-    build(INTENTS, &[&0u64.to_be_bytes()])
-}
-
-/// Returns the key that marks a child shard for destruction.
-pub fn to_destroy(shard: GroupId) -> Bytes {
-    build(TO_DESTROY, &[&shard.0.to_be_bytes()])
+    let (minute, slot) = (minute.to_be_bytes(), slot.0.to_be_bytes());
+    build(SESSION_SLOTS_BY_AGE, &[&minute, &session.0, &slot])
 }
 
 /// Returns the key of one block of an hour's filter of evicted session slots.
@@ -256,9 +182,54 @@ pub fn evicted(hour: u64, block: u16) -> Bytes {
     build(EVICTED, &[&hour.to_be_bytes(), &block.to_be_bytes()])
 }
 
-/// Returns the prefix of a table; [`after`] gives the end of the range.
-pub fn table(table: u8) -> Bytes {
-    build(table, &[])
+/// Returns the key of a revision's change row.
+pub fn change(revision: Revision) -> Bytes {
+    numbered(CHANGES, revision.0)
+}
+
+/// Returns the key of a transaction record.
+pub fn transaction(txn: TxnId) -> Bytes {
+    numbered(TRANSACTIONS, txn.0)
+}
+
+/// Returns the key of the intent on a name.
+pub fn intent(dir: Inode, name: &Name) -> Bytes {
+    named(INTENTS, dir, name, &[])
+}
+
+/// Returns the key of the intent that freezes the entire shard. No directory has inode 0.
+pub fn freeze_intent() -> Bytes {
+    numbered(INTENTS, 0)
+}
+
+/// Returns the key of the record that says where the shard is mounted.
+pub fn parent_link() -> Bytes {
+    table(PARENT_LINK)
+}
+
+/// Returns the key of a child shard's row.
+pub fn child_shard(shard: GroupId) -> Bytes {
+    numbered(CHILD_SHARDS, shard.0)
+}
+
+/// Returns the key of the marker that a shard has from its split until it is reconciled.
+pub fn unreconciled() -> Bytes {
+    table(UNRECONCILED)
+}
+
+/// Returns the key that marks a child shard for destruction.
+pub fn to_destroy(shard: GroupId) -> Bytes {
+    numbered(TO_DESTROY, shard.0)
+}
+
+/// Returns the key that names the shard which a revision split off.
+pub fn split(revision: Revision) -> Bytes {
+    numbered(SPLITS, revision.0)
+}
+
+/// Returns the key of one reader's pin on a file version.
+pub fn pin(inode: Inode, version: FileVersion, pin: PinId) -> Bytes {
+    build(PINS, &[&inode.0.to_be_bytes(), &version.0.to_be_bytes(), &pin.0])
 }
 
 /// Returns the first key after all keys with this prefix, or `None` if there is none.
@@ -269,40 +240,48 @@ pub fn after(prefix: &[u8]) -> Option<Bytes> {
     Some(key.into())
 }
 
+/// Returns the smallest key that is greater than this one.
+pub fn successor(key: &[u8]) -> Bytes {
+    [key, &[0]].concat().into()
+}
+
 /// Reads the big-endian number at offset `at` of a key.
 pub fn number_at(key: &[u8], at: usize) -> Option<u64> {
-    Some(u64::from_be_bytes(
-        key.get(at..at.checked_add(8)?)?.try_into().ok()?,
-    ))
+    let bytes = key.get(at..at.checked_add(8)?)?;
+    Some(u64::from_be_bytes(bytes.try_into().ok()?))
 }
 
-/// Parses the name at the end of an entry's key.
-pub fn entry_name(key: &[u8]) -> Option<Name> {
-    Name::parse(std::str::from_utf8(key.get(9..)?).ok()?).ok()
+/// Parses the inode that follows the table byte.
+///
+/// # Errors
+/// `corrupt` if the key is too short.
+pub fn inode_of(key: &[u8]) -> Result<Inode> {
+    let inode = number_at(key, 1).map(Inode);
+    inode.ok_or_else(|| corrupt_record("a key is too short for an inode"))
 }
 
-/// Parses the former parent and the revision from a deletion's key.
-pub(crate) fn parse_deleted_key(key: &[u8]) -> Result<(Inode, Revision)> {
-    match (number_at(key, 1), number_at(key, 9)) {
-        (Some(parent), Some(revision)) => Ok((Inode(parent), Revision(revision))),
-        _ => Err(corrupt_record("a key of `deleted` is too short")),
-    }
+/// Parses the name from the key of an entry, upload, deletion or intent.
+///
+/// # Errors
+/// `corrupt` if the key has no valid name.
+pub fn name_of(key: &[u8]) -> Result<Name> {
+    let parse = || {
+        let name = key.get(NUMBERED_BYTES..)?.split(|byte| *byte == 0).next()?;
+        Name::parse(std::str::from_utf8(name).ok()?).ok()
+    };
+    parse().ok_or_else(|| corrupt_record("a key has no valid name"))
 }
 
-/// Parses the parent inode and upload id from an upload's key.
-pub(crate) fn parse_upload_key(key: &[u8]) -> Result<(Inode, UploadId)> {
-    let parent = number_at(key, 1).map(Inode);
-    let id = key.get(9..).and_then(|id| id.try_into().ok()).map(UploadId);
-    match (parent, id) {
-        (Some(parent), Some(id)) => Ok((parent, id)),
-        _ => Err(corrupt_record("a key of `uploads` has the wrong length")),
-    }
+/// Parses the chunk hash from a reference's key.
+pub fn chunk_of_reference(key: &[u8]) -> Option<ChunkHash> {
+    Some(ChunkHash(key.get(1..33)?.try_into().ok()?))
 }
 
-/// Parses the directory from an intent's key.
-pub(crate) fn intent_parent(key: &[u8]) -> Result<Inode> {
-    let parent = number_at(key, 1).map(Inode);
-    parent.ok_or_else(|| corrupt_record("the key of an intent is too short"))
+/// Parses the session and slot from a session slot's key.
+pub fn session_slot_of(key: &[u8]) -> Option<(SessionId, SessionSlot)> {
+    let (session, slot) = key.get(1..)?.split_first_chunk()?;
+    let slot = u16::from_be_bytes(slot.try_into().ok()?);
+    Some((SessionId(*session), SessionSlot(slot)))
 }
 
 #[cfg(test)]
@@ -331,6 +310,6 @@ mod tests {
     fn longest_key_fits_lmdb() {
         let name = Name::parse(&"x".repeat(255)).unwrap();
         // LMDB's limit is 511 bytes; the keyspace prefix adds 4.
-        assert!(entry(Inode(u64::MAX), &name).len() + 4 <= 511);
+        assert!(upload(Inode(u64::MAX), &name, UploadId([0; 16])).len() + 4 <= 511);
     }
 }

@@ -1,51 +1,92 @@
 //! Pure: the record types that a shard stores. They are encoded with postcard after the codec's
 //! version byte. Golden bytes of each type are in `testdata/golden/`.
 
-use crate::schema::op::{ChunkRef, OpResult, Settings};
 use dfs_core::error::Result;
 use dfs_core::types::{
-    ContentId, DirVersion, FileAttrs, FileVersion, GroupId, Inode, Name, OpSeq, Precondition,
-    RecursiveStats, Revision, ShardTime, UploadId, WallTime,
+    Attrs, BlobId, ClusterIncarnation, DirOrigin, DirVersion, Extensions, Extent, FileId, FileInfo,
+    FileVersion, Gid, GroupId, Inode, Kind, Name, NameRange, OpSeq, PageId, PageRef, Pages, Policy,
+    Quota, RecursiveStats, Revision, ShardTime, Timestamp, TxnId, Uid,
 };
+use dfs_proto::OpResult;
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeMap;
+
+/// The highest state machine version that this build implements.
+///
+/// All replicas must apply a log entry in the same way, whatever build they run. So a change to
+/// `apply` raises this constant and the package version, and takes effect only if
+/// [`Header::state_machine`] has reached it. The leader raises that through the log once all nodes
+/// support it.
+pub const STATE_MACHINE_VERSION: u32 = 1;
 
 /// The shard's own state. One record, changed by every command.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Header {
     pub group: GroupId,
-    /// State machine version, which limits what `apply` may do. A command raises it once all
-    /// members support the new version.
+    /// See [`STATE_MACHINE_VERSION`].
     pub state_machine: u32,
+    pub incarnation: ClusterIncarnation,
     /// The shard's root directory.
     pub root: Inode,
+    /// The shard's part of that directory; `None`: all of it, as always in this build.
+    pub names: Option<NameRange>,
     pub time: ShardTime,
     /// Revision of the newest change.
     pub revision: Revision,
-    /// The inodes that this shard may still allocate: `next_inode..end_inode`.
-    pub next_inode: Inode,
-    pub end_inode: Inode,
-    /// The next content id, greater than every id in the shard.
-    pub next_content: ContentId,
+    /// The unused numbers for inodes, pages, blobs and transactions.
+    pub ids: IdRange,
+    /// The range that follows `ids`. The leader requests it when `ids` is half used.
+    pub next_ids: Option<IdRange>,
+    /// The sequence number of the next trash row.
+    pub next_deletion: u64,
+    /// The highest fencing token issued. This build issues none.
+    pub fence: u64,
     /// If a session first contacted this shard before this time and its slot has no row, the
     /// outcome of its request is unknown.
     pub session_horizon: ShardTime,
     /// Number of session slot rows.
     pub session_slots: u64,
+    /// Number of pin rows.
+    pub pins: u64,
+    /// Content released before this time is kept only for `RELEASE_DELAY_MIN_MS`. Set by
+    /// `dfs gc --now`.
+    pub release_early_before: ShardTime,
     /// Change rows up to and including this revision are trimmed. 0: none are.
     pub changes_trimmed: Revision,
     /// Total size of the change rows' values.
     pub changes_bytes: u64,
     /// Number of deletions that are not purged yet.
     pub deletions: u64,
-    /// Wrapping sum of the hashes of all records that belong to files: inline data, versions,
-    /// manifests and references.
+    /// Wrapping sum of the hashes of all blobs, versions, pages, references and released rows.
     pub content_checksum: u64,
-    /// `MaintenanceTask::Purge` resumes after this deletion row. (0, 0): at the first row.
-    pub purge_cursor: (Inode, Revision),
-    /// `MaintenanceTask::ExpireUploads` resumes after this upload row.
-    pub upload_cursor: (Inode, UploadId),
-    pub settings: Settings,
+    pub extensions: Extensions,
+}
+
+/// Numbers that the root group has given to one shard: `next..end`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct IdRange {
+    pub next: u64,
+    pub end: u64,
+}
+
+/// The attributes of a directory that affect everything below it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Inherited {
+    pub uid: Uid,
+    pub gid: Gid,
+    pub mode: u16,
+    pub policy: Policy,
+    pub quota: Quota,
+}
+
+/// One component of the path to a directory.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PathStep {
+    /// The directory that contains `name`. With it, a shard knows the policy and the permissions of
+    /// all its ancestors without asking another shard.
+    pub within: Inherited,
+    pub name: Name,
+    /// The directory that `name` refers to.
+    pub inode: Inode,
 }
 
 /// Where a child shard is mounted. The shard of `/` has no such record.
@@ -53,14 +94,14 @@ pub struct Header {
 pub struct ParentLink {
     /// The shard that holds the mount point.
     pub parent: GroupId,
-    /// The ancestor path from `/` (exclusive) down to the shard's own root.
-    pub dirs: Vec<(Inode, Name)>,
+    /// The path from `/` down to the shard's own root.
+    pub dirs: Vec<PathStep>,
 }
 
 impl ParentLink {
     /// Returns the path of the shard's root.
     pub fn prefix(&self) -> String {
-        let names = self.dirs.iter().map(|(_, name)| name.as_str());
+        let names = self.dirs.iter().map(|step| step.name.as_str());
         names.flat_map(|name| ["/", name]).collect()
     }
 }
@@ -73,34 +114,36 @@ pub struct ChildShard {
     pub name: Name,
     /// The child's root directory.
     pub root: Inode,
+    /// See [`Header::names`].
+    pub names: Option<NameRange>,
     /// The checksum and deletion count that the child inherited have been subtracted from this
     /// shard's header.
     pub reconciled: bool,
 }
 
-/// A directory entry. Encodes to less than 512 bytes.
+/// A directory entry.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Entry {
     /// A subdirectory. Its attributes are in its [`DirRecord`].
-    Dir {
-        inode: Inode,
-        mod_revision: Revision,
-    },
+    Dir { inode: Inode, id: FileId },
+    /// Anything that is not a directory.
     File {
         inode: Inode,
-        mod_revision: Revision,
-        attrs: FileAttrs,
+        /// Number of its [`OldVersion`] rows.
+        old_versions: u32,
+        /// The current version.
+        file: FileInfo,
     },
     /// A directory that is the root of another shard.
     Mount {
         inode: Inode,
-        mod_revision: Revision,
+        id: FileId,
         shard: GroupId,
     },
 }
 
 impl Entry {
-    /// Returns the inode of the file or directory.
+    /// Returns the number under which the file or directory is stored.
     pub fn inode(&self) -> Inode {
         match self {
             Entry::Dir { inode, .. } | Entry::File { inode, .. } | Entry::Mount { inode, .. } => {
@@ -108,97 +151,156 @@ impl Entry {
             }
         }
     }
+
+    /// Returns the identity of the file or directory.
+    pub fn id(&self) -> FileId {
+        match self {
+            Entry::Dir { id, .. } | Entry::Mount { id, .. } => *id,
+            Entry::File { file, .. } => file.attrs.id,
+        }
+    }
+
+    /// Returns the type of the entry.
+    pub fn kind(&self) -> Kind {
+        self.file().map_or(Kind::Dir, FileInfo::kind)
+    }
+
+    /// Returns the current version, unless the entry is a directory.
+    pub fn file(&self) -> Option<&FileInfo> {
+        match self {
+            Entry::File { file, .. } => Some(file),
+            Entry::Dir { .. } | Entry::Mount { .. } => None,
+        }
+    }
 }
 
-/// A directory's attributes, without its entries.
+/// A directory, without its entries.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DirRecord {
-    /// The revision that last wrote the attributes. Changes to the recursive stats do not count.
-    pub mod_revision: Revision,
-    /// Newest directory snapshot of this directory or of an ancestor. 0: none.
-    pub snapshot: Revision,
     /// Its parent, for the walk to the root. A shard's root is its own parent.
     pub parent: Inode,
     /// Its name in the parent; `None` for `/`.
     pub name: Option<Name>,
-    pub owner: String,
-    pub group: String,
-    /// POSIX permission bits.
-    pub mode: u16,
-    pub created: WallTime,
-    /// Time of the last change to its list of entries.
-    pub modified: WallTime,
-    /// Increases when its entries change, or their attributes as `ls -l` shows them.
+    pub attrs: Attrs,
+    pub origin: DirOrigin,
+    pub policy: Policy,
+    pub quota: Quota,
+    /// Increases when its attributes change, its entries, or their attributes as `ls -l` shows them.
     pub version: DirVersion,
+    // The remaining fields describe the subtree, and do not count in the record's own hash.
     pub stats: RecursiveStats,
+    pub newest: Newest,
     /// Subtree checksum: the wrapping sum of the hashes of its records and of everything below it.
     pub checksum: u64,
 }
 
+impl DirRecord {
+    /// Returns the attributes that affect everything below the directory.
+    pub fn inherited(&self) -> Inherited {
+        Inherited {
+            uid: self.attrs.uid,
+            gid: self.attrs.gid,
+            mode: self.attrs.mode,
+            policy: self.policy,
+            quota: self.quota,
+        }
+    }
+}
+
+/// Upper bounds over a directory and everything below it in its shard, by which a scan can skip a
+/// subtree. They never decrease.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Newest {
+    /// No change in the subtree has a later revision.
+    pub revision: Revision,
+    /// No entry in the subtree has a later modification time.
+    pub mtime: Timestamp,
+}
+
 /// A version that is no longer the current one.
+///
+/// Consecutive versions share the pages and blobs that did not change, and a version that has
+/// stopped using one never passes it on. So a record is unused once neither neighbour of a dropped
+/// version names it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OldVersion {
-    pub attrs: FileAttrs,
+    pub file: FileInfo,
     /// When it was superseded.
     pub superseded: ShardTime,
-    /// A newer version has the same content, as after a restore. The newest such version owns the
-    /// content, so dropping this row keeps it. Rows are dropped oldest first.
-    pub shared: bool,
-    /// Past retention and no longer visible. Its content is being dropped incrementally.
-    pub dropping: bool,
 }
 
-/// Up to `MANIFEST_PAGE_REFS` chunks of a file version; only the last page has fewer.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ManifestPage {
-    pub chunks: Vec<ChunkRef>,
+/// 1 to `PAGE_EXTENTS_MAX` extents, with at most `INLINE_BYTES_MAX` of inline bytes. A page belongs
+/// to one file, upload or [`Released`] row. Only an upload's pages are ever changed.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Page {
+    /// Each extent with the user who wrote it.
+    pub extents: Vec<(Extent, Uid)>,
 }
 
-/// A reference from a file's content to a chunk; the key identifies both. The user is stored so
-/// that a chunk's existence is revealed only to users who reference it.
+/// The pages of a content that has several, in order.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PageIndex {
+    pub pages: Vec<PageRef>,
+}
+
+/// A reference from a page to a chunk; the key identifies both.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Reference {
-    pub user: String,
     /// Length of the chunk in bytes, which a node needs to fetch a missing copy.
     pub len: u32,
+    /// A user who has proved to know the entire chunk, and may refer to it again without sending
+    /// it. `None`: the page has only parts of the chunk.
+    pub known_to: Option<Uid>,
 }
 
-/// The reservation of an upload, invisible until the commit.
+/// Pages that no version or upload names any more. They stay, with their references, for
+/// `RELEASE_DELAY_MS` after the time in the key, and while a [`Pin`] covers them.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Upload {
-    pub name: Name,
-    /// The inode of the existing file, or a newly allocated one.
-    pub inode: Inode,
-    /// The content being uploaded, under which its manifest pages are staged. Two uploads to one
-    /// file never share it. The version number is assigned at commit.
-    pub content: ContentId,
-    pub precondition: Precondition,
-    pub mode: u16,
-    pub user: String,
-    pub chunk_bytes: u64,
-    /// Number of manifest pages staged so far, contiguous from page 0.
-    pub pages: u32,
-    /// Shard time at which the upload expires. Each request of the upload extends it.
+pub struct Released {
+    /// The file and the newest version that named these pages. `None`: an upload, which has no
+    /// readers, so that nothing delays the drop.
+    pub of: Option<(Inode, FileVersion)>,
+    pub index: Option<BlobId>,
+    pub pages: Vec<PageId>,
+}
+
+/// One reader's hold on a file version. It covers every [`Released`] row of that version and of the
+/// file's later versions, which may have inherited its pages.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Pin {
+    pub user: Uid,
     pub expires: ShardTime,
 }
 
-/// A removed entry whose records are not purged yet.
+/// The reservation of an upload, with the content staged so far. Invisible until a write uses it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Upload {
+    pub user: Uid,
+    /// Bytes up to the end of the last staged extent.
+    pub size: u64,
+    /// `None`: nothing is staged.
+    pub pages: Option<Pages>,
+    /// Shard time at which the upload expires. Each request of the upload extends it.
+    pub expires: ShardTime,
+    pub extensions: Extensions,
+}
+
+/// A removed entry whose records are not purged yet. Its name is in the key.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Deleted {
-    pub name: Name,
     pub entry: Entry,
     pub at: ShardTime,
     /// Shard time from which it may be purged. Until then it can be undeleted.
     pub due: ShardTime,
-    /// The user who removed it. Empty if the entry was exported to another shard or is staged by a
-    /// merge; it then cannot be undeleted, and stays until it is due.
-    pub user: String,
+    /// The user who removed it. `None`: the entry was exported to another shard or is staged for an
+    /// import; it then cannot be undeleted, and stays until it is due.
+    pub user: Option<Uid>,
 }
 
 impl Deleted {
     /// Returns whether the deletion is internal: users can neither list nor undelete it.
     pub fn is_hidden(&self) -> bool {
-        self.user.is_empty()
+        self.user.is_none()
     }
 }
 
@@ -206,74 +308,55 @@ impl Deleted {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SessionSlotRow {
     pub seq: OpSeq,
-    /// XXH3-64 of the request, to detect a different request under the same sequence number.
+    /// See [`Mutation::digest`](dfs_proto::Mutation::digest).
     pub digest: u64,
     /// When the request was applied. Its minute is the key in the age index.
     pub last_used: ShardTime,
     /// One result per operation of the request, in order.
     pub results: Vec<OpResult>,
     /// The session's owner. No other user may use its slots or read their results.
-    pub user: String,
-}
-
-impl SessionSlotRow {
-    /// Rewrites the inodes in the cached results according to the map `inodes`.
-    pub fn renumber(&mut self, inodes: &BTreeMap<Inode, Inode>) {
-        for output in self.results.iter_mut().flatten() {
-            for inode in [&mut output.inode, &mut output.parent] {
-                *inode = inodes.get(inode).copied().unwrap_or(*inode);
-            }
-        }
-    }
+    pub user: Uid,
 }
 
 /// One changelog row for watchers. It describes what happened and where, as of that time.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ChangeRow {
     pub time: ShardTime,
-    pub wall: WallTime,
-    pub user: String,
+    pub wall: Timestamp,
+    pub user: Uid,
+    pub id: FileId,
+    /// The entry's path below the shard's root, without a leading `/`; empty for that root.
+    pub path: String,
     pub change: Change,
-    /// Inodes from the changed entry's directory up to the shard's root.
-    pub ancestors: Vec<Inode>,
+    /// The cross-shard transaction, which pairs the two halves of a rename.
+    pub txn: Option<TxnId>,
 }
 
-/// What one revision did to the tree.
+/// What one revision did to an entry.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Change {
-    MadeDir {
-        name: Name,
-        inode: Inode,
-    },
-    Wrote {
-        name: Name,
-        inode: Inode,
-        version: FileVersion,
-        size: u64,
-    },
-    Removed {
-        name: Name,
-        inode: Inode,
-    },
-    /// Recorded for the target's directory. `from_ancestors` is the source's equivalent of
-    /// `ancestors`.
+    /// The name was created, undeleted, or arrived from another shard. A directory may arrive with
+    /// entries, for which there are no rows.
+    Created(Kind),
+    /// A file got a new version.
+    Wrote(FileVersion),
+    /// The name was removed, or left for another shard.
+    Removed,
+    /// The row's path is the target.
     Renamed {
-        from: Name,
-        from_ancestors: Vec<Inode>,
-        to: Name,
-        inode: Inode,
-        /// The inode that the target name referred to before.
-        replaced: Option<Inode>,
+        from: String,
+        /// The entry that the target name referred to before.
+        replaced: Option<FileId>,
     },
-    Attributes {
-        name: Option<Name>,
-        inode: Inode,
-    },
-    /// A split or merge; names the shard in which a watcher continues.
-    Moved {
-        inode: Inode,
-        shard: GroupId,
-    },
+    /// The entry has swapped names with another one.
+    Exchanged { with: String, other: FileId },
+    Attributes,
+    /// The directory became a shard, in which a watcher continues at this revision.
+    Split(GroupId),
+    /// A child shard was merged into this one after this revision of its own.
+    Merged { shard: GroupId, last: Revision },
+    /// The shard's own path has changed, or it was removed or undeleted.
+    Remounted,
 }
 
 /// Encodes a record.

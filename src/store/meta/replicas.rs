@@ -46,7 +46,7 @@ pub struct StoredReplica {
 
 /// The tree tables. Their records belong to a subtree, and stay in place when a split gives that
 /// subtree to a new group. All other tables are the replica's own.
-pub const TREE_TABLES: std::ops::Range<u8> = 0x02..0x0c;
+pub const TREE_TABLES: std::ops::Range<u8> = 0x02..0x40;
 
 /// The keyspaces that hold a replica's records.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

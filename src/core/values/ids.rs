@@ -49,12 +49,39 @@ number! {
     Keyspace(u32)
 }
 number! {
-    /// The permanent id of a file or directory. 1 is `/`.
+    /// The number under which a file or directory is stored. 1 is `/`. It changes when the entry
+    /// moves to another shard, because shards share a keyspace on disk; [`FileId`] does not.
     Inode(u64)
 }
 number! {
-    /// The id of a cross-shard transaction: the first inode number that the destination shard
-    /// reserved for it, so it is never reused.
+    /// The permanent identity of a file or directory: its [`Inode`] at creation. Unique in the
+    /// cluster, never reused, and kept by renames and merges. Users see it as the inode number.
+    FileId(u64)
+}
+number! {
+    /// A page of extents. Allocated from the same ranges as inodes, so unique in the cluster.
+    PageId(u64)
+}
+number! {
+    /// Inline content, a page index or a set of extended attributes. Allocated from the same ranges
+    /// as inodes, so unique in the cluster.
+    BlobId(u64)
+}
+number! {
+    /// A numeric user id. The first administrator is 0. Files may have ids that no user has.
+    Uid(u32)
+}
+number! {
+    /// A numeric group id. The first administrator's group is 0.
+    Gid(u32)
+}
+number! {
+    /// Counts the recoveries of a cluster from a lost quorum; 0 until the first.
+    ClusterIncarnation(u32)
+}
+number! {
+    /// The id of a cross-shard transaction. The participant allocates it from its range of inodes,
+    /// so it is unique in the cluster.
     TxnId(u64)
 }
 number! {
@@ -62,14 +89,8 @@ number! {
     FileVersion(u64)
 }
 number! {
-    /// One stored content of a file (inline data or manifest), assigned by the shard and unique
-    /// within its inode. Versions may share it, as a restored version does.
-    ContentId(u64)
-}
-number! {
-    /// Increases whenever a directory's list of names changes. It is the shard revision of that
-    /// change, so a directory recreated at the same path does not repeat the versions of its
-    /// predecessor.
+    /// Increases whenever a directory's entries or attributes change, and survives moves. It starts
+    /// at [`DirVersion::first`].
     DirVersion(u64)
 }
 number! {
@@ -110,10 +131,25 @@ impl GroupId {
 impl Inode {
     /// The directory `/`.
     pub const ROOT: Inode = Inode(1);
-    /// End of the first shard's inode range, which is never extended. It holds 10^12 files and
-    /// directories, or ten years of 3,000 creations per second. The ranges of later shards start
-    /// here.
+    /// End of the first shard's initial range of ids. Later ranges start here.
     pub const FIRST_END: Inode = Inode(1 << 40);
+}
+
+impl FileId {
+    /// The directory `/`.
+    pub const ROOT: FileId = FileId(Inode::ROOT.0);
+}
+
+impl DirVersion {
+    /// Returns the version of a new directory: a number below 2^48 that is scattered by its id.
+    ///
+    /// A version identifies a directory's state only together with its [`FileId`]. Starting far
+    /// apart also protects a script that compares the versions of one path and ignores the id.
+    pub fn first(id: FileId) -> DirVersion {
+        // Fibonacci hashing (Knuth, TAOCP volume 3, section 6.4): consecutive ids land far apart.
+        const GOLDEN_RATIO: u64 = 0x9e37_79b9_7f4a_7c15;
+        DirVersion((id.0.wrapping_sub(FileId::ROOT.0).wrapping_mul(GOLDEN_RATIO) >> 16) + 1)
+    }
 }
 
 impl ShardTime {
@@ -180,8 +216,12 @@ bytes_id! {
     SessionId(16)
 }
 bytes_id! {
-    /// An upload id, chosen randomly by the client so that retrying a reservation is idempotent.
+    /// An upload id, chosen randomly by the client.
     UploadId(16)
+}
+bytes_id! {
+    /// One reader's hold on a file version, chosen randomly by the client.
+    PinId(16)
 }
 bytes_id! {
     /// A truncated keyed BLAKE3 hash that authenticates a ticket.

@@ -1,102 +1,12 @@
-//! The error type shared by all layers, the wire protocol and the CLI, and the table that maps its
-//! codes to exit statuses and JSON names.
-//!
-//! A layer may use a richer error internally (the log's names a file and an offset) and converts it
-//! to [`Error`] at its boundary. An [`Error`] is cheap to build and serialisable, and says what
-//! failed, on which path, why, and what to do.
+//! The error type.
 
+use crate::error::code::Code;
+use crate::error::reason::Reason;
+use crate::values::ETag;
 use serde::{Deserialize, Serialize};
 
 /// The result of any fallible operation in dfs.
 pub type Result<T, E = Error> = std::result::Result<T, E>;
-
-/// The message for a path that does not exist.
-pub const NO_SUCH_ENTRY: &str = "no such file or directory";
-/// The message prefix for a directory where a file is required.
-pub const IS_DIRECTORY: &str = "it is a directory";
-
-/// The kind of a failure, as scripts distinguish them.
-///
-/// Stored in cached replies and sent over the wire by position: append only, never reorder.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub enum Code {
-    /// Any failure that no other code covers.
-    Failed,
-    /// Bad arguments or a bad path.
-    Usage,
-    /// No such file, directory, version, lock, node or shard.
-    NotFound,
-    /// A precondition failed, for example a different version or kind.
-    Conflict,
-    /// The name already exists.
-    Exists,
-    /// The directory has entries.
-    NotEmpty,
-    /// Not authenticated, or not allowed.
-    Denied,
-    /// No quorum, no node reachable, or timed out.
-    Unavailable,
-    /// Another process or user holds the lock.
-    Locked,
-    /// No replica returned bytes that match their hash.
-    Corrupt,
-    /// A quota is exceeded or a disk is full.
-    NoSpace,
-    /// Some of several items failed; each failure was reported.
-    Partial,
-    /// Stopped by the user.
-    Interrupted,
-    /// The server's queue is full and the request was not executed. The client retries, and shows
-    /// `unavailable` if the condition persists.
-    Busy,
-    /// The node does not lead the shard or the route is stale; the request was not executed. Never
-    /// shown to the user.
-    Redirect,
-    /// Too few nodes store a chunk that the request refers to; the request was not executed. The
-    /// client uploads the missing chunks again, and shows `unavailable` if the condition persists.
-    NotStored,
-}
-
-impl Code {
-    /// The exit status and JSON name of each code. This is the only place that maps them.
-    const TABLE: [(Code, u8, &'static str); 16] = [
-        (Code::Failed, 1, "failed"),
-        (Code::Usage, 2, "usage"),
-        (Code::NotFound, 3, "not_found"),
-        (Code::Conflict, 4, "conflict"),
-        (Code::Exists, 4, "exists"),
-        (Code::NotEmpty, 4, "not_empty"),
-        (Code::Denied, 5, "denied"),
-        (Code::Unavailable, 6, "unavailable"),
-        (Code::Locked, 7, "locked"),
-        (Code::Corrupt, 8, "corrupt"),
-        (Code::NoSpace, 9, "no_space"),
-        (Code::Partial, 10, "partial"),
-        (Code::Interrupted, 130, "interrupted"),
-        (Code::Busy, 6, "unavailable"),
-        (Code::Redirect, 6, "unavailable"),
-        (Code::NotStored, 6, "unavailable"),
-    ];
-
-    fn row(self) -> (Code, u8, &'static str) {
-        Self::TABLE[self as usize]
-    }
-
-    /// Returns the process exit status for this code.
-    pub fn exit_status(self) -> u8 {
-        self.row().1
-    }
-
-    /// Returns the value of `error.code` in JSON output.
-    pub fn name(self) -> &'static str {
-        self.row().2
-    }
-
-    /// Returns whether the request was certainly not executed and can be resent unchanged.
-    pub fn is_retryable(self) -> bool {
-        matches!(self, Code::Busy | Code::Redirect)
-    }
-}
 
 /// A failure, with everything a user needs to act on it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -108,8 +18,8 @@ pub struct Error {
     pub message: String,
     /// What the user can do about it.
     pub hint: Option<String>,
-    /// The file's current version, for conflicts.
-    pub current_version: Option<u64>,
+    /// The exact cause, if it has a type. Code branches on this or on `code`, never on `message`.
+    pub reason: Option<Reason>,
     /// The request may have been executed despite this error.
     pub may_have_happened: bool,
 }
@@ -122,7 +32,7 @@ impl Error {
             path: None,
             message: message.into(),
             hint: None,
-            current_version: None,
+            reason: None,
             may_have_happened: false,
         }
     }
@@ -164,10 +74,20 @@ impl Error {
         self
     }
 
-    /// Sets the file's current version.
-    pub fn version(mut self, current: u64) -> Self {
-        self.current_version = Some(current);
+    /// Sets the typed cause, and leaves the code and the wording as they are.
+    pub fn because(mut self, reason: Reason) -> Self {
+        self.reason = Some(reason);
         self
+    }
+
+    /// Returns whether the error has exactly this cause.
+    pub fn is(&self, reason: Reason) -> bool {
+        self.reason == Some(reason)
+    }
+
+    /// Returns the current version of the file that a conflict is about.
+    pub fn current_etag(&self) -> Option<ETag> {
+        self.reason?.current_etag()
     }
 
     /// Marks the request as possibly executed.
@@ -183,11 +103,6 @@ impl Error {
             self.message = format!("{} (the same for {} more)", self.message, count - 1);
         }
         self.at(path)
-    }
-
-    /// Returns whether a directory was found where a file was required.
-    pub fn is_directory_conflict(&self) -> bool {
-        self.code == Code::Conflict && self.message.starts_with(IS_DIRECTORY)
     }
 
     /// Wraps an I/O error with the failed action and the file.
@@ -223,13 +138,6 @@ impl std::error::Error for Error {}
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn table_rows_are_indexed_by_code() {
-        for (index, (code, _, _)) in Code::TABLE.iter().enumerate() {
-            assert_eq!(*code as usize, index);
-        }
-    }
 
     #[test]
     fn a_request_about_many_paths_names_the_first() {

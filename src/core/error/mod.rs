@@ -1,0 +1,19 @@
+//! The error type shared by all layers, the wire protocol and the CLI.
+//!
+//! A layer may use a richer error internally (the log's names a file and an offset) and converts it
+//! to [`Error`] at its boundary. An [`Error`] is cheap to build and serialisable, and says what
+//! failed, on which path, why, and what to do.
+//!
+//! - `code`: the kinds of failure that scripts distinguish, with their exit statuses.
+//! - `reason`: the exact causes. Shards store these, without any text.
+//! - `report`: [`Error`] itself.
+//! - `wording`: the message and hint for each reason.
+
+mod code;
+mod reason;
+mod report;
+mod wording;
+
+pub use code::Code;
+pub use reason::{Invalid, Reason};
+pub use report::{Error, Result};

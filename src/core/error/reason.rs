@@ -1,0 +1,210 @@
+//! The exact causes of failures. Shards store them in cached replies, so they hold numbers but no
+//! text, and their variants are only ever appended. `wording` has their messages.
+
+use crate::error::code::Code;
+use crate::values::{ETag, FileVersion, GroupId, Kind, OpSeq};
+use serde::{Deserialize, Serialize};
+
+/// Why a request was rejected.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Reason {
+    // --- names ---
+    /// `ENOENT` for the last component of a path.
+    NoSuchEntry,
+    /// `ENOENT` for the ancestor that consists of the first `depth` components.
+    NoSuchAncestor { depth: u16 },
+    /// `ENOTDIR` for the ancestor that consists of the first `depth` components.
+    AncestorNotDir { depth: u16, kind: Kind },
+    /// `ENOTDIR` for the last component.
+    NotDir { kind: Kind },
+    /// `EISDIR`.
+    IsDir,
+    /// The operation needs the content of a regular file.
+    NotRegularFile { kind: Kind },
+    /// `EEXIST`.
+    FileExists { current: ETag },
+    DirExists,
+    /// `ENOTEMPTY`.
+    NotEmpty { entries: u64 },
+    /// `/` cannot be removed, renamed or replaced.
+    IsRoot,
+    /// The name `.snap`.
+    ReservedName,
+    /// A directory would end up below itself.
+    BelowItself,
+    /// A directory that was addressed by its inode has been removed.
+    DirRemoved,
+    NothingToUndelete,
+
+    // --- preconditions and versions ---
+    /// The file is the expected one, at another version.
+    VersionMismatch { current: ETag },
+    /// The name refers to another file than the expected one.
+    Replaced { current: ETag },
+    /// The name refers to another directory than the expected one.
+    DirReplaced,
+    /// A file was expected, but the name is free.
+    ExpectedFileGone,
+    /// A write would replace bytes that its writer may not have seen.
+    PreconditionRequired,
+    NoSuchVersion { current: FileVersion },
+    /// A version was dropped while it was read without a pin.
+    VersionExpired,
+
+    // --- content and attributes ---
+    NoSuchUpload,
+    /// The staged extents do not add up to what the writer declared.
+    UploadIncomplete,
+    HashMismatch,
+    /// An edit would cut a verification group of a chunk.
+    UnalignedEdit,
+    /// `EFBIG`: too many bytes or pages.
+    FileTooLarge,
+    /// `E2BIG`.
+    XattrsTooLarge { bytes: u64 },
+    /// `ENODATA`.
+    NoSuchXattr,
+    /// A chunk proof is missing, forged or another user's.
+    BadProof,
+    /// A ticket or chunk proof was authentic, but has expired.
+    TicketExpired,
+
+    // --- permissions ---
+    OnlyAdminGivesAway,
+    OnlyAdminCreatesDevices,
+    OnlyAdminSetsPrivilegedXattrs,
+    OtherUsersUpload,
+    OtherUsersSession,
+
+    // --- requests ---
+    /// No correct client sends this.
+    Invalid(Invalid),
+    /// Another operation of the same atomic batch was rejected.
+    NotExecuted,
+    TooManyDirs,
+    /// The slot has seen a later request.
+    StaleSequence { last: OpSeq },
+    /// The operation id was used for another request.
+    OpIdReused,
+    /// The shard no longer knows whether it executed the request.
+    SessionExpired,
+
+    // --- shards ---
+    /// Another shard owns the path.
+    WrongShard,
+    /// The name has an intent of a cross-shard transaction.
+    NameLocked,
+    /// The shard's path is being changed.
+    ShardFrozen,
+    /// The state changed after the leader had prepared the request.
+    PreparationOutdated,
+    /// The request waited too long after its chunks were confirmed.
+    ConfirmationExpired,
+    /// The shard is waiting for its next range of ids.
+    OutOfIds,
+    /// A shard's counters are not yet corrected after a split.
+    Unreconciled,
+    /// A participant may not know the outcome of one of the shard's transactions.
+    TxnInDoubt,
+    AlreadyShardRoot,
+    NotShardRoot,
+    TooManyPins,
+
+    // --- nodes ---
+    /// The cluster has removed this node.
+    NodeRemoved,
+    /// The node that was asked depends on this shard, and cannot reach it.
+    ShardUnreachable { shard: GroupId },
+}
+
+/// How a request is malformed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Invalid {
+    Slot,
+    Sequence,
+    OpCount,
+    Mode,
+    Extent,
+    LinkTarget,
+    XattrName,
+    /// The precondition makes no sense for the operation.
+    Precondition,
+    Policy,
+    /// The records that another shard sent do not form a tree.
+    Payload,
+}
+
+impl Reason {
+    /// Returns the kind of failure, which decides the exit status and whether to retry.
+    pub fn code(self) -> Code {
+        use Reason as R;
+        match self {
+            R::NoSuchEntry
+            | R::NoSuchAncestor { .. }
+            | R::DirRemoved
+            | R::NothingToUndelete
+            | R::ExpectedFileGone
+            | R::NoSuchVersion { .. }
+            | R::NoSuchUpload
+            | R::NoSuchXattr
+            | R::NotShardRoot => Code::NotFound,
+            R::AncestorNotDir { .. }
+            | R::NotDir { .. }
+            | R::IsDir
+            | R::NotRegularFile { .. }
+            | R::VersionMismatch { .. }
+            | R::Replaced { .. }
+            | R::DirReplaced
+            | R::VersionExpired
+            | R::UploadIncomplete
+            | R::NotExecuted
+            | R::StaleSequence { .. } => Code::Conflict,
+            R::FileExists { .. } | R::DirExists | R::AlreadyShardRoot => Code::Exists,
+            R::NotEmpty { .. } => Code::NotEmpty,
+            R::IsRoot
+            | R::ReservedName
+            | R::BelowItself
+            | R::PreconditionRequired
+            | R::UnalignedEdit
+            | R::FileTooLarge
+            | R::XattrsTooLarge { .. }
+            | R::Invalid(_)
+            | R::TooManyDirs
+            | R::OpIdReused => Code::Usage,
+            R::HashMismatch => Code::Corrupt,
+            R::BadProof
+            | R::TicketExpired
+            | R::OnlyAdminGivesAway
+            | R::OnlyAdminCreatesDevices
+            | R::OnlyAdminSetsPrivilegedXattrs
+            | R::OtherUsersUpload
+            | R::OtherUsersSession
+            | R::NodeRemoved => Code::Denied,
+            R::SessionExpired | R::ShardUnreachable { .. } => Code::Unavailable,
+            R::WrongShard => Code::Redirect,
+            R::NameLocked
+            | R::ShardFrozen
+            | R::PreparationOutdated
+            | R::ConfirmationExpired
+            | R::OutOfIds
+            | R::Unreconciled
+            | R::TxnInDoubt
+            | R::TooManyPins => Code::Busy,
+        }
+    }
+
+    /// Returns whether the request may have been executed earlier.
+    pub fn may_have_happened(self) -> bool {
+        matches!(self, Reason::StaleSequence { .. } | Reason::SessionExpired)
+    }
+
+    /// Returns the current version of the file that a conflict is about.
+    pub fn current_etag(self) -> Option<ETag> {
+        match self {
+            Reason::FileExists { current }
+            | Reason::VersionMismatch { current }
+            | Reason::Replaced { current } => Some(current),
+            _ => None,
+        }
+    }
+}

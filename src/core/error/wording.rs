@@ -1,0 +1,204 @@
+//! The message and the hint for each [`Reason`]. Nothing depends on these texts.
+
+use crate::error::reason::{Invalid, Reason};
+use crate::error::report::Error;
+use crate::limits::{LINK_TARGET_BYTES_MAX, XATTR_NAME_BYTES_MAX, XATTRS_BYTES_MAX};
+
+impl Reason {
+    /// Returns the error for this reason about a remote path.
+    pub fn at(self, path: impl ToString) -> Error {
+        let path = path.to_string();
+        self.error(Some(&path)).at(path)
+    }
+
+    fn error(self, path: Option<&str>) -> Error {
+        Error {
+            code: self.code(),
+            path: None,
+            message: message(self, path),
+            hint: hint(self),
+            reason: Some(self),
+            may_have_happened: self.may_have_happened(),
+        }
+    }
+}
+
+impl From<Reason> for Error {
+    fn from(reason: Reason) -> Error {
+        reason.error(None)
+    }
+}
+
+/// Returns the first `depth` components of a path.
+fn ancestor(path: Option<&str>, depth: u16) -> String {
+    match path {
+        Some(path) => {
+            let names = path.split('/').take(usize::from(depth) + 1);
+            names.collect::<Vec<_>>().join("/")
+        }
+        None => format!("at depth {depth}"),
+    }
+}
+
+fn message(reason: Reason, path: Option<&str>) -> String {
+    use Reason as R;
+    let text = match reason {
+        R::NoSuchEntry => "no such file or directory",
+        R::NoSuchAncestor { depth } => {
+            return format!("the directory {} does not exist", ancestor(path, depth));
+        }
+        R::AncestorNotDir { depth, kind } => {
+            let (ancestor, kind) = (ancestor(path, depth), kind.noun());
+            return format!("{ancestor} is a {kind} (not a directory)");
+        }
+        R::NotDir { kind } => return format!("it is a {} (not a directory)", kind.noun()),
+        R::IsDir => "it is a directory (not a file)",
+        R::NotRegularFile { kind } => {
+            return format!("it is a {} (not a regular file)", kind.noun());
+        }
+        R::FileExists { current } => {
+            return format!("the file exists already (version {})", current.version);
+        }
+        R::DirExists => "the directory exists already",
+        R::NotEmpty { entries } => {
+            return format!("the directory is not empty (entries below it: {entries})");
+        }
+        R::IsRoot => "the root cannot be removed, renamed or replaced",
+        R::ReservedName => "the name `.snap` is reserved for snapshots",
+        R::BelowItself => "a directory cannot be moved below itself",
+        R::DirRemoved => "the directory was removed",
+        R::NothingToUndelete => "nothing of that name is in the trash",
+        R::VersionMismatch { current } => {
+            let version = current.version;
+            return format!("the file is at another version (version {version}, ETag {current})");
+        }
+        R::Replaced { current } => {
+            return format!("it is not the file that was expected (its ETag is {current})");
+        }
+        R::DirReplaced => "it is not the directory that was expected",
+        R::ExpectedFileGone => "no such file (it was removed or renamed since it was read)",
+        R::PreconditionRequired => {
+            "content cannot be replaced without a precondition (the write could drop a version \
+             that its writer has not seen)"
+        }
+        R::NoSuchVersion { current } => {
+            return format!("no such version (the current one is {current}; older ones expire)");
+        }
+        R::VersionExpired => "the version was dropped while it was read",
+        R::NoSuchUpload => "no such upload (it was committed or aborted, or it has expired)",
+        R::UploadIncomplete => "the staged content does not have the declared size",
+        R::HashMismatch => "the content does not match its hash (corrupted in transit)",
+        R::UnalignedEdit => "the write would cut a verification group of a chunk",
+        R::FileTooLarge => "the file would be too large or have too many extents",
+        R::XattrsTooLarge { bytes } => {
+            return format!(
+                "the extended attributes are too large ({bytes} bytes, at most {XATTRS_BYTES_MAX})"
+            );
+        }
+        R::NoSuchXattr => "no such extended attribute",
+        R::BadProof => "there is no proof of access to a chunk",
+        R::TicketExpired => "the permission to access a chunk has expired",
+        R::OnlyAdminGivesAway => "only an administrator may give files to another user or group",
+        R::OnlyAdminCreatesDevices => "only an administrator may create devices",
+        R::OnlyAdminSetsPrivilegedXattrs => {
+            "only an administrator may change `security.*` and `trusted.*` attributes"
+        }
+        R::OtherUsersUpload => "the upload belongs to another user",
+        R::OtherUsersSession => "the session belongs to another user",
+        R::Invalid(what) => return format!("bad request ({})", invalid(what)),
+        R::NotExecuted => "not executed, because another operation of the batch was rejected",
+        R::TooManyDirs => "the request would create too many directories",
+        R::StaleSequence { last } => {
+            return format!("an older request of this session (the last one was number {last})");
+        }
+        R::OpIdReused => "this operation id was used for another request",
+        R::SessionExpired => {
+            "the request may have been executed before (the shard no longer remembers this session)"
+        }
+        R::WrongShard => "this part of the tree belongs to another shard",
+        R::NameLocked => "the name is locked by a cross-shard transaction",
+        R::ShardFrozen => "a directory above this shard is being changed",
+        R::PreparationOutdated => "the tree changed while the request was being prepared",
+        R::ConfirmationExpired => "the request waited too long after its chunks were confirmed",
+        R::OutOfIds => "the shard is waiting for new inode numbers from the root group",
+        R::Unreconciled => "a shard was just split off and is still being reconciled",
+        R::TxnInDoubt => "a cross-shard transaction is still in progress",
+        R::AlreadyShardRoot => "a shard begins here already",
+        R::NotShardRoot => "no shard begins here",
+        R::TooManyPins => "too many versions are being read in this shard",
+        R::NodeRemoved => "this node was removed from the cluster",
+        R::ShardUnreachable { shard } => return format!("shard {shard} cannot be reached"),
+    };
+    text.to_owned()
+}
+
+fn invalid(what: Invalid) -> String {
+    match what {
+        Invalid::Slot => "no such session slot".into(),
+        Invalid::Sequence => "sequence number 0".into(),
+        Invalid::OpCount => "too few or too many operations".into(),
+        Invalid::Mode => "a mode has only 12 permission bits".into(),
+        Invalid::Extent => "an extent is empty, too long or outside its chunk".into(),
+        Invalid::LinkTarget => {
+            format!("the target of a link has 1 to {LINK_TARGET_BYTES_MAX} bytes and no NUL")
+        }
+        Invalid::XattrName => {
+            format!("the name of an attribute has 1 to {XATTR_NAME_BYTES_MAX} bytes and no NUL")
+        }
+        Invalid::Precondition => "the precondition does not apply to this operation".into(),
+        Invalid::Policy => "a policy field is out of range or not supported".into(),
+        Invalid::Payload => "the entries to be moved do not form a tree".into(),
+    }
+}
+
+fn hint(reason: Reason) -> Option<String> {
+    use Reason as R;
+    let text = match reason {
+        R::FileExists { current } => {
+            return Some(format!("use --overwrite, or --if-match {current}"));
+        }
+        R::NoSuchAncestor { .. } => "make it first (`dfs mkdir -p`)",
+        R::NotEmpty { .. } => "use `dfs rm -r` to remove everything below it",
+        R::ReservedName => "use another name",
+        R::BelowItself => "choose a target outside the directory",
+        R::DirRemoved => "restore it with `dfs undelete`, or write to another path",
+        R::NothingToUndelete => "`dfs undelete --list` shows what can be undeleted",
+        R::VersionMismatch { .. } | R::Replaced { .. } => {
+            "read the current version, then try again"
+        }
+        R::ExpectedFileGone => "write it as a new file",
+        R::PreconditionRequired => "require that the file is absent or has a given ETag",
+        R::NoSuchVersion { .. } => "`dfs versions` shows those that are kept",
+        R::VersionExpired => "read the file again from the beginning",
+        R::NoSuchUpload | R::UploadIncomplete => {
+            "put the file again; chunks that are already stored are not sent again"
+        }
+        R::HashMismatch => "send it again",
+        R::FileTooLarge => "use a larger chunk size, or put the file again in one piece",
+        R::NoSuchXattr => "`dfs xattr ls` shows the attributes",
+        R::TicketExpired => "run the command again",
+        R::OnlyAdminGivesAway | R::OnlyAdminCreatesDevices | R::OnlyAdminSetsPrivilegedXattrs => {
+            "use an administrator's identity"
+        }
+        R::OtherUsersSession => "start a new session",
+        R::TooManyDirs => "create fewer directories in one request",
+        R::OpIdReused => "use a new id for a new operation",
+        R::SessionExpired => "check whether it took effect before you repeat it with a new id",
+        R::AlreadyShardRoot => "name a directory in it",
+        R::NotShardRoot => "`dfs shard ls` shows where shards begin",
+        _ => return None,
+    };
+    Some(text.to_owned())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_missing_ancestor_is_named() {
+        let error = Reason::NoSuchAncestor { depth: 2 }.at("/a/b/c/d");
+        assert_eq!(error.path.as_deref(), Some("/a/b/c/d"));
+        assert_eq!(error.message, "the directory /a/b does not exist");
+    }
+}

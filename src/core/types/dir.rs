@@ -1,0 +1,83 @@
+//! What only directories have.
+
+use crate::values::{DirVersion, FileId, Uid};
+use crate::types::path::Name;
+use serde::{Deserialize, Serialize};
+
+/// Names one state of one directory: the validator of a cached listing.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct DirTag {
+    pub id: FileId,
+    pub version: DirVersion,
+}
+
+/// How a directory came to exist, which decides how S3 shows it.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum DirOrigin {
+    /// Created by mkdir.
+    #[default]
+    Plain,
+    /// Created as an ancestor of an S3 key.
+    Implicit,
+    /// Created by an S3 key that ends in `/`.
+    Marker,
+}
+
+/// The names of a directory that one shard owns, if the directory is divided among several.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct NameRange {
+    /// The first name; `None`: from the beginning.
+    pub start: Option<Name>,
+    /// The first name beyond the range; `None`: to the end.
+    pub end: Option<Name>,
+}
+
+/// Totals over everything below a directory in its own shard, excluding the directory itself and
+/// anything that was removed. A mount point counts only in `entries` and `mounts`.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RecursiveStats {
+    /// Entries of all kinds.
+    pub entries: u64,
+    /// Sizes of the current versions of regular files.
+    pub bytes: u64,
+    /// Mount points of child shards.
+    pub mounts: u64,
+    /// Regular files.
+    pub files: u64,
+    pub dirs: u64,
+    /// Wrapping sum of [`RecursiveStats::owner_hash`] over the directories. It equals `dirs` times
+    /// a user's hash if that user owns them all.
+    pub owner_sum: u64,
+    /// Reservations of uploads.
+    pub uploads: u64,
+    /// Locks and directory snapshots. This build creates neither.
+    pub leases: u64,
+    pub snapshots: u64,
+}
+
+impl RecursiveStats {
+    /// Returns what a directory of this owner adds to `owner_sum`: 0 for uid 0.
+    pub fn owner_hash(owner: Uid) -> u64 {
+        // The finaliser of SplitMix64 (Steele, Lea and Flood, 2014). It is not linear, so different
+        // owners do not add up to the hash of a third.
+        let mut hash = u64::from(owner.0);
+        hash = (hash ^ (hash >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
+        hash = (hash ^ (hash >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
+        hash ^ (hash >> 31)
+    }
+
+    /// Combines two totals field by field, such as with `u64::wrapping_add`.
+    pub fn zip(self, other: RecursiveStats, with: impl Fn(u64, u64) -> u64) -> RecursiveStats {
+        RecursiveStats {
+            entries: with(self.entries, other.entries),
+            bytes: with(self.bytes, other.bytes),
+            mounts: with(self.mounts, other.mounts),
+            files: with(self.files, other.files),
+            dirs: with(self.dirs, other.dirs),
+            owner_sum: with(self.owner_sum, other.owner_sum),
+            uploads: with(self.uploads, other.uploads),
+            leases: with(self.leases, other.leases),
+            snapshots: with(self.snapshots, other.snapshots),
+        }
+    }
+}

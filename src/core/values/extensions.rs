@@ -1,0 +1,105 @@
+//! A tagged list of optional fields. Postcard structs cannot grow, so the records that are likely
+//! to need more fields end in such a list. An absent field costs nothing.
+
+use crate::values::ids::UploadId;
+use crate::values::time::Timestamp;
+use bytes::Bytes;
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+
+/// Tags below this describe a file's content, and are dropped whenever the content changes.
+const CONTENT_TAGS_END: u16 = 64;
+
+/// A field that can be stored in [`Extensions`].
+pub trait Extension: Serialize + DeserializeOwned {
+    /// Identifies the field in all records. Never reused.
+    const TAG: u16;
+}
+
+/// Optional fields by tag. Fields that this build does not know are kept and passed on.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(transparent)]
+pub struct Extensions(BTreeMap<u16, Bytes>);
+
+impl Extensions {
+    /// Returns a field, or `None` if it is absent or malformed.
+    pub fn get<T: Extension>(&self) -> Option<T> {
+        postcard::from_bytes(self.0.get(&T::TAG)?).ok()
+    }
+
+    /// Adds or replaces a field.
+    pub fn set<T: Extension>(&mut self, field: &T) {
+        let bytes = postcard::to_stdvec(field).expect("encoding to memory cannot fail");
+        self.0.insert(T::TAG, bytes.into());
+    }
+
+    /// Drops the fields that describe a file's content. Every change of content must call this, or
+    /// a condition on an old checksum would still hold.
+    pub fn clear_content_fields(&mut self) {
+        self.0.retain(|tag, _| *tag >= CONTENT_TAGS_END);
+    }
+
+    /// Returns whether there are no fields.
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+}
+
+/// The S3 ETag of a file version or of one part of an upload.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct S3Checksum {
+    /// MD5 of the content, or of the parts' MD5s.
+    pub md5: [u8; 16],
+    /// Number of parts; 0: not a multipart upload.
+    pub parts: u16,
+}
+
+impl Extension for S3Checksum {
+    const TAG: u16 = 1;
+}
+
+/// The multipart upload that made a file version, so that completing it again succeeds.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct MultipartUpload(pub UploadId);
+
+impl Extension for MultipartUpload {
+    const TAG: u16 = 2;
+}
+
+/// The byte ranges, as (start, end), in which a file version differs from its predecessor. Absent:
+/// any byte may differ.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ChangedRanges(pub Vec<(u64, u64)>);
+
+impl Extension for ChangedRanges {
+    const TAG: u16 = 3;
+}
+
+/// The access time, if a client has set one. Reads never change it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct AccessTime(pub Timestamp);
+
+impl Extension for AccessTime {
+    const TAG: u16 = CONTENT_TAGS_END;
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::codec;
+
+    #[test]
+    fn unknown_fields_survive_and_content_fields_are_cleared() {
+        let newer = codec::encode(&vec![(9u16, vec![1u8]), (900, vec![2, 3])]);
+        let mut fields: Extensions = codec::decode(&newer).unwrap();
+        assert_eq!(codec::encode(&fields), newer);
+
+        fields.set(&ChangedRanges(vec![(0, 1)]));
+        fields.set(&AccessTime(Timestamp::MIN));
+        fields.clear_content_fields();
+        assert_eq!(fields.get::<ChangedRanges>(), None);
+        assert_eq!(fields.get(), Some(AccessTime(Timestamp::MIN)));
+        assert_eq!(fields.0.keys().collect::<Vec<_>>(), [&64, &900]);
+    }
+}

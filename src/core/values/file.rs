@@ -1,0 +1,159 @@
+//! One version of a file. "File" includes everything that is not a directory.
+
+use crate::values::attrs::{Attrs, Kind};
+use crate::values::etag::ETag;
+use crate::values::extent::PageRef;
+use crate::values::ids::{BlobId, ChunkHash, ClusterIncarnation, FileVersion, Uid};
+use crate::values::time::Timestamp;
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+/// The attributes and the location of the content of one file version.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FileInfo {
+    pub attrs: Attrs,
+    pub version: FileVersion,
+    /// The cluster's incarnation when the version was committed.
+    pub incarnation: ClusterIncarnation,
+    /// Number of attribute changes since the commit. With the ETag, it validates cached attributes.
+    pub attr_changes: u64,
+    /// The user who committed the version.
+    pub author: Uid,
+    /// When the version was committed; `None` for the first. See [`FileInfo::committed`].
+    pub rewritten: Option<Timestamp>,
+    /// Bytes, including holes. For a symbolic link, the length of its target.
+    pub size: u64,
+    /// See [`FileInfo::hash`]. `None` for an empty file, to keep its entry small.
+    pub content_hash: Option<ChunkHash>,
+    pub content: Content,
+}
+
+impl FileInfo {
+    /// Returns the name of this version.
+    pub fn etag(&self) -> ETag {
+        ETag {
+            id: self.attrs.id,
+            version: self.version,
+            incarnation: self.incarnation,
+        }
+    }
+
+    /// Returns the type of the file; never [`Kind::Dir`].
+    pub fn kind(&self) -> Kind {
+        match &self.content {
+            Content::Empty | Content::Inline(_) | Content::Paged(_) => Kind::File,
+            Content::Special(special) => special.kind(),
+            Content::DeleteMarker => Kind::DeleteMarker,
+        }
+    }
+
+    /// Returns when the version was committed, by the leader's clock.
+    pub fn committed(&self) -> Timestamp {
+        self.rewritten.unwrap_or(self.attrs.created)
+    }
+
+    /// Returns the BLAKE3 hash of the entire content. The cluster verifies it for files of at most
+    /// one chunk; for larger ones it is the writer's claim. A file has none if it has holes, was
+    /// edited or concatenated, or is not a regular file.
+    pub fn hash(&self) -> Option<ChunkHash> {
+        match self.content {
+            Content::Empty => Some(ChunkHash::of(&[])),
+            _ => self.content_hash,
+        }
+    }
+
+    /// Returns the number of extents that refer to chunks.
+    pub fn chunks(&self) -> u64 {
+        self.content.pages().map_or(0, Pages::chunks)
+    }
+
+    /// Returns the number of bytes in holes.
+    pub fn hole_bytes(&self) -> u64 {
+        self.content.pages().map_or(0, Pages::hole_bytes)
+    }
+}
+
+/// What a file version holds.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Content {
+    /// A regular file without bytes.
+    Empty,
+    /// A small regular file whose bytes are one record of the shard.
+    Inline(BlobId),
+    /// A regular file whose extents are listed in pages.
+    Paged(Pages),
+    Special(Special),
+    /// See [`Kind::DeleteMarker`].
+    DeleteMarker,
+}
+
+impl Content {
+    /// Returns the pages, if the content has any.
+    pub fn pages(&self) -> Option<&Pages> {
+        match self {
+            Content::Paged(pages) => Some(pages),
+            _ => None,
+        }
+    }
+}
+
+/// The pages of a file version or of an upload.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Pages {
+    One(PageRef),
+    /// A record that lists 2 to `INDEX_PAGES_MAX` pages, with the totals over all of them.
+    Index {
+        id: BlobId,
+        hole_bytes: u64,
+        chunks: u64,
+    },
+}
+
+impl Pages {
+    /// Returns the number of extents that refer to chunks.
+    pub fn chunks(&self) -> u64 {
+        match self {
+            Pages::One(page) => u64::from(page.chunks),
+            Pages::Index { chunks, .. } => *chunks,
+        }
+    }
+
+    /// Returns the number of bytes in holes.
+    pub fn hole_bytes(&self) -> u64 {
+        match self {
+            Pages::One(PageRef { hole_bytes, .. }) | Pages::Index { hole_bytes, .. } => *hole_bytes,
+        }
+    }
+}
+
+/// A file that is neither regular nor a directory. The cluster only stores these: it never follows
+/// a link or opens a device.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Special {
+    /// The target: 1 to `LINK_TARGET_BYTES_MAX` bytes without NUL, not necessarily UTF-8.
+    Symlink(Bytes),
+    Fifo,
+    Socket,
+    CharDevice(Device),
+    BlockDevice(Device),
+}
+
+impl Special {
+    /// Returns the type of the file.
+    pub fn kind(&self) -> Kind {
+        match self {
+            Special::Symlink(_) => Kind::Symlink,
+            Special::Fifo => Kind::Fifo,
+            Special::Socket => Kind::Socket,
+            Special::CharDevice(_) => Kind::CharDevice,
+            Special::BlockDevice(_) => Kind::BlockDevice,
+        }
+    }
+}
+
+/// A device number.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Device {
+    pub major: u32,
+    pub minor: u32,
+}

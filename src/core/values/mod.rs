@@ -1,0 +1,38 @@
+//! The value types that need no [`Error`](crate::error::Error), and that errors can therefore
+//! contain. Other crates import them from [`types`](crate::types).
+//!
+//! | file | contents |
+//! |---|---|
+//! | `ids`, `time` | newtypes and timestamps |
+//! | `attrs`, `xattrs`, `extensions` | what files and directories have in common |
+//! | `file`, `extent`, `etag` | a file version, its content, and the conditions that name it |
+//! | `policy` | the settings that a directory passes down |
+//! | `levels` | durability of writes and freshness of reads |
+
+mod attrs;
+mod etag;
+mod extensions;
+mod extent;
+mod file;
+mod ids;
+mod levels;
+mod policy;
+mod time;
+mod xattrs;
+
+pub use attrs::{Attrs, Kind, MODE_BITS, SET_ID_BITS};
+pub use etag::{ETag, Precondition, Replacement};
+pub use extensions::{
+    AccessTime, ChangedRanges, Extension, Extensions, MultipartUpload, S3Checksum,
+};
+pub use extent::{ChunkId, ChunkRange, Extent, PageRef, Redundancy};
+pub use file::{Content, Device, FileInfo, Pages, Special};
+pub use ids::{
+    BlobId, CaPin, ChunkHash, ClusterId, ClusterIncarnation, DirVersion, Epoch, FileId,
+    FileVersion, Gid, GroupId, Inode, Keyspace, LogIndex, Mac, NodeId, OpSeq, PageId, PinId,
+    ReplicaId, Revision, SessionId, SessionSlot, ShardTime, TxnId, Uid, UploadId, WallTime,
+};
+pub use levels::{Ack, ReadLevel, ShardIndex};
+pub use policy::{Chunking, Compression, OverwriteRule, Policy, Quota, Settings};
+pub use time::Timestamp;
+pub use xattrs::Xattrs;

@@ -1,0 +1,115 @@
+//! The settings that a directory passes down to everything below it. Each field comes from the
+//! nearest ancestor that sets it. The policy of `/` holds the cluster's defaults.
+
+use crate::limits;
+use crate::values::extent::Redundancy;
+use serde::{Deserialize, Serialize};
+
+/// The fields that one directory sets; `None` inherits. See [`Settings`] for their meanings.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Policy {
+    pub keep_versions: Option<u32>,
+    pub keep_for_ms: Option<u64>,
+    pub versions_max: Option<u32>,
+    pub trash_ms: Option<u64>,
+    pub chunk_bytes: Option<u64>,
+    pub inline_bytes: Option<u64>,
+    pub upload_ttl_ms: Option<u64>,
+    pub overwrite: Option<OverwriteRule>,
+    /// This build stores the next three fields, but rejects a request that sets them.
+    pub redundancy: Option<Redundancy>,
+    pub chunking: Option<Chunking>,
+    pub compression: Option<Compression>,
+}
+
+impl Policy {
+    /// Returns this policy with each unset field taken from `parent`.
+    pub fn or(self, parent: &Policy) -> Policy {
+        Policy {
+            keep_versions: self.keep_versions.or(parent.keep_versions),
+            keep_for_ms: self.keep_for_ms.or(parent.keep_for_ms),
+            versions_max: self.versions_max.or(parent.versions_max),
+            trash_ms: self.trash_ms.or(parent.trash_ms),
+            chunk_bytes: self.chunk_bytes.or(parent.chunk_bytes),
+            inline_bytes: self.inline_bytes.or(parent.inline_bytes),
+            upload_ttl_ms: self.upload_ttl_ms.or(parent.upload_ttl_ms),
+            overwrite: self.overwrite.or(parent.overwrite),
+            redundancy: self.redundancy.or(parent.redundancy),
+            chunking: self.chunking.or(parent.chunking),
+            compression: self.compression.or(parent.compression),
+        }
+    }
+
+    /// Returns the settings that result if no ancestor sets the remaining fields.
+    pub fn settings(&self) -> Settings {
+        Settings {
+            keep_versions: self.keep_versions.unwrap_or(limits::KEEP_VERSIONS_DEFAULT),
+            keep_for_ms: self.keep_for_ms.unwrap_or(limits::KEEP_FOR_MS_DEFAULT),
+            versions_max: self.versions_max.unwrap_or(limits::VERSIONS_MAX),
+            trash_ms: self.trash_ms.unwrap_or(limits::GRACE_MS_DEFAULT),
+            chunk_bytes: self.chunk_bytes.unwrap_or(limits::CHUNK_BYTES_DEFAULT),
+            inline_bytes: self.inline_bytes.unwrap_or(limits::INLINE_BYTES_DEFAULT),
+            upload_ttl_ms: self.upload_ttl_ms.unwrap_or(limits::UPLOAD_TTL_MS_DEFAULT),
+            overwrite: self.overwrite.unwrap_or_default(),
+        }
+    }
+}
+
+/// The settings in effect in a directory. Times are milliseconds of shard time.
+///
+/// A superseded version is kept while it is among the newest `keep_versions` or younger than
+/// `keep_for_ms`, but only while it is among the newest `versions_max`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Settings {
+    pub keep_versions: u32,
+    /// Counted from when the version was superseded.
+    pub keep_for_ms: u64,
+    pub versions_max: u32,
+    /// How long a removed entry can be undeleted. 0: it is purged at once.
+    pub trash_ms: u64,
+    /// The size in which clients cut new content.
+    pub chunk_bytes: u64,
+    /// The largest file that is stored in the metadata. 0: none.
+    pub inline_bytes: u64,
+    /// How long an idle upload keeps its reservation.
+    pub upload_ttl_ms: u64,
+    pub overwrite: OverwriteRule,
+}
+
+impl Default for Settings {
+    fn default() -> Settings {
+        Policy::default().settings()
+    }
+}
+
+/// Whether a write may replace a version without naming it.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum OverwriteRule {
+    /// [`Precondition::Supersede`](crate::types::Precondition::Supersede) is accepted.
+    #[default]
+    Supersede,
+    /// It is rejected.
+    Conditional,
+}
+
+/// Where clients cut new content into chunks.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Chunking {
+    Fixed,
+    ContentDefined,
+}
+
+/// How nodes compress new chunks.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Compression {
+    Off,
+    Zstd,
+}
+
+/// Limits on everything below a directory; `None`: unlimited. This build stores, but never sets,
+/// a quota.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Quota {
+    pub bytes: Option<u64>,
+    pub entries: Option<u64>,
+}

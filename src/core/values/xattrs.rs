@@ -1,0 +1,35 @@
+//! Extended attributes, as in xattr(7).
+
+use crate::limits::{XATTR_NAME_BYTES_MAX, XATTRS_BYTES_MAX};
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+
+/// All extended attributes of a directory or of one file version: values by name.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(transparent)]
+pub struct Xattrs(pub BTreeMap<String, Bytes>);
+
+impl Xattrs {
+    /// Returns the total length of all names and values.
+    pub fn bytes(&self) -> usize {
+        let lengths = self.0.iter().map(|(name, value)| name.len() + value.len());
+        lengths.sum()
+    }
+
+    /// Returns whether the attributes fit in one record.
+    pub fn is_within_limit(&self) -> bool {
+        self.bytes() <= XATTRS_BYTES_MAX
+    }
+
+    /// Returns whether a name has 1 to `XATTR_NAME_BYTES_MAX` bytes and no NUL.
+    pub fn is_valid_name(name: &str) -> bool {
+        (1..=XATTR_NAME_BYTES_MAX).contains(&name.len()) && !name.contains('\0')
+    }
+
+    /// Returns whether only administrators may set an attribute. Such attributes grant privileges
+    /// once root copies the file to a local file system.
+    pub fn is_privileged(name: &str) -> bool {
+        name.starts_with("security.") || name.starts_with("trusted.")
+    }
+}

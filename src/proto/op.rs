@@ -1,0 +1,334 @@
+//! The changes that a client can request. Shards store them in their logs: append variants, never
+//! reorder.
+
+use bytes::Bytes;
+use dfs_core::codec;
+use dfs_core::limits::{ATOMIC_BATCH_OPS_MAX, BATCH_ITEMS_MAX, REQUEST_EXTENTS_MAX};
+use dfs_core::types::{
+    ChunkHash, ChunkRange, DfsPath, Extensions, Extent, Gid, Inode, MODE_BITS, Name, OpSeq, Policy,
+    Precondition, Replacement, SessionId, SessionSlot, ShardTime, Special, Timestamp, Uid,
+    UploadId, Xattrs,
+};
+use serde::{Deserialize, Serialize};
+
+/// The operations sent in one session slot under one sequence number. They are applied in order.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Mutation {
+    pub session: SessionId,
+    pub slot: SessionSlot,
+    pub seq: OpSeq,
+    /// Shard time at which the session first contacted this shard.
+    pub first_contact: ShardTime,
+    /// A hash of what the user asked for, by which the shard tells a retry from another request
+    /// under the same id. The client computes it, and leaves out what differs between two runs of
+    /// one command, such as an upload id.
+    pub digest: u64,
+    /// Either all operations commit or none does. Otherwise a rejection does not stop the next one.
+    pub atomic: bool,
+    /// 1 to [`Mutation::ops_max`] operations.
+    #[serde(deserialize_with = "codec::at_most::<_, _, ATOMIC_BATCH_OPS_MAX>")]
+    pub ops: Vec<Op>,
+    pub extensions: Extensions,
+}
+
+impl Mutation {
+    /// Returns the maximum number of operations in a request.
+    pub fn ops_max(atomic: bool) -> usize {
+        match atomic {
+            true => ATOMIC_BATCH_OPS_MAX,
+            false => BATCH_ITEMS_MAX,
+        }
+    }
+}
+
+/// One change of the namespace.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Op {
+    /// Creates a directory. The default mode is 0755.
+    Mkdir {
+        path: DfsPath,
+        /// Create missing ancestors with default attributes, and accept an existing directory,
+        /// which stays unchanged.
+        parents: bool,
+        attrs: AttrChanges,
+    },
+    /// Creates a file or its next version.
+    Write(Box<Write>),
+    /// Starts an upload to `path`. The reservation is invisible and expires.
+    Reserve {
+        path: DfsPath,
+        upload: UploadId,
+        /// Checked now only to fail early; the [`Write`] has its own.
+        precondition: Precondition,
+    },
+    /// Puts extents at an offset of an upload, in any order, and extends its reservation. Gaps are
+    /// holes. Repeating it changes nothing.
+    Stage {
+        upload: UploadRef,
+        offset: u64,
+        #[serde(deserialize_with = "codec::at_most::<_, _, REQUEST_EXTENTS_MAX>")]
+        extents: Vec<Extent>,
+    },
+    /// Cancels an upload. Succeeds if there is none.
+    Abort(UploadRef),
+    /// Moves a file or directory to the trash.
+    Remove {
+        path: DfsPath,
+        what: Removal,
+        precondition: Precondition,
+        /// Erase it with its old versions instead, so that it cannot be undeleted.
+        purge: bool,
+    },
+    /// Renames an entry, or exchanges two.
+    Rename {
+        from: DfsPath,
+        to: DfsPath,
+        replace: Replacement,
+    },
+    /// Changes the attributes of a directory or of a file's current version.
+    SetAttrs {
+        path: DfsPath,
+        precondition: Precondition,
+        attrs: AttrChanges,
+    },
+    /// Changes the policy of a directory.
+    SetPolicy {
+        path: DfsPath,
+        /// The fields to set.
+        set: Box<Policy>,
+        /// Make all other fields inherit, instead of leaving them as they are.
+        reset: bool,
+    },
+    /// Restores the most recently removed entry of that name from the trash.
+    Undelete { path: DfsPath },
+    /// Changes nothing. Rejected unless the precondition holds; with `Any`, unless the path exists.
+    Check {
+        path: DfsPath,
+        precondition: Precondition,
+    },
+}
+
+impl Op {
+    /// Returns the path that routes the operation; of two paths, the source. `None`: the operation
+    /// names its directory by inode.
+    pub fn path(&self) -> Option<&DfsPath> {
+        match self {
+            Op::Mkdir { path, .. }
+            | Op::Reserve { path, .. }
+            | Op::Remove { path, .. }
+            | Op::Rename { from: path, .. }
+            | Op::SetAttrs { path, .. }
+            | Op::SetPolicy { path, .. }
+            | Op::Undelete { path }
+            | Op::Check { path, .. } => Some(path),
+            Op::Write(write) => match &write.target {
+                Target::Path(path) => Some(path),
+                Target::Entry(_) => None,
+            },
+            Op::Stage { .. } | Op::Abort(_) => None,
+        }
+    }
+
+    /// Returns every extent that the operation names.
+    ///
+    /// Chunk proofs, the confirmation before a commit, and GC all rely on this function. It must
+    /// never have a wildcard arm, or the chunks of a new operation could be collected.
+    pub fn extents(&self) -> Vec<&Extent> {
+        match self {
+            Op::Write(write) => {
+                let data = write.body.data().into_iter();
+                data.flat_map(|data| &data.extents).collect()
+            }
+            Op::Stage { extents, .. } => extents.iter().collect(),
+            Op::Mkdir { .. }
+            | Op::Reserve { .. }
+            | Op::Abort(_)
+            | Op::Remove { .. }
+            | Op::Rename { .. }
+            | Op::SetAttrs { .. }
+            | Op::SetPolicy { .. }
+            | Op::Undelete { .. }
+            | Op::Check { .. } => Vec::new(),
+        }
+    }
+
+    /// Returns the ranges of chunks that the operation refers to, in order.
+    pub fn chunks(&self) -> impl Iterator<Item = &ChunkRange> {
+        self.extents().into_iter().filter_map(Extent::chunk)
+    }
+}
+
+/// A name in a directory that is identified by its inode, and so survives renames above it. A shard
+/// that does not own the directory redirects.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct EntryRef {
+    pub dir: Inode,
+    pub name: Name,
+}
+
+/// Identifies an upload. The directory is the one that [`Op::Reserve`] returned.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct UploadRef {
+    pub entry: EntryRef,
+    pub id: UploadId,
+}
+
+/// The file that a [`Write`] changes.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Target {
+    Path(DfsPath),
+    Entry(EntryRef),
+}
+
+/// The one operation that changes a file's content.
+///
+/// A new file has mode 0644 (a link: 0777) and belongs to the caller. A new version keeps the
+/// attributes of its predecessor, but gets the current time as its modification time and loses the
+/// set-id bits. `attrs` is applied after that.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Write {
+    pub target: Target,
+    /// `Any` and `Is` are valid only if every edit is an append.
+    pub precondition: Precondition,
+    pub attrs: AttrChanges,
+    pub body: Body,
+    /// If the file already has this content, only apply `attrs` and make no new version.
+    pub skip_if_equal: bool,
+}
+
+/// The new content of a [`Write`].
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Body {
+    /// A regular file with exactly this content.
+    Replace {
+        data: Data,
+        /// See [`FileInfo::hash`](dfs_core::types::FileInfo::hash).
+        hash: Option<ChunkHash>,
+    },
+    /// The current content of a regular file, or none if it is absent, changed by each edit in
+    /// turn.
+    Edit(#[serde(deserialize_with = "codec::at_most::<_, _, BATCH_ITEMS_MAX>")] Vec<Edit>),
+    Special(Special),
+}
+
+impl Body {
+    /// Returns all data that the body writes.
+    pub fn data(&self) -> Vec<&Data> {
+        match self {
+            Body::Replace { data, .. } => vec![data],
+            Body::Edit(edits) => {
+                let data = edits.iter().filter_map(|edit| match edit {
+                    Edit::Write { data, .. } | Edit::Append(data) => Some(data),
+                    Edit::Truncate(_) => None,
+                });
+                data.collect()
+            }
+            Body::Special(_) => Vec::new(),
+        }
+    }
+}
+
+/// A change to part of a file. An edit may not cut a verification group of a chunk: the writer must
+/// read such a group and include it in its data.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Edit {
+    /// Overwrites from `offset` on. A gap after the end of the file becomes a hole.
+    Write { offset: u64, data: Data },
+    Append(Data),
+    /// Cuts the file to this size, or extends it with a hole.
+    Truncate(u64),
+}
+
+/// Bytes to be written: the content of an upload, if any, followed by `extents`.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Data {
+    /// An upload that was reserved for the same name. The write consumes it.
+    pub staged: Option<Staged>,
+    /// Inline extents total at most `EMBEDDED_BYTES_MAX`. The leader stores them as chunks, unless
+    /// the file is small enough to stay in the metadata.
+    #[serde(deserialize_with = "codec::at_most::<_, _, REQUEST_EXTENTS_MAX>")]
+    pub extents: Vec<Extent>,
+}
+
+impl From<Bytes> for Data {
+    fn from(bytes: Bytes) -> Data {
+        let extents = (!bytes.is_empty()).then_some(Extent::Inline(bytes));
+        Data {
+            staged: None,
+            extents: extents.into_iter().collect(),
+        }
+    }
+}
+
+/// An upload, with the totals that its writer expects. They reveal a [`Op::Stage`] that is missing,
+/// which would otherwise leave a hole.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Staged {
+    pub upload: UploadId,
+    pub size: u64,
+    pub hole_bytes: u64,
+}
+
+/// The attributes to change; the default changes none. Changing the owner or group of a regular
+/// file clears its set-id bits before `mode` is applied.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct AttrChanges {
+    pub mode: ModeChange,
+    pub uid: Option<Uid>,
+    pub gid: Option<Gid>,
+    pub mtime: Option<Timestamp>,
+    pub atime: Option<Timestamp>,
+    pub xattrs: Option<Box<XattrChange>>,
+}
+
+impl AttrChanges {
+    /// Returns the change that sets only the mode.
+    pub fn mode(mode: u16) -> AttrChanges {
+        AttrChanges {
+            mode: ModeChange::to(mode),
+            ..AttrChanges::default()
+        }
+    }
+}
+
+/// Clears and then sets permission bits, so that `u+x` cannot undo a concurrent `go-w`.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ModeChange {
+    pub clear: u16,
+    pub set: u16,
+}
+
+impl ModeChange {
+    /// Returns the change that results in exactly `mode`.
+    pub fn to(mode: u16) -> ModeChange {
+        ModeChange {
+            clear: MODE_BITS,
+            set: mode,
+        }
+    }
+
+    /// Returns the changed mode.
+    pub fn apply(self, mode: u16) -> u16 {
+        mode & !self.clear | self.set
+    }
+}
+
+/// A change of extended attributes.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum XattrChange {
+    /// Replaces all of them.
+    Replace(Xattrs),
+    Set { name: String, value: Bytes },
+    /// Rejected if there is no such attribute.
+    Remove(String),
+}
+
+/// What an [`Op::Remove`] may remove. "File" includes everything that is not a directory.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Removal {
+    File,
+    FileOrEmptyDir,
+    EmptyDir,
+    /// A file, or a directory with everything below it.
+    Tree,
+}

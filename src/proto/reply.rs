@@ -1,0 +1,95 @@
+//! The result of each operation of a request. Shards store these in their session slots.
+
+use crate::op::Op;
+use dfs_core::error::{Error, Reason};
+use dfs_core::types::{DfsPath, ETag, GroupId, Inode, Revision};
+use serde::{Deserialize, Serialize};
+
+/// The result of one operation.
+pub type OpResult = Result<OpOutput, Rejection>;
+
+/// The output of a successful operation.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct OpOutput {
+    /// The file that was created, changed or removed, at its resulting version. For a directory,
+    /// only `id` is set; for an operation on an upload or a free name, nothing is.
+    pub etag: ETag,
+    pub effect: Effect,
+}
+
+/// What a successful operation did.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Effect {
+    /// Nothing visible had to change.
+    Unchanged,
+    Changed,
+    /// The result of a write, with the file's size and number of chunks after it.
+    Written {
+        size: u64,
+        chunks: u64,
+        /// False if the file already had this content.
+        new_version: bool,
+    },
+    Reserved {
+        /// The directory of the upload.
+        dir: Inode,
+        /// Where that directory was at the time.
+        origin: Origin,
+        /// The size in which to cut the content.
+        chunk_bytes: u64,
+    },
+    Removed {
+        /// How long the entry can be undeleted, in milliseconds.
+        trash_ms: u64,
+    },
+}
+
+/// A state of a shard. A record that the shard had then is now in that shard, or in one that was
+/// split off it later, directly or not.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Origin {
+    pub shard: GroupId,
+    pub revision: Revision,
+}
+
+/// Why an operation changed nothing.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Rejection {
+    pub reason: Reason,
+    /// The reason concerns the target of a rename, not its source.
+    pub at_target: bool,
+}
+
+impl Rejection {
+    /// Returns the error to show for this rejection of `op`. `fallback` is the path for an
+    /// operation that has none.
+    pub fn to_error(self, op: &Op, fallback: Option<&DfsPath>) -> Error {
+        let path = match op {
+            Op::Rename { to, .. } if self.at_target => Some(to),
+            _ => op.path().or(fallback),
+        };
+        path.map_or_else(|| self.reason.into(), |path| self.reason.at(path))
+    }
+}
+
+impl From<Reason> for Rejection {
+    fn from(reason: Reason) -> Rejection {
+        Rejection {
+            reason,
+            at_target: false,
+        }
+    }
+}
+
+/// Returns whether an operation was rejected for this reason.
+pub fn is_rejected(result: &OpResult, reason: Reason) -> bool {
+    matches!(result, Err(rejection) if rejection.reason == reason)
+}
+
+/// Returns whether no operation of a request was executed because another shard owns one of its
+/// paths.
+pub fn was_redirected(results: &[OpResult]) -> bool {
+    let is_redirect = |result| is_rejected(result, Reason::WrongShard);
+    let was_skipped = |result| is_redirect(result) || is_rejected(result, Reason::NotExecuted);
+    results.iter().any(is_redirect) && results.iter().all(was_skipped)
+}
