@@ -60,10 +60,7 @@ async fn measure_large_file(
     let local = scratch.join("large");
     write_random(env, &local, size).await?;
     let remote = top.join(&Name::parse("large")?)?;
-    let put = PutOptions {
-        resume: false,
-        ..PutOptions::default()
-    };
+    let put = PutOptions::default();
     let started = env.clock.now();
     client.put_file(&local, &remote, &put, &NoProgress).await?;
     let stored = env.clock.now();
@@ -107,10 +104,7 @@ fn medium_puts(
             let mut content = content.clone();
             content[..8].copy_from_slice(&number.to_le_bytes());
             let path = dir.join(&Name::parse(&format!("m{number}"))?)?;
-            let options = PutOptions {
-                resume: false,
-                ..PutOptions::default()
-            };
+            let options = PutOptions::default();
             client
                 .put_bytes(Bytes::from(content), &path, &options)
                 .await

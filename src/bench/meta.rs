@@ -9,7 +9,7 @@ use dfs_core::error::{Error, Result};
 use dfs_core::limits::KIB;
 use dfs_core::types::{DfsPath, Name, Precondition, ReadLevel, Replacement};
 use dfs_env::Env;
-use dfs_shard::schema::op::Removal;
+use dfs_proto::{Effect, Removal};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -142,10 +142,7 @@ async fn single_client_files(
 fn creates(
     files: Arc<Files>,
 ) -> impl Fn(usize, u64) -> futures::future::BoxFuture<'static, Result<()>> {
-    let options = Arc::new(PutOptions {
-        resume: false,
-        ..PutOptions::default()
-    });
+    let options = Arc::new(PutOptions::default());
     move |_, number| {
         let (files, options) = (files.clone(), options.clone());
         Box::pin(async move {
@@ -186,7 +183,7 @@ async fn list(env: &Env, files: &Arc<Files>, file_count: u64) -> Result<Measurem
 async fn remove_tree(env: &Env, client: &Client, top: &DfsPath) -> Result<Vec<Measurement>> {
     let started = env.clock.now();
     let ids = OpIds::Automatic;
-    client
+    let report = client
         .remove(top, Removal::Tree, Precondition::Any, &ids)
         .await?;
     let removed = env.clock.now();
@@ -197,8 +194,8 @@ async fn remove_tree(env: &Env, client: &Client, top: &DfsPath) -> Result<Vec<Me
         1,
         removed.saturating_sub(started),
     )];
-    // A cluster purges immediately only if its grace period is zero.
-    if client.who_am_i().grace_ms > 0 {
+    // The purge starts at once only if the policy keeps no trash.
+    if report.done.effect != (Effect::Removed { trash_ms: 0 }) {
         return Ok(measured);
     }
     loop {

@@ -114,10 +114,7 @@ impl Bench {
     ) -> Result<Measurement> {
         let mut content = vec![0; limits.bytes as usize];
         self.env.rng.fill(&mut content);
-        let options = PutOptions {
-            resume: false,
-            ..PutOptions::default()
-        };
+        let options = PutOptions::default();
         let client = self.client.clone();
         let shared = Arc::new((dirs.to_vec(), prefix.to_owned(), options));
         let content = Bytes::from(content);

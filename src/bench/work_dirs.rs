@@ -4,7 +4,7 @@ use crate::measure::Measurement;
 use dfs_client::{Client, OpIds};
 use dfs_core::error::{Code, Error, Result};
 use dfs_core::types::{DfsPath, Name, Precondition};
-use dfs_shard::schema::op::Removal;
+use dfs_proto::Removal;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 

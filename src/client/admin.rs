@@ -33,10 +33,7 @@ impl Client {
     /// # Errors
     /// `unavailable` if no node responds within the client's timeout.
     pub async fn status(&self) -> Result<StatusInfo> {
-        match self.call(Destination::Any, &ClientRequest::Status).await? {
-            ClientResponse::Status(info) => Ok(info),
-            _ => Err(unexpected_response("a status")),
-        }
+        Ok(self.overview().await?.status)
     }
 
     /// Like [`Client::status`], with the state of the ring. Fails in the same way.
@@ -120,35 +117,14 @@ impl Client {
                     LONG_REQUEST_TIMEOUT,
                 )
                 .await;
-            match response {
-                Ok(ClientResponse::FsckPart { found, next }) => {
-                    all.add(found);
-                    if next.is_none() {
-                        return Ok(all);
-                    }
-                    from = next;
-                }
-                // Older nodes support only a single-request check.
-                Err(error) if error.code == Code::Usage => break,
-                Err(error) => return Err(error.at(path)),
-                Ok(_) => return Err(unexpected_response("a partial fsck report").at(path)),
+            let ClientResponse::FsckPart { found, next } = response.map_err(|e| e.at(path))? else {
+                return Err(unexpected_response("a partial fsck report").at(path));
+            };
+            all.add(found);
+            if next.is_none() {
+                return Ok(all);
             }
-        }
-        let request = ClientRequest::Fsck {
-            path: path.clone(),
-            chunks,
-        };
-        let response = self
-            .call_management(
-                Destination::Path(path),
-                &request,
-                false,
-                LONG_REQUEST_TIMEOUT,
-            )
-            .await;
-        match response.map_err(|e| e.at(path))? {
-            ClientResponse::Fsck(report) => Ok(FsckPart { report, omitted: 0 }),
-            _ => Err(unexpected_response("a report").at(path)),
+            from = next;
         }
     }
 
@@ -278,6 +254,7 @@ fn is_change(request: &AdminRequest) -> bool {
         | AdminRequest::Undrain(_)
         | AdminRequest::Remove { .. }
         | AdminRequest::Weight { .. }
+        | AdminRequest::AddUser(_)
         | AdminRequest::RemoveUser(_)
         | AdminRequest::SplitShard(_)
         | AdminRequest::MergeShard(_)

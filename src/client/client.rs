@@ -89,7 +89,7 @@ impl Client {
         core.connect().await
     }
 
-    /// Returns the cached hello response: cluster, node, user, size settings and routes. Sends no
+    /// Returns the cached hello response: cluster, node, user, group and routes. Sends no
     /// request.
     pub fn who_am_i(&self) -> HelloResponse {
         self.with_hello(HelloResponse::clone)

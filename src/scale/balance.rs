@@ -35,6 +35,7 @@ pub(crate) fn run(
             version: String::new(),
             weight: member.weight,
             state: NodeState::Member,
+            extensions: Default::default(),
         })
         .collect();
     let locations = (2..).zip(shards).map(|(group, entries)| {

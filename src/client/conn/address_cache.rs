@@ -1,5 +1,5 @@
 //! Caches the addresses of a cluster's nodes between runs, so that a client finds the other nodes
-//! if its only configured endpoint is down.
+//! if those in its identity file are down. Not used when the user has named the nodes.
 //!
 //! There is one text file per cluster, `nodes-CLUSTER` in the state directory, with one line `NODE
 //! HOST:PORT` per node. The file is not trusted: a dialled node must still present a valid

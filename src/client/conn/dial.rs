@@ -6,7 +6,7 @@ use crate::conn::endpoints::HostPort;
 use crate::conn::pool::ConnectionPool;
 use crate::conn::transport::Transport;
 use dfs_core::codec;
-use dfs_core::error::{Code, Error, Result};
+use dfs_core::error::{Code, Error, Reason, Result};
 use dfs_core::types::{GroupId, NodeId};
 use dfs_proto::{ClientRequest, ClientResponse, HelloResponse};
 use futures::StreamExt;
@@ -351,7 +351,7 @@ pub(crate) fn hello_frame() -> Vec<u8> {
     codec::encode(&ClientRequest::Hello { version })
 }
 
-/// Encodes a hello that requests the route of one shard only. Older nodes reject it.
+/// Encodes a hello that requests the route of one shard only.
 pub(crate) fn shard_hello_frame(shard: GroupId) -> Vec<u8> {
     codec::encode(&ClientRequest::ForShard {
         shard: shard.0,
@@ -375,13 +375,22 @@ fn unknown_address(node: NodeId) -> Error {
 
 /// Combines the failures of all addresses into one error. It is `denied` if at least half of them
 /// rejected this client: one node with a wrong clock must not cause that alone, and nodes that are
-/// down must not hide it.
+/// down must not hide it. It is `failed`, and so not retried, if all use another protocol version.
 fn combine_dial_errors(failures: &[(String, Error)]) -> Error {
     let listed: Vec<String> = failures
         .iter()
         .map(|(address, error)| format!("{address}: {}", error.message))
         .collect();
     let listed = listed.join("; ");
+    if let [(_, first), ..] = failures
+        && failures.iter().all(|(_, e)| e.is(Reason::OtherProtocol))
+    {
+        return Error {
+            code: Code::Failed,
+            message: format!("cannot use any node ({listed})"),
+            ..first.clone()
+        };
+    }
     let rejections = failures.iter().filter(|(_, e)| e.code == Code::Denied);
     let (rejected, tried) = (rejections.clone().count(), failures.len());
     match rejections.map(|(_, error)| error).next() {
@@ -434,6 +443,16 @@ mod tests {
         assert_eq!(code(&one), Code::Unavailable);
         assert_eq!(code(&[timed_out("a:1")]), Code::Unavailable);
         assert_eq!(code(&[]), Code::Unavailable);
+    }
+
+    #[test]
+    fn another_protocol_version_at_all_addresses_is_not_retried() {
+        let old = || ("a:1".to_owned(), Error::from(Reason::OtherProtocol));
+        assert_eq!(combine_dial_errors(&[old(), old()]).code, Code::Failed);
+        assert_eq!(
+            combine_dial_errors(&[old(), timed_out("b:1")]).code,
+            Code::Unavailable
+        );
     }
 
     #[test]

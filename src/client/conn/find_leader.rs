@@ -81,8 +81,7 @@ impl ConnectionPool {
     ) -> Result<()> {
         if let Some(shard) = shard {
             let reply = call_hello(conn, &shard_hello_frame(shard), limit).await?;
-            // Otherwise the node is of an older version, or has the shard at another path; fetch
-            // all routes.
+            // Otherwise the node has the shard at another path, or not at all; fetch all routes.
             if decode_hello(&reply).is_ok_and(|hello| self.learn_shard(&hello, conn.address)) {
                 return Ok(());
             }

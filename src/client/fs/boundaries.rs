@@ -3,44 +3,60 @@
 
 use crate::client::Client;
 use crate::conn::retry::{Backoff, Retry};
-use crate::error::user_error;
+use crate::error::{is_transient, unexpected_response, user_error};
 use dfs_core::error::{Code, Error, Result};
-use dfs_core::types::{DfsPath, Inode, Kind, Name, ReadLevel, RecursiveStats};
+use dfs_core::limits::BATCH_ITEMS_MAX;
+use dfs_core::types::{DfsPath, FileId, GroupId, Kind, Name, ReadLevel, RecursiveStats};
 use dfs_proto::EntryInfo;
 use futures::{StreamExt, stream};
+use std::collections::BTreeMap;
 
 /// Concurrent requests to the shards below one directory.
 const CONCURRENT_REQUESTS_MAX: usize = 16;
 
 impl Client {
-    /// Returns the attributes of paths that may be in several shards. Recursive stats exclude child
-    /// shards.
-    pub(crate) async fn stat_by_shard(
+    /// Reads many items with as few requests as their shards allow, and returns one result per
+    /// item, in order. `read` gets the indices of at most `BATCH_ITEMS_MAX` paths that seem to be in
+    /// one shard, and returns the results for one or more of the first.
+    pub(crate) async fn read_by_shard<T, F>(
         &self,
-        paths: &[DfsPath],
-        level: ReadLevel,
-    ) -> Result<Vec<Result<EntryInfo, Error>>> {
-        let shards = self.core.pool.routes(|routes| {
-            let all = paths.iter().map(|path| routes.shard_of(path));
-            all.collect::<Vec<_>>()
-        });
-        let mut found: Vec<Result<EntryInfo, Error>> = Vec::with_capacity(paths.len());
-        // Adjacent paths are usually in the same shard.
-        let parts = shards.chunk_by(|a, b| a == b);
-        for part in parts {
-            let shard_paths = &paths[found.len()..found.len() + part.len()];
-            found.extend(self.stat_in_shard(shard_paths, level).await?);
-        }
-        for (info, path) in found.iter_mut().zip(paths) {
-            // The path is a shard's root, or the cached route was stale.
-            if info
-                .as_ref()
-                .is_err_and(|error| error.code == Code::Redirect)
+        paths: &[&DfsPath],
+        read: impl Fn(Vec<usize>) -> F,
+    ) -> Result<Vec<Result<T>>>
+    where
+        F: Future<Output = Result<Vec<Result<T>>>>,
+    {
+        let mut found: Vec<Option<Result<T>>> = paths.iter().map(|_| None).collect();
+        let mut left: Vec<usize> = (0..paths.len()).collect();
+        while !left.is_empty() {
+            let mut by_shard: BTreeMap<GroupId, Vec<usize>> = BTreeMap::new();
+            self.core.pool.routes(|routes| {
+                for index in &left {
+                    let shard = routes.shard_of(paths[*index]);
+                    by_shard.entry(shard).or_default().push(*index);
+                }
+            });
+            for part in by_shard
+                .values()
+                .flat_map(|own| own.chunks(BATCH_ITEMS_MAX))
             {
-                *info = self.stat(path, level).await;
+                let first = paths[part[0]];
+                let results = read(part.to_vec()).await;
+                let results = results.map_err(|error| error.at_first_of(first, part.len()))?;
+                if results.is_empty() {
+                    return Err(unexpected_response("one result per path").at(first));
+                }
+                for (index, result) in part.iter().zip(results) {
+                    // A path whose route was stale is read again in the next round. That ends,
+                    // because the first path of a request never has a transient result.
+                    if !result.as_ref().is_err_and(is_transient) {
+                        found[*index] = Some(result.map_err(|error| error.at(paths[*index])));
+                    }
+                }
             }
+            left.retain(|index| found[*index].is_none());
         }
-        Ok(found)
+        Ok(found.into_iter().flatten().collect())
     }
 
     /// Adds the recursive stats of all shards below `path` to `info`, the result of a
@@ -66,11 +82,13 @@ impl Client {
             }
             let (mut stats, mut shards) = (dir.stats, 0);
             for root in self.child_shard_stats(path, level).await? {
-                add_stats(&mut stats, &root);
+                stats = stats.zip(root, u64::wrapping_add);
                 shards += 1;
             }
             // The sum is complete if there is one shard for each mount point counted at any level.
             if stats.mounts == shards {
+                // A mount point counts as an entry, but not as a directory.
+                stats.dirs += shards;
                 dir.stats = stats;
                 return Ok(info);
             }
@@ -121,19 +139,19 @@ impl Client {
         level: ReadLevel,
     ) -> Result<()> {
         let incomplete = |(at, (name, info)): (usize, &(Name, EntryInfo))| {
-            let (inode, is_incomplete) = match info {
-                EntryInfo::Bare { kind, inode } => (*inode, *kind == Kind::Dir),
-                EntryInfo::Dir(dir) => (dir.inode, dir.stats.mounts > 0),
+            let (id, is_incomplete) = match info {
+                EntryInfo::Bare { kind, id } => (*id, *kind == Kind::Dir),
+                EntryInfo::Dir(dir) => (dir.attrs.id, dir.stats.mounts > 0),
                 EntryInfo::File(_) => return None,
             };
-            is_incomplete.then(|| dir.join(name).map(|path| (at, path, inode)))
+            is_incomplete.then(|| dir.join(name).map(|path| (at, path, id)))
         };
         let incomplete: Vec<_> = entries
             .iter()
             .enumerate()
             .filter_map(incomplete)
             .collect::<Result<_>>()?;
-        let fetch = |(at, path, inode): (usize, DfsPath, Inode)| async move {
+        let fetch = |(at, path, id): (usize, DfsPath, FileId)| async move {
             let found = match self.stat(&path, level).await {
                 Ok(found) => self.with_child_shards(&path, found, level).await,
                 Err(error) => Err(error),
@@ -143,7 +161,7 @@ impl Client {
                     tracing::warn!(%path, %error, "cannot get the attributes of a directory entry");
                 }
                 let kind = Kind::Dir;
-                EntryInfo::Bare { kind, inode }
+                EntryInfo::Bare { kind, id }
             });
             (at, info)
         };
@@ -157,10 +175,4 @@ impl Client {
         }
         Ok(())
     }
-}
-
-fn add_stats(stats: &mut RecursiveStats, more: &RecursiveStats) {
-    stats.entries = stats.entries.saturating_add(more.entries);
-    stats.bytes = stats.bytes.saturating_add(more.bytes);
-    stats.mounts = stats.mounts.saturating_add(more.mounts);
 }

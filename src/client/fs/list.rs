@@ -6,7 +6,7 @@ use crate::options::ListOptions;
 use crate::report::{Listing, Page};
 use dfs_core::error::Result;
 use dfs_core::limits::PAGE_ENTRIES_MAX;
-use dfs_core::types::{DfsPath, DirVersion, Name};
+use dfs_core::types::{DfsPath, DirTag, Name};
 
 /// A directory listing that fetches one page per call, without reading ahead. Created by
 /// [`Client::list`].
@@ -17,8 +17,8 @@ pub struct Pages {
     after: Option<Name>,
     /// Entries that the limit still allows.
     remaining: u64,
-    /// The directory's version at the first page.
-    first_version: Option<DirVersion>,
+    /// The directory's identity and version at the first page.
+    first_tag: Option<DirTag>,
     changed: bool,
     ended: bool,
     /// The last name returned, if the limit truncated the listing.
@@ -51,7 +51,7 @@ impl Pages {
     }
 
     fn advance(&mut self, page: &Page) -> Result<()> {
-        let first = *self.first_version.get_or_insert(page.dir);
+        let first = *self.first_tag.get_or_insert(page.dir);
         self.changed |= first != page.dir;
         self.remaining = self.remaining.saturating_sub(page.entries.len() as u64);
         let last = page.entries.last().map(|(name, _)| name.clone());
@@ -69,7 +69,7 @@ impl Pages {
         Ok(())
     }
 
-    /// Returns true if all pages so far had the same directory version.
+    /// Returns true if all pages so far came from one version of one directory.
     pub fn one_point_in_time(&self) -> bool {
         !self.changed
     }
@@ -91,7 +91,7 @@ impl Client {
             after: options.after.clone(),
             remaining: options.limit.unwrap_or(u64::MAX).max(1),
             options,
-            first_version: None,
+            first_tag: None,
             changed: false,
             ended: false,
             truncated_after: None,
@@ -102,18 +102,16 @@ impl Client {
     /// [`Client::list_page`].
     pub async fn list_all(&self, path: &DfsPath, options: ListOptions) -> Result<Listing> {
         let mut pages = self.list(path, options);
-        let mut listing = Listing {
-            dir: DirVersion(0),
-            one_point_in_time: true,
-            entries: Vec::new(),
-            next: None,
-        };
+        let (mut dir, mut entries) = (None, Vec::new());
         while let Some(page) = pages.next_page().await? {
-            listing.dir = page.dir;
-            listing.entries.extend(page.entries);
+            dir = Some(page.dir);
+            entries.extend(page.entries);
         }
-        listing.one_point_in_time = pages.one_point_in_time();
-        listing.next = pages.next();
-        Ok(listing)
+        Ok(Listing {
+            dir: dir.expect("even an empty directory has one page"),
+            one_point_in_time: pages.one_point_in_time(),
+            entries,
+            next: pages.next(),
+        })
     }
 }

@@ -2,16 +2,13 @@
 //! multi-request commands for that purpose.
 
 use crate::client::Client;
-use crate::fs::copy_cross_shard::{COPY_STEP, is_cross_shard_copy};
-use crate::fs::copy_large::is_too_long;
 use crate::options::OpIds;
 use crate::report::OpState;
-use crate::rpc::mutate::ChangeResponse;
+use crate::rpc::change::Change;
 use crate::state::opid::{OpId, START_STEP};
 use dfs_core::error::{Code, Result};
-use dfs_core::types::{Ack, DfsPath, GroupId, Inode, ReadLevel};
-use dfs_proto::EntryInfo;
-use dfs_shard::schema::op::{Op, OpOutput};
+use dfs_core::types::{DfsPath, GroupId, Precondition, ReadLevel};
+use dfs_proto::{Effect, Op};
 
 impl Client {
     /// Records the start of a multi-request command under its id. Each request of such a command
@@ -32,20 +29,19 @@ impl Client {
         self.record_step_marker(ids, "").await
     }
 
-    async fn record_step_marker(&self, ids: &OpIds, step: &str) -> Result<()> {
+    pub(crate) async fn record_step_marker(&self, ids: &OpIds, step: &str) -> Result<()> {
         if *ids == OpIds::Automatic {
             return Ok(());
         }
         // A no-op, because the root exists, but the shard stores the reply.
-        let op = Op::Mkdir {
+        let op = Op::Check {
             path: DfsPath::root(),
-            mode: 0,
-            parents: true,
+            precondition: Precondition::Any,
         };
+        let change = Change::new(vec![op]).under(ids, step);
         // The root never moves, so no other shard can have executed this request.
-        let params = (ids, step, Ack::default());
-        let sent = self.send_to_shard(GroupId::FIRST, vec![op], params).await?;
-        ChangeResponse::from(sent).into_single().map(drop)
+        let sent = self.send_to_shard(GroupId::FIRST, &change).await?;
+        sent.into_single().map(drop)
     }
 
     /// Looks up the result of an earlier request on all known shards. `id` is `SESSION-SLOT-SEQ` or
@@ -58,17 +54,6 @@ impl Client {
         if OpId::parse(id).is_some() {
             return Ok(overall);
         }
-        if matches!(&overall, OpState::Applied(results)
-            if matches!(&results[..], [Err(error)] if is_cross_shard_copy(error) || is_too_long(error)))
-        {
-            // The copy fell back to a cross-shard or multi-step copy, which has its own step.
-            let last = OpId::given(id, COPY_STEP);
-            return Ok(match self.find_op(last).await? {
-                // Still running, interrupted, or rejected before its last step.
-                OpState::Unknown => OpState::Started,
-                ended => ended,
-            });
-        }
         let started = self.find_op(OpId::given(id, START_STEP)).await?;
         Ok(match (started, overall) {
             (OpState::Unknown, overall) => overall,
@@ -78,68 +63,26 @@ impl Client {
         })
     }
 
-    /// Returns true if `step` of the operation with a caller-supplied id created the directory at
-    /// `path`, which therefore did not exist before that operation. Always false for other kinds of
-    /// id.
+    /// Returns true if the entry at `path` is the one that the first operation of `step` created,
+    /// or renamed, under a caller-supplied id. Always false for other kinds of id.
     ///
     /// # Errors
     /// `unavailable` if a shard does not respond within the client's timeout; `usage` for a step or
     /// a numbered part of an id of the form `SESSION-SLOT-SEQ`.
     pub async fn was_created_by(&self, path: &DfsPath, ids: &OpIds, step: &str) -> Result<bool> {
-        let Some(done) = self.first_result_of_step(ids, step).await? else {
-            return Ok(false);
-        };
-        if self.dir_inode(path).await? == Some(done.inode) {
-            return Ok(true);
-        }
-        // A shard's root has a fixed inode number, so compare the parent named in the reply
-        // instead.
-        let is_root = self.shard_of(path) != self.shard_of_entry(path);
-        Ok(is_root && self.has_parent(path, done.parent).await?)
-    }
-
-    /// Returns true if the operation with a caller-supplied id renamed an entry to `path` itself,
-    /// rather than into a directory at `path`.
-    ///
-    /// Only the parent is compared: the entry may have been replaced since, or renumbered by a
-    /// shard merge. The caller sends the same rename again and gets the stored reply.
-    ///
-    /// # Errors
-    /// `unavailable` if a shard does not respond within the client's timeout; `usage` for a step or
-    /// a numbered part of an id of the form `SESSION-SLOT-SEQ`.
-    pub async fn was_renamed_by(&self, path: &DfsPath, ids: &OpIds) -> Result<bool> {
-        match self.first_result_of_step(ids, "").await? {
-            Some(done) => self.has_parent(path, done.parent).await,
-            None => Ok(false),
-        }
-    }
-
-    /// Returns the result of the first operation of a step under a caller-supplied id, if it
-    /// succeeded.
-    async fn first_result_of_step(&self, ids: &OpIds, step: &str) -> Result<Option<OpOutput>> {
         let OpIds::Given(id) = ids else {
-            return Ok(None);
+            return Ok(false);
         };
         // Query all shards: the reply to a cross-shard rename is stored in the source shard.
         let OpState::Applied(results) = self.find_op(OpId::for_step(id, step)?).await? else {
-            return Ok(None);
+            return Ok(false);
         };
-        Ok(results.into_iter().next().and_then(Result::ok))
-    }
-
-    async fn has_parent(&self, path: &DfsPath, parent: Inode) -> Result<bool> {
-        match path.parent() {
-            Some(parent_path) => Ok(self.dir_inode(&parent_path).await? == Some(parent)),
-            None => Ok(false),
-        }
-    }
-
-    /// Returns the inode number of the directory at `path`; `None` if there is no directory.
-    async fn dir_inode(&self, path: &DfsPath) -> Result<Option<Inode>> {
+        let Some(Ok(done)) = results.first() else {
+            return Ok(false);
+        };
         match self.stat(path, ReadLevel::Linearizable).await {
-            Ok(EntryInfo::Dir(dir)) => Ok(Some(dir.inode)),
-            Ok(_) => Ok(None),
-            Err(error) if error.code == Code::NotFound => Ok(None),
+            Ok(entry) => Ok(done.effect != Effect::Unchanged && entry.id() == done.etag.id),
+            Err(error) if error.code == Code::NotFound => Ok(false),
             Err(error) => Err(error),
         }
     }

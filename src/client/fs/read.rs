@@ -4,26 +4,21 @@ use crate::client::Client;
 use crate::error::unexpected_response;
 use crate::options::ListOptions;
 use crate::report::Page;
-use dfs_core::error::{Error, Result};
-use dfs_core::limits::BATCH_ITEMS_MAX;
-use dfs_core::types::{DfsPath, DirVersion, FileVersion, Inode, Name, ReadLevel};
-use dfs_proto::{ClientRequest, ClientResponse, DeletedInfo, EntryInfo, Resolved, VersionInfo};
+use dfs_core::error::Result;
+use dfs_core::types::{DfsPath, DirTag, FileInfo, FileVersion, Name, Policy, ReadLevel, Xattrs};
+use dfs_proto::{ClientRequest, ClientResponse, DeletedInfo, EntryInfo, Resolved};
 
 impl Client {
-    /// Returns the attributes of the file or directory at `path`, read at the consistency `level`.
-    /// A directory's recursive stats exclude its child shards; see [`Client::with_child_shards`].
+    /// Returns the attributes of the entry at `path`, read at the consistency `level`. Symbolic
+    /// links are not followed. A directory's recursive stats exclude its child shards; see
+    /// [`Client::with_child_shards`].
     ///
     /// # Errors
-    /// `not_found` if the path does not exist; `unavailable` if no suitable replica responds within
-    /// the client's timeout.
+    /// `not_found` if the path does not exist; `conflict` if an ancestor is not a directory;
+    /// `unavailable` if no suitable replica responds within the client's timeout.
     pub async fn stat(&self, path: &DfsPath, level: ReadLevel) -> Result<EntryInfo> {
-        let (to, level) = self.read_destination(path, level);
-        let request = ClientRequest::Stat {
-            path: path.clone(),
-            level,
-        };
-        let response = self.call(to, &request).await;
-        match response.map_err(|e| e.at(path))? {
+        let request = |path, level| ClientRequest::Stat { path, level };
+        match self.read_path(path, level, request).await? {
             ClientResponse::Stat(info) => Ok(info),
             _ => Err(unexpected_response("attributes").at(path)),
         }
@@ -39,61 +34,39 @@ impl Client {
         &self,
         paths: &[DfsPath],
         level: ReadLevel,
-    ) -> Result<Vec<Result<EntryInfo, Error>>> {
-        self.stat_by_shard(paths, level).await
-    }
-
-    /// Returns the attributes of paths that are all in one shard.
-    pub(crate) async fn stat_in_shard(
-        &self,
-        paths: &[DfsPath],
-        level: ReadLevel,
-    ) -> Result<Vec<Result<EntryInfo, Error>>> {
-        let mut infos = Vec::with_capacity(paths.len());
-        for part in paths.chunks(BATCH_ITEMS_MAX) {
-            let (to, level) = self.read_destination(&part[0], level);
-            let request = ClientRequest::StatMany {
-                paths: part.to_vec(),
-                level,
-            };
-            let response = self.call(to, &request).await;
-            match response.map_err(|e| e.at_first_of(&part[0], part.len()))? {
-                ClientResponse::StatMany(found) if found.len() == part.len() => {
-                    let named = found.into_iter().zip(part);
-                    infos.extend(named.map(|(info, path)| info.map_err(|e| e.at(path))));
-                }
-                _ => return Err(unexpected_response("one result per path")),
+    ) -> Result<Vec<Result<EntryInfo>>> {
+        let read = |indices: Vec<usize>| async move {
+            let (to, level) = self.read_destination(&paths[indices[0]], level);
+            let paths = indices.iter().map(|index| paths[*index].clone()).collect();
+            let request = ClientRequest::StatMany { paths, level };
+            match self.call(to, &request).await? {
+                ClientResponse::StatMany(infos) => Ok(infos),
+                _ => Err(unexpected_response("attributes")),
             }
-        }
-        Ok(infos)
+        };
+        self.read_by_shard(&Vec::from_iter(paths), read).await
     }
 
     /// Fetches one page of at most `limit` entries that follow the name `after`. Only the attribute
-    /// flag and the read level of `options` are used. Returns `None` if the directory is still at
-    /// the version `known`.
-    ///
-    /// # Errors
-    /// `not_found` if the directory does not exist; `unavailable` if no suitable replica responds
-    /// within the client's timeout.
+    /// flag and the read level of `options` are used. Returns `None` if the directory still has the
+    /// tag `known`. Fails like [`Client::stat`], and with `conflict` if `path` is not a directory.
     pub async fn list_page(
         &self,
         path: &DfsPath,
         after: Option<&Name>,
         limit: u32,
-        known: Option<DirVersion>,
+        known: Option<DirTag>,
         options: &ListOptions,
     ) -> Result<Option<Page>> {
-        let (to, level) = self.read_destination(path, options.level);
-        let request = ClientRequest::List {
-            path: path.clone(),
+        let request = |path, level| ClientRequest::List {
+            path,
             after: after.cloned(),
             limit,
             attrs: options.attrs,
             known,
             level,
         };
-        let response = self.call(to, &request).await;
-        match response.map_err(|e| e.at(path))? {
+        match self.read_path(path, options.level, request).await? {
             ClientResponse::NotModified if known.is_some() => Ok(None),
             ClientResponse::List {
                 dir,
@@ -111,19 +84,11 @@ impl Client {
     }
 
     /// Returns the versions of a file, newest first, including the current one. Fails like
-    /// [`Client::stat`].
-    pub async fn versions(&self, path: &DfsPath, level: ReadLevel) -> Result<Vec<VersionInfo>> {
-        let (to, level) = self.read_destination(path, level);
-        let request = ClientRequest::Versions {
-            path: path.clone(),
-            level,
-        };
-        let response = self.call(to, &request).await;
-        match response.map_err(|e| e.at(path))? {
-            ClientResponse::Versions(mut infos) => {
-                infos.sort_by_key(|info| std::cmp::Reverse(info.attrs.version));
-                Ok(infos)
-            }
+    /// [`Client::stat`], and with `conflict` for a directory.
+    pub async fn versions(&self, path: &DfsPath, level: ReadLevel) -> Result<Vec<FileInfo>> {
+        let request = |path, level| ClientRequest::Versions { path, level };
+        match self.read_path(path, level, request).await? {
+            ClientResponse::Versions(versions) => Ok(versions),
             _ => Err(unexpected_response("versions").at(path)),
         }
     }
@@ -131,42 +96,80 @@ impl Client {
     /// Returns the deleted entries of a directory that can still be restored. Fails like
     /// [`Client::stat`].
     pub async fn deleted(&self, path: &DfsPath, level: ReadLevel) -> Result<Vec<DeletedInfo>> {
-        let (to, level) = self.read_destination(path, level);
-        let request = ClientRequest::Deleted {
-            path: path.clone(),
-            level,
-        };
-        let response = self.call(to, &request).await;
-        match response.map_err(|e| e.at(path))? {
+        let request = |path, level| ClientRequest::Deleted { path, level };
+        match self.read_path(path, level, request).await? {
             ClientResponse::Deleted(infos) => Ok(infos),
             _ => Err(unexpected_response("deleted names").at(path)),
         }
     }
 
-    /// Fetches one manifest page of a file version, with the locations of its chunks.
+    /// Returns all extended attributes of an entry. Fails like [`Client::stat`].
+    pub async fn xattrs(&self, path: &DfsPath, level: ReadLevel) -> Result<Xattrs> {
+        let request = |path, level| ClientRequest::Xattrs { path, level };
+        match self.read_path(path, level, request).await? {
+            ClientResponse::Xattrs(xattrs) => Ok(xattrs),
+            _ => Err(unexpected_response("extended attributes").at(path)),
+        }
+    }
+
+    /// Returns the directories from `/` down to `path` that set a field of the policy, each with
+    /// the fields that it sets. Of those that set a field, the last one decides. Fails like
+    /// [`Client::stat`].
+    pub async fn policies(
+        &self,
+        path: &DfsPath,
+        level: ReadLevel,
+    ) -> Result<Vec<(DfsPath, Policy)>> {
+        let request = |path, level| ClientRequest::Policy { path, level };
+        match self.read_path(path, level, request).await? {
+            ClientResponse::Policy(policies) => Ok(policies),
+            _ => Err(unexpected_response("policies").at(path)),
+        }
+    }
+
+    /// Opens a version of a file (`None`: the current one) for reading.
     pub(crate) async fn resolve(
         &self,
         path: &DfsPath,
         version: Option<FileVersion>,
-        page: u32,
-        pinned: Option<(Inode, FileVersion)>,
         level: ReadLevel,
     ) -> Result<Resolved> {
-        let (to, level) = self.read_destination(path, level);
-        let request = ClientRequest::Resolve {
-            path: path.clone(),
-            version,
-            page,
-            pinned,
-            level,
-        };
-        let response = self.call(to, &request).await;
-        match response.map_err(|e| e.at(path))? {
-            ClientResponse::Resolved(resolved) => {
-                self.core.pool.learn_nodes(&resolved.nodes);
-                Ok(resolved)
+        let mut results = self.resolve_many(&[(path.clone(), version)], level).await?;
+        results.pop().expect("there is one result per file")
+    }
+
+    /// Like [`Client::resolve`] for many files, in the manner of [`Client::stat_many`]. Each result
+    /// may hold a page of extents or an inline file, so the caller bounds the number of files.
+    pub(crate) async fn resolve_many(
+        &self,
+        files: &[(DfsPath, Option<FileVersion>)],
+        level: ReadLevel,
+    ) -> Result<Vec<Result<Resolved>>> {
+        let read = |indices: Vec<usize>| async move {
+            let (to, level) = self.read_destination(&files[indices[0]].0, level);
+            let files = indices.iter().map(|index| files[*index].clone()).collect();
+            let request = ClientRequest::Resolve { files, level };
+            let ClientResponse::Resolved(results) = self.call(to, &request).await? else {
+                return Err(unexpected_response("a file's content"));
+            };
+            for resolved in results.iter().flatten() {
+                self.core.pool.learn_nodes(&resolved.first.nodes);
             }
-            _ => Err(unexpected_response("a file's content").at(path)),
-        }
+            Ok(results)
+        };
+        let paths: Vec<&DfsPath> = files.iter().map(|(path, _)| path).collect();
+        self.read_by_shard(&paths, read).await
+    }
+
+    /// Sends a read of one path to a replica that can serve it at this level.
+    async fn read_path(
+        &self,
+        path: &DfsPath,
+        level: ReadLevel,
+        request: impl FnOnce(DfsPath, ReadLevel) -> ClientRequest,
+    ) -> Result<ClientResponse> {
+        let (to, level) = self.read_destination(path, level);
+        let response = self.call(to, &request(path.clone(), level)).await;
+        response.map_err(|error| error.at(path))
     }
 }

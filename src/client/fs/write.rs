@@ -1,21 +1,15 @@
-//! The client's metadata changes: mkdir, remove, rename, copy and so on.
+//! The client's metadata changes: mkdir, remove, rename, attributes and so on.
 
 use crate::client::Client;
-use crate::fs::copy_cross_shard::is_cross_shard_copy;
-use crate::fs::copy_large::is_too_long;
 use crate::options::OpIds;
 use crate::report::ChangeReport;
+use crate::rpc::change::{Change, digest_of};
 use crate::state::opid::display_id;
-use dfs_core::error::{Error, Result};
-use dfs_core::limits::BATCH_ITEMS_MAX;
-use dfs_core::types::{Ack, DfsPath, FileVersion, Precondition, Replacement};
-use dfs_shard::schema::op::{Op, Removal, Settings};
-
-/// Prefix of the shard's rejection of an entry with too many records for a cross-shard rename.
-const TOO_LARGE_TO_MOVE: &str = "too large to be moved to another shard";
-/// Hint for that rejection. A directory of any size can be moved as a shard of its own.
-const TOO_LARGE_TO_MOVE_HINT: &str = "put the file in a directory of its own and move that directory; for a directory, use `dfs \
-     get` and `dfs put`";
+use bytes::Bytes;
+use dfs_core::error::Result;
+use dfs_core::types::{DfsPath, Policy, Precondition, Replacement, Special};
+use dfs_proto::{AttrChanges, Body, Op, Removal, Target, Write, XattrChange};
+use serde::Serialize;
 
 impl Client {
     /// Executes one operation as one request, at most once.
@@ -25,15 +19,8 @@ impl Client {
     /// the outcome is unknown at the timeout; its hint names the id for
     /// [`op_status`](Client::op_status).
     pub async fn change(&self, op: Op, ids: &OpIds) -> Result<ChangeReport> {
-        let path = op.path().cloned();
-        let with_path = |error: Error| match &path {
-            Some(path) => with_move_hint(error).at(path),
-            None => error,
-        };
-        let sent = self.send(vec![op], ids, "").await.map_err(with_path)?;
-        let op_id = display_id(ids, "", sent.id);
-        let (_, done) = sent.into_single().map_err(with_path)?;
-        Ok(ChangeReport { done, op_id })
+        let mut results = self.change_many(vec![op], ids).await?;
+        results.pop().expect("there is one result per operation")
     }
 
     /// Executes 1 to `limits::BATCH_ITEMS_MAX` operations in order, with one request per shard
@@ -50,32 +37,45 @@ impl Client {
         ops: Vec<Op>,
         ids: &OpIds,
     ) -> Result<Vec<Result<ChangeReport>>> {
-        if ops.is_empty() {
-            return Err(Error::usage("no operation was given"));
+        self.send_and_report(Change::new(ops).under(ids, "")).await
+    }
+
+    /// Like [`change_many`](Client::change_many), for operations that the caller derives from a
+    /// `command` and from the state of the tree. If the same command is repeated under its id, it
+    /// gets its first results even though it now leads to other operations.
+    pub async fn change_many_for(
+        &self,
+        command: &impl Serialize,
+        ops: Vec<Op>,
+        ids: &OpIds,
+    ) -> Result<Vec<Result<ChangeReport>>> {
+        let change = Change {
+            digest: Some(digest_of(command)),
+            ..Change::new(ops).under(ids, "")
+        };
+        self.send_and_report(change).await
+    }
+
+    async fn send_and_report(&self, mut change: Change) -> Result<Vec<Result<ChangeReport>>> {
+        if let Some(shared) = self.generate_shared_id(&change) {
+            change.ids = shared;
         }
-        if ops.len() > BATCH_ITEMS_MAX {
-            return Err(Error::usage(format!(
-                "more than {BATCH_ITEMS_MAX} operations in one request"
-            )));
-        }
-        let paths: Vec<_> = ops.iter().map(|op| op.path().cloned()).collect();
-        let generated = self.generate_shared_id(&ops, ids);
-        let ids = generated.as_ref().unwrap_or(ids);
-        let sent = self.send_with_ids(None, ops, ids, "", Ack::default()).await;
-        let (sent, op_ids) = sent.map_err(|error| match paths.iter().flatten().next() {
-            Some(first) => error.at_first_of(first, paths.len()),
+        let Change { ops, ids, .. } = &change;
+        let sent = self.send(&change).await;
+        let sent = sent.map_err(|error| match ops.iter().find_map(Op::path) {
+            Some(first) => error.at_first_of(first, ops.len()),
             None => error,
         })?;
-        let results = sent.results.into_iter().zip(op_ids).zip(paths);
-        let changed = results.map(|((op_result, id), path)| match (op_result, path) {
+        let results = sent.results.into_iter().zip(sent.ids).zip(ops);
+        let reports = results.map(|((result, id), op)| match (result, op.path()) {
             (Ok(done), _) => {
                 let op_id = display_id(ids, "", id);
                 Ok(ChangeReport { done, op_id })
             }
-            (Err(error), Some(path)) => Err(with_move_hint(error).at(path)),
+            (Err(error), Some(path)) => Err(error.at(path)),
             (Err(error), None) => Err(error),
         });
-        Ok(changed.collect())
+        Ok(reports.collect())
     }
 
     /// Creates a directory with the permission bits `mode`. With `parents`, also creates missing
@@ -87,17 +87,34 @@ impl Client {
         parents: bool,
         ids: &OpIds,
     ) -> Result<ChangeReport> {
-        let path = path.clone();
         let op = Op::Mkdir {
-            path,
-            mode,
+            path: path.clone(),
             parents,
+            attrs: AttrChanges::mode(mode),
         };
         self.change(op, ids).await
     }
 
+    /// Creates a symbolic link at `path`, which must be free. The `target` is stored as it is and
+    /// need not exist. Fails like [`change`](Client::change).
+    pub async fn symlink(
+        &self,
+        target: Bytes,
+        path: &DfsPath,
+        ids: &OpIds,
+    ) -> Result<ChangeReport> {
+        let write = Write {
+            target: Target::Path(path.clone()),
+            precondition: Precondition::Absent,
+            attrs: AttrChanges::default(),
+            body: Body::Special(Special::Symlink(target)),
+            skip_if_equal: false,
+        };
+        self.change(Op::Write(Box::new(write)), ids).await
+    }
+
     /// Removes the entry at `path`, if it is of a kind that `what` allows and `precondition` holds.
-    /// [`undelete`](Client::undelete) can restore it during the grace period. Fails like
+    /// [`undelete`](Client::undelete) can restore it while it is in the trash. Fails like
     /// [`change`](Client::change).
     pub async fn remove(
         &self,
@@ -106,17 +123,36 @@ impl Client {
         precondition: Precondition,
         ids: &OpIds,
     ) -> Result<ChangeReport> {
-        let path = path.clone();
         let op = Op::Remove {
-            path,
+            path: path.clone(),
             what,
             precondition,
+            purge: false,
         };
         self.change(op, ids).await
     }
 
-    /// Renames a file or directory atomically, within a shard or across shards. `replace` says
-    /// whether an existing `to` may be replaced. Fails like [`change`](Client::change).
+    /// Like [`remove`](Client::remove), but erases the entry with its old versions, so that it
+    /// cannot be undeleted.
+    pub async fn purge(
+        &self,
+        path: &DfsPath,
+        what: Removal,
+        precondition: Precondition,
+        ids: &OpIds,
+    ) -> Result<ChangeReport> {
+        let op = Op::Remove {
+            path: path.clone(),
+            what,
+            precondition,
+            purge: true,
+        };
+        self.change(op, ids).await
+    }
+
+    /// Renames a file or directory atomically, within a shard or across shards. `replace` says what
+    /// happens to an existing `to`; [`Replacement::Exchange`] swaps the two. Fails like
+    /// [`change`](Client::change).
     pub async fn rename(
         &self,
         from: &DfsPath,
@@ -129,123 +165,52 @@ impl Client {
         self.change(op, ids).await
     }
 
-    /// Writes the content of `from` as a new version of `to`. `version` selects the source version;
-    /// `None` is the current one. Within a shard no content is transferred; across shards it passes
-    /// through this client. Fails like [`change`](Client::change).
-    pub async fn copy(
-        &self,
-        from: &DfsPath,
-        version: Option<FileVersion>,
-        to: &DfsPath,
-        precondition: Precondition,
-        ids: &OpIds,
-    ) -> Result<ChangeReport> {
-        let op = Op::Copy {
-            from: from.clone(),
-            version,
-            to: to.clone(),
-            precondition,
-        };
-        match self.change(op, ids).await {
-            Err(error) if is_cross_shard_copy(&error) => {
-                let copy = self.copy_cross_shard(from, version, to, precondition, ids);
-                // Boxed to keep this future small: most copies stay within a shard.
-                Box::pin(copy).await
-            }
-            Err(error) if is_too_long(&error) => {
-                let (from, to) = ((from, version), (to, precondition));
-                Box::pin(self.copy_by_pages(from, to, ids, error)).await
-            }
-            copied => copied,
-        }
-    }
-
-    /// Returns true if a copy sent through [`change_many`](Client::change_many) was rejected only
-    /// because the file is too large for one operation. [`copy`](Client::copy) handles such files.
-    pub fn needs_multi_step_copy(rejected: &Error) -> bool {
-        is_too_long(rejected)
-    }
-
-    /// Creates a new version of a file with the content of the older `version`. Fails like
-    /// [`change`](Client::change).
-    pub async fn restore(
-        &self,
-        path: &DfsPath,
-        version: FileVersion,
-        ids: &OpIds,
-    ) -> Result<ChangeReport> {
-        let path = path.clone();
-        self.change(Op::Restore { path, version }, ids).await
-    }
-
-    /// Sets the attributes that are `Some` and leaves the others unchanged. Fails like
-    /// [`change`](Client::change).
+    /// Changes attributes of a directory or of a file's current version. Symbolic links are not
+    /// followed. Fails like [`change`](Client::change).
     pub async fn set_attrs(
         &self,
         path: &DfsPath,
-        mode: Option<u16>,
-        owner: Option<String>,
-        group: Option<String>,
+        attrs: AttrChanges,
         ids: &OpIds,
     ) -> Result<ChangeReport> {
-        let path = path.clone();
         let op = Op::SetAttrs {
-            path,
-            mode,
-            owner,
-            group,
+            path: path.clone(),
+            precondition: Precondition::Any,
+            attrs,
         };
         self.change(op, ids).await
+    }
+
+    /// Sets, removes or replaces extended attributes. Fails like [`change`](Client::change).
+    pub async fn change_xattrs(
+        &self,
+        path: &DfsPath,
+        change: XattrChange,
+        ids: &OpIds,
+    ) -> Result<ChangeReport> {
+        let attrs = AttrChanges {
+            xattrs: Some(Box::new(change)),
+            ..AttrChanges::default()
+        };
+        self.set_attrs(path, attrs, ids).await
+    }
+
+    /// Sets those fields of a directory's policy that are `Some` in `set`. With `reset`, the others
+    /// inherit again; otherwise they stay. Fails like [`change`](Client::change).
+    pub async fn set_policy(
+        &self,
+        path: &DfsPath,
+        set: Policy,
+        reset: bool,
+        ids: &OpIds,
+    ) -> Result<ChangeReport> {
+        let (path, set) = (path.clone(), Box::new(set));
+        self.change(Op::SetPolicy { path, set, reset }, ids).await
     }
 
     /// Restores the most recently deleted entry at `path`. Fails like [`change`](Client::change).
     pub async fn undelete(&self, path: &DfsPath, ids: &OpIds) -> Result<ChangeReport> {
         let path = path.clone();
         self.change(Op::Undelete { path }, ids).await
-    }
-
-    /// Replaces the settings of the shard of `/`.
-    ///
-    /// # Errors
-    /// `denied` if the user is not an administrator; `usage` for a value that is out of range;
-    /// otherwise as for [`change`](Client::change).
-    pub async fn settings(&self, settings: Settings, ids: &OpIds) -> Result<ChangeReport> {
-        self.change(Op::Settings(settings), ids).await
-    }
-}
-
-/// Adds the client's hint to a rejection for which the shard cannot give one.
-fn with_move_hint(error: Error) -> Error {
-    match error.message.starts_with(TOO_LARGE_TO_MOVE) {
-        true => Error {
-            hint: Some(TOO_LARGE_TO_MOVE_HINT.into()),
-            ..error
-        },
-        false => error,
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use dfs_core::error::Code;
-    use dfs_shard::testing::{TestShard, path};
-    use dfs_shard::transfer::export::build_export;
-
-    #[test]
-    fn too_large_cross_shard_rename_gets_a_hint() {
-        let mut shard = TestShard::new(Settings::default());
-        shard.mkdir("/d");
-        for name in 0..1_000 {
-            shard.mkdir(&format!("/d/{name}"));
-        }
-        let leaving = build_export(&shard.keyspace, &path("/d")).unwrap();
-        let rejection = leaving.unwrap().payload.unwrap_err();
-        assert_eq!(
-            with_move_hint(rejection).hint.as_deref(),
-            Some(TOO_LARGE_TO_MOVE_HINT)
-        );
-        let other = Error::new(Code::Exists, "the name is taken").hint("use another one");
-        assert_eq!(with_move_hint(other.clone()), other);
     }
 }

@@ -7,7 +7,7 @@ use crate::conn::retry::{Backoff, Retry};
 use crate::conn::transport::transfer_time_max;
 use crate::error::{is_transient, user_error};
 use dfs_core::codec;
-use dfs_core::error::{Code, Error, Result};
+use dfs_core::error::{Code, Error, Reason, Result};
 use dfs_core::limits::PAGE_BYTES_MAX;
 use dfs_core::types::{DfsPath, GroupId, NodeId, ReadLevel};
 use dfs_proto::{ClientRequest, ClientResponse};
@@ -65,9 +65,11 @@ impl Client {
         to: Destination<'_>,
         request: &ClientRequest,
     ) -> Result<ClientResponse> {
-        // A listing page can be large, so allow time to transfer it over a slow network.
+        // These responses can be large, so allow time to transfer them over a slow network.
         let transfer_time = match request {
-            ClientRequest::List { .. } => transfer_time_max(PAGE_BYTES_MAX),
+            ClientRequest::List { .. } | ClientRequest::Resolve { .. } => {
+                transfer_time_max(PAGE_BYTES_MAX)
+            }
             _ => Duration::ZERO,
         };
         let attempt_timeout = (READ_ATTEMPT_TIMEOUT + transfer_time).min(self.core.timeout);
@@ -121,7 +123,7 @@ impl Client {
             let (recipient, result) = self.attempt(to, &frame, limit).await;
             let accepted =
                 result.and_then(|response| self.core.watermarks.accept(&request, response));
-            let cause = match accepted {
+            let cause = match accepted.map(fail_if_first_is_transient) {
                 Ok(ClientResponse::Failed(error)) => {
                     last_error = Some(error.message.clone());
                     error
@@ -309,6 +311,20 @@ impl Client {
     }
 }
 
+/// A read of many paths is routed by the first. So a transient failure of that path is one of the
+/// entire request, and is retried like any other.
+fn fail_if_first_is_transient(response: ClientResponse) -> ClientResponse {
+    let first = match &response {
+        ClientResponse::StatMany(results) => results.first().and_then(|one| one.as_ref().err()),
+        ClientResponse::Resolved(results) => results.first().and_then(|one| one.as_ref().err()),
+        _ => None,
+    };
+    match first {
+        Some(error) if is_transient(error) => ClientResponse::Failed(error.clone()),
+        _ => response,
+    }
+}
+
 fn decode_response(reply: Result<bytes::Bytes>) -> Result<ClientResponse> {
     codec::decode(&reply?).map_err(Error::unknown_outcome)
 }
@@ -327,8 +343,7 @@ pub(crate) fn with_previous_error(last_error: Option<&str>, mut error: Error) ->
 /// participant.
 fn name_shard(known: &[(DfsPath, GroupId)], shard: Option<GroupId>, error: Error) -> Error {
     let route = known.iter().find(|(_, one)| Some(*one) == shard);
-    let other = error.message.strip_prefix("shard ");
-    let is_named = other.is_some_and(|rest| rest.starts_with(|c: char| c.is_ascii_digit()));
+    let is_named = matches!(error.reason, Some(Reason::ShardUnreachable { .. }));
     match route {
         Some((at, shard)) if known.len() > 1 && error.code == Code::Unavailable => {
             let message = match is_named {
@@ -356,10 +371,10 @@ mod tests {
             "shard 4 (/a) is not responding: no answer"
         );
         assert_eq!(message(&known, None, unresponsive()), "no answer");
-        let of_another = Error::unavailable("shard 4: no quorum");
+        let of_another = Reason::ShardUnreachable { shard: GroupId(4) }.into();
         assert_eq!(
             message(&known, Some(GroupId(1)), of_another),
-            "shard 4: no quorum"
+            "shard 4 cannot be reached"
         );
         assert_eq!(
             message(&known[1..], Some(GroupId(1)), unresponsive()),

@@ -37,52 +37,49 @@ use crate::conn::retry::{Backoff, Retry};
 use crate::error::{unexpected_response, user_error};
 use crate::options::OpIds;
 use crate::report::OpState;
-use crate::rpc::mutate::{ChangeResponse, ShardResponse};
+use crate::rpc::change::{Change, ChangeResponse, is_redirect};
 use crate::state::opid::OpId;
-use dfs_core::error::{Error, Result};
-use dfs_core::types::{Ack, DfsPath, GroupId, SessionId};
-use dfs_proto::Ticket;
-use dfs_shard::is_redirect;
-use dfs_shard::schema::op::{Op, OpResult};
+use dfs_core::error::{Code, Error, Reason, Result};
+use dfs_core::types::{DfsPath, GroupId, SessionId};
+use dfs_proto::{Op, OpOutput, WriteTicket, is_rejected, was_redirected};
 use futures::stream::{self, StreamExt};
+use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Maximum number of shards called concurrently.
 const CONCURRENT_SHARDS_MAX: usize = 16;
 
-/// A subset of the operations, each with its index in the original list.
-type IndexedOps = Vec<(usize, Op)>;
+/// For each shard, the ascending indices of the operations that it owns.
+type OpsByShard = BTreeMap<GroupId, Vec<usize>>;
 
 /// The state of a fan-out: the results so far and the operations still to send.
-struct FanOut {
-    /// All operations, if they have an id. Each shard then receives the full list.
-    all_ops: Option<Vec<Op>>,
-    /// The id was generated for this call, so any success under it comes from this call.
-    is_generated: bool,
+struct FanOut<'a> {
+    change: &'a Change,
     /// Shards that have responded.
     responded: BTreeSet<GroupId>,
-    results: Vec<Option<OpResult>>,
+    results: Vec<Option<Result<OpOutput>>>,
     /// For each operation, the error of its shard if that returned no result.
     failures: Vec<Option<Error>>,
     /// For each operation, the id of the last request that contained it.
     ids: Vec<Option<OpId>>,
-    pending: IndexedOps,
+    /// The operations to send in the next round.
+    pending: BTreeSet<usize>,
     /// The id of the last request.
-    id: Option<OpId>,
-    tickets: Vec<Ticket>,
+    last_id: Option<OpId>,
+    tickets: Vec<WriteTicket>,
 }
 
-impl FanOut {
-    fn new(ops: Vec<Op>, ids: &OpIds) -> FanOut {
+impl<'a> FanOut<'a> {
+    fn new(change: &'a Change) -> FanOut<'a> {
+        let count = change.ops.len();
         FanOut {
-            all_ops: ids.text().map(|_| ops.clone()),
-            is_generated: matches!(ids, OpIds::Generated(_)),
+            change,
             responded: BTreeSet::new(),
-            results: vec![None; ops.len()],
-            failures: vec![None; ops.len()],
-            ids: vec![None; ops.len()],
-            pending: ops.into_iter().enumerate().collect(),
-            id: None,
+            results: vec![None; count],
+            failures: vec![None; count],
+            ids: vec![None; count],
+            pending: BTreeSet::new(),
+            last_id: None,
             tickets: Vec::new(),
         }
     }
@@ -90,42 +87,46 @@ impl FanOut {
     /// Returns true if the shard receives all operations under their id, rather than its own on a
     /// session slot.
     fn sends_all_to(&self, shard: GroupId) -> bool {
-        self.all_ops.is_some() && !(self.is_generated && self.responded.contains(&shard))
+        match self.change.ids {
+            OpIds::Automatic => false,
+            OpIds::Given(_) => true,
+            OpIds::Generated(_) => !self.responded.contains(&shard),
+        }
     }
 
-    /// Returns the operations to send to a shard that owns `own`.
-    fn ops_for(&self, shard: GroupId, own: Vec<Op>) -> Vec<Op> {
-        match &self.all_ops {
-            Some(all_ops) if self.sends_all_to(shard) => all_ops.clone(),
-            _ => own,
+    /// Returns what to send to a shard that owns the operations at these indices.
+    fn change_for(&self, shard: GroupId, indices: &[usize]) -> Cow<'a, Change> {
+        match self.sends_all_to(shard) {
+            true => Cow::Borrowed(self.change),
+            false => Cow::Owned(self.change.select(indices)),
         }
     }
 
     /// Records the response of a shard that was called for the operations at these indices.
-    fn record_response(&mut self, shard: GroupId, indices: &[usize], sent: ShardResponse) {
-        self.id = Some(sent.id);
+    fn record_response(&mut self, shard: GroupId, indices: &[usize], sent: ChangeResponse) {
+        self.last_id = sent.ids.last().copied();
         self.tickets.extend(sent.tickets);
-        let all: Vec<usize> = (0..sent.ops.len()).collect();
         let covered = match self.sends_all_to(shard) {
-            true => &all[..],
-            false => indices,
+            true => (0..self.results.len()).collect(),
+            false => indices.to_vec(),
         };
         self.responded.insert(shard);
-        for ((index, op), op_result) in covered.iter().zip(sent.ops).zip(sent.results) {
-            // An operation whose path has just moved to this shard was executed too, and must not
-            // be sent again.
-            let counts = indices.contains(index) || (self.is_generated && op_result.is_ok());
-            if !counts || self.results[*index].is_some() {
+        let is_generated = matches!(self.change.ids, OpIds::Generated(_));
+        for (index, result) in covered.into_iter().zip(sent.results) {
+            // Any success under a generated id comes from this call. An operation whose path has
+            // just moved to this shard was executed too, and must not be sent again.
+            let counts = indices.contains(&index) || (is_generated && result.is_ok());
+            if !counts || self.results[index].is_some() {
                 continue;
             }
-            self.ids[*index] = Some(sent.id);
-            match is_redirect(&op_result) {
-                true => self.pending.push((*index, op)),
-                false => self.results[*index] = Some(op_result),
+            self.ids[index] = self.last_id;
+            if is_redirect(&result) {
+                self.pending.insert(index);
+            } else {
+                self.pending.remove(&index);
+                self.results[index] = Some(result);
             }
         }
-        let results = &self.results;
-        self.pending.retain(|(index, _)| results[*index].is_none());
     }
 
     /// Records the failure of the shard that was called for the operations at these indices.
@@ -135,14 +136,13 @@ impl FanOut {
         }
     }
 
-    /// Returns the combined results and the request id of each operation. Operations of a failed
-    /// shard get the id of the last request.
-    fn finish(self) -> Result<(ChangeResponse, Vec<OpId>)> {
+    /// Returns the combined results. Operations of a failed shard get the id of the last request.
+    fn finish(self) -> Result<ChangeResponse> {
         let some_known = self.results.iter().any(Option::is_some);
         let failures = self.failures.iter().flatten();
         let failure = failures.min_by_key(|error| !error.may_have_happened);
         if let Some(error) = failure
-            && !(some_known && self.all_ops.is_some())
+            && (!some_known || self.change.ids == OpIds::Automatic)
         {
             let error = error.clone();
             // The results of the other shards are dropped, so the outcome is unknown.
@@ -152,117 +152,118 @@ impl FanOut {
             });
         }
         let merged = self.results.into_iter().zip(self.failures);
-        let merged = merged.map(|(op_result, failure)| op_result.or(failure.map(Err)));
-        let results: Option<Vec<OpResult>> = merged.collect();
-        let last = self.id;
-        let ids: Option<Vec<OpId>> = self.ids.into_iter().map(|id| id.or(last)).collect();
-        match (last, results, ids) {
-            (Some(id), Some(results), Some(ids)) => {
-                let sent = ChangeResponse {
-                    id,
-                    results,
-                    tickets: self.tickets,
-                };
-                Ok((sent, ids))
-            }
+        let merged = merged.map(|(result, failure)| result.or(failure.map(Err)));
+        let ids = self.ids.into_iter().map(|id| id.or(self.last_id));
+        match (merged.collect(), ids.collect()) {
+            (Some(results), Some(ids)) => Ok(ChangeResponse {
+                results,
+                ids,
+                tickets: self.tickets,
+            }),
             _ => Err(unexpected_response("one result per operation")),
         }
     }
 }
 
 impl Client {
-    /// Sends changes as one request per shard that owns some of their paths.
+    /// Sends a change to the shards that own its paths, and follows their redirects. Independent
+    /// operations go as one request per shard; an atomic change goes to the shard of its first.
     ///
     /// # Errors
     /// A failure of the request as a whole; `unavailable` with `may_have_happened` if the outcome
     /// is unknown at the deadline. Rejections of single operations are in the results.
-    pub(crate) async fn send(
-        &self,
-        ops: Vec<Op>,
-        ids: &OpIds,
-        step: &str,
-    ) -> Result<ChangeResponse> {
-        self.send_with_ack(None, ops, ids, step, Ack::default())
-            .await
-    }
-
-    /// Like [`Client::send`], for operations that reference chunks: `ack` sets the required copies
-    /// of each. Operations on an upload have no path and are routed by `route_path`, the upload's
-    /// target.
-    pub(crate) async fn send_with_ack(
-        &self,
-        route_path: Option<&DfsPath>,
-        ops: Vec<Op>,
-        ids: &OpIds,
-        step: &str,
-        ack: Ack,
-    ) -> Result<ChangeResponse> {
-        let (sent, _) = self.send_with_ids(route_path, ops, ids, step, ack).await?;
-        Ok(sent)
-    }
-
-    /// Like [`Client::send_with_ack`], and also returns the request id of each operation, for later
-    /// lookups.
-    pub(crate) async fn send_with_ids(
-        &self,
-        route_path: Option<&DfsPath>,
-        ops: Vec<Op>,
-        ids: &OpIds,
-        step: &str,
-        ack: Ack,
-    ) -> Result<(ChangeResponse, Vec<OpId>)> {
-        let params = (ids, step, ack);
-        let mut targets = self.route_ops(route_path, ops.iter());
-        if let OpIds::Given(id) = ids {
-            self.route_to_previous_shards(&mut targets, OpId::for_step(id, step)?)
-                .await?;
+    pub(crate) async fn send(&self, change: &Change) -> Result<ChangeResponse> {
+        change.ensure_op_count()?;
+        let all: Vec<usize> = (0..change.ops.len()).collect();
+        let mut targets = self.route_ops(change, &all);
+        if let OpIds::Given(id) = &change.ids {
+            let id = OpId::for_step(id, &change.step)?;
+            self.route_to_previous_shards(&mut targets, id).await?;
         }
-        let mut fan_out = match targets.split_first() {
-            Some((first, rest)) if rest.iter().any(|shard| shard != first) => FanOut::new(ops, ids),
-            first => {
-                let shard = first.map_or(GroupId::FIRST, |(shard, _)| *shard);
-                let sent = self.send_to_shard(shard, ops, params).await?;
-                if !sent.results.iter().any(is_redirect) {
-                    let op_ids = vec![sent.id; sent.results.len()];
-                    return Ok((sent.into(), op_ids));
-                }
-                let mut fan_out = FanOut::new(sent.ops.clone(), ids);
-                let indices: Vec<usize> = (0..sent.ops.len()).collect();
-                fan_out.pending.clear();
-                fan_out.record_response(shard, &indices, sent);
-                self.refresh_routes(shard).await;
-                fan_out
-            }
-        };
-        let mut retry = Retry::within(self.core.timeout).with_warning();
-        while !fan_out.pending.is_empty() {
-            let called = self.send_pending(route_path, &mut fan_out, params).await;
-            let Some((_, op)) = fan_out.pending.first() else {
-                break;
-            };
-            let cause = no_owner_error(op.path().or(route_path), ids);
-            for shard in called {
-                self.refresh_routes(shard).await;
-            }
-            let rng = &*self.core.env.rng;
-            if let Err(error) = retry.pause(rng, cause, Backoff::Quick).await {
-                for (index, _) in std::mem::take(&mut fan_out.pending) {
-                    fan_out.results[index] = Some(Err(user_error(error.clone())));
-                }
-            }
+        let first = targets[0];
+        if change.atomic {
+            return self.send_atomic(first, change).await;
         }
-        fan_out.finish()
+        if targets.iter().any(|shard| *shard != first) {
+            return self.fan_out(FanOut::new(change), &all, targets).await;
+        }
+        let sent = self.send_to_shard(first, change).await?;
+        if !sent.results.iter().any(is_redirect) {
+            return Ok(sent);
+        }
+        let mut fan_out = FanOut::new(change);
+        fan_out.record_response(first, &all, sent);
+        self.refresh_routes(first).await;
+        let left = Vec::from_iter(std::mem::take(&mut fan_out.pending));
+        let targets = self.route_ops(change, &left);
+        self.fan_out(fan_out, &left, targets).await
     }
 
     /// Generates one id for changes that span several shards. `None`: they already have an id, or a
     /// single shard owns them all, so the automatic id suffices.
-    pub(crate) fn generate_shared_id(&self, ops: &[Op], ids: &OpIds) -> Option<OpIds> {
-        let targets = match ids {
-            OpIds::Automatic => self.route_ops(None, ops.iter()),
-            OpIds::Given(_) | OpIds::Generated(_) => return None,
-        };
+    pub(crate) fn generate_shared_id(&self, change: &Change) -> Option<OpIds> {
+        if change.ids != OpIds::Automatic {
+            return None;
+        }
+        let targets = self.route_ops(change, &Vec::from_iter(0..change.ops.len()));
         let are_several = targets.iter().any(|shard| *shard != targets[0]);
         are_several.then(|| OpIds::Generated(SessionId(self.core.env.rng.bytes16()).to_string()))
+    }
+
+    /// Sends an atomic change to `shard`, or wherever its first operation belongs by now.
+    async fn send_atomic(&self, mut shard: GroupId, change: &Change) -> Result<ChangeResponse> {
+        let mut retry = Retry::within(self.core.timeout).with_warning();
+        loop {
+            let sent = self.send_to_shard(shard, change).await?;
+            let cause = sent.cause_of_abort();
+            if cause.is_none_or(|(_, error)| error.code != Code::Redirect) {
+                return Ok(sent);
+            }
+            self.refresh_routes(shard).await;
+            let paused = retry.pause(
+                &*self.core.env.rng,
+                no_owner_error(change, 0),
+                Backoff::Quick,
+            );
+            paused.await.map_err(user_error)?;
+            shard = self.route_ops(change, &[0])[0];
+        }
+    }
+
+    /// Sends the operations at `indices` to their `targets`, and then those that were redirected to
+    /// their owners, until each has a result.
+    async fn fan_out(
+        &self,
+        mut fan_out: FanOut<'_>,
+        indices: &[usize],
+        mut targets: Vec<GroupId>,
+    ) -> Result<ChangeResponse> {
+        let mut indices = indices.to_vec();
+        let mut retry = Retry::within(self.core.timeout).with_warning();
+        loop {
+            let mut by_shard = OpsByShard::new();
+            for (shard, index) in targets.into_iter().zip(indices) {
+                by_shard.entry(shard).or_default().push(index);
+            }
+            let called: Vec<GroupId> = by_shard.keys().copied().collect();
+            self.send_round(&mut fan_out, by_shard).await;
+            indices = Vec::from_iter(std::mem::take(&mut fan_out.pending));
+            let Some(first) = indices.first() else {
+                return fan_out.finish();
+            };
+            for shard in called {
+                self.refresh_routes(shard).await;
+            }
+            let cause = no_owner_error(fan_out.change, *first);
+            let rng = &*self.core.env.rng;
+            if let Err(error) = retry.pause(rng, cause, Backoff::Quick).await {
+                for index in indices {
+                    fan_out.results[index] = Some(Err(user_error(error.clone())));
+                }
+                return fan_out.finish();
+            }
+            targets = self.route_ops(fan_out.change, &indices);
+        }
     }
 
     /// Routes each operation that a shard has already executed under a caller-supplied id to that
@@ -274,12 +275,11 @@ impl Client {
         }
         // Query the current owners first: they were nearly always the owners before, too.
         let current: BTreeSet<GroupId> = targets.iter().copied().collect();
-        let (first, others) = shards
+        let (first, others): (Vec<_>, Vec<_>) = shards
             .into_iter()
             .partition(|shard| current.contains(shard));
         let mut unresolved = vec![true; targets.len()];
         for shards in [first, others] {
-            let shards: Vec<GroupId> = shards;
             let query = |shard| async move { (shard, self.op_state(shard, id).await) };
             let mut states = stream::iter(shards)
                 .map(query)
@@ -288,14 +288,17 @@ impl Client {
                 let state = state.map_err(|error| {
                     error.hint("without --op-id, only the shard that owns the path is contacted")
                 })?;
-                let OpState::Applied(results) = state else {
-                    continue;
+                let results = match state {
+                    OpState::Applied(results) if !was_redirected(&results) => results,
+                    _ => continue,
                 };
-                let indices = targets.iter_mut().zip(&mut unresolved).zip(&results);
-                for ((target, unresolved), _) in
-                    indices.filter(|(_, op_result)| !is_redirect(op_result))
-                {
-                    (*target, *unresolved) = (shard, false);
+                if results.len() != targets.len() {
+                    return Err(Reason::OpIdReused.into());
+                }
+                for (index, result) in results.iter().enumerate() {
+                    if !is_rejected(result, Reason::WrongShard) {
+                        (targets[index], unresolved[index]) = (shard, false);
+                    }
                 }
             }
             if !unresolved.contains(&true) {
@@ -305,37 +308,19 @@ impl Client {
         Ok(())
     }
 
-    /// Sends the pending operations, one request per shard, and returns those shards.
-    async fn send_pending(
-        &self,
-        route_path: Option<&DfsPath>,
-        fan_out: &mut FanOut,
-        params: (&OpIds, &str, Ack),
-    ) -> Vec<GroupId> {
-        let left = std::mem::take(&mut fan_out.pending);
-        let targets = self.route_ops(route_path, left.iter().map(|(_, op)| op));
-        let mut by_shard: BTreeMap<GroupId, IndexedOps> = BTreeMap::new();
-        for (shard, one) in targets.into_iter().zip(left) {
-            by_shard.entry(shard).or_default().push(one);
-        }
-        let called = by_shard.keys().copied().collect();
-        let automatic = (&OpIds::Automatic, "", params.2);
+    /// Sends one request to each of these shards.
+    async fn send_round(&self, fan_out: &mut FanOut<'_>, mut by_shard: OpsByShard) {
         while !by_shard.is_empty() {
             let mut requests = Vec::new();
-            for (shard, mut shard_ops) in take_ready(&mut by_shard) {
+            for (shard, mut indices) in take_ready(&fan_out.change.ops, &mut by_shard) {
                 // Skip operations that another shard has just executed.
-                shard_ops.retain(|(index, _)| fan_out.results[*index].is_none());
-                if shard_ops.is_empty() {
+                indices.retain(|index| fan_out.results[*index].is_none());
+                if indices.is_empty() {
                     continue;
                 }
-                let (indices, ops): (Vec<usize>, Vec<Op>) = shard_ops.into_iter().unzip();
-                let params = match fan_out.sends_all_to(shard) {
-                    true => params,
-                    false => automatic,
-                };
-                let ops = fan_out.ops_for(shard, ops);
+                let change = fan_out.change_for(shard, &indices);
                 requests.push(async move {
-                    let sent = self.send_to_shard(shard, ops, params).await;
+                    let sent = self.send_to_shard(shard, &change).await;
                     (shard, indices, sent)
                 });
             }
@@ -347,40 +332,36 @@ impl Client {
                 }
             }
         }
-        called
     }
 
-    /// Returns the shard to which each operation is sent.
-    fn route_ops<'a>(
-        &self,
-        route_path: Option<&DfsPath>,
-        ops: impl Iterator<Item = &'a Op>,
-    ) -> Vec<GroupId> {
+    /// Returns the shard that owns each of the operations at these indices.
+    fn route_ops(&self, change: &Change, indices: &[usize]) -> Vec<GroupId> {
         self.core.pool.routes(|routes| {
-            let target = |op: &Op| match (op.path(), route_path) {
-                // The attributes of a shard's root are in that shard; everything else is in the
-                // parent directory's shard.
-                (Some(path), _) if matches!(op, Op::SetAttrs { .. }) => routes.shard_of(path),
-                (Some(path), _) | (None, Some(path)) => routes.shard_of_entry(path),
-                (None, None) => GroupId::FIRST,
+            let target = |op: &Op| match (op, change.path_of(op)) {
+                // The attributes and the policy of a shard's root are in that shard; everything
+                // else is in the parent directory's shard.
+                (Op::SetAttrs { .. } | Op::SetPolicy { .. }, Some(path)) => routes.shard_of(path),
+                (_, Some(path)) => routes.shard_of_entry(path),
+                (_, None) => GroupId::FIRST,
             };
+            let ops = indices.iter().map(|index| &change.ops[*index]);
             ops.map(target).collect()
         })
     }
 }
 
 /// Returns the error for an operation that every shard redirects.
-fn no_owner_error(path: Option<&DfsPath>, ids: &OpIds) -> Error {
+fn no_owner_error(change: &Change, index: usize) -> Error {
     let why = "the nodes disagree on which shard owns the path; it may be moving";
     let error = Error::unavailable(why);
-    let error = match ids {
+    let error = match change.ids {
         OpIds::Given(_) => error.hint(
             "try again; if it keeps failing, check whether the change was applied, and if not, \
              send it with another --op-id",
         ),
         OpIds::Automatic | OpIds::Generated(_) => error,
     };
-    match path {
+    match change.path_of(&change.ops[index]) {
         Some(path) => error.at(path),
         None => error,
     }
@@ -388,40 +369,37 @@ fn no_owner_error(path: Option<&DfsPath>, ids: &OpIds) -> Error {
 
 /// Removes and returns the shards that can be called now, because they depend on none of the
 /// others.
-fn take_ready(by_shard: &mut BTreeMap<GroupId, IndexedOps>) -> Vec<(GroupId, IndexedOps)> {
-    let is_free = |(shard, shard_ops): &(&GroupId, &IndexedOps)| {
+fn take_ready(ops: &[Op], by_shard: &mut OpsByShard) -> Vec<(GroupId, Vec<usize>)> {
+    let is_free = |(shard, own): &(&GroupId, &Vec<usize>)| {
         let mut others = by_shard.iter().filter(|(other, _)| other != shard);
-        !others.any(|(_, other)| depends_on(shard_ops, other))
+        !others.any(|(_, other)| depends_on(ops, own, other))
     };
     let free = by_shard.iter().filter(is_free);
     let mut first: Vec<GroupId> = free.map(|(shard, _)| *shard).collect();
     if first.is_empty() {
         // The dependencies form a cycle: start with the shard that has the earliest operation.
-        let begin = |shard_ops: &IndexedOps| shard_ops.iter().map(|(index, _)| *index).min();
-        let one = by_shard
-            .iter()
-            .min_by_key(|(_, shard_ops)| begin(shard_ops));
-        first.extend(one.map(|(shard, _)| *shard));
+        let earliest = by_shard.iter().min_by_key(|(_, own)| own.first());
+        first.extend(earliest.map(|(shard, _)| *shard));
     }
     let take = |shard: GroupId| by_shard.remove_entry(&shard);
     first.into_iter().filter_map(take).collect()
 }
 
-/// Returns true if one of `these` may depend on an earlier operation in `others`.
-fn depends_on(these: &[(usize, Op)], others: &[(usize, Op)]) -> bool {
+/// Returns true if one of the operations at `these` may depend on an earlier one at `others`.
+fn depends_on(ops: &[Op], these: &[usize], others: &[usize]) -> bool {
     let overlap = |a: &DfsPath, b: &DfsPath| a.is_at_or_below(b) || b.is_at_or_below(a);
     let concerns =
         |op: &Op, other: &Op| op_paths(op).any(|a| op_paths(other).any(|b| overlap(a, b)));
-    these.iter().any(|(index, op)| {
-        let mut earlier = others.iter().filter(|(other, _)| other < index);
-        earlier.any(|(_, other)| concerns(op, other))
+    these.iter().any(|index| {
+        let mut earlier = others.iter().filter(|other| *other < index);
+        earlier.any(|other| concerns(&ops[*index], &ops[*other]))
     })
 }
 
 /// Returns the paths that an operation accesses.
 fn op_paths(op: &Op) -> impl Iterator<Item = &DfsPath> {
     let to = match op {
-        Op::Rename { to, .. } | Op::Copy { to, .. } => Some(to),
+        Op::Rename { to, .. } => Some(to),
         _ => None,
     };
     op.path().into_iter().chain(to)
@@ -430,19 +408,18 @@ fn op_paths(op: &Op) -> impl Iterator<Item = &DfsPath> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use dfs_shard::schema::op::Removal;
-    use dfs_shard::testing::remove;
 
     /// Returns the groups of shards that are called concurrently for these paths, in order.
     fn order(paths: &[(u64, &str)]) -> Vec<Vec<u64>> {
-        let mut by_shard: BTreeMap<GroupId, IndexedOps> = BTreeMap::new();
-        for (index, (shard, at)) in paths.iter().enumerate() {
-            let shard_ops = by_shard.entry(GroupId(*shard)).or_default();
-            shard_ops.push((index, remove(at, Removal::Tree)));
+        let (mut ops, mut by_shard) = (Vec::new(), OpsByShard::new());
+        for (shard, at) in paths {
+            by_shard.entry(GroupId(*shard)).or_default().push(ops.len());
+            let path = DfsPath::parse(at).unwrap();
+            ops.push(Op::Undelete { path });
         }
         let mut order = Vec::new();
         while !by_shard.is_empty() {
-            let first = take_ready(&mut by_shard);
+            let first = take_ready(&ops, &mut by_shard);
             order.push(first.into_iter().map(|(shard, _)| shard.0).collect());
         }
         order

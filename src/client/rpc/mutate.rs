@@ -1,23 +1,21 @@
 //! Sends a change to one shard exactly once: resends the same bytes under the same id until the
-//! shard responds or the deadline passes. Called by the fan-out and by atomic batches. The shard's
-//! side is "Exactly-once execution" in the `dfs_shard` documentation.
+//! shard responds or the deadline passes. The shard's side is "Exactly-once execution" in the
+//! `dfs_shard` documentation.
 
 use crate::client::Client;
 use crate::conn::retry::{Backoff, Retry};
 use crate::conn::transport::transfer_time_max;
 use crate::error::{is_transient, unexpected_response};
 use crate::in_flight::PendingChange;
-use crate::options::OpIds;
 use crate::rpc::busy::BusyWait;
 use crate::rpc::call::{Destination, with_previous_error};
+use crate::rpc::change::{Change, ChangeResponse};
 use crate::state::opid::OpId;
 use crate::state::sessions::SlotLease;
 use dfs_core::codec;
-use dfs_core::error::{Code, Error, Result};
-use dfs_core::types::{Ack, GroupId, OpSeq, SessionId, SessionSlot, ShardTime};
-use dfs_proto::{ClientRequest, ClientResponse, Ticket};
-use dfs_shard::schema::command::{Request, ops_max};
-use dfs_shard::schema::op::{Op, OpOutput, OpResult};
+use dfs_core::error::{Code, Error, Reason, Result};
+use dfs_core::types::{Extensions, Extent, GroupId, OpSeq, SessionId, SessionSlot, ShardTime};
+use dfs_proto::{ClientRequest, ClientResponse, Mutation, Op, OpResult, WriteTicket, is_rejected};
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -26,205 +24,152 @@ const CHANGE_ATTEMPT_TIMEOUT: Duration = Duration::from_secs(10);
 /// Maximum number of sessions tried if the shard reports that the session has expired.
 const SESSIONS_TRIED_MAX: u32 = 3;
 
-/// The combined response to a change.
-pub(crate) struct ChangeResponse {
-    /// The request's id; that of the last request if several shards were involved.
-    pub(crate) id: OpId,
-    /// One result per operation.
-    pub(crate) results: Vec<OpResult>,
-    /// One ticket per reservation made.
-    pub(crate) tickets: Vec<Ticket>,
+/// A change under one id, for one shard.
+#[derive(Clone, Copy)]
+struct Request<'a> {
+    shard: GroupId,
+    change: &'a Change,
+    id: OpId,
+    /// The shard time at which the id's session started.
+    session_start: ShardTime,
 }
 
-impl ChangeResponse {
-    /// Returns the id and result of a request with a single operation.
-    pub(crate) fn into_single(self) -> Result<(OpId, OpOutput)> {
-        let op_result = self.results.into_iter().next();
-        let done = op_result.ok_or_else(|| unexpected_response("one result"))??;
-        Ok((self.id, done))
-    }
-}
-
-/// The response of one shard to a change.
-pub(crate) struct ShardResponse {
-    pub(crate) id: OpId,
-    /// The operations as they were sent.
-    pub(crate) ops: Vec<Op>,
-    /// One result per operation.
-    pub(crate) results: Vec<OpResult>,
-    pub(crate) tickets: Vec<Ticket>,
-}
-
-impl ShardResponse {
-    /// Returns a redirect for each operation, for a shard that was removed and executed nothing.
-    fn shard_removed(shard: GroupId, ops: Vec<Op>) -> ShardResponse {
-        let why = format!("shard {shard} was removed");
-        ShardResponse {
-            id: OpId {
-                session: SessionId([0; 16]),
-                slot: SessionSlot(0),
-                seq: OpSeq(0),
-            },
-            results: vec![Err(Error::new(Code::Redirect, why)); ops.len()],
-            ops,
-            tickets: Vec::new(),
-        }
-    }
-}
-
-impl From<ShardResponse> for ChangeResponse {
-    fn from(sent: ShardResponse) -> ChangeResponse {
-        ChangeResponse {
-            id: sent.id,
-            results: sent.results,
-            tickets: sent.tickets,
-        }
-    }
-}
-
-struct DecodedReply {
+struct Reply {
     results: Vec<OpResult>,
-    tickets: Vec<Ticket>,
+    tickets: Vec<WriteTicket>,
     /// No earlier attempt can have been executed, so the reply describes this attempt.
     is_first_attempt: bool,
 }
 
+impl Reply {
+    /// Returns whether nothing was executed because the shard takes the session for an expired one.
+    /// The shard does not store such a reply.
+    fn needs_newer_session(&self) -> bool {
+        let is_expired = |result| is_rejected(result, Reason::SessionExpired);
+        self.is_first_attempt && self.results.iter().all(is_expired)
+    }
+
+    fn into_response(self, request: Request<'_>) -> ChangeResponse {
+        ChangeResponse {
+            ids: vec![request.id; self.results.len()],
+            results: request.change.word(self.results),
+            tickets: self.tickets,
+        }
+    }
+}
+
 impl Client {
-    /// Sends changes to one shard as one request. Fails like [`Client::send`].
+    /// Sends a change to one shard as one request. An operation that the shard does not own, also
+    /// because the shard no longer exists, gets a `redirect` result. Fails like [`Client::send`].
     pub(crate) async fn send_to_shard(
         &self,
         shard: GroupId,
-        ops: Vec<Op>,
-        (ids, step, ack): (&OpIds, &str, Ack),
-    ) -> Result<ShardResponse> {
-        let ops_limit = ops_max(&ops);
-        if ops.is_empty() || ops.len() > ops_limit {
-            return Err(Error::usage(format!(
-                "a request must have 1 to {ops_limit} operations, not {}",
-                ops.len()
-            )));
-        }
-        match ids.text() {
-            None => self.send_on_session_slot(shard, ops, ack).await,
-            Some(text) => self.send_under_id(shard, ops, (text, step), ack).await,
-        }
+        change: &Change,
+    ) -> Result<ChangeResponse> {
+        change.ensure_op_count()?;
+        let response = match change.ids.text() {
+            None => self.send_on_session_slot(shard, change).await?,
+            Some(text) => self.send_under_id(shard, change, text).await?,
+        };
+        Ok(response.unwrap_or_else(|| redirect_all(change)))
     }
 
+    /// `None`: the shard was removed and executed nothing.
     async fn send_under_id(
         &self,
         shard: GroupId,
-        ops: Vec<Op>,
-        (text, step): (&str, &str),
-        ack: Ack,
-    ) -> Result<ShardResponse> {
-        let id = OpId::for_step(text, step)?;
+        change: &Change,
+        text: &str,
+    ) -> Result<Option<ChangeResponse>> {
+        let id = OpId::for_step(text, &change.step)?;
         let is_automatic = OpId::parse(text).is_some();
-        let (mut ops, mut retried) = (ops, false);
+        let mut retried = false;
         loop {
             let session_start = match is_automatic {
                 // The start time of the id's session is unknown. With time 0, a shard that may have
                 // expired the session reports that instead of executing the request again.
-                true => ShardTime(0),
-                false => match self.shard_time(shard).await? {
-                    Some(time) => time,
-                    None => return Ok(ShardResponse::shard_removed(shard, ops)),
-                },
+                true => Some(ShardTime(0)),
+                false => self.shard_time(shard).await?,
             };
-            let request = build_request(id, session_start, ops);
-            let Some(reply) = self.send_request(shard, &request, ack).await? else {
-                return Ok(ShardResponse::shard_removed(shard, request.ops));
+            let Some(session_start) = session_start else {
+                return Ok(None);
             };
-            let expired = reply.results.iter().all(is_unknown);
-            if expired && reply.is_first_attempt && !is_automatic && !retried {
-                // Nothing was executed, and the shard does not store this reply. A lagging node may
-                // have reported a stale shard time, so retry once with the current time.
+            let request = Request {
+                shard,
+                change,
+                id,
+                session_start,
+            };
+            let Some(reply) = self.send_request(request).await? else {
+                return Ok(None);
+            };
+            if reply.needs_newer_session() && !is_automatic && !retried {
+                // A lagging node may have reported a stale shard time, so retry once with the
+                // current time.
                 retried = true;
                 self.refresh_routes(shard).await;
-                if self
-                    .shard_time(shard)
-                    .await?
-                    .is_some_and(|now| now > session_start)
-                {
-                    ops = request.ops;
+                if self.shard_time(shard).await? > Some(session_start) {
                     continue;
                 }
             }
-            return Ok(ShardResponse {
-                id,
-                ops: request.ops,
-                results: reply.results,
-                tickets: reply.tickets,
-            });
+            return Ok(Some(reply.into_response(request)));
         }
     }
 
+    /// `None`: the shard was removed and executed nothing.
     async fn send_on_session_slot(
         &self,
         shard: GroupId,
-        ops: Vec<Op>,
-        ack: Ack,
-    ) -> Result<ShardResponse> {
-        let mut ops = ops;
+        change: &Change,
+    ) -> Result<Option<ChangeResponse>> {
         let mut tried = 1;
         loop {
             let Some(lease) = self.lease_slot(shard).await? else {
-                return Ok(ShardResponse::shard_removed(shard, ops));
+                return Ok(None);
             };
-            let id = lease.id();
-            let request = build_request(id, lease.session_start(), ops);
+            let request = Request {
+                shard,
+                change,
+                id: lease.id(),
+                session_start: lease.session_start(),
+            };
             // An error drops the lease, so the id of a request that may still be in flight is never
             // reused.
-            let Some(reply) = self.send_request(shard, &request, ack).await? else {
-                return Ok(ShardResponse::shard_removed(shard, request.ops));
+            let Some(reply) = self.send_request(request).await? else {
+                return Ok(None);
             };
-            let expired = reply.results.iter().all(is_unknown);
-            if expired && reply.is_first_attempt && tried < SESSIONS_TRIED_MAX {
-                // This is the reply to the only attempt, so nothing was executed.
+            if reply.needs_newer_session() && tried < SESSIONS_TRIED_MAX {
                 tried += 1;
                 self.core.sessions.discard(shard);
                 self.core.pool.refresh(shard, self.core.timeout).await?;
-                ops = request.ops;
                 continue;
             }
             self.core.sessions.release(lease);
-            return Ok(ShardResponse {
-                id,
-                ops: request.ops,
-                results: reply.results,
-                tickets: reply.tickets,
-            });
+            return Ok(Some(reply.into_response(request)));
         }
     }
 
     /// Sends a request and tracks it as in flight. `None`: the shard was removed and did not
     /// execute it.
-    async fn send_request(
-        &self,
-        shard: GroupId,
-        request: &Request,
-        ack: Ack,
-    ) -> Result<Option<DecodedReply>> {
-        let change = pending_change(request).map(|change| self.core.in_flight.register(change));
-        let reply = self.send_with_retries(shard, request, ack).await;
-        if let Some(change) = change {
-            self.core.in_flight.unregister(change);
+    async fn send_request(&self, request: Request<'_>) -> Result<Option<Reply>> {
+        let in_flight = &self.core.in_flight;
+        let number = pending_change(request).map(|change| in_flight.register(change));
+        let reply = self.send_with_retries(request).await;
+        if let Some(number) = number {
+            in_flight.unregister(number);
         }
         reply
     }
 
-    async fn send_with_retries(
-        &self,
-        shard: GroupId,
-        request: &Request,
-        ack: Ack,
-    ) -> Result<Option<DecodedReply>> {
-        let frame = encode_mutate(shard, request, ack);
+    async fn send_with_retries(&self, request: Request<'_>) -> Result<Option<Reply>> {
+        let Request { shard, change, .. } = request;
+        let frame = encode(request);
         let transfer_time = transfer_time_max(frame.len());
         // Transmission time does not count against the deadline. Allow it twice, in case the leader
         // changes.
         let mut allowance = transfer_time * 2;
         let mut retry = Retry::within(self.core.timeout).with_warning();
-        let (has_files, mut busy_wait) = (has_embedded_files(request), BusyWait::begin(&self.core));
+        let (has_files, mut busy_wait) = (has_embedded_files(change), BusyWait::begin(&self.core));
         let (mut attempts, mut maybe_executed) = (0u32, false);
         // The last error that a node returned.
         let mut last_error = None;
@@ -241,16 +186,16 @@ impl Client {
             let was_read = result.is_ok();
             let cause = match result {
                 Ok(ClientResponse::Mutated {
-                    outcomes: results,
+                    results,
                     time,
                     tickets,
-                }) => {
+                }) if results.len() == change.ops.len() => {
                     self.record_shard_time(shard, time);
                     if has_files {
                         busy_wait.succeeded();
                     }
-                    return Ok(Some(DecodedReply {
-                        results: decode_results(request, &results)?,
+                    return Ok(Some(Reply {
+                        results,
                         tickets,
                         is_first_attempt: attempts == 0,
                     }));
@@ -261,10 +206,8 @@ impl Client {
                 }
                 Err(error) => with_previous_error(last_error.as_deref(), error),
                 Ok(_) => {
-                    return Err(unknown_outcome_error(
-                        request,
-                        unexpected_response("operation results"),
-                    ));
+                    let cause = unexpected_response("one result per operation");
+                    return Err(unknown_outcome_error(request.id, cause));
                 }
             };
             if has_files {
@@ -290,7 +233,7 @@ impl Client {
                 false => Err(cause),
             };
             last.map_err(|error| match maybe_executed {
-                true => unknown_outcome_error(request, error),
+                true => unknown_outcome_error(request.id, error),
                 false => self.user_error_for_shard(Some(shard), error),
             })?;
         }
@@ -347,57 +290,52 @@ impl Client {
     }
 }
 
-fn build_request(id: OpId, session_start: ShardTime, ops: Vec<Op>) -> Request {
-    Request {
+fn encode(request: Request<'_>) -> Vec<u8> {
+    let Request { change, id, .. } = request;
+    let mutation = Mutation {
         session: id.session,
         slot: id.slot,
         seq: id.seq,
-        first_contact: session_start,
-        // The node fills in the user and group from the certificate.
-        user: String::new(),
-        group: String::new(),
-        pinned_at: None,
-        ops,
-    }
-}
-
-fn encode_mutate(shard: GroupId, request: &Request, ack: Ack) -> Vec<u8> {
+        first_contact: request.session_start,
+        digest: change.digest(),
+        atomic: change.atomic,
+        ops: change.ops.clone(),
+        extensions: Extensions::default(),
+    };
     codec::encode(&ClientRequest::Mutate {
-        shard: shard.0,
-        request: codec::encode(request).into(),
-        ack,
+        shard: request.shard,
+        mutation,
+        proofs: change.proofs.clone(),
+        ack: change.ack,
     })
 }
 
-/// Returns true if the request embeds file content, and so may have to wait for the same user's
-/// other requests.
-fn has_embedded_files(request: &Request) -> bool {
-    let has_files = |op: &Op| matches!(op, Op::Put { .. });
-    request.ops.iter().any(has_files)
-}
-
-/// Decodes the results and checks that there is one per operation.
-fn decode_results(request: &Request, encoded: &[u8]) -> Result<Vec<OpResult>> {
-    let results: Vec<OpResult> =
-        codec::decode(encoded).map_err(|e| unknown_outcome_error(request, e))?;
-    match results.len() == request.ops.len() {
-        true => Ok(results),
-        false => Err(unknown_outcome_error(
-            request,
-            unexpected_response("one result per operation"),
-        )),
+/// Returns a redirect for each operation, for a shard that was removed and executed nothing.
+fn redirect_all(change: &Change) -> ChangeResponse {
+    let unsent = OpId {
+        session: SessionId([0; 16]),
+        slot: SessionSlot(0),
+        seq: OpSeq(0),
+    };
+    let count = change.ops.len();
+    ChangeResponse {
+        results: change.word(vec![Err(Reason::WrongShard.into()); count]),
+        ids: vec![unsent; count],
+        tickets: Vec::new(),
     }
 }
 
-/// Returns true if the shard cannot determine whether it executed the request before.
-fn is_unknown(op_result: &OpResult) -> bool {
-    matches!(op_result, Err(error) if error.code == Code::Unavailable && error.may_have_happened)
+/// Returns true if the change embeds file content, and so may have to wait for the same user's
+/// other requests.
+fn has_embedded_files(change: &Change) -> bool {
+    let mut extents = change.ops.iter().flat_map(Op::extents);
+    extents.any(|extent| matches!(extent, Extent::Inline(_)))
 }
 
-fn unknown_outcome_error(request: &Request, cause: Error) -> Error {
+fn unknown_outcome_error(id: OpId, cause: Error) -> Error {
     let message = format!("the outcome is unknown ({})", cause.message);
     let error = Error::unavailable(message).unknown_outcome();
-    error.hint(op_status_hint(&id_of(request).to_string()))
+    error.hint(op_status_hint(&id.to_string()))
 }
 
 /// Returns the hint that explains how to look up the result of the change `op_id`.
@@ -405,27 +343,17 @@ pub fn op_status_hint(op_id: &str) -> String {
     format!("ask later with `dfs op status {op_id}`")
 }
 
-fn id_of(request: &Request) -> OpId {
-    OpId {
-        session: request.session,
-        slot: request.slot,
-        seq: request.seq,
-    }
-}
-
-/// Describes a request for the in-flight tracker. `None` for upload steps, which are invisible, and
-/// for step markers, which change nothing.
-fn pending_change(request: &Request) -> Option<PendingChange> {
-    let hidden = |op: &Op| match op {
-        Op::Mkdir { path, .. } => path.is_root(),
-        other => matches!(
-            other,
-            Op::Reserve { .. } | Op::Stage { .. } | Op::Abort { .. } | Op::AtomicBatch { .. }
-        ),
+/// Describes a request for the in-flight tracker. `None` if it changes nothing that is visible.
+fn pending_change(Request { change, id, .. }: Request<'_>) -> Option<PendingChange> {
+    let is_hidden = |op: &&Op| {
+        matches!(
+            op,
+            Op::Reserve { .. } | Op::Stage { .. } | Op::Abort(_) | Op::Check { .. }
+        )
     };
-    let change = request.ops.iter().find(|op| !hidden(op))?;
+    let visible = change.ops.iter().find(|op| !is_hidden(op))?;
     Some(PendingChange {
-        path: change.path().cloned(),
-        op_id: Some(id_of(request).to_string()),
+        path: change.path_of(visible).cloned(),
+        op_id: Some(id.to_string()),
     })
 }

@@ -22,8 +22,7 @@ impl Client {
     /// `None` if no renewal is due.
     ///
     /// # Errors
-    /// The reason why the renewal failed; the old certificate stays in use. Older nodes do not
-    /// support renewal.
+    /// The reason why the renewal failed; the old certificate stays in use.
     pub async fn renew(&self, identity: &Identity, path: &Path) -> Result<Option<Identity>> {
         let env = &self.core.env;
         let (old, path, now) = (identity.clone(), path.to_owned(), env.clock.wall());
@@ -83,7 +82,7 @@ mod tests {
         assert_eq!(client.renew(&long_lived, &path).await.unwrap(), None);
         assert!(!cluster.counts().calls.contains_key("Renew"));
 
-        // Older nodes do not support renewal.
+        // The node cannot sign.
         let expiring = issue(20);
         client.renew(&expiring, &path).await.unwrap_err();
         assert_eq!(Identity::load(&path).unwrap(), expiring);

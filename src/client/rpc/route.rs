@@ -33,7 +33,7 @@ pub(crate) fn for_shard(shard: GroupId, request: ClientRequest) -> ClientRequest
     match shard {
         GroupId::FIRST => request,
         _ => ClientRequest::ForShard {
-            shard: shard.0,
+            shard,
             request: dfs_core::codec::encode(&request).into(),
         },
     }

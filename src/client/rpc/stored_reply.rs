@@ -6,11 +6,9 @@ use crate::report::OpState;
 use crate::rpc::call::Destination;
 use crate::rpc::route::for_shard;
 use crate::state::opid::OpId;
-use dfs_core::error::{Code, Result};
+use dfs_core::error::{Code, Reason, Result};
 use dfs_core::types::GroupId;
-use dfs_proto::{ClientRequest, ClientResponse};
-use dfs_shard::schema::op::OpResult;
-use dfs_shard::{is_redirect, was_redirected};
+use dfs_proto::{ClientRequest, ClientResponse, OpResult, is_rejected, was_redirected};
 
 impl Client {
     /// Queries every known shard and merges the results, since each shard executed only its own
@@ -31,7 +29,7 @@ impl Client {
                 continue;
             }
             for (known, op_result) in found.iter_mut().zip(results) {
-                if is_redirect(known) {
+                if is_rejected(known, Reason::WrongShard) {
                     *known = op_result;
                 }
             }
@@ -42,6 +40,7 @@ impl Client {
         })
     }
 
+    /// Returns what one shard has stored under an id.
     pub(crate) async fn op_state(&self, shard: GroupId, id: OpId) -> Result<OpState> {
         let request = ClientRequest::OpStatus {
             session: id.session,
@@ -58,9 +57,7 @@ impl Client {
         };
         match response {
             ClientResponse::OpStatus(None) => Ok(OpState::Unknown),
-            ClientResponse::OpStatus(Some(results)) => {
-                Ok(OpState::Applied(dfs_core::codec::decode(&results)?))
-            }
+            ClientResponse::OpStatus(Some(results)) => Ok(OpState::Applied(results)),
             _ => Err(unexpected_response("the state of an operation")),
         }
     }

@@ -1,20 +1,20 @@
 //! The request handlers of the in-memory test cluster.
 
 use crate::state::opid::OpId;
-use crate::testing::{CHUNK, CLUSTER, INLINE, SECOND, SecondShard, State, USER, address};
+use crate::testing::{CLUSTER, SECOND, SecondShard, State, address};
 use dfs_core::codec;
-use dfs_core::error::{Code, Error, Result};
+use dfs_core::error::{Code, Error, Reason, Result};
 use dfs_core::types::{
-    ChunkHash, ContentId, DfsPath, GroupId, Inode, LogIndex, Mac, NodeId, ReadLevel, ShardIndex,
-    ShardTime, UploadId,
+    ChunkHash, ChunkId, ChunkRange, ClusterIncarnation, DfsPath, Gid, GroupId, LogIndex, NodeId,
+    ReadLevel, SessionSlot, ShardIndex, ShardTime, Uid,
 };
 use dfs_proto::{
-    AdminRequest, AdminResponse, ChunkLocation, ClientRequest, ClientResponse, FsckCursor,
-    FsckPart, FsckReport, HelloResponse, NodeAddress, Resolved, RouteInfo, Ticket, TicketRight,
+    Accounts, AdminRequest, AdminResponse, ClientRequest, ClientResponse, FsckCursor, FsckPart,
+    HelloResponse, Mutation, NodeAddress, Op, OpResult, Proof, RouteInfo,
 };
 use dfs_shard::read::{self, ListQuery, Listing};
-use dfs_shard::schema::command::Request;
-use dfs_shard::schema::op::{Op, OpResult};
+use dfs_shard::schema::command::{ApplyOutput, MaintenanceTask, Request};
+use dfs_shard::schema::cross_shard::CrossShard;
 use dfs_shard::testing::TestShard;
 use dfs_shard::{WriteBatch, apply};
 
@@ -35,7 +35,7 @@ impl State {
     }
 
     /// Returns the node's replica of the shard.
-    fn shard_of(&self, node: NodeId) -> &TestShard {
+    pub(super) fn shard_of(&self, node: NodeId) -> &TestShard {
         self.nodes[&node].lagging.as_ref().unwrap_or(&self.shard)
     }
 
@@ -43,35 +43,71 @@ impl State {
         let kind = format!("{call:?}");
         let kind = kind.split([' ', '(']).next().unwrap_or_default();
         *self.counts.calls.entry(kind.to_owned()).or_insert(0) += 1;
-        if let ClientRequest::ForShard {
-            shard,
-            request: call,
-        } = &call
-            && let Ok(ClientRequest::Hello { .. }) = codec::decode(call)
-        {
-            if self.faults.old_version {
-                return Err(Error::usage(
-                    "this request cannot be addressed to a single shard",
-                ));
+        if let ClientRequest::ForShard { shard, request } = call {
+            return self.for_shard(node, shard, codec::decode(&request)?);
+        }
+        self.ensure_can_serve(node, &call)?;
+        Ok(match call {
+            ClientRequest::Hello { .. } => ClientResponse::Hello(self.hello(node)),
+            ClientRequest::Mutate {
+                shard,
+                mutation,
+                proofs,
+                ack,
+            } => {
+                self.counts.acks.push(ack);
+                self.mutate(shard, mutation, &proofs)?
             }
+            ClientRequest::Pin {
+                ticket,
+                pin,
+                release,
+            } => self
+                .pin(&ticket, pin, release)
+                .map(|()| ClientResponse::Pinned)?,
+            ClientRequest::Confirm { proofs, ack } => {
+                self.counts.acks.push(ack);
+                ClientResponse::Proofs(proofs.iter().map(|proof| self.confirm(proof)).collect())
+            }
+            ClientRequest::Gc { .. } => self.purge(GroupId::FIRST)?,
+            ClientRequest::Admin(AdminRequest::SplitShard(at)) => self.split(at)?,
+            ClientRequest::Admin(_) => {
+                ClientResponse::Admin(AdminResponse::Done("it is done".into()))
+            }
+            ClientRequest::Renew { request } => match &self.signer {
+                Some(sign) => ClientResponse::Renewed(sign(&request)?.into()),
+                None => return Err(Error::failed("the node cannot sign")),
+            },
+            read => self.read_path(node, read)?,
+        })
+    }
+
+    fn for_shard(
+        &mut self,
+        node: NodeId,
+        shard: GroupId,
+        call: ClientRequest,
+    ) -> Result<ClientResponse> {
+        if let ClientRequest::Hello { .. } = call {
             let mut hello = self.hello(node);
-            hello.routes.retain(|route| route.shard.0 == *shard);
+            hello.routes.retain(|route| route.shard == shard);
             let leader = hello.routes.first().and_then(|route| route.leader);
             hello.nodes.retain(|one| Some(one.node) == leader);
             return Ok(ClientResponse::Hello(hello));
         }
         self.ensure_can_serve(node, &call)?;
+        match call {
+            ClientRequest::Gc { .. } => self.purge(shard),
+            // The second shard reports no stored replies.
+            ClientRequest::OpStatus { .. } => Ok(ClientResponse::OpStatus(None)),
+            read => self.read_other(read),
+        }
+    }
+
+    /// Serves a read of the node's replica by path, or passes it on to `read_other`.
+    fn read_path(&self, node: NodeId, call: ClientRequest) -> Result<ClientResponse> {
         let keyspace = &self.shard_of(node).keyspace;
         Ok(match call {
-            ClientRequest::Hello { .. } => ClientResponse::Hello(self.hello(node)),
-            ClientRequest::Mutate {
-                shard,
-                request,
-                ack,
-            } => {
-                self.counts.acks.push(ack);
-                self.mutate(GroupId(shard), &request)?
-            }
             ClientRequest::Stat { path, .. } => ClientResponse::Stat(read::stat(keyspace, &path)?),
             ClientRequest::StatMany { paths, .. } => ClientResponse::StatMany(
                 paths
@@ -100,66 +136,19 @@ impl State {
                     }
                 }
             }
-            ClientRequest::Resolve {
-                path,
-                version,
-                page,
-                pinned,
-                ..
-            } => {
-                let mut found = read::resolve(keyspace, &path, version, page, pinned)?;
-                if self.faults.swapped {
-                    found.chunks.swap(0, 1);
-                }
-                let location = |chunk: &dfs_shard::schema::op::ChunkRef| ChunkLocation {
-                    hash: chunk.hash,
-                    len: chunk.len,
-                    mac: Mac([1; 16]),
-                    owners: self.reported_owners(&chunk.hash),
-                };
-                ClientResponse::Resolved(Resolved {
-                    chunks: found.chunks.iter().map(location).collect(),
-                    ticket: Some(self.ticket(TicketRight::Read {
-                        inode: found.file.inode,
-                        content: ContentId(0),
-                    })),
-                    file: found.file,
-                    inline: found.inline,
-                    nodes: self.addresses(),
-                })
+            ClientRequest::Resolve { files, .. } => {
+                let resolved = files.iter().map(|file| self.resolve(node, file));
+                ClientResponse::Resolved(resolved.collect())
             }
             ClientRequest::Versions { path, .. } => {
                 ClientResponse::Versions(read::versions(keyspace, &path)?)
             }
-            ClientRequest::UploadTicket { parent, upload } => self.upload_ticket(parent, upload)?,
-            ClientRequest::Known { hashes, .. } => {
-                let known = read::referenced_by_user(keyspace, USER, &hashes)?;
-                let proof = |known: bool| known.then_some(Mac([2; 16]));
-                ClientResponse::Known(known.into_iter().map(proof).collect())
+            ClientRequest::Xattrs { path, .. } => {
+                ClientResponse::Xattrs(read::xattrs(keyspace, &path)?)
             }
-            ClientRequest::Pin { hashes, ack, .. } => {
-                self.counts.acks.push(ack);
-                let here = hashes.iter().map(|(hash, _)| self.is_stored(hash));
-                ClientResponse::Pinned(here.collect())
+            ClientRequest::Policy { path, .. } => {
+                ClientResponse::Policy(read::policies(keyspace, &path)?)
             }
-            ClientRequest::Stored { hashes, .. } => {
-                let here = hashes.iter().map(|hash| self.is_stored(hash));
-                ClientResponse::Pinned(here.collect())
-            }
-            ClientRequest::Owners { hashes } => ClientResponse::Owners {
-                owners: hashes.iter().map(|hash| self.owners(hash)).collect(),
-                nodes: self.addresses(),
-            },
-            ClientRequest::Fsck { .. } => ClientResponse::Fsck(FsckReport::default()),
-            ClientRequest::FsckPart { .. } | ClientRequest::ReadCandidates { .. }
-                if self.faults.old_version =>
-            {
-                return Err(Error::usage("the request cannot be read"));
-            }
-            ClientRequest::ReadCandidates { hashes } => ClientResponse::Owners {
-                owners: hashes.iter().map(|hash| self.readers(hash)).collect(),
-                nodes: self.addresses(),
-            },
             ClientRequest::FsckPart { path, from, .. } => {
                 if from.is_none() {
                     read::stat(keyspace, &path)?;
@@ -170,36 +159,51 @@ impl State {
                     next: from.is_none().then(|| FsckCursor::Chunks(Vec::new())),
                 }
             }
-            ClientRequest::Gc { .. } => self.purge(GroupId::FIRST)?,
-            ClientRequest::Admin(AdminRequest::SplitShard(at)) => self.split(at)?,
-            ClientRequest::Admin(_) => {
-                ClientResponse::Admin(AdminResponse::Done("it is done".into()))
+            other => self.read_other(other)?,
+        })
+    }
+
+    fn read_other(&self, call: ClientRequest) -> Result<ClientResponse> {
+        let keyspace = &self.shard.keyspace;
+        Ok(match call {
+            ClientRequest::Extents { ticket, offset } => {
+                ClientResponse::Extents(self.extents(&ticket, offset)?)
             }
-            ClientRequest::OpStatus {
-                session,
-                slot: session_slot,
-                seq,
-            } => {
-                let row = read::session_slot(
-                    keyspace,
-                    session,
-                    dfs_core::types::SessionSlot(session_slot),
-                )?;
+            ClientRequest::RenewTicket(ticket) => {
+                ClientResponse::ReadTicket(self.sign(ticket.right))
+            }
+            ClientRequest::UploadTicket(upload) => {
+                read::upload(keyspace, &upload)?;
+                ClientResponse::WriteTicket(self.sign(upload.id))
+            }
+            ClientRequest::FindDir { dir, .. } => ClientResponse::Dir {
+                shard: GroupId::FIRST,
+                path: read::dir_path(keyspace, dir)?.ok_or(Reason::DirRemoved)?,
+            },
+            ClientRequest::Known(chunks) => {
+                let lengths = read::known_chunks(keyspace, self.shard.user.uid, &chunks)?;
+                let proof = |(chunk, len): (ChunkId, Option<u32>)| {
+                    Some(self.sign(ChunkRange::entire(chunk, len?)))
+                };
+                ClientResponse::Proofs(chunks.into_iter().zip(lengths).map(proof).collect())
+            }
+            ClientRequest::Owners { hashes } => ClientResponse::Owners {
+                owners: hashes.iter().map(|hash| self.owners(hash)).collect(),
+                nodes: self.addresses(),
+            },
+            ClientRequest::ReadCandidates { hashes } => ClientResponse::Owners {
+                owners: hashes.iter().map(|hash| self.readers(hash)).collect(),
+                nodes: self.addresses(),
+            },
+            ClientRequest::Accounts => ClientResponse::Accounts(Accounts {
+                users: vec![(Uid(0), "root".into()), (Uid(1_000), "ann".into())],
+                groups: vec![(Gid(0), "root".into()), (Gid(1_000), "staff".into())],
+            }),
+            ClientRequest::OpStatus { session, slot, seq } => {
+                let row = read::session_slot(keyspace, session, SessionSlot(slot))?;
                 let row = row.filter(|row| row.seq.0 == seq);
-                ClientResponse::OpStatus(row.map(|row| codec::encode(&row.results).into()))
+                ClientResponse::OpStatus(row.map(|row| row.results))
             }
-            ClientRequest::ForShard {
-                shard,
-                request: call,
-            } => match codec::decode(&call) {
-                Ok(ClientRequest::Gc { .. }) => self.purge(GroupId(shard))?,
-                // The second shard reports no stored replies.
-                _ => ClientResponse::OpStatus(None),
-            },
-            ClientRequest::Renew { request } => match &self.signer {
-                Some(sign) => ClientResponse::Renewed(sign(&request)?.into()),
-                None => return Err(Error::failed("unsupported request")),
-            },
             _ => return Err(Error::failed("unsupported request")),
         })
     }
@@ -211,7 +215,11 @@ impl State {
             | ClientRequest::Owners { .. }
             | ClientRequest::ReadCandidates { .. }
             | ClientRequest::Pin { .. }
-            | ClientRequest::Stored { .. }
+            | ClientRequest::Extents { .. }
+            | ClientRequest::RenewTicket(_)
+            | ClientRequest::FindDir { .. }
+            | ClientRequest::Confirm { .. }
+            | ClientRequest::Accounts
             | ClientRequest::Admin(_) => return Ok(()),
             ClientRequest::Stat { level, .. }
             | ClientRequest::StatMany { level, .. }
@@ -235,16 +243,7 @@ impl State {
         readers
     }
 
-    fn reported_owners(&self, hash: &ChunkHash) -> Vec<NodeId> {
-        let owners = self.owners(hash);
-        if !self.faults.stale_owners {
-            return owners;
-        }
-        let nodes = self.nodes.keys().copied();
-        nodes.filter(|node| !owners.contains(node)).collect()
-    }
-
-    fn addresses(&self) -> Vec<NodeAddress> {
+    pub(super) fn addresses(&self) -> Vec<NodeAddress> {
         let nodes = self.nodes.keys();
         nodes
             .map(|node| NodeAddress {
@@ -254,45 +253,44 @@ impl State {
             .collect()
     }
 
-    fn ticket(&self, right: TicketRight) -> Ticket {
-        Ticket {
-            right,
-            user: USER.into(),
-            expires: ShardTime(u64::MAX),
-            key_epoch: self.key_epoch,
-            mac: Mac([0; 16]),
-        }
-    }
-
-    fn upload_ticket(&self, parent: Inode, upload: UploadId) -> Result<ClientResponse> {
-        match read::upload(&self.shard.keyspace, parent, upload)? {
-            Some(_) => Ok(ClientResponse::Ticket(
-                self.ticket(TicketRight::Write { upload }),
-            )),
-            None => Err(Error::not_found("no such upload")),
-        }
-    }
-
-    fn mutate(&mut self, shard: GroupId, request: &[u8]) -> Result<ClientResponse> {
+    fn mutate(
+        &mut self,
+        shard: GroupId,
+        mut mutation: Mutation,
+        proofs: &[Proof],
+    ) -> Result<ClientResponse> {
         self.counts.requests += 1;
         if self.faults.busy > 0 {
             self.faults.busy -= 1;
             return Err(Error::new(Code::Busy, "too much to do"));
         }
-        let mut request: Request = codec::decode(request)?;
-        request.user = USER.into();
-        request.group = "staff".into();
-        self.ensure_chunks_stored(&request.ops)?;
+        self.check_chunks(&mutation.ops, proofs)?;
+        let mut reserved = Vec::new();
+        for (index, op) in mutation.ops.iter_mut().enumerate() {
+            self.store_embedded(op);
+            if let Op::Reserve { upload, .. } = op {
+                reserved.push((index, *upload));
+            }
+        }
         self.shard.time += 1;
         let results = match self.second.is_some() {
-            true => self.apply_with_two_shards(shard, request)?,
-            false => self.apply(request),
+            true => self.apply_with_two_shards(shard, mutation)?,
+            false => {
+                let request = Request {
+                    mutation,
+                    user: self.shard.user.clone(),
+                    pinned_at: None,
+                    cross_shard: CrossShard::default(),
+                };
+                self.apply(vec![request], Vec::new()).requests.remove(0)
+            }
         };
         self.lose_reply()?;
+        reserved.retain(|(index, _)| results[*index].is_ok());
         Ok(ClientResponse::Mutated {
-            outcomes: codec::encode(&results).into(),
+            results,
             time: ShardTime(self.shard.time),
-            tickets: Vec::new(),
+            tickets: reserved.iter().map(|(_, id)| self.sign(*id)).collect(),
         })
     }
 
@@ -327,44 +325,28 @@ impl State {
         Err(Error::unavailable("the connection was lost").unknown_outcome())
     }
 
-    fn ensure_chunks_stored(&mut self, ops: &[Op]) -> Result<()> {
-        for op in ops {
-            let (Op::Stage { chunks, .. } | Op::Commit { tail: chunks, .. }) = op else {
-                continue;
-            };
-            let last = chunks.last().filter(|chunk| self.is_stored(&chunk.hash));
-            if let Some(chunk) = last.filter(|_| self.faults.chunks_lost > 0) {
-                self.faults.chunks_lost -= 1;
-                for node in self.nodes.values_mut() {
-                    node.chunks.remove(&chunk.hash);
-                }
-            }
-            if !chunks.iter().all(|chunk| self.is_stored(&chunk.hash)) {
-                return Err(Error::new(Code::NotStored, "a chunk is on 0 of 1 nodes"));
-            }
-        }
-        Ok(())
-    }
-
-    fn is_stored(&self, hash: &ChunkHash) -> bool {
-        let has = |node: &NodeId| self.nodes[node].chunks.contains_key(hash);
-        self.owners(hash).iter().any(has)
-    }
-
-    /// Applies a request, without the full consistency check that the shard's own tests run after
+    /// Applies a proposal, without the full consistency check that the shard's own tests run after
     /// each command.
-    fn apply(&mut self, request: Request) -> Vec<OpResult> {
-        let command = self.shard.proposal(vec![request], Vec::new());
+    pub(super) fn apply(
+        &mut self,
+        requests: Vec<Request>,
+        tasks: Vec<MaintenanceTask>,
+    ) -> ApplyOutput {
+        let command = self.shard.proposal(requests, tasks);
         let mut batch = WriteBatch::new(&self.shard.keyspace).unwrap();
-        let mut applied = apply(&mut batch, &command).unwrap();
+        let applied = apply(&mut batch, &command).unwrap();
         let changes = batch.finish();
         self.shard.keyspace.write(changes);
-        applied.requests.remove(0)
+        applied
     }
 
     /// Applies a request when there are two shards. Each executes its own operations and returns
     /// its stored reply to a duplicate.
-    fn apply_with_two_shards(&mut self, shard: GroupId, request: Request) -> Result<Vec<OpResult>> {
+    fn apply_with_two_shards(
+        &mut self,
+        shard: GroupId,
+        request: Mutation,
+    ) -> Result<Vec<OpResult>> {
         let second = self.second.as_mut().expect("there is a second shard");
         if shard == SECOND && second.no_quorum {
             return Err(Error::unavailable("no quorum"));
@@ -391,7 +373,7 @@ impl State {
             let is_in_second = second.root.as_ref().is_some_and(is_below);
             results.push(match is_in_second == (shard == SECOND) {
                 true => self.shard.try_op(op),
-                false => Err(Error::new(Code::Redirect, "another shard owns the path")),
+                false => Err(Reason::WrongShard.into()),
             });
         }
         second.replies.insert((shard, id), results.clone());
@@ -405,6 +387,7 @@ impl State {
         };
         let route = |prefix: &str, shard| RouteInfo {
             prefix: prefix.into(),
+            names: None,
             shard,
             leader: self.nodes[&node].leader_hint,
             time,
@@ -417,13 +400,13 @@ impl State {
         HelloResponse {
             cluster: CLUSTER,
             node,
-            user: USER.into(),
+            incarnation: ClusterIncarnation(0),
+            user: (self.shard.user.uid, "ann".into()),
+            group: (self.shard.user.gid, "staff".into()),
+            admin: self.shard.user.admin,
             version: "0".into(),
             routes,
             nodes: self.addresses(),
-            inline_bytes: INLINE,
-            chunk_bytes: CHUNK,
-            grace_ms: 0,
         }
     }
 }

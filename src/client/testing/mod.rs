@@ -2,6 +2,7 @@
 //! current leader; each node keeps its chunks in a map. Nodes can freeze and resume, lead or
 //! redirect, lose responses, reset streams and return wrong bytes.
 
+mod content;
 mod handlers;
 mod transport;
 
@@ -10,14 +11,15 @@ use crate::conn::address_cache::AddressCache;
 use crate::conn::endpoints;
 use crate::conn::pool::ConnectionPool;
 use crate::fs::list::Pages;
-use crate::options::{ConnectOptions, GetOptions, OpIds, PutOptions};
+use crate::options::{ConnectOptions, OpIds};
 use crate::state::opid::OpId;
 use crate::transfer::progress::NoProgress;
+use crate::{GetOptions, PutOptions};
 use bytes::Bytes;
 use dfs_core::error::Result;
-use dfs_core::types::{Ack, ChunkHash, ClusterId, DfsPath, GroupId, NodeId, ReadLevel};
+use dfs_core::types::{Ack, ChunkHash, ClusterId, DfsPath, GroupId, NodeId, Policy, ReadLevel};
 use dfs_env::{Env, sim};
-use dfs_shard::schema::op::{OpResult, Settings};
+use dfs_proto::OpResult;
 use dfs_shard::testing::TestShard;
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
@@ -25,6 +27,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
+use tokio::time::Instant;
 
 /// The faults to inject. Counters give the remaining number of occurrences.
 #[derive(Default)]
@@ -53,14 +56,12 @@ pub(crate) struct Faults {
     pub(crate) chunks_busy: u32,
     /// All disks are full.
     pub(crate) full: bool,
-    /// Manifests are returned with their first two chunks swapped.
+    /// Versions are returned with their first two chunks swapped.
     pub(crate) swapped: bool,
     /// Chunks that are written or read before the ticket key rotates and old tickets are rejected.
     pub(crate) chunks_until_new_key: Option<u32>,
-    /// Manifests list exactly the nodes that are not owners.
+    /// Extents list exactly the nodes that are not owners.
     pub(crate) stale_owners: bool,
-    /// Nodes run an older version, without single-shard hellos, partial fsck or reader lookups.
-    pub(crate) old_version: bool,
     /// Chunks that each node serves before it freezes in the middle of one.
     pub(crate) gets_until_death: BTreeMap<NodeId, u32>,
 }
@@ -78,7 +79,7 @@ pub(crate) struct Counts {
     pub(crate) calls: BTreeMap<String, u32>,
     /// Dials per node.
     pub(crate) dials: BTreeMap<NodeId, u32>,
-    /// The ack levels of chunk writes, pins and changes, in order.
+    /// The ack levels of chunk writes, confirmations and changes, in order.
     pub(crate) acks: Vec<Ack>,
     /// Shards whose deletions were purged, in order.
     pub(crate) purged: Vec<GroupId>,
@@ -135,7 +136,9 @@ pub(crate) struct State {
     /// Processing time of a change or a long-running request.
     processing_time: Duration,
     key_epoch: u64,
-    /// Signs certificate requests; `None`: the nodes do not support renewal.
+    /// The origin of cluster time.
+    started: Instant,
+    /// Signs certificate requests; `None`: renewal fails.
     pub(crate) signer: Option<Signer>,
 }
 
@@ -153,7 +156,6 @@ pub(crate) const CHUNK: u64 = 4_096;
 pub(crate) const INLINE: u64 = 100;
 pub(crate) const CLUSTER: ClusterId = ClusterId([5; 16]);
 pub(crate) const SECOND: GroupId = GroupId(2);
-const USER: &str = "ann";
 /// Bytes that a node verifies at a time.
 const PIECE: u32 = 512 << 10;
 /// Base port: node N listens on this port plus N.
@@ -174,12 +176,11 @@ impl TestCluster {
     }
 
     pub(crate) fn with_chunk_bytes(nodes: u64, chunk_bytes: u64) -> TestCluster {
-        let settings = Settings {
-            inline_bytes: INLINE,
-            chunk_bytes,
-            ..Settings::default()
-        };
-        let mut shard = TestShard::new(settings);
+        let mut shard = TestShard::new(Policy {
+            inline_bytes: Some(INLINE),
+            chunk_bytes: Some(chunk_bytes),
+            ..Policy::default()
+        });
         // The root belongs to another user, so tests work in this directory.
         shard.mkdir("/d");
         let node = |id| {
@@ -202,6 +203,7 @@ impl TestCluster {
             rate: None,
             processing_time: Duration::ZERO,
             key_epoch: 0,
+            started: Instant::now(),
             signer: None,
         };
         TestCluster {
@@ -394,6 +396,7 @@ fn client_futures_are_send(
     assert_send(Client::connect(env, connect));
     assert_send(client.stat(path, ReadLevel::Stale));
     assert_send(client.mkdir(path, 0, false, &OpIds::Automatic));
+    assert_send(client.stat_many(&[], ReadLevel::Stale));
     assert_send(pages.next_page());
     assert_send(client.put_bytes(Bytes::new(), path, &put));
     assert_send(client.put_file(local, path, &put, &NoProgress));

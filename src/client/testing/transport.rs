@@ -3,9 +3,9 @@
 use crate::conn::transport::{BulkStream, Dialer, Transport};
 use crate::testing::{NodeState, PIECE, PORT, State, TestCluster};
 use bytes::{Bytes, BytesMut};
-use dfs_core::codec;
 use dfs_core::error::{Code, Error, Result};
-use dfs_core::types::{ChunkHash, NodeId};
+use dfs_core::types::{ChunkHash, ChunkRange, NodeId};
+use dfs_core::{codec, outboard};
 use dfs_net::ClientTls;
 use dfs_proto::{ClientRequest, ClientResponse};
 use futures::FutureExt;
@@ -68,7 +68,6 @@ impl TestTransport {
             let state = self.cluster.state();
             let work = match request {
                 ClientRequest::Mutate { .. }
-                | ClientRequest::Fsck { .. }
                 | ClientRequest::FsckPart { .. }
                 | ClientRequest::Gc { .. } => state.processing_time,
                 _ => Duration::ZERO,
@@ -185,14 +184,13 @@ impl TestStream {
         let mut state = cluster.state();
         match self.request.clone() {
             Some(ClientRequest::PutChunk {
-                hash,
+                chunk,
                 len,
                 ticket,
                 ack,
             }) => {
-                if ticket.key_epoch != state.key_epoch {
-                    return Err(Error::new(Code::Denied, "the ticket has expired"));
-                }
+                let hash = chunk.hash;
+                state.verify(&ticket)?;
                 state.admit_chunk()?;
                 if state.faults.full || state.node(self.transport.node.0).full {
                     return Err(Error::new(Code::NoSpace, "the disk is full"));
@@ -206,16 +204,9 @@ impl TestStream {
                 state.counts.acks.push(ack);
                 state.store_chunk(self.transport.node, hash, self.bytes.split().freeze())
             }
-            Some(ClientRequest::GetChunk {
-                ticket,
-                hash,
-                offset,
-                len,
-                ..
-            }) => {
-                if ticket.key_epoch != state.key_epoch {
-                    return Err(Error::new(Code::Denied, "the ticket has expired"));
-                }
+            Some(ClientRequest::GetChunk { proof, range }) => {
+                let (hash, offset, len) = (range.chunk.hash, range.offset, range.len);
+                state.verify_range(&proof, &range)?;
                 state.admit_chunk()?;
                 let chunk = state.read_chunk(self.transport.node, hash)?;
                 if let Some(left) = state.faults.gets_until_death.get_mut(&self.transport.node) {
@@ -236,7 +227,8 @@ impl TestStream {
                     state.faults.flipped -= 1;
                     self.bytes[0] ^= 1;
                 }
-                Ok(ClientResponse::Chunk { len })
+                let outboard = outboard::from_chunk(&range, &chunk);
+                Ok(ClientResponse::Chunk { len, outboard })
             }
             _ => Err(Error::failed("not a streaming request")),
         }
@@ -286,7 +278,8 @@ impl State {
                 copies += 1;
             }
         }
-        Ok(ClientResponse::PutChunk { copies })
+        let proof = self.sign(ChunkRange::entire(hash, bytes.len() as u32));
+        Ok(ClientResponse::PutChunk { copies, proof })
     }
 
     /// Counts one chunk transfer towards the rotation of the ticket key.

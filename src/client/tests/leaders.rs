@@ -1,14 +1,14 @@
 //! Tests against an in-memory cluster whose leaders change, freeze and crash.
 
+use crate::PutOptions;
 use crate::client::Client;
-use crate::options::{ListOptions, OpIds, PutOptions};
+use crate::options::{ListOptions, OpIds};
 use crate::testing::{SECOND, SecondShard, TestCluster};
 use crate::tests::path;
 use crate::transfer::progress::NoProgress;
 use dfs_core::error::{Code, Result};
 use dfs_core::types::{GroupId, NodeId, Precondition, ReadLevel, Replacement};
-use dfs_proto::{AdminRequest, AdminResponse};
-use dfs_shard::schema::op::{Op, Removal};
+use dfs_proto::{AdminRequest, AdminResponse, Removal};
 use dfs_shard::testing;
 use futures::future::join_all;
 use parking_lot::Mutex;
@@ -104,25 +104,22 @@ async fn frozen_leader_stalls_64_changes_for_less_than_a_second() {
 /// Thousands of clients may look for a leader at once, in a cluster with thousands of shards.
 #[tokio::test(start_paused = true)]
 async fn leader_lookup_requests_the_route_of_one_shard_only() {
-    for old_version in [false, true] {
-        let cluster = TestCluster::new(3);
-        cluster.faults(|faults| faults.old_version = old_version);
-        let client = cluster.client(None).await;
-        mkdir(&client, "/d/a").await.unwrap();
-        cluster.counts();
-        cluster.freeze(1);
-        let nemesis = async {
-            sleep(ms(900)).await;
-            cluster.elect(Some(2));
-        };
-        let started = Instant::now();
-        let (made, ()) = tokio::join!(mkdir(&client, "/d/b"), nemesis);
-        made.unwrap();
-        assert!(started.elapsed() < ms(1_200), "{:?}", started.elapsed());
-        let calls = cluster.counts().calls;
-        assert!(calls["ForShard"] > 3, "{calls:?}");
-        assert_eq!(calls.contains_key("Hello"), old_version, "{calls:?}");
-    }
+    let cluster = TestCluster::new(3);
+    let client = cluster.client(None).await;
+    mkdir(&client, "/d/a").await.unwrap();
+    cluster.counts();
+    cluster.freeze(1);
+    let nemesis = async {
+        sleep(ms(900)).await;
+        cluster.elect(Some(2));
+    };
+    let started = Instant::now();
+    let (made, ()) = tokio::join!(mkdir(&client, "/d/b"), nemesis);
+    made.unwrap();
+    assert!(started.elapsed() < ms(1_200), "{:?}", started.elapsed());
+    let calls = cluster.counts().calls;
+    assert!(calls["ForShard"] > 3, "{calls:?}");
+    assert!(!calls.contains_key("Hello"), "{calls:?}");
 }
 
 #[tokio::test(start_paused = true)]
@@ -319,12 +316,7 @@ async fn failed_request_with_many_paths_names_the_first() {
     let cluster = TestCluster::new(3);
     let client = cluster.client(None).await;
     cluster.elect(None);
-    let op = |at| Op::Mkdir {
-        path: path(at).clone(),
-        mode: 0o755,
-        parents: false,
-    };
-    let ops = vec![op("/d/a"), op("/d/b"), op("/d/c")];
+    let ops = ["/d/a", "/d/b", "/d/c"].map(testing::mkdir).to_vec();
     let error = client.change_many(ops, &OpIds::Automatic).await;
     let error = error.unwrap_err();
     assert_eq!(error.path.as_deref(), Some("/d/a"));
@@ -409,11 +401,7 @@ async fn fsck_continues_if_a_shard_is_renamed_or_removed_meanwhile() {
             sleep(ms(150_000)).await;
             let mut state = cluster.state();
             state.shard.op(match to {
-                Some(to) => Op::Rename {
-                    from: path("/d/a").clone(),
-                    to: path(to).clone(),
-                    replace: Replacement::Never,
-                },
+                Some(to) => testing::rename("/d/a", to, Replacement::Never),
                 None => testing::remove("/d/a", Removal::Tree),
             });
             state.second = Some(second(to));
@@ -435,20 +423,6 @@ async fn gc_covers_new_shards_and_skips_destroyed_ones() {
         cluster.state().second = Some(second(now));
         client.gc(true).await.unwrap();
         assert_eq!(cluster.counts().purged, cleaned);
-    }
-}
-
-#[tokio::test(start_paused = true)]
-async fn fsck_falls_back_to_a_single_request_on_older_nodes() {
-    let cluster = TestCluster::new(1);
-    let client = cluster.client(None).await;
-    for (old_version, parts, single_requests) in [(false, 2, None), (true, 1, Some(&1))] {
-        cluster.faults(|faults| faults.old_version = old_version);
-        cluster.counts();
-        client.fsck(path("/d"), true).await.unwrap();
-        let calls = cluster.counts().calls;
-        assert_eq!(calls.get("FsckPart"), Some(&parts));
-        assert_eq!(calls.get("Fsck"), single_requests);
     }
 }
 

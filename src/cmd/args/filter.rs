@@ -3,7 +3,7 @@
 use crate::args::glob::Glob;
 use dfs_core::config::units::parse_size;
 use dfs_core::error::Result;
-use dfs_core::types::{Kind, WallTime};
+use dfs_core::types::{Kind, Uid, WallTime};
 use dfs_proto::EntryInfo;
 use std::time::Duration;
 
@@ -15,9 +15,9 @@ pub struct Filter {
     pub newer: Option<Duration>,
     /// Minimum time since the last modification.
     pub older: Option<Duration>,
-    /// File size. A directory never matches.
+    /// Only a regular file can match.
     pub size: Option<SizeTest>,
-    pub owner: Option<String>,
+    pub owner: Option<Uid>,
     pub kind: Option<Kind>,
 }
 
@@ -58,13 +58,12 @@ impl Filter {
     }
 
     pub fn matches(&self, name: &str, info: &EntryInfo, now: WallTime) -> bool {
-        let (owner, modified, size) = match info {
-            EntryInfo::File(file) => {
-                let attrs = &file.attrs;
-                (attrs.owner.as_str(), attrs.modified, Some(attrs.size))
-            }
-            EntryInfo::Dir(dir) => (dir.owner.as_str(), dir.modified, None),
-            EntryInfo::Bare { .. } => ("", WallTime::default(), None),
+        let owner = info.attrs().map(|attrs| attrs.uid);
+        let modified = info.attrs().map(|attrs| attrs.mtime.wall_time());
+        let modified = modified.unwrap_or_default();
+        let size = match info {
+            EntryInfo::File(file) if file.kind() == Kind::File => Some(file.size),
+            _ => None,
         };
         // A modification time in the future (clock skew) counts as age 0.
         let age_ms = u128::try_from(now.0.saturating_sub(modified.0)).unwrap_or(0);
@@ -74,7 +73,7 @@ impl Filter {
             && self
                 .size
                 .is_none_or(|test| size.is_some_and(|size| test.matches(size)))
-            && self.owner.as_ref().is_none_or(|wanted| wanted == owner)
+            && self.owner.is_none_or(|wanted| owner == Some(wanted))
             && self.kind.is_none_or(|kind| kind == info.kind())
     }
 }
@@ -82,24 +81,13 @@ impl Filter {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use dfs_core::types::{ChunkHash, Content, FileAttrs, FileVersion, Inode};
-    use dfs_proto::FileInfo;
+    use crate::output::entry::tests::file_info;
+    use dfs_core::types::FileId;
 
     fn file(size: u64, modified: i64) -> EntryInfo {
-        EntryInfo::File(FileInfo {
-            inode: Inode(9),
-            attrs: FileAttrs {
-                size,
-                version: FileVersion(1),
-                created: WallTime(0),
-                modified: WallTime(modified),
-                owner: "ann".into(),
-                group: "ann".into(),
-                mode: 0o644,
-                hash: ChunkHash([0; 32]),
-                content: Content::Empty,
-            },
-        })
+        let mut file = file_info();
+        (file.size, file.attrs.mtime) = (size, WallTime(modified).into());
+        EntryInfo::File(file)
     }
 
     fn is_match(filter: &Filter, info: &EntryInfo) -> bool {
@@ -110,14 +98,14 @@ mod tests {
     fn every_condition_must_hold() {
         let filter = Filter {
             name: Some(Glob::parse("*.txt").unwrap()),
-            owner: Some("ann".into()),
+            owner: Some(Uid(5)),
             kind: Some(Kind::File),
             ..Filter::default()
         };
         assert!(is_match(&filter, &file(1, 0)));
         assert!(!is_match(
             &Filter {
-                owner: Some("bob".into()),
+                owner: Some(Uid(6)),
                 ..filter.clone()
             },
             &file(1, 0)
@@ -164,7 +152,7 @@ mod tests {
         assert!(is_match(&above, &file(10, 0)));
         assert!(!is_match(&above, &file(9, 0)));
         let dir = EntryInfo::Bare {
-            inode: Inode(1),
+            id: FileId(1),
             kind: Kind::Dir,
         };
         assert!(!is_match(&above, &dir));

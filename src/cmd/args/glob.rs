@@ -1,5 +1,5 @@
-//! Pure: the name patterns of `find --name`: `*`, `?`, `[a-z]`, `[!a-z]`, and `\` to escape a
-//! character. A pattern must match the entire name and is case-sensitive.
+//! Pure: the name patterns of `find --name` and of remote paths: `*`, `?`, `[a-z]`, `[!a-z]`, and
+//! `\` to escape a character. A pattern must match the entire name and is case-sensitive.
 //!
 //! The `glob` crate does the matching, by character. globset matches bytes, so its `?` would not
 //! match `ö`.

@@ -14,12 +14,14 @@ pub const UNIMPLEMENTED: &[&str] = &[
     "concat",
     "key",
     "lock",
-    "policy",
     "quota",
     "snapshot",
     "sync",
     "unlock",
     "watch",
+    "policy set --compress",
+    "policy set --ec",
+    "policy set --replicas",
     "put --compress",
     "put --ec",
     "put --lock-token",
@@ -48,6 +50,8 @@ pub const SYNONYMS: &[(&[&str], &str)] = &[
     (&["delete", "del", "remove", "erase", "unlink"], "rm"),
     (&["copy"], "cp"),
     (&["move", "rename"], "mv"),
+    (&["link", "symlink"], "ln"),
+    (&["getfattr", "setfattr"], "xattr"),
     (&["search"], "find"),
     (&["info"], "stat"),
     (&["size"], "du"),
@@ -55,7 +59,7 @@ pub const SYNONYMS: &[(&[&str], &str)] = &[
     (&["revert", "rollback"], "restore"),
     (&["undo", "trash"], "undelete"),
     (&["start", "server", "init", "join"], "serve"),
-    (&["user add", "user create"], "token create --user NAME"),
+    (&["user create", "useradd", "adduser"], "user add"),
     (&["health", "df"], "status"),
     (&["check", "verify"], "fsck"),
     (&["purge"], "gc"),
@@ -111,6 +115,10 @@ pub fn usage_error(error: &clap::Error) -> Error {
         _ => problem.join(" "),
     };
     let typed = unknown_words(error).unwrap_or_default();
+    if typed.ends_with("--if-version") {
+        return Error::usage("--if-version was replaced by --if-match")
+            .hint("pass the ETag that `dfs stat` shows: a version alone also matches a new file");
+    }
     let synonym = SYNONYMS.iter().find(|(names, _)| names.contains(&&*typed));
     let synonym = synonym.map(|(_, verb)| format!("did you mean `{verb}`?"));
     Error::usage(message).hint(match synonym.or(tip) {

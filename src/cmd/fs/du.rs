@@ -2,12 +2,13 @@
 
 use crate::args::globals::ReadFlag;
 use crate::fs::stat::for_each_entry;
+use crate::output::entry::Entry;
 use crate::output::error::Outcome;
 use crate::output::text::Escaped;
 use crate::support::context::Context;
 use clap::ArgAction;
 use dfs_core::config::units::human_size;
-use dfs_core::types::DfsPath;
+use dfs_core::types::{DfsPath, Kind};
 use dfs_proto::EntryInfo;
 use serde::Serialize;
 
@@ -21,7 +22,7 @@ dfs du /docs /photos";
 /// Show the total size of directories
 ///
 /// Every directory stores its total size, so this takes the same time however large the directory
-/// is.
+/// is. The total is the sum of the sizes of the regular files, including their holes.
 #[derive(clap::Args)]
 #[command(disable_help_flag = true, after_help = EXAMPLES)]
 pub struct Args {
@@ -33,7 +34,7 @@ pub struct Args {
     help: Option<bool>,
     #[command(flatten)]
     read: ReadFlag,
-    /// Remote directories or files
+    /// Remote directories, files or quoted patterns
     #[arg(value_name = "PATH", required = true)]
     paths: Vec<String>,
 }
@@ -47,11 +48,11 @@ struct DuJson<'a> {
 }
 
 pub async fn run(args: Args, cx: &Context) -> Outcome {
-    let show = |path: &DfsPath, info: &EntryInfo| {
+    let show = |path: &DfsPath, Entry { info, .. }: Entry<'_>| {
         let (entries, bytes) = match info {
-            EntryInfo::File(file) => (0, file.attrs.size),
+            EntryInfo::File(file) if file.kind() == Kind::File => (0, file.size),
             EntryInfo::Dir(dir) => (dir.stats.entries, dir.stats.bytes),
-            EntryInfo::Bare { .. } => (0, 0),
+            EntryInfo::File(_) | EntryInfo::Bare { .. } => (0, 0),
         };
         if cx.json() {
             return cx.out.json(&DuJson {

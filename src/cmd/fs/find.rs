@@ -3,6 +3,7 @@
 use crate::args::filter::{Filter, SizeTest};
 use crate::args::glob::Glob;
 use crate::args::globals::ReadFlag;
+use crate::args::owner::user_id;
 use crate::output::entry::{LineStyle, base_name};
 use crate::output::error::Outcome;
 use crate::support::context::Context;
@@ -11,7 +12,7 @@ use crate::support::walk::{ClientLister, Step, Walk};
 use clap::ValueEnum;
 use dfs_client::ListOptions;
 use dfs_core::config::units::parse_duration;
-use dfs_core::types::{DfsPath, Kind};
+use dfs_core::types::{DfsPath, Kind, Uid};
 use dfs_proto::EntryInfo;
 use serde::Serialize;
 use std::time::Duration;
@@ -26,7 +27,7 @@ dfs find / --type f --size +1GiB --older 30d";
 /// Search a directory tree for files and directories
 ///
 /// Prints the path of every entry that meets all conditions. If PATH is a directory, it is not
-/// listed itself. If PATH is a file, only that file is tested.
+/// listed itself. If PATH is a file, only that file is tested. Symbolic links are not followed.
 #[derive(clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub struct Args {
@@ -42,10 +43,11 @@ pub struct Args {
     /// Match files larger than +SIZE, smaller than -SIZE, or of exactly SIZE
     #[arg(long, value_name = "SIZE", value_parser = SizeTest::parse, allow_hyphen_values = true)]
     size: Option<SizeTest>,
-    /// Match entries owned by this user
+    /// Match entries owned by this user, given by name or number
     #[arg(long, value_name = "USER")]
     owner: Option<String>,
-    /// Match only files (f) or only directories (d)
+    /// Match only regular files (f), directories (d), symbolic links (l), FIFOs (p), sockets (s),
+    /// character devices (c) or block devices (b)
     #[arg(long = "type", value_enum)]
     kind: Option<FindKind>,
     /// With --json, print one document per line as entries are found
@@ -62,6 +64,11 @@ pub struct Args {
 enum FindKind {
     F,
     D,
+    L,
+    P,
+    S,
+    C,
+    B,
 }
 
 /// The JSON document of `dfs find` has no fields after its entries.
@@ -80,15 +87,19 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
         }),
     };
     let level = args.read.level();
-    let filter = filter(args);
     let now = cx.env.clock.wall();
     let client = cx.connect().await?;
+    let owner = match &args.owner {
+        Some(owner) => Some(user_id(&client.all_account_names().await?, owner)?),
+        None => None,
+    };
+    let filter = filter(args, owner);
     let root = client.stat(&path, level).await.map_err(|e| e.at(&path))?;
-    let mut listing = Listing::new(cx, format);
+    let mut listing = Listing::new(cx, &client, format);
     listing.open(&path)?;
     if let EntryInfo::File(_) = root {
         if filter.matches(base_name(&path), &root, now) {
-            listing.entry(path.as_str(), &path, &root)?;
+            listing.entry(path.as_str(), &path, &root).await?;
         }
         return listing.close(&EmptyTrailer {});
     }
@@ -98,27 +109,35 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
         level,
         ..ListOptions::default()
     };
+    let client = client.clone();
     let mut walk = Walk::new(ClientLister { client, options }, path.clone(), None);
     while let Some(step) = walk.next().await.map_err(|e| e.at(&path))? {
         if let Step::Entry(visit) = step
             && filter.matches(visit.name.as_str(), &visit.info, now)
         {
-            listing.entry(visit.path.as_str(), &visit.path, &visit.info)?;
+            listing
+                .entry(visit.path.as_str(), &visit.path, &visit.info)
+                .await?;
         }
     }
     listing.close(&EmptyTrailer {})
 }
 
-fn filter(args: Args) -> Filter {
+fn filter(args: Args, owner: Option<Uid>) -> Filter {
     Filter {
         name: args.name,
         newer: args.newer,
         older: args.older,
         size: args.size,
-        owner: args.owner,
+        owner,
         kind: args.kind.map(|kind| match kind {
             FindKind::F => Kind::File,
             FindKind::D => Kind::Dir,
+            FindKind::L => Kind::Symlink,
+            FindKind::P => Kind::Fifo,
+            FindKind::S => Kind::Socket,
+            FindKind::C => Kind::CharDevice,
+            FindKind::B => Kind::BlockDevice,
         }),
     }
 }

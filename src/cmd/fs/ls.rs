@@ -1,20 +1,26 @@
-//! `dfs ls`: lists a directory, a tree or a single file.
+//! `dfs ls`: lists directories, trees and single files.
 
 use crate::args::globals::ReadFlag;
 use crate::output::entry::LineStyle;
 use crate::output::error::{Failure, Outcome};
+use crate::output::text::Escaped;
 use crate::support::context::Context;
+use crate::support::expand::expand_all;
+use crate::support::items::{Items, parse_paths};
 use crate::support::listing::{Listing, ListingFormat, Trailer};
 use crate::support::ls_order::{Sort, by_name, recursive, sorted};
 use clap::ArgAction;
 use dfs_client::{Client, ListOptions};
-use dfs_core::error::{Code, Error};
-use dfs_core::types::{DfsPath, Name};
+use dfs_core::error::{Error, Reason};
+use dfs_core::types::{DfsPath, Kind, Name};
 use dfs_proto::EntryInfo;
 
 const EXAMPLES: &str = "\
 # List the root directory
-dfs ls /
+dfs ls
+
+# List the files that match a pattern; the quotes keep it from the shell
+dfs ls -l '/photos/*.jpg'
 
 # Show the ten largest entries, with attributes
 dfs ls -lh --sort size --limit 10 /photos
@@ -22,16 +28,17 @@ dfs ls -lh --sort size --limit 10 /photos
 # List a whole tree as one JSON document per line
 dfs ls -R --json --stream /photos";
 
-/// List the contents of a directory
+/// List the contents of directories
 ///
 /// Prints one name per line; directory names end in `/`. Entries are sorted by name and fetched
 /// page by page, so a directory can be of any size. --sort size and --sort time load each directory
-/// into memory.
+/// into memory. With several paths, the files come first and then each directory under its own
+/// heading; --json prints one document per path.
 #[derive(clap::Args)]
 #[command(disable_help_flag = true, after_help = EXAMPLES)]
 pub struct Args {
     /// Show mode, owner, group, size (for a directory, of all its contents), version, modification
-    /// time and name
+    /// time, name and the target of a link
     #[arg(short, long)]
     long: bool,
     /// List subdirectories recursively, with paths relative to PATH
@@ -43,7 +50,7 @@ pub struct Args {
     /// Sort by name, by size (largest first) or by time (newest first)
     #[arg(long, value_enum, default_value_t = Sort::Name)]
     sort: Sort,
-    /// List at most N entries (at least 1). With --json, `truncated` tells whether there are more;
+    /// List at most N entries of each path. With --json, `truncated` tells whether there are more;
     /// in name order without -R, `next` is the name to pass to --after
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
     limit: Option<u64>,
@@ -58,13 +65,21 @@ pub struct Args {
     help: Option<bool>,
     #[command(flatten)]
     read: ReadFlag,
-    /// Remote directory, or a single file
-    #[arg(value_name = "PATH")]
-    path: String,
+    /// Remote directories, files or quoted patterns
+    #[arg(value_name = "PATH", default_value = "/")]
+    paths: Vec<String>,
+}
+
+/// One run of `ls`.
+struct Ls<'a> {
+    cx: &'a Context,
+    client: &'a Client,
+    args: &'a Args,
+    options: ListOptions,
 }
 
 pub async fn run(args: Args, cx: &Context) -> Outcome {
-    let path = DfsPath::parse(&args.path)?;
+    let paths = parse_paths(&args.paths)?;
     let after = args.after.as_deref();
     // Accept a directory name as `ls` prints it, with a trailing slash.
     let after = after.map(|name| name.strip_suffix('/').unwrap_or(name));
@@ -80,64 +95,91 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
         level: args.read.level(),
     };
     let client = cx.connect().await?;
-    let listing = Listing::new(cx, listing_format(&args, cx));
-    let listed = match (args.recursive, args.sort) {
-        (true, sort) => recursive(&client, &path, options, sort, listing).await,
-        (false, Sort::Name) => by_name(&client, &path, options, listing).await,
-        (false, sort) => sorted(&client, &path, options, sort, listing).await,
+    let paths = expand_all(&client, &paths, options.level).await?;
+    let ls = Ls {
+        cx,
+        client: &client,
+        args: &args,
+        options,
     };
-    match listed {
-        // The path is not a directory. If it is a file, list the file itself.
-        Err(Failure::Error(e)) if e.code == Code::Conflict => {
-            list_file(
-                &client,
-                &path,
-                &args,
-                Listing::new(cx, listing_format(&args, cx)),
-                e,
-            )
-            .await
-        }
-        other => other,
+    match &paths[..] {
+        [only] => ls.one(only).await,
+        several => ls.several(several).await,
     }
 }
 
-fn listing_format(args: &Args, cx: &Context) -> ListingFormat {
-    match (cx.json(), args.stream) {
-        (true, true) => ListingFormat::Stream,
-        (true, false) => ListingFormat::Document,
-        (false, _) => {
-            let (long, human) = (args.long, args.human);
-            ListingFormat::Lines(LineStyle {
-                long,
-                human,
-                terminal: cx.out.terminal,
-            })
+impl Ls<'_> {
+    /// Lists one path. It is usually a directory, so that is tried first.
+    async fn one(&self, path: &DfsPath) -> Outcome {
+        match self.directory(path).await {
+            Err(Failure::Error(error)) if matches!(error.reason, Some(Reason::NotDir { .. })) => {
+                match self.client.stat(path, self.options.level).await? {
+                    file @ EntryInfo::File(_) => self.file(&mut self.listing(), path, &file).await,
+                    _ => Err(error.into()),
+                }
+            }
+            listed => listed,
         }
     }
-}
 
-/// Lists `path` itself if it is a file, and otherwise returns `list_error`.
-async fn list_file(
-    client: &Client,
-    path: &DfsPath,
-    args: &Args,
-    mut listing: Listing<'_>,
-    list_error: Error,
-) -> Outcome {
-    let info = client
-        .stat(path, args.read.level())
-        .await
-        .map_err(|e| e.at(path))?;
-    let EntryInfo::File(_) = info else {
-        return Err(list_error.into());
-    };
-    listing.open(path)?;
-    listing.entry(path.as_str(), path, &info)?;
-    listing.close(&Trailer {
-        dir_version: None,
-        one_point_in_time: true,
-        truncated: false,
-        next: None,
-    })
+    async fn several(&self, paths: &[DfsPath]) -> Outcome {
+        let (mut items, mut dirs) = (Items::new(paths.len(), self.cx), Vec::new());
+        let (mut files, mut separator) = (self.listing(), "");
+        let infos = self.client.stat_many(paths, self.options.level).await?;
+        for (path, info) in paths.iter().zip(infos) {
+            let listed = match info {
+                Ok(info) if info.kind() == Kind::Dir => {
+                    dirs.push(path);
+                    continue;
+                }
+                Ok(info) => self.file(&mut files, path, &info).await,
+                Err(error) => Err(error.into()),
+            };
+            if items.record(listed)?.is_some() {
+                separator = "\n";
+            }
+        }
+        for path in dirs {
+            if !self.cx.json() {
+                let heading = Escaped::new(path.as_str(), self.cx.out.terminal);
+                self.cx.out.line(format_args!("{separator}{heading}:"))?;
+                separator = "\n";
+            }
+            items.record(self.directory(path).await)?;
+        }
+        items.finish()
+    }
+
+    async fn directory(&self, path: &DfsPath) -> Outcome {
+        let (client, options, listing) = (self.client, self.options.clone(), self.listing());
+        match (self.args.recursive, self.args.sort) {
+            (true, sort) => recursive(client, path, options, sort, listing).await,
+            (false, Sort::Name) => by_name(client, path, options, listing).await,
+            (false, sort) => sorted(client, path, options, sort, listing).await,
+        }
+    }
+
+    async fn file(&self, listing: &mut Listing<'_>, path: &DfsPath, info: &EntryInfo) -> Outcome {
+        listing.open(path)?;
+        listing.entry(path.as_str(), path, info).await?;
+        listing.close(&Trailer {
+            dir_version: None,
+            one_point_in_time: true,
+            truncated: false,
+            next: None,
+        })
+    }
+
+    fn listing(&self) -> Listing<'_> {
+        let format = match (self.cx.json(), self.args.stream) {
+            (true, true) => ListingFormat::Stream,
+            (true, false) => ListingFormat::Document,
+            (false, _) => ListingFormat::Lines(LineStyle {
+                long: self.args.long,
+                human: self.args.human,
+                terminal: self.cx.out.terminal,
+            }),
+        };
+        Listing::new(self.cx, self.client, format)
+    }
 }

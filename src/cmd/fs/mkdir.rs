@@ -2,11 +2,11 @@
 
 use crate::args::globals::OpFlag;
 use crate::output::error::Outcome;
+use crate::support::changes::{Change, Sender};
 use crate::support::context::Context;
-use crate::support::items::{Change, parse_paths, send_all};
+use crate::support::items::parse_paths;
 use dfs_core::config::units::parse_mode;
-use dfs_core::error::{Code, Error};
-use dfs_shard::schema::op::Op;
+use dfs_proto::{AttrChanges, Op};
 
 const EXAMPLES: &str = "\
 # Create two directories
@@ -33,25 +33,14 @@ pub struct Args {
 }
 
 pub async fn run(args: Args, cx: &Context) -> Outcome {
-    let (mode, parents) = (args.mode, args.parents);
-    let changes = parse_paths(&args.paths)?
-        .into_iter()
-        .map(|path| Change {
-            path: path.clone(),
-            from: None,
-            op: Op::Mkdir {
-                path,
-                mode,
-                parents,
-            },
+    let paths = parse_paths(&args.paths)?;
+    let client = cx.connect().await?;
+    let changes = paths.into_iter().map(|path| {
+        Change::at(path, |path| Op::Mkdir {
+            path,
+            parents: args.parents,
+            attrs: AttrChanges::mode(args.mode),
         })
-        .collect();
-    send_all(cx, changes, &args.op, |_| false, hint).await
-}
-
-fn hint(error: Error) -> Error {
-    match error.code {
-        Code::NotFound => error.hint("use mkdir -p to create the missing parent directories"),
-        _ => error,
-    }
+    });
+    Sender::new(cx, &client, &args.op).send_all(changes).await
 }

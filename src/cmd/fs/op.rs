@@ -2,11 +2,11 @@
 
 use crate::output::error::Outcome;
 use crate::support::context::Context;
+use crate::support::items::OutputJson;
 use clap::Subcommand;
 use dfs_client::OpState;
 use dfs_core::error::{Code, Error};
-use dfs_core::types::{FileVersion, Inode, Revision};
-use dfs_shard::schema::op::OpResult;
+use dfs_proto::{OpOutput, OpResult};
 use serde::Serialize;
 
 const EXAMPLES: &str = "\
@@ -30,9 +30,9 @@ enum OpVerb {
     /// early by a very large number of later requests. Check the path itself before you retry with
     /// a different id.
     ///
-    /// Some commands take several requests: recursive ones, put and cp of several files, copies to
-    /// another shard or of more than 1 TiB, and commands with more than 512 paths. For these, exit
-    /// status 0 means that the command completed without a failure. Exit status 10 means only that
+    /// Some commands take several requests: recursive ones, put and cp of several files, and
+    /// commands with more than 512 paths. For these, exit status 0
+    /// means that the command completed without a failure. Exit status 10 means only that
     /// it started: it is still running, was interrupted, or partly failed. Run it again with the
     /// same --op-id to resume; completed work is not repeated. You can look up its items as ID.0,
     /// ID.1, …, and each request by the op_id that --json or -v prints.
@@ -50,36 +50,23 @@ struct StatusJson<'a> {
     /// Whether the operation was applied or only started. Scripts match these values.
     state: &'static str,
     /// One result per mutation of the request, in order; empty for a multi-request command.
-    outcomes: Vec<ResultJson<'a>>,
+    outcomes: Vec<ResultJson>,
 }
 
 #[derive(Serialize)]
 #[serde(untagged)]
-enum ResultJson<'a> {
-    Done {
-        inode: Inode,
-        version: Option<FileVersion>,
-        revision: Revision,
-    },
-    Rejected {
-        code: &'static str,
-        path: Option<&'a str>,
-        message: &'a str,
-    },
+enum ResultJson {
+    Done(OutputJson),
+    Rejected { code: &'static str, message: String },
 }
 
-impl<'a> ResultJson<'a> {
-    fn new(outcome: &'a OpResult) -> Self {
+impl ResultJson {
+    fn new(outcome: &OpResult) -> Self {
         match outcome {
-            Ok(done) => ResultJson::Done {
-                inode: done.inode,
-                version: (done.version.0 > 0).then_some(done.version),
-                revision: done.revision,
-            },
-            Err(error) => ResultJson::Rejected {
-                code: error.code.name(),
-                path: error.path.as_deref(),
-                message: &error.message,
+            Ok(done) => ResultJson::Done(done.into()),
+            Err(rejection) => ResultJson::Rejected {
+                code: rejection.reason.code().name(),
+                message: Error::from(rejection.reason).message,
             },
         }
     }
@@ -112,12 +99,16 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
     }
     for outcome in &outcomes {
         match outcome {
-            Ok(done) if done.version.0 > 0 => {
+            Ok(OpOutput { etag, .. }) if etag.version.0 > 0 => {
+                let version = etag.version;
                 cx.out
-                    .line(format_args!("done: version {}", done.version))?;
+                    .line(format_args!("done: version {version}, ETag {etag}"))?;
             }
             Ok(_) => cx.out.line("done")?,
-            Err(error) => cx.out.line(format_args!("rejected: {error}"))?,
+            Err(rejection) => {
+                let error = Error::from(rejection.reason);
+                cx.out.line(format_args!("rejected: {error}"))?;
+            }
         }
     }
     Ok(())

@@ -2,11 +2,11 @@
 
 use crate::args::globals::OpFlag;
 use crate::output::error::Outcome;
+use crate::support::changes::{Change, Sender};
 use crate::support::context::Context;
-use crate::support::items::{Change, parse_paths, send_all};
-use dfs_core::error::{Code, Error};
+use crate::support::items::parse_paths;
 use dfs_core::types::Precondition;
-use dfs_shard::schema::op::{Op, Removal};
+use dfs_proto::{Op, Removal};
 
 const EXAMPLES: &str = "\
 # Remove a directory only if it is empty
@@ -24,25 +24,15 @@ pub struct Args {
 }
 
 pub async fn run(args: Args, cx: &Context) -> Outcome {
-    let (what, precondition) = (Removal::EmptyDir, Precondition::Any);
-    let changes = parse_paths(&args.paths)?
-        .into_iter()
-        .map(|path| Change {
-            path: path.clone(),
-            from: None,
-            op: Op::Remove {
-                path,
-                what,
-                precondition,
-            },
+    let paths = parse_paths(&args.paths)?;
+    let client = cx.connect().await?;
+    let changes = paths.into_iter().map(|path| {
+        Change::at(path, |path| Op::Remove {
+            path,
+            what: Removal::EmptyDir,
+            precondition: Precondition::Any,
+            purge: false,
         })
-        .collect();
-    send_all(cx, changes, &args.op, |_| false, hint).await
-}
-
-fn hint(error: Error) -> Error {
-    match error.code {
-        Code::NotEmpty => error.hint("use rm -r to remove it with its contents"),
-        _ => error,
-    }
+    });
+    Sender::new(cx, &client, &args.op).send_all(changes).await
 }

@@ -1,15 +1,16 @@
 //! `dfs stat`: prints the attributes of entries. `dfs du` shares its lookup loop.
 
 use crate::args::globals::ReadFlag;
-use crate::output::entry::EntryJson;
+use crate::output::entry::Entry;
 use crate::output::error::{Failure, Outcome};
 use crate::output::text::{Escaped, ModeString, Time};
 use crate::support::context::Context;
+use crate::support::expand::expand_all;
 use crate::support::items::{Items, parse_paths};
+use crate::support::listing::learn_names;
 use dfs_core::config::units::human_size;
-use dfs_core::error::Result;
 use dfs_core::limits::BATCH_ITEMS_MAX;
-use dfs_core::types::{DfsPath, WallTime};
+use dfs_core::types::{Attrs, DfsPath, FileInfo};
 use dfs_proto::EntryInfo;
 use std::io::{self, Write};
 
@@ -17,32 +18,33 @@ const EXAMPLES: &str = "\
 # Show the size, version, owner and hash of a file
 dfs stat /docs/report.pdf
 
-# Get the current version in a script
-dfs stat --json /app/config.toml | jq .version";
+# Get the current ETag in a script, for --if-match
+dfs stat --json /app/config.toml | jq -r .etag";
 
 /// Show the attributes of files and directories
+///
+/// A symbolic link is shown itself, with its target.
 #[derive(clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub struct Args {
     #[command(flatten)]
     read: ReadFlag,
-    /// Remote files or directories
+    /// Remote files, directories or quoted patterns
     #[arg(value_name = "PATH", required = true)]
     paths: Vec<String>,
 }
 
 pub async fn run(args: Args, cx: &Context) -> Outcome {
-    let show = |path: &DfsPath, info: &EntryInfo| {
-        if cx.json() {
-            return cx.out.json(&EntryJson::new(path, info));
-        }
-        cx.out
-            .write(|out| write_entry(out, path, info, cx.out.terminal))
+    let show = |path: &DfsPath, entry: Entry<'_>| match cx.json() {
+        true => cx.out.json(&entry.json(path)),
+        false => cx
+            .out
+            .write(|out| write_entry(out, path, entry, cx.out.terminal)),
     };
     for_each_entry(cx, &args.paths, args.read, show).await
 }
 
-/// Looks up all paths in batches and calls `show` for each.
+/// Expands the patterns, looks up all paths in batches and calls `show` for each.
 ///
 /// # Errors
 /// See [`Items::record`].
@@ -50,24 +52,23 @@ pub async fn for_each_entry(
     cx: &Context,
     typed: &[String],
     read: ReadFlag,
-    mut show: impl FnMut(&DfsPath, &EntryInfo) -> Outcome,
+    mut show: impl FnMut(&DfsPath, Entry<'_>) -> Outcome,
 ) -> Outcome {
-    let paths = parse_paths(typed)?;
+    let (paths, level) = (parse_paths(typed)?, read.level());
     let client = cx.connect().await?;
-    let mut items = Items::new(paths.len(), cx);
+    let paths = expand_all(&client, &paths, level).await?;
+    let (mut items, mut names) = (Items::new(paths.len(), cx), client.account_names());
     for part in paths.chunks(BATCH_ITEMS_MAX) {
-        let infos: Vec<Result<EntryInfo>> = match part {
-            [only] => vec![client.stat(only, read.level()).await],
-            several => client.stat_many(several, read.level()).await?,
-        };
-        for (path, info) in part.iter().zip(infos) {
+        for (path, info) in part.iter().zip(client.stat_many(part, level).await?) {
             let info = match info {
-                Ok(info) => client.with_child_shards(path, info, read.level()).await,
+                Ok(info) => client.with_child_shards(path, info, level).await,
                 Err(error) => Err(error),
             };
             let info = info.map_err(|e| Failure::Error(e.at(path)));
-            if let Some(info) = items.record(info)? {
-                show(path, &info)?;
+            if let Some(info) = &items.record(info)? {
+                learn_names(&mut names, &client, info).await?;
+                let names = &names;
+                show(path, Entry { info, names })?;
             }
         }
     }
@@ -77,87 +78,87 @@ pub async fn for_each_entry(
 fn write_entry(
     out: &mut dyn Write,
     path: &DfsPath,
-    info: &EntryInfo,
+    entry: Entry<'_>,
     terminal: bool,
 ) -> io::Result<()> {
-    let shown = |text| Escaped::new(text, terminal);
-    writeln!(out, "    path: {}", shown(path.as_str()))?;
+    let info = entry.info;
+    write!(out, "    path: {}", Escaped::new(path.as_str(), terminal))?;
+    entry.write_link_target(out, terminal)?;
+    write!(out, "\n    kind: {}", info.kind().noun())?;
+    if let Some(device) = entry.device() {
+        write!(out, " {},{}", device.major, device.minor)?;
+    }
+    writeln!(out, ", inode {}", info.id())?;
     match info {
         EntryInfo::File(file) => {
-            let a = &file.attrs;
-            writeln!(out, "    kind: file, inode {}", file.inode)?;
-            writeln!(out, "    size: {} ({})", a.size, human_size(a.size))?;
-            writeln!(out, " version: {}", a.version)?;
-            let mode = (ModeString(info.kind(), a.mode), a.mode);
-            write_common(
-                out,
-                (&a.owner, &a.group),
-                mode,
-                (a.created, a.modified),
-                terminal,
-            )?;
-            writeln!(out, "    hash: {}", a.hash)
+            write_version(out, file)?;
+            write_attrs(out, entry, &file.attrs)?;
+            match file.hash() {
+                Some(hash) => writeln!(out, "    hash: {hash}"),
+                None => Ok(()),
+            }
         }
         EntryInfo::Dir(dir) => {
             let (entries, bytes) = (dir.stats.entries, dir.stats.bytes);
-            writeln!(out, "    kind: directory, inode {}", dir.inode)?;
-            writeln!(
-                out,
-                "contains: {entries} entries, {bytes} bytes ({})",
-                human_size(bytes)
-            )?;
+            let size = human_size(bytes);
+            writeln!(out, "contains: {entries} entries, {bytes} bytes ({size})")?;
             writeln!(out, " version: {}", dir.version)?;
-            let mode = (ModeString(info.kind(), dir.mode), dir.mode);
-            let times = (dir.created, dir.modified);
-            write_common(out, (&dir.owner, &dir.group), mode, times, terminal)
+            write_attrs(out, entry, &dir.attrs)
         }
-        EntryInfo::Bare { inode, .. } => writeln!(out, "   inode: {inode}"),
+        EntryInfo::Bare { .. } => Ok(()),
     }
 }
 
-fn write_common(
-    out: &mut dyn Write,
-    (owner, group): (&str, &str),
-    (letters, mode): (ModeString, u16),
-    (created, modified): (WallTime, WallTime),
-    terminal: bool,
-) -> io::Result<()> {
-    let shown = |text| Escaped::new(text, terminal);
-    writeln!(out, "   owner: {}:{}", shown(owner), shown(group))?;
-    writeln!(out, "    mode: {mode:04o} ({letters})")?;
-    writeln!(out, " created: {}", Time::exact(created))?;
-    writeln!(out, "modified: {}", Time::exact(modified))
+fn write_version(out: &mut dyn Write, file: &FileInfo) -> io::Result<()> {
+    write!(out, "    size: {} ({})", file.size, human_size(file.size))?;
+    if file.hole_bytes() > 0 {
+        write!(out, ", of which {} in holes", human_size(file.hole_bytes()))?;
+    }
+    writeln!(out, "\n version: {}", file.version)?;
+    writeln!(out, "    etag: {}", file.etag())
+}
+
+fn write_attrs(out: &mut dyn Write, entry: Entry<'_>, attrs: &Attrs) -> io::Result<()> {
+    let (owner, group) = (entry.names.user(attrs.uid), entry.names.group(attrs.gid));
+    let letters = ModeString(entry.info.kind(), attrs.mode);
+    writeln!(
+        out,
+        "   owner: {owner}:{group} ({}:{})",
+        attrs.uid, attrs.gid
+    )?;
+    writeln!(out, "    mode: {:04o} ({letters})", attrs.mode)?;
+    writeln!(out, " created: {}", Time::exact(attrs.created.wall_time()))?;
+    writeln!(out, "modified: {}", Time::exact(attrs.mtime.wall_time()))?;
+    writeln!(out, " changed: {}", Time::exact(attrs.ctime.wall_time()))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use dfs_core::types::{DirVersion, Inode, RecursiveStats};
-    use dfs_proto::DirInfo;
+    use crate::output::entry::tests::{dir, link, names};
+
+    fn text(info: &EntryInfo) -> String {
+        let (mut out, names) = (Vec::new(), &names());
+        let path = DfsPath::parse("/a").unwrap();
+        write_entry(&mut out, &path, Entry { info, names }, false).unwrap();
+        String::from_utf8(out).unwrap()
+    }
 
     #[test]
     fn a_directory_prints_as_the_expected_text() {
-        let info = EntryInfo::Dir(DirInfo {
-            inode: Inode(2),
-            version: DirVersion(9),
-            owner: "ann".into(),
-            group: "staff".into(),
-            mode: 0o755,
-            created: WallTime(0),
-            modified: WallTime(1),
-            stats: RecursiveStats {
-                entries: 3,
-                bytes: 1_536,
-                mounts: 0,
-            },
-        });
-        let mut out = Vec::new();
-        write_entry(&mut out, &DfsPath::parse("/a").unwrap(), &info, false).unwrap();
         assert_eq!(
-            String::from_utf8(out).unwrap(),
-            "    path: /a\n    kind: directory, inode 2\ncontains: 3 entries, 1536 bytes \
-             (1.5KiB)\n version: 9\n   owner: ann:staff\n    mode: 0755 (drwxr-xr-x)\n created: \
-             1970-01-01T00:00:00.000Z\nmodified: 1970-01-01T00:00:00.001Z\n"
+            text(&dir()),
+            "    path: /a\n    kind: directory, inode 2\ncontains: 3 entries, 1024 bytes (1KiB)\n \
+             version: 9\n   owner: ann:staff (5:6)\n    mode: 0755 (drwxr-xr-x)\n created: \
+             2023-11-14T22:13:20.000Z\nmodified: 2023-11-14T22:13:21.234Z\n changed: \
+             2023-11-14T22:13:22.000Z\n"
         );
+    }
+
+    #[test]
+    fn a_link_shows_its_target_and_no_hash() {
+        let text = text(&link(b"../b"));
+        assert!(text.starts_with("    path: /a -> ../b\n    kind: symbolic link, inode 42\n"));
+        assert!(text.contains("    etag: 7-42\n") && !text.contains("hash"));
     }
 }

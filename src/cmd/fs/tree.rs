@@ -4,6 +4,7 @@ use crate::args::globals::ReadFlag;
 use crate::output::error::Outcome;
 use crate::support::context::Context;
 use crate::support::draw_tree::TreeRenderer;
+use crate::support::listing::learn_names;
 use crate::support::walk::{ClientLister, Step, Walk};
 use dfs_client::ListOptions;
 use dfs_core::types::DfsPath;
@@ -34,7 +35,7 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
     let path = DfsPath::parse(&args.path)?;
     let (client, level) = (cx.connect().await?, args.read.level());
     let options = ListOptions {
-        attrs: cx.json(),
+        attrs: true,
         level,
         ..ListOptions::default()
     };
@@ -43,19 +44,18 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
         options,
     };
     let mut walk = Walk::new(lister, path.clone(), args.levels.map(usize::from));
-    let mut renderer = TreeRenderer::new(cx.json(), cx.out.terminal);
-    let mut step = walk.next().await.map_err(|e| e.at(&path))?;
-    let root = match cx.json() {
-        true => {
-            let root = client.stat(&path, level).await?;
-            let root = client.with_child_shards(&path, root, level).await;
-            Some(root.map_err(|e| e.at(&path))?)
-        }
-        false => None,
-    };
-    let root = root.as_ref();
-    cx.out.write(|out| renderer.begin(out, &path, root))?;
+    let mut renderer = TreeRenderer::new(client.account_names(), cx.json(), cx.out.terminal);
+    let mut step = walk.next().await?;
+    let mut root = client.stat(&path, level).await?;
+    if cx.json() {
+        root = client.with_child_shards(&path, root, level).await?;
+        learn_names(&mut renderer.names, &client, &root).await?;
+    }
+    cx.out.write(|out| renderer.begin(out, &path, &root))?;
     while let Some(current) = step {
+        if let Step::Entry(visit) = &current {
+            learn_names(&mut renderer.names, &client, &visit.info).await?;
+        }
         cx.out.write(|out| match &current {
             Step::Entry(visit) => renderer.entry(out, visit),
             Step::Leave => renderer.leave(out),

@@ -21,7 +21,8 @@ dfs undelete /docs/report.pdf";
 
 /// Restore a removed file or directory
 ///
-/// A removed entry can be restored until its grace period ends (24 hours by default).
+/// A removed entry can be restored while it is in the trash: for 24 hours, unless `dfs policy`
+/// says otherwise. It keeps its inode number, versions and attributes.
 #[derive(clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub struct Args {

@@ -1,12 +1,14 @@
 //! `dfs versions`: lists the current and archived versions of a file.
 
 use crate::args::globals::ReadFlag;
+use crate::output::entry::{FileJson, time};
 use crate::output::error::Outcome;
-use crate::output::text::{Escaped, Time};
+use crate::output::text::Time;
 use crate::support::context::Context;
-use dfs_core::types::{ChunkHash, DfsPath, FileVersion, WallTime};
-use dfs_proto::VersionInfo;
+use dfs_client::AccountNames;
+use dfs_core::types::{DfsPath, FileInfo, Kind, WallTime};
 use serde::Serialize;
+use std::borrow::Cow;
 
 const EXAMPLES: &str = "\
 # List the versions of a file
@@ -16,6 +18,9 @@ dfs versions /docs/report.pdf
 dfs cat --version 2 /docs/report.pdf | cmp - report.pdf";
 
 /// List the versions of a file, newest first
+///
+/// Shows the number, state, size, commit time, author and ETag of each version. `dfs policy` sets
+/// how many are kept.
 #[derive(clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub struct Args {
@@ -34,64 +39,58 @@ struct VersionsJson<'a> {
 
 #[derive(Serialize)]
 struct VersionJson<'a> {
-    version: FileVersion,
     /// `current` or `archived`.
     state: &'static str,
-    size: u64,
-    #[serde(serialize_with = "crate::output::entry::time")]
-    modified: WallTime,
-    owner: &'a str,
-    group: &'a str,
-    #[serde(serialize_with = "crate::output::entry::octal")]
-    mode: u16,
-    #[serde(serialize_with = "crate::output::entry::text")]
-    hash: ChunkHash,
+    kind: Kind,
+    #[serde(flatten)]
+    file: FileJson<'a>,
+    /// The user who committed the version, and when.
+    author: Cow<'a, str>,
+    #[serde(serialize_with = "time")]
+    committed: WallTime,
 }
 
 impl<'a> VersionJson<'a> {
-    fn new(info: &'a VersionInfo) -> Self {
+    fn new(index: usize, file: &'a FileInfo, names: &'a AccountNames) -> Self {
         VersionJson {
-            version: info.attrs.version,
-            state: state(info),
-            size: info.attrs.size,
-            modified: info.attrs.modified,
-            owner: &info.attrs.owner,
-            group: &info.attrs.group,
-            mode: info.attrs.mode,
-            hash: info.attrs.hash,
+            state: state(index),
+            kind: file.kind(),
+            file: FileJson::new(file, names),
+            author: names.user(file.author),
+            committed: file.committed().wall_time(),
         }
     }
 }
 
-fn state(info: &VersionInfo) -> &'static str {
-    if info.current { "current" } else { "archived" }
+fn state(index: usize) -> &'static str {
+    if index == 0 { "current" } else { "archived" }
 }
 
 pub async fn run(args: Args, cx: &Context) -> Outcome {
     let path = DfsPath::parse(&args.path)?;
     let client = cx.connect().await?;
-    let versions = client
-        .versions(&path, args.read.level())
-        .await
-        .map_err(|e| e.at(&path))?;
+    let versions = client.versions(&path, args.read.level()).await?;
+    let mut names = client.account_names();
+    for file in &versions {
+        for uid in [file.attrs.uid, file.author] {
+            names.learn(&client, uid, file.attrs.gid).await?;
+        }
+    }
+    let versions = versions.iter().enumerate();
     if cx.json() {
-        let versions = versions.iter().map(VersionJson::new).collect();
+        let versions = versions.map(|(index, file)| VersionJson::new(index, file, &names));
         return cx.out.json(&VersionsJson {
             path: &path,
-            versions,
+            versions: versions.collect(),
         });
     }
-    cx.out.write(|out| {
-        for info in &versions {
-            let (version, size) = (info.attrs.version.0, info.attrs.size);
-            let modified = Time::human(info.attrs.modified);
-            let owner = Escaped::new(&info.attrs.owner, cx.out.terminal);
-            writeln!(
-                out,
-                "{version:>6} {:<8} {size:>14} {modified} {owner}",
-                state(info)
-            )?;
-        }
-        Ok(())
-    })
+    for (index, file) in versions {
+        let (version, state, size) = (file.version.0, state(index), file.size);
+        let committed = Time::human(file.committed().wall_time());
+        let (author, etag) = (names.user(file.author), file.etag());
+        cx.out.line(format_args!(
+            "{version:>6} {state:<8} {size:>14} {committed} {author:<8} {etag}"
+        ))?;
+    }
+    Ok(())
 }

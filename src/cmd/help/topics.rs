@@ -8,9 +8,10 @@ pub const GROUPS: &[(&str, &[&str])] = &[
         "Files",
         &[
             "put", "get", "cat", "ls", "tree", "find", "stat", "du", "mkdir", "cp", "mv", "rm",
-            "rmdir", "chmod", "chown", "batch", "op",
+            "rmdir", "ln", "batch", "op",
         ],
     ),
+    ("Attributes", &["chmod", "chown", "xattr", "policy"]),
     ("Versions", &["versions", "restore", "undelete"]),
     (
         "Cluster",
@@ -35,7 +36,7 @@ pub const EXIT_STATUSES: &[(u8, &[&str], &str)] = &[
     (
         4,
         &["conflict", "exists", "not_empty"],
-        "A precondition failed: the version or kind differs, the name exists, or the directory \
+        "A precondition failed: the ETag or kind differs, the name exists, or the directory \
          is not empty.",
     ),
     (5, &["denied"], "Not authenticated, or not allowed."),

@@ -2,101 +2,238 @@
 //! it, so that the format is the same everywhere.
 
 use crate::output::text::{Escaped, ModeString, Time};
+use base64::prelude::{BASE64_STANDARD, Engine};
+use dfs_client::AccountNames;
 use dfs_core::config::units::human_size;
-use dfs_core::types::{DfsPath, Inode, Kind, WallTime};
-use dfs_proto::{DirInfo, EntryInfo, FileInfo};
+use dfs_core::types::{
+    Attrs, Content, Device, DfsPath, ETag, FileId, FileInfo, Gid, Kind, Special, Uid, WallTime,
+};
+use dfs_proto::EntryInfo;
 use serde::{Serialize, Serializer};
+use std::borrow::Cow;
 use std::io::{self, Write};
 
-/// The JSON form of an entry. Borrows its data, because it is serialized at once.
-#[derive(Serialize)]
-#[serde(untagged)]
-pub enum EntryJson<'a> {
-    File(FileJson<'a>),
-    Dir(DirJson<'a>),
-    /// Listed without attributes.
-    Bare(CommonJson<'a>),
+/// An entry, with the names of its owner and group.
+#[derive(Clone, Copy)]
+pub struct Entry<'a> {
+    pub info: &'a EntryInfo,
+    pub names: &'a AccountNames,
 }
 
-/// The fields that every entry starts with.
+/// Format of the lines of a listing.
+#[derive(Clone, Copy)]
+pub struct LineStyle {
+    /// Include attributes (`-l`).
+    pub long: bool,
+    /// Print sizes as `1.5GiB` (`-h`).
+    pub human: bool,
+    /// Standard output is a terminal.
+    pub terminal: bool,
+}
+
+impl<'a> Entry<'a> {
+    /// Returns the JSON form of the entry at `path`.
+    pub fn json(self, path: &'a DfsPath) -> EntryJson<'a> {
+        let (file, dir) = match self.info {
+            EntryInfo::File(file) => (Some(FileJson::new(file, self.names)), None),
+            EntryInfo::Dir(dir) => {
+                let dir = DirJson {
+                    dir_version: dir.version.0,
+                    entries: dir.stats.entries,
+                    bytes: dir.stats.bytes,
+                    attrs: AttrsJson::new(&dir.attrs, self.names),
+                };
+                (None, Some(dir))
+            }
+            EntryInfo::Bare { .. } => (None, None),
+        };
+        EntryJson {
+            path: path.as_str(),
+            name: base_name(path),
+            kind: self.info.kind(),
+            inode: self.info.id(),
+            file,
+            dir,
+        }
+    }
+
+    /// Writes one line: the name, and if `long` is set the attributes before it and the target of a
+    /// link after it.
+    pub fn write_line(self, out: &mut dyn Write, name: &str, style: LineStyle) -> io::Result<()> {
+        if style.long {
+            self.write_attributes(out, style)?;
+        }
+        self.write_name(out, name, style.terminal)?;
+        if style.long {
+            self.write_link_target(out, style.terminal)?;
+        }
+        out.write_all(b"\n")
+    }
+
+    /// Writes the name, with a trailing `/` for a directory.
+    pub fn write_name(self, out: &mut dyn Write, name: &str, terminal: bool) -> io::Result<()> {
+        let slash = match self.info.kind() {
+            Kind::Dir if name != "/" => "/",
+            _ => "",
+        };
+        write!(out, "{}{slash}", Escaped::new(name, terminal))
+    }
+
+    /// Writes ` -> TARGET` for a symbolic link, and nothing otherwise.
+    pub fn write_link_target(self, out: &mut dyn Write, terminal: bool) -> io::Result<()> {
+        let Some(target) = self.file().and_then(link_target) else {
+            return Ok(());
+        };
+        out.write_all(b" -> ")?;
+        match terminal {
+            true => write!(out, "{}", Escaped::always(&String::from_utf8_lossy(target))),
+            false => out.write_all(target),
+        }
+    }
+
+    /// Returns the number of a device.
+    pub fn device(self) -> Option<Device> {
+        self.file().and_then(device)
+    }
+
+    fn file(self) -> Option<&'a FileInfo> {
+        match self.info {
+            EntryInfo::File(file) => Some(file),
+            EntryInfo::Dir(_) | EntryInfo::Bare { .. } => None,
+        }
+    }
+
+    fn write_attributes(self, out: &mut dyn Write, style: LineStyle) -> io::Result<()> {
+        let (attrs, size) = match self.info {
+            EntryInfo::File(file) => (&file.attrs, file.size),
+            EntryInfo::Dir(dir) => (&dir.attrs, dir.stats.bytes),
+            EntryInfo::Bare { .. } => return Ok(()),
+        };
+        let mode = ModeString(self.info.kind(), attrs.mode);
+        let (owner, group) = (self.names.user(attrs.uid), self.names.group(attrs.gid));
+        write!(out, "{mode} {owner:<8} {group:<8} ")?;
+        let width = if style.human { 8 } else { 14 };
+        match self.device() {
+            Some(Device { major, minor }) => write!(out, "{:>width$} ", format!("{major},{minor}")),
+            None if style.human => write!(out, "{:>width$} ", human_size(size)),
+            None => write!(out, "{size:>width$} "),
+        }?;
+        match self.file() {
+            Some(file) => write!(out, "{:>5} ", file.version.0)?,
+            None => write!(out, "    - ")?,
+        }
+        write!(out, "{} ", Time::human(attrs.mtime.wall_time()))
+    }
+}
+
+/// The JSON form of an entry. Borrows its data, because it is serialized at once. An entry that was
+/// listed without attributes has neither `file` nor `dir`.
 #[derive(Serialize)]
-pub struct CommonJson<'a> {
+pub struct EntryJson<'a> {
     path: &'a str,
     name: &'a str,
     kind: Kind,
-    inode: Inode,
+    inode: FileId,
+    #[serde(flatten)]
+    file: Option<FileJson<'a>>,
+    #[serde(flatten)]
+    dir: Option<DirJson<'a>>,
 }
 
+/// The fields of one version of anything but a directory.
 #[derive(Serialize)]
 pub struct FileJson<'a> {
-    #[serde(flatten)]
-    head: CommonJson<'a>,
     size: u64,
     version: u64,
-    #[serde(serialize_with = "time")]
-    created: WallTime,
-    #[serde(serialize_with = "time")]
-    modified: WallTime,
-    owner: &'a str,
-    group: &'a str,
-    #[serde(serialize_with = "octal")]
-    mode: u16,
     #[serde(serialize_with = "text")]
-    hash: dfs_core::types::ChunkHash,
+    etag: ETag,
+    #[serde(flatten)]
+    attrs: AttrsJson<'a>,
+    hash: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    target: Option<Cow<'a, str>>,
+    /// The exact target, if it is not UTF-8.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    target_base64: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    device: Option<Device>,
+}
+
+impl<'a> FileJson<'a> {
+    pub fn new(file: &'a FileInfo, names: &'a AccountNames) -> Self {
+        let target = link_target(file);
+        let binary = target.filter(|target| std::str::from_utf8(target).is_err());
+        FileJson {
+            size: file.size,
+            version: file.version.0,
+            etag: file.etag(),
+            attrs: AttrsJson::new(&file.attrs, names),
+            hash: file.hash().map(|hash| hash.to_string()),
+            target: target.map(String::from_utf8_lossy),
+            target_base64: binary.map(|target| BASE64_STANDARD.encode(target)),
+            device: device(file),
+        }
+    }
 }
 
 #[derive(Serialize)]
-pub struct DirJson<'a> {
-    #[serde(flatten)]
-    head: CommonJson<'a>,
+struct DirJson<'a> {
     dir_version: u64,
     entries: u64,
     bytes: u64,
+    #[serde(flatten)]
+    attrs: AttrsJson<'a>,
+}
+
+#[derive(Serialize)]
+struct AttrsJson<'a> {
     #[serde(serialize_with = "time")]
     created: WallTime,
     #[serde(serialize_with = "time")]
     modified: WallTime,
-    owner: &'a str,
-    group: &'a str,
+    /// The exact modification time, in nanoseconds since 1970.
+    modified_ns: i128,
+    #[serde(serialize_with = "time")]
+    changed: WallTime,
+    /// The name, or else the number as text.
+    owner: Cow<'a, str>,
+    group: Cow<'a, str>,
+    uid: Uid,
+    gid: Gid,
     #[serde(serialize_with = "octal")]
     mode: u16,
 }
 
-impl<'a> EntryJson<'a> {
-    /// Builds the JSON form of the entry at `path`. Its name is the last component, or `/` for the
-    /// root.
-    pub fn new(path: &'a DfsPath, info: &'a EntryInfo) -> Self {
-        let head = |inode| CommonJson {
-            path: path.as_str(),
-            name: base_name(path),
-            kind: info.kind(),
-            inode,
-        };
-        match info {
-            EntryInfo::File(FileInfo { inode, attrs }) => EntryJson::File(FileJson {
-                head: head(*inode),
-                size: attrs.size,
-                version: attrs.version.0,
-                created: attrs.created,
-                modified: attrs.modified,
-                owner: &attrs.owner,
-                group: &attrs.group,
-                mode: attrs.mode,
-                hash: attrs.hash,
-            }),
-            EntryInfo::Dir(dir) => EntryJson::Dir(DirJson {
-                head: head(dir.inode),
-                dir_version: dir.version.0,
-                entries: dir.stats.entries,
-                bytes: dir.stats.bytes,
-                created: dir.created,
-                modified: dir.modified,
-                owner: &dir.owner,
-                group: &dir.group,
-                mode: dir.mode,
-            }),
-            EntryInfo::Bare { inode, .. } => EntryJson::Bare(head(*inode)),
+impl<'a> AttrsJson<'a> {
+    fn new(attrs: &Attrs, names: &'a AccountNames) -> Self {
+        let mtime = attrs.mtime;
+        AttrsJson {
+            created: attrs.created.wall_time(),
+            modified: mtime.wall_time(),
+            modified_ns: i128::from(mtime.seconds()) * 1_000_000_000 + i128::from(mtime.nanos()),
+            changed: attrs.ctime.wall_time(),
+            owner: names.user(attrs.uid),
+            group: names.group(attrs.gid),
+            uid: attrs.uid,
+            gid: attrs.gid,
+            mode: attrs.mode,
         }
+    }
+}
+
+fn link_target(file: &FileInfo) -> Option<&[u8]> {
+    match &file.content {
+        Content::Special(Special::Symlink(target)) => Some(target),
+        _ => None,
+    }
+}
+
+fn device(file: &FileInfo) -> Option<Device> {
+    match file.content {
+        Content::Special(Special::CharDevice(device) | Special::BlockDevice(device)) => {
+            Some(device)
+        }
+        _ => None,
     }
 }
 
@@ -122,76 +259,9 @@ pub fn text<T: std::fmt::Display, S: Serializer>(
 }
 
 /// Serializes permission bits as an octal string: `"0644"`.
-pub fn octal<S: Serializer>(mode: &u16, serializer: S) -> Result<S::Ok, S::Error> {
+fn octal<S: Serializer>(mode: &u16, serializer: S) -> Result<S::Ok, S::Error> {
     serializer.collect_str(&format_args!("{mode:04o}"))
 }
 
-/// Format of the lines of a listing.
-#[derive(Clone, Copy)]
-pub struct LineStyle {
-    /// Include attributes (`-l`).
-    pub long: bool,
-    /// Print sizes as `1.5GiB` (`-h`).
-    pub human: bool,
-    /// Standard output is a terminal.
-    pub terminal: bool,
-}
-
-/// Writes one line: the name, with a trailing `/` for a directory, preceded by the attributes if
-/// `long` is set.
-pub fn write_line(
-    out: &mut dyn Write,
-    name: &str,
-    info: &EntryInfo,
-    style: LineStyle,
-) -> io::Result<()> {
-    if style.long {
-        write_attributes(out, info, style)?;
-    }
-    let slash = match info.kind() {
-        Kind::Dir if name != "/" => "/",
-        _ => "",
-    };
-    writeln!(out, "{}{slash}", Escaped::new(name, style.terminal))
-}
-
-fn write_attributes(out: &mut dyn Write, info: &EntryInfo, style: LineStyle) -> io::Result<()> {
-    let (mode, owner, group, size, version, modified) = match info {
-        EntryInfo::File(FileInfo { attrs: a, .. }) => (
-            a.mode,
-            &a.owner,
-            &a.group,
-            a.size,
-            Some(a.version.0),
-            a.modified,
-        ),
-        EntryInfo::Dir(DirInfo {
-            mode,
-            owner,
-            group,
-            stats,
-            modified,
-            ..
-        }) => (*mode, owner, group, stats.bytes, None, *modified),
-        EntryInfo::Bare { .. } => return Ok(()),
-    };
-    let kind = info.kind();
-    let (owner, group) = (
-        Escaped::new(owner, style.terminal),
-        Escaped::new(group, style.terminal),
-    );
-    write!(out, "{} {owner:<8} {group:<8} ", ModeString(kind, mode))?;
-    if style.human {
-        write!(out, "{:>8} ", human_size(size))?;
-    } else {
-        write!(out, "{size:>14} ")?;
-    }
-    match version {
-        Some(version) => write!(out, "{version:>5} ")?,
-        None => write!(out, "    - ")?,
-    }
-    write!(out, "{} ", Time::human(modified))
-}
-
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;

@@ -2,7 +2,8 @@
 //! module writes errors to standard error.
 
 use crate::output::text::Escaped;
-use dfs_core::error::{Code, Error, NO_SUCH_ENTRY};
+use dfs_core::error::{Code, Error, Reason};
+use dfs_core::types::Kind;
 use serde::Serialize;
 use std::io::{self, Write};
 
@@ -68,15 +69,23 @@ struct ErrorBody<'a> {
     path: Option<&'a str>,
     message: &'a str,
     current_version: Option<u64>,
+    current_etag: Option<String>,
     hint: Option<&'a str>,
     may_have_happened: bool,
 }
 
 /// Returns the hint to use if the error does not already have one.
 fn default_hint(error: &Error) -> Option<&'static str> {
-    match error.message.as_str() {
-        NO_SUCH_ENTRY => Some("run `dfs ls` on the parent directory to see its entries"),
-        _ if error.is_directory_conflict() => Some("specify a file inside it"),
+    match error.reason? {
+        Reason::NoSuchEntry => Some("run `dfs ls` on the parent directory to see its entries"),
+        Reason::IsDir => Some("specify a file inside it"),
+        Reason::AncestorNotDir { kind, .. }
+        | Reason::NotDir { kind }
+        | Reason::NotRegularFile { kind }
+            if kind == Kind::Symlink =>
+        {
+            Some("links are never followed: use the path of the target")
+        }
         _ => None,
     }
 }
@@ -87,24 +96,27 @@ pub fn render_error(error: &Error, json: bool) -> String {
     let with_hint = default_hint(error).map(|step| error.clone().hint(step));
     let error = with_hint.as_ref().unwrap_or(error);
     if !json {
-        let unknown_outcome_note =
-            if error.may_have_happened && !error.message.contains("may have happened") {
-                "; it may have happened"
-            } else {
-                ""
-            };
+        let unknown_outcome_note = match error.may_have_happened {
+            true => "; it may have happened",
+            false => "",
+        };
         // Names can come from other users, so escape terminal control characters.
         return format!(
             "dfs: {}{unknown_outcome_note}\n",
             Escaped::always(&error.to_string())
         );
     }
+    let current_version = match error.reason {
+        Some(Reason::NoSuchVersion { current }) => Some(current),
+        _ => error.current_etag().map(|etag| etag.version),
+    };
     let document = ErrorDocument {
         error: ErrorBody {
             code: error.code.name(),
             path: error.path.as_deref(),
             message: &error.message,
-            current_version: error.current_version,
+            current_version: current_version.map(|version| version.0),
+            current_etag: error.current_etag().map(|etag| etag.to_string()),
             hint: error.hint.as_deref(),
             may_have_happened: error.may_have_happened,
         },
@@ -136,16 +148,17 @@ pub fn replace_hint(mut error: Error, hint: &str) -> Error {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use dfs_core::types::ETag;
 
     #[test]
     fn common_errors_get_a_default_hint() {
-        let missing = Error::not_found(NO_SUCH_ENTRY).at("/a");
+        let missing = Reason::NoSuchEntry.at("/a");
         assert_eq!(
             render_error(&missing, false),
             "dfs: /a: no such file or directory; run `dfs ls` on the parent directory to see \
              its entries\n"
         );
-        let directory = Error::new(Code::Conflict, "it is a directory (not a file)").at("/d");
+        let directory = Reason::IsDir.at("/d");
         assert!(render_error(&directory, true).contains("\"hint\":\"specify a file inside it\""));
         let known = directory.hint("use get -r");
         assert!(render_error(&known, false).ends_with("; use get -r\n"));
@@ -155,8 +168,7 @@ mod tests {
     fn text_is_one_line_with_path_cause_and_next_step() {
         let error = Error::new(Code::Exists, "the name is taken (version 3)")
             .at("/a")
-            .hint("use --overwrite")
-            .version(3);
+            .hint("use --overwrite");
         assert_eq!(
             render_error(&error, false),
             "dfs: /a: the name is taken (version 3); use --overwrite\n"
@@ -165,15 +177,16 @@ mod tests {
 
     #[test]
     fn json_has_every_field_in_order() {
+        let current = ETag::parse("7-42").unwrap();
         let error = Error::new(Code::Conflict, "version moved on (it is 7)")
             .at("/a")
             .hint("get it again")
-            .version(7);
+            .because(Reason::VersionMismatch { current });
         assert_eq!(
             render_error(&error, true),
             "{\"error\":{\"code\":\"conflict\",\"path\":\"/a\",\
              \"message\":\"version moved on (it is 7)\",\"current_version\":7,\
-             \"hint\":\"get it again\",\"may_have_happened\":false}}\n"
+             \"current_etag\":\"7-42\",\"hint\":\"get it again\",\"may_have_happened\":false}}\n"
         );
     }
 

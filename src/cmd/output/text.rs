@@ -57,9 +57,15 @@ impl fmt::Display for ModeString {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let ModeString(kind, mode) = *self;
         let mut text = *b"----------";
-        if kind == Kind::Dir {
-            text[0] = b'd';
-        }
+        text[0] = match kind {
+            Kind::File | Kind::DeleteMarker => b'-',
+            Kind::Dir => b'd',
+            Kind::Symlink => b'l',
+            Kind::Fifo => b'p',
+            Kind::Socket => b's',
+            Kind::CharDevice => b'c',
+            Kind::BlockDevice => b'b',
+        };
         for (index, letter) in b"rwxrwxrwx".iter().enumerate() {
             if mode & (0o400 >> index) != 0 {
                 text[index + 1] = *letter;
@@ -100,9 +106,9 @@ impl Time {
 
 impl fmt::Display for Time {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        // A time outside the years -9999 to 9999 can only come from a broken clock. Clamp it to the
-        // representable range. Exclude the last second at each end, because not all of its
-        // fractions are in range.
+        // A time outside the years -9999 to 9999 is clamped to that range, which the formatter
+        // requires. The last second at each end is excluded, because not all of its fractions are
+        // in range.
         let min = jiff::Timestamp::MIN.as_second() * 1_000 + 1_000;
         let max = jiff::Timestamp::MAX.as_second() * 1_000 - 1_000;
         let ms = self.at.0.clamp(min, max);
@@ -140,6 +146,8 @@ mod tests {
             (Kind::Dir, 0o1776, "drwxrwxrwT"),
             (Kind::File, 0o4711, "-rws--x--x"),
             (Kind::File, 0o6600, "-rwS--S---"),
+            (Kind::Symlink, 0o777, "lrwxrwxrwx"),
+            (Kind::Fifo, 0o600, "prw-------"),
             (Kind::File, 0, "----------"),
         ] {
             assert_eq!(ModeString(kind, mode).to_string(), text);

@@ -1,8 +1,9 @@
 //! Renders the output of `dfs tree` incrementally, without holding the tree in memory.
 
-use crate::output::entry::EntryJson;
+use crate::output::entry::Entry;
 use crate::output::text::Escaped;
 use crate::support::walk::Visit;
+use dfs_client::AccountNames;
 use dfs_core::types::{DfsPath, Kind};
 use dfs_proto::EntryInfo;
 use std::io::{self, Write};
@@ -10,6 +11,8 @@ use std::io::{self, Write};
 /// Renders a tree in walk order: as text with branch lines, or as one nested JSON document in which
 /// each directory has `children`.
 pub struct TreeRenderer {
+    /// The caller adds the names that each entry needs.
+    pub names: AccountNames,
     json: bool,
     terminal: bool,
     /// For each directory on the current path, whether it is the last entry of its parent.
@@ -19,8 +22,9 @@ pub struct TreeRenderer {
 }
 
 impl TreeRenderer {
-    pub fn new(json: bool, terminal: bool) -> Self {
+    pub fn new(names: AccountNames, json: bool, terminal: bool) -> Self {
         TreeRenderer {
+            names,
             json,
             terminal,
             is_last: Vec::new(),
@@ -28,17 +32,17 @@ impl TreeRenderer {
         }
     }
 
-    /// Writes the root. `info` is `Some` for JSON output and `None` for text.
-    pub fn begin(
-        &mut self,
-        out: &mut dyn Write,
-        path: &DfsPath,
-        info: Option<&EntryInfo>,
-    ) -> io::Result<()> {
-        match info {
-            Some(info) => open_directory(out, path, info),
-            None => writeln!(out, "{}", Escaped::new(path.as_str(), self.terminal)),
+    /// Writes the root.
+    pub fn begin(&self, out: &mut dyn Write, path: &DfsPath, info: &EntryInfo) -> io::Result<()> {
+        match self.json {
+            true => open_directory(out, path, self.named(info)),
+            false => writeln!(out, "{}", Escaped::new(path.as_str(), self.terminal)),
         }
+    }
+
+    fn named<'a>(&'a self, info: &'a EntryInfo) -> Entry<'a> {
+        let names = &self.names;
+        Entry { info, names }
     }
 
     /// Writes an entry. The children of a directory must follow it.
@@ -59,29 +63,21 @@ impl TreeRenderer {
             .as_bytes(),
         )?;
         self.is_last.push(visit.last);
-        let slash = if visit.info.kind() == Kind::Dir {
-            "/"
-        } else {
-            ""
-        };
-        writeln!(
-            out,
-            "{}{slash}",
-            Escaped::new(visit.name.as_str(), self.terminal)
-        )
+        let entry = self.named(&visit.info);
+        entry.write_name(out, visit.name.as_str(), self.terminal)?;
+        entry.write_link_target(out, self.terminal)?;
+        writeln!(out)
     }
 
     fn json_entry(&mut self, out: &mut dyn Write, visit: &Visit) -> io::Result<()> {
         if self.needs_comma {
             out.write_all(b",")?;
         }
-        self.needs_comma = visit.info.kind() == Kind::File;
+        self.needs_comma = visit.info.kind() != Kind::Dir;
+        let entry = self.named(&visit.info);
         match self.needs_comma {
-            true => {
-                let entry = EntryJson::new(&visit.path, &visit.info);
-                Ok(serde_json::to_writer(out, &entry)?)
-            }
-            false => open_directory(out, &visit.path, &visit.info),
+            true => Ok(serde_json::to_writer(out, &entry.json(&visit.path))?),
+            false => open_directory(out, &visit.path, entry),
         }
     }
 
@@ -106,8 +102,8 @@ impl TreeRenderer {
 }
 
 /// Writes the JSON object of a directory and leaves it open for the children.
-fn open_directory(out: &mut dyn Write, path: &DfsPath, info: &EntryInfo) -> io::Result<()> {
-    let entry = serde_json::to_string(&EntryJson::new(path, info))?;
+fn open_directory(out: &mut dyn Write, path: &DfsPath, entry: Entry<'_>) -> io::Result<()> {
+    let entry = serde_json::to_string(&entry.json(path))?;
     let open = entry.strip_suffix('}').unwrap_or(&entry);
     write!(out, "{open},\"children\":[")
 }
@@ -115,18 +111,19 @@ fn open_directory(out: &mut dyn Write, path: &DfsPath, info: &EntryInfo) -> io::
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::output::entry::tests::names;
     use crate::support::walk::Step;
-    use dfs_core::types::{Inode, Name};
+    use dfs_core::types::{FileId, Name};
 
     fn rendered_tree(json: bool) -> String {
-        let mut renderer = TreeRenderer::new(json, false);
+        let mut renderer = TreeRenderer::new(names(), json, false);
         let visit = |path: &str, kind, last| {
             let path = DfsPath::parse(path).unwrap();
             Step::Entry(Visit {
                 name: path.name().unwrap_or(Name::parse("x").unwrap()),
                 depth: path.depth(),
                 info: EntryInfo::Bare {
-                    inode: Inode(7),
+                    id: FileId(7),
                     kind,
                 },
                 last,
@@ -135,7 +132,7 @@ mod tests {
         };
         let steps = [
             visit("/a", Kind::Dir, false),
-            visit("/a/b", Kind::File, false),
+            visit("/a/b", Kind::Symlink, false),
             visit("/a/c", Kind::Dir, true),
             Step::Leave,
             Step::Leave,
@@ -144,12 +141,11 @@ mod tests {
             Step::Leave,
         ];
         let root = EntryInfo::Bare {
-            inode: Inode(2),
+            id: FileId(2),
             kind: Kind::Dir,
         };
-        let root = json.then_some(&root);
         let mut out = Vec::new();
-        renderer.begin(&mut out, &DfsPath::root(), root).unwrap();
+        renderer.begin(&mut out, &DfsPath::root(), &root).unwrap();
         for step in steps {
             match step {
                 Step::Entry(visit) => renderer.entry(&mut out, &visit).unwrap(),

@@ -3,18 +3,16 @@
 //! because the remaining items would wait for the same timeout. If a request spans several shards
 //! and only some are unavailable, the results of the others are still printed.
 //!
-//! Also splits mutations into requests, records the start and end of a multi-request command, and
-//! reports unresponsive nodes.
+//! Also records the start and end of a multi-request command, and reports unresponsive nodes.
 
 use crate::args::globals::OpFlag;
 use crate::output::error::{Failure, Outcome, report};
 use crate::output::text::Count;
 use crate::support::context::Context;
-use dfs_client::{ChangeReport, Client, OpIds};
+use dfs_client::{ChangeReport, Client};
 use dfs_core::error::{Code, Error, Result};
-use dfs_core::limits::BATCH_ITEMS_MAX;
-use dfs_core::types::{DfsPath, FileVersion, Inode, NodeId, Revision};
-use dfs_shard::schema::op::{Op, OpOutput};
+use dfs_core::types::{DfsPath, FileId, FileVersion, NodeId};
+use dfs_proto::{Effect, OpOutput};
 use serde::Serialize;
 
 /// Counts the attempted and the failed items of one command.
@@ -33,6 +31,11 @@ impl Items {
             failed: 0,
             json: cx.json(),
         }
+    }
+
+    /// Counts items that were found after the start.
+    pub fn add(&mut self, count: usize) {
+        self.count += count;
     }
 
     /// Records the result of one item. With several items, reports a failure and returns `None`.
@@ -63,14 +66,14 @@ impl Items {
 
     /// Records and reports an item whose shard was unavailable while other items of the request
     /// have results.
-    fn record_unavailable(&mut self, error: &Error) {
+    pub fn record_unavailable(&mut self, error: &Error) {
         self.tried += 1;
         self.failed += 1;
         report(error, self.json);
     }
 
     /// Appends the number of items not tried to an error that ends the command.
-    fn with_untried_count(&self, mut error: Error) -> Error {
+    pub fn with_untried_count(&self, mut error: Error) -> Error {
         let left = self.count.saturating_sub(self.tried);
         if left > 0 {
             let left = Count(left as u64, "item was", "items were");
@@ -104,13 +107,41 @@ pub struct ChangedJson<'a> {
     /// Source path of a rename or copy.
     #[serde(skip_serializing_if = "Option::is_none")]
     from: Option<&'a DfsPath>,
-    inode: Inode,
-    /// File version; omitted for a directory.
+    #[serde(flatten)]
+    output: OutputJson,
+    op_id: &'a str,
+}
+
+/// The JSON form of what an operation did.
+#[derive(Serialize)]
+pub struct OutputJson {
+    inode: FileId,
+    /// Both are omitted for a directory.
     #[serde(skip_serializing_if = "Option::is_none")]
     version: Option<FileVersion>,
-    /// Position of the mutation in the shard's history; 0 if nothing had to change.
-    revision: Revision,
-    op_id: &'a str,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    etag: Option<String>,
+    /// False if nothing had to change.
+    changed: bool,
+    /// How long a removed entry can be undeleted, in milliseconds.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    trash_ms: Option<u64>,
+}
+
+impl From<&OpOutput> for OutputJson {
+    fn from(&OpOutput { etag, effect }: &OpOutput) -> OutputJson {
+        let is_file = etag.version.0 > 0;
+        OutputJson {
+            inode: etag.id,
+            version: is_file.then_some(etag.version),
+            etag: is_file.then(|| etag.to_string()),
+            changed: effect != Effect::Unchanged,
+            trash_ms: match effect {
+                Effect::Removed { trash_ms } => Some(trash_ms),
+                _ => None,
+            },
+        }
+    }
 }
 
 impl<'a> ChangedJson<'a> {
@@ -118,9 +149,7 @@ impl<'a> ChangedJson<'a> {
         ChangedJson {
             path,
             from: None,
-            inode: done.inode,
-            version: (done.version.0 > 0).then_some(done.version),
-            revision: done.revision,
+            output: done.into(),
             op_id,
         }
     }
@@ -144,95 +173,6 @@ pub fn show_changed(
             .json(&ChangedJson::new(path, &changed.done, &changed.op_id).from(from))?;
     }
     Ok(())
-}
-
-/// One mutation of a command that takes several paths.
-pub struct Change {
-    /// The target path, under which the result is printed.
-    pub path: DfsPath,
-    /// Source path of a rename or copy.
-    pub from: Option<DfsPath>,
-    pub op: Op,
-}
-
-/// Selects the rejections that do not count as failures.
-type Ignore = fn(&Error) -> bool;
-/// Adds a hint to a rejection.
-type AddHint = fn(Error) -> Error;
-
-/// Sends mutations in order, in as few requests as possible, and prints each result. `ignore`
-/// selects the rejections that do not count as failures; `hint` adds a hint to the others.
-///
-/// # Errors
-/// See [`Items`]. A request that fails entirely ends the command, because the next one would fail
-/// too.
-pub async fn send_all(
-    cx: &Context,
-    changes: Vec<Change>,
-    op: &OpFlag,
-    ignore: Ignore,
-    hint: AddHint,
-) -> Outcome {
-    if changes.is_empty() {
-        return Ok(());
-    }
-    let client = cx.connect().await?;
-    let requests = changes.len().div_ceil(BATCH_ITEMS_MAX);
-    let sent = send_requests(cx, &client, &changes, op, (ignore, hint));
-    match requests > 1 {
-        true => with_op_markers(cx, &client, (op, op), sent).await,
-        false => sent.await,
-    }
-}
-
-async fn send_requests(
-    cx: &Context,
-    client: &Client,
-    changes: &[Change],
-    op: &OpFlag,
-    (ignore, hint): (Ignore, AddHint),
-) -> Outcome {
-    let mut items = Items::new(changes.len(), cx);
-    let requests = changes.len().div_ceil(BATCH_ITEMS_MAX);
-    for (index, part) in changes.chunks(BATCH_ITEMS_MAX).enumerate() {
-        let ops = part.iter().map(|change| change.op.clone()).collect();
-        let ids: OpIds = op.nth(index, requests);
-        let changed = client.change_many(ops, &ids).await?;
-        let unavailable_count = changed.iter().filter(|one| is_unavailable(one)).count();
-        for (change, changed) in part.iter().zip(changed) {
-            let changed = match changed {
-                Err(error) if ignore(&error) => {
-                    items.tried += 1;
-                    continue;
-                }
-                // The entire request failed: none of its mutations has a known result.
-                Err(error)
-                    if error.code == Code::Unavailable && unavailable_count == part.len() =>
-                {
-                    return Err(Failure::Error(error.at(&change.path)));
-                }
-                Err(error) if error.code == Code::Unavailable => {
-                    items.record_unavailable(&error.at(&change.path));
-                    continue;
-                }
-                changed => changed.map_err(|e| Failure::Error(hint(e).at(&change.path))),
-            };
-            if let Some(changed) = items.record(changed)? {
-                show_changed(cx, &change.path, change.from.as_ref(), &changed)?;
-            }
-        }
-        if unavailable_count > 0 && index + 1 < requests {
-            let error = Error::unavailable("a shard is unavailable");
-            return Err(Failure::Error(items.with_untried_count(error)));
-        }
-    }
-    items.finish()
-}
-
-/// Returns whether a mutation failed with `unavailable`: it was not tried, or its outcome is
-/// unknown.
-fn is_unavailable(changed: &Result<ChangeReport>) -> bool {
-    matches!(changed, Err(error) if error.code == Code::Unavailable)
 }
 
 /// Reports the nodes that did not respond to a request sent to all nodes.
@@ -269,18 +209,24 @@ pub async fn with_op_markers(
 ) -> Outcome {
     client.begin_steps(&start_op.single()).await?;
     steps.await?;
-    if let Err(error) = client.end_steps(&given.single()).await {
-        // The command itself succeeded.
+    record_end(cx, client, given).await;
+    Ok(())
+}
+
+/// Records the end marker of a multi-request command. A failure is only noted, because the command
+/// itself succeeded.
+pub async fn record_end(cx: &Context, client: &Client, op: &OpFlag) {
+    if let Err(error) = client.end_steps(&op.single()).await {
         cx.note(format_args!(
             "`dfs op status` will not show this command as complete: {error}"
         ));
     }
-    Ok(())
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use dfs_core::types::ETag;
 
     fn items(count: usize) -> Items {
         Items {
@@ -362,24 +308,21 @@ mod tests {
         let path = DfsPath::parse("/b").unwrap();
         let from = DfsPath::parse("/a").unwrap();
         let mut done = OpOutput {
-            revision: Revision(9),
-            inode: Inode(4),
-            version: FileVersion(2),
-            parent: Inode::ROOT,
-            chunk_bytes: 0,
+            etag: ETag::parse("2-4").unwrap(),
+            effect: Effect::Changed,
         };
         let json = |done: &OpOutput, from| {
             serde_json::to_string(&ChangedJson::new(&path, done, "op").from(from)).unwrap()
         };
         assert_eq!(
             json(&done, Some(&from)),
-            "{\"path\":\"/b\",\"from\":\"/a\",\"inode\":4,\"version\":2,\"revision\":9,\
-             \"op_id\":\"op\"}"
+            "{\"path\":\"/b\",\"from\":\"/a\",\"inode\":4,\"version\":2,\"etag\":\"2-4\",\
+             \"changed\":true,\"op_id\":\"op\"}"
         );
-        done.version = FileVersion(0);
+        (done.etag.version, done.effect) = (FileVersion(0), Effect::Unchanged);
         assert_eq!(
             json(&done, None),
-            "{\"path\":\"/b\",\"inode\":4,\"revision\":9,\"op_id\":\"op\"}"
+            "{\"path\":\"/b\",\"inode\":4,\"changed\":false,\"op_id\":\"op\"}"
         );
     }
 }

@@ -2,14 +2,14 @@
 //! document per line. The summary fields of the document follow its entries, so that no entry has
 //! to be kept in memory.
 
-use crate::output::entry::{EntryJson, LineStyle, write_line};
+use crate::output::entry::{Entry, LineStyle};
 use crate::output::error::Outcome;
 use crate::support::context::Context;
+use dfs_client::{AccountNames, Client};
 use dfs_core::error::Error;
 use dfs_core::types::{DfsPath, DirVersion, Name};
 use dfs_proto::EntryInfo;
 use serde::Serialize;
-use std::io::Write;
 
 /// The output format of a listing.
 #[derive(Clone, Copy)]
@@ -38,15 +38,19 @@ pub struct Trailer {
 /// Writes one listing.
 pub struct Listing<'a> {
     cx: &'a Context,
+    client: &'a Client,
+    names: AccountNames,
     format: ListingFormat,
     is_open: bool,
     entries: u64,
 }
 
 impl<'a> Listing<'a> {
-    pub fn new(cx: &'a Context, format: ListingFormat) -> Self {
+    pub fn new(cx: &'a Context, client: &'a Client, format: ListingFormat) -> Self {
         Listing {
             cx,
+            client,
+            names: client.account_names(),
             format,
             is_open: false,
             entries: 0,
@@ -69,38 +73,50 @@ impl<'a> Listing<'a> {
     }
 
     /// Writes one page of the directory `dir`.
-    pub fn page(&mut self, dir: &DfsPath, entries: &[(Name, EntryInfo)]) -> Outcome {
-        if let ListingFormat::Lines(style) = self.format {
-            return self.cx.out.write(|out| {
-                let mut lines = entries.iter();
-                lines.try_for_each(|(name, info)| write_line(out, name.as_str(), info, style))
-            });
+    pub async fn page(&mut self, dir: &DfsPath, entries: &[(Name, EntryInfo)]) -> Outcome {
+        let ListingFormat::Lines(style) = self.format else {
+            for (name, info) in entries {
+                self.entry("", &dir.join(name)?, info).await?;
+            }
+            return Ok(());
+        };
+        for (_, info) in entries {
+            learn_names(&mut self.names, self.client, info).await?;
         }
-        for (name, info) in entries {
-            self.entry("", &dir.join(name)?, info)?;
-        }
-        Ok(())
+        let names = &self.names;
+        self.cx.out.write(|out| {
+            entries.iter().try_for_each(|(name, info)| {
+                Entry { info, names }.write_line(out, name.as_str(), style)
+            })
+        })
     }
 
     /// Writes one entry. Text output prints it as `label`.
-    pub fn entry(&mut self, label: &str, path: &DfsPath, info: &EntryInfo) -> Outcome {
-        let first = self.entries == 0;
+    pub async fn entry(&mut self, label: &str, path: &DfsPath, info: &EntryInfo) -> Outcome {
+        learn_names(&mut self.names, self.client, info).await?;
+        let names = &self.names;
+        let (entry, out) = (Entry { info, names }, &self.cx.out);
         self.entries += 1;
         match self.format {
-            ListingFormat::Lines(style) => {
-                self.cx.out.write(|out| write_line(out, label, info, style))
-            }
+            ListingFormat::Lines(style) => out.write(|out| entry.write_line(out, label, style)),
             ListingFormat::Stream => {
-                self.cx.out.json(&EntryJson::new(path, info))?;
+                out.json(&entry.json(path))?;
                 // The consumer reads the stream as it is produced.
-                self.cx.out.flush()
+                out.flush()
             }
-            ListingFormat::Document => self.cx.out.write(|out| write_item(out, first, path, info)),
+            ListingFormat::Document => out.write(|out| {
+                if self.entries > 1 {
+                    out.write_all(b",")?;
+                }
+                Ok(serde_json::to_writer(out, &entry.json(path))?)
+            }),
         }
     }
 
     /// Ends the listing, with `trailer` as the last fields of a JSON document.
-    pub fn close(self, trailer: &impl Serialize) -> Outcome {
+    /// Another listing may follow.
+    pub fn close(&mut self, trailer: &impl Serialize) -> Outcome {
+        (self.is_open, self.entries) = (false, 0);
         if !matches!(self.format, ListingFormat::Document) {
             return Ok(());
         }
@@ -111,14 +127,10 @@ impl<'a> Listing<'a> {
     }
 }
 
-fn write_item(
-    out: &mut dyn Write,
-    first: bool,
-    path: &DfsPath,
-    info: &EntryInfo,
-) -> std::io::Result<()> {
-    if !first {
-        out.write_all(b",")?;
+/// Makes sure that `names` can name the owner and the group of an entry.
+pub async fn learn_names(names: &mut AccountNames, client: &Client, info: &EntryInfo) -> Outcome {
+    if let Some(attrs) = info.attrs() {
+        names.learn(client, attrs.uid, attrs.gid).await?;
     }
-    Ok(serde_json::to_writer(out, &EntryJson::new(path, info))?)
+    Ok(())
 }

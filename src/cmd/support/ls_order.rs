@@ -7,7 +7,7 @@ use crate::support::walk::{ClientLister, Lister, Step, Walk};
 use clap::ValueEnum;
 use dfs_client::{Client, ListOptions, Page};
 use dfs_core::error::Result;
-use dfs_core::types::{DfsPath, Name, WallTime};
+use dfs_core::types::{DfsPath, Name};
 use dfs_proto::EntryInfo;
 use futures::FutureExt;
 use futures::future::BoxFuture;
@@ -31,9 +31,9 @@ pub async fn by_name(
     let mut pages = client.list(path, options);
     let mut dir_version = None;
     while let Some(page) = pages.next_page().await.map_err(|e| e.at(path))? {
-        dir_version = Some(page.dir);
+        dir_version = Some(page.dir.version);
         listing.open(path)?;
-        listing.page(path, &page.entries)?;
+        listing.page(path, &page.entries).await?;
     }
     listing.open(path)?;
     let one_point_in_time = pages.one_point_in_time();
@@ -66,10 +66,10 @@ pub async fn sorted(
     let truncated = all.entries.len() > limit;
     all.entries.truncate(limit);
     listing.open(path)?;
-    listing.page(path, &all.entries)?;
+    listing.page(path, &all.entries).await?;
     let one_point_in_time = all.one_point_in_time;
     listing.close(&Trailer {
-        dir_version: Some(all.dir),
+        dir_version: Some(all.dir.version),
         one_point_in_time,
         truncated,
         next: None,
@@ -98,7 +98,9 @@ pub async fn recursive(
             Some(Step::Leave) => {}
             Some(Step::Entry(_)) if remaining == 0 => break true,
             Some(Step::Entry(visit)) => {
-                listing.entry(relative(path, &visit.path), &visit.path, &visit.info)?;
+                listing
+                    .entry(relative(path, &visit.path), &visit.path, &visit.info)
+                    .await?;
                 remaining -= 1;
             }
         }
@@ -142,11 +144,11 @@ impl Lister for SortedLister {
 
 /// Sorts with the largest or newest entry first. Ties stay in name order.
 fn sort_entries(entries: &mut [(Name, EntryInfo)], sort: Sort) {
-    let key = |info: &EntryInfo| match sort {
-        Sort::Time => i128::from(modified(info).0),
-        Sort::Size | Sort::Name => i128::from(size(info)),
-    };
-    entries.sort_by_key(|(_, info)| Reverse(key(info)));
+    let modified = |info: &EntryInfo| info.attrs().map(|attrs| attrs.mtime);
+    match sort {
+        Sort::Time => entries.sort_by_key(|(_, info)| Reverse(modified(info))),
+        Sort::Size | Sort::Name => entries.sort_by_key(|(_, info)| Reverse(size(info))),
+    }
 }
 
 /// Returns `path` relative to `root`.
@@ -160,17 +162,9 @@ fn relative<'a>(root: &DfsPath, path: &'a DfsPath) -> &'a str {
 
 fn size(info: &EntryInfo) -> u64 {
     match info {
-        EntryInfo::File(file) => file.attrs.size,
+        EntryInfo::File(file) => file.size,
         EntryInfo::Dir(dir) => dir.stats.bytes,
         EntryInfo::Bare { .. } => 0,
-    }
-}
-
-fn modified(info: &EntryInfo) -> WallTime {
-    match info {
-        EntryInfo::File(file) => file.attrs.modified,
-        EntryInfo::Dir(dir) => dir.modified,
-        EntryInfo::Bare { .. } => WallTime::default(),
     }
 }
 

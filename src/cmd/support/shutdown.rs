@@ -83,7 +83,7 @@ pub fn interrupted(in_flight: Option<PendingChange>) -> Error {
     let Some(PendingChange { path, op_id }) = in_flight else {
         return Error::new(Code::Interrupted, "interrupted").hint(resume_hint);
     };
-    let error = Error::new(Code::Interrupted, "interrupted (it may have happened)");
+    let error = Error::new(Code::Interrupted, "interrupted");
     let error = error.unknown_outcome().hint(match op_id {
         Some(op_id) => op_status_hint(&op_id),
         None => "check whether the change was applied".into(),

@@ -1,5 +1,5 @@
 //! Walks a tree depth first, in order, without holding it in memory. Keeps a stack with one page
-//! for each directory on the current path. Used by `ls -R`, `tree`, `find` and `cp -r`.
+//! for each directory on the current path. Used by `ls -R`, `tree`, `find`, `chmod -R` and others.
 //!
 //! A walk is not a point-in-time view: each page is read when the walk reaches it. A directory that
 //! is removed before the walk reaches it counts as empty.

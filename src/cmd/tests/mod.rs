@@ -51,15 +51,32 @@ fn every_documented_form_is_accepted() {
         "ls --after x --read bounded:5s /",
         "put a /b",
         "put -r --if-absent -j 4 a b /c",
-        "put --if-version 3 - /c",
+        "put --if-match 3-17 - /c",
         "put --overwrite --op-id x a /c",
         "get -r -j 2 -f /a .",
         "get --version 3 --range 0-99 /a -",
         "cat --version 1 --range 5- /a /b",
         "rm -r -f /a /b",
-        "rm --if-version 3 /a",
-        "rm -r --if-version 3 /a",
+        "rm --if-match 3-17 /a",
+        "rm -r --if-match 3-17 /a",
+        "rm --purge /a",
         "rmdir /a /b",
+        "mv -T --if-match 3-17 /a /b",
+        "mv --exchange /a /b",
+        "ln -s ../b /a",
+        "ls",
+        "ls /a /b",
+        "xattr ls /a",
+        "xattr get /a user.b",
+        "xattr set /a user.b value --op-id x",
+        "xattr rm /a user.b",
+        "policy get /a",
+        "policy set /a --keep-versions 3 --keep-for 1h --max-versions 9 --trash-for 0s",
+        "policy set /a --chunk-size 1MiB --inline-size 0 --reset",
+        "chmod -R u+x,go-w /a",
+        "chmod -x /a",
+        "chown -R 1000:1000 /a",
+        "find / --type l",
         "mv --if-absent /a /b /c",
         "mv --overwrite /a /b",
         "cp -r /a /b /c",
@@ -148,11 +165,26 @@ fn unimplemented_features_get_their_own_hint() {
 }
 
 #[test]
+fn the_old_condition_names_the_new_one() {
+    for line in [
+        "put --if-version 3 a /b",
+        "rm --if-version=3 /a",
+        "mv /a /b --if-version 3",
+    ] {
+        let error = rejects(line);
+        assert_eq!(error.code, Code::Usage);
+        assert!(error.message.contains("--if-match"), "{line}: {error}");
+    }
+}
+
+#[test]
 fn conditions_exclude_each_other() {
     for line in [
-        "put --overwrite --if-version 1 a /b",
+        "put --overwrite --if-match 1-17 a /b",
         "put --overwrite --if-absent a /b",
         "mv --if-absent --overwrite /a /b",
+        "mv --exchange --overwrite /a /b",
+        "mv --exchange --if-match 1-17 /a /b",
         "get -r --version 1 /a b",
     ] {
         let error = rejects(line);
@@ -196,12 +228,16 @@ fn a_bad_value_is_reported_in_the_dfs_error_format() {
          500ms, 30s, 5m, 24h or 7d; add --help for usage"
     );
     for line in [
-        "chmod u+x /a",
+        "chmod u+q /a",
+        "rm --if-match 3 /a",
+        "mv --if-match 3-x /a /b",
+        "policy set /a --chunk-size 1KiB",
+        "policy set /a --max-versions 1001",
         "restore /a --version 0",
         "put -j 0 a /b",
         "serve --capacity 0",
         "tree -L 0 /",
-        "ls",
+        "stat",
     ] {
         assert_eq!(rejects(line).code, Code::Usage, "{line}");
     }
@@ -276,12 +312,12 @@ fn an_interrupted_mutation_reports_an_unknown_outcome() {
     assert!(error.may_have_happened);
     assert_eq!(
         crate::output::error::render_error(&error, false),
-        "dfs: /a: interrupted (it may have happened); ask later with `dfs op status job`\n"
+        "dfs: /a: interrupted; ask later with `dfs op status job`; it may have happened\n"
     );
     let error = interrupted(Some(open(None, None)));
     assert!(error.may_have_happened);
     assert_eq!(
         error.to_string(),
-        "interrupted (it may have happened); check whether the change was applied"
+        "interrupted; check whether the change was applied"
     );
 }

@@ -3,7 +3,7 @@
 use crate::support::walk::{Lister, Step, Walk};
 use dfs_client::Page;
 use dfs_core::error::{Error, Result};
-use dfs_core::types::{DfsPath, DirVersion, Inode, Kind, Name};
+use dfs_core::types::{DfsPath, DirTag, DirVersion, FileId, Kind, Name};
 use dfs_proto::EntryInfo;
 use futures::FutureExt;
 use futures::future::BoxFuture;
@@ -51,7 +51,7 @@ impl Lister for Model {
                 .into_iter()
                 .filter(|(name, _)| after.is_none_or(|a| name > a));
             let info = |kind| EntryInfo::Bare {
-                inode: Inode(9),
+                id: FileId(9),
                 kind,
             };
             let entries: Vec<_> = rest
@@ -60,7 +60,10 @@ impl Lister for Model {
                 .map(|(n, kind)| (n, info(kind)))
                 .collect();
             Page {
-                dir: DirVersion(1),
+                dir: DirTag {
+                    id: FileId(9),
+                    version: DirVersion(1),
+                },
                 entries,
                 more: rest.next().is_some(),
             }

@@ -1,0 +1,8 @@
+//! The verbs that change and show attributes and policies, one file for each. `set_attrs` is what
+//! `chmod` and `chown` share.
+
+pub(crate) mod chmod;
+pub(crate) mod chown;
+pub(crate) mod policy;
+mod set_attrs;
+pub(crate) mod xattr;

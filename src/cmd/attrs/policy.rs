@@ -1,0 +1,160 @@
+//! `dfs policy`: sets and shows the settings that a directory passes down.
+
+use crate::args::globals::{OpFlag, ReadFlag};
+use crate::output::error::Outcome;
+use crate::output::policy::{PolicyJson, effective_settings, render_policy};
+use crate::support::context::Context;
+use crate::support::items::show_changed;
+use clap::{Subcommand, value_parser};
+use dfs_core::config::units::{exact_size, parse_duration, parse_size};
+use dfs_core::error::{Error, Result};
+use dfs_core::limits::{CHUNK_BYTES_MAX, CHUNK_BYTES_MIN, INLINE_BYTES_MAX, VERSIONS_MAX};
+use dfs_core::types::{DfsPath, Policy};
+use std::ops::RangeInclusive;
+
+const SET_EXAMPLES: &str = "\
+# Keep no old versions and no trash in a scratch directory
+dfs policy set /scratch --max-versions 0 --trash-for 0s
+
+# Keep the last 50 versions, and all that are younger than 90 days
+dfs policy set /docs --keep-versions 50 --keep-for 90d
+
+# Inherit everything from the parent directory again
+dfs policy set /docs --reset";
+
+const GET_EXAMPLES: &str = "\
+# Show the settings of a directory, and where each comes from
+dfs policy get /docs";
+
+/// Set and show the retention and chunk size of directories
+///
+/// Each setting comes from the nearest directory on the path that sets it. The policy of / holds
+/// the defaults of the cluster.
+#[derive(clap::Args)]
+pub struct Args {
+    #[command(subcommand)]
+    verb: PolicyVerb,
+}
+
+#[derive(Subcommand)]
+enum PolicyVerb {
+    /// Change the policy of a directory and everything below it
+    ///
+    /// An old version is kept while it is among the newest --keep-versions or younger than
+    /// --keep-for, but only while it is among the newest --max-versions. Sizes apply to new content
+    /// only.
+    #[command(after_help = SET_EXAMPLES)]
+    Set {
+        #[command(flatten)]
+        fields: Fields,
+        /// Inherit every setting that this command does not give
+        #[arg(long)]
+        reset: bool,
+        #[command(flatten)]
+        op: OpFlag,
+        /// Remote directory
+        #[arg(value_name = "PATH")]
+        path: String,
+    },
+    /// Show the settings in effect at a path, and where each comes from
+    #[command(after_help = GET_EXAMPLES)]
+    Get {
+        #[command(flatten)]
+        read: ReadFlag,
+        /// Remote directory or file
+        #[arg(value_name = "PATH")]
+        path: String,
+    },
+}
+
+#[derive(clap::Args)]
+struct Fields {
+    /// Keep this many old versions of each file, whatever their age
+    #[arg(long, value_name = "N", value_parser = value_parser!(u32).range(..=i64::from(VERSIONS_MAX)))]
+    keep_versions: Option<u32>,
+    /// Keep further old versions for this long after they were replaced
+    #[arg(long, value_name = "DUR", value_parser = parse_ms)]
+    keep_for: Option<u64>,
+    /// Never keep more than this many old versions of a file (at most 1,000)
+    #[arg(long, value_name = "N", value_parser = value_parser!(u32).range(..=i64::from(VERSIONS_MAX)))]
+    max_versions: Option<u32>,
+    /// Let removed entries be undeleted for this long; 0s erases them at once
+    #[arg(long, value_name = "DUR", value_parser = parse_ms)]
+    trash_for: Option<u64>,
+    /// Cut new content into chunks of this size (4KiB to 64MiB)
+    #[arg(long, value_name = "SIZE", value_parser = parse_chunk_size)]
+    chunk_size: Option<u64>,
+    /// Store files up to this size in the metadata (at most 64KiB)
+    #[arg(long, value_name = "SIZE", value_parser = parse_inline_size)]
+    inline_size: Option<u64>,
+    /// Keep the chunks of an interrupted upload for this long
+    #[arg(long, value_name = "DUR", value_parser = parse_ms)]
+    upload_ttl: Option<u64>,
+}
+
+impl From<Fields> for Policy {
+    fn from(fields: Fields) -> Policy {
+        Policy {
+            keep_versions: fields.keep_versions,
+            keep_for_ms: fields.keep_for,
+            versions_max: fields.max_versions,
+            trash_ms: fields.trash_for,
+            chunk_bytes: fields.chunk_size,
+            inline_bytes: fields.inline_size,
+            upload_ttl_ms: fields.upload_ttl,
+            ..Policy::default()
+        }
+    }
+}
+
+pub async fn run(args: Args, cx: &Context) -> Outcome {
+    match args.verb {
+        PolicyVerb::Set {
+            fields,
+            reset,
+            op,
+            path,
+        } => {
+            let (path, set) = (DfsPath::parse(&path)?, Policy::from(fields));
+            if set == Policy::default() && !reset {
+                let error = Error::usage("no setting was given");
+                return Err(error.hint("`dfs policy set --help` lists them").into());
+            }
+            let client = cx.connect().await?;
+            let changed = client.set_policy(&path, set, reset, &op.single()).await?;
+            show_changed(cx, &path, None, &changed)
+        }
+        PolicyVerb::Get { read, path } => {
+            let path = DfsPath::parse(&path)?;
+            let policies = cx.connect().await?.policies(&path, read.level()).await?;
+            let settings = effective_settings(&policies);
+            match cx.json() {
+                true => cx.out.json(&PolicyJson::new(&path, &settings)),
+                false => cx
+                    .out
+                    .write(|out| write!(out, "{}", render_policy(&settings))),
+            }
+        }
+    }
+}
+
+fn parse_ms(text: &str) -> Result<u64> {
+    Ok(u64::try_from(parse_duration(text)?.as_millis()).unwrap_or(u64::MAX))
+}
+
+fn parse_chunk_size(text: &str) -> Result<u64> {
+    parse_size_in(text, CHUNK_BYTES_MIN..=CHUNK_BYTES_MAX)
+}
+
+fn parse_inline_size(text: &str) -> Result<u64> {
+    parse_size_in(text, 0..=INLINE_BYTES_MAX)
+}
+
+fn parse_size_in(text: &str, range: RangeInclusive<u64>) -> Result<u64> {
+    let size = parse_size(text)?;
+    let (least, most) = (exact_size(*range.start()), exact_size(*range.end()));
+    match range.contains(&size) {
+        true => Ok(size),
+        false => Err(Error::usage(format!("the size must be {least} to {most}"))),
+    }
+}

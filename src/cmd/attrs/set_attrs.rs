@@ -1,0 +1,77 @@
+//! Changes the attributes of several paths, or of everything below them.
+
+use crate::output::error::Outcome;
+use crate::support::changes::{Change, Sender};
+use crate::support::walk::{ClientLister, Step, Walk};
+use dfs_client::{Client, ListOptions};
+use dfs_core::types::{DfsPath, Kind, Precondition, ReadLevel};
+use dfs_proto::{AttrChanges, EntryInfo, Op};
+
+/// Makes the same change to each path, without reading anything.
+pub async fn set_all(sender: Sender<'_>, paths: Vec<DfsPath>, attrs: &AttrChanges) -> Outcome {
+    let changes = paths.into_iter();
+    let changes = changes.map(|path| set_attrs(path, Precondition::Any, attrs.clone()));
+    sender.send_all(changes).await
+}
+
+/// Reads each path, and with `recursive` each entry below it, and makes the change that `choose`
+/// returns for it, if any. An entry that is removed meanwhile is skipped; one that is replaced is a
+/// conflict.
+pub async fn set_each(
+    mut sender: Sender<'_>,
+    client: &Client,
+    paths: Vec<DfsPath>,
+    recursive: bool,
+    choose: impl Fn(&EntryInfo) -> Option<AttrChanges>,
+) -> Outcome {
+    let change = |path, info: &EntryInfo| {
+        choose(info).map(|attrs| set_attrs(path, Precondition::Is(info.id()), attrs))
+    };
+    sender.ignore_missing = true;
+    sender.expect(paths.len());
+    let infos = client.stat_many(&paths, ReadLevel::Linearizable).await?;
+    for (path, info) in paths.into_iter().zip(infos) {
+        let info = match info {
+            Ok(info) => info,
+            Err(error) => {
+                sender.fail(error)?;
+                continue;
+            }
+        };
+        match change(path.clone(), &info) {
+            Some(change) => sender.push(change).await?,
+            None => sender.skip()?,
+        }
+        if !recursive || info.kind() != Kind::Dir {
+            continue;
+        }
+        let mut walk = Walk::new(lister(client), path, None);
+        while let Some(step) = walk.next().await? {
+            if let Step::Entry(visit) = step
+                && let Some(change) = change(visit.path, &visit.info)
+            {
+                sender.expect(1);
+                sender.push(change).await?;
+            }
+        }
+    }
+    sender.finish().await
+}
+
+fn lister(client: &Client) -> ClientLister {
+    ClientLister {
+        client: client.clone(),
+        options: ListOptions {
+            attrs: true,
+            ..ListOptions::default()
+        },
+    }
+}
+
+fn set_attrs(path: DfsPath, precondition: Precondition, attrs: AttrChanges) -> Change {
+    Change::at(path, |path| Op::SetAttrs {
+        path,
+        precondition,
+        attrs,
+    })
+}

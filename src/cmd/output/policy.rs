@@ -1,0 +1,126 @@
+//! Pure: the settings in effect at a path and their origins, as text and as JSON.
+
+use crate::output::table::Table;
+use crate::output::text::Escaped;
+use dfs_core::config::units::{exact_duration, exact_size};
+use dfs_core::types::{DfsPath, Policy, Settings};
+use serde::Serialize;
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+/// One setting in effect.
+#[derive(Serialize)]
+pub struct Setting<'a> {
+    /// Its flag in `policy set`.
+    #[serde(skip)]
+    flag: &'static str,
+    #[serde(skip)]
+    unit: Unit,
+    value: u64,
+    /// The directory that sets it; null for the built-in default.
+    from: Option<&'a DfsPath>,
+}
+
+#[derive(Clone, Copy)]
+enum Unit {
+    Count,
+    Bytes,
+    Milliseconds,
+}
+
+/// The document of `policy get`. Its keys are the flags in snake case; durations end in `_ms`.
+#[derive(Serialize)]
+pub struct PolicyJson<'a> {
+    path: &'a DfsPath,
+    policy: BTreeMap<String, &'a Setting<'a>>,
+}
+
+impl<'a> PolicyJson<'a> {
+    pub fn new(path: &'a DfsPath, settings: &'a [Setting<'a>]) -> Self {
+        let keyed = settings.iter().map(|setting| {
+            let suffix = match setting.unit {
+                Unit::Milliseconds => "_ms",
+                Unit::Count | Unit::Bytes => "",
+            };
+            (setting.flag.replace('-', "_") + suffix, setting)
+        });
+        let policy = keyed.collect();
+        PolicyJson { path, policy }
+    }
+}
+
+/// Returns the settings that result from the policies on a path, which start at `/`.
+pub fn effective_settings(policies: &[(DfsPath, Policy)]) -> Vec<Setting<'_>> {
+    let setting = |flag, unit, default: u64, field: fn(&Policy) -> Option<u64>| {
+        let mut nearest_first = policies.iter().rev();
+        let set = nearest_first.find_map(|(dir, policy)| Some((field(policy)?, Some(dir))));
+        let (value, from) = set.unwrap_or((default, None));
+        Setting {
+            flag,
+            unit,
+            value,
+            from,
+        }
+    };
+    let (default, count, ms) = (Settings::default(), Unit::Count, Unit::Milliseconds);
+    vec![
+        setting("keep-versions", count, default.keep_versions.into(), |p| {
+            p.keep_versions.map(u64::from)
+        }),
+        setting("keep-for", ms, default.keep_for_ms, |p| p.keep_for_ms),
+        setting("max-versions", count, default.versions_max.into(), |p| {
+            p.versions_max.map(u64::from)
+        }),
+        setting("trash-for", ms, default.trash_ms, |p| p.trash_ms),
+        setting("chunk-size", Unit::Bytes, default.chunk_bytes, |p| {
+            p.chunk_bytes
+        }),
+        setting("inline-size", Unit::Bytes, default.inline_bytes, |p| {
+            p.inline_bytes
+        }),
+        setting("upload-ttl", ms, default.upload_ttl_ms, |p| p.upload_ttl_ms),
+    ]
+}
+
+/// Renders the settings as a table, with values that `policy set` accepts.
+pub fn render_policy(settings: &[Setting<'_>]) -> Table {
+    let mut table = Table::new(&["SETTING", "VALUE", "FROM"]);
+    for setting in settings {
+        let value = match setting.unit {
+            Unit::Count => setting.value.to_string(),
+            Unit::Bytes => exact_size(setting.value),
+            Unit::Milliseconds => exact_duration(Duration::from_millis(setting.value)),
+        };
+        let from = Escaped::always(setting.from.map_or("default", DfsPath::as_str));
+        table.row(vec![setting.flag.to_owned(), value, from.to_string()]);
+    }
+    table
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    #[test]
+    fn each_setting_comes_from_the_nearest_directory_that_sets_it() {
+        let policy = |keep_versions, trash_ms| Policy {
+            keep_versions,
+            trash_ms,
+            ..Policy::default()
+        };
+        let below = DfsPath::parse("/a").unwrap();
+        let policies = [
+            (DfsPath::root(), policy(Some(5), Some(60_000))),
+            (below.clone(), policy(Some(0), None)),
+        ];
+        let settings = effective_settings(&policies);
+        let document = serde_json::to_value(PolicyJson::new(&below, &settings)).unwrap();
+        let shown = &document["policy"];
+        assert_eq!(shown["keep_versions"], json!({"value": 0, "from": "/a"}));
+        assert_eq!(shown["trash_for_ms"], json!({"value": 60_000, "from": "/"}));
+        assert_eq!(shown["max_versions"], json!({"value": 1_000, "from": null}));
+        let text = render_policy(&settings).to_string();
+        assert!(text.contains("\nchunk-size     16MiB  default\n"), "{text}");
+    }
+}

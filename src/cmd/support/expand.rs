@@ -1,0 +1,105 @@
+//! Expands the patterns in remote paths, as a shell does for local ones. Each component is matched
+//! on its own, a wildcard does not match a leading `.`, and symbolic links are not followed. Unlike
+//! in a shell, a name that exists exactly as it was typed is never taken for a pattern.
+
+use crate::args::glob::Glob;
+use dfs_client::{Client, ListOptions};
+use dfs_core::error::{Code, Error, Result};
+use dfs_core::types::{DfsPath, Kind, Name, ReadLevel};
+
+/// Replaces each pattern by its matches, in name order. A pattern without a match stays as it is,
+/// so that the verb reports it as not found. A path without a wildcard costs no request.
+///
+/// # Errors
+/// The errors of the listings, such as `unavailable`.
+pub async fn expand_all(
+    client: &Client,
+    paths: &[DfsPath],
+    level: ReadLevel,
+) -> Result<Vec<DfsPath>> {
+    let mut all = Vec::with_capacity(paths.len());
+    for path in paths {
+        let matches = match path.names().any(|name| pattern(&name).is_some()) {
+            true => expand(client, path, level).await?,
+            false => Vec::new(),
+        };
+        match matches.is_empty() {
+            true => all.push(path.clone()),
+            false => all.extend(matches),
+        }
+    }
+    Ok(all)
+}
+
+async fn expand(client: &Client, path: &DfsPath, level: ReadLevel) -> Result<Vec<DfsPath>> {
+    let mut found = vec![DfsPath::root()];
+    for (index, name) in path.names().enumerate() {
+        let (glob, is_last) = (pattern(&name), index + 1 == path.depth());
+        let literals: Result<Vec<_>> = found.iter().map(|dir| dir.join(&name)).collect();
+        let (dirs, literals) = (std::mem::take(&mut found), literals?);
+        if glob.is_none() && !is_last {
+            // The next component shows whether these exist.
+            found = literals;
+            continue;
+        }
+        let infos = client.stat_many(&literals, level).await?;
+        for ((dir, literal), info) in dirs.iter().zip(literals).zip(infos) {
+            match (info, &glob) {
+                (Ok(_), _) => found.push(literal),
+                (Err(error), _) if !is_absent(&error) => return Err(error),
+                (Err(_), None) => {}
+                (Err(_), Some(glob)) => {
+                    let keep = |entry: &Name, kind| {
+                        (is_last || kind == Kind::Dir)
+                            && (is_hidden(&name) || !is_hidden(entry))
+                            && glob.matches(entry.as_str())
+                    };
+                    found.extend(list_matching(client, dir, level, keep).await?);
+                }
+            }
+        }
+    }
+    Ok(found)
+}
+
+/// Returns the entries of `dir` that `keep` selects; none if there is no such directory.
+async fn list_matching(
+    client: &Client,
+    dir: &DfsPath,
+    level: ReadLevel,
+    keep: impl Fn(&Name, Kind) -> bool,
+) -> Result<Vec<DfsPath>> {
+    let options = ListOptions {
+        level,
+        ..ListOptions::default()
+    };
+    let (mut pages, mut found) = (client.list(dir, options), Vec::new());
+    loop {
+        let page = match pages.next_page().await {
+            Ok(Some(page)) => page,
+            Ok(None) => return Ok(found),
+            Err(error) if is_absent(&error) => return Ok(Vec::new()),
+            Err(error) => return Err(error),
+        };
+        for (name, info) in page.entries {
+            if keep(&name, info.kind()) {
+                found.push(dir.join(&name)?);
+            }
+        }
+    }
+}
+
+/// Returns the pattern that a component is. One that is malformed, such as `a[`, is a plain name.
+fn pattern(name: &Name) -> Option<Glob> {
+    let has_wildcard = name.as_str().contains(['*', '?', '[']);
+    has_wildcard.then(|| Glob::parse(name.as_str()).ok())?
+}
+
+fn is_hidden(name: &Name) -> bool {
+    name.as_str().starts_with('.')
+}
+
+/// Returns whether a read failed because the path is missing or leads through a file.
+fn is_absent(error: &Error) -> bool {
+    matches!(error.code, Code::NotFound | Code::Conflict)
+}
