@@ -5,10 +5,14 @@
 //! A target accepts any bytes. It must not panic, hang, or use memory out of proportion to its
 //! input. A target that promises more asserts it.
 //!
-//! The targets are in `wire` (network messages), `state` (replicated commands and records), `disk`
-//! (files of a node) and `text` (identities, certificates, settings and names).
+//! The targets are in `wire` (network messages), `state` and `root` (replicated commands and
+//! records), `disk` (files of a node) and `text` (identities, certificates, settings and names).
+//! `samples` and `keyspace` support them.
 
 mod disk;
+mod keyspace;
+mod root;
+mod samples;
 mod state;
 mod text;
 mod wire;
@@ -51,13 +55,20 @@ pub const TARGETS: &[Target] = &[
         wire::raft_messages,
         2_000,
     ),
+    target(
+        "peer_message",
+        wire::peer_message,
+        wire::peer_messages,
+        2_000,
+    ),
+    target("chunk_range", wire::chunk_range, wire::chunk_ranges, 400),
     target("commands", state::commands, state::command_lists, 1_000),
     target("records", state::records, state::record_samples, 2_000),
     target("shard_state", state::shard_state, state::state_changes, 600),
     target(
         "root_command",
-        state::root_command,
-        state::root_commands,
+        root::root_command,
+        root::root_commands,
         2_000,
     ),
     target("log_segment", disk::log_segment, disk::log_segments, 300),

@@ -1,28 +1,37 @@
-//! Fuzz targets for replicated state: the commands of a shard and of the root group, and their
-//! stored records.
+//! Fuzz targets for replicated state: the commands of a shard, and all stored records.
 
-use crate::wire::{attrs, chunk, name, ops, path, put, request_of, round_trip};
+use crate::keyspace::MemoryKeyspace;
+use crate::root::root_keyspace;
+use crate::samples::{
+    SESSION, USER, chunk, data, etag, file, name, ops, path, put, remove, request_of, time, upload,
+    write,
+};
+use crate::wire::round_trip;
 use bytes::Bytes;
 use dfs_core::codec;
-use dfs_core::error::Result;
+use dfs_core::limits::PAGE_EXTENTS_MAX;
 use dfs_core::types::{
-    ClusterId, DfsPath, Epoch, GroupId, Inode, NodeId, Precondition, Revision, SessionId,
-    SessionSlot, ShardTime, UploadId, WallTime,
+    ChunkHash, Extent, FileVersion, GroupId, Inode, PageId, PinId, Policy, Precondition, Revision,
+    SessionSlot, ShardTime, TxnId, Xattrs,
 };
-use dfs_proto::{Incarnation, NodeInfo, NodeState};
-use dfs_root::{Role, RootCommand, RootEntry, TicketKey};
+use dfs_proto::{AttrChanges, Body, GroupAccount, NodeInfo, Op, Removal, RingEpoch};
+use dfs_root::{ClusterRecord, ShardRecord, TicketKey, TokenRecord, UserRecord};
 use dfs_shard::read;
 use dfs_shard::schema::command::{Command, MaintenanceTask, Proposal, Request};
 use dfs_shard::schema::keys;
-use dfs_shard::schema::op::{Op, Removal, Settings};
+use dfs_shard::schema::payload::{ExportedVersion, Link, Piece, Record};
 use dfs_shard::schema::records::{
-    Change, ChangeRow, Deleted, DirRecord, Entry, Header, ManifestPage, OldVersion, Reference,
-    SessionSlotRow, Upload,
+    ChangeRow, ChildShard, Deleted, DirRecord, Entry, Header, OldVersion, Page, PageIndex,
+    ParentLink, Pin, Reference, Released, SessionSlotRow, Upload,
 };
+use dfs_shard::schema::steps::{Decision, Prepare, Stage, TxnOutput, TxnStep};
+use dfs_shard::schema::txn_record::Transaction;
 use dfs_store::meta::StoredReplica;
-use dfs_store::{KeyspaceRead, VisitRecord, record};
-use std::collections::BTreeMap;
-use std::ops::Bound;
+use dfs_store::record;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use std::collections::BTreeSet;
+use std::fmt::Debug;
 use std::sync::OnceLock;
 
 /// Most record changes applied per input. An input has only a few kilobytes.
@@ -30,118 +39,88 @@ const CHANGES_MAX: usize = 64;
 /// Most commands applied per input.
 const COMMANDS_MAX: usize = 64;
 
-/// An in-memory keyspace.
-#[derive(Clone, Default)]
-struct MemoryKeyspace(BTreeMap<Bytes, Bytes>);
-
-impl MemoryKeyspace {
-    fn write(&mut self, changes: Vec<dfs_store::Change>) {
-        for (key, value) in changes {
-            match value {
-                Some(value) => self.0.insert(key, value),
-                None => self.0.remove(&key),
-            };
-        }
-    }
-}
-
-impl KeyspaceRead for MemoryKeyspace {
-    fn get(&self, key: &[u8]) -> Result<Option<Bytes>> {
-        Ok(self.0.get(key).cloned())
-    }
-
-    fn scan(&self, from: &[u8], to: Option<&[u8]>, visit: &mut VisitRecord<'_>) -> Result<()> {
-        if to.is_some_and(|to| from >= to) {
-            return Ok(());
-        }
-        let to = to.map_or(Bound::Unbounded, Bound::Excluded);
-        for (key, value) in self.0.range::<[u8], _>((Bound::Included(from), to)) {
-            if !visit(key, value)? {
-                break;
-            }
-        }
-        Ok(())
-    }
-}
-
-fn proposal(time: u64, requests: Vec<Request>, tasks: Vec<MaintenanceTask>) -> Command {
+fn proposal(at: u64, requests: Vec<Request>, tasks: Vec<MaintenanceTask>) -> Command {
     Command::Propose(Proposal {
-        time: ShardTime(time),
-        wall: WallTime(5),
+        time: ShardTime(at),
+        wall: time(),
         requests,
         tasks,
+        steps: Vec::new(),
     })
 }
 
-/// Returns a shard with a file of two versions, a directory with a file, a removed file, an open
-/// upload and a chunked file.
+/// Returns a shard with a file of two versions, a directory with a file, a removed file, an upload
+/// with a staged chunk, a file of two pages, a released page and a pin.
 fn sample_shard() -> &'static MemoryKeyspace {
     static SAMPLE: OnceLock<MemoryKeyspace> = OnceLock::new();
     SAMPLE.get_or_init(|| {
-        let settings = Settings {
-            chunk_bytes: 4_096,
-            ..Settings::default()
-        };
         let mut keyspace = MemoryKeyspace::default();
         keyspace.write(dfs_shard::bootstrap(
             GroupId::FIRST,
-            "root",
-            "root",
-            settings,
-            WallTime(1),
+            Policy::default(),
+            time(),
         ));
-        let upload = UploadId([9; 16]);
-        let absent = Precondition::Absent;
-        let reserve = |at: &str, upload| Op::Reserve {
-            path: path(at),
-            upload,
-            precondition: absent,
-            mode: 0o600,
-        };
-        let ops = vec![
-            put("/f", "one", absent),
-            put(
-                "/f",
-                "two",
-                Precondition::Version(dfs_core::types::FileVersion(1)),
-            ),
-            Op::Mkdir {
-                path: path("/d/e"),
-                mode: 0o755,
-                parents: true,
-            },
-            put("/d/h", "three", absent),
-            put("/gone", "four", absent),
-            Op::Remove {
-                path: path("/gone"),
-                what: Removal::File,
-                precondition: Precondition::Any,
-            },
-            reserve("/open", UploadId([8; 16])),
-            reserve("/c", upload),
-            Op::Commit {
-                parent: Inode::ROOT,
-                upload,
-                size: 8_192,
-                hash: dfs_core::types::ChunkHash([5; 32]),
-                tail: vec![chunk(1), chunk(2)],
-            },
-        ];
-        let first = Request {
-            slot: SessionSlot(0),
-            ..request_of(1, ops)
-        };
+        let mut first = request_of(1, sample_ops());
+        first.mutation.slot = SessionSlot(0);
         let mut batch = dfs_shard::WriteBatch::new(&keyspace).expect("a new shard");
-        let applied = dfs_shard::apply(&mut batch, &proposal(1, vec![first], Vec::new()));
+        let applied = dfs_shard::apply(&mut batch, &proposal(1, vec![first], vec![pin()]));
         let applied = applied.expect("an intact shard");
-        assert!(
-            applied.requests[0].iter().all(|outcome| outcome.is_ok()),
-            "{applied:?}"
-        );
+        assert!(applied.requests[0].iter().all(Result::is_ok), "{applied:?}");
         let changes = batch.finish();
         keyspace.write(changes);
         keyspace
     })
+}
+
+fn sample_ops() -> Vec<Op> {
+    let absent = Precondition::Absent;
+    let chunked = |chunks| Body::Replace {
+        data: data(vec![Extent::Chunk(chunk(2)); chunks]),
+        hash: None,
+    };
+    vec![
+        write("/f", chunked(2), absent),
+        put("/f", "two", Precondition::Matches(etag(1))),
+        Op::Mkdir {
+            path: path("/d/e"),
+            parents: true,
+            attrs: AttrChanges::default(),
+        },
+        put("/d/h", "three", absent),
+        put("/gone", "four", absent),
+        remove("/gone", Removal::File, false),
+        write("/c", chunked(PAGE_EXTENTS_MAX + 1), absent),
+    ]
+    .into_iter()
+    .chain(staged_upload())
+    .chain([Op::Abort(upload())])
+    .chain(staged_upload())
+    .collect()
+}
+
+fn staged_upload() -> [Op; 2] {
+    [
+        Op::Reserve {
+            path: path("/open"),
+            upload: upload().id,
+            precondition: Precondition::Absent,
+        },
+        Op::Stage {
+            upload: upload(),
+            offset: 0,
+            extents: vec![Extent::Chunk(chunk(3))],
+        },
+    ]
+}
+
+fn pin() -> MaintenanceTask {
+    MaintenanceTask::Pin {
+        inode: Inode(etag(1).id.0),
+        version: FileVersion(1),
+        pin: PinId([2; 16]),
+        user: USER,
+        release: false,
+    }
 }
 
 /// Applies commands to a consistent shard, which must stay consistent whatever they contain. Only
@@ -170,22 +149,92 @@ pub(crate) fn commands(bytes: &[u8]) {
 }
 
 fn maintenance_tasks() -> Vec<MaintenanceTask> {
+    let rows = |table| {
+        let all = sample_shard().0.keys();
+        all.filter(|key| key[0] == table).cloned().collect()
+    };
     vec![
         MaintenanceTask::Purge {
+            rows: rows(keys::DELETED),
             records: 3,
             now: true,
         },
-        MaintenanceTask::ExpireUploads { uploads: 2 },
+        MaintenanceTask::DropUploads(rows(keys::UPLOADS)),
+        MaintenanceTask::DropVersions(vec![(Inode::ROOT, name("f"))]),
+        MaintenanceTask::ReleaseEarly,
+        MaintenanceTask::DropPins(rows(keys::PINS)),
+        MaintenanceTask::DropReleased {
+            rows: rows(keys::RELEASED),
+            records: 3,
+        },
+        pin(),
         MaintenanceTask::ExpireSessionSlots { slots: 2 },
         MaintenanceTask::TrimChanges {
             upto: Revision(3),
             rows: 2,
         },
-        MaintenanceTask::ExpireVersions {
-            after: Inode(0),
-            rows: 2,
-        },
     ]
+}
+
+/// Returns the steps with which another shard imports a file, and prepares and finishes a batch.
+fn txn_steps() -> Vec<TxnStep> {
+    let mut imported = file();
+    imported.attrs.xattrs = None;
+    let page = Page {
+        extents: vec![(Extent::Chunk(chunk(5)), USER)],
+    };
+    let version = ExportedVersion {
+        link: Link {
+            dir: None,
+            name: name("moved"),
+            deletion: None,
+        },
+        inode: Inode(5),
+        file: imported,
+        old: None,
+        blobs: Vec::new(),
+        index: None,
+    };
+    let records = vec![
+        Record::Page(PageId(6), page),
+        Record::Version(Box::new(version)),
+    ];
+    let stage = Stage {
+        staging: None,
+        known: Default::default(),
+        piece: Piece {
+            time: ShardTime(1),
+            records,
+        },
+    };
+    let request = request_of(1, vec![put("/d/new", "text", Precondition::Absent)]);
+    let prepare = Prepare {
+        coordinator: GroupId(2),
+        user: request.user,
+        atomic: true,
+        pinned_at: request.pinned_at,
+        ops: request
+            .mutation
+            .ops
+            .into_iter()
+            .map(|op| (op, None))
+            .collect(),
+        not_empty: Default::default(),
+    };
+    // The transaction gets one of the shard's next ids.
+    let next = read::header(sample_shard())
+        .expect("an intact shard")
+        .ids
+        .next;
+    let finish = (next..next + 8).map(TxnId).map(|txn| TxnStep::Finish {
+        txn,
+        decision: Decision::Commit { id: txn, fence: 1 },
+    });
+    let steps = [
+        TxnStep::Prepare(Box::new(prepare)),
+        TxnStep::Stage(Box::new(stage)),
+    ];
+    steps.into_iter().chain(finish).collect()
 }
 
 pub(crate) fn command_lists() -> Vec<Vec<u8>> {
@@ -203,94 +252,86 @@ pub(crate) fn command_lists() -> Vec<Vec<u8>> {
         proposal(40 * day, Vec::new(), maintenance_tasks()),
         proposal(41 * day, vec![request_of(2, ops())], maintenance_tasks()),
     ];
+    let mut atomic = request_of(1, ops());
+    atomic.mutation.atomic = true;
+    let steps = Command::Propose(Proposal {
+        steps: txn_steps(),
+        ..Proposal::default()
+    });
     single_ops
-        .chain([long])
+        .chain([
+            long,
+            vec![proposal(2, vec![atomic], Vec::new())],
+            vec![steps],
+        ])
         .map(|list| codec::encode(&list))
         .collect()
 }
 
-/// Decodes the stored type that the first byte selects, or parses the input as a key.
+/// The stored types, and what shards send each other in opaque fields.
+const DECODERS: [fn(&[u8]); 29] = [
+    decode::<Header>,
+    decode::<Entry>,
+    decode::<DirRecord>,
+    decode::<OldVersion>,
+    decode::<Page>,
+    decode::<PageIndex>,
+    decode::<Xattrs>,
+    decode::<Reference>,
+    decode::<Released>,
+    decode::<Pin>,
+    decode::<Upload>,
+    decode::<Deleted>,
+    decode::<SessionSlotRow>,
+    decode::<ChangeRow>,
+    decode::<ParentLink>,
+    decode::<ChildShard>,
+    decode::<Transaction>,
+    decode::<TxnStep>,
+    decode::<TxnOutput>,
+    decode::<Piece>,
+    decode::<ClusterRecord>,
+    decode::<NodeInfo>,
+    decode::<TicketKey>,
+    decode::<TokenRecord>,
+    decode::<UserRecord>,
+    decode::<GroupAccount>,
+    decode::<RingEpoch>,
+    decode::<ShardRecord>,
+    decode::<StoredReplica>,
+];
+
+fn decode<T: Serialize + DeserializeOwned + PartialEq + Debug>(bytes: &[u8]) {
+    round_trip::<T>(bytes);
+}
+
+/// Decodes the input as every stored type, and parses it as a key and as a checksummed value.
 pub(crate) fn records(bytes: &[u8]) {
-    let Some((kind, bytes)) = bytes.split_first() else {
-        return;
-    };
-    match kind % 16 {
-        0 => drop(round_trip::<Header>(bytes)),
-        1 => drop(round_trip::<Entry>(bytes)),
-        2 => drop(round_trip::<DirRecord>(bytes)),
-        3 => drop(round_trip::<OldVersion>(bytes)),
-        4 => drop(round_trip::<ManifestPage>(bytes)),
-        5 => drop(round_trip::<Reference>(bytes)),
-        6 => drop(round_trip::<Upload>(bytes)),
-        7 => drop(round_trip::<Deleted>(bytes)),
-        8 => drop(round_trip::<SessionSlotRow>(bytes)),
-        9 => drop(round_trip::<ChangeRow>(bytes)),
-        10 => drop(round_trip::<dfs_root::ClusterRecord>(bytes)),
-        11 => drop(round_trip::<NodeInfo>(bytes)),
-        12 => drop(round_trip::<TicketKey>(bytes)),
-        13 => drop(round_trip::<StoredReplica>(bytes)),
-        14 => {
-            let _ = record::verify(b"key", bytes);
-            let stored = record::with_checksum(b"key", bytes);
-            assert_eq!(record::verify(b"key", &stored).expect("intact"), bytes);
-        }
-        _ => {
-            let _ = (keys::entry_name(bytes), keys::number_at(bytes, 1));
-            if let Some(after) = keys::after(bytes) {
-                assert!(after[..] > *bytes);
-            }
-        }
+    for decoder in DECODERS {
+        decoder(bytes);
+    }
+    let _ = record::verify(b"key", bytes);
+    let stored = record::with_checksum(b"key", bytes);
+    assert_eq!(record::verify(b"key", &stored).expect("intact"), bytes);
+    let _ = (keys::name_of(bytes), keys::inode_of(bytes));
+    let _ = (
+        keys::chunk_of_reference(bytes),
+        keys::session_slot_of(bytes),
+    );
+    if let Some(after) = keys::after(bytes) {
+        assert!(after[..] > *bytes);
     }
 }
 
 pub(crate) fn record_samples() -> Vec<Vec<u8>> {
-    let entry = Entry::File {
-        inode: Inode(7),
-        mod_revision: Revision(8),
-        attrs: attrs(),
-    };
-    let mut samples: Vec<(u8, Vec<u8>)> = Vec::new();
-    for (key, value) in &sample_shard().0 {
-        let kind = match key[0] {
-            keys::HEADER => 0,
-            keys::ENTRIES => 1,
-            keys::DIRS => 2,
-            keys::VERSIONS => 3,
-            keys::MANIFESTS => 4,
-            keys::REFERENCES => 5,
-            keys::UPLOADS => 6,
-            keys::DELETED => 7,
-            keys::SESSION_SLOTS => 8,
-            keys::CHANGES => 9,
-            _ => 14,
-        };
-        samples.push((kind, value.to_vec()));
-    }
-    let change = Change::Renamed {
-        from: name("a"),
-        from_ancestors: vec![Inode(1)],
-        to: name("b"),
-        inode: Inode(2),
-        replaced: None,
-    };
-    let row = ChangeRow {
-        time: ShardTime(1),
-        wall: WallTime(2),
-        user: "ann".into(),
-        change,
-        ancestors: vec![Inode(1)],
-    };
-    samples.push((1, codec::encode(&entry)));
-    samples.push((9, codec::encode(&row)));
-    for (_, value) in root_keyspace().0 {
-        samples.push((10, value.to_vec()));
-        samples.push((12, value.to_vec()));
-    }
-    samples.push((15, keys::entry(Inode(1), &name("x")).to_vec()));
-    samples
-        .into_iter()
-        .map(|(kind, value)| [&[kind][..], &value].concat())
-        .collect()
+    let (shard, root) = (sample_shard(), root_keyspace());
+    let values = shard.0.values().chain(root.0.values());
+    let key = keys::upload(Inode::ROOT, &name("x"), upload().id);
+    let stored = values.chain([&key]).map(|bytes| bytes.to_vec());
+    let samples: BTreeSet<_> = stored
+        .chain(txn_steps().iter().map(codec::encode))
+        .collect();
+    samples.into_iter().collect()
 }
 
 /// Reads and checks a shard with corrupt or foreign records. Each call must return a result or an
@@ -312,26 +353,36 @@ pub(crate) fn shard_state(bytes: &[u8]) {
 }
 
 fn read_everything(keyspace: &MemoryKeyspace) {
-    let paths: Vec<DfsPath> = ["/", "/f", "/d", "/d/e", "/d/h", "/c", "/open"]
-        .iter()
-        .map(|text| path(text))
-        .collect();
-    for path in &paths {
-        let _ = read::stat(keyspace, path);
-        let _ = read::resolve(keyspace, path, None, 0, None);
-        let _ = read::versions(keyspace, path);
-        let _ = read::deleted(keyspace, path);
+    for path in ["/", "/f", "/d", "/d/e", "/d/h", "/c", "/open"].map(path) {
+        let _ = (read::stat(keyspace, &path), read::xattrs(keyspace, &path));
+        let _ = (
+            read::versions(keyspace, &path),
+            read::deleted(keyspace, &path),
+        );
+        for version in [None, Some(FileVersion(1))] {
+            let _ = read::resolve(keyspace, &path, version);
+        }
+        let _ = (
+            read::policies(keyspace, &path),
+            read::settings_at(keyspace, &path),
+        );
         let query = read::ListQuery {
-            after: None,
-            limit: 0,
             attrs: true,
-            known: None,
+            ..Default::default()
         };
-        let _ = read::list(keyspace, path, &query);
+        let _ = read::list(keyspace, &path, &query);
     }
-    let _ = read::session_slot(keyspace, SessionId([7; 16]), SessionSlot(0));
-    let _ = read::upload(keyspace, Inode::ROOT, UploadId([8; 16]));
-    let _ = read::referenced_by_user(keyspace, "ann", &[chunk(1).hash]);
+    for inode in (1..16).map(Inode) {
+        let _ = (
+            read::dir_path(keyspace, inode),
+            read::settings_in(keyspace, inode),
+        );
+    }
+    let _ = read::session_slot(keyspace, SESSION, SessionSlot(0));
+    let _ = read::upload(keyspace, &upload());
+    let _ = read::known_chunks(keyspace, USER, &[chunk(2).chunk]);
+    let _ = read::references(keyspace, ChunkHash([0; 32]), 10);
+    let _ = read::has_live_pins(keyspace, ShardTime(1));
 }
 
 pub(crate) fn state_changes() -> Vec<Vec<u8>> {
@@ -341,117 +392,4 @@ pub(crate) fn state_changes() -> Vec<Vec<u8>> {
     lost.chain(rewritten)
         .map(|changes| codec::encode(&changes))
         .collect()
-}
-
-fn root_keyspace() -> MemoryKeyspace {
-    let mut keyspace = MemoryKeyspace::default();
-    keyspace.write(dfs_root::bootstrap(dfs_root::BootstrapParams {
-        cluster: ClusterId([1; 16]),
-        created: WallTime(5),
-        ticket_key: [7; 32],
-        ca: dfs_root::CaRecord {
-            certificate: Bytes::from_static(b"ca"),
-            encrypted: Bytes::from_static(b"sealed"),
-        },
-        node: root_node(0),
-        admin: ("admin".into(), "admin".into()),
-        replicas: 1,
-    }));
-    keyspace
-}
-
-/// Returns node 1 in the incarnation `start`.
-fn root_node(start: u64) -> NodeInfo {
-    NodeInfo {
-        node: NodeId(1),
-        address: "127.0.0.1:1".into(),
-        zone: "z".into(),
-        rack: "r".into(),
-        incarnation: Incarnation {
-            start,
-            nonce: start,
-        },
-        version: "0".into(),
-        weight: 1,
-        state: NodeState::Member,
-    }
-}
-
-/// Applies a command twice to a consistent root group. It must succeed if and only if the command
-/// decodes.
-pub(crate) fn root_command(bytes: &[u8]) {
-    let mut keyspace = root_keyspace();
-    for _ in 0..2 {
-        match (
-            dfs_root::apply(&keyspace, bytes),
-            codec::decode::<RootEntry>(bytes),
-        ) {
-            (Ok((changes, _)), Ok(_)) => keyspace.write(changes),
-            (Err(_), Err(_)) => return,
-            (outcome, _) => panic!("a consistent root group returned {outcome:?}"),
-        }
-    }
-    dfs_root::cluster(&keyspace).expect("still consistent");
-    dfs_root::nodes(&keyspace).expect("still consistent");
-    assert!(
-        dfs_root::ticket_keys(&keyspace)
-            .expect("still consistent")
-            .len() as u64
-            <= dfs_root::TICKET_KEYS_KEPT
-    );
-}
-
-pub(crate) fn root_commands() -> Vec<Vec<u8>> {
-    let user = Role::User {
-        name: "ann".into(),
-        group: "staff".into(),
-        admin: false,
-    };
-    let commands = [
-        RootCommand::NodeStarted(root_node(3)),
-        RootCommand::AddTicketKey(TicketKey {
-            epoch: 2,
-            key: [8; 32],
-            created: ShardTime(4),
-        }),
-        RootCommand::AddToken {
-            id: 5,
-            secret: [6; 32],
-            role: user,
-            ttl_ms: 7,
-        },
-        RootCommand::SpendToken {
-            token: 5,
-            secret: [6; 32],
-            key: [1; 32],
-            node: None,
-        },
-        RootCommand::SetState {
-            node: NodeId(1),
-            state: NodeState::Draining,
-        },
-        RootCommand::SetStateIfView {
-            node: NodeId(1),
-            state: NodeState::Removed,
-            view_version: 3,
-        },
-        RootCommand::SetWeightIfView {
-            node: NodeId(1),
-            weight: 0,
-            view_version: 3,
-        },
-        RootCommand::NextReplica,
-        RootCommand::OpenEpoch {
-            after: Epoch(1),
-            base: 1,
-            members: Vec::new(),
-        },
-        RootCommand::CloseBefore(Epoch(2)),
-    ];
-    let entry = |command| RootEntry {
-        time: ShardTime(9),
-        command,
-    };
-    let entries = commands.map(entry);
-    entries.iter().map(codec::encode).collect()
 }

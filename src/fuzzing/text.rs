@@ -3,7 +3,7 @@
 
 use dfs_core::config::{self, Config, units};
 use dfs_core::types::{
-    CertificateInfo, ChunkHash, ClusterId, Credentials, DfsPath, Name, Subject, WallTime,
+    CertificateInfo, ChunkHash, ClusterId, Credentials, DfsPath, ETag, Name, Subject, WallTime,
     cluster_of,
 };
 use dfs_env::sim::SeededRng;
@@ -111,8 +111,8 @@ pub(crate) fn configs() -> Vec<Vec<u8>> {
                  identity = \"/i\"\n[server]\ndata = \"/d\"\nlisten = \"0.0.0.0:7440\"\n\
                  advertise = \"h:1\"\nzone = \"z\"\nrack = \"r\"\ncapacity = \"1.5TiB\"\n\
                  inline_size = 4096\nchunk_size = \"16MiB\"\ngrace = \"24h\"\nkeep_versions = 10\n\
-                 keep_for = \"30d\"\nupload_ttl = \"1h30m\"\nfold_size = \"64MiB\"\n\
-                 fold_after = \"2s\"\n";
+                 keep_for = \"30d\"\nupload_ttl = \"1h30m\"\nflush_size = \"64MiB\"\n\
+                 flush_after = \"2s\"\n";
     [
         "",
         complete,
@@ -124,8 +124,8 @@ pub(crate) fn configs() -> Vec<Vec<u8>> {
     .into()
 }
 
-/// Parses names, paths, subjects, tokens, sizes, durations and addresses. Every accepted value must
-/// round-trip.
+/// Parses names, paths, subjects, tokens, ETags, sizes, durations and addresses. Every accepted
+/// value must round-trip.
 pub(crate) fn names(bytes: &[u8]) {
     let text = &*text_of(bytes);
     if let Ok(path) = DfsPath::parse(text) {
@@ -160,6 +160,9 @@ pub(crate) fn names(bytes: &[u8]) {
             duration
         );
     }
+    if let Some(etag) = ETag::parse(text) {
+        assert_eq!(etag.to_string(), text);
+    }
     if let Some(hash) = ChunkHash::parse(text) {
         assert_eq!(hash.to_string(), text.to_ascii_lowercase());
     }
@@ -192,6 +195,8 @@ pub(crate) fn name_samples() -> Vec<Vec<u8>> {
         "h:1,[::1]:2",
         "0.0.0.0:7440",
         "rack-1",
+        "3-1099511627777",
+        "1-2r4",
         &hash,
         &signs,
         &token,

@@ -1,22 +1,42 @@
-//! Fuzz targets for the wire protocol: client requests and responses, shard requests, and Raft
-//! messages.
+//! Fuzz targets for the wire protocol: the messages of clients, joiners and peers, and the ranges of
+//! chunks that nodes send.
 
+use crate::root::sample_view;
+use crate::samples::{
+    SESSION, USER, chunk, etag, file, name, ops, pages, path, request_of, upload, xattrs,
+};
 use bytes::Bytes;
 use dfs_core::codec;
-use dfs_core::error::{Code, Error};
+use dfs_core::error::{Error, Reason};
+use dfs_core::limits::{ATOMIC_BATCH_OPS_MAX, GROUP_BYTES, REQUEST_EXTENTS_MAX, STAT_PATHS_MAX};
+use dfs_core::outboard::{self, RangeVerifier};
 use dfs_core::types::{
-    Ack, ChunkHash, ClusterId, Content, ContentId, DfsPath, DirVersion, FileAttrs, FileVersion,
-    GroupId, Inode, Kind, LogIndex, Mac, Name, NodeId, OpSeq, Precondition, ReadLevel, Replacement,
-    Revision, SessionId, SessionSlot, ShardIndex, ShardTime, UploadId, WallTime,
+    Ack, ChunkHash, ChunkRange, ClusterId, ClusterIncarnation, DirTag, DirVersion, FileId,
+    FileVersion, Gid, GroupId, Inode, Kind, LogIndex, Mac, NodeId, PinId, Policy, ReadLevel,
+    Revision, ShardIndex, ShardTime,
 };
 use dfs_proto::{
-    AdminRequest, ChunkLocation, ClientRequest, ClientResponse, EntryInfo, FileInfo, FsckReport,
-    HelloResponse, NodeAddress, Resolved, RouteInfo, Ticket, TicketRight, TokenRole, VersionInfo,
+    Accounts, AdminRequest, ClientRequest, ClientResponse, Effect, EntryInfo, ExtentPage,
+    FsckCursor, FsckPart, HandshakeRequest, HandshakeResponse, HelloResponse, JoinKind,
+    JoinRequest, JoinResponse, LocatedExtent, NewUser, NodeAddress, OpOutput, Origin, PeerRequest,
+    PeerResponse, ReadTicket, Resolved, RouteInfo, SearchStep, Signed, TokenRole, VersionRef,
 };
 use dfs_shard::schema::command::Request;
-use dfs_shard::schema::op::{ChunkRef, Op, OpOutput, OpResult, Removal};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
+
+const ORIGIN: Origin = Origin {
+    shard: GroupId::FIRST,
+    revision: Revision(4),
+};
+const SHARD_INDEX: ShardIndex = ShardIndex {
+    shard: GroupId::FIRST,
+    index: LogIndex(300),
+};
+const DIR_TAG: DirTag = DirTag {
+    id: FileId::ROOT,
+    version: DirVersion(3),
+};
 
 /// Decodes a value and asserts that it survives encoding and decoding again.
 pub(crate) fn round_trip<T>(bytes: &[u8]) -> Option<T>
@@ -31,22 +51,36 @@ where
 
 pub(crate) fn client_request(bytes: &[u8]) {
     match round_trip::<ClientRequest>(bytes) {
-        Some(ClientRequest::Mutate { request, .. }) => shard_request(&request),
-        Some(ClientRequest::StatMany { paths, .. }) => {
-            assert!(paths.len() <= dfs_core::limits::STAT_PATHS_MAX);
+        Some(ClientRequest::Mutate {
+            mutation, proofs, ..
+        }) => {
+            assert!(mutation.ops.len() <= ATOMIC_BATCH_OPS_MAX);
+            assert!(proofs.len() <= REQUEST_EXTENTS_MAX);
+            // A node does this with ranges that it has not yet validated.
+            for range in mutation.ops.iter().flat_map(|op| op.chunks()) {
+                let _ = (
+                    range.is_valid(),
+                    proofs.iter().any(|proof| proof.right.contains(range)),
+                );
+            }
+        }
+        Some(ClientRequest::StatMany { paths, .. }) => assert!(paths.len() <= STAT_PATHS_MAX),
+        Some(ClientRequest::ForShard { request, .. }) => {
+            drop(round_trip::<ClientRequest>(&request))
         }
         _ => {}
     }
 }
 
+/// A peer's errors and rejections are shown to the user, so wording them must not panic.
 pub(crate) fn client_response(bytes: &[u8]) {
     match round_trip::<ClientResponse>(bytes) {
-        Some(
-            ClientResponse::Mutated { outcomes, .. } | ClientResponse::OpStatus(Some(outcomes)),
-        ) => {
-            round_trip::<Vec<OpResult>>(&outcomes);
+        Some(ClientResponse::Mutated { results, .. } | ClientResponse::OpStatus(Some(results))) => {
+            for rejection in results.into_iter().filter_map(Result::err) {
+                let _ = rejection.reason.at(&path("/a/b")).to_string();
+                let _ = Error::from(rejection.reason).to_string();
+            }
         }
-        // A peer's error is shown to the user, so formatting it must not panic.
         Some(ClientResponse::Failed(error)) => drop(error.to_string()),
         Some(ClientResponse::AsOf { response, .. }) => {
             drop(round_trip::<ClientResponse>(&response))
@@ -57,135 +91,62 @@ pub(crate) fn client_response(bytes: &[u8]) {
 
 pub(crate) fn shard_request(bytes: &[u8]) {
     if let Some(request) = round_trip::<Request>(bytes) {
-        assert!(request.ops.len() <= dfs_core::limits::ATOMIC_BATCH_OPS_MAX + 1);
+        assert!(request.mutation.ops.len() <= ATOMIC_BATCH_OPS_MAX);
     }
 }
 
-pub(crate) fn path(text: &str) -> DfsPath {
-    DfsPath::parse(text).expect("a valid constant path")
+/// Decodes the input as each message between nodes, and as those of a joiner.
+pub(crate) fn peer_message(bytes: &[u8]) {
+    let _ = (
+        round_trip::<PeerRequest>(bytes),
+        round_trip::<PeerResponse>(bytes),
+    );
+    let _ = (
+        round_trip::<JoinRequest>(bytes),
+        round_trip::<JoinResponse>(bytes),
+    );
 }
 
-pub(crate) fn name(text: &str) -> Name {
-    Name::parse(text).expect("a valid constant name")
+/// Returns a chunk of a few verification groups, of which the last is short.
+fn sample_chunk() -> Vec<u8> {
+    (0..2 * GROUP_BYTES + 100)
+        .map(|at| (at % 251) as u8)
+        .collect()
 }
 
-pub(crate) fn chunk(salt: u8) -> ChunkRef {
-    ChunkRef {
-        hash: ChunkHash([salt; 32]),
-        len: 4_096,
+/// Verifies the bytes of a range against an arbitrary outboard. Only the right one may pass, for
+/// whatever range a node names.
+pub(crate) fn chunk_range(bytes: &[u8]) {
+    let Ok((range, given)) = codec::decode::<(ChunkRange, Bytes)>(bytes) else {
+        return;
+    };
+    let chunk = sample_chunk();
+    let Some(part) = chunk.get(range.offset as usize..range.end() as usize) else {
+        return;
+    };
+    if !range.is_valid() {
+        return;
+    }
+    let mut verifier = RangeVerifier::new(range);
+    verifier.update(part);
+    if verifier.matches(&given) && range.chunk_len as usize == chunk.len() {
+        assert_eq!(range.chunk.hash, ChunkHash::of(&chunk));
+        assert_eq!(given, outboard::from_chunk(&range, &chunk));
     }
 }
 
-pub(crate) fn put(at: &str, text: &str, precondition: Precondition) -> Op {
-    let data = Bytes::copy_from_slice(text.as_bytes());
-    Op::Put {
-        path: path(at),
-        precondition,
-        mode: 0o644,
-        hash: ChunkHash::of(&data),
-        data,
-    }
-}
-
-/// Returns one operation of each kind, on paths that exist in the sample shard.
-pub(crate) fn ops() -> Vec<Op> {
-    let upload = UploadId([3; 16]);
-    let (root, absent) = (Inode::ROOT, Precondition::Absent);
-    vec![
-        Op::Mkdir {
-            path: path("/d/e/f"),
-            mode: 0o755,
-            parents: true,
-        },
-        put("/d/new", "text", absent),
-        put("/f", "over", Precondition::Version(FileVersion(1))),
-        Op::Reserve {
-            path: path("/u"),
-            upload,
-            precondition: absent,
-            mode: 0o600,
-        },
-        Op::Stage {
-            parent: root,
-            upload,
-            page: 0,
-            chunks: vec![chunk(1)],
-        },
-        Op::Commit {
-            parent: root,
-            upload,
-            size: 4_096,
-            hash: ChunkHash([1; 32]),
-            tail: vec![chunk(1)],
-        },
-        Op::Abort {
-            parent: root,
-            upload,
-        },
-        Op::PutChunk {
-            path: path("/d/one"),
-            precondition: absent,
-            mode: 0o644,
-            chunk: chunk(2),
-        },
-        Op::Remove {
-            path: path("/f"),
-            what: Removal::File,
-            precondition: Precondition::Any,
-        },
-        Op::Remove {
-            path: path("/d"),
-            what: Removal::Tree,
-            precondition: Precondition::Any,
-        },
-        Op::Rename {
-            from: path("/f"),
-            to: path("/d/g"),
-            replace: Replacement::Posix,
-        },
-        Op::Rename {
-            from: path("/d"),
-            to: path("/x"),
-            replace: Replacement::Never,
-        },
-        Op::Copy {
-            from: path("/f"),
-            version: None,
-            to: path("/d/c"),
-            precondition: absent,
-        },
-        Op::Restore {
-            path: path("/f"),
-            version: FileVersion(1),
-        },
-        Op::SetAttrs {
-            path: path("/d"),
-            mode: Some(0o700),
-            owner: Some("bob".into()),
-            group: Some("staff".into()),
-        },
-        Op::Undelete {
-            path: path("/gone"),
-        },
-        Op::Settings(dfs_shard::schema::op::Settings::default()),
-        Op::Check {
-            path: path("/f"),
-            precondition: Precondition::Any,
-        },
-    ]
-}
-
-pub(crate) fn request_of(seq: u64, ops: Vec<Op>) -> Request {
-    Request {
-        session: SessionId([7; 16]),
-        slot: SessionSlot(1),
-        seq: OpSeq(seq),
-        first_contact: ShardTime(1),
-        user: "ann".into(),
-        group: "staff".into(),
-        pinned_at: None,
-        ops,
-    }
+pub(crate) fn chunk_ranges() -> Vec<Vec<u8>> {
+    let chunk = sample_chunk();
+    let entire = ChunkRange::entire(ChunkHash::of(&chunk), chunk.len() as u32);
+    let group = GROUP_BYTES as u32;
+    let ranges = [(0, entire.len), (group, group), (2 * group, 100)];
+    let ranges = ranges.map(|(offset, len)| ChunkRange {
+        offset,
+        len,
+        ..entire
+    });
+    let encode = |range| codec::encode(&(range, outboard::from_chunk(&range, &chunk)));
+    ranges.map(encode).into()
 }
 
 fn address() -> NodeAddress {
@@ -195,43 +156,44 @@ fn address() -> NodeAddress {
     }
 }
 
-fn shard_index() -> ShardIndex {
-    ShardIndex {
-        shard: GroupId::FIRST,
-        index: LogIndex(300),
-    }
-}
-
-fn ticket() -> Ticket {
-    Ticket {
-        right: TicketRight::Read {
-            inode: Inode(5),
-            content: ContentId(6),
-        },
-        user: "ann".into(),
+fn signed<T>(right: T) -> Signed<T> {
+    Signed {
+        right,
         expires: ShardTime(9),
         key_epoch: 1,
         mac: Mac([4; 16]),
     }
 }
 
+fn read_ticket() -> ReadTicket {
+    signed(VersionRef {
+        origin: ORIGIN,
+        inode: Inode(5),
+        version: FileVersion(2),
+        pages: pages(),
+    })
+}
+
 pub(crate) fn client_requests() -> Vec<Vec<u8>> {
+    let requests = [namespace_requests(), content_requests(), admin_requests()].concat();
+    requests.iter().map(codec::encode).collect()
+}
+
+fn namespace_requests() -> Vec<ClientRequest> {
     let level = ReadLevel::Linearizable;
-    let (parent, upload, hash) = (Inode(1), UploadId([3; 16]), ChunkHash([8; 32]));
-    let request = codec::encode(&request_of(1, ops())).into();
-    let known = Some(DirVersion(3));
-    let client_requests = [
+    vec![
         ClientRequest::Hello {
             version: "0.1.0".into(),
         },
         ClientRequest::Mutate {
-            shard: 1,
-            request,
+            shard: GroupId::FIRST,
+            mutation: request_of(1, ops()).mutation,
+            proofs: vec![signed(chunk(1))],
             ack: Ack::Quorum,
         },
         ClientRequest::Stat {
             path: path("/d"),
-            level,
+            level: ReadLevel::Since(SHARD_INDEX),
         },
         ClientRequest::StatMany {
             paths: vec![path("/"), path("/a/b")],
@@ -242,14 +204,15 @@ pub(crate) fn client_requests() -> Vec<Vec<u8>> {
             after: Some(name("b")),
             limit: 10,
             attrs: true,
-            known,
+            known: Some(DIR_TAG),
             level,
         },
-        ClientRequest::Resolve {
+        ClientRequest::Xattrs {
             path: path("/f"),
-            version: Some(FileVersion(2)),
-            page: 1,
-            pinned: Some((Inode(5), FileVersion(2))),
+            level,
+        },
+        ClientRequest::Policy {
+            path: path("/d"),
             level,
         },
         ClientRequest::Versions {
@@ -260,175 +223,219 @@ pub(crate) fn client_requests() -> Vec<Vec<u8>> {
             path: path("/"),
             level,
         },
-        ClientRequest::UploadTicket { parent, upload },
-        ClientRequest::Known {
-            parent,
-            upload,
-            hashes: vec![hash, hash],
+        ClientRequest::FindDir {
+            origin: ORIGIN,
+            dir: Inode(3),
         },
-        ClientRequest::Pin {
-            ticket: ticket(),
-            hashes: vec![(hash, Mac([1; 16]))],
-            ack: Ack::All,
-        },
-        ClientRequest::Stored {
-            ticket: ticket(),
-            hashes: vec![hash],
-            ack: Ack::One,
-        },
-        ClientRequest::PutChunk {
-            ticket: ticket(),
-            hash,
-            len: 5,
-            ack: Ack::One,
-        },
-        ClientRequest::GetChunk {
-            ticket: ticket(),
-            hash,
-            mac: Mac([1; 16]),
-            offset: 1,
-            len: 2,
-        },
-        ClientRequest::Status,
-        ClientRequest::Fsck {
-            path: path("/"),
-            chunks: true,
-        },
-        ClientRequest::Gc { now: true },
         ClientRequest::OpStatus {
-            session: SessionId([7; 16]),
+            session: SESSION,
             slot: 1,
             seq: 2,
         },
-        ClientRequest::Metrics,
-        ClientRequest::Owners { hashes: vec![hash] },
-        ClientRequest::Admin(AdminRequest::CreateToken {
-            role: TokenRole::User {
-                name: "ann".into(),
-                group: "staff".into(),
-                admin: false,
-            },
-            ttl_ms: 5,
-        }),
-        ClientRequest::Admin(AdminRequest::Plan(vec![1, 2])),
-        ClientRequest::Stat {
-            path: path("/d"),
-            level: ReadLevel::Since(shard_index()),
-        },
-    ];
-    client_requests.iter().map(codec::encode).collect()
+        ClientRequest::Accounts,
+    ]
 }
 
-pub(crate) fn attrs() -> FileAttrs {
-    FileAttrs {
-        size: 10,
-        version: FileVersion(2),
-        created: WallTime(1),
-        modified: WallTime(2),
-        owner: "ann".into(),
-        group: "staff".into(),
-        mode: 0o644,
-        hash: ChunkHash([8; 32]),
-        content: Content::Chunks {
-            id: ContentId(6),
-            pages: 1,
-            chunk_bytes: 1 << 24,
+fn content_requests() -> Vec<ClientRequest> {
+    let (range, proof, ticket) = (chunk(1), signed(chunk(1)), read_ticket());
+    vec![
+        ClientRequest::Resolve {
+            files: vec![(path("/f"), Some(FileVersion(2))), (path("/c"), None)],
+            level: ReadLevel::Follower,
         },
-    }
+        ClientRequest::Extents { ticket, offset: 7 },
+        ClientRequest::Pin {
+            ticket,
+            pin: PinId([2; 16]),
+            release: false,
+        },
+        ClientRequest::RenewTicket(ticket),
+        ClientRequest::ForShard {
+            shard: GroupId(2),
+            request: codec::encode(&ClientRequest::UploadTicket(upload())).into(),
+        },
+        ClientRequest::Known(vec![range.chunk]),
+        ClientRequest::Confirm {
+            proofs: vec![proof],
+            ack: Ack::All,
+        },
+        ClientRequest::PutChunk {
+            ticket: signed(upload().id),
+            chunk: range.chunk,
+            len: 5,
+            ack: Ack::One,
+        },
+        ClientRequest::GetChunk { proof, range },
+        ClientRequest::Owners {
+            hashes: vec![range.chunk.hash],
+        },
+    ]
+}
+
+fn admin_requests() -> Vec<ClientRequest> {
+    let role = TokenRole::User {
+        name: "ann".into(),
+        group: Some("staff".into()),
+        admin: false,
+    };
+    vec![
+        ClientRequest::FsckPart {
+            path: path("/"),
+            chunks: true,
+            from: Some(FsckCursor::References(ChunkHash([8; 32]))),
+        },
+        ClientRequest::Gc { now: true },
+        ClientRequest::Metrics,
+        ClientRequest::Admin(AdminRequest::CreateToken { role, ttl_ms: 5 }),
+        ClientRequest::Admin(AdminRequest::Plan(vec![1, 2])),
+        ClientRequest::Admin(AdminRequest::AddUser(NewUser {
+            name: "ann".into(),
+            uid: Some(USER),
+            groups: vec!["staff".into()],
+        })),
+    ]
 }
 
 pub(crate) fn client_responses() -> Vec<Vec<u8>> {
-    let error = || {
-        Error::new(Code::Exists, "taken")
-            .at("/f")
-            .version(3)
-            .hint("other")
-    };
-    let done = OpOutput {
-        revision: Revision(1),
-        inode: Inode(2),
-        version: FileVersion(3),
-        parent: Inode(1),
-        chunk_bytes: 0,
-    };
-    let outcomes: Vec<OpResult> = vec![Ok(done), Err(error())];
-    let outcomes: Bytes = codec::encode(&outcomes).into();
-    let file = || FileInfo {
-        inode: Inode(5),
-        attrs: attrs(),
-    };
-    let bare = EntryInfo::Bare {
-        inode: Inode(7),
-        kind: Kind::Dir,
-    };
-    let location = ChunkLocation {
-        hash: ChunkHash([8; 32]),
-        len: 10,
-        mac: Mac([1; 16]),
-        owners: vec![NodeId(1), NodeId(3)],
-    };
+    let responses = [namespace_responses(), content_responses()].concat();
+    responses.iter().map(codec::encode).collect()
+}
+
+fn hello() -> HelloResponse {
     let route = RouteInfo {
         prefix: "/".into(),
-        shard: GroupId(1),
+        names: None,
+        shard: GroupId::FIRST,
         leader: Some(NodeId(1)),
         time: ShardTime(5),
     };
-    let client_responses = [
-        ClientResponse::Failed(error().unknown_outcome()),
-        ClientResponse::Hello(HelloResponse {
-            cluster: ClusterId([1; 16]),
-            node: NodeId(1),
-            user: "ann".into(),
-            version: "0.1.0".into(),
-            routes: vec![route],
-            nodes: vec![address()],
-            inline_bytes: 1,
-            chunk_bytes: 2,
-            grace_ms: 3,
+    HelloResponse {
+        cluster: ClusterId([1; 16]),
+        node: NodeId(1),
+        incarnation: ClusterIncarnation(0),
+        user: (USER, "ann".into()),
+        group: (Gid(50), "staff".into()),
+        admin: false,
+        version: "0.1.0".into(),
+        routes: vec![route],
+        nodes: vec![address()],
+    }
+}
+
+fn namespace_responses() -> Vec<ClientResponse> {
+    let error = || Reason::FileExists { current: etag(3) }.at(&path("/f"));
+    let effect = Effect::Reserved {
+        dir: Inode::ROOT,
+        origin: ORIGIN,
+        chunk_bytes: 1 << 24,
+    };
+    let results = vec![
+        Ok(OpOutput {
+            etag: etag(3),
+            effect,
         }),
+        Err(Reason::NoSuchAncestor { depth: 1 }.into()),
+    ];
+    let bare = EntryInfo::Bare {
+        id: FileId(7),
+        kind: Kind::Dir,
+    };
+    vec![
+        ClientResponse::Failed(error().unknown_outcome()),
+        ClientResponse::Hello(hello()),
+        ClientResponse::OpStatus(Some(results.clone())),
         ClientResponse::Mutated {
-            outcomes: outcomes.clone(),
+            results,
             time: ShardTime(9),
-            tickets: vec![ticket()],
+            tickets: vec![signed(upload().id)],
         },
         ClientResponse::StatMany(vec![Ok(EntryInfo::File(file())), Err(error())]),
         ClientResponse::List {
-            dir: DirVersion(2),
+            dir: DIR_TAG,
             entries: vec![(name("a"), bare)],
             more: true,
         },
-        ClientResponse::Resolved(Resolved {
-            file: file(),
-            inline: Some(Bytes::from_static(b"x")),
-            chunks: vec![location],
-            ticket: Some(ticket()),
-            nodes: vec![address()],
+        ClientResponse::Versions(vec![file()]),
+        ClientResponse::Xattrs(xattrs()),
+        ClientResponse::Policy(vec![(path("/"), Policy::default())]),
+        ClientResponse::Accounts(Accounts {
+            users: vec![hello().user],
+            groups: vec![hello().group],
         }),
-        ClientResponse::Versions(vec![VersionInfo {
-            attrs: attrs(),
-            current: true,
-        }]),
-        ClientResponse::Ticket(ticket()),
-        ClientResponse::Known(vec![None, Some(Mac([1; 16]))]),
-        ClientResponse::Pinned(vec![true, false]),
-        ClientResponse::Chunk { len: 5 },
-        ClientResponse::PutChunk { copies: 2 },
-        ClientResponse::Owners {
-            owners: vec![vec![NodeId(1)], vec![]],
-            nodes: vec![address()],
+        ClientResponse::FsckPart {
+            found: FsckPart::default(),
+            next: None,
         },
-        ClientResponse::Fsck(FsckReport {
-            problems: vec!["p".into()],
-            ..FsckReport::default()
-        }),
-        ClientResponse::OpStatus(Some(outcomes)),
-        ClientResponse::Metrics("m 1\n".into()),
         ClientResponse::AsOf {
-            at: shard_index(),
+            at: SHARD_INDEX,
             response: codec::encode(&ClientResponse::Failed(error())).into(),
         },
+    ]
+}
+
+fn content_responses() -> Vec<ClientResponse> {
+    let (proof, owners) = (signed(chunk(1)), vec![NodeId(1), NodeId(3)]);
+    let page = ExtentPage {
+        offset: 0,
+        extents: vec![
+            LocatedExtent::Chunk {
+                proof,
+                owners: owners.clone(),
+            },
+            LocatedExtent::Hole(9),
+            LocatedExtent::Inline(Bytes::from_static(b"x")),
+        ],
+        nodes: vec![address()],
+    };
+    let resolved = Resolved {
+        file: file(),
+        xattrs: xattrs(),
+        first: page.clone(),
+        ticket: Some(read_ticket()),
+    };
+    vec![
+        ClientResponse::Resolved(vec![Ok(resolved)]),
+        ClientResponse::Extents(page),
+        ClientResponse::Proofs(vec![None, Some(proof)]),
+        ClientResponse::Chunk {
+            len: 5,
+            outboard: Bytes::from_static(&[1; 32]),
+        },
+        ClientResponse::PutChunk { copies: 2, proof },
+        ClientResponse::Owners {
+            owners: vec![owners, vec![]],
+            nodes: vec![address()],
+        },
+    ]
+}
+
+pub(crate) fn peer_messages() -> Vec<Vec<u8>> {
+    let join = JoinRequest {
+        token: 5,
+        secret: [6; 16],
+        request: vec![1, 2],
+        kind: JoinKind::User,
+    };
+    let requests = [
+        PeerRequest::Handshake(HandshakeRequest::default()),
+        PeerRequest::NodeHeartbeat(Box::default()),
+        PeerRequest::FindDir {
+            origin: ORIGIN,
+            dir: Inode(3),
+        },
+        PeerRequest::Join(join.clone()),
     ];
-    client_responses.iter().map(codec::encode).collect()
+    let responses = [
+        PeerResponse::Handshake(HandshakeResponse::default()),
+        PeerResponse::View(Some(Box::new(sample_view()))),
+        PeerResponse::FoundDir(SearchStep {
+            found: Some(path("/d")),
+            splits: vec![GroupId(2)],
+        }),
+    ];
+    let requests = requests.iter().map(codec::encode);
+    let messages = requests.chain(responses.iter().map(codec::encode));
+    messages.chain([codec::encode(&join)]).collect()
 }
 
 pub(crate) fn shard_requests() -> Vec<Vec<u8>> {
@@ -441,14 +448,14 @@ pub(crate) fn shard_requests() -> Vec<Vec<u8>> {
 /// Returns Raft messages as literal bytes, because their types are private to `raft`.
 pub(crate) fn raft_messages() -> Vec<Vec<u8>> {
     let append: &[u8] = &[
-        1, 9, 1, 3, 0, 2, 1, 1, 1, 2, 1, 4, 1, 2, 1, 5, 4, 1, 1, 1, b'x', 1, 2, 1, 4,
+        2, 9, 1, 3, 0, 2, 1, 1, 1, 2, 1, 4, 1, 2, 1, 5, 4, 2, 1, 1, b'x', 1, 2, 1, 4,
     ];
-    let vote: &[u8] = &[1, 9, 1, 3, 1, 2, 1, 0, 1, 2, 1, 4, 0];
+    let vote: &[u8] = &[2, 9, 1, 3, 1, 2, 1, 0, 1, 2, 1, 4, 0];
     let members: &[u8] = &[
-        1, 0, 1, 3, 2, 7, 2, 2, 1, 2, 2, 1, 3, 3, 1, 11, 2, 12, 3, 13,
+        2, 0, 1, 3, 2, 7, 2, 2, 1, 2, 2, 1, 3, 3, 1, 11, 2, 12, 3, 13,
     ];
-    let entry: &[u8] = &[1, 2, 2, 2, 1, 2, 2, 1, 3, 3, 1, 11, 2, 12, 3, 13];
-    [append, vote, members, entry, &[1, 3, 2, 1], &[1, 0, 0]]
+    let entry: &[u8] = &[2, 2, 2, 2, 1, 2, 2, 1, 3, 3, 1, 11, 2, 12, 3, 13];
+    [append, vote, members, entry, &[2, 3, 2, 1], &[2, 0, 0]]
         .map(<[u8]>::to_vec)
         .into()
 }

@@ -12,7 +12,7 @@ use std::os::unix::fs::{MetadataExt, fchown};
 use std::path::{Path, PathBuf};
 use zeroize::Zeroizing;
 
-/// Format version of every file that this crate writes.
+/// Format version of the files that hold credentials. `DIR/node` has that of the data directory.
 pub(crate) const FORMAT: i64 = 1;
 /// Size limit for reads, far above the size of any file that this crate writes.
 const FILE_BYTES_MAX: u64 = 256 * 1024;
@@ -148,24 +148,44 @@ pub(crate) fn to_text<T: Serialize>(value: &T) -> Zeroizing<String> {
     Zeroizing::new(text)
 }
 
-/// Checks the format number and parses a TOML value. `what` describes the file in errors, for
-/// example `the data directory`.
-pub(crate) fn from_text<T: DeserializeOwned>(path: &Path, what: &str, text: &str) -> Result<T> {
+/// Returns the format number of a TOML file.
+pub(crate) fn format_of(path: &Path, text: &str) -> Result<i64> {
+    let format = parse_table(path, text)?
+        .get("format")
+        .and_then(toml::Value::as_integer);
+    format.ok_or_else(|| malformed(path, "it has no format number"))
+}
+
+fn parse_table(path: &Path, text: &str) -> Result<toml::Table> {
     // Drop the parser's message: it quotes the line, which may contain a key.
-    let table: toml::Table = toml::from_str(text).map_err(|_| malformed(path, "not TOML"))?;
-    match table.get("format").and_then(toml::Value::as_integer) {
-        None => return Err(malformed(path, "it has no format number")),
-        Some(FORMAT) => {}
-        Some(newer) if newer > FORMAT => {
+    toml::from_str(text).map_err(|_| malformed(path, "not TOML"))
+}
+
+/// Parses a TOML value of the format [`FORMAT`]. `what` describes the file in errors, for example
+/// `the identity`.
+pub(crate) fn from_text<T: DeserializeOwned>(path: &Path, what: &str, text: &str) -> Result<T> {
+    from_text_in(FORMAT, path, what, text)
+}
+
+/// Like [`from_text`], for a file that must have the given format number.
+pub(crate) fn from_text_in<T: DeserializeOwned>(
+    format: i64,
+    path: &Path,
+    what: &str,
+    text: &str,
+) -> Result<T> {
+    match format_of(path, text)? {
+        same if same == format => {}
+        newer if newer > format => {
             return Err(Error::failed(format!(
-                "{what} was written by a newer dfs (format {newer}, this build reads {FORMAT})"
+                "{what} was written by a newer dfs (format {newer}, this build reads {format})"
             ))
             .at(path.display())
             .hint("use the newer dfs"));
         }
-        Some(other) => return Err(malformed(path, &format!("unknown format {other}"))),
+        other => return Err(malformed(path, &format!("unknown format {other}"))),
     }
-    toml::Value::Table(table)
+    toml::Value::Table(parse_table(path, text)?)
         .try_into()
         .map_err(|e: toml::de::Error| malformed(path, e.message()))
 }

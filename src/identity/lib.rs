@@ -16,7 +16,8 @@
 //! ([`Subject`](dfs_core::types::Subject)) and the organisation is the cluster id. All keys are
 //! Ed25519, so handshakes have a fixed size and a key can be made from any 32 random bytes.
 //!
-//! All files are TOML with `format = 1`, have mode 0600, and are replaced by fsync and rename:
+//! All files are TOML, have mode 0600, and are replaced by fsync and rename. `DIR/node` has
+//! `format = 2`, which stands for the whole data directory; the others have `format = 1`.
 //!
 //! | file | contents | type |
 //! |---|---|---|

@@ -2,7 +2,8 @@
 //! startup, after locking the directory and before opening any store.
 
 use crate::files::{
-    CredentialsText, FORMAT, from_text, malformed, read_text, sync_dir, to_text, write_private,
+    CredentialsText, FORMAT, format_of, from_text, from_text_in, malformed, read_text, sync_dir,
+    to_text, write_private,
 };
 use crate::kek::{FILE as KEK, KeyEncryptionKey};
 use dfs_core::error::{Error, Result};
@@ -11,9 +12,12 @@ use serde::{Deserialize, Serialize};
 use std::os::unix::fs::DirBuilderExt;
 use std::path::Path;
 
+/// The format of everything in a data directory, as recorded in `DIR/node`.
+const DIR_FORMAT: i64 = 2;
+
 const META: &str = "node";
 const CREDENTIALS: &str = "node.dfs";
-const DESCRIPTION: &str = "data directory";
+const DESCRIPTION: &str = "the data directory";
 /// Files that an interrupted first start may have left before `DIR/node` was written.
 const BEFORE_META: [&str; 5] = [CREDENTIALS, KEK, "lock", "admin.dfs", "first-start"];
 
@@ -80,6 +84,32 @@ pub fn prepare_dir(dir: &Path) -> Result<()> {
     sync_dir(crate::files::parent_of(dir))
 }
 
+impl NodeMeta {
+    /// Reads `DIR/node` and nothing else, so it needs no lock and changes nothing. Returns `None`
+    /// if there is no such file.
+    ///
+    /// # Errors
+    /// `failed` if the directory has another format, `corrupt` if the file is malformed.
+    pub fn load(dir: &Path) -> Result<Option<NodeMeta>> {
+        let path = dir.join(META);
+        let Some(text) = read_text(&path)? else {
+            return Ok(None);
+        };
+        if format_of(&path, &text)? == 1 {
+            return Err(format_1_error(dir));
+        }
+        let meta: MetaText = from_text_in(DIR_FORMAT, &path, DESCRIPTION, &text)?;
+        let cluster = ClusterId::parse(&meta.cluster)
+            .ok_or_else(|| malformed(&path, "`cluster` is not a cluster id"))?;
+        Ok(Some(NodeMeta {
+            cluster,
+            node: NodeId(meta.node),
+            zone: meta.zone,
+            rack: meta.rack,
+        }))
+    }
+}
+
 impl NodeFiles {
     /// Durably writes the files of a new node, replacing leftovers of an interrupted first start.
     ///
@@ -124,7 +154,7 @@ impl NodeFiles {
     /// Replaces `DIR/node`, for example after a change of zone or rack.
     pub fn write_meta(&self, dir: &Path) -> Result<()> {
         let text = to_text(&MetaText {
-            format: FORMAT,
+            format: DIR_FORMAT,
             cluster: self.meta.cluster.to_string(),
             node: self.meta.node.0,
             zone: self.meta.zone.clone(),
@@ -136,25 +166,14 @@ impl NodeFiles {
     /// Reads a node's files. Returns `None` if the directory does not belong to a node yet.
     ///
     /// # Errors
-    /// `failed` for a newer format, `corrupt` if a file is malformed or a required file is missing.
+    /// `failed` for another format, `corrupt` if a file is malformed or a required file is missing.
     pub fn load(dir: &Path) -> Result<Option<NodeFiles>> {
-        let path = dir.join(META);
-        let Some(text) = read_text(&path)? else {
+        let Some(meta) = NodeMeta::load(dir)? else {
             return ensure_uninitialized(dir);
-        };
-        let what = format!("the {DESCRIPTION}");
-        let meta: MetaText = from_text(&path, &what, &text)?;
-        let cluster = ClusterId::parse(&meta.cluster)
-            .ok_or_else(|| malformed(&path, "`cluster` is not a cluster id"))?;
-        let meta = NodeMeta {
-            cluster,
-            node: NodeId(meta.node),
-            zone: meta.zone,
-            rack: meta.rack,
         };
         let path = dir.join(CREDENTIALS);
         let text = read_text(&path)?.ok_or_else(|| missing(&path))?;
-        let node: NodeText = from_text(&path, &what, &text)?;
+        let node: NodeText = from_text(&path, DESCRIPTION, &text)?;
         let files = NodeFiles {
             meta,
             credentials: node.credentials.read(&path)?,
@@ -203,6 +222,17 @@ fn ensure_uninitialized(dir: &Path) -> Result<Option<NodeFiles>> {
         .at(dir.display())
         .hint("name an empty or a new directory with --data")),
     }
+}
+
+fn format_1_error(dir: &Path) -> Error {
+    let why = format!(
+        "the data directory has format 1 (dfs 0.14 or older), and this dfs reads only format \
+         {DIR_FORMAT}; nothing in it was changed"
+    );
+    Error::failed(why).at(dir.display()).hint(
+        "to migrate, run it with dfs 0.14 and copy the files out with `dfs get -r`, then start \
+         this dfs on an empty directory and copy them in with `dfs put -r`",
+    )
 }
 
 fn missing(path: &Path) -> Error {
@@ -306,10 +336,10 @@ mod tests {
         files(1).create(dir.path()).unwrap();
         let path = dir.path().join(META);
         let text = std::fs::read_to_string(&path).unwrap();
-        std::fs::write(&path, text.replace("format = 1", "format = 2")).unwrap();
+        std::fs::write(&path, text.replace("format = 2", "format = 3")).unwrap();
         let error = NodeFiles::load(dir.path()).unwrap_err().to_string();
         assert!(
-            error.contains("written by a newer dfs (format 2"),
+            error.contains("written by a newer dfs (format 3"),
             "{error}"
         );
         std::fs::write(&path, text.replace("node = 1", "node = 2")).unwrap();

@@ -4,7 +4,7 @@
 //! a server with a verified certificate explains why it rejects this side, and then truncated and
 //! without control characters.
 
-use dfs_core::error::{Code, Error};
+use dfs_core::error::{Code, Error, Reason};
 use quinn::{ConnectionError, ReadError, VarInt, WriteError};
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -25,6 +25,8 @@ pub(crate) mod close {
     pub(crate) const BUSY: VarInt = VarInt::from_u32(4);
     /// The admission check accepts no new connections for now; the reason says why.
     pub(crate) const UNAVAILABLE: VarInt = VarInt::from_u32(5);
+    /// The peer is a node that was removed from the cluster.
+    pub(crate) const NODE_REMOVED: VarInt = VarInt::from_u32(6);
 }
 
 /// Maximum length of a close reason, sent or shown: one sentence that fits in a packet.
@@ -84,6 +86,7 @@ pub(crate) fn from_connection_error(error: &ConnectionError, remote: SocketAddr)
                 ))
                 .hint("use a node identity for nodes and a user identity for clients"),
             },
+            close::NODE_REMOVED => Reason::NodeRemoved.into(),
             close::UNAVAILABLE => match sanitize_reason(&closed.reason) {
                 Some(why) => unavailable(&why),
                 None => unavailable("the node accepts no new connections"),
@@ -160,10 +163,15 @@ fn from_alert(alert: u64, remote: SocketAddr, side: Side) -> Error {
         (alert::NO_APPLICATION_PROTOCOL, _) => Error::unavailable(format!(
             "cannot reach {remote} (the node uses another version of the protocol)"
         ))
-        .hint("use the same version of dfs on both sides"),
-        (alert, _) if alert::CERTIFICATE_ALERTS.contains(&alert) => denied(format!(
-            "{remote} is not trusted, or does not trust this identity (the node belongs to \
-             another cluster or the identity is not of this cluster)"
+        .because(Reason::OtherProtocol)
+        .hint("use the same version of dfs on both sides; 0.14 and older cannot talk to this one"),
+        (alert, Side::Remote) if alert::CERTIFICATE_ALERTS.contains(&alert) => denied(format!(
+            "{remote} is not trusted (the node belongs to another cluster than this identity)"
+        ))
+        .because(Reason::OtherCluster)
+        .hint("check the address, or name the right identity with --identity"),
+        (alert, Side::Local) if alert::CERTIFICATE_ALERTS.contains(&alert) => denied(format!(
+            "{remote} does not trust this identity (the identity is not of this cluster)"
         ))
         .hint("check the address, or name the right identity with --identity"),
         _ => Error::unavailable(format!("cannot reach {remote} (TLS failed, alert {alert})")),

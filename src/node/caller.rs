@@ -1,39 +1,57 @@
 //! The user behind a client request, and how errors are presented to that user.
 
 use dfs_core::error::{Code, Error, Result};
-use dfs_net::{Account, Peer};
+use dfs_core::types::{Gid, Uid};
+use dfs_net::Account;
+use dfs_shard::schema::command::Principal;
 use std::sync::Arc;
 
-/// Name of the first administrator.
+/// Name of the first administrator, and of that user's group.
 pub(crate) const ADMIN: &str = "admin";
+/// The uid of the first administrator, to whom automatic splits and merges are attributed.
+pub(crate) const ADMIN_UID: Uid = Uid(0);
 
-/// The caller of a request, as identified by its certificate.
+/// The caller of a request: the user that its certificate names, with the ids that the cluster view
+/// has for that user. `Cluster::identify` builds it.
 #[derive(Clone, Debug)]
 pub(crate) struct Caller {
+    /// The user's name.
     pub user: String,
-    pub group: String,
+    pub uid: Uid,
+    /// The primary group.
+    pub gid: Gid,
+    /// The supplementary groups.
+    pub groups: Vec<Gid>,
+    /// The certificate is an administrator's.
     pub admin: bool,
+    /// The group that the certificate names. A renewal keeps it, but it confers nothing.
+    pub certificate_group: String,
     /// The user's resource account on this node; `None`: per-user limits do not apply.
     pub account: Option<Arc<Account>>,
 }
 
 impl Caller {
-    /// Returns the user behind a connection. Fails with `denied` for any other peer.
-    pub fn of(peer: &Peer, account: Option<Arc<Account>>) -> Result<Caller> {
-        match peer {
-            Peer::User {
-                name, group, admin, ..
-            } => Ok(Caller {
-                user: name.clone(),
-                group: group.clone(),
-                admin: *admin,
-                account,
-            }),
-            Peer::Node { .. } | Peer::Anonymous => Err(Error::new(
-                Code::Denied,
-                "this identity does not belong to a user",
-            )
-            .hint("use a user's identity file")),
+    /// Returns the first administrator.
+    #[cfg(test)]
+    pub fn first_admin() -> Caller {
+        Caller {
+            user: ADMIN.into(),
+            uid: ADMIN_UID,
+            gid: Gid(0),
+            groups: Vec::new(),
+            admin: true,
+            certificate_group: ADMIN.into(),
+            account: None,
+        }
+    }
+
+    /// Returns the caller as a shard's log records it.
+    pub fn principal(&self) -> Principal {
+        Principal {
+            uid: self.uid,
+            gid: self.gid,
+            groups: self.groups.clone(),
+            admin: self.admin,
         }
     }
 

@@ -3,7 +3,7 @@
 //! change.
 
 use dfs_core::error::Error;
-use dfs_core::types::{ChunkHash, DfsPath, GroupId, NodeId};
+use dfs_core::types::{ChunkHash, DfsPath, Gid, GroupId, NodeId, Uid};
 use serde::{Deserialize, Serialize};
 
 /// A request that only administrators may send.
@@ -44,6 +44,8 @@ pub enum AdminRequest {
     /// Returns the repair progress of all nodes.
     Repair,
     Users,
+    /// Creates a user, who can then be given a token.
+    AddUser(NewUser),
     /// Revokes all certificates of a user.
     RemoveUser(String),
     /// Splits a directory off into a shard of its own.
@@ -70,9 +72,22 @@ pub enum TokenRole {
     Node,
     User {
         name: String,
-        group: String,
+        /// The user's primary group from then on. `None`: an existing user keeps theirs, and a new
+        /// one gets a group of the user's name.
+        group: Option<String>,
         admin: bool,
     },
+}
+
+/// A user to be created.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct NewUser {
+    pub name: String,
+    /// `None`: the next automatic uid.
+    pub uid: Option<Uid>,
+    /// The primary group, then the supplementary ones. Groups that do not exist are created. Empty:
+    /// a group of the user's name.
+    pub groups: Vec<String>,
 }
 
 /// The response to a successful [`AdminRequest`].
@@ -92,6 +107,7 @@ pub enum AdminResponse {
     Scrub(MemberResponses<ScrubInfo>),
     Repair(MemberResponses<RepairInfo>),
     Users(Vec<UserInfo>),
+    UserAdded(UserInfo),
     /// The id of the new shard.
     SplitOff(GroupId),
     /// The move is in progress: repeat the request.
@@ -202,7 +218,12 @@ pub struct RepairInfo {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct UserInfo {
     pub name: String,
+    pub uid: Uid,
+    /// The primary group.
     pub group: String,
+    pub gid: Gid,
+    /// The supplementary groups.
+    pub groups: Vec<String>,
     pub admin: bool,
     pub certificates: u64,
     pub revoked: bool,

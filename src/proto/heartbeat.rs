@@ -1,8 +1,10 @@
-//! The node heartbeat, which every node sends to the root group's leader once a second, and its
-//! response.
+//! How nodes report on themselves: the handshake that starts each connection between two nodes,
+//! and the heartbeat that every node sends to the root group's leader once a second.
 
 use crate::admin::RepairInfo;
-use dfs_core::types::{Epoch, GroupId, LogIndex, NodeId, ReplicaId};
+use dfs_core::types::{
+    ClusterIncarnation, Epoch, Extensions, GroupId, LogIndex, NodeId, ReplicaId, ShardTime,
+};
 use serde::{Deserialize, Serialize};
 
 /// One incarnation of a node: one run of its process. A start that the root group never confirmed
@@ -16,6 +18,32 @@ pub struct Incarnation {
     /// Random value drawn at startup. Distinguishes copies of a data directory with the same start
     /// count.
     pub nonce: u64,
+}
+
+/// The first request on each connection between nodes.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct HandshakeRequest {
+    pub incarnation: Incarnation,
+    /// The cluster's incarnation in the sender's view.
+    pub cluster_incarnation: ClusterIncarnation,
+    /// The sender's HOST:PORT.
+    pub address: String,
+    /// Cluster time on the sender.
+    pub time: ShardTime,
+    pub extensions: Extensions,
+}
+
+/// The response to a [`HandshakeRequest`].
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct HandshakeResponse {
+    pub incarnation: Incarnation,
+    /// The newest incarnation of the requester that the responder knows.
+    pub requester_incarnation: Incarnation,
+    /// The cluster's incarnation in the responder's view.
+    pub cluster_incarnation: ClusterIncarnation,
+    /// Cluster time on the responder.
+    pub time: ShardTime,
+    pub extensions: Extensions,
 }
 
 /// The report that a node sends to the root group's leader once a second.
@@ -41,6 +69,9 @@ pub struct NodeHeartbeat {
     pub awaiting_repair: Vec<GroupId>,
     /// How far the node has received the group locations.
     pub location_cursor: LocationCursor,
+    /// Cluster time on this node.
+    pub time: ShardTime,
+    pub extensions: Extensions,
 }
 
 /// A node's position in the stream of group location changes that the root leader publishes.
@@ -100,6 +131,9 @@ pub struct HeartbeatResponse {
     pub groups: LocationDelta,
     /// Destroyed groups of which the node still has a replica.
     pub destroyed: Vec<GroupId>,
+    /// Cluster time on the leader, which is at least that of every heartbeat it has received.
+    pub time: ShardTime,
+    pub extensions: Extensions,
 }
 
 /// The replicas and leader of a group, as last reported to the root group's leader.

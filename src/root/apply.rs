@@ -55,8 +55,17 @@ impl RootBatch<'_> {
                 key,
                 node,
             } => self.spend_token(token, secret, key, node),
-            RootCommand::SetState { node, state } => self.set_state(node, state, None),
-            RootCommand::SetWeight { node, weight } => self.set_weight(node, weight, None),
+            RootCommand::SetState {
+                node,
+                state,
+                view_version,
+            } => self.set_state(node, state, view_version),
+            RootCommand::SetWeight {
+                node,
+                weight,
+                view_version,
+            } => self.set_weight(node, weight, view_version),
+            RootCommand::AddUser(user) => self.add_user(&user),
             RootCommand::RemoveUser(name) => self.remove_user(&name),
             RootCommand::NextReplica => {
                 let allocated = self.cluster.next_replica;
@@ -69,16 +78,7 @@ impl RootBatch<'_> {
                 members,
             } => self.open_epoch(after, base, members),
             RootCommand::CloseBefore(epoch) => self.close_before(epoch),
-            RootCommand::SetStateIfView {
-                node,
-                state,
-                view_version,
-            } => self.set_state(node, state, Some(view_version)),
-            RootCommand::SetWeightIfView {
-                node,
-                weight,
-                view_version,
-            } => self.set_weight(node, weight, Some(view_version)),
+            RootCommand::AllocateIds => Ok(self.allocate_ids().map(RootOutput::Ids)),
             RootCommand::AllocateShard { nodes } => self.allocate_shard(&nodes),
             RootCommand::RegisterShard(shard) => self.register_shard(&shard),
             RootCommand::UnmountShard(group) => self.unmount_shard(group),

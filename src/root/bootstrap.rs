@@ -2,11 +2,14 @@
 
 use crate::command::BootstrapParams;
 use crate::records::{
-    CA, CLUSTER, ClusterRecord, EPOCHS, NODES, TICKET_KEYS, TicketKey, UserRecord, encoded, key,
-    singleton_key, user_key,
+    CA, CLUSTER, ClusterRecord, EPOCHS, NODES, TICKET_KEYS, TicketKey, USER_GROUPS, UserRecord,
+    encoded, key, singleton_key, user_key,
 };
-use dfs_core::types::{Epoch, ReplicaId, ShardTime};
-use dfs_proto::{NodeInfo, RingEpoch, RingMember};
+use dfs_core::limits::AUTOMATIC_ID_MIN;
+use dfs_core::types::{
+    ClusterIncarnation, Epoch, Extensions, Gid, GroupId, Inode, ReplicaId, ShardTime, Uid,
+};
+use dfs_proto::{GroupAccount, NodeInfo, RingEpoch, RingMember, UserAccount};
 use dfs_store::Change;
 
 /// Returns the bootstrap state of a new root group.
@@ -14,37 +17,64 @@ pub fn bootstrap(params: BootstrapParams) -> Vec<Change> {
     let record = ClusterRecord {
         id: params.cluster,
         created: params.created,
+        incarnation: ClusterIncarnation(0),
         state_machine: 1,
         time: ShardTime(0),
         view: 1,
         next_node: params.node.node.next(),
         next_replica: ReplicaId(params.replicas + 1),
+        next_group: GroupId::FIRST.next(),
+        next_id: Inode::FIRST_END.0,
+        next_uid: Uid(AUTOMATIC_ID_MIN),
+        next_gid: Gid(AUTOMATIC_ID_MIN),
+        extensions: Extensions::default(),
     };
     let ticket_key = TicketKey {
         epoch: 1,
         key: params.ticket_key,
         created: ShardTime(0),
     };
-    let admin = UserRecord {
-        name: params.admin.0,
-        group: params.admin.1,
-        admin: true,
-        certificates: 1,
-        revoked: false,
-    };
+    let (admin, group) = first_administrator(&params.admin);
     let epoch = RingEpoch {
         epoch: Epoch(1),
         base: params.node.weight.max(1),
         members: vec![member(&params.node)],
+        extensions: Extensions::default(),
     };
     vec![
         (singleton_key(CLUSTER), encoded(&record)),
         (key(NODES, params.node.node.0), encoded(&params.node)),
         (key(TICKET_KEYS, ticket_key.epoch), encoded(&ticket_key)),
         (singleton_key(CA), encoded(&params.ca)),
-        (user_key(&admin.name), encoded(&admin)),
+        (user_key(&params.admin), encoded(&admin)),
+        (key(USER_GROUPS, group.gid.0.into()), encoded(&group)),
         (key(EPOCHS, epoch.epoch.0), encoded(&epoch)),
     ]
+}
+
+/// Returns the first user and group. Both have id 0, so that root's files keep their owner.
+fn first_administrator(name: &str) -> (UserRecord, GroupAccount) {
+    let group = GroupAccount {
+        name: name.to_owned(),
+        gid: Gid(0),
+        extensions: Extensions::default(),
+    };
+    let account = UserAccount {
+        name: name.to_owned(),
+        uid: Uid(0),
+        gid: group.gid,
+        groups: Vec::new(),
+        admin: true,
+        revoked: false,
+        extensions: Extensions::default(),
+    };
+    (
+        UserRecord {
+            account,
+            certificates: 1,
+        },
+        group,
+    )
 }
 
 fn member(node: &NodeInfo) -> RingMember {

@@ -2,9 +2,10 @@
 
 use crate::records::{CaRecord, Role, ShardRecord, TicketKey};
 use dfs_core::error::Error;
-use dfs_core::types::{ClusterId, Epoch, GroupId, Inode, NodeId, ReplicaId, ShardTime, WallTime};
-use dfs_proto::{Incarnation, NodeInfo, NodeState, RingMember};
+use dfs_core::types::{ClusterId, Epoch, GroupId, NodeId, ReplicaId, ShardTime, WallTime};
+use dfs_proto::{Incarnation, NewUser, NodeInfo, NodeState, RingMember, UserInfo};
 use serde::{Deserialize, Serialize};
+use std::ops::Range;
 
 /// One log entry of the root group.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -40,9 +41,22 @@ pub enum RootCommand {
         node: Option<NodeInfo>,
     },
     /// Sets a node's state.
-    SetState { node: NodeId, state: NodeState },
+    SetState {
+        node: NodeId,
+        state: NodeState,
+        /// Reject the command unless the cluster view still has this version. Two nodes may each be
+        /// safe to remove alone, but not both.
+        view_version: Option<u64>,
+    },
     /// Sets a node's weight in the ring.
-    SetWeight { node: NodeId, weight: u32 },
+    SetWeight {
+        node: NodeId,
+        weight: u32,
+        /// As in `SetState`, because a node of weight 0 stores no chunks.
+        view_version: Option<u64>,
+    },
+    /// Creates a user without a certificate. Succeeds if just such a user exists.
+    AddUser(NewUser),
     /// Revokes all certificates of a user.
     RemoveUser(String),
     /// Allocates a replica id.
@@ -55,23 +69,11 @@ pub enum RootCommand {
     },
     /// Closes all epochs before this one, once their chunks have moved.
     CloseBefore(Epoch),
-    /// Like `SetState`, but rejected if the cluster view has changed since the decision. Two nodes
-    /// may each be safe to remove alone, but not both.
-    SetStateIfView {
-        node: NodeId,
-        state: NodeState,
-        view_version: u64,
-    },
-    /// Like `SetWeight`, but rejected if the cluster view has changed since the decision, because a
-    /// node of weight 0 stores no chunks.
-    SetWeightIfView {
-        node: NodeId,
-        weight: u32,
-        view_version: u64,
-    },
-    /// Allocates the group id, replica ids and inode range for a split. Each of these nodes gets a
-    /// voting replica.
+    /// Allocates the group id, replica ids and first range of ids for a split. Each of these nodes
+    /// gets a voting replica.
     AllocateShard { nodes: Vec<NodeId> },
+    /// Allocates a further range of ids for any shard. A retry leaves one range unused.
+    AllocateIds,
     /// Records a shard and where it is mounted.
     RegisterShard(ShardRecord),
     /// Records that a shard was removed with the directory that it was mounted in. It can still be
@@ -89,8 +91,8 @@ pub enum RootOutput {
     Nothing,
     /// The id of the node that joined, now or earlier with the same key.
     Joined(NodeId),
-    /// The user may be issued a certificate.
-    User(Role),
+    /// The user who was added, or who has redeemed a token. `admin` is then the token's.
+    User(UserInfo),
     Replica(ReplicaId),
     Epoch(Epoch),
     /// The node's newest incarnation.
@@ -99,9 +101,10 @@ pub enum RootOutput {
     Shard {
         group: GroupId,
         voters: Vec<(ReplicaId, NodeId)>,
-        /// Its inode range: start (inclusive) and end (exclusive).
-        inodes: (Inode, Inode),
+        ids: Range<u64>,
     },
+    /// Numbers for inodes, pages, blobs and transactions, above all that were allocated before.
+    Ids(Range<u64>),
     Destroyed(bool),
 }
 
@@ -117,8 +120,8 @@ pub struct BootstrapParams {
     pub ca: CaRecord,
     /// The first node, without an address yet.
     pub node: NodeInfo,
-    /// The first administrator: name and group.
-    pub admin: (String, String),
+    /// The name of the first administrator, and of that user's group.
+    pub admin: String,
     /// Number of replica ids that the first groups already use.
     pub replicas: u64,
 }

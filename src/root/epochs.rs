@@ -6,7 +6,7 @@ use crate::limits::EPOCHS_OPEN_MAX;
 use crate::read::ring_epochs;
 use crate::records::{EPOCHS, encoded, key};
 use dfs_core::error::Code;
-use dfs_core::types::Epoch;
+use dfs_core::types::{Epoch, Extensions};
 use dfs_proto::{RingEpoch, RingMember};
 
 impl RootBatch<'_> {
@@ -31,6 +31,7 @@ impl RootBatch<'_> {
             epoch,
             base,
             members,
+            extensions: Extensions::default(),
         };
         self.put_and_bump_view(key(EPOCHS, epoch.0), encoded(&record));
         Ok(Ok(RootOutput::Epoch(epoch)))

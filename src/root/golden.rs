@@ -5,8 +5,13 @@ use super::*;
 use crate::records::Spent;
 use bytes::Bytes;
 use dfs_core::codec::golden;
-use dfs_core::types::{ClusterId, Epoch, NodeId, ReplicaId, ShardTime, WallTime};
-use dfs_proto::{Incarnation, NodeInfo, NodeState, RingEpoch, RingMember};
+use dfs_core::types::{
+    ClusterId, ClusterIncarnation, DfsPath, Epoch, Extensions, Gid, GroupId, NodeId, ReplicaId,
+    ShardTime, Uid, WallTime,
+};
+use dfs_proto::{
+    GroupAccount, Incarnation, NewUser, NodeInfo, NodeState, RingEpoch, RingMember, UserAccount,
+};
 
 fn info() -> NodeInfo {
     NodeInfo {
@@ -21,13 +26,14 @@ fn info() -> NodeInfo {
         version: "0.1.0".into(),
         weight: 931,
         state: NodeState::Draining,
+        extensions: Extensions::default(),
     }
 }
 
 fn role() -> Role {
     Role::User {
         name: "ann".into(),
-        group: "staff".into(),
+        group: Some("staff".into()),
         admin: true,
     }
 }
@@ -49,6 +55,40 @@ fn ticket_key() -> TicketKey {
     }
 }
 
+fn shard() -> ShardRecord {
+    ShardRecord {
+        group: GroupId(4),
+        parent: GroupId::FIRST,
+        prefix: DfsPath::parse("/a").unwrap(),
+    }
+}
+
+#[test]
+fn account_encoding_is_stable() {
+    let account = UserAccount {
+        name: "ann".into(),
+        uid: Uid(1_000),
+        gid: Gid(1 << 30),
+        groups: vec![Gid(0)],
+        admin: false,
+        revoked: true,
+        extensions: Extensions::default(),
+    };
+    golden::value(
+        "root-user",
+        &UserRecord {
+            account,
+            certificates: 2,
+        },
+    );
+    let group = GroupAccount {
+        name: "staff".into(),
+        gid: Gid(1 << 30),
+        extensions: Extensions::default(),
+    };
+    golden::value("root-user-group", &group);
+}
+
 #[test]
 fn record_encoding_is_stable() {
     golden::value(
@@ -56,11 +96,17 @@ fn record_encoding_is_stable() {
         &ClusterRecord {
             id: ClusterId([1; 16]),
             created: WallTime(1_700_000_000_000),
+            incarnation: ClusterIncarnation(3),
             state_machine: 1,
             time: ShardTime(12_345),
             view: 6,
             next_node: NodeId(4),
             next_replica: ReplicaId(9),
+            next_group: GroupId(5),
+            next_id: 1 << 40,
+            next_uid: Uid(1 << 30),
+            next_gid: Gid((1 << 30) + 1),
+            extensions: Extensions::default(),
         },
     );
     golden::value("root-node", &info());
@@ -85,22 +131,14 @@ fn record_encoding_is_stable() {
             }),
         },
     );
-    golden::value(
-        "root-user",
-        &UserRecord {
-            name: "ann".into(),
-            group: "staff".into(),
-            admin: false,
-            certificates: 2,
-            revoked: true,
-        },
-    );
+    golden::value("root-shard", &shard());
     golden::value(
         "root-epoch",
         &RingEpoch {
             epoch: Epoch(7),
             base: 931,
             members: members(),
+            extensions: Extensions::default(),
         },
     );
 }
@@ -125,11 +163,18 @@ fn command_encoding_is_stable() {
         RootCommand::SetState {
             node: NodeId(3),
             state: NodeState::Removed,
+            view_version: Some(41),
         },
         RootCommand::SetWeight {
             node: NodeId(3),
             weight: 0,
+            view_version: None,
         },
+        RootCommand::AddUser(NewUser {
+            name: "ann".into(),
+            uid: Some(Uid(1_000)),
+            groups: vec!["staff".into()],
+        }),
         RootCommand::RemoveUser("ann".into()),
         RootCommand::NextReplica,
         RootCommand::OpenEpoch {
@@ -138,16 +183,14 @@ fn command_encoding_is_stable() {
             members: members(),
         },
         RootCommand::CloseBefore(Epoch(7)),
-        RootCommand::SetStateIfView {
-            node: NodeId(3),
-            state: NodeState::Removed,
-            view_version: 41,
+        RootCommand::AllocateShard {
+            nodes: vec![NodeId(3)],
         },
-        RootCommand::SetWeightIfView {
-            node: NodeId(3),
-            weight: 0,
-            view_version: 42,
-        },
+        RootCommand::AllocateIds,
+        RootCommand::RegisterShard(shard()),
+        RootCommand::UnmountShard(GroupId(4)),
+        RootCommand::DestroyShards(vec![GroupId(4)]),
+        RootCommand::IsShardDestroyed(GroupId(4)),
     ];
     let entries = all.into_iter().map(|command| RootEntry {
         time: ShardTime(5),

@@ -12,15 +12,15 @@
 //! | 06 | users | name | [`UserRecord`] |
 //! | 07 | open ring epochs | epoch u64 | [`RingEpoch`](dfs_proto::RingEpoch) |
 //! | 08 | shards that were split off | group u64 | [`ShardRecord`] |
-//! | 09 | next ids | | [`NextIds`] |
+//! | 09 | groups of users | gid u64 | [`GroupAccount`](dfs_proto::GroupAccount) |
 //! | 0a | removed shards that can be undeleted | group u64 | group |
 //! | 0b | destroyed shards | group u64 | group |
 //!
 //! # Files
 //! `records`, `command` and `limits` define the stored types, the log entries and their bounds.
 //! `read` queries a state, and `bootstrap` builds the first one. `apply` runs each entry on a
-//! `batch`, through `nodes`, `tokens`, `epochs` or `shards`. `staged` lets several entries share
-//! one read view.
+//! `batch`, through `nodes`, `tokens`, `users`, `epochs` or `shards`. `staged` lets several entries
+//! share one read view.
 //!
 //! # Time
 //! As in a shard, time is a counter in the replicated state: each entry carries its leader's count,
@@ -38,11 +38,13 @@
 //! 3. A removed node stays removed.
 //! 4. A node start is accepted if its number is higher than all earlier ones, or if it is the
 //!    registered incarnation.
-//! 5. Group ids and inode ranges are never reused. Mount points are the authority on which shards
+//! 5. Group ids and ranges of ids are never reused. Mount points are the authority on which shards
 //!    exist and where they are mounted. The shard table here only follows them, and lacks any shard
 //!    that was not reported.
 //! 6. A destroyed shard stays destroyed. Nodes remove their replicas of it whenever they come back.
 //! 7. At least one and at most [`EPOCHS_OPEN_MAX`] ring epochs are open.
+//! 8. A user's name and uid are never given to another user, not even after the user's removal.
+//!    Files outlive their owners, and the next holder of the uid would own them.
 
 mod apply;
 mod batch;
@@ -60,19 +62,18 @@ mod staged;
 #[cfg(test)]
 mod tests;
 mod tokens;
+mod users;
 
 pub use apply::apply;
 pub use bootstrap::bootstrap;
 pub use command::{BootstrapParams, RootCommand, RootEntry, RootOutput, RootReply};
 pub use limits::{
-    EPOCHS_OPEN_MAX, NODES_MAX, SHARD_INODES, SHARDS_MAX, TICKET_KEYS_KEPT, TOKEN_MS_MAX,
-    TOKENS_MAX, USERS_MAX,
+    EPOCHS_OPEN_MAX, ID_RANGE_LEN, NODES_MAX, SHARDS_MAX, SUPPLEMENTARY_GROUPS_MAX,
+    TICKET_KEYS_KEPT, TOKEN_MS_MAX, TOKENS_MAX, USER_GROUPS_MAX, USERS_MAX,
 };
 pub use read::{
     ca, cluster, is_destroyed, node, nodes, removed_shards, ring_epochs, shards, ticket_keys,
-    token, users, view,
+    token, user, user_infos, view,
 };
-pub use records::{
-    CaRecord, ClusterRecord, NextIds, Role, ShardRecord, TicketKey, TokenRecord, UserRecord,
-};
+pub use records::{CaRecord, ClusterRecord, Role, ShardRecord, TicketKey, TokenRecord, UserRecord};
 pub use staged::StagedRecords;

@@ -12,17 +12,23 @@ pub const TOKENS_MAX: usize = 1_000;
 /// Maximum lifetime of a token, in milliseconds.
 pub const TOKEN_MS_MAX: u64 = 30 * 24 * 3_600_000;
 
-/// Maximum number of users, including removed ones.
-pub const USERS_MAX: usize = 100_000;
+/// Maximum number of users, including removed ones. One cluster view holds them all, and must fit
+/// in a frame.
+pub const USERS_MAX: usize = 20_000;
+
+/// Maximum number of groups of users: one for each user, and a quarter more.
+pub const USER_GROUPS_MAX: usize = 25_000;
+
+/// Maximum number of supplementary groups of one user. Each of the user's log entries lists them.
+pub const SUPPLEMENTARY_GROUPS_MAX: usize = 32;
 
 /// Maximum number of child shards. The heartbeats report all of them to all nodes.
 pub const SHARDS_MAX: usize = 10_000;
 
-/// Number of inodes that a shard gets when it is split off. The range is never extended, and its
-/// inodes are never reused: at 3,000 new files a second it is used up after about 265 days. The
-/// shard then rejects new entries and cross-shard transactions with `no_space`. A directory that is
-/// split off from it gets a new range, of which there are about 268 million.
-pub const SHARD_INODES: u64 = 1 << 36;
+/// Number of ids in a range that a shard gets. The shard asks for the next range when half of one
+/// is left, which at 60,000 ids a second outlasts ten hours without the root group. Two million
+/// ranges lie below 2^53, up to which JSON readers keep numbers exact.
+pub const ID_RANGE_LEN: u64 = 1 << 32;
 
 /// Maximum number of nodes that ever joined. One cluster view holds them all.
 pub const NODES_MAX: usize = 20_000;

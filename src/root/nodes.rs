@@ -4,9 +4,9 @@ use crate::batch::{CommandResult, RootBatch, reject};
 use crate::command::RootOutput;
 use crate::read::node;
 use crate::records::{NODES, encoded, key};
-use dfs_core::error::{Code, Error, Result};
+use dfs_core::error::{Code, Error, Reason, Result};
 use dfs_core::types::NodeId;
-use dfs_proto::{NodeInfo, NodeState, REMOVED};
+use dfs_proto::{NodeInfo, NodeState};
 
 impl RootBatch<'_> {
     /// Registers a node's incarnation (rules 3 and 4).
@@ -19,11 +19,7 @@ impl RootBatch<'_> {
             );
         };
         if known.state == NodeState::Removed {
-            return reject(
-                Code::Denied,
-                format!("node {} {REMOVED}", info.node),
-                "to use the machine again, join with an empty directory and a new token",
-            );
+            return Ok(Err(Reason::NodeRemoved.into()));
         }
         let same_incarnation = known.incarnation == info.incarnation;
         if known.incarnation.start >= info.incarnation.start && !same_incarnation {
@@ -79,7 +75,7 @@ impl RootBatch<'_> {
             return Ok(Ok(RootOutput::Nothing));
         }
         if info.state == NodeState::Removed {
-            let why = format!("node {id} {REMOVED}");
+            let why = format!("node {id} was removed from the cluster");
             return reject(Code::Conflict, why, "join the machine as a new node");
         }
         if let Some(rejection) = self.reject_if_view_changed(view_version) {
@@ -102,7 +98,7 @@ impl RootBatch<'_> {
             Err(rejection) => return Ok(Err(rejection)),
         };
         if info.state == NodeState::Removed {
-            let why = format!("node {id} {REMOVED}");
+            let why = format!("node {id} was removed from the cluster");
             return reject(Code::Conflict, why, "join the machine as a new node");
         }
         if info.weight == weight {

@@ -1,16 +1,17 @@
 //! Pure: read-only queries on the root group's records.
 
 use crate::records::{
-    CA, CLUSTER, CaRecord, ClusterRecord, DESTROYED_SHARDS, EPOCHS, NEXT_IDS, NODES, NextIds,
-    REMOVED_SHARDS, SHARDS, ShardRecord, TICKET_KEYS, TOKENS, TicketKey, TokenRecord, USERS,
-    UserRecord, key, singleton_key,
+    CA, CLUSTER, CaRecord, ClusterRecord, DESTROYED_SHARDS, EPOCHS, NODES, REMOVED_SHARDS, SHARDS,
+    ShardRecord, TICKET_KEYS, TOKENS, TicketKey, TokenRecord, USER_GROUPS, USERS, UserRecord, key,
+    singleton_key, user_key,
 };
 use dfs_core::codec;
 use dfs_core::error::{Error, Result};
 use dfs_core::types::{GroupId, NodeId};
-use dfs_proto::{ClusterView, NodeInfo, RingEpoch};
+use dfs_proto::{AccountTable, ClusterView, GroupAccount, NodeInfo, RingEpoch, UserInfo};
 use dfs_store::KeyspaceRead;
 use serde::de::DeserializeOwned;
+use std::sync::Arc;
 
 /// Returns the cluster record.
 pub fn cluster(view: &dyn KeyspaceRead) -> Result<ClusterRecord> {
@@ -48,9 +49,29 @@ pub(crate) fn tokens(view: &dyn KeyspaceRead) -> Result<Vec<TokenRecord>> {
     scan_table(view, TOKENS)
 }
 
+/// Returns a user's record, even if the user was removed.
+pub fn user(view: &dyn KeyspaceRead, name: &str) -> Result<Option<UserRecord>> {
+    get_record(view, &user_key(name))
+}
+
 /// Returns all users, ordered by name.
-pub fn users(view: &dyn KeyspaceRead) -> Result<Vec<UserRecord>> {
+pub(crate) fn users(view: &dyn KeyspaceRead) -> Result<Vec<UserRecord>> {
     scan_table(view, USERS)
+}
+
+/// Returns all groups of users, ordered by gid.
+pub(crate) fn user_groups(view: &dyn KeyspaceRead) -> Result<Vec<GroupAccount>> {
+    scan_table(view, USER_GROUPS)
+}
+
+/// Describes all users for an operator, ordered by name.
+pub fn user_infos(view: &dyn KeyspaceRead) -> Result<Vec<UserInfo>> {
+    let names = AccountTable {
+        users: Vec::new(),
+        groups: user_groups(view)?,
+    };
+    let users = users(view)?.into_iter();
+    Ok(users.map(|user| user.into_info(&names)).collect())
 }
 
 /// Returns the open ring epochs, oldest first.
@@ -73,33 +94,30 @@ pub fn is_destroyed(view: &dyn KeyspaceRead, shard: GroupId) -> Result<bool> {
     Ok(view.get(&key(DESTROYED_SHARDS, shard.0))?.is_some())
 }
 
-/// Returns the ids that the next new shard gets.
-pub(crate) fn next_ids(view: &dyn KeyspaceRead) -> Result<NextIds> {
-    Ok(get_record(view, &singleton_key(NEXT_IDS))?.unwrap_or_default())
-}
-
 /// Builds the cluster view: everything that all nodes must know.
 pub fn view(view: &dyn KeyspaceRead) -> Result<ClusterView> {
     let cluster = cluster(view)?;
     let keys = ticket_keys(view)?;
-    let revoked = users(view)?.into_iter().filter(|user| user.revoked);
+    let accounts = AccountTable {
+        users: users(view)?.into_iter().map(|user| user.account).collect(),
+        groups: user_groups(view)?,
+    };
     Ok(ClusterView {
         version: cluster.view,
         cluster: cluster.id,
+        incarnation: cluster.incarnation,
         nodes: nodes(view)?,
         epochs: ring_epochs(view)?,
         ticket_keys: keys.into_iter().map(|key| (key.epoch, key.key)).collect(),
-        revoked_users: revoked.map(|user| user.name).collect(),
+        accounts: Arc::new(accounts),
         ca: ca(view)?.certificate,
         time: cluster.time,
+        extensions: cluster.extensions,
     })
 }
 
 /// Reads and decodes one record.
-pub(crate) fn get_record<T: DeserializeOwned>(
-    view: &dyn KeyspaceRead,
-    key: &[u8],
-) -> Result<Option<T>> {
+fn get_record<T: DeserializeOwned>(view: &dyn KeyspaceRead, key: &[u8]) -> Result<Option<T>> {
     view.get(key)?
         .map(|bytes| codec::decode(&bytes))
         .transpose()

@@ -2,7 +2,11 @@
 
 use bytes::Bytes;
 use dfs_core::codec;
-use dfs_core::types::{ClusterId, DfsPath, GroupId, Inode, NodeId, ReplicaId, ShardTime, WallTime};
+use dfs_core::types::{
+    ClusterId, ClusterIncarnation, DfsPath, Extensions, Gid, GroupId, NodeId, ReplicaId, ShardTime,
+    Uid, WallTime,
+};
+use dfs_proto::{AccountTable, UserAccount, UserInfo};
 use serde::{Deserialize, Serialize};
 
 // The table bytes. The crate's documentation describes each table.
@@ -14,7 +18,7 @@ pub(crate) const TOKENS: u8 = 5;
 pub(crate) const USERS: u8 = 6;
 pub(crate) const EPOCHS: u8 = 7;
 pub(crate) const SHARDS: u8 = 8;
-pub(crate) const NEXT_IDS: u8 = 9;
+pub(crate) const USER_GROUPS: u8 = 9;
 pub(crate) const REMOVED_SHARDS: u8 = 10;
 pub(crate) const DESTROYED_SHARDS: u8 = 11;
 
@@ -23,6 +27,7 @@ pub(crate) const DESTROYED_SHARDS: u8 = 11;
 pub struct ClusterRecord {
     pub id: ClusterId,
     pub created: WallTime,
+    pub incarnation: ClusterIncarnation,
     /// State machine version of the root group, which limits what `apply` may do.
     pub state_machine: u32,
     /// The root group's time.
@@ -33,6 +38,16 @@ pub struct ClusterRecord {
     pub next_node: NodeId,
     /// Id of the next replica of any group.
     pub next_replica: ReplicaId,
+    /// Id of the next shard.
+    pub next_group: GroupId,
+    /// Start of the next range of ids that a shard gets.
+    pub next_id: u64,
+    /// The next automatic uid is the first free one from here on.
+    pub next_uid: Uid,
+    /// The gid of the next group of users.
+    pub next_gid: Gid,
+    /// Passed on to all nodes in the cluster view.
+    pub extensions: Extensions,
 }
 
 /// A shard that was split off another shard, or is about to be.
@@ -42,22 +57,6 @@ pub struct ShardRecord {
     /// The shard that holds its mount point.
     pub parent: GroupId,
     pub prefix: DfsPath,
-}
-
-/// The ids that the next new shard gets.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct NextIds {
-    pub next_group: GroupId,
-    pub next_inode: Inode,
-}
-
-impl Default for NextIds {
-    fn default() -> NextIds {
-        NextIds {
-            next_group: GroupId::FIRST.next(),
-            next_inode: Inode::FIRST_END,
-        }
-    }
 }
 
 /// The CA's public certificate and its encrypted private key.
@@ -92,7 +91,8 @@ pub enum Role {
     Node,
     User {
         name: String,
-        group: String,
+        /// See [`TokenRole`](dfs_proto::TokenRole).
+        group: Option<String>,
         admin: bool,
     },
 }
@@ -117,16 +117,34 @@ pub struct Spent {
     pub node: Option<NodeId>,
 }
 
-/// An admitted user.
+/// A user, present or removed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct UserRecord {
-    pub name: String,
-    pub group: String,
-    pub admin: bool,
+    /// The part that is in the cluster view.
+    pub account: UserAccount,
     /// Number of certificates issued.
     pub certificates: u64,
-    /// All of the user's certificates are revoked.
-    pub revoked: bool,
+}
+
+impl UserRecord {
+    /// Describes the user, with the group names from `names`.
+    pub(crate) fn into_info(self, names: &AccountTable) -> UserInfo {
+        let user = self.account;
+        UserInfo {
+            name: user.name,
+            uid: user.uid,
+            group: names.group_name(user.gid),
+            gid: user.gid,
+            groups: user
+                .groups
+                .iter()
+                .map(|gid| names.group_name(*gid))
+                .collect(),
+            admin: user.admin,
+            certificates: self.certificates,
+            revoked: user.revoked,
+        }
+    }
 }
 
 /// Returns the key of a row in a table that is keyed by a number.

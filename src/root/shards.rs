@@ -3,23 +3,20 @@
 
 use crate::batch::{CommandResult, RootBatch, reject};
 use crate::command::RootOutput;
-use crate::limits::{SHARD_INODES, SHARDS_MAX};
+use crate::limits::{ID_RANGE_LEN, SHARDS_MAX};
 use crate::read;
-use crate::records::{
-    DESTROYED_SHARDS, NEXT_IDS, NextIds, REMOVED_SHARDS, SHARDS, ShardRecord, encoded, key,
-    singleton_key,
-};
-use dfs_core::error::Code;
-use dfs_core::types::{GroupId, Inode, NodeId, ReplicaId};
+use crate::records::{DESTROYED_SHARDS, REMOVED_SHARDS, SHARDS, ShardRecord, encoded, key};
+use dfs_core::error::{Code, Error, Result};
+use dfs_core::types::{GroupId, NodeId, ReplicaId};
+use std::ops::Range;
 
 impl RootBatch<'_> {
-    /// Allocates the group id, replica ids and inode range of a new shard (rule 5).
+    /// Allocates the group id, replica ids and first range of ids of a new shard (rule 5).
     pub fn allocate_shard(&mut self, nodes: &[NodeId]) -> CommandResult {
         if read::shards(self.view)?.len() >= SHARDS_MAX {
             let why = format!("there are {SHARDS_MAX} shards already");
             return reject(Code::Failed, why, "use fewer, larger shards");
         }
-        let ids = read::next_ids(self.view)?;
         let voters: Vec<(ReplicaId, NodeId)> = nodes
             .iter()
             .map(|node| {
@@ -28,18 +25,19 @@ impl RootBatch<'_> {
                 (replica, *node)
             })
             .collect();
-        let (group, first) = (ids.next_group, ids.next_inode);
-        let end = Inode(first.0 + SHARD_INODES);
-        let next = NextIds {
-            next_group: group.next(),
-            next_inode: end,
-        };
-        self.put(singleton_key(NEXT_IDS), encoded(&next));
-        Ok(Ok(RootOutput::Shard {
-            group,
-            voters,
-            inodes: (first, end),
-        }))
+        let group = self.cluster.next_group;
+        self.cluster.next_group = group.next();
+        let ids = self.allocate_ids();
+        Ok(ids.map(|ids| RootOutput::Shard { group, voters, ids }))
+    }
+
+    /// Allocates a range of ids (rule 5). The error is a rejection.
+    pub fn allocate_ids(&mut self) -> Result<Range<u64>> {
+        let start = self.cluster.next_id;
+        let end = start.checked_add(ID_RANGE_LEN);
+        let end = end.ok_or_else(|| Error::new(Code::NoSpace, "all inode numbers are used up"))?;
+        self.cluster.next_id = end;
+        Ok(start..end)
     }
 
     /// Records where a shard is mounted, unless it is destroyed (rule 6).

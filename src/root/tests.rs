@@ -4,11 +4,13 @@ use super::*;
 use crate::records::{Spent, TOKENS, encoded, key};
 use bytes::Bytes;
 use dfs_core::codec;
-use dfs_core::error::{Code, Result};
+use dfs_core::error::{Code, Reason, Result};
+use dfs_core::limits::AUTOMATIC_ID_MIN;
 use dfs_core::types::{
-    ClusterId, DfsPath, Epoch, GroupId, Inode, NodeId, ReplicaId, ShardTime, WallTime,
+    ClusterId, DfsPath, Epoch, Extensions, Gid, GroupId, Inode, NodeId, ReplicaId, ShardTime, Uid,
+    WallTime,
 };
-use dfs_proto::{Incarnation, NodeInfo, NodeState};
+use dfs_proto::{Incarnation, NewUser, NodeInfo, NodeState, UserInfo};
 use dfs_store::{Change, KeyspaceRead, VisitRecord};
 use std::collections::BTreeMap;
 
@@ -27,7 +29,7 @@ impl Records {
                 encrypted: Bytes::from_static(b"sealed"),
             },
             node: info(1, 0),
-            admin: ("admin".into(), "admin".into()),
+            admin: "admin".into(),
             replicas: 1,
         }));
         records
@@ -52,6 +54,13 @@ impl Records {
 
     fn apply_now(&mut self, command: RootCommand) -> RootReply {
         self.apply_at(0, command)
+    }
+
+    fn user_after(&mut self, command: RootCommand) -> UserInfo {
+        match self.apply_now(command) {
+            Ok(RootOutput::User(user)) => user,
+            other => panic!("{other:?}"),
+        }
     }
 
     fn version(&self) -> u64 {
@@ -87,6 +96,7 @@ fn info(node: u64, start: u64) -> NodeInfo {
         version: "0".into(),
         weight: 1,
         state: NodeState::Member,
+        extensions: Extensions::default(),
     }
 }
 
@@ -111,7 +121,7 @@ fn spend(id: u64, key: u8, node: Option<NodeInfo>) -> RootCommand {
 fn ann(admin: bool) -> Role {
     Role::User {
         name: "ann".into(),
-        group: "staff".into(),
+        group: Some("staff".into()),
         admin,
     }
 }
@@ -190,11 +200,13 @@ fn node_token_admits_no_user_and_user_token_no_node() {
     records.apply_now(token(2, ann(false))).unwrap();
     assert!(records.apply_now(spend(1, 1, None)).is_err());
     assert!(records.apply_now(spend(2, 1, Some(info(0, 0)))).is_err());
+    let ann = records.user_after(spend(2, 1, None));
     assert_eq!(
-        records.apply_now(spend(2, 1, None)),
-        Ok(RootOutput::User(ann(false)))
+        (&*ann.name, &*ann.group, ann.admin),
+        ("ann", "staff", false)
     );
-    assert_eq!(users(&records).unwrap().len(), 2);
+    assert_eq!(records.user_after(spend(2, 1, None)), ann, "a retry");
+    assert_eq!(user_infos(&records).unwrap().len(), 2);
 }
 
 /// Adds `TOKENS_MAX` tokens with ids from `first` on, which expire in the order of their ids.
@@ -215,26 +227,11 @@ fn fill(records: &mut Records, first: u64, spent: bool) {
     }
 }
 
-/// A user who logs in with a new token each time must not exhaust the limit for others. While any
-/// node runs an older release, which counts all tokens, the other nodes do the same.
+/// A user who logs in with a new token each time must not exhaust the limit for others.
 #[test]
-fn spent_tokens_do_not_count_once_all_nodes_are_upgraded() {
+fn spent_tokens_do_not_count_toward_the_limit() {
     let mut records = Records::bootstrapped();
     fill(&mut records, 100, true);
-    for (start, older) in [(1, "0.10.9"), (2, "0"), (3, "0.x.1")] {
-        let info = NodeInfo {
-            version: older.into(),
-            ..info(1, start)
-        };
-        records.apply_now(RootCommand::NodeStarted(info)).unwrap();
-        let rejected = records.apply_now(token(5, ann(false))).unwrap_err();
-        assert!(rejected.message.contains("1000 tokens"), "{rejected}");
-    }
-    let newer = NodeInfo {
-        version: "0.11.0".into(),
-        ..info(1, 4)
-    };
-    records.apply_now(RootCommand::NodeStarted(newer)).unwrap();
     records.apply_now(token(5, ann(false))).unwrap();
     let is_there = |records: &Records, id| crate::read::token(records, id).unwrap().is_some();
     assert!(
@@ -259,13 +256,14 @@ fn a_removed_node_stays_removed() {
     let set = |state| RootCommand::SetState {
         node: NodeId(2),
         state,
+        view_version: None,
     };
     records.apply_now(set(NodeState::Draining)).unwrap();
     records.apply_now(set(NodeState::Member)).unwrap();
     records.apply_now(set(NodeState::Removed)).unwrap();
     assert!(records.apply_now(set(NodeState::Member)).is_err());
     let back = records.apply_now(RootCommand::NodeStarted(info(2, 7)));
-    assert!(back.unwrap_err().message.contains("removed"));
+    assert!(back.unwrap_err().is(Reason::NodeRemoved));
 }
 
 #[test]
@@ -276,10 +274,10 @@ fn second_change_decided_on_the_same_view_is_rejected() {
         records.apply_now(spend(node, 1, Some(info(0, 0)))).unwrap();
     }
     let view_version = records.version();
-    let remove = |node, view_version| RootCommand::SetStateIfView {
+    let remove = |node, view_version| RootCommand::SetState {
         node: NodeId(node),
         state: NodeState::Removed,
-        view_version,
+        view_version: Some(view_version),
     };
     records.apply_now(remove(2, view_version)).unwrap();
     let second = records.apply_now(remove(3, view_version)).unwrap_err();
@@ -288,10 +286,10 @@ fn second_change_decided_on_the_same_view_is_rejected() {
     // A retry after a lost reply succeeds.
     records.apply_now(remove(2, view_version)).unwrap();
     let view_version = records.version();
-    let set_weight = |node, view_version| RootCommand::SetWeightIfView {
+    let set_weight = |node, view_version| RootCommand::SetWeight {
         node: NodeId(node),
         weight: 0,
-        view_version,
+        view_version: Some(view_version),
     };
     records.apply_now(set_weight(1, view_version)).unwrap();
     let second = records.apply_now(set_weight(3, view_version)).unwrap_err();
@@ -315,7 +313,7 @@ fn last_administrator_cannot_be_removed_and_removed_users_are_revoked() {
     records.apply_now(token(2, ann(true))).unwrap();
     records.apply_now(spend(2, 1, None)).unwrap();
     records.apply_now(remove("admin")).unwrap();
-    assert_eq!(view(&records).unwrap().revoked_users, ["admin"]);
+    assert!(view(&records).unwrap().accounts.is_revoked("admin"));
     assert!(records.apply_now(remove("ann")).is_err());
     assert_eq!(
         records.apply_now(remove("bob")).unwrap_err().code,
@@ -330,9 +328,97 @@ fn administrator_stays_one_after_getting_a_non_admin_certificate() {
         records.apply_now(token(id, ann(admin))).unwrap();
         records.apply_now(spend(id, id as u8, None)).unwrap();
     }
-    let users = crate::read::users(&records).unwrap();
+    let users = user_infos(&records).unwrap();
     let ann = users.iter().find(|user| user.name == "ann").unwrap();
     assert_eq!((ann.admin, ann.certificates), (true, 2));
+}
+
+fn add(name: &str, uid: Option<u32>, groups: &[&str]) -> RootCommand {
+    RootCommand::AddUser(NewUser {
+        name: name.into(),
+        uid: uid.map(Uid),
+        groups: groups.iter().map(|group| (*group).to_owned()).collect(),
+    })
+}
+
+#[test]
+fn a_uid_is_never_given_to_another_user() {
+    let mut records = Records::bootstrapped();
+    let admin = &user_infos(&records).unwrap()[0];
+    assert_eq!((admin.uid, admin.gid), (Uid(0), Gid(0)));
+    let first = AUTOMATIC_ID_MIN;
+    assert_eq!(records.user_after(add("a", None, &[])).uid, Uid(first));
+    records.user_after(add("b", Some(first + 1), &[]));
+    for name in ["a", "b"] {
+        records
+            .apply_now(RootCommand::RemoveUser(name.into()))
+            .unwrap();
+    }
+    assert_eq!(records.user_after(add("c", None, &[])).uid, Uid(first + 2));
+    let before = view(&records).unwrap();
+    for (rejected, code) in [
+        (add("d", Some(0), &["new"]), Code::Exists),
+        (add("d", Some(first), &[]), Code::Exists),
+        (add("d", Some(u32::MAX), &[]), Code::Usage),
+        (
+            add("d", None, &["g"; SUPPLEMENTARY_GROUPS_MAX + 2]),
+            Code::Usage,
+        ),
+        (add("a", None, &[]), Code::Denied),
+        (add("c", Some(7), &[]), Code::Exists),
+        (add("c", None, &["new"]), Code::Exists),
+    ] {
+        assert_eq!(records.apply_now(rejected).unwrap_err().code, code);
+    }
+    assert_eq!(view(&records).unwrap(), before);
+}
+
+#[test]
+fn an_added_user_keeps_the_ids_at_login_and_groups_are_shared() {
+    let mut records = Records::bootstrapped();
+    let add_ann = || add("ann", Some(1_000), &["staff", "dev", "staff"]);
+    let added = records.user_after(add_ann());
+    assert_eq!(
+        (added.gid, &added.groups[..]),
+        (Gid(AUTOMATIC_ID_MIN), &["dev".to_owned()][..])
+    );
+    let version = records.version();
+    assert_eq!(records.user_after(add_ann()), added, "a retry");
+    let role = Role::User {
+        name: "ann".into(),
+        group: None,
+        admin: false,
+    };
+    records.apply_now(token(1, role)).unwrap();
+    let logged_in = records.user_after(spend(1, 1, None));
+    assert_eq!(
+        logged_in,
+        UserInfo {
+            certificates: 1,
+            ..added
+        }
+    );
+    assert_eq!(records.version(), version, "nodes need not fetch the view");
+    let bob = records.user_after(add("bob", None, &["dev"]));
+    assert!(records.version() > version);
+    let accounts = view(&records).unwrap().accounts;
+    assert_eq!(accounts.user("ann").unwrap().groups, [bob.gid]);
+}
+
+#[test]
+fn the_view_with_the_most_accounts_leaves_a_third_of_a_frame_for_the_nodes() {
+    let name = "n".repeat(dfs_core::limits::USER_NAME_BYTES_MAX);
+    let mut accounts = (*view(&Records::bootstrapped()).unwrap().accounts).clone();
+    let (user, group) = (&mut accounts.users[0], &mut accounts.groups[0]);
+    (user.name, group.name) = (name.clone(), name);
+    (user.uid, user.gid, group.gid) = (Uid(u32::MAX), Gid(u32::MAX), Gid(u32::MAX));
+    user.groups = vec![group.gid; SUPPLEMENTARY_GROUPS_MAX];
+    let bytes =
+        USERS_MAX * codec::encode(user).len() + USER_GROUPS_MAX * codec::encode(group).len();
+    assert!(
+        bytes <= dfs_core::limits::FRAME_BYTES_MAX / 3 * 2,
+        "{bytes}"
+    );
 }
 
 #[test]
@@ -427,27 +513,27 @@ fn staged_commands_see_each_other() {
 
 #[test]
 fn an_unknown_command_stops_the_replica() {
-    assert!(apply(&Records::bootstrapped(), &[1, 0, 99]).is_err());
+    assert!(apply(&Records::bootstrapped(), &[codec::encode(&())[0], 0, 99]).is_err());
 }
 
 #[test]
 fn new_shard_gets_ids_that_were_never_used() {
     let mut records = Records::bootstrapped();
     let (mut groups, mut replicas) = (Vec::new(), Vec::new());
-    let mut end = Inode::FIRST_END;
+    let mut end = Inode::FIRST_END.0;
     for _ in 0..3 {
         let nodes = vec![NodeId(1), NodeId(2)];
         let done = records.apply_now(RootCommand::AllocateShard { nodes });
-        let Ok(RootOutput::Shard {
-            group,
-            voters,
-            inodes,
-        }) = done
-        else {
+        let Ok(RootOutput::Shard { group, voters, ids }) = done else {
             panic!("{done:?}");
         };
-        assert!(inodes.0 >= end && inodes.0 < inodes.1);
-        end = inodes.1;
+        let Ok(RootOutput::Ids(more)) = records.apply_now(RootCommand::AllocateIds) else {
+            panic!("no ids");
+        };
+        for range in [ids, more] {
+            assert!(range.start >= end && !range.is_empty());
+            end = range.end;
+        }
         replicas.extend(voters.iter().map(|(replica, _)| *replica));
         groups.push(group.0);
     }

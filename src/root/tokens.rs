@@ -1,18 +1,14 @@
-//! Pure: applies the root group's commands about credentials: join tokens, users and ticket keys.
+//! Pure: applies the root group's commands about credentials: join tokens and ticket keys.
 
 use crate::batch::{CommandResult, RootBatch, reject};
 use crate::command::RootOutput;
-use crate::limits::{NODES_MAX, TICKET_KEYS_KEPT, TOKEN_MS_MAX, TOKENS_MAX, USERS_MAX};
-use crate::read::{self, get_record, ticket_keys, tokens};
+use crate::limits::{NODES_MAX, TICKET_KEYS_KEPT, TOKEN_MS_MAX, TOKENS_MAX};
+use crate::read::{self, ticket_keys, tokens};
 use crate::records::{
-    NODES, Role, Spent, TICKET_KEYS, TOKENS, TicketKey, TokenRecord, UserRecord, encoded, key,
-    user_key,
+    NODES, Role, Spent, TICKET_KEYS, TOKENS, TicketKey, TokenRecord, encoded, key,
 };
-use dfs_core::error::{Code, Error, Result};
+use dfs_core::error::{Code, Error};
 use dfs_proto::{NodeInfo, NodeState};
-
-/// First release (major, minor) in which spent tokens do not count toward `TOKENS_MAX`.
-const SPENT_TOKENS_EXEMPT_SINCE: (u32, u32) = (0, 11);
 
 impl RootBatch<'_> {
     /// Adds the next ticket key and drops the oldest one.
@@ -44,7 +40,7 @@ impl RootBatch<'_> {
             self.put(key(TOKENS, old.id), None);
             counted -= 1;
         }
-        if counted >= TOKENS_MAX && self.all_nodes_at_least(SPENT_TOKENS_EXEMPT_SINCE)? {
+        if counted >= TOKENS_MAX {
             let is_spent = |token: &&TokenRecord| token.expires > now && token.spent.is_some();
             let mut spent: Vec<&TokenRecord> = known.iter().filter(is_spent).collect();
             counted -= spent.len();
@@ -85,15 +81,6 @@ impl RootBatch<'_> {
         Ok(Ok(RootOutput::Nothing))
     }
 
-    /// Returns whether the records show that every node last started with release `least` or later.
-    /// Only this may switch the behaviour of `apply`; otherwise replicas of different versions
-    /// would diverge.
-    fn all_nodes_at_least(&self, least: (u32, u32)) -> Result<bool> {
-        let nodes = read::nodes(self.view)?.into_iter();
-        let mut members = nodes.filter(|node| node.state != NodeState::Removed);
-        Ok(members.all(|node| parse_release(&node.version) >= Some(least)))
-    }
-
     /// Spends a token (rule 2 in the crate documentation). A wrong secret and an unknown token get
     /// the same rejection.
     pub(crate) fn spend_token(
@@ -116,34 +103,17 @@ impl RootBatch<'_> {
             if spent.key != key_hash {
                 return reject(Code::Denied, "the token was used already", new_token_hint);
             }
-            return Ok(Ok(match spent.node {
-                Some(node) => RootOutput::Joined(node),
-                None => RootOutput::User(token.role),
-            }));
+            return match (spent.node, &token.role) {
+                (Some(node), _) => Ok(Ok(RootOutput::Joined(node))),
+                (None, Role::User { name, admin, .. }) => self.readmit_user(name, *admin),
+                (None, Role::Node) => Err(Error::corrupt("a spent node token names no node")),
+            };
         }
-        let output = match (&token.role, info) {
-            (Role::Node, Some(info)) => {
-                if read::nodes(self.view)?.len() >= NODES_MAX {
-                    return reject(
-                        Code::Failed,
-                        "the cluster is full",
-                        "removed nodes count too, because node ids are never reused",
-                    );
-                }
-                let node = self.cluster.next_node;
-                self.cluster.next_node = node.next();
-                let info = NodeInfo {
-                    node,
-                    state: NodeState::Member,
-                    ..info
-                };
-                self.put_and_bump_view(key(NODES, node.0), encoded(&info));
-                RootOutput::Joined(node)
+        let reply = match (&token.role, info) {
+            (Role::Node, Some(info)) => self.admit_node(info)?,
+            (Role::User { name, group, admin }, None) => {
+                self.admit_user(name, group.as_deref(), *admin)?
             }
-            (role @ Role::User { .. }, None) => match self.admit_user(role)? {
-                Ok(()) => RootOutput::User(role.clone()),
-                Err(rejection) => return Ok(Err(rejection)),
-            },
             (Role::Node, None) => {
                 let hint = "make one with `dfs token create --client --user NAME`";
                 return reject(Code::Denied, "the token is for a node", hint);
@@ -155,64 +125,32 @@ impl RootBatch<'_> {
         };
         token.spent = Some(Spent {
             key: key_hash,
-            node: match &output {
-                RootOutput::Joined(node) => Some(*node),
+            node: match &reply {
+                Ok(RootOutput::Joined(node)) => Some(*node),
                 _ => None,
             },
         });
+        // A rejection discards this change, like all others.
         self.put(key(TOKENS, id), encoded(&token));
-        Ok(Ok(output))
+        Ok(reply)
     }
 
-    fn admit_user(&mut self, role: &Role) -> Result<Result<(), Error>> {
-        let Role::User { name, group, admin } = role else {
-            return Err(Error::failed("a node is not a user"));
-        };
-        let known: Option<UserRecord> = get_record(self.view, &user_key(name))?;
-        if known.is_none() && read::users(self.view)?.len() >= USERS_MAX {
-            return Ok(Err(Error::failed("there are too many users")));
+    /// Registers a joining node under the next id.
+    fn admit_node(&mut self, info: NodeInfo) -> CommandResult {
+        if read::nodes(self.view)?.len() >= NODES_MAX {
+            let hint = "removed nodes count too, because node ids are never reused";
+            return reject(Code::Failed, "the cluster is full", hint);
         }
-        if known.as_ref().is_some_and(|user| user.revoked) {
-            let error = Error::new(Code::Denied, format!("user {name} was removed"));
-            return Ok(Err(error.hint("use another name")));
-        }
-        let user = UserRecord {
-            name: name.clone(),
-            group: group.clone(),
-            // A new certificate with fewer rights does not revoke the rights of an earlier one.
-            admin: *admin || known.as_ref().is_some_and(|user| user.admin),
-            certificates: known.map_or(0, |user| user.certificates) + 1,
-            revoked: false,
+        let node = self.cluster.next_node;
+        self.cluster.next_node = node.next();
+        let info = NodeInfo {
+            node,
+            state: NodeState::Member,
+            ..info
         };
-        self.put(user_key(name), encoded(&user));
-        Ok(Ok(()))
+        self.put_and_bump_view(key(NODES, node.0), encoded(&info));
+        Ok(Ok(RootOutput::Joined(node)))
     }
-
-    /// Revokes a user's certificates, unless the user is the only administrator.
-    pub(crate) fn remove_user(&mut self, name: &str) -> CommandResult {
-        let Some(mut user) = get_record::<UserRecord>(self.view, &user_key(name))? else {
-            let hint = "`dfs user ls` lists them";
-            return reject(Code::NotFound, format!("there is no user {name}"), hint);
-        };
-        let has_other_admin = read::users(self.view)?
-            .iter()
-            .any(|other| other.admin && !other.revoked && other.name != name);
-        if user.admin && !has_other_admin {
-            let why = format!("{name} is the only administrator");
-            return reject(Code::Conflict, why, "add another administrator first");
-        }
-        if !user.revoked {
-            user.revoked = true;
-            self.put_and_bump_view(user_key(name), encoded(&user));
-        }
-        Ok(Ok(RootOutput::Nothing))
-    }
-}
-
-/// Parses the major and minor number of a version string.
-fn parse_release(version: &str) -> Option<(u32, u32)> {
-    let mut numbers = version.split('.').map(|number| number.parse().ok());
-    Some((numbers.next()??, numbers.next()??))
 }
 
 /// Compares two hashes of secrets in constant time.

@@ -23,8 +23,6 @@ const FILE: StateFile<IncarnationRecord> = StateFile {
     decode,
 };
 const BODY_BYTES: usize = 8 + 8 + 1;
-/// Size of the legacy body, which has only a number and counted every start.
-const LEGACY_BODY_BYTES: usize = 8;
 
 /// One incarnation of a data directory.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -94,20 +92,11 @@ fn encode(incarnation: &IncarnationRecord) -> Vec<u8> {
 
 fn decode(body: &[u8]) -> Option<IncarnationRecord> {
     let word = |at: usize| Some(u64::from_le_bytes(body.get(at..at + 8)?.try_into().ok()?));
-    let number = word(0)?;
-    match body.len() {
-        LEGACY_BODY_BYTES => Some(IncarnationRecord {
-            number,
-            nonce: 0,
-            confirmed: true,
-        }),
-        BODY_BYTES => Some(IncarnationRecord {
-            number,
-            nonce: word(8)?,
-            confirmed: body[16] == 1,
-        }),
-        _ => None,
-    }
+    Some(IncarnationRecord {
+        number: word(0)?,
+        nonce: word(8)?,
+        confirmed: *body.get(16)? == 1,
+    })
 }
 
 fn corruption_error(dir: &Path) -> Error {

@@ -44,8 +44,8 @@ pub async fn save(disk: &dyn Disk, dir: &Path, list: &ReplicaList) -> Result<()>
     FILE.write(disk, dir, list).await
 }
 
-/// Loads the list. Returns `None` if the file is missing (older versions wrote none), corrupt or
-/// unreadable; the next save replaces it.
+/// Loads the list. Returns `None` if the file is missing, corrupt or unreadable; the next save
+/// replaces it.
 ///
 /// # Errors
 /// An I/O error while checking whether the file exists.

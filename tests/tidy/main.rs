@@ -1,7 +1,8 @@
 //! Project rules that the compiler does not check: crate layers, import cycles, file sizes, module
-//! comments and vocabulary. CONTRIBUTING.md explains them.
+//! comments, vocabulary, and no branching on messages. CONTRIBUTING.md explains them.
 
 mod files;
 mod imports;
+mod messages;
 mod sources;
 mod words;

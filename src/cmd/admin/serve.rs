@@ -27,7 +27,8 @@ dfs serve --data /tmp/dfs-test --listen 127.0.0.1:0";
 /// With an empty data directory, this creates a new cluster, or joins an existing one if --join and
 /// --token are given. A restart needs neither flag. When the node is ready, it prints one line to
 /// standard output: `ready node=ID listen=ADDR:PORT cluster=ID`. SIGTERM or Ctrl-C shuts it down
-/// gracefully. More settings (chunk size, retention, …) are in the settings file.
+/// gracefully. More settings are in the settings file; for chunk size and retention see `dfs
+/// policy`.
 #[derive(clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub struct Args {

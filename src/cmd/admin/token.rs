@@ -46,7 +46,8 @@ struct Create {
     /// rights, to log in on another machine
     #[arg(long, value_name = "NAME")]
     user: Option<String>,
-    /// Group of the user (default: the name given with --user, or else your own group)
+    /// Make this the user's primary group (default: an existing user keeps theirs, and a new one
+    /// gets a group of the user's name)
     #[arg(long, value_name = "NAME", requires = "for_user")]
     group: Option<String>,
     /// Make the user an administrator of the cluster
@@ -69,7 +70,7 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
     let Verb::Create(args) = args.verb;
     let role = match (args.user, args.client) {
         (Some(name), _) => TokenRole::User {
-            group: args.group.unwrap_or_else(|| name.clone()),
+            group: args.group,
             name,
             admin: args.admin,
         },
@@ -109,23 +110,14 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
     Ok(())
 }
 
-/// Returns the caller's own role, with `group` instead of the caller's group if given.
+/// Returns the caller's own role, with `group` as the new primary group if given.
 fn role_of_caller(caller: Subject, group: Option<String>) -> Result<TokenRole> {
-    let Subject::User {
-        name,
-        group: own_group,
-        admin,
-    } = caller
-    else {
+    let Subject::User { name, admin, .. } = caller else {
         return Err(
             Error::usage("your identity belongs to a node").hint("specify a user with --user")
         );
     };
-    Ok(TokenRole::User {
-        name,
-        group: group.unwrap_or(own_group),
-        admin,
-    })
+    Ok(TokenRole::User { name, group, admin })
 }
 
 #[cfg(test)]
@@ -136,15 +128,15 @@ mod tests {
     #[test]
     fn without_a_user_name_the_token_has_the_callers_role() {
         let caller = || Subject::user("ann", "staff", true).unwrap();
-        let role = |group: &str| TokenRole::User {
+        let role = |group: Option<&str>| TokenRole::User {
             name: "ann".into(),
-            group: group.into(),
+            group: group.map(str::to_owned),
             admin: true,
         };
-        assert_eq!(role_of_caller(caller(), None).unwrap(), role("staff"));
+        assert_eq!(role_of_caller(caller(), None).unwrap(), role(None));
         assert_eq!(
             role_of_caller(caller(), Some("dev".into())).unwrap(),
-            role("dev")
+            role(Some("dev"))
         );
         assert!(role_of_caller(Subject::Node(NodeId(1)), None).is_err());
     }

@@ -23,12 +23,13 @@ pub use values::{address, addresses, capacity, failure_domain, listen};
 
 use crate::error::{Error, Result};
 use crate::limits as l;
+use crate::types::Policy;
 use dirs::{data_dir, non_empty_var};
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 use units::parse_duration;
-use values::{count, positive_duration, size_between, value_text, yes_or_no};
+use values::{count, count_up_to, millis, positive_duration, size_between, value_text, yes_or_no};
 
 /// The system-wide settings file. The user's file overrides it.
 const SYSTEM_FILE: &str = "/etc/dfs/dfs.toml";
@@ -47,7 +48,8 @@ pub struct Config {
 /// The `[client]` table. `None` means not set.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ClientConfig {
-    /// `cluster`: node addresses (`HOST:PORT`). If empty, those in the identity file are used.
+    /// `cluster`: node addresses (`HOST:PORT`). They replace those of the identity file and of
+    /// the address cache.
     pub cluster: Vec<String>,
     /// `identity`: the file with the certificate and key; `None` uses the default path.
     pub identity: Option<PathBuf>,
@@ -72,18 +74,9 @@ pub struct ServerConfig {
     pub rack: Option<String>,
     /// `capacity`: bytes of chunk storage that the node offers; never zero.
     pub capacity: Option<u64>,
-    /// `inline_size`: largest content stored in the metadata, in bytes.
-    pub inline_bytes: Option<u64>,
-    /// `chunk_size`: size of a chunk in bytes.
-    pub chunk_bytes: Option<u64>,
-    /// `grace`: how long deleted files and directories can be restored.
-    pub grace: Option<Duration>,
-    /// `keep_versions`: maximum number of superseded versions to keep.
-    pub keep_versions: Option<u32>,
-    /// `keep_for`: how long a superseded version is kept.
-    pub keep_for: Option<Duration>,
-    /// `upload_ttl`: how long an upload may pause before it expires.
-    pub upload_ttl: Option<Duration>,
+    /// `inline_size`, `chunk_size`, `grace`, `keep_versions`, `keep_for` and `upload_ttl`. See
+    /// [`ServerSettings::policy`].
+    pub policy: Policy,
     /// `flush_size`: memtable size in bytes that triggers a flush.
     pub flush_bytes: Option<u64>,
     /// `flush_after`: age of the oldest unflushed change that triggers a flush.
@@ -123,18 +116,8 @@ pub struct ServerSettings {
     /// system. Applies only when the node joins the cluster; afterwards `dfs node weight` changes
     /// its weight.
     pub capacity: Option<u64>,
-    /// Largest content stored in the metadata, in bytes. 0 disables inline content.
-    pub inline_bytes: u64,
-    /// Chunk size in bytes that clients are told to use.
-    pub chunk_bytes: u64,
-    /// How long deleted files and directories can be restored. Zero purges them at once.
-    pub grace: Duration,
-    /// Maximum number of superseded versions to keep. 0 keeps none.
-    pub keep_versions: u32,
-    /// How long a superseded version is kept.
-    pub keep_for: Duration,
-    /// An uncommitted upload expires after this long.
-    pub upload_ttl: Duration,
+    /// The policy that `/` gets if this start creates a cluster. Otherwise it has no effect.
+    pub policy: Policy,
     /// Memtable size in bytes that triggers a flush.
     pub flush_bytes: u64,
     /// Age of the oldest unflushed change that triggers a flush.
@@ -204,25 +187,37 @@ const KEYS: [Key; 23] = [
     }),
     ("server", "inline_size", |c, text| {
         set(
-            &mut c.server.inline_bytes,
+            &mut c.server.policy.inline_bytes,
             size_between(text, 0, l::INLINE_BYTES_MAX),
         )
     }),
     ("server", "chunk_size", |c, text| {
         let size = size_between(text, l::INLINE_BYTES_MAX, l::CHUNK_BYTES_MAX);
-        set(&mut c.server.chunk_bytes, size)
+        set(&mut c.server.policy.chunk_bytes, size)
     }),
     ("server", "grace", |c, text| {
-        set(&mut c.server.grace, parse_duration(text))
+        set(
+            &mut c.server.policy.trash_ms,
+            parse_duration(text).map(millis),
+        )
     }),
     ("server", "keep_versions", |c, text| {
-        set(&mut c.server.keep_versions, count(text))
+        set(
+            &mut c.server.policy.keep_versions,
+            count_up_to(text, l::VERSIONS_MAX),
+        )
     }),
     ("server", "keep_for", |c, text| {
-        set(&mut c.server.keep_for, parse_duration(text))
+        set(
+            &mut c.server.policy.keep_for_ms,
+            parse_duration(text).map(millis),
+        )
     }),
     ("server", "upload_ttl", |c, text| {
-        set(&mut c.server.upload_ttl, positive_duration(text))
+        set(
+            &mut c.server.policy.upload_ttl_ms,
+            positive_duration(text).map(millis),
+        )
     }),
     ("server", "flush_size", |c, text| {
         set(
@@ -249,10 +244,6 @@ const KEYS: [Key; 23] = [
         set(&mut c.server.merge_entries, count(text))
     }),
 ];
-
-/// Former names of settings, each with its present name. They are accepted in files and in the
-/// environment, unless the same source also has the present name.
-const ALIASES: [(&str, &str); 2] = [("fold_size", "flush_size"), ("fold_after", "flush_after")];
 
 impl Config {
     /// Reads the settings files and the environment. `file`, if given, must exist and is read
@@ -325,15 +316,10 @@ impl Config {
                 return Err(unknown(file, section));
             };
             for (name, value) in keys {
-                let alias = ALIASES.iter().find(|(former, _)| former == name);
-                let present = alias.map_or(name.as_str(), |(_, present)| present);
-                let known = KEYS.iter().find(|(s, n, _)| s == section && *n == present);
+                let known = KEYS.iter().find(|(s, n, _)| s == section && n == name);
                 let Some((_, _, apply)) = known else {
                     return Err(unknown(file, &format!("{section}.{name}")));
                 };
-                if alias.is_some() && keys.contains_key(present) {
-                    continue;
-                }
                 let applied = value_text(value).and_then(|text| apply(self, &text));
                 applied.map_err(|e| with_origin(e, file, &format!("{section}.{name}")))?;
             }
@@ -343,13 +329,8 @@ impl Config {
 
     fn read_env(&mut self, env: &dyn Fn(&str) -> Option<String>) -> Result<()> {
         for (_, name, apply) in &KEYS {
-            let aliases = ALIASES.iter().filter(|(_, present)| present == name);
-            let mut names = std::iter::once(name).chain(aliases.map(|(former, _)| former));
-            let first_set = names.find_map(|name| {
-                let variable = format!("DFS_{}", name.to_ascii_uppercase());
-                non_empty_var(env, &variable).map(|text| (variable, text))
-            });
-            if let Some((variable, text)) = first_set {
+            let variable = format!("DFS_{}", name.to_ascii_uppercase());
+            if let Some(text) = non_empty_var(env, &variable) {
                 apply(self, &text).map_err(|e| with_origin(e, "the environment", &variable))?;
             }
         }
@@ -367,7 +348,6 @@ impl ServerConfig {
             Error::usage("no data directory (none is configured and HOME is not set)")
                 .hint("give --data DIR")
         })?;
-        let ms = Duration::from_millis;
         Ok(ServerSettings {
             data,
             listen: match self.listen {
@@ -378,12 +358,7 @@ impl ServerConfig {
             zone: self.zone.unwrap_or_default(),
             rack: self.rack.unwrap_or_default(),
             capacity: self.capacity,
-            inline_bytes: self.inline_bytes.unwrap_or(l::INLINE_BYTES_DEFAULT),
-            chunk_bytes: self.chunk_bytes.unwrap_or(l::CHUNK_BYTES_DEFAULT),
-            grace: self.grace.unwrap_or(ms(l::GRACE_MS_DEFAULT)),
-            keep_versions: self.keep_versions.unwrap_or(l::KEEP_VERSIONS_DEFAULT),
-            keep_for: self.keep_for.unwrap_or(ms(l::KEEP_FOR_MS_DEFAULT)),
-            upload_ttl: self.upload_ttl.unwrap_or(ms(l::UPLOAD_TTL_MS_DEFAULT)),
+            policy: self.policy,
             flush_bytes: self.flush_bytes.unwrap_or(l::FLUSH_BYTES_DEFAULT as u64),
             flush_after: self.flush_after.unwrap_or(l::FLUSH_AFTER),
             offline_after: self.offline_after.unwrap_or(l::OFFLINE_AFTER),

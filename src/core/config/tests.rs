@@ -1,7 +1,7 @@
 //! Tests of the precedence and validation of settings.
 
 use crate::config::values::addresses;
-use crate::config::{ALIASES, Config, KEYS};
+use crate::config::{Config, KEYS};
 use crate::error::Code;
 use crate::limits;
 use std::path::PathBuf;
@@ -28,9 +28,9 @@ fn a_file_sets_both_tables() {
     assert_eq!(config.client.cluster, ["a:1", "b:2"]);
     assert_eq!(config.client.timeout, Some(Duration::from_secs(5)));
     assert_eq!(config.server.data, Some(PathBuf::from("/var/lib/dfs")));
-    assert_eq!(config.server.chunk_bytes, Some(4 << 20));
-    assert_eq!(config.server.keep_versions, Some(3));
-    assert_eq!(config.server.inline_bytes, Some(0));
+    assert_eq!(config.server.policy.chunk_bytes, Some(4 << 20));
+    assert_eq!(config.server.policy.keep_versions, Some(3));
+    assert_eq!(config.server.policy.inline_bytes, Some(0));
 }
 
 #[test]
@@ -167,9 +167,8 @@ fn defaults_come_from_limits() {
     let settings = Config::default().server.settings(&env).unwrap();
     assert_eq!(settings.data, PathBuf::from("/home/u/.local/share/dfs"));
     assert_eq!(settings.listen.to_string(), "0.0.0.0:7440");
-    assert_eq!(settings.inline_bytes, limits::INLINE_BYTES_DEFAULT);
-    assert_eq!(settings.chunk_bytes, limits::CHUNK_BYTES_DEFAULT);
-    assert_eq!(settings.grace, Duration::from_secs(24 * 3600));
+    assert_eq!(settings.flush_after, limits::FLUSH_AFTER);
+    assert_eq!(settings.policy, Default::default());
     assert_eq!(settings.capacity, None);
     let error = Config::default().server.settings(&no_env).unwrap_err();
     assert_eq!(error.code, Code::Usage);
@@ -196,8 +195,7 @@ fn key_names_are_unique_so_the_environment_needs_no_table() {
 #[test]
 fn every_setting_is_documented() {
     let documented = include_str!("../../../docs/reference/settings.md");
-    let names = KEYS.iter().map(|(_, name, _)| name);
-    for name in names.chain(ALIASES.iter().map(|(former, _)| former)) {
+    for (_, name, _) in KEYS {
         assert!(documented.contains(&format!("`{name}`")), "{name}");
         let variable = format!("`DFS_{}`", name.to_ascii_uppercase());
         assert!(documented.contains(&variable), "{variable}");
@@ -205,29 +203,20 @@ fn every_setting_is_documented() {
 }
 
 #[test]
-fn former_names_work_in_files_unless_the_present_name_is_set() {
-    let former = read("[server]\nfold_size = \"8MiB\"\nfold_after = \"5s\"\n").unwrap();
-    assert_eq!(former.server.flush_bytes, Some(8 << 20));
-    assert_eq!(former.server.flush_after, Some(Duration::from_secs(5)));
-    let both = read("[server]\nflush_size = \"4MiB\"\nfold_size = \"8MiB\"\n").unwrap();
-    assert_eq!(both.server.flush_bytes, Some(4 << 20));
-
-    let error = read("[server]\nfold_after = 5\n").unwrap_err();
-    assert!(error.message.starts_with("server.fold_after: "), "{error}");
-    let error = read("[client]\nfold_after = \"5s\"\n").unwrap_err();
-    assert!(error.message.contains("unknown key"), "{error}");
-}
-
-#[test]
-fn former_names_work_in_the_environment_unless_the_present_name_is_set() {
-    let env = |name: &str| match name {
-        "DFS_FOLD_SIZE" => Some("8MiB".into()),
-        "DFS_FOLD_AFTER" => Some("5s".into()),
-        "DFS_FLUSH_AFTER" => Some("7s".into()),
-        _ => None,
-    };
-    let mut config = read("[server]\nflush_size = \"4MiB\"\n").unwrap();
-    config.read_env(&env).unwrap();
-    assert_eq!(config.server.flush_bytes, Some(8 << 20));
-    assert_eq!(config.server.flush_after, Some(Duration::from_secs(7)));
+fn retention_settings_are_checked_like_a_policy() {
+    let config = read(
+        "[server]
+grace = \"2s\"
+keep_versions = 1000
+",
+    )
+    .unwrap();
+    assert_eq!(config.server.policy.trash_ms, Some(2_000));
+    let error = read(
+        "[server]
+keep_versions = 1001
+",
+    )
+    .unwrap_err();
+    assert!(error.message.contains("more than 1000"), "{error}");
 }

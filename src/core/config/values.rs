@@ -106,6 +106,22 @@ pub fn count(text: &str) -> Result<u32> {
     })
 }
 
+/// Parses an integer from 0 to `max`.
+pub fn count_up_to(text: &str, max: u32) -> Result<u32> {
+    match count(text)? {
+        count if count <= max => Ok(count),
+        _ => Err(
+            Error::usage(format!("bad number `{text}` (more than {max})"))
+                .hint("choose a smaller one"),
+        ),
+    }
+}
+
+/// Converts a duration to milliseconds, saturating.
+pub fn millis(duration: Duration) -> u64 {
+    u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
+}
+
 /// Parses `yes` or `no`.
 pub fn yes_or_no(text: &str) -> Result<bool> {
     match text {

@@ -160,7 +160,9 @@ impl Server {
         let mut closed = 0;
         for (connection, admitted) in self.open.all() {
             let verdict = self.admission.admits(&admitted.peer);
-            if let Err(rejection @ AdmissionError::Denied(_)) = verdict {
+            if let Err(rejection @ (AdmissionError::Denied(_) | AdmissionError::NodeRemoved)) =
+                verdict
+            {
                 reject(&connection, &admitted, &rejection);
                 closed += 1;
             }
@@ -404,8 +406,9 @@ impl Server {
 fn reject(connection: &quinn::Connection, admitted: &AdmittedPeer, rejection: &AdmissionError) {
     let AdmittedPeer { peer, remote, .. } = admitted;
     let (code, why) = match rejection {
-        AdmissionError::Denied(why) => (close::DENIED, why),
-        AdmissionError::Unavailable(why) => (close::UNAVAILABLE, why),
+        AdmissionError::Denied(why) => (close::DENIED, why.as_str()),
+        AdmissionError::NodeRemoved => (close::NODE_REMOVED, "the node was removed"),
+        AdmissionError::Unavailable(why) => (close::UNAVAILABLE, why.as_str()),
     };
     tracing::debug!(%remote, %peer, reason = why, "rejected");
     connection.close(code, reason_bytes(why));

@@ -19,6 +19,8 @@ pub trait AdmissionCheck: Send + Sync + 'static {
 pub enum AdmissionError {
     /// The peer is not allowed, and its open connections are closed too. Shown as `denied`.
     Denied(String),
+    /// Like `Denied`, for a node that was removed. Its error has `Reason::NodeRemoved`.
+    NodeRemoved,
     /// The node accepts no new connections of this kind, but open ones stay. Shown as
     /// `unavailable`.
     Unavailable(String),

@@ -8,7 +8,7 @@ use crate::tests::support::{
     server_with_admission,
 };
 use crate::tls::config::{ClientTls, ServerTls};
-use dfs_core::error::Code;
+use dfs_core::error::{Code, Reason};
 use dfs_core::types::NodeId;
 use parking_lot::Mutex;
 use std::sync::Arc;
@@ -56,7 +56,7 @@ fn alice() -> Peer {
 #[tokio::test]
 async fn rejected_peer_receives_the_reason() {
     let (ca, list) = (Ca::new(1), Arc::new(DenyList::default()));
-    list.reject(node_peer(4), denied("node 4 was removed from the cluster"));
+    list.reject(node_peer(4), AdmissionError::NodeRemoved);
     list.reject(
         alice(),
         AdmissionError::Unavailable("cut off from the cluster".into()),
@@ -67,8 +67,7 @@ async fn rejected_peer_receives_the_reason() {
     for alpn in [ALPN_NODE, ALPN_CLIENT] {
         let error = connect(&server, alpn, &removed).await.unwrap_err();
         assert_eq!(error.code, Code::Denied);
-        let why = "rejected this identity (node 4 was removed from the cluster)";
-        assert!(error.message.ends_with(why), "{error}");
+        assert!(error.is(Reason::NodeRemoved), "{error}");
     }
     let user = ClientTls::new(&ca.user()).unwrap();
     let error = connect(&server, ALPN_CLIENT, &user).await.unwrap_err();

@@ -1,7 +1,7 @@
 //! Builds the rustls configurations of servers, clients and joiners. Called by `client`, `node` and
 //! `Endpoint`.
 //!
-//! On `dfs-join/1` a node sends the CA certificate after its own. The joiner finds it by the pin in
+//! On `dfs-join/2` a node sends the CA certificate after its own. The joiner finds it by the pin in
 //! its token and trusts nothing else, so the first handshake is as secure as any later one.
 
 use crate::peer::{ALPN_CLIENT, ALPN_JOIN, ALPN_NODE};
@@ -107,7 +107,7 @@ impl ClientTls {
     }
 
     /// Builds the configuration for a peer that knows the CA but has no certificate yet. Valid only
-    /// on `dfs-join/1`.
+    /// on `dfs-join/2`.
     ///
     /// # Errors
     /// `corrupt` if `ca` is not a CA certificate (DER).
@@ -119,7 +119,7 @@ impl ClientTls {
     }
 
     /// Builds the configuration for a peer that has only a token's CA pin. Valid only on
-    /// `dfs-join/1`, where the node presents the CA certificate.
+    /// `dfs-join/2`, where the node presents the CA certificate.
     ///
     /// # Errors
     /// Not expected to fail.

@@ -103,10 +103,7 @@ impl Auth {
 
     fn is_user_revoked(&self, subject: &Subject) -> bool {
         match subject {
-            Subject::User { name, .. } => {
-                let view = self.cluster.view();
-                view.cluster.revoked_users.binary_search(name).is_ok()
-            }
+            Subject::User { name, .. } => self.cluster.view().cluster.accounts.is_revoked(name),
             Subject::Node(_) => true,
         }
     }

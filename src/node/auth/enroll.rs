@@ -2,7 +2,7 @@
 //! empty data directory, before any other part of the node exists, and by the CLI for a new user.
 
 use dfs_core::codec;
-use dfs_core::error::{Code, Error, Result};
+use dfs_core::error::{Code, Error, Reason, Result};
 use dfs_core::types::{CaPin, Credentials, SubjectKind};
 use dfs_env::Env;
 use dfs_identity::{JoinToken, KeyRequest};
@@ -24,6 +24,7 @@ const RETRY_DELAY: Duration = Duration::from_millis(300);
 ///
 /// # Errors
 /// `denied` if the token is wrong, used or expired, or the addresses belong to another cluster;
+/// `failed` if a node there uses another version of the protocol;
 /// `unavailable` if no node responds, with an unknown outcome if the token may have been used.
 pub async fn enroll(
     env: &Env,
@@ -93,6 +94,12 @@ async fn redeem_token(
                     let credentials =
                         key.into_credentials(&joined.certificate, &joined.ca, kind)?;
                     return Ok((credentials, joined));
+                }
+                Err(error) if error.is(Reason::OtherProtocol) => {
+                    return Err(Error {
+                        code: Code::Failed,
+                        ..error
+                    });
                 }
                 Err(error) if error.code == Code::Unavailable || error.code.is_retryable() => {
                     outcome_unknown |= error.may_have_happened;

@@ -4,13 +4,14 @@
 use crate::auth::component::Auth;
 use crate::peers::reply_frame;
 use dfs_core::codec;
-use dfs_core::error::{Code, Error, Result};
+use dfs_core::error::{Error, Result};
 use dfs_core::limits::REQUEST_TIMEOUT;
-use dfs_core::types::{NodeId, Subject};
+use dfs_core::types::{Extensions, NodeId, Subject};
 use dfs_identity::{ADMIN_DAYS, NODE_DAYS, join_secret_hash, request_key_hash};
 use dfs_net::Stream;
 use dfs_proto::{
-    Incarnation, JoinKind, JoinRequest, JoinResponse, Joined, NodeInfo, NodeState, call,
+    AdminResponse, Incarnation, JoinKind, JoinRequest, JoinResponse, Joined, NewUser, NodeInfo,
+    NodeState, call,
 };
 use dfs_root::{Role, RootCommand, RootOutput};
 use std::sync::Arc;
@@ -32,6 +33,24 @@ pub(crate) async fn serve(auth: Arc<Auth>, stream: &mut Stream) -> Result<()> {
 }
 
 impl Auth {
+    /// Creates a user ahead of the first login, to choose the uid and the groups.
+    ///
+    /// # Errors
+    /// `usage` if a name is not allowed in a certificate; the root group's rejection.
+    pub(crate) async fn add_user(&self, user: NewUser) -> Result<AdminResponse> {
+        for group in user.groups.iter().chain([&user.name]) {
+            Subject::user(&user.name, group, false)?;
+        }
+        match self
+            .cluster
+            .root_command(RootCommand::AddUser(user))
+            .await?
+        {
+            RootOutput::User(user) => Ok(AdminResponse::UserAdded(user)),
+            _ => Err(Error::failed("unexpected reply to adding a user")),
+        }
+    }
+
     async fn handle_join(&self, request: JoinRequest) -> JoinResponse {
         if self.replicas.leading_root().is_some() {
             return self.handle_join_as_leader(request).await;
@@ -78,6 +97,7 @@ impl Auth {
                 version,
                 weight,
                 state: NodeState::Member,
+                extensions: Extensions::default(),
             }),
         };
         let spend = RootCommand::SpendToken {
@@ -88,9 +108,11 @@ impl Auth {
         };
         let (node, subject, days) = match root.propose(spend).await? {
             RootOutput::Joined(node) => (Some(node), Subject::Node(node), NODE_DAYS),
-            RootOutput::User(Role::User { name, group, admin }) => {
-                (None, Subject::user(&name, &group, admin)?, ADMIN_DAYS)
-            }
+            RootOutput::User(user) => (
+                None,
+                Subject::user(&user.name, &user.group, user.admin)?,
+                ADMIN_DAYS,
+            ),
             _ => return Err(Error::failed("unexpected reply to redeeming a token")),
         };
         let certificate = self.sign_certificate(&request.request, &subject, days, &[])?;
@@ -145,12 +167,8 @@ pub(crate) fn role_of(role: dfs_proto::TokenRole) -> Result<Role> {
     match role {
         dfs_proto::TokenRole::Node => Ok(Role::Node),
         dfs_proto::TokenRole::User { name, group, admin } => {
-            let subject = Subject::user(&name, &group, admin)
-                .map_err(|error| Error::new(Code::Usage, error.message))?;
-            match subject {
-                Subject::User { name, group, admin } => Ok(Role::User { name, group, admin }),
-                Subject::Node(_) => Err(Error::usage("not a user")),
-            }
+            Subject::user(&name, group.as_ref().unwrap_or(&name), admin)?;
+            Ok(Role::User { name, group, admin })
         }
     }
 }
@@ -169,6 +187,7 @@ mod tests {
             version: (*version).to_owned(),
             weight: 1,
             state: *state,
+            extensions: Extensions::default(),
         };
         let nodes: Vec<NodeInfo> = others.iter().map(info).collect();
         ensure_version_supported(version, &nodes).is_ok()

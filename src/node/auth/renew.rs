@@ -9,7 +9,7 @@ use dfs_core::limits::REQUEST_TIMEOUT;
 use dfs_core::types::Subject;
 use dfs_identity::ADMIN_DAYS;
 use dfs_proto::{ClientResponse, call};
-use dfs_root::UserRecord;
+use dfs_store::meta::ReadView;
 
 impl Auth {
     /// Renews the caller's certificate, with the rights of the certificate presented.
@@ -18,7 +18,7 @@ impl Auth {
         caller: &Caller,
         request: Bytes,
     ) -> Result<ClientResponse> {
-        let subject = Subject::user(&caller.user, &caller.group, caller.admin)?;
+        let subject = Subject::user(&caller.user, &caller.certificate_group, caller.admin)?;
         let certificate = self.renew_user_certificate(&subject, request).await?;
         Ok(ClientResponse::Renewed(certificate.into()))
     }
@@ -50,7 +50,7 @@ impl Auth {
     ) -> Result<Vec<u8>> {
         let root = self.replicas.ensure_root_leader()?;
         root.raft.read_barrier().await?;
-        if !is_active_user(&root.read(|view| dfs_root::users(view))?, subject) {
+        if !root.read(|view| is_active_user(view, subject))? {
             let why = format!("{subject} is not a user of the cluster");
             return Err(Error::new(Code::Denied, why));
         }
@@ -59,10 +59,10 @@ impl Auth {
 }
 
 /// Returns true if the user was admitted with at least these rights and has not been removed.
-fn is_active_user(users: &[UserRecord], subject: &Subject) -> bool {
+fn is_active_user(root: &ReadView, subject: &Subject) -> Result<bool> {
     let Subject::User { name, admin, .. } = subject else {
-        return false;
+        return Ok(false);
     };
-    let mut users = users.iter();
-    users.any(|user| user.name == *name && !user.revoked && (user.admin || !admin))
+    let user = dfs_root::user(root, name)?.map(|user| user.account);
+    Ok(user.is_some_and(|user| !user.revoked && (user.admin || !admin)))
 }

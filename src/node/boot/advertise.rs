@@ -364,6 +364,7 @@ mod tests {
             version: String::new(),
             weight: 1,
             state: NodeState::Member,
+            extensions: Default::default(),
         }
     }
 

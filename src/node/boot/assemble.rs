@@ -18,13 +18,12 @@ use crate::replica::spool::{self, SPOOL_DIR};
 use crate::replica::transport::Transport;
 use crate::storage::Storage;
 use dfs_core::error::{Code, Error, Result};
-use dfs_core::types::{ClusterId, GroupId, Keyspace, NodeId, ReplicaId};
+use dfs_core::types::{ClusterId, Extensions, GroupId, Keyspace, NodeId, Policy, ReplicaId};
 use dfs_env::{Env, KvEngine};
 use dfs_net::ClientTls;
 use dfs_proto::{ClusterView, Incarnation, NodeInfo, NodeState};
 use dfs_raft::{Members, bootstrap_members, members_in_log, members_of};
 use dfs_root::{BootstrapParams, CaRecord};
-use dfs_shard::schema::op::Settings;
 use dfs_store::chunks::{ChunkOptions, ChunkStore};
 use dfs_store::meta::{
     FlushOptions, MetaStore, ReplicaApplyState, ReplicaKeyspaces, ReplicaRecord,
@@ -77,8 +76,8 @@ impl Default for CoreOptions {
 pub(crate) struct FirstNodeParams {
     pub cluster: ClusterId,
     pub node: NodeId,
-    /// Settings of the shard of `/`.
-    pub settings: Settings,
+    /// The policy of `/`.
+    pub policy: Policy,
     pub ca: CaRecord,
     pub zone: String,
     pub rack: String,
@@ -336,12 +335,12 @@ async fn bootstrap(
             version: env!("CARGO_PKG_VERSION").into(),
             weight: first.weight,
             state: NodeState::Member,
+            extensions: Extensions::default(),
         },
-        admin: (ADMIN.into(), ADMIN.into()),
+        admin: ADMIN.into(),
         replicas: 1,
     });
-    let shard_state =
-        dfs_shard::bootstrap(GroupId::FIRST, ADMIN, ADMIN, first.settings.clone(), wall);
+    let shard_state = dfs_shard::bootstrap(GroupId::FIRST, first.policy, wall.into());
     store.add_replica(replica(GroupId::ROOT, ROOT_KEYSPACE), root_state);
     store.add_replica(replica(GroupId::FIRST, SHARD_KEYSPACE), shard_state);
     for group in [GroupId::ROOT, GroupId::FIRST] {

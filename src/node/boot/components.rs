@@ -64,7 +64,7 @@ impl Node {
             config.split_thresholds,
         );
         let meta = Meta::new(
-            local.clone(),
+            env.clone(),
             replicas.clone(),
             cluster.clone(),
             chunks.clone(),

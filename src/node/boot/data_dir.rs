@@ -16,12 +16,13 @@ use crate::auth::ca::serial;
 use crate::auth::enroll::enroll;
 use crate::boot::assemble::{Core, CoreOptions, FirstNodeParams, KvEngines};
 use crate::boot::lost_db;
+use crate::boot::settings_check::ensure_joined_cluster_is_own;
 use crate::caller::ADMIN;
 use crate::cluster::view;
 use bytes::Bytes;
 use dfs_core::config::ServerSettings;
 use dfs_core::error::{Code, Error, Result};
-use dfs_core::types::{CaPin, ClusterId, NodeId, Subject};
+use dfs_core::types::{ClusterId, NodeId, Subject};
 use dfs_env::kv::{LmdbEngine, META_MAP_BYTES};
 use dfs_env::{Env, OpenMode, Rng};
 use dfs_identity::{
@@ -32,7 +33,6 @@ use dfs_net::Endpoint;
 use dfs_proto::{JoinKind, NodeAddress};
 use dfs_ring::weight_of;
 use dfs_root::CaRecord;
-use dfs_shard::schema::op::Settings;
 use dfs_store::meta::FlushOptions;
 use dfs_store::replace::replace;
 use dfs_store::reserve::Reserve;
@@ -99,6 +99,8 @@ pub(crate) async fn open(env: &Env, raft_env: &Env, settings: &ServerSettings) -
 async fn open_once(env: &Env, raft_env: &Env, settings: &ServerSettings) -> Result<Opened> {
     let dir = &settings.data;
     dfs_identity::prepare_dir(dir)?;
+    // Refuse a directory of another format before even its lock file is written.
+    NodeMeta::load(dir)?;
     let lock = DirLock::acquire(dir)?;
     // Check the listen address first, so that no token or log segment is wasted on a start that
     // fails.
@@ -112,7 +114,7 @@ async fn open_once(env: &Env, raft_env: &Env, settings: &ServerSettings) -> Resu
     }
     let (files, created, nodes) = match known {
         Some(files) => {
-            ensure_token_matches_cluster(&files, settings)?;
+            ensure_joined_cluster_is_own(env, &files, settings).await?;
             (files, None, Vec::new())
         }
         None if settings.join.is_empty() => {
@@ -134,7 +136,7 @@ async fn open_once(env: &Env, raft_env: &Env, settings: &ServerSettings) -> Resu
     let first = created.as_ref().map(|created| FirstNodeParams {
         cluster: files.meta.cluster,
         node: files.meta.node,
-        settings: shard_settings(settings),
+        policy: settings.policy,
         ca: created.ca.clone(),
         zone: settings.zone.clone(),
         rack: settings.rack.clone(),
@@ -177,26 +179,6 @@ async fn weight(env: &Env, settings: &ServerSettings) -> Result<u32> {
         }
     };
     Ok(weight_of(bytes))
-}
-
-/// Ensures that a token, if given, belongs to this node's cluster. A restart needs no token, but
-/// one of another cluster indicates a mistake.
-fn ensure_token_matches_cluster(files: &NodeFiles, settings: &ServerSettings) -> Result<()> {
-    let Some(token) = &settings.token else {
-        return Ok(());
-    };
-    if JoinToken::parse(token)?.pin() == CaPin::of(&files.credentials.ca) {
-        return Ok(());
-    }
-    Err(Error::usage(format!(
-        "the data directory belongs to node {} of another cluster ({}) than the token does",
-        files.meta.node, files.meta.cluster
-    ))
-    .at(settings.data.display())
-    .hint(
-        "pass an empty directory with --data, or omit --join and --token to start the existing \
-         node",
-    ))
 }
 
 /// Deletes the remains of an interrupted first start. They contain no acknowledged data, because
@@ -382,20 +364,6 @@ fn flush_options(settings: &ServerSettings) -> FlushOptions {
     FlushOptions {
         bytes,
         after: settings.flush_after,
-    }
-}
-
-/// Returns the initial settings of a new cluster's first shard.
-fn shard_settings(settings: &ServerSettings) -> Settings {
-    let millis =
-        |duration: std::time::Duration| u64::try_from(duration.as_millis()).unwrap_or(u64::MAX);
-    Settings {
-        inline_bytes: settings.inline_bytes,
-        chunk_bytes: settings.chunk_bytes,
-        keep_versions: settings.keep_versions,
-        keep_for_ms: millis(settings.keep_for),
-        grace_ms: millis(settings.grace),
-        upload_ttl_ms: millis(settings.upload_ttl),
     }
 }
 

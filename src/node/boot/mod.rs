@@ -2,6 +2,7 @@
 //!
 //! - `serve`: the entry point; starts, registers and stops the node.
 //! - `data_dir`: opens or initializes the data directory.
+//! - `settings_check`: compares the settings of a restart with the cluster.
 //! - `lost_db`, `wal_tail`: recovery from a lost metadata database and from a corrupt log.
 //! - `advertise`: determines the address at which other nodes reach this one.
 //! - `config`, `assemble`, `components`: the configuration, the stores and the components.
@@ -14,5 +15,6 @@ pub(crate) mod config;
 mod data_dir;
 mod lost_db;
 pub(crate) mod serve;
+mod settings_check;
 pub(crate) mod tasks;
 mod wal_tail;

@@ -13,7 +13,7 @@ use crate::rpc::client::NodeService;
 use dfs_core::config::ServerSettings;
 use dfs_core::error::{Code, Error, Result};
 use dfs_core::limits::MERGE_AFTER;
-use dfs_core::types::{ClusterId, NodeId};
+use dfs_core::types::{ClusterId, Extensions, NodeId};
 use dfs_env::Env;
 use dfs_identity::DirLock;
 use dfs_net::{
@@ -212,6 +212,7 @@ async fn start(
     if settings.capacity.is_some() {
         node.warn_on_weight_mismatch();
     }
+    node.warn_on_policy_mismatch(&settings.policy).await;
     if let Err(error) = node.auth.refresh_admin_file(true) {
         // For example, the disk is full. The node must still serve, so that data can be deleted.
         tracing::warn!(%error, "cannot update the administrator's identity file");
@@ -301,6 +302,7 @@ impl Node {
             version: env!("CARGO_PKG_VERSION").into(),
             weight: self.local.weight,
             state: NodeState::Member,
+            extensions: Extensions::default(),
         }
     }
 
@@ -349,19 +351,6 @@ impl Node {
             tokio::time::sleep(REGISTER_RETRY_INTERVAL).await;
         }
         Ok(())
-    }
-
-    /// Warns if the configured capacity differs from the registered weight. The cluster keeps the
-    /// registered weight, because a restart would otherwise undo `dfs node weight`.
-    fn warn_on_weight_mismatch(&self) {
-        let (id, given) = (self.local.id, self.local.weight);
-        match self.cluster.view().node(id).map(|info| info.weight) {
-            Some(known) if known != given => tracing::warn!(
-                "the configured capacity corresponds to weight {given}, but node {id} keeps its \
-                 registered weight {known}; run `dfs node weight {id} {given}` to change it"
-            ),
-            _ => {}
-        }
     }
 }
 

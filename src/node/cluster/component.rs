@@ -11,12 +11,11 @@ use crate::replica::manager::Replicas;
 use dfs_core::codec;
 use dfs_core::error::Result;
 use dfs_core::limits::ADVERTISED_NODES_MAX;
-use dfs_core::types::{GroupId, NodeId, ReadLevel, ReplicaId, ShardTime};
+use dfs_core::types::{ClusterIncarnation, GroupId, NodeId, ReadLevel, ReplicaId, ShardTime};
 use dfs_env::Env;
-use dfs_net::{AdmissionError, Endpoint, Peer};
-use dfs_proto::{ClusterView, NodeAddress, NodeInfo, NodeState, REMOVED};
+use dfs_net::Endpoint;
+use dfs_proto::{ClusterView, NodeAddress, NodeInfo};
 use dfs_shard::schema::command::Command;
-use dfs_shard::schema::op::Settings;
 use dfs_shard::{STATE_MACHINE_VERSION, read};
 use parking_lot::Mutex;
 use std::collections::BTreeSet;
@@ -25,9 +24,6 @@ use std::time::Duration;
 
 /// Timeout for one node heartbeat or cluster view request.
 pub(crate) const HEARTBEAT_TIMEOUT: Duration = Duration::from_secs(2);
-
-/// A node admits no new user connections if its last heartbeat response is older than this.
-pub const TRUSTED_FOR: Duration = Duration::from_secs(5);
 
 /// This node's knowledge of the cluster, and its way to other nodes and to the leader of any group.
 pub(crate) struct Cluster {
@@ -49,8 +45,6 @@ pub(crate) struct Cluster {
     /// The group locations that this node publishes as root leader, with the time until which they
     /// count as fresh and the term they belong to.
     pub(super) location_log: Mutex<(Option<(Duration, u64)>, LocationLog)>,
-    /// The last known settings of the shard of `/`.
-    pub(super) settings: Mutex<Settings>,
     pub(super) tickets: Tickets,
 }
 
@@ -75,7 +69,6 @@ impl Cluster {
             root_hint: Mutex::default(),
             liveness: Mutex::default(),
             location_log: Mutex::default(),
-            settings: Mutex::default(),
             tickets: Tickets::default(),
         })
     }
@@ -83,6 +76,11 @@ impl Cluster {
     /// Returns what this node knows of the cluster now.
     pub(crate) fn view(&self) -> Arc<ClusterState> {
         self.views.current()
+    }
+
+    /// Returns how often the cluster has been recovered from a lost quorum.
+    pub(crate) fn incarnation(&self) -> ClusterIncarnation {
+        self.view().cluster.incarnation
     }
 
     /// Returns the cache that heartbeat responses update.
@@ -117,26 +115,9 @@ impl Cluster {
         let _ = self.endpoint.set(endpoint);
     }
 
-    /// Returns the settings of the shard of `/` from the local replica. Without one, returns the
-    /// last known settings, initially the defaults.
-    pub fn settings(&self) -> Settings {
-        let header = self.replicas.shard(GroupId::FIRST).and_then(|shard| {
-            let view = shard.machine.view()?;
-            dfs_shard::read::header(&view)
-        });
-        let mut known = self.settings.lock();
-        if let Ok(header) = header {
-            *known = header.settings;
-        }
-        known.clone()
-    }
-
-    /// Returns the time against which tickets expire: the applied time of the shard of `/`. On a
-    /// node without a replica of that shard, tickets expire only with their key. The leader's
-    /// running clock is not used, because followers that serve stale reads issue tickets too.
+    /// Returns cluster time, against which tickets and chunk proofs expire.
     pub fn ticket_time(&self) -> ShardTime {
-        let shard = self.replicas.shard(GroupId::FIRST);
-        shard.map_or(ShardTime(0), |shard| shard.applied_time())
+        self.peers.clock().now()
     }
 
     /// Installs a cluster view if it is newer than the current one.
@@ -152,6 +133,8 @@ impl Cluster {
     pub(crate) fn propagate_view(&self, more: &[dfs_proto::NodeAddress]) {
         let view = self.view();
         self.tickets.set_keys(ticket_keys(&view.cluster));
+        self.peers.set_cluster_incarnation(view.cluster.incarnation);
+        self.peers.clock().advance_to(view.cluster.time);
         let mut addresses = more.to_vec();
         for info in view.members() {
             addresses.retain(|known| known.node != info.node);
@@ -168,12 +151,6 @@ impl Cluster {
         if let Some(endpoint) = self.endpoint.get() {
             endpoint.recheck();
         }
-    }
-
-    /// Returns true if the last heartbeat response is recent enough for revocations to be current.
-    pub(crate) fn has_fresh_revocations(&self) -> bool {
-        let last_response = self.views.last_response();
-        last_response.is_some_and(|at| self.env.clock.now().saturating_sub(at) <= TRUSTED_FOR)
     }
 
     /// Returns the nodes that may receive new work: this node and those with a recent heartbeat.
@@ -210,34 +187,6 @@ impl Cluster {
         location
             .map(|location| location.broken.iter().copied().collect())
             .unwrap_or_default()
-    }
-
-    /// Admits nodes and users that have not been removed. Admits no users while this node's
-    /// revocation list may be stale.
-    pub(crate) fn admits(&self, peer: &Peer) -> std::result::Result<(), AdmissionError> {
-        let view = self.view();
-        match peer {
-            Peer::Anonymous => Ok(()),
-            Peer::Node { id, .. } => match view.node(*id) {
-                Some(info) if info.state == NodeState::Removed => {
-                    let why = format!("node {id} {REMOVED}");
-                    Err(AdmissionError::Denied(why))
-                }
-                // A node that has just joined may not be in this view yet.
-                _ => Ok(()),
-            },
-            Peer::User { name, .. } => {
-                if view.cluster.revoked_users.binary_search(name).is_ok() {
-                    let why = format!("user {name} {REMOVED}");
-                    return Err(AdmissionError::Denied(why));
-                }
-                if !self.has_fresh_revocations() {
-                    let why = "no quorum: this node cannot reach the cluster's root group";
-                    return Err(AdmissionError::Unavailable(why.into()));
-                }
-                Ok(())
-            }
-        }
     }
 
     /// Raises a shard's state machine version once all nodes are online and run this version. An

@@ -45,7 +45,7 @@ impl Worker for RootViewWorker {
 
 impl Cluster {
     /// Installs the cluster view of the local root replica, if it is newer.
-    async fn refresh_view_from_replica(&self) -> Result<()> {
+    pub(super) async fn refresh_view_from_replica(&self) -> Result<()> {
         let Some(root) = self.replicas.initialized_root() else {
             return Ok(());
         };
@@ -59,23 +59,24 @@ impl Cluster {
     /// Fetches the cluster view. `reported` is the newest version, as reported by the root
     /// leader.
     pub(crate) async fn fetch_view(&self, reported: u64) -> Result<()> {
-        let known = self.view().cluster.version;
-        let own = self
-            .replicas
-            .initialized_root()
-            .map(|root| root.cluster_view());
-        let new = match own.transpose()? {
-            Some(own) if own.version >= reported => Some(Box::new(own)),
-            // The local replica may lag, indefinitely if it was removed without being notified.
-            _ => {
-                self.call_root_leader(call::View { known }, HEARTBEAT_TIMEOUT)
-                    .await?
-            }
-        };
-        if let Some(new) = new {
-            self.install_view(*new).await?;
+        self.refresh_view_from_replica().await?;
+        // The local replica may lag, indefinitely if it was removed without being notified.
+        match self.view().cluster.version >= reported {
+            true => Ok(()),
+            false => self.fetch_view_from_leader().await,
         }
-        Ok(())
+    }
+
+    /// Installs the root leader's cluster view, if it is newer.
+    pub(super) async fn fetch_view_from_leader(&self) -> Result<()> {
+        let known = self.view().cluster.version;
+        match self
+            .call_root_leader(call::View { known }, HEARTBEAT_TIMEOUT)
+            .await?
+        {
+            Some(new) => self.install_view(*new).await,
+            None => Ok(()),
+        }
     }
 
     /// Looks for a newer cluster view, first in the local root replica and then on other nodes. The

@@ -19,7 +19,8 @@ const HEDGE_FAN_OUT: usize = 4;
 /// several nodes.
 ///
 /// # Errors
-/// The last candidate's error, or `none` if there are no candidates.
+/// The last candidate's error, or `none` if there are no candidates. Any error, also in the
+/// returned result, has `may_have_happened` set if another candidate may have executed the request.
 pub(super) async fn first_response<T, A: Future<Output = Result<T>>>(
     candidates: Vec<NodeId>,
     hedge: bool,
@@ -37,14 +38,27 @@ pub(super) async fn first_response<T, A: Future<Output = Result<T>>>(
         more = match tokio::time::timeout(HEDGE_AFTER, pending.next()).await {
             Ok(None) => return Err(last),
             Ok(Some((_, Err(error)))) if should_try_next(&error) => {
-                last = error;
+                last = inherit_outcome(error, last.may_have_happened);
                 usize::from(pending.is_empty())
             }
-            Ok(Some(result)) => return Ok(result),
+            Ok(Some((node, result))) => {
+                // A request that is still pending is abandoned, and may yet be executed.
+                let in_doubt = last.may_have_happened || !pending.is_empty();
+                return Ok((
+                    node,
+                    result.map_err(|error| inherit_outcome(error, in_doubt)),
+                ));
+            }
             Err(_) if hedge => HEDGE_FAN_OUT,
             Err(_) => 0,
         };
     }
+}
+
+/// Marks an error as having an unknown outcome if another attempt had one.
+fn inherit_outcome(mut error: Error, other_in_doubt: bool) -> Error {
+    error.may_have_happened |= other_in_doubt;
+    error
 }
 
 /// Returns true if another node might succeed.
@@ -92,6 +106,29 @@ mod tests {
         assert!(took >= 3 * DEAD, "{took:?}");
         let (found, _) = try_nodes(&dead, true).await;
         assert_eq!(found.unwrap_err().message, "dead");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn an_unknown_outcome_survives_errors_from_later_candidates() {
+        let send = |node: NodeId| async move {
+            Err::<(), _>(match node.0 {
+                1 => Error::unavailable("no answer").unknown_outcome(),
+                2 => Error::new(Code::Redirect, "not the leader"),
+                3 => Error::new(Code::Conflict, "rejected"),
+                _ => std::future::pending().await,
+            })
+        };
+        for (nodes, in_doubt) in [
+            ([1, 2], true),
+            ([1, 3], true),
+            ([4, 3], true),
+            ([2, 3], false),
+        ] {
+            let none = Error::unavailable("no candidates");
+            let sent = first_response(nodes.map(NodeId).into(), true, send, none).await;
+            let error = sent.and_then(|(_, result)| result).unwrap_err();
+            assert_eq!(error.may_have_happened, in_doubt, "{nodes:?}");
+        }
     }
 
     #[tokio::test(start_paused = true)]

@@ -10,6 +10,7 @@ use dfs_proto::call::{self, PeerCall};
 use dfs_proto::{PeerRequest, PeerResponse};
 use dfs_raft::RaftGroup;
 use dfs_root::{RootCommand, RootOutput, RootReply};
+use dfs_shard::schema::records::IdRange;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
@@ -134,6 +135,17 @@ impl Cluster {
             .call_root_leader(call::Root { command }, REQUEST_TIMEOUT)
             .await?;
         codec::decode::<RootReply>(&reply)?
+    }
+
+    /// Has the root group allocate a range of ids for a shard.
+    pub(crate) async fn allocate_ids(&self) -> Result<IdRange> {
+        match self.root_command(RootCommand::AllocateIds).await? {
+            RootOutput::Ids(ids) => Ok(IdRange {
+                next: ids.start,
+                end: ids.end,
+            }),
+            _ => Err(Error::failed("unexpected reply to allocating ids")),
+        }
     }
 
     /// Proposes a command that another node forwarded. A node may register only its own start.

@@ -5,8 +5,8 @@ use crate::cluster::component::Cluster;
 use crate::cluster::liveness::Liveness;
 use crate::cluster::locations::fresh_until;
 use crate::replica::handle::RootGroup;
-use dfs_core::error::{Code, Error, Result};
-use dfs_core::types::{GroupId, NodeId};
+use dfs_core::error::{Code, Error, Reason, Result};
+use dfs_core::types::{Extensions, GroupId, NodeId};
 use dfs_proto::{
     GroupLocation, HeartbeatResponse, LocationCursor, LocationDelta, NodeHeartbeat, NodeState,
 };
@@ -34,6 +34,7 @@ impl Cluster {
         })?;
         if known.is_none_or(|node| node.state == NodeState::Removed) {
             let error = Error::new(Code::Denied, format!("node {from} is not in the cluster"));
+            let error = error.because(Reason::NodeRemoved);
             return Err(error.hint("the node was removed; join again with an empty directory"));
         }
         let groups = heartbeat.replicas.iter().map(|replica| replica.group);
@@ -45,6 +46,9 @@ impl Cluster {
             Ok(all.into_iter().filter(|(_, destroyed)| *destroyed))
         })?;
         let destroyed = destroyed.map(|(group, _)| group).collect();
+        self.peers
+            .clock()
+            .advance_to(heartbeat.time.max(root.time()));
         let (now, reported) = (self.env.clock.now(), heartbeat.location_cursor);
         let mut liveness = self.liveness(root);
         liveness.record(from, heartbeat, now);
@@ -59,6 +63,8 @@ impl Cluster {
             offline: offline.into_iter().collect(),
             groups: self.location_delta(root, term, reported)?,
             destroyed,
+            time: self.peers.clock().now(),
+            extensions: Extensions::default(),
         })
     }
 

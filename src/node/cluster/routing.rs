@@ -67,6 +67,7 @@ impl Cluster {
         let from_view = from_view.and_then(|location| location.leader);
         Some(RouteInfo {
             prefix,
+            names: None,
             shard,
             leader: from_view.or_else(|| self.leader_of(shard)),
             // Use the applied time, because the next leader would not know of any time beyond it.

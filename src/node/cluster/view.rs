@@ -7,7 +7,9 @@ use crate::cluster::tickets::Tickets;
 use bytes::Bytes;
 use dfs_core::codec;
 use dfs_core::error::{Error, Result};
-use dfs_core::types::{ClusterId, Epoch, GroupId, NodeId, ShardTime};
+use dfs_core::types::{
+    ClusterId, ClusterIncarnation, Epoch, Extensions, GroupId, NodeId, ShardTime,
+};
 use dfs_env::{Env, OpenMode};
 use dfs_proto::{
     ClusterView, GroupLocation, Incarnation, LocationCursor, LocationDelta, NodeAddress, NodeInfo,
@@ -262,22 +264,26 @@ pub fn initial(cluster: ClusterId, ca: Bytes, peer: &[NodeAddress]) -> ClusterVi
         version: String::new(),
         weight: 0,
         state: NodeState::Member,
+        extensions: Extensions::default(),
     };
     let mut nodes: Vec<NodeInfo> = peer.iter().map(info).collect();
     nodes.sort_by_key(|info| info.node);
     ClusterView {
         version: 0,
         cluster,
+        incarnation: ClusterIncarnation(0),
         nodes,
         epochs: vec![RingEpoch {
             epoch: Epoch(0),
             base: 1,
             members: Vec::new(),
+            extensions: Extensions::default(),
         }],
         ticket_keys: Vec::new(),
-        revoked_users: Vec::new(),
+        accounts: Arc::default(),
         ca,
         time: ShardTime(0),
+        extensions: Extensions::default(),
     }
 }
 

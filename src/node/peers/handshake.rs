@@ -4,10 +4,10 @@
 use crate::peers::{DIAL_TIMEOUT, Peers};
 use dfs_core::config;
 use dfs_core::error::{Code, Error, Result};
-use dfs_core::types::NodeId;
+use dfs_core::types::{Extensions, NodeId};
 use dfs_net::Connection;
 use dfs_proto::call::{self, PeerCall};
-use dfs_proto::{Incarnation, PeerResponse};
+use dfs_proto::{HandshakeRequest, HandshakeResponse, Incarnation};
 
 /// Maximum length of an announced address; a DNS name has at most 253 bytes.
 const ADDRESS_BYTES_MAX: usize = 300;
@@ -15,22 +15,22 @@ const ADDRESS_BYTES_MAX: usize = 300;
 impl Peers {
     /// Handles the handshake of a connecting node. The response includes that node's newest known
     /// incarnation, even if the connecting one is superseded.
-    pub fn handle_handshake(
-        &self,
-        node: NodeId,
-        incarnation: Incarnation,
-        address: &str,
-    ) -> PeerResponse {
+    pub fn handle_handshake(&self, node: NodeId, request: &HandshakeRequest) -> HandshakeResponse {
+        let incarnation = request.incarnation;
+        self.clock.advance_to(request.time);
         match self.validate_incarnation(node, incarnation) {
-            Ok(()) => self.record_announced_address(node, incarnation, address),
+            Ok(()) => self.record_announced_address(node, incarnation, &request.address),
             Err(error) => {
                 tracing::warn!(%node, %error, "a superseded incarnation of a node connected");
             }
         }
         self.notify_reachable(node);
-        PeerResponse::Handshake {
+        HandshakeResponse {
             incarnation: self.incarnation,
             requester_incarnation: self.newest_incarnation(node),
+            cluster_incarnation: *self.cluster_incarnation.lock(),
+            time: self.clock.now(),
+            extensions: Extensions::default(),
         }
     }
 
@@ -115,20 +115,25 @@ impl Peers {
         node: NodeId,
         connection: &Connection,
     ) -> Result<Incarnation> {
-        let handshake = call::Handshake {
+        let request = HandshakeRequest {
             incarnation: self.incarnation,
+            cluster_incarnation: *self.cluster_incarnation.lock(),
             address: self.address.read().clone(),
+            time: self.clock.now(),
+            extensions: Extensions::default(),
         };
+        let handshake = call::Handshake { request };
         let frame = connection.call(&handshake.encode(), DIAL_TIMEOUT).await?;
-        let incarnations = call::Handshake::decode_response(&frame)?;
-        self.check_own_incarnation(incarnations.requester);
+        let response = call::Handshake::decode_response(&frame)?;
+        self.clock.advance_to(response.time);
+        self.check_own_incarnation(response.requester_incarnation);
         // A superseded peer must not look like a denial of this node.
-        self.validate_incarnation(node, incarnations.responder)
+        self.validate_incarnation(node, response.incarnation)
             .map_err(|error| Error {
                 code: Code::Unavailable,
                 ..error
             })?;
-        Ok(incarnations.responder)
+        Ok(response.incarnation)
     }
 }
 

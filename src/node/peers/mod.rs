@@ -10,20 +10,25 @@
 //! incarnation of itself runs on an old or duplicated data directory, and stops
 //! ([`Peers::on_superseded`]).
 //!
+//! The handshake also carries cluster time (`clock`) and the cluster's incarnation.
+//!
 //! Addresses normally come from the cluster view. If several nodes move at once, they may be unable
 //! to elect the root leader that would register their new addresses. Each node therefore announces
 //! its address in the handshake, and that address is also dialled while the root group is
 //! unreachable.
 
+mod clock;
 mod handshake;
+
+use crate::peers::clock::ClusterClock;
 use dfs_core::codec;
-use dfs_core::error::{Code, Error, Result};
+use dfs_core::error::{Code, Error, Reason, Result};
 use dfs_core::limits::FRAME_BYTES_MAX;
-use dfs_core::types::NodeId;
+use dfs_core::types::{ClusterIncarnation, NodeId};
 use dfs_env::Env;
 use dfs_net::{ALPN_NODE, ClientTls, Connection, Endpoint, Peer, Stream, resolve};
 use dfs_proto::call::PeerCall;
-use dfs_proto::{Incarnation, NodeAddress, PeerRequest, PeerResponse, REMOVED};
+use dfs_proto::{Incarnation, NodeAddress, PeerRequest, PeerResponse};
 use futures::future::select_ok;
 use parking_lot::{Mutex, RwLock};
 use std::collections::BTreeMap;
@@ -47,6 +52,9 @@ pub struct Peers {
     env: Env,
     me: NodeId,
     incarnation: Incarnation,
+    /// The cluster's incarnation in this node's view.
+    cluster_incarnation: Mutex<ClusterIncarnation>,
+    clock: ClusterClock,
     /// This node's advertised address.
     pub address: RwLock<String>,
     endpoint: OnceLock<Endpoint>,
@@ -95,6 +103,8 @@ impl Peers {
         on_superseded: OnSuperseded,
     ) -> Arc<Peers> {
         Arc::new(Peers {
+            clock: ClusterClock::new(&env),
+            cluster_incarnation: Mutex::default(),
             env,
             me,
             incarnation,
@@ -123,6 +133,16 @@ impl Peers {
 
     pub fn incarnation(&self) -> Incarnation {
         self.incarnation
+    }
+
+    /// Sets the cluster's incarnation that handshakes report.
+    pub fn set_cluster_incarnation(&self, incarnation: ClusterIncarnation) {
+        *self.cluster_incarnation.lock() = incarnation;
+    }
+
+    /// Returns this node's count of cluster time.
+    pub fn clock(&self) -> &ClusterClock {
+        &self.clock
     }
 
     /// Replaces the addresses, and closes the connections to nodes that are gone or have moved.
@@ -360,13 +380,10 @@ impl Peers {
         connected.map_err(|error| match error.code {
             // A wrong clock on either side invalidates certificates, which is transient. The
             // removal of this node is permanent.
-            Code::Denied if !error.message.contains(REMOVED) => Error {
+            Code::Denied if !error.is(Reason::NodeRemoved) => Error {
                 code: Code::Unavailable,
                 ..error
             },
-            Code::Denied => {
-                error.hint("to reuse this machine, join with an empty directory and a new token")
-            }
             _ => error,
         })
     }
@@ -375,15 +392,13 @@ impl Peers {
     /// because it was removed, the caller gets `unavailable` and should try another node. A removed
     /// node keeps running for a few heartbeats.
     pub fn error_for_caller(&self, error: Error) -> Error {
-        let own = format!("node {} {REMOVED}", self.me);
-        match error.code {
-            Code::Denied if error.message.contains(&own) => Error {
-                code: Code::Unavailable,
-                hint: None,
-                ..error
-            }
-            .hint("try another node"),
-            _ => error,
+        if !error.is(Reason::NodeRemoved) {
+            return error;
+        }
+        let why = format!("node {} was removed from the cluster", self.me);
+        Error {
+            may_have_happened: error.may_have_happened,
+            ..Error::unavailable(why).hint("try another node")
         }
     }
 }

@@ -4,7 +4,7 @@
 //! This module only decides when and where to split or merge. It moves no replicas and no leaders;
 //! the balancer does that afterwards.
 
-use crate::caller::ADMIN;
+use crate::caller::ADMIN_UID;
 use crate::placement::component::{Placement, SplitThresholds};
 use crate::replica::handle::Group;
 use crate::worker::{Errors, Worker};
@@ -197,7 +197,7 @@ impl Placement {
         let (rate, id) = (shard.load.rate(now), shard.id);
         match self
             .coordinator
-            .split_as_leader(shard.id, path.clone(), ADMIN)
+            .split_as_leader(shard.id, path.clone(), ADMIN_UID)
             .await
         {
             Ok(new) => {
@@ -227,7 +227,7 @@ impl Placement {
         if state.is_in_merge_cooldown(revision()?, now) {
             return Ok(());
         }
-        let merged = self.coordinator.merge_shard(path, ADMIN).await;
+        let merged = self.coordinator.merge_shard(path, ADMIN_UID).await;
         if matches!(&merged, Err(error) if error.code == Code::Conflict) {
             state.failed_merge = Some((revision()?, self.env.clock.now() + FAILED_MERGE_COOLDOWN));
         }

@@ -357,6 +357,7 @@ mod tests {
                 version: String::new(),
                 weight: 1,
                 state: NodeState::Member,
+                extensions: Default::default(),
             };
             TestCluster {
                 nodes: zones.iter().zip(1..).map(node).collect(),

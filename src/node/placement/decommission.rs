@@ -105,10 +105,10 @@ impl Placement {
         ensure_copies_kept(&view, node)?;
         let view_version = view.cluster.version;
         let weight = 0;
-        let command = RootCommand::SetWeightIfView {
+        let command = RootCommand::SetWeight {
             node,
             weight,
-            view_version,
+            view_version: Some(view_version),
         };
         self.propose_if_view_unchanged(command, done).await
     }
@@ -118,6 +118,7 @@ impl Placement {
         let command = RootCommand::SetState {
             node,
             state: NodeState::Member,
+            view_version: None,
         };
         self.cluster.root_command(command).await?;
         Ok(AdminResponse::Done(format!(
@@ -179,10 +180,10 @@ impl Placement {
         view_version: u64,
         done: String,
     ) -> Result<Attempt> {
-        let command = RootCommand::SetStateIfView {
+        let command = RootCommand::SetState {
             node,
             state,
-            view_version,
+            view_version: Some(view_version),
         };
         self.propose_if_view_unchanged(command, done).await
     }

@@ -381,6 +381,7 @@ mod tests {
                 weight: 1,
                 zone: String::new(),
                 rack: String::new(),
+                extensions: Default::default(),
             }],
         };
         let stays = |id, weight, state| {
@@ -393,6 +394,7 @@ mod tests {
                 version: String::new(),
                 weight,
                 state,
+                extensions: Default::default(),
             };
             no_node_is_leaving(&[node], std::slice::from_ref(&epoch))
         };

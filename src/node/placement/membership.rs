@@ -42,7 +42,7 @@ pub(crate) type ReplicaCounts = BTreeMap<NodeId, usize>;
 pub(crate) struct MembershipWorker {
     placement: Arc<Placement>,
     /// The latest warning about each group, and its time.
-    logged: BTreeMap<GroupId, (Duration, String)>,
+    logged: BTreeMap<GroupId, (Duration, Error)>,
 }
 
 impl MembershipWorker {
@@ -78,13 +78,13 @@ impl Worker for MembershipWorker {
                 Err(error) if error.code.is_retryable() => {}
                 Err(error) => {
                     errors.record(&error);
-                    let (now, text) = (placement.env.clock.now(), error.to_string());
-                    let is_known = self.logged.get(&group).is_some_and(|(at, message)| {
-                        *message == text && now.saturating_sub(*at) < LOG_REPEAT_INTERVAL
+                    let now = placement.env.clock.now();
+                    let is_known = self.logged.get(&group).is_some_and(|(at, logged)| {
+                        *logged == error && now.saturating_sub(*at) < LOG_REPEAT_INTERVAL
                     });
                     if !is_known {
                         tracing::warn!(%group, %error, "cannot change the group's membership");
-                        self.logged.insert(group, (now, text));
+                        self.logged.insert(group, (now, error));
                     }
                 }
             }

@@ -6,16 +6,11 @@
 //! one stopped, and no work continues for a client that has disconnected. The record check is a
 //! single part, because it runs under one read view.
 
+use crate::status::chunk_files::files_of;
 use crate::status::component::Status;
-use bytes::Bytes;
-use dfs_core::error::{Error, Result};
+use dfs_core::error::Result;
 use dfs_core::types::{ChunkHash, DfsPath, GroupId, NodeId, ReadLevel};
-use dfs_proto::{
-    CheckedChunks, ChunkCheck, ClientResponse, FsckCursor, FsckPart, FsckReport, call,
-};
-use dfs_shard::schema::keys;
-use dfs_shard::schema::records::{self, ManifestPage};
-use dfs_store::KeyspaceRead;
+use dfs_proto::{CheckedChunks, ChunkCheck, ClientResponse, FsckCursor, FsckPart, call};
 use dfs_store::meta::ReadView;
 use futures::future::join_all;
 use std::time::Duration;
@@ -24,15 +19,15 @@ use std::time::Duration;
 const PART_DURATION: Duration = Duration::from_secs(10);
 /// Timeout for a node to verify one batch of chunks.
 const CHUNKS_TIMEOUT: Duration = Duration::from_secs(60);
-/// Manifest pages read under one read view.
-const PAGES_PER_VIEW: usize = 64;
+/// References read under one read view.
+const REFERENCES_PER_VIEW: usize = 4_096;
 /// Chunks per request: enough for many small files, and few enough for a slow disk to find in time.
 const CHUNKS_PER_REQUEST: usize = 256;
 
 impl Status {
-    /// Checks the shard that owns `path` on all its nodes, and its chunks; with `chunks`, every
-    /// byte of them. Runs all parts in one request, as older clients expect.
-    pub(crate) async fn fsck(&self, path: DfsPath, chunks: bool) -> Result<FsckReport> {
+    /// Runs all parts of a check.
+    #[cfg(test)]
+    pub(crate) async fn fsck(&self, path: DfsPath, chunks: bool) -> Result<dfs_proto::FsckReport> {
         let (mut all, mut from) = (FsckPart::default(), None);
         loop {
             let (found, next) = self.run_fsck_part(&path, chunks, from).await?;
@@ -44,7 +39,8 @@ impl Status {
         }
     }
 
-    /// Runs one part of a check.
+    /// Runs one part of a check of the shard that owns `path`, on all its nodes, and of its chunks;
+    /// with `chunks`, of every byte of them.
     pub(crate) async fn fsck_part(
         &self,
         path: DfsPath,
@@ -70,11 +66,11 @@ impl Status {
                 let exists = move |view: &ReadView| dfs_shard::read::stat(view, &target);
                 shard.read(ReadLevel::Linearizable, exists).await?;
                 self.fsck_records(shard.id, chunks, &mut found).await?;
-                Some(FsckCursor::References(keys::table(keys::MANIFESTS)))
+                Some(FsckCursor::References(ChunkHash([0; 32])))
             }
-            Some(FsckCursor::References(key)) => {
+            Some(FsckCursor::References(from)) => {
                 shard.raft.read_barrier().await?;
-                match self.fsck_references(shard.id, key, &mut found).await? {
+                match self.fsck_references(shard.id, from, &mut found).await? {
                     Some(next) => Some(FsckCursor::References(next)),
                     None => chunks.then(|| FsckCursor::Chunks(self.initial_fsck_cursors())),
                 }
@@ -109,68 +105,63 @@ impl Status {
         Ok(())
     }
 
-    /// Checks that every chunk of every manifest from this key on is stored with the right length.
-    /// Returns the key at which the next part starts.
+    /// Checks that every referenced chunk from this hash on is stored with the right length. That
+    /// includes the chunks of released pages, which readers may still need. Returns the hash at
+    /// which the next part starts.
     ///
-    /// It takes a new read view every few pages. Files committed in between must be just as
-    /// complete as older ones.
+    /// It takes a new read view every few thousand references. Files committed in between must be
+    /// just as complete as older ones.
     async fn fsck_references(
         &self,
         shard: GroupId,
-        mut from: Bytes,
+        mut from: ChunkHash,
         found: &mut FsckPart,
-    ) -> Result<Option<Bytes>> {
-        if !from.starts_with(&keys::table(keys::MANIFESTS)) {
-            return Err(Error::usage("invalid position to resume the check from"));
-        }
+    ) -> Result<Option<ChunkHash>> {
         let end = self.env.clock.now() + PART_DURATION;
-        loop {
+        let mut problems = Vec::new();
+        let next = loop {
             let machine = self.replicas.shard(shard)?.machine.clone();
-            let start = from.clone();
-            let pages = self
-                .env
-                .run_blocking(move || manifest_pages(&machine.view()?, &start))
-                .await?;
-            let Some((last, _)) = pages.last() else {
-                return Ok(None);
+            let read =
+                move || dfs_shard::read::references(&machine.view()?, from, REFERENCES_PER_VIEW);
+            let page = self.env.run_blocking(read).await?;
+            for batch in page.chunks.chunks(CHUNKS_PER_REQUEST) {
+                problems.extend(self.fsck_chunk_copies(shard, batch).await?);
+            }
+            let Some(next) = page.next else {
+                break None;
             };
-            // The first key after the last one read.
-            from = [&last[..], &[0]].concat().into();
-            let mut wanted = Vec::new();
-            for (key, page) in &pages {
-                let inode = keys::number_at(key, 1).unwrap_or_default();
-                let refs = page.chunks.iter();
-                wanted.extend(refs.map(|chunk| (inode, chunk.hash, u64::from(chunk.len))));
-            }
-            for batch in wanted.chunks(CHUNKS_PER_REQUEST) {
-                self.fsck_chunk_copies(shard, batch, found).await?;
-            }
+            from = next;
             if self.env.clock.now() >= end {
-                return Ok(Some(from));
+                break Some(from);
             }
+        };
+        if !problems.is_empty() {
+            self.report_by_file(shard, problems, found).await?;
         }
+        Ok(next)
     }
 
-    /// Checks that each of these chunks is on its whole acting set with the right length.
+    /// Checks that each of these chunks is on its whole acting set with the right length. Returns
+    /// the problems, each with its chunk.
     async fn fsck_chunk_copies(
         &self,
         shard: GroupId,
-        chunks: &[(u64, ChunkHash, u64)],
-        found: &mut FsckPart,
-    ) -> Result<()> {
-        let wanted: Vec<(ChunkHash, Option<u64>)> = chunks
+        chunks: &[(ChunkHash, u32)],
+    ) -> Result<Vec<(ChunkHash, String)>> {
+        let wanted: Vec<_> = chunks
             .iter()
-            .map(|(_, hash, len)| (*hash, Some(*len)))
+            .map(|(hash, len)| (*hash, u64::from(*len)))
             .collect();
         let counts = self
             .chunks
             .confirm_on_acting_sets(&wanted, ChunkCheck::CountOnly, None)
             .await?;
-        for ((inode, hash, _), counts) in chunks.iter().copied().zip(counts) {
+        let mut problems = Vec::new();
+        for (&(hash, _), counts) in chunks.iter().zip(counts) {
             if counts.copies >= counts.acting_set_size
                 || !self.is_referenced_in_shard(shard, hash).await?
             {
-                // Fully replicated, or purged since its manifest page was read.
+                // Fully replicated, or purged since its reference was read.
                 continue;
             }
             if counts.copies > 0 {
@@ -178,17 +169,38 @@ impl Status {
                 let missed = acting_set.iter().map(|node| (*node, hash));
                 self.chunks.repair_queue().hint_missing(missed);
             }
-            found.add_problem(match (counts.copies, counts.unresponsive) {
-                (0, 0) => format!("inode {inode}: chunk {hash} is missing"),
-                (copies, unresponsive) => format!(
-                    "inode {inode}: chunk {hash} is on {copies} of {} nodes{}",
-                    counts.acting_set_size,
-                    match unresponsive {
-                        0 => String::new(),
-                        _ => format!(", and {unresponsive} did not respond"),
-                    }
-                ),
-            });
+            let (copies, nodes) = (counts.copies, counts.acting_set_size);
+            let state = match (copies, counts.unresponsive) {
+                (0, 0) => "missing".to_owned(),
+                (_, 0) => format!("on {copies} of {nodes} nodes"),
+                (_, others) => {
+                    format!("on {copies} of {nodes} nodes, and {others} did not respond")
+                }
+            };
+            problems.push((hash, format!("chunk {hash} is {state}")));
+        }
+        Ok(problems)
+    }
+
+    /// Reports problems of chunks under the inode numbers of their files.
+    async fn report_by_file(
+        &self,
+        shard: GroupId,
+        problems: Vec<(ChunkHash, String)>,
+        found: &mut FsckPart,
+    ) -> Result<()> {
+        let machine = self.replicas.shard(shard)?.machine.clone();
+        let hashes: Vec<_> = problems.iter().map(|(hash, _)| *hash).collect();
+        let read = move || files_of(&machine.view()?, &hashes);
+        let mut files = self.env.run_blocking(read).await?;
+        for (hash, problem) in problems {
+            let Some(files) = files.remove(&hash) else {
+                found.add_problem(format!("an upload or a dropped version: {problem}"));
+                continue;
+            };
+            for file in files {
+                found.add_problem(format!("inode {file}: {problem}"));
+            }
         }
         Ok(())
     }
@@ -265,14 +277,4 @@ impl Status {
         let referenced = shard.read(ReadLevel::Linearizable, read).await?;
         Ok(referenced.contains(&true))
     }
-}
-
-fn manifest_pages(view: &ReadView, from: &[u8]) -> Result<Vec<(Bytes, ManifestPage)>> {
-    let mut pages = Vec::new();
-    let end = keys::after(&keys::table(keys::MANIFESTS));
-    view.scan(from, end.as_deref(), &mut |key, page| {
-        pages.push((Bytes::copy_from_slice(key), records::decode(page)?));
-        Ok(pages.len() < PAGES_PER_VIEW)
-    })?;
-    Ok(pages)
 }

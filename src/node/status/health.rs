@@ -467,6 +467,7 @@ mod tests {
             version: String::new(),
             weight,
             state: NodeState::Member,
+            extensions: Default::default(),
         }
     }
 

@@ -147,6 +147,7 @@ impl Status {
                     .await?
             }
         };
+        self.cluster.peers().clock().advance_to(response.time);
         self.replicas.remove_destroyed(response.destroyed);
         let now = self.env.clock.now();
         if !response.groups.is_complete {

@@ -2,7 +2,7 @@
 
 use crate::status::component::{CachedShardStats, Status};
 use dfs_core::error::Result;
-use dfs_core::types::{GroupId, LogIndex, ReplicaId};
+use dfs_core::types::{Extensions, GroupId, LogIndex, ReplicaId};
 use dfs_proto::{NodeHeartbeat, ReplicaReport};
 use std::time::Duration;
 
@@ -89,6 +89,8 @@ impl Status {
                 .map(|(group, ..)| group)
                 .collect(),
             location_cursor: self.cluster.view().groups.cursor(),
+            time: self.cluster.ticket_time(),
+            extensions: Extensions::default(),
         }
     }
 

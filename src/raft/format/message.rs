@@ -409,10 +409,10 @@ mod tests {
             request: Request::Append(append(4, &[5]).into()),
         });
         let expected = [
-            1, 9, 1, 3, 0, // format, group, from, to, kind
+            2, 9, 1, 3, 0, // format, group, from, to, kind
             2, 1, 1, // vote
             1, 2, 1, 4, // previous
-            1, 2, 1, 5, 4, 1, 1, 1, b'x', // one entry
+            1, 2, 1, 5, 4, 2, 1, 1, b'x', // one entry
             1, 2, 1, 4, // committed
         ];
         assert_eq!(bytes, expected);
@@ -432,7 +432,7 @@ mod tests {
         // Format, group, from, to, kind; the vote.
         assert_eq!(
             encode(Request::SnapshotOffer(vote)),
-            [1, 9, 1, 3, 4, 2, 1, 1]
+            [2, 9, 1, 3, 4, 2, 1, 1]
         );
         let header = SnapshotHeader {
             vote,
@@ -440,7 +440,7 @@ mod tests {
             members: Bytes::from_static(b"m"),
         };
         let expected = [
-            1, 9, 1, 3, 5, // format, group, from, to, kind
+            2, 9, 1, 3, 5, // format, group, from, to, kind
             2, 1, 1, // vote
             2, 1, 7, // position
             1, b'm', // members
@@ -452,8 +452,8 @@ mod tests {
             busy: true,
         };
         let bytes = codec::encode(&Response::SnapshotOffer(offer));
-        assert_eq!(bytes, [1, 3, 2, 1, 1, 2, 1, 5, 1]);
-        assert_eq!(codec::encode(&Response::Snapshot(vote)), [1, 4, 2, 1, 1]);
+        assert_eq!(bytes, [2, 3, 2, 1, 1, 2, 1, 5, 1]);
+        assert_eq!(codec::encode(&Response::Snapshot(vote)), [2, 4, 2, 1, 1]);
     }
 
     #[test]

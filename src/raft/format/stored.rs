@@ -201,15 +201,15 @@ mod tests {
     #[test]
     fn golden_bytes_of_every_stored_form() {
         let command = Payload::Command(Bytes::from_static(b"ab"));
-        assert_eq!(codec::encode(&Payload::Blank), [1, 0]);
-        assert_eq!(codec::encode(&command), [1, 1, 2, b'a', b'b']);
+        assert_eq!(codec::encode(&Payload::Blank), [2, 0]);
+        assert_eq!(codec::encode(&command), [2, 1, 2, b'a', b'b']);
         let members = [2, 2, 1, 2, 2, 1, 3, 3, 1, 11, 2, 12, 3, 13];
         let entry = codec::encode(&Payload::Members((&three()).into()));
-        assert_eq!(entry, [&[1, 2], &members[..]].concat());
+        assert_eq!(entry, [&[2, 2], &members[..]].concat());
         let with_position = encode_members(Some(at(7)), &three());
-        assert_eq!(with_position, [&[1, 0, 1, 3, 2, 7], &members[..]].concat());
-        assert_eq!(&encode_vote(&types::vote(3, 2, true))[..], [1, 3, 2, 1]);
-        assert_eq!(codec::encode(&at(7)), [1, 3, 2, 7]);
+        assert_eq!(with_position, [&[2, 0, 1, 3, 2, 7], &members[..]].concat());
+        assert_eq!(&encode_vote(&types::vote(3, 2, true))[..], [2, 3, 2, 1]);
+        assert_eq!(codec::encode(&at(7)), [2, 3, 2, 7]);
     }
 
     #[test]
@@ -239,7 +239,7 @@ mod tests {
     fn error_for_a_corrupt_entry_names_its_index() {
         let entry = LogEntry {
             position: at(42),
-            payload: Bytes::from_static(&[1, 77]),
+            payload: Bytes::from_static(&[2, 77]),
         };
         let error = entry_from_log(entry).unwrap_err();
         assert!(error.message.contains("log entry 42"), "{error}");

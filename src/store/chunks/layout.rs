@@ -3,6 +3,7 @@
 //! for invalid input.
 
 use dfs_core::types::ChunkHash;
+use std::ops::Range;
 
 /// Records and the data area begin at multiples of this.
 pub const ALIGN: u64 = 64;
@@ -18,6 +19,11 @@ const RECORD_MAGIC: [u8; 8] = *b"\x89dfsrec\n";
 const FOOTER_MAGIC: [u8; 8] = *b"\x89dfschk\n";
 /// The tombstone unit that marks the entire pack as retired.
 const RETIRED: u32 = u32::MAX;
+
+/// The bytes of a record header or footer that say how the data represents its chunk: the data and
+/// parity counts of its redundancy, the fragment index, and the compression codec. This build
+/// stores only entire, uncompressed copies of the default redundancy, for which all four are zero.
+const ENCODING: Range<usize> = 56..60;
 
 type Header = [u8; HEADER_BYTES as usize];
 
@@ -83,7 +89,7 @@ impl RecordHeader {
 
     /// Returns `None` if the header is invalid or was written for another address.
     pub fn decode(bytes: &[u8], pack: u64, offset: u64) -> Option<Self> {
-        let header = verified(bytes, &RECORD_MAGIC)?;
+        let header = verified(bytes, &RECORD_MAGIC).filter(|header| is_plain_copy(header))?;
         let address_matches =
             u64_at(header, 16) == pack && u64::from(u32_at(header, 12)) * ALIGN == offset;
         address_matches.then(|| RecordHeader {
@@ -161,7 +167,7 @@ impl Footer {
     }
 
     pub fn decode(bytes: &[u8]) -> Option<Self> {
-        let header = verified(bytes, &FOOTER_MAGIC)?;
+        let header = verified(bytes, &FOOTER_MAGIC).filter(|header| is_plain_copy(header))?;
         let group_bytes = u32_at(header, 12);
         let known =
             u32_at(header, 8) == FORMAT && group_bytes.is_power_of_two() && group_bytes >= 1_024;
@@ -199,6 +205,11 @@ fn verified<'a>(bytes: &'a [u8], magic: &[u8; 8]) -> Option<&'a [u8]> {
     let header = bytes.get(..HEADER_BYTES as usize)?;
     let fits = header.starts_with(magic) && u32_at(header, 60) == crc32c::crc32c(&header[..60]);
     fits.then_some(header)
+}
+
+/// Returns whether the data is the chunk itself, and so can be served as it is.
+fn is_plain_copy(header: &[u8]) -> bool {
+    header[ENCODING].iter().all(|byte| *byte == 0)
 }
 
 fn u32_at(bytes: &[u8], at: usize) -> u32 {
@@ -251,6 +262,26 @@ mod tests {
             assert_eq!(PackHeader::decode(&flip(pack.encode(), bit)), None);
             assert_eq!(
                 RecordHeader::decode(&flip(RECORD.encode(), bit), 3, 4_096),
+                None
+            );
+        }
+    }
+
+    #[test]
+    fn a_fragment_or_compressed_data_is_not_taken_for_the_chunk() {
+        let footer = Footer {
+            len: 9,
+            group_bytes: 65_536,
+            hash: RECORD.hash,
+        };
+        for at in ENCODING {
+            let encoded = |mut header: Header| {
+                header[at] = 1;
+                with_checksum(header)
+            };
+            assert_eq!(Footer::decode(&encoded(footer.encode())), None);
+            assert_eq!(
+                RecordHeader::decode(&encoded(RECORD.encode()), 3, 4_096),
                 None
             );
         }

@@ -67,16 +67,17 @@
 //!   data                       len bytes
 //!   outboard                   32 bytes per group, if more than one: BLAKE3 chaining values
 //!   footer (64)                magic[8] format u32  group_bytes u32  len u64
-//!                              hash[32] 0[4] crc u32
+//!                              hash[32] encoding[4] crc u32
 //!
 //! packs/0000000001.pack
 //!   header (64)                magic[8] format u32  slots u32        number u64  0[36]   crc u32
 //!   tombstones                 slots × { unit u32, crc u32 of (number u64, unit) }; 0: free;
 //!                              unit = record's offset / 64; 2^32-1: the pack is retired
 //!   records, 64-byte aligned   magic[8] len u32     offset / 64 u32  number u64
-//!                              hash[32] 0[4] crc u32
+//!                              hash[32] encoding[4] crc u32
 //!                              data, zeros up to the next multiple of 64
 //! ```
+//! `encoding` is reserved for redundancy (2 bytes), fragment index and codec, and must be zero.
 //!
 //! # Invariants
 //! 1. A chunk that [`ChunkWriter::finish`] acknowledged is readable after any crash.

@@ -2,7 +2,7 @@
 //! unreadable. A build that writes different bytes cannot open existing data directories.
 
 use crate::chunks::ChunkStore;
-use crate::incarnation::{self, IncarnationRecord};
+use crate::incarnation;
 use crate::replace::replace;
 use crate::replica_list::{self, NewestReplica, ReplicaList};
 use crate::scrub_checkpoint::{self, ScrubCheckpoint};
@@ -18,7 +18,6 @@ use std::time::Duration;
 
 const INCARNATION_UNCONFIRMED: &str = "0100000000000000 0807060504030201 00 f9b5aa31";
 const INCARNATION_CONFIRMED: &str = "0100000000000000 0807060504030201 01 fa36c1c3";
-const INCARNATION_LEGACY: &str = "0500000000000000 c04d09e4";
 const SCRUB_RUNNING: &str = "0807060504030201 \
      01 \
      0707070707070707070707070707070707070707070707070707070707070707 \
@@ -57,15 +56,6 @@ async fn incarnation_file_has_its_pinned_bytes_and_must_be_intact() {
     assert_eq!(disk.contents(&path), Some(unhex(INCARNATION_UNCONFIRMED)));
     incarnation::confirm(&disk, dir).await.unwrap();
     assert_eq!(disk.contents(&path), Some(unhex(INCARNATION_CONFIRMED)));
-
-    let legacy = unhex(INCARNATION_LEGACY);
-    replace(&disk, &path, legacy).await.unwrap();
-    let next = IncarnationRecord {
-        number: 6,
-        nonce: 9,
-        confirmed: false,
-    };
-    assert_eq!(incarnation::begin(&disk, dir, 9).await, Ok(next));
 
     let code = async || incarnation::begin(&disk, dir, 9).await.unwrap_err().code;
     assert!(disk.flip_bit(&path, 0, 0));

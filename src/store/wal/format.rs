@@ -212,7 +212,7 @@ pub(super) struct RecordHeader {
     /// Its index in the batch; the batch header is 0.
     pub number: u32,
     pub length: u32,
-    /// The result of [`count_zero_blocks`] for the payload. Versions up to 0.9.0 wrote 0.
+    /// The result of [`count_zero_blocks`] for the payload.
     pub zero_blocks: u32,
     pub payload_checksum: u32,
 }

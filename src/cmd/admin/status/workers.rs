@@ -18,7 +18,7 @@ pub(super) struct Worker {
     last_error: Option<String>,
 }
 
-/// Returns the workers in a node's metrics, sorted by name. Nodes before 0.14 report none.
+/// Returns the workers in a node's metrics, sorted by name.
 pub(super) fn parse(metrics: &str) -> Vec<Worker> {
     let mut lines = metrics.lines();
     let node = lines.find_map(|line| line.strip_prefix("dfs_node_id ")?.parse().ok());

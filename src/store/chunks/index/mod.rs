@@ -17,7 +17,7 @@ pub(super) mod rows;
 use crate::chunks::fail_stop::FailStop;
 use crate::chunks::index::engine::{IndexPage, chunk_key, clear, get_row, list_merged, load, ops};
 use crate::chunks::index::rows::{ChunkTotals, Delta, Location, PackRow, Update};
-use dfs_core::error::{Code, Result};
+use dfs_core::error::{Code, Error, Result};
 use dfs_core::types::ChunkHash;
 use dfs_env::{Env, KvEngine};
 use parking_lot::Mutex;
@@ -159,7 +159,7 @@ impl Index {
                 },
             };
             let found: Result<Vec<_>> = hashes.iter().zip(known).map(&mut resolve).collect();
-            Ok((found?, unreadable))
+            Ok::<_, Error>((found?, unreadable))
         };
         let (found, unreadable) = self.env.run_blocking(look_up).await?;
         self.record_unreadable(&unreadable);

@@ -1,0 +1,158 @@
+//! Checks the settings of a restart against the cluster that the node already belongs to, so that
+//! none of them is ignored without a word.
+
+use crate::node::Node;
+use dfs_core::config::ServerSettings;
+use dfs_core::error::{Error, Reason, Result};
+use dfs_core::types::{CaPin, DfsPath, GroupId, Policy, Settings};
+use dfs_env::Env;
+use dfs_identity::{JoinToken, NodeFiles};
+use dfs_net::{ALPN_NODE, ClientTls, Endpoint, resolve};
+use futures::stream::{FuturesUnordered, StreamExt};
+use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::time::Duration;
+
+/// How long a restart waits for a node named with `--join`. They may all be down.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Ensures that `--join` and `--token`, which a restart does not need, do not name another cluster
+/// than that of the data directory. A token settles it; without one the named nodes are asked.
+///
+/// # Errors
+/// `usage` if they do.
+pub(super) async fn ensure_joined_cluster_is_own(
+    env: &Env,
+    files: &NodeFiles,
+    settings: &ServerSettings,
+) -> Result<()> {
+    let named_by = match &settings.token {
+        Some(token) if JoinToken::parse(token)?.pin() != CaPin::of(&files.credentials.ca) => {
+            "the token"
+        }
+        None if finds_only_other_cluster(env, files, &settings.join).await? => {
+            "the node given with --join"
+        }
+        _ => return Ok(()),
+    };
+    let why = format!(
+        "the data directory belongs to node {} of another cluster ({}) than {named_by} does",
+        files.meta.node, files.meta.cluster
+    );
+    Err(Error::usage(why).at(settings.data.display()).hint(
+        "pass an empty directory with --data, or omit --join and --token to start the existing \
+         node",
+    ))
+}
+
+/// Returns whether a node of another cluster responds at one of the addresses, and none of this
+/// node's cluster does.
+async fn finds_only_other_cluster(
+    env: &Env,
+    files: &NodeFiles,
+    addresses: &[String],
+) -> Result<bool> {
+    let tls = ClientTls::new(&files.credentials)?;
+    let probes = addresses.iter().map(|address| probe(env, &tls, address));
+    let mut probes: FuturesUnordered<_> = probes.collect();
+    let mut found_other = false;
+    while let Some(probed) = probes.next().await {
+        match probed {
+            Ok(()) => return Ok(false),
+            Err(error) => found_other |= error.is(Reason::OtherCluster),
+        }
+    }
+    Ok(found_other)
+}
+
+/// Connects to a node from a socket of its own, and sends no request.
+async fn probe(env: &Env, tls: &ClientTls, address: &str) -> Result<()> {
+    let resolved = tokio::time::timeout(PROBE_TIMEOUT, resolve(env, address)).await;
+    let to = resolved.map_err(|_| Error::unavailable("resolving the host name timed out"))??;
+    let local: SocketAddr = match to {
+        SocketAddr::V4(_) => (Ipv4Addr::UNSPECIFIED, 0).into(),
+        SocketAddr::V6(_) => (Ipv6Addr::UNSPECIFIED, 0).into(),
+    };
+    let endpoint = Endpoint::bind(env, local, None).await?;
+    let connected = endpoint.connect(to, ALPN_NODE, tls, PROBE_TIMEOUT).await;
+    endpoint.close(Duration::ZERO).await;
+    connected.map(drop)
+}
+
+impl Node {
+    /// Warns if the configured capacity differs from the registered weight. The cluster keeps the
+    /// registered weight, because a restart would otherwise undo `dfs node weight`.
+    pub(super) fn warn_on_weight_mismatch(&self) {
+        let (id, given) = (self.local.id, self.local.weight);
+        match self.cluster.view().node(id).map(|info| info.weight) {
+            Some(known) if known != given => tracing::warn!(
+                "the configured capacity corresponds to weight {given}, but node {id} keeps its \
+                 registered weight {known}; run `dfs node weight {id} {given}` to change it"
+            ),
+            _ => {}
+        }
+    }
+
+    /// Warns about configured settings that the policy of `/` does not have, as far as this node
+    /// knows. The cluster keeps its policy, because a restart would otherwise undo `dfs policy`.
+    pub(super) async fn warn_on_policy_mismatch(&self, given: &Policy) {
+        if *given == Policy::default() {
+            return;
+        }
+        let ignored = ignored_settings(given, self.local_root_settings().await.ok());
+        if !ignored.is_empty() {
+            tracing::warn!(
+                "ignoring the configured {}: such settings apply only when a cluster is created; \
+                 `dfs policy get /` shows those in effect, and `dfs policy set /` changes them",
+                ignored.join(", ")
+            );
+        }
+    }
+
+    /// Returns the settings of `/` in the local replica, which may be missing or behind.
+    async fn local_root_settings(&self) -> Result<Settings> {
+        let machine = self.replicas.shard(GroupId::FIRST)?.machine.clone();
+        let read = move || dfs_shard::read::settings_at(&machine.view()?, &DfsPath::root());
+        self.env.run_blocking(read).await
+    }
+}
+
+/// Returns the names of the given settings, except those that are known to be in effect.
+fn ignored_settings(given: &Policy, in_effect: Option<Settings>) -> Vec<&'static str> {
+    type Field = fn(&Settings) -> u64;
+    let fields: [(&str, Option<u64>, Field); 6] = [
+        ("inline_size", given.inline_bytes, |s| s.inline_bytes),
+        ("chunk_size", given.chunk_bytes, |s| s.chunk_bytes),
+        ("grace", given.trash_ms, |s| s.trash_ms),
+        ("keep_versions", given.keep_versions.map(u64::from), |s| {
+            s.keep_versions.into()
+        }),
+        ("keep_for", given.keep_for_ms, |s| s.keep_for_ms),
+        ("upload_ttl", given.upload_ttl_ms, |s| s.upload_ttl_ms),
+    ];
+    let ignored = fields
+        .into_iter()
+        .filter(|(_, given, field)| given.is_some() && *given != in_effect.as_ref().map(field));
+    ignored.map(|(name, ..)| name).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_setting_is_reported_unless_it_is_known_to_be_in_effect() {
+        let given = Policy {
+            chunk_bytes: Some(1 << 20),
+            trash_ms: Some(0),
+            ..Policy::default()
+        };
+        assert!(ignored_settings(&given, Some(given.settings())).is_empty());
+        let changed = Settings {
+            trash_ms: 1_000,
+            keep_versions: 3,
+            ..given.settings()
+        };
+        assert_eq!(ignored_settings(&given, Some(changed)), ["grace"]);
+        assert_eq!(ignored_settings(&given, None), ["chunk_size", "grace"]);
+    }
+}

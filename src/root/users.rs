@@ -1,0 +1,228 @@
+//! Pure: applies the root group's commands about users and their groups (rule 8). Records are never
+//! deleted, which is what keeps a name or an id from being used twice.
+
+use crate::batch::{CommandResult, RootBatch, reject};
+use crate::command::RootOutput;
+use crate::limits::{SUPPLEMENTARY_GROUPS_MAX, USER_GROUPS_MAX, USERS_MAX};
+use crate::read;
+use crate::records::{USER_GROUPS, UserRecord, encoded, key, user_key};
+use dfs_core::error::{Code, Error, Result};
+use dfs_core::types::{Extensions, Gid, Uid};
+use dfs_proto::{AccountTable, GroupAccount, NewUser, UserAccount, UserInfo};
+use std::collections::BTreeSet;
+
+/// `chown(2)` takes this uid to mean "no change".
+const UID_NONE: Uid = Uid(u32::MAX);
+
+impl RootBatch<'_> {
+    /// Creates a user who has no certificate yet.
+    pub(crate) fn add_user(&mut self, new: &NewUser) -> CommandResult {
+        let added = self.edit_accounts()?.add(new);
+        Ok(added.map(RootOutput::User))
+    }
+
+    /// Counts a new certificate of a user, and creates the user if necessary.
+    pub(crate) fn admit_user(
+        &mut self,
+        name: &str,
+        group: Option<&str>,
+        admin: bool,
+    ) -> CommandResult {
+        let admitted = self.edit_accounts()?.admit(name, group, admin);
+        Ok(admitted.map(|user| RootOutput::User(UserInfo { admin, ..user })))
+    }
+
+    /// Answers a retry of [`Self::admit_user`].
+    pub(crate) fn readmit_user(&mut self, name: &str, admin: bool) -> CommandResult {
+        let accounts = self.edit_accounts()?;
+        let user = match accounts.find(name) {
+            Ok(Some(user)) => user.into_info(&accounts.names),
+            Ok(None) => return Err(Error::corrupt("a spent token names no user")),
+            Err(rejection) => return Ok(Err(rejection)),
+        };
+        Ok(Ok(RootOutput::User(UserInfo { admin, ..user })))
+    }
+
+    /// Revokes a user's certificates, unless the user is the only administrator.
+    pub(crate) fn remove_user(&mut self, name: &str) -> CommandResult {
+        let Some(mut user) = read::user(self.view, name)? else {
+            let hint = "`dfs user ls` lists them";
+            return reject(Code::NotFound, format!("there is no user {name}"), hint);
+        };
+        let mut others = read::users(self.view)?.into_iter().map(|user| user.account);
+        let has_other_admin =
+            others.any(|other| other.admin && !other.revoked && other.name != name);
+        if user.account.admin && !has_other_admin {
+            let why = format!("{name} is the only administrator");
+            return reject(Code::Conflict, why, "add another administrator first");
+        }
+        if !user.account.revoked {
+            user.account.revoked = true;
+            self.put_and_bump_view(user_key(name), encoded(&user));
+        }
+        Ok(Ok(RootOutput::Nothing))
+    }
+}
+
+impl<'a> RootBatch<'a> {
+    fn edit_accounts(&mut self) -> Result<AccountEditor<'_, 'a>> {
+        Ok(AccountEditor {
+            users: read::users(self.view)?,
+            names: AccountTable {
+                users: Vec::new(),
+                groups: read::user_groups(self.view)?,
+            },
+            batch: self,
+        })
+    }
+}
+
+/// Changes one user. It has read all that it needs, so each of its errors is a rejection.
+struct AccountEditor<'b, 'a> {
+    batch: &'b mut RootBatch<'a>,
+    /// All users before the change.
+    users: Vec<UserRecord>,
+    /// All groups, including those that the change creates.
+    names: AccountTable,
+}
+
+impl AccountEditor<'_, '_> {
+    fn add(&mut self, new: &NewUser) -> Result<UserInfo> {
+        let known = self.find(&new.name)?;
+        let (gid, groups) = self.memberships(new)?;
+        let Some(known) = known else {
+            let mut user = self.create(&new.name, new.uid, gid)?;
+            user.account.groups = groups;
+            return Ok(self.store(user));
+        };
+        let user = &known.account;
+        if new.uid.is_some_and(|uid| uid != user.uid) || (gid, &groups) != (user.gid, &user.groups)
+        {
+            let why = format!("user {} exists, with another uid or other groups", new.name);
+            return Err(Error::new(Code::Exists, why).hint("`dfs user ls` shows them"));
+        }
+        Ok(known.into_info(&self.names))
+    }
+
+    fn admit(&mut self, name: &str, group: Option<&str>, admin: bool) -> Result<UserInfo> {
+        let known = self.find(name)?;
+        let gid = match (group, &known) {
+            (None, Some(user)) => user.account.gid,
+            _ => self.gid_of(group.unwrap_or(name))?,
+        };
+        let mut user = match known {
+            Some(user) => user,
+            None => self.create(name, None, gid)?,
+        };
+        user.account.gid = gid;
+        // A new certificate with fewer rights does not revoke the rights of an earlier one.
+        user.account.admin |= admin;
+        user.certificates += 1;
+        Ok(self.store(user))
+    }
+
+    /// Returns the user of this name. Rejects the name of a removed user.
+    fn find(&self, name: &str) -> Result<Option<UserRecord>> {
+        match self.users.iter().find(|user| user.account.name == name) {
+            Some(user) if user.account.revoked => {
+                let error = Error::new(Code::Denied, format!("user {name} was removed"));
+                Err(error.hint("use another name"))
+            }
+            found => Ok(found.cloned()),
+        }
+    }
+
+    /// Returns the primary group and the supplementary groups of a new user.
+    fn memberships(&mut self, new: &NewUser) -> Result<(Gid, Vec<Gid>)> {
+        let (primary, others) = new.groups.split_first().unwrap_or((&new.name, &[]));
+        if others.len() > SUPPLEMENTARY_GROUPS_MAX {
+            let why = format!("a user has at most {SUPPLEMENTARY_GROUPS_MAX} supplementary groups");
+            return Err(Error::usage(why));
+        }
+        let primary = self.gid_of(primary)?;
+        let others = others.iter().map(|name| self.gid_of(name));
+        let mut others: BTreeSet<Gid> = others.collect::<Result<_>>()?;
+        others.remove(&primary);
+        Ok((primary, others.into_iter().collect()))
+    }
+
+    /// Returns the gid of a group, and creates the group if necessary.
+    fn gid_of(&mut self, name: &str) -> Result<Gid> {
+        let groups = &mut self.names.groups;
+        if let Some(group) = groups.iter().find(|group| group.name == name) {
+            return Ok(group.gid);
+        }
+        if groups.len() >= USER_GROUPS_MAX {
+            return Err(Error::failed(format!(
+                "there are {USER_GROUPS_MAX} groups already"
+            )));
+        }
+        let gid = self.batch.cluster.next_gid;
+        self.batch.cluster.next_gid = gid.next();
+        let group = GroupAccount {
+            name: name.to_owned(),
+            gid,
+            extensions: Extensions::default(),
+        };
+        self.batch
+            .put_and_bump_view(key(USER_GROUPS, gid.0.into()), encoded(&group));
+        groups.push(group);
+        Ok(gid)
+    }
+
+    /// Returns the record of a new user, with the given uid or else an automatic one.
+    fn create(&mut self, name: &str, uid: Option<Uid>, gid: Gid) -> Result<UserRecord> {
+        if self.users.len() >= USERS_MAX {
+            let error = Error::failed(format!("there are {USERS_MAX} users already"));
+            return Err(error.hint("removed users count too, because uids are never reused"));
+        }
+        let account = UserAccount {
+            name: name.to_owned(),
+            uid: match uid {
+                Some(uid) => self.ensure_free(uid).map(|()| uid)?,
+                None => self.automatic_uid(),
+            },
+            gid,
+            groups: Vec::new(),
+            admin: false,
+            revoked: false,
+            extensions: Extensions::default(),
+        };
+        Ok(UserRecord {
+            account,
+            certificates: 0,
+        })
+    }
+
+    fn ensure_free(&self, uid: Uid) -> Result<()> {
+        if uid == UID_NONE {
+            return Err(Error::usage(format!("uid {uid} is reserved")).hint("use another uid"));
+        }
+        let Some(owner) = self.users.iter().find(|user| user.account.uid == uid) else {
+            return Ok(());
+        };
+        let why = format!("uid {uid} was given to {}", owner.account.name);
+        Err(Error::new(Code::Exists, why).hint("use another uid; none is ever reused"))
+    }
+
+    /// Allocates the next uid that no administrator has chosen for a user.
+    fn automatic_uid(&mut self) -> Uid {
+        let taken: BTreeSet<Uid> = self.users.iter().map(|user| user.account.uid).collect();
+        let mut uid = self.batch.cluster.next_uid;
+        while taken.contains(&uid) {
+            uid = uid.next();
+        }
+        self.batch.cluster.next_uid = uid.next();
+        uid
+    }
+
+    /// Stages a user's record. A further certificate alone does not change the cluster view.
+    fn store(&mut self, user: UserRecord) -> UserInfo {
+        let (key, value) = (user_key(&user.account.name), encoded(&user));
+        match self.users.iter().any(|old| old.account == user.account) {
+            true => self.batch.put(key, value),
+            false => self.batch.put_and_bump_view(key, value),
+        }
+        user.into_info(&self.names)
+    }
+}
