@@ -1,5 +1,6 @@
 //! Limits how many full checks of tree depth run at once.
 
+use dfs_core::types::Uid;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -13,7 +14,7 @@ const DEPTH_CHECKS_MAX: usize = 2;
 pub(crate) struct DepthCheckLimiter {
     permits: Arc<Semaphore>,
     /// One semaphore for each user who holds or awaits a permit.
-    per_user: Mutex<BTreeMap<String, Arc<Semaphore>>>,
+    per_user: Mutex<BTreeMap<Uid, Arc<Semaphore>>>,
 }
 
 impl Default for DepthCheckLimiter {
@@ -27,11 +28,11 @@ impl Default for DepthCheckLimiter {
 
 impl DepthCheckLimiter {
     /// Waits for the user's permit and a global one. The caller holds both until the check ends.
-    pub(crate) async fn acquire(&self, user: &str) -> [OwnedSemaphorePermit; 2] {
+    pub(crate) async fn acquire(&self, user: Uid) -> [OwnedSemaphorePermit; 2] {
         let user_permit = {
             let mut per_user = self.per_user.lock();
             per_user.retain(|_, user_permit| Arc::strong_count(user_permit) > 1);
-            let user_permit = per_user.entry(user.to_owned());
+            let user_permit = per_user.entry(user);
             user_permit
                 .or_insert_with(|| Arc::new(Semaphore::new(1)))
                 .clone()
@@ -50,17 +51,18 @@ mod tests {
     #[test]
     fn one_user_cannot_take_all_depth_check_permits() {
         let limiter = DepthCheckLimiter::default();
+        let [ann, bob, eve] = [1, 2, 3].map(Uid);
         let permit = |user| limiter.acquire(user).now_or_never();
-        let bobs = permit("bob").unwrap();
-        assert!(permit("bob").is_none());
-        let eves = permit("eve").unwrap();
-        assert!(permit("ann").is_none());
+        let bobs = permit(bob).unwrap();
+        assert!(permit(bob).is_none());
+        let eves = permit(eve).unwrap();
+        assert!(permit(ann).is_none());
         drop(bobs);
-        assert!(permit("ann").is_some());
-        assert!(permit("bob").is_some());
+        assert!(permit(ann).is_some());
+        assert!(permit(bob).is_some());
         drop(eves);
         // Users who neither hold nor await a permit are forgotten.
-        let _anns = permit("ann").unwrap();
+        let _anns = permit(ann).unwrap();
         assert_eq!(limiter.per_user.lock().len(), 1);
     }
 }

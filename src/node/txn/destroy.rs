@@ -7,16 +7,20 @@
 //! 2. A shard is destroyed no earlier than [`EXPORT_RETENTION_MS`] after its removal. It keeps
 //!    references to files that it exported for that long, and a scan over all shards must find them
 //!    in at least one shard.
+//! 3. Its pages are kept like released ones: for the release delay, and while a reader has a pin in
+//!    it or in one of its descendants.
 
 use crate::replica::handle::Group;
 use crate::txn::coordinator::Coordinator;
 use dfs_core::error::Result;
-use dfs_core::types::{GroupId, ReadLevel};
+use dfs_core::limits::{RELEASE_DELAY_MIN_MS, RELEASE_DELAY_MS};
+use dfs_core::types::{GroupId, ReadLevel, ShardTime};
 use dfs_root::{RootCommand, RootOutput};
 use dfs_shard::read;
 use dfs_shard::schema::command::MaintenanceTask;
+use dfs_shard::schema::txn_record::EXPORT_RETENTION_MS;
 use dfs_shard::state::mounts::is_child_reconciled;
-use dfs_shard::txn::participant::EXPORT_RETENTION_MS;
+use dfs_shard::txn::query::{Query, Response};
 use dfs_store::meta::ReadView;
 
 impl Coordinator {
@@ -27,17 +31,23 @@ impl Coordinator {
     /// The reason why one cannot be destroyed now. The caller retries.
     pub(super) async fn destroy_purged_children(&self, shard: &Group) -> Result<bool> {
         let query = |view: &ReadView| {
-            let destroyed = read::shards_to_destroy(view)?.into_iter();
-            let with_state =
-                destroyed.map(|(child, at)| Ok((child, at, is_child_reconciled(view, child)?)));
+            let early = read::header(view)?.release_early_before;
+            let purged = read::shards_to_destroy(view)?.into_iter();
+            let with_state = purged.map(|(child, removed)| {
+                Ok((
+                    child,
+                    kept_until(removed, early),
+                    is_child_reconciled(view, child)?,
+                ))
+            });
             with_state.collect::<Result<Vec<_>>>()
         };
         let destroyed = shard.read(ReadLevel::Stale, query).await?;
         let now = shard.proposer.time();
         let mut failed = None;
-        for (child, removed, is_reconciled) in &destroyed {
+        for (child, kept_until, is_reconciled) in &destroyed {
             if *is_reconciled
-                && now.since(*removed) > EXPORT_RETENTION_MS
+                && now > *kept_until
                 && let Err(error) = self.destroy_child_shard(shard, *child).await
             {
                 failed = Some(error);
@@ -51,7 +61,9 @@ impl Coordinator {
     }
 
     async fn destroy_child_shard(&self, shard: &Group, child: GroupId) -> Result<()> {
-        self.destroy_shard_tree(child).await?;
+        if !self.destroy_shard_tree(child).await? {
+            return Ok(());
+        }
         shard
             .proposer
             .propose_maintenance(MaintenanceTask::ForgetChild(child))
@@ -61,24 +73,47 @@ impl Coordinator {
     }
 
     /// Returns whether the root group has destroyed a shard.
-    pub(super) async fn is_shard_destroyed(&self, shard: GroupId) -> Result<bool> {
+    pub(crate) async fn is_shard_destroyed(&self, shard: GroupId) -> Result<bool> {
         let command = RootCommand::IsShardDestroyed(shard);
         Ok(self.cluster.root_command(command).await? == RootOutput::Destroyed(true))
     }
 
-    /// Destroys a shard with all its descendants (rule 1).
-    async fn destroy_shard_tree(&self, shard: GroupId) -> Result<()> {
+    /// Destroys a shard with all its descendants (rule 1). Returns false if one has a pin.
+    async fn destroy_shard_tree(&self, shard: GroupId) -> Result<bool> {
         if self.is_shard_destroyed(shard).await? {
-            return Ok(());
+            return Ok(true);
         }
         let (mut all, mut visited) = (vec![shard], 0);
         while let Some(child) = all.get(visited).copied() {
+            if self.send_query(child, Query::HasPins).await? != Ok(Response::HasPins(false)) {
+                return Ok(false);
+            }
             all.extend(self.cluster.child_shards_of(child).await?.0);
             visited += 1;
         }
-        self.cluster
-            .root_command(RootCommand::DestroyShards(all))
-            .await
-            .map(drop)
+        let destroy = RootCommand::DestroyShards(all);
+        self.cluster.root_command(destroy).await.map(|_| true)
+    }
+}
+
+/// Returns until when a shard that was `removed` is kept in any case (rules 2 and 3). `early` is the
+/// time of the last `dfs gc --now`.
+fn kept_until(removed: ShardTime, early: ShardTime) -> ShardTime {
+    let delay_ms = match removed < early {
+        true => RELEASE_DELAY_MIN_MS,
+        false => RELEASE_DELAY_MS,
+    };
+    removed.plus_ms(delay_ms.max(EXPORT_RETENTION_MS))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn gc_now_shortens_the_delay_only_of_shards_that_were_removed_before() {
+        let kept_ms = |early| kept_until(ShardTime(10), ShardTime(early)).since(ShardTime(10));
+        assert_eq!(kept_ms(9), RELEASE_DELAY_MS);
+        assert_eq!(kept_ms(11), EXPORT_RETENTION_MS);
     }
 }

@@ -1,306 +1,101 @@
-//! Freezes and remounts child shards while a directory above them is renamed, removed or restored.
-//! The leader of the shard that owns the directory coordinates. In-doubt transactions are recovered
-//! like those of a cross-shard rename.
+//! Freezes the shards whose parent links a change affects, with all their descendants.
 
-use crate::cluster::routing::PathRouter;
 use crate::replica::handle::Group;
-use crate::txn::coordinator::{ActiveTxnGuard, Coordinator, forget_txn};
-use dfs_core::error::{Code, Error, Result};
-use dfs_core::limits::FROZEN_SHARDS_MAX;
-use dfs_core::types::{DfsPath, GroupId, Inode, Name, ReadLevel, TxnId};
+use crate::txn::coordinator::Coordinator;
+use crate::txn::finish::{PreparedTxns, Waiting, join_bounded};
+use crate::txn::plan::{Obstacle, Plan};
+use crate::txn::step::{must_retry, unexpected_response};
+use dfs_core::error::{Error, Reason, Result};
+use dfs_core::types::{DfsPath, GroupId, Uid};
 use dfs_root::RootCommand;
-use dfs_shard::schema::op::{Op, PathOp};
+use dfs_shard::schema::cross_shard::Remount;
 use dfs_shard::schema::payload::ChildMount;
 use dfs_shard::schema::records::ParentLink;
 use dfs_shard::schema::steps::{Freeze, TxnOutput, TxnStep};
-use dfs_shard::txn::freeze::{Remount, plan_remounts};
-use dfs_store::meta::ReadView;
-use futures::{StreamExt, stream};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 /// Timeout for freezing one shard. It is short because the shards that are already frozen serve no
 /// requests meanwhile.
 const FREEZE_TIMEOUT: Duration = Duration::from_secs(1);
-/// Shards contacted concurrently.
-const SHARD_CONCURRENCY: usize = 64;
-
-/// A shard that is frozen until a change to its ancestors is decided.
-pub(crate) struct FrozenShard {
-    pub shard: GroupId,
-    pub txn: TxnId,
-    /// Where the shard is mounted after the change; `None` if it is removed.
-    to: Option<ParentLink>,
-    _guard: ActiveTxnGuard,
-}
-
-/// A shard to freeze, with its mount location before and after the change.
-pub(crate) struct FreezeTarget {
-    pub shard: GroupId,
-    pub from: Option<ParentLink>,
-    pub to: Option<ParentLink>,
-    /// Freeze the shard only if it is empty.
-    pub require_empty: bool,
-}
-
-/// The directories on the path down to a directory.
-type AncestorPath = [(Inode, Name)];
-
-/// Result of freezing a set of shards.
-#[derive(Default)]
-pub(crate) struct FreezeResult {
-    pub frozen: Vec<FrozenShard>,
-    /// Set if a shard that had to be empty is not. No shard stays frozen then.
-    pub rejection: Option<Error>,
-}
 
 impl Coordinator {
-    /// Returns the remounts of child shards that this shard's local operations require, keyed by
-    /// operation index.
-    ///
-    /// # Errors
-    /// Errors from reading the shard's records.
-    pub(super) async fn find_remounts(
-        &self,
+    /// Freezes these shards and their descendants, one level at a time, and adds them to
+    /// `prepared`. None of them may execute an operation of `plan`.
+    pub(super) async fn freeze_trees(
+        self: &Arc<Self>,
         shard: &Group,
-        ops: &[Op],
-        router: &mut PathRouter<'_>,
-    ) -> Result<BTreeMap<usize, Remount>> {
-        let view = self.cluster.view();
-        let is_child = |group: GroupId| !GroupId::BUILTIN.contains(&group);
-        let in_view = view.groups.iter().any(|location| is_child(location.group));
-        let is_local = || self.replicas.shards().iter().any(|one| is_child(one.id));
-        if !in_view && !is_local() {
-            return Ok(BTreeMap::new());
-        }
-        let path_op = |op: &Op| match PathOp::of(op)? {
-            // A cross-shard rename; `prepare_cross_shard` handles it.
-            PathOp::Rename { to, .. } if router.shard_for(&to.parent()?) != shard.id => None,
-            op => Some(op),
-        };
-        let path_ops: Vec<Option<PathOp>> = ops.iter().map(path_op).collect();
-        if path_ops.iter().all(Option::is_none) {
-            return Ok(BTreeMap::new());
-        }
-        let query = move |view: &ReadView| plan_remounts(view, &path_ops);
-        let found = shard.read(ReadLevel::Stale, query).await?.into_iter();
-        let found = found.enumerate();
-        Ok(found.filter_map(|(at, one)| Some((at, one?))).collect())
-    }
-
-    /// Freezes all shards mounted under the directory that an operation changes. `others` are the
-    /// shards already frozen for the same request.
-    ///
-    /// # Errors
-    /// `conflict` for too many shards, or for one that the same request already changes; `busy`
-    /// while another change involves one of them; `unavailable` if one does not respond. No shard
-    /// then stays frozen for long.
-    pub(super) async fn freeze_for_remount(
-        self: &Arc<Self>,
-        shard: &Arc<Group>,
-        remount: Remount,
-        others: &BTreeSet<GroupId>,
-    ) -> Result<FreezeResult> {
-        let paths = (remount.from.as_deref(), remount.to.as_deref());
-        let first = freeze_targets(
-            (shard.id, shard.id),
-            paths,
-            remount.shards,
-            remount.require_empty,
-        );
-        self.freeze_shard_trees(shard, first, others).await
-    }
-
-    /// Freezes the shards mounted under a directory that is about to become the shard `new`.
-    ///
-    /// # Errors
-    /// As [`Self::freeze_for_remount`].
-    pub(super) async fn freeze_for_split(
-        self: &Arc<Self>,
-        shard: &Arc<Group>,
-        new: GroupId,
-        (ancestors, children): (&AncestorPath, Vec<ChildMount>),
-    ) -> Result<Vec<FrozenShard>> {
-        let first = freeze_targets(
-            (shard.id, new),
-            (Some(ancestors), Some(ancestors)),
-            children,
-            false,
-        );
-        let none = BTreeSet::new();
-        Ok(self.freeze_shard_trees(shard, first, &none).await?.frozen)
-    }
-
-    /// Freezes these shards and all their descendants, one level at a time.
-    pub(super) async fn freeze_shard_trees(
-        self: &Arc<Self>,
-        shard: &Arc<Group>,
-        mut next: Vec<FreezeTarget>,
-        others: &BTreeSet<GroupId>,
-    ) -> Result<FreezeResult> {
-        let mut frozen = Vec::new();
-        while !next.is_empty() {
-            if let Err(error) = ensure_freezable(&next, frozen.len(), others) {
-                self.unfreeze_shards(shard, frozen, false).await?;
-                return Err(error);
+        user: Uid,
+        mut level: Vec<Remount>,
+        plan: Option<&Plan>,
+        prepared: &mut PreparedTxns,
+    ) -> Result<(), Obstacle> {
+        while !level.is_empty() {
+            level.iter().try_for_each(ensure_valid_path)?;
+            if let Some(plan) = plan {
+                let executing = plan.shards(shard.id);
+                if let Some(both) = level.iter().find(|one| executing.contains(&one.shard)) {
+                    return Err(plan.entangled(both.from.as_ref()));
+                }
             }
-            let freezes = next.into_iter().map(|one| self.freeze_shard(shard.id, one));
-            let results = join_bounded(freezes.collect()).await;
-            next = Vec::new();
-            let mut failed = None;
-            for result in results {
+            let freezes = level.drain(..).map(|remount| async move {
+                (remount.shard, self.freeze(shard.id, user, remount).await)
+            });
+            let (mut not_empty, mut failed) = (BTreeMap::new(), None);
+            for (child, result) in join_bounded(freezes.collect()).await {
                 match result {
-                    Ok((one, children)) => {
-                        frozen.push(one);
-                        next.extend(children);
+                    Ok((frozen, children)) => {
+                        prepared.waiting.push(frozen);
+                        level.extend(children);
                     }
+                    Err(Error {
+                        reason: Some(Reason::NotEmpty { entries }),
+                        ..
+                    }) => drop(not_empty.insert(child, entries)),
                     Err(error) => failed = Some(error),
                 }
             }
             if let Some(error) = failed {
-                self.unfreeze_shards(shard, frozen, false).await?;
-                return match error.code {
-                    Code::NotEmpty => Ok(FreezeResult {
-                        frozen: Vec::new(),
-                        rejection: Some(error),
-                    }),
-                    _ => Err(error),
-                };
+                return Err(error.into());
+            } else if !not_empty.is_empty() {
+                return Err(Obstacle::NotEmpty(not_empty));
             }
         }
-        Ok(FreezeResult {
-            frozen,
-            rejection: None,
-        })
-    }
-
-    /// Freezes one shard. Returns it with the children that must be frozen next.
-    async fn freeze_shard(
-        self: &Arc<Self>,
-        coordinator: GroupId,
-        target: FreezeTarget,
-    ) -> Result<(FrozenShard, Vec<FreezeTarget>)> {
-        let FreezeTarget {
-            shard,
-            from,
-            to,
-            require_empty,
-        } = target;
-        let freeze = TxnStep::Freeze(Box::new(Freeze {
-            coordinator,
-            from: from.clone(),
-            to: to.clone(),
-            require_empty,
-        }));
-        let result = self
-            .send_txn_step_with_timeout(shard, freeze, FREEZE_TIMEOUT)
-            .await;
-        let result = result.and_then(|frozen| frozen);
-        let (txn, children) = match result {
-            Ok(TxnOutput::Frozen { txn, children }) => (txn, children),
-            Ok(_) => return Err(Error::failed("unexpected reply to a freeze step")),
-            Err(error) if error.code == Code::NotEmpty => return Err(error),
-            Err(error) => {
-                let code = match error.code {
-                    // The shard has moved, or was just created.
-                    Code::Redirect => Code::Busy,
-                    code => code,
-                };
-                let at = from.or(to).map_or(String::new(), |link| link.prefix());
-                let message = format!("shard {shard} ({at}): {}", error.message);
-                return Err(Error {
-                    code,
-                    message,
-                    // A freeze has no lasting effect before the decision.
-                    may_have_happened: false,
-                    ..error
-                });
-            }
-        };
-        let paths = (
-            from.as_ref().map(|from| &from.dirs[..]),
-            to.as_ref().map(|to| &to.dirs[..]),
-        );
-        let mut children = freeze_targets((shard, shard), paths, children, false);
-        // A child whose ancestor path stays the same is unaffected.
-        children.retain(|one| one.from != one.to);
-        let _guard = self.coordinating.register(txn);
-        let frozen = FrozenShard {
-            shard,
-            txn,
-            to,
-            _guard,
-        };
-        Ok((frozen, children))
-    }
-
-    /// Sends the decision to all frozen shards, which unfreezes them. Returns once they have
-    /// applied a commit.
-    ///
-    /// # Errors
-    /// `unavailable` with `may_have_happened` if one of them cannot be reached now. It learns the
-    /// decision later.
-    pub(super) async fn unfreeze_shards(
-        self: &Arc<Self>,
-        shard: &Arc<Group>,
-        frozen: Vec<FrozenShard>,
-        has_reply: bool,
-    ) -> Result<()> {
-        let others: Vec<_> = frozen
-            .iter()
-            .map(|frozen| (frozen.shard, frozen.txn))
-            .collect();
-        let committed = self
-            .broadcast_txn_decisions(shard, &others, has_reply)
-            .await?;
-        let mut left = frozen;
-        left.retain(|frozen| committed.contains(&frozen.txn));
-        if left.is_empty() {
-            return Ok(());
-        }
-        let (this, coordinator) = (self.clone(), shard.clone());
-        let forget = async move {
-            for FrozenShard { shard, txn, to, .. } in left {
-                // Best effort: updating the root group now gives clients the new route sooner.
-                let _ = this.report_mount_location(shard, to.as_ref()).await;
-                let _ = forget_txn(&coordinator, txn).await;
-            }
-        };
-        self.env.spawn.spawn("forget remount", Box::pin(forget));
         Ok(())
     }
 
-    /// Sends commit or abort to each participant. Returns the transactions that were committed.
+    /// Freezes one shard. Returns it with the remounts that follow for its children.
     ///
     /// # Errors
-    /// `unavailable` with `may_have_happened` if one of them cannot be reached now. It learns the
-    /// decision later.
-    pub(super) async fn broadcast_txn_decisions(
+    /// `not_empty`; `busy` while another change involves it; `unavailable` if it does not respond.
+    pub(super) async fn freeze(
         self: &Arc<Self>,
-        shard: &Group,
-        others: &[(GroupId, TxnId)],
-        has_reply: bool,
-    ) -> Result<BTreeSet<TxnId>> {
-        // A request that was rejected, or got a cached reply, has not committed these transactions.
-        let mut committed = BTreeSet::new();
-        if has_reply && !others.is_empty() {
-            let txns = others.iter().map(|(_, txn)| *txn).collect();
-            let rows = self.committed_txns(shard, &txns).await?.into_iter();
-            committed.extend(rows.map(|import| import.txn));
-        }
-        let sent = others.iter();
-        let sent =
-            sent.map(|(other, txn)| self.send_txn_decision(*other, *txn, committed.contains(txn)));
-        let sent = join_bounded(sent.collect()).await;
-        for ((_, txn), sent) in others.iter().zip(sent) {
-            // Only a lost commit is an error. A participant that misses an abort queries the
-            // decision.
-            if committed.contains(txn) {
-                sent.map_err(Error::unknown_outcome)?;
-            }
-        }
-        Ok(committed)
+        coordinator: GroupId,
+        user: Uid,
+        remount: Remount,
+    ) -> Result<(Waiting, Vec<Remount>)> {
+        let step = TxnStep::Freeze(Box::new(Freeze {
+            coordinator,
+            user,
+            remount: remount.clone(),
+        }));
+        let output = self.send_before_decision(remount.shard, step, FREEZE_TIMEOUT);
+        let TxnOutput::Frozen {
+            participant,
+            children,
+        } = output.await?.map_err(must_retry)?
+        else {
+            return Err(unexpected_response());
+        };
+        let children = children
+            .iter()
+            .map(|child| remount_of_child(&remount, child));
+        let children = children.filter(|child| child.from != child.to).collect();
+        let mut frozen = self.register(participant);
+        let place = |link: &Option<ParentLink>| link.as_ref().map(|it| (it.parent, it.prefix()));
+        frozen.moved = (place(&remount.from) != place(&remount.to)).then_some(remount);
+        Ok((frozen, children))
     }
 
     /// Reports to the root group where a shard is mounted; `None` means that it was removed.
@@ -322,98 +117,70 @@ impl Coordinator {
     }
 }
 
-/// Checks that these shards may be frozen in addition to those that already are.
-fn ensure_freezable(
-    next: &[FreezeTarget],
-    frozen: usize,
-    others: &BTreeSet<GroupId>,
-) -> Result<()> {
-    let reject = |why: &str| {
-        let error = Error::new(Code::Conflict, why);
-        Err(error.hint("change one directory at a time"))
+/// Returns how a shard's remount changes the link of one of its children.
+fn remount_of_child(parent: &Remount, child: &ChildMount) -> Remount {
+    let below = |link: &ParentLink| ParentLink {
+        parent: parent.shard,
+        dirs: [&link.dirs[..], &child.steps].concat(),
     };
-    if next.iter().any(|one| others.contains(&one.shard)) {
-        return reject("the same request already changes a directory above this shard");
+    Remount {
+        shard: child.shard,
+        from: parent.from.as_ref().map(below),
+        to: parent.to.as_ref().map(below),
+        require_empty: false,
     }
-    if frozen + next.len() > FROZEN_SHARDS_MAX {
-        return reject("the directory contains too many shards");
-    }
-    next.iter().try_for_each(ensure_valid_mount_path)
 }
 
-/// Rejects a mount location without a valid path, because no request could be routed to the shard.
-fn ensure_valid_mount_path(target: &FreezeTarget) -> Result<()> {
-    let [from, to] = [&target.from, &target.to].map(|link| link.as_ref().map(ParentLink::prefix));
-    // Allow an unchanged location, which may predate this check.
+/// Rejects a new link without a valid path, because no request could be routed to the shard.
+fn ensure_valid_path(remount: &Remount) -> Result<()> {
+    let [from, to] = [&remount.from, &remount.to].map(|link| link.as_ref().map(ParentLink::prefix));
     let Some(to) = to.filter(|to| from.as_ref() != Some(to)) else {
         return Ok(());
     };
     DfsPath::parse(&to).map(drop).map_err(|error| {
-        let shard = target.shard;
+        let shard = remount.shard;
         let message = format!("shard {shard} cannot be mounted there: {}", error.message);
         Error { message, ..error }
     })
 }
 
-/// Runs the futures with bounded concurrency and returns their results in order.
-async fn join_bounded<F: Future>(futures: Vec<F>) -> Vec<F::Output> {
-    let results = stream::iter(futures).buffered(SHARD_CONCURRENCY);
-    results.collect().await
-}
-
-/// Returns the freeze targets for these child shards, given the old and new parent shard and the
-/// old and new ancestor path above them.
-fn freeze_targets(
-    (parent, new_parent): (GroupId, GroupId),
-    (from, to): (Option<&AncestorPath>, Option<&AncestorPath>),
-    children: Vec<ChildMount>,
-    require_empty: bool,
-) -> Vec<FreezeTarget> {
-    let mounted_at = |parent, above: &AncestorPath, ancestors: &AncestorPath| ParentLink {
-        parent,
-        dirs: [above, ancestors].concat(),
-    };
-    let each = children
-        .into_iter()
-        .map(|ChildMount { shard, ancestors }| FreezeTarget {
-            shard,
-            from: from.map(|from| mounted_at(parent, from, &ancestors)),
-            to: to.map(|to| mounted_at(new_parent, to, &ancestors)),
-            require_empty,
-        });
-    each.collect()
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
+    use dfs_core::error::Code;
+    use dfs_core::types::{Gid, Inode, Name, Policy, Quota};
+    use dfs_shard::schema::records::{Inherited, PathStep};
 
-    fn mount_at_depth(names: usize) -> Option<ParentLink> {
-        let name = Name::parse("d").unwrap();
-        let dirs = (2..).map(Inode).take(names);
-        Some(ParentLink {
-            parent: GroupId::FIRST,
-            dirs: dirs.map(|dir| (dir, name.clone())).collect(),
-        })
+    fn link(name: &str, depth: usize) -> Option<ParentLink> {
+        let step = PathStep {
+            within: Inherited {
+                uid: Uid(0),
+                gid: Gid(0),
+                mode: 0,
+                policy: Policy::default(),
+                quota: Quota::default(),
+            },
+            name: Name::parse(name).unwrap(),
+            inode: Inode(2),
+        };
+        let (parent, dirs) = (GroupId::FIRST, vec![step; depth]);
+        Some(ParentLink { parent, dirs })
     }
 
     #[test]
-    fn a_shard_cannot_move_beyond_the_path_limit() {
-        let freeze = |from: usize, to: Option<ParentLink>| {
-            let asked = FreezeTarget {
-                shard: GroupId(5),
-                from: mount_at_depth(from),
+    fn shard_is_not_remounted_where_no_path_reaches_it() {
+        let check = |to| {
+            ensure_valid_path(&Remount {
+                shard: GroupId(2),
+                from: link("a", 1),
                 to,
                 require_empty: false,
-            };
-            ensure_freezable(&[asked], 0, &BTreeSet::new())
+            })
         };
-        freeze(3, mount_at_depth(255)).unwrap();
-        freeze(3, None).unwrap();
-        let rejection = freeze(3, mount_at_depth(256)).unwrap_err();
-        assert_eq!(rejection.code, Code::Usage, "{rejection}");
-        assert!(rejection.path.is_some());
-        // A shard that is already too deep can still be frozen in place for a split.
-        freeze(256, mount_at_depth(256)).unwrap();
+        check(link("a", 255)).unwrap();
+        check(None).unwrap();
+        for too_long in [link("a", 256), link(&"x".repeat(255), 17)] {
+            assert_eq!(check(too_long).unwrap_err().code, Code::Usage);
+        }
     }
 }

@@ -1,23 +1,27 @@
-//! The `Coordinator` component: operations that span several shards.
+//! The `Coordinator` component: operations that span several shards. `dfs_shard::txn` describes the
+//! protocol.
 //!
 //! - `coordinator`: the component's state.
-//! - `rename`: the entry point for a request's cross-shard work, and cross-shard renames.
-//! - `rename_mount`: renames of a shard's root directory; `batch`: atomic batches.
-//! - `freeze`: freezes the child shards whose path changes.
-//! - `step`: sends a transaction step to a shard's leader; `recovery`: resolves in-doubt ones.
-//! - `validate`, `depth_limiter`: checks of copy cost and tree depth.
+//! - `request`: the entry point, which prepares all other shards that a request involves.
+//! - `plan`: which shard executes which operation.
+//! - `transfer`, `participants`, `freeze`, `finish`: the phases, in their order.
+//! - `step`: sends a step or a query to a shard's leader; `recovery`: resolves in-doubt
+//!   transactions.
+//! - `validate`, `depth_limiter`: the check of tree depth.
 //! - `split`, `merge`, `reconcile`, `destroy`: the life cycle of a shard.
 
-mod batch;
 pub(crate) mod coordinator;
 mod depth_limiter;
 mod destroy;
+mod finish;
 mod freeze;
 pub(crate) mod merge;
+mod participants;
+mod plan;
 pub(crate) mod reconcile;
 pub(crate) mod recovery;
-mod rename;
-pub(crate) mod rename_mount;
+mod request;
 pub(crate) mod split;
 mod step;
+mod transfer;
 mod validate;

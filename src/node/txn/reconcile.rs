@@ -148,11 +148,7 @@ impl Coordinator {
         let count = move || split::inherited_counters(&machine.view()?);
         let counted = self.env.run_blocking(count).await;
         let (contents, deletions) = counted.map_err(|error| shard.handle_read_error(error))?;
-        let leads = self
-            .replicas
-            .raft(parent)
-            .is_some_and(|raft| raft.is_leader());
-        match leads {
+        match self.leads(parent) {
             true => {
                 self.reconcile_parent_counters(parent, shard.id, (contents, deletions))
                     .await?

@@ -3,15 +3,14 @@
 
 use crate::replica::handle::Group;
 use crate::txn::coordinator::{Coordinator, forget_txn};
+use crate::txn::step::unexpected_response;
 use crate::worker::{Errors, Worker};
 use dfs_core::error::{Code, Result};
 use dfs_core::types::{GroupId, ReadLevel, TxnId};
-use dfs_shard::schema::command::CHUNK_PIN_MS;
-use dfs_shard::schema::steps::{TxnOutput, TxnStep};
-use dfs_shard::schema::txn_record;
-use dfs_shard::schema::txn_record::{Committed, Transaction};
+use dfs_shard::schema::steps::{Decision, TxnOutput, TxnStep};
+use dfs_shard::schema::txn_record::{Committed, Frozen, Prepared, Transaction};
 use dfs_shard::state::transactions::transactions;
-use dfs_shard::txn::participant::EXPORT_RETENTION_MS;
+use dfs_shard::txn::is_expired;
 use dfs_store::meta::ReadView;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -157,57 +156,46 @@ async fn resolve(
     transaction: Transaction,
 ) -> Result<()> {
     match transaction {
-        Transaction::Prepared(txn_record::Prepared {
+        Transaction::Prepared(Prepared {
             coordinator: other, ..
         })
-        | Transaction::Frozen(txn_record::Frozen {
-            coordinator: other, ..
-        })
-        | Transaction::AtomicBatch(txn_record::PreparedAtomicBatch {
+        | Transaction::Frozen(Frozen {
             coordinator: other, ..
         }) => {
-            let commit = match coordinator
+            let decision = match coordinator
                 .send_txn_step(other, TxnStep::Resolve(txn))
                 .await
             {
-                Ok(decided) => decided? == TxnOutput::Resolved(true),
+                Ok(Ok(TxnOutput::Resolved(decision))) => decision,
+                Ok(_) => return Err(unexpected_response()),
                 // The coordinator shard was destroyed, which happens only after all its commits are
                 // applied. So abort.
                 Err(error)
                     if error.code != Code::Busy
                         && coordinator.is_shard_destroyed(other).await? =>
                 {
-                    false
+                    Decision::Abort
                 }
                 Err(error) => return Err(error),
             };
-            let finish = TxnStep::Finish { txn, commit };
-            let items = shard.commit_weight(&finish)?;
-            shard
-                .proposer
-                .propose_step(finish, 0, items)
-                .await?
-                .map(drop)
+            coordinator.send_txn_decision(shard.id, txn, decision).await
         }
         Transaction::Committed(Committed {
-            participant: to, ..
+            participant,
+            decision,
+            ..
         }) => {
-            if let Err(error) = coordinator.send_txn_decision(to, txn, true).await
-                && (error.code == Code::Busy || !coordinator.is_shard_destroyed(to).await?)
+            if let Err(error) = coordinator
+                .send_txn_decision(participant, txn, decision)
+                .await
+                && (error.code == Code::Busy
+                    || !coordinator.is_shard_destroyed(participant).await?)
             {
                 return Err(error);
             }
             forget_txn(shard, txn).await
         }
-        Transaction::Aborted { at } => match shard.proposer.time().since(at) > 2 * CHUNK_PIN_MS {
-            true => forget_txn(shard, txn).await,
-            false => Ok(()),
-        },
-        Transaction::MountExported { at, .. } => {
-            match shard.proposer.time().since(at) > EXPORT_RETENTION_MS {
-                true => forget_txn(shard, txn).await,
-                false => Ok(()),
-            }
-        }
+        row if is_expired(&row, shard.proposer.time()) => forget_txn(shard, txn).await,
+        Transaction::Aborted { .. } | Transaction::MountExported { .. } => Ok(()),
     }
 }

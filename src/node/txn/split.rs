@@ -5,16 +5,22 @@
 //! of the new shard, flushes its metadata and starts the replica. A separate task reconciles the
 //! counters afterwards.
 
+use crate::replica::clock::Leadership;
+use crate::replica::handle::Group;
 use crate::txn::coordinator::Coordinator;
+use crate::txn::finish::PreparedTxns;
+use crate::txn::plan::Obstacle;
 use crate::txn::reconcile::RECONCILE_INTERVAL;
 use dfs_core::codec;
-use dfs_core::error::{Code, Error, Result};
+use dfs_core::error::{Code, Error, Reason, Result};
 use dfs_core::limits::REQUEST_TIMEOUT;
-use dfs_core::types::{DfsPath, GroupId, NodeId, ReadLevel};
-use dfs_proto::call;
+use dfs_core::types::{DfsPath, GroupId, NodeId, ReadLevel, Uid};
+use dfs_proto::{OpResult, call};
 use dfs_raft::RaftGroup;
 use dfs_root::{RootCommand, RootOutput};
 use dfs_shard::schema::command::{ApplyOutput, Command};
+use dfs_shard::schema::cross_shard::Remount;
+use dfs_shard::schema::records::IdRange;
 use dfs_shard::schema::steps::{NewShard, Split};
 use dfs_shard::txn::split;
 use dfs_store::meta::ReadView;
@@ -42,11 +48,7 @@ impl Coordinator {
     ///
     /// # Errors
     /// The reason why it cannot be split; `unavailable` if the outcome is unknown.
-    pub(crate) async fn split_shard(
-        self: &Arc<Self>,
-        path: DfsPath,
-        user: &str,
-    ) -> Result<GroupId> {
+    pub(crate) async fn split_shard(self: &Arc<Self>, path: DfsPath, user: Uid) -> Result<GroupId> {
         self.change_shard_boundary(BoundaryChange::Split, path, user)
             .await
     }
@@ -56,11 +58,7 @@ impl Coordinator {
     ///
     /// # Errors
     /// The reason why it cannot be merged; `unavailable` if the outcome is unknown.
-    pub(crate) async fn merge_shard(
-        self: &Arc<Self>,
-        path: DfsPath,
-        user: &str,
-    ) -> Result<GroupId> {
+    pub(crate) async fn merge_shard(self: &Arc<Self>, path: DfsPath, user: Uid) -> Result<GroupId> {
         self.change_shard_boundary(BoundaryChange::Merge, path, user)
             .await
     }
@@ -69,12 +67,11 @@ impl Coordinator {
         self: &Arc<Self>,
         change: BoundaryChange,
         path: DfsPath,
-        user: &str,
+        user: Uid,
     ) -> Result<GroupId> {
         let Some(above) = path.parent() else {
             let error = match change {
-                BoundaryChange::Split => Error::new(Code::Exists, "a shard begins here already")
-                    .hint("name a directory inside it"),
+                BoundaryChange::Split => Reason::AlreadyShardRoot.into(),
                 BoundaryChange::Merge => {
                     Error::new(Code::Conflict, "the shard has no parent to merge into")
                 }
@@ -86,15 +83,10 @@ impl Coordinator {
         let until = self.env.clock.now() + BUSY_RETRY_TIMEOUT;
         loop {
             let group = self.cluster.shard_id_for_path(&above);
-            let user = user.to_owned();
             let path = path.clone();
-            let leads = self
-                .replicas
-                .raft(group)
-                .is_some_and(|raft| raft.is_leader());
-            let result = match (leads, change) {
-                (true, BoundaryChange::Split) => self.split_as_leader(group, path, &user).await,
-                (true, BoundaryChange::Merge) => self.merge_as_leader(group, path, &user).await,
+            let result = match (self.leads(group), change) {
+                (true, BoundaryChange::Split) => self.split_as_leader(group, path, user).await,
+                (true, BoundaryChange::Merge) => self.merge_as_leader(group, path, user).await,
                 (false, BoundaryChange::Split) => {
                     let request = call::SplitShard { group, path, user };
                     self.cluster
@@ -132,62 +124,49 @@ impl Coordinator {
         self: &Arc<Self>,
         group: GroupId,
         path: DfsPath,
-        user: &str,
+        user: Uid,
     ) -> Result<GroupId> {
         let shard = self.replicas.shard(group)?;
         shard.raft.read_barrier().await?;
-        self.cluster.upgrade_state_machine(&shard).await?;
-        // Validate first, before the root group allocates ids and before a node of an older version
-        // can find the command in its log.
+        // Validate first, so that the root group allocates no ids in vain.
         let target = path.clone();
         let query = move |view: &ReadView| split::ensure_splittable(view, &target);
         shard.read(ReadLevel::Linearizable, query).await?;
         let new = self.allocate_shard_ids(&shard.raft).await?;
         let nodes: Vec<NodeId> = new.voters.iter().map(|(_, node)| *node).collect();
-        let (new_group, prefix) = (new.group, path.clone());
-        let target = path.clone();
-        let query = move |view: &ReadView| split::children_to_freeze(view, &target);
-        let (ancestors, children) = shard.read(ReadLevel::Stale, query).await?;
+        let (new_group, target) = (new.group, path.clone());
+        let query = move |view: &ReadView| split::plan(view, &target, new_group);
+        let remounts = shard.read(ReadLevel::Stale, query).await?;
         let leadership = shard.proposer.leadership();
-        let frozen = self
-            .freeze_for_split(&shard, new_group, (&ancestors, children))
-            .await?;
-        let command = Split {
+        let (digest, mut prepared) = (Remount::digest(&remounts), PreparedTxns::default());
+        let frozen = self.freeze_trees(&shard, user, remounts, None, &mut prepared);
+        let frozen = frozen.await.map_err(|obstacle| match obstacle {
+            Obstacle::Failed(error) => error,
+            Obstacle::NotEmpty(_) | Obstacle::Boundary(_) => Reason::PreparationOutdated.into(),
+        });
+        let command = Command::Split(Split {
             time: shard.proposer.time(),
-            wall: self.env.clock.wall(),
-            user: user.to_owned(),
-            path,
+            wall: self.env.clock.wall().into(),
+            user,
+            path: path.clone(),
             new,
-        };
-        let command = match frozen.is_empty() {
-            true => Command::Split(command),
-            // Only a shard whose state machine version allows child shards gets here, so its nodes
-            // know this command.
-            false => {
-                let frozen = frozen.iter().map(|frozen| (frozen.shard, frozen.txn));
-                Command::SplitWithChildren(command, frozen.collect())
-            }
-        };
-        let command = codec::encode(&command).into();
+            frozen: prepared.participants(),
+            remounts: digest,
+        });
         // Keep the voters fixed. The current voters get the new shard's records by applying this
         // entry; a replacement voter would have none.
-        let kept = shard.raft.pin_voters(&nodes);
-        let result = match &kept {
-            Ok(_) => shard.raft.propose_in_term(leadership.term, command).await,
+        let kept = frozen.and_then(|()| shard.raft.pin_voters(&nodes));
+        let proposed = match &kept {
+            Ok(_) => Self::propose_boundary_change(&shard, leadership, &command).await,
             Err(error) => Err(error.clone()),
         };
-        if !matches!(&result, Err(error) if error.may_have_happened) {
-            // A frozen shard that misses the notification queries the decision itself.
-            let _ = self.unfreeze_shards(&shard, frozen, result.is_ok()).await;
-        }
-        let applied = result?
-            .downcast::<ApplyOutput>()
-            .expect("a shard's state machine returns an ApplyOutput");
-        let outcome = applied.requests.into_iter().flatten().next();
-        outcome.ok_or_else(|| Error::failed("the split returned no result"))??;
+        // A frozen shard that misses the decision asks for it.
+        let results = proposed.as_ref().map(std::slice::from_ref);
+        let _ = self.finish(&shard, prepared, results).await;
+        proposed?.map_err(|why| why.reason.at(&path))?;
         self.wait_for_first_leader(new_group).await;
         drop(kept);
-        let known = self.register_shard(new_group, group, prefix).await;
+        let known = self.register_shard(new_group, group, path).await;
         if let Err(error) = known {
             tracing::debug!(
                 shard = %new_group, %error,
@@ -198,7 +177,22 @@ impl Coordinator {
         Ok(new_group)
     }
 
-    /// Has the root group allocate the ids and inode numbers for a new shard with replicas on this
+    /// Proposes a split or merge, unless the leadership has changed, and returns its result.
+    pub(super) async fn propose_boundary_change(
+        shard: &Group,
+        leadership: Leadership,
+        command: &Command,
+    ) -> Result<OpResult> {
+        let command = codec::encode(command).into();
+        let reply = shard.raft.propose_in_term(leadership.term, command).await?;
+        let applied = reply
+            .downcast::<ApplyOutput>()
+            .expect("a shard's state machine returns an ApplyOutput");
+        let result = applied.requests.into_iter().flatten().next();
+        result.ok_or_else(|| Error::failed("the command returned no result").unknown_outcome())
+    }
+
+    /// Has the root group allocate the ids for a new shard with replicas on this
     /// group's voter nodes.
     ///
     /// # Errors
@@ -217,14 +211,13 @@ impl Coordinator {
             ..error
         });
         match allocated? {
-            RootOutput::Shard {
+            RootOutput::Shard { group, voters, ids } => Ok(NewShard {
                 group,
                 voters,
-                inodes,
-            } => Ok(NewShard {
-                group,
-                voters,
-                inodes,
+                ids: IdRange {
+                    next: ids.start,
+                    end: ids.end,
+                },
             }),
             _ => Err(Error::failed("unexpected reply to a shard id allocation")),
         }

@@ -1,58 +1,108 @@
-//! Sends a step of a cross-shard transaction to a shard's leader, and executes it there.
+//! Sends the steps and queries of cross-shard transactions to a shard's leader, and serves them
+//! there.
 
-use crate::replica::proposer::TxnStepResult;
+use crate::replica::proposer::{TxnStepResult, weight_of};
 use crate::txn::coordinator::Coordinator;
-use bytes::Bytes;
 use dfs_core::codec;
-use dfs_core::error::{Code, Error, Result};
-use dfs_core::types::{GroupId, TxnId};
-use dfs_proto::call;
-use dfs_shard::schema::steps::TxnStep;
-use std::sync::Arc;
+use dfs_core::error::{Code, Error, Reason, Result};
+use dfs_core::types::{GroupId, ReadLevel, TxnId};
+use dfs_proto::{Rejection, call};
+use dfs_shard::schema::steps::{Decision, TxnStep};
+use dfs_shard::txn::query::{Query, Response, respond};
+use dfs_store::meta::ReadView;
 use std::time::Duration;
 
-/// Timeout for sending a transaction step to another shard.
+/// Timeout for sending a transaction step or query to another shard.
 pub(crate) const STEP_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The response to a query, or its rejection.
+pub(crate) type QueryResult = Result<Response, Rejection>;
 
 impl Coordinator {
     /// Tells a participant to commit or abort a transaction.
     pub(super) async fn send_txn_decision(
-        self: &Arc<Self>,
+        &self,
         to: GroupId,
         txn: TxnId,
-        commit: bool,
+        decision: Decision,
     ) -> Result<()> {
-        let finish = TxnStep::Finish { txn, commit };
-        self.send_txn_step(to, finish).await?.map(drop)
+        let finished = self.send_txn_step(to, TxnStep::Finish { txn, decision });
+        Ok(finished.await?.map(drop).map_err(|why| why.reason)?)
     }
 
     /// Has a group's leader execute a transaction step.
     pub(super) async fn send_txn_step(
-        self: &Arc<Self>,
+        &self,
         group: GroupId,
         step: TxnStep,
     ) -> Result<TxnStepResult> {
-        self.send_txn_step_with_timeout(group, step, STEP_TIMEOUT)
-            .await
+        self.send_step(group, step, STEP_TIMEOUT).await
     }
 
-    /// Has a group's leader execute a transaction step, with a timeout for each node that is tried.
-    pub(super) async fn send_txn_step_with_timeout(
-        self: &Arc<Self>,
+    /// Like [`Self::send_txn_step`], for a step that has no visible effect before the decision.
+    pub(super) async fn send_before_decision(
+        &self,
         group: GroupId,
         step: TxnStep,
         timeout: Duration,
     ) -> Result<TxnStepResult> {
-        let step = codec::encode(&step).into();
-        if self
-            .replicas
-            .raft(group)
-            .is_some_and(|raft| raft.is_leader())
-        {
-            return self.execute_txn_step(group, &step).await;
+        let sent = self.send_step(group, step, timeout).await;
+        sent.map_err(|error| before_decision(group, error))
+    }
+
+    /// `timeout` applies to each node that is tried.
+    async fn send_step(
+        &self,
+        group: GroupId,
+        step: TxnStep,
+        timeout: Duration,
+    ) -> Result<TxnStepResult> {
+        if self.leads(group) {
+            return self.execute_txn_step(group, step).await;
         }
+        let step = codec::encode(&step).into();
         let request = call::TxnStep { group, step };
         codec::decode(&self.cluster.call_leader(group, request, timeout).await?)
+    }
+
+    /// Has a group's leader serve a query.
+    pub(super) async fn send_query(&self, group: GroupId, query: Query) -> Result<QueryResult> {
+        let sent = async {
+            if self.leads(group) {
+                return self.serve_query(group, query).await;
+            }
+            let query = codec::encode(&query).into();
+            let request = call::TxnQuery { group, query };
+            codec::decode(
+                &self
+                    .cluster
+                    .call_leader(group, request, STEP_TIMEOUT)
+                    .await?,
+            )
+        };
+        sent.await.map_err(|error| before_decision(group, error))
+    }
+
+    /// Returns whether this node leads a group.
+    pub(super) fn leads(&self, group: GroupId) -> bool {
+        self.replicas.raft(group).is_some_and(|it| it.is_leader())
+    }
+
+    /// Serves a query in a group that this node leads.
+    ///
+    /// # Errors
+    /// `redirect` if this node is not the leader; otherwise the errors of a read.
+    pub(crate) async fn serve_query(&self, group: GroupId, query: Query) -> Result<QueryResult> {
+        let shard = self.replicas.shard(group)?;
+        ensure_leader(self.leads(group))?;
+        let level = match query {
+            // The commit verifies what was exported.
+            Query::Export { .. } => ReadLevel::Stale,
+            _ => ReadLevel::Linearizable,
+        };
+        let now = shard.proposer.time();
+        let read = move |view: &ReadView| respond(view, query, now);
+        shard.read(level, read).await
     }
 
     /// Executes a transaction step in a group that this node leads.
@@ -60,37 +110,65 @@ impl Coordinator {
     /// # Errors
     /// `redirect` if this node is not the leader; otherwise the errors of a proposal.
     pub(crate) async fn execute_txn_step(
-        self: &Arc<Self>,
+        &self,
         group: GroupId,
-        encoded: &Bytes,
+        step: TxnStep,
     ) -> Result<TxnStepResult> {
         let shard = self.replicas.shard(group)?;
-        if !shard.raft.is_leader() {
-            return Err(Error::new(Code::Redirect, "not the leader"));
-        }
-        let step: TxnStep = codec::decode(encoded)?;
-        if let TxnStep::Resolve(txn) = &step
-            && self.coordinating.contains(*txn)
-        {
-            return Err(Error::new(Code::Busy, "the transaction is not decided yet"));
-        }
-        if let TxnStep::Prepare(prepare) = &step {
-            self.merge_import_target(&shard, prepare).await?;
-        }
-        let mut _import_guard = None;
-        if matches!(step, TxnStep::Prepare(_) | TxnStep::PrepareBatch(_)) {
+        ensure_leader(self.leads(group))?;
+        if matches!(step, TxnStep::Stage(_) | TxnStep::Prepare(_)) {
             self.replicas.ensure_leader_has_space(&shard.raft)?;
-            _import_guard = Some(shard.import_guard().await);
         }
-        match step {
-            TxnStep::PrepareBatch(prepare) => self.prepare_as_participant(&shard, *prepare).await,
-            step => {
-                let items = shard.commit_weight(&step)?;
-                shard
-                    .proposer
-                    .propose_step(step, encoded.len(), items)
-                    .await
+        let items = match step {
+            TxnStep::Resolve(txn) if self.coordinating.contains(txn) => {
+                return Err(Error::new(Code::Busy, "the transaction is not decided yet"));
             }
-        }
+            TxnStep::Prepare(prepare) => return self.prepare_as_participant(&shard, prepare).await,
+            TxnStep::Stage(ref stage) => {
+                weight_of(stage.piece.records.len(), stage.piece.weight() as u64)
+            }
+            TxnStep::AdoptSlots(ref adopted) => adopted.slots.len(),
+            _ => shard.commit_weight(&step)?,
+        };
+        let bytes = codec::encoded_len(&step);
+        shard.proposer.propose_step(step, bytes, items).await
     }
+}
+
+fn ensure_leader(leads: bool) -> Result<()> {
+    match leads {
+        true => Ok(()),
+        false => Err(Error::new(Code::Redirect, "not the leader")),
+    }
+}
+
+/// Words another shard's failure for the client, whose request is certainly not executed.
+fn before_decision(shard: GroupId, error: Error) -> Error {
+    let unreachable = Some(Reason::ShardUnreachable { shard });
+    Error {
+        // The client must not follow a redirect that was meant for this node.
+        code: match error.code {
+            Code::Redirect => Code::Busy,
+            code => code,
+        },
+        message: format!("shard {shard}: {}", error.message),
+        reason: error
+            .reason
+            .or(unreachable.filter(|_| error.code == Code::Unavailable)),
+        may_have_happened: false,
+        ..error
+    }
+}
+
+/// Returns the error for another shard's rejection of a step. If that shard no longer has the path,
+/// the request must be prepared again.
+pub(super) fn must_retry(rejection: Rejection) -> Error {
+    match rejection.reason {
+        Reason::WrongShard => Reason::PreparationOutdated.into(),
+        reason => reason.into(),
+    }
+}
+
+pub(super) fn unexpected_response() -> Error {
+    Error::failed("unexpected response to a step of a cross-shard transaction")
 }

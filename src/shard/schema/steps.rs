@@ -1,27 +1,43 @@
 //! Pure: the commands for splits and merges, and the steps of cross-shard transactions, as they are
 //! sent between shards and stored in their logs.
 
-use crate::schema::op::{Op, OpOutput};
-use crate::schema::payload::{ChildMount, ExportedTree, MergePiece};
-use crate::schema::records::ParentLink;
+use crate::schema::cross_shard::{Move, Participant, Remount, Staging};
+use crate::schema::payload::{ChildMount, Piece, SessionSlots};
+use crate::schema::records::IdRange;
 use dfs_core::codec;
-use dfs_core::error::Error;
-use dfs_core::limits::ATOMIC_BATCH_OPS_MAX;
+use dfs_core::limits::{ATOMIC_BATCH_OPS_MAX, PARTICIPANTS_MAX};
 use dfs_core::types::{
-    DfsPath, GroupId, Inode, Name, NodeId, Replacement, ReplicaId, Revision, ShardTime, TxnId,
-    WallTime,
+    DfsPath, Gid, GroupId, NodeId, ReplicaId, Revision, ShardTime, Timestamp, TxnId, Uid,
 };
+use dfs_proto::{Op, OpResult};
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+
+/// The user on whose behalf a request runs, as the leader knew them.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Principal {
+    pub uid: Uid,
+    /// The primary group, which new entries get.
+    pub gid: Gid,
+    /// The supplementary groups.
+    pub groups: Vec<Gid>,
+    pub admin: bool,
+}
 
 /// The command that makes a directory a shard.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Split {
     pub time: ShardTime,
-    pub wall: WallTime,
+    pub wall: Timestamp,
     /// The user who requested the split.
-    pub user: String,
+    pub user: Uid,
     pub path: DfsPath,
     pub new: NewShard,
+    /// The shards mounted below the directory, which are frozen to become the new shard's children.
+    #[serde(deserialize_with = "codec::at_most::<_, _, PARTICIPANTS_MAX>")]
+    pub frozen: Vec<Participant>,
+    /// The [`Remount::digest`] of their remounts.
+    pub remounts: u64,
 }
 
 /// The ids that the root group allocated for a new shard.
@@ -30,116 +46,120 @@ pub struct NewShard {
     pub group: GroupId,
     /// Its initial voters.
     pub voters: Vec<(ReplicaId, NodeId)>,
-    /// Its inode range: start (inclusive) and end (exclusive).
-    pub inodes: (Inode, Inode),
-}
-
-/// One step of a cross-shard transaction (two-phase commit).
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum TxnStep {
-    /// Prepares the import of a cross-shard rename.
-    Prepare(Box<Prepare>),
-    /// Applies the coordinator's decision on a participant.
-    Finish { txn: TxnId, commit: bool },
-    /// Returns the coordinator's decision. Aborts the transaction if it is undecided.
-    Resolve(TxnId),
-    /// Drops the coordinator's record, once the participant has applied the decision.
-    Forget(TxnId),
-    /// Freezes the shard because its path is about to change.
-    Freeze(Box<Freeze>),
-    /// Prepares this shard's part of a cross-shard atomic batch.
-    PrepareBatch(Box<PrepareBatch>),
-    /// Stages one piece of a child shard that is being merged.
-    Stage(Box<Stage>),
-}
-
-/// One piece of a child shard, sent to the parent that it is merged into.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Stage {
-    /// Revision of the staging deletion, as returned for the first piece. `None`: this is the first
-    /// piece.
-    pub row: Option<Revision>,
-    /// The piece, with `dirs` translated to the parent's inodes.
-    pub piece: MergePiece,
+    pub ids: IdRange,
 }
 
 /// The command that merges a child shard into this one.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Merge {
     pub time: ShardTime,
-    pub wall: WallTime,
+    pub wall: Timestamp,
     /// The user who requested the merge.
-    pub user: String,
+    pub user: Uid,
     pub path: DfsPath,
-    pub shard: GroupId,
-    /// The transaction for which the child is frozen.
-    pub txn: TxnId,
-    /// Revision of the staging deletion that holds the child's contents.
-    pub row: Revision,
+    /// The child, which is frozen.
+    pub child: Participant,
+    /// The copy of the child's tree.
+    pub staging: Staging,
+    /// The child's last revision.
+    pub last: Revision,
 }
 
-/// One participant's part of a cross-shard atomic batch.
+/// One step of a cross-shard transaction (two-phase commit).
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct PrepareBatch {
-    /// The shard of the batch's first operation, which commits or aborts.
+pub enum TxnStep {
+    /// Stores one piece of a tree that is moved or merged into this shard.
+    Stage(Box<Stage>),
+    /// Gives up a staged tree, unless a prepared operation uses it.
+    Discard(Staging),
+    /// Adopts session slots of a child shard that is being merged.
+    AdoptSlots(Box<SessionSlots>),
+    /// Prepares this shard's operations of a request.
+    Prepare(Box<Prepare>),
+    /// Freezes the shard because its parent link is about to change.
+    Freeze(Box<Freeze>),
+    /// Applies the coordinator's decision on a participant.
+    Finish { txn: TxnId, decision: Decision },
+    /// Returns the coordinator's decision. Aborts the transaction if it is undecided.
+    Resolve(TxnId),
+    /// Drops the coordinator's record, once the participant has applied the decision.
+    Forget(TxnId),
+}
+
+/// The outcome of a transaction.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Decision {
+    Abort,
+    Commit {
+        /// The id for the change rows, which is the same in all shards.
+        id: TxnId,
+        /// The highest fence of all shards that took part.
+        fence: u64,
+    },
+}
+
+/// A request to store one piece of a tree.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Stage {
+    /// As returned for the first piece. `None`: this is the first piece.
+    pub staging: Option<Staging>,
+    /// The ids that earlier pieces got here, by their ids in the source shard. Only those that this
+    /// piece mentions.
+    pub known: BTreeMap<u64, u64>,
+    pub piece: Piece,
+}
+
+/// A request to prepare one participant's operations.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Prepare {
+    /// The shard that commits or aborts.
     pub coordinator: GroupId,
-    pub user: String,
-    pub group: String,
+    pub user: Principal,
+    /// A rejection fails all operations. Otherwise the rejected one is left out.
+    pub atomic: bool,
     /// As [`Request::pinned_at`](crate::schema::command::Request::pinned_at), in the participant's
     /// shard time.
     pub pinned_at: Option<ShardTime>,
+    /// Each operation; for a cross-shard rename, with this shard's half.
     #[serde(deserialize_with = "codec::at_most::<_, _, ATOMIC_BATCH_OPS_MAX>")]
-    pub ops: Vec<Op>,
+    pub ops: Vec<(Op, Option<Move>)>,
+    /// As [`CrossShard::not_empty`](crate::schema::cross_shard::CrossShard::not_empty).
+    pub not_empty: BTreeMap<GroupId, u64>,
 }
 
-/// A request to freeze a shard while one of its ancestors is changed.
+/// A request to freeze a shard while its parent link is changed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Freeze {
-    /// The shard that changes the ancestor, and commits or aborts.
+    /// The shard that commits or aborts.
     pub coordinator: GroupId,
-    /// Where the shard is mounted before and after the change. `None`: it is removed.
-    pub from: Option<ParentLink>,
-    pub to: Option<ParentLink>,
-    /// Reject unless the shard is empty.
-    pub require_empty: bool,
-}
-
-/// A request to prepare the import of a cross-shard rename.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Prepare {
-    /// The source shard, which commits or aborts.
-    pub coordinator: GroupId,
-    pub user: String,
-    pub group: String,
-    pub to: DfsPath,
-    pub replace: Replacement,
-    pub payload: ExportedTree,
+    /// The user who makes the change.
+    pub user: Uid,
+    pub remount: Remount,
 }
 
 /// The output of a transaction step.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum TxnOutput {
-    /// The output that the user gets on commit, without the revision. Its inode is also the
-    /// transaction id.
-    Prepared(OpOutput),
-    /// Whether the transaction is committed.
-    Resolved(bool),
-    /// A `Finish` or `Forget` step was applied.
-    Finished,
+    /// The step has no output.
+    Applied,
+    Staged {
+        staging: Staging,
+        /// The ids that this piece got here, by their ids in the source shard.
+        ids: BTreeMap<u64, u64>,
+    },
+    Prepared {
+        /// `None`: nothing is prepared, because of the rejections in `results`.
+        participant: Option<Participant>,
+        /// The result that each operation has on commit. Those of an atomic request end at the
+        /// first rejection.
+        results: Vec<OpResult>,
+        /// The child shards that must be frozen for the operations.
+        remounts: Vec<Remount>,
+    },
     /// The shard is frozen. Its child shards must be frozen next.
     Frozen {
-        txn: TxnId,
+        participant: Participant,
         children: Vec<ChildMount>,
     },
-    /// The output that each operation has on commit, without the revision.
-    PreparedBatch { txn: TxnId, outputs: Vec<OpOutput> },
-    /// One operation was rejected, so nothing is prepared.
-    RejectedBatch { index: u32, error: Error },
-    /// Like `Prepared`, for a mount point, with its new ancestor path from `/`.
-    PreparedMount {
-        output: OpOutput,
-        ancestors: Vec<(Inode, Name)>,
-    },
-    /// The inode of the piece's first entry, and the revision of the staging deletion.
-    Staged { first: Inode, row: Revision },
+    Resolved(Decision),
 }

@@ -1,88 +1,99 @@
 //! Pure: the records that coordinators and participants store for cross-shard transactions. The
-//! protocols are described in the `txn` folder.
+//! protocol is described in [`txn`](crate::txn).
 
-use crate::schema::op::Op;
-use crate::schema::payload::ExportedTree;
-use crate::schema::records::ParentLink;
-use dfs_core::types::{GroupId, Inode, Name, Revision, ShardTime};
+use crate::schema::cross_shard::Move;
+use crate::schema::records::{IdRange, ParentLink};
+use crate::schema::steps::{Decision, Principal};
+use dfs_core::types::{GroupId, Inode, Name, OpSeq, SessionId, SessionSlot, ShardTime, Timestamp, Uid};
+use dfs_proto::{Mutation, Op};
 use serde::{Deserialize, Serialize};
 
 /// This shard's record of a cross-shard transaction (two-phase commit).
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Transaction {
-    /// Participant: an import is prepared and waits for the coordinator's decision.
+    /// Participant: operations are prepared and wait for the coordinator's decision.
     Prepared(Prepared),
+    /// Participant: the entire shard is frozen while its parent link is changed.
+    Frozen(Frozen),
     /// Coordinator: committed, but the participant may not know yet.
     Committed(Committed),
     /// Coordinator: aborted.
     Aborted { at: ShardTime },
-    /// Participant: the entire shard is frozen while an ancestor is changed.
-    Frozen(Frozen),
-    /// Participant: part of an atomic batch is prepared and waits for the coordinator's decision.
-    AtomicBatch(PreparedAtomicBatch),
     /// A child shard whose mount point was exported. This shard keeps reporting it to scans over
-    /// all shards for [`EXPORT_RETENTION_MS`](crate::txn::participant::EXPORT_RETENTION_MS).
+    /// all shards for [`EXPORT_RETENTION_MS`].
     MountExported { shard: GroupId, at: ShardTime },
 }
+
+/// How long a shard retains what it has exported, in shard time. Longer than any scan over all
+/// shards may take.
+pub const EXPORT_RETENTION_MS: u64 = 120_000;
 
 impl Transaction {
     /// Returns the coordinator, or the participant that must learn of the commit.
     pub fn peer_shard(&self) -> Option<GroupId> {
         match self {
             Transaction::Prepared(Prepared { coordinator, .. })
-            | Transaction::Frozen(Frozen { coordinator, .. })
-            | Transaction::AtomicBatch(PreparedAtomicBatch { coordinator, .. }) => {
-                Some(*coordinator)
-            }
+            | Transaction::Frozen(Frozen { coordinator, .. }) => Some(*coordinator),
             Transaction::Committed(committed) => Some(committed.participant),
             Transaction::Aborted { .. } | Transaction::MountExported { .. } => None,
         }
     }
+
+    /// Returns, for the transaction that holds the freeze intent, whether the shard was removed
+    /// before it.
+    pub fn was_removed(&self) -> bool {
+        matches!(self, Transaction::Frozen(frozen) if frozen.was_removed)
+    }
 }
 
-/// This shard's prepared part of a cross-shard atomic batch.
+/// A participant's prepared operations, with all that is needed to repeat their trial run exactly.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct PreparedAtomicBatch {
+pub struct Prepared {
     /// The shard that commits or aborts.
     pub coordinator: GroupId,
-    pub user: String,
-    pub group: String,
-    /// First inode of the range reserved for the entries that the batch creates.
-    pub first_inode: Inode,
+    pub user: Principal,
+    /// The clocks and the unused ids at the start of the trial run. The ids that it used are
+    /// reserved.
+    pub time: ShardTime,
+    pub wall: Timestamp,
+    pub ids: IdRange,
+    pub next_ids: Option<IdRange>,
     /// The names that have an intent for this transaction.
     pub names: Vec<(Inode, Name)>,
-    pub ops: Vec<Op>,
+    /// It also holds the freeze intent, because it changes the shard's root, which has no name here.
+    pub locks_root: bool,
+    pub ops: Vec<(Op, Option<Move>)>,
 }
 
-/// A prepared change of a frozen shard's path.
+/// A prepared change of a frozen shard's parent link.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Frozen {
     /// The shard that commits or aborts.
     pub coordinator: GroupId,
+    /// The user who makes the change.
+    pub user: Uid,
     /// Where the shard is mounted after a commit. `None`: it is removed.
     pub to: Option<ParentLink>,
     /// The shard was removed before, so a commit undeletes it.
     pub was_removed: bool,
 }
 
-/// A prepared import of a cross-shard rename.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Prepared {
-    /// The shard that commits or aborts.
-    pub coordinator: GroupId,
-    pub dir: Inode,
-    pub name: Name,
-    pub user: String,
-    pub group: String,
-    pub payload: ExportedTree,
-}
-
 /// The coordinator's commit record for one participant.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Committed {
     /// The shard that must learn of the commit.
     pub participant: GroupId,
-    /// Revision of the root's deletion row that retains the exported entry. 0: the transaction
-    /// retains no entry.
-    pub retained: Revision,
+    pub decision: Decision,
+    /// The request, so that a retry too waits for the participant. `None`: a split or merge.
+    pub request: Option<RequestId>,
+}
+
+/// Identifies a client's request.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RequestId(pub SessionId, pub SessionSlot, pub OpSeq);
+
+impl From<&Mutation> for RequestId {
+    fn from(mutation: &Mutation) -> RequestId {
+        RequestId(mutation.session, mutation.slot, mutation.seq)
+    }
 }

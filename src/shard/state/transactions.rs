@@ -1,14 +1,14 @@
 //! Pure: reads the table of cross-shard transactions, and records a coordinator's commit in it.
 
-use crate::schema::features::ATOMIC_BATCH_SINCE;
+use crate::schema::cross_shard::{Incoming, Participant};
 use crate::schema::keys;
-use crate::schema::op::Op;
 use crate::schema::records::{decode, encode};
-use crate::schema::reject::{StepResult, corrupt_record, reject};
-use crate::schema::txn_record::{Committed, Transaction};
+use crate::schema::reject::{StepResult, WALK_MAX, corrupt_record, reject, unreachable_dir};
+use crate::schema::steps::Decision;
+use crate::schema::txn_record::{Committed, RequestId, Transaction};
 use crate::state::write_batch::WriteBatch;
-use dfs_core::error::{Code, Result};
-use dfs_core::types::{ChunkHash, GroupId, Revision, TxnId};
+use dfs_core::error::{Reason, Result};
+use dfs_core::types::{ChunkHash, GroupId, Inode, Name, TxnId};
 use dfs_store::KeyspaceRead;
 use std::collections::BTreeMap;
 
@@ -28,80 +28,108 @@ pub fn transactions(view: &dyn KeyspaceRead) -> Result<Vec<(TxnId, Transaction)>
     Ok(all)
 }
 
+/// Returns the commits that a participant may not have applied yet.
+///
+/// # Errors
+/// `corrupt` for a corrupt record.
+pub fn commits(view: &dyn KeyspaceRead) -> Result<BTreeMap<TxnId, Committed>> {
+    let all = transactions(view)?.into_iter();
+    let committed = all.filter_map(|(txn, row)| match row {
+        Transaction::Committed(committed) => Some((txn, committed)),
+        _ => None,
+    });
+    Ok(committed.collect())
+}
+
 /// Returns the record of a transaction, if this shard has one.
 pub(crate) fn find_transaction(batch: &WriteBatch<'_>, txn: TxnId) -> Result<Option<Transaction>> {
     let row = batch.get(&keys::transaction(txn))?;
     row.map(|row| decode(&row)).transpose()
 }
 
-/// Returns whether a participant may still need to ask this shard for a decision.
-pub(crate) fn has_unfinished_commits(batch: &WriteBatch<'_>) -> Result<bool> {
-    let table = keys::table(keys::TRANSACTIONS);
-    for (_, row) in batch.collect(&table, &table, usize::MAX)? {
-        // Earlier state machine versions considered only exports.
-        let all = batch.header().state_machine >= ATOMIC_BATCH_SINCE;
-        if matches!(decode(&row)?, Transaction::Committed(row) if all || row.retained != Revision(0))
-        {
-            return Ok(true);
-        }
-    }
-    Ok(false)
-}
-
-/// Rejects the commit of a transaction that is already committed or aborted.
-pub(crate) fn ensure_undecided(batch: &WriteBatch<'_>, txn: TxnId) -> StepResult<()> {
-    match find_transaction(batch, txn)? {
-        None => Ok(()),
-        Some(_) => reject(
-            Code::Busy,
-            "the participant stopped waiting, so the transaction was aborted",
-        ),
-    }
-}
-
-/// Commits the batch on the coordinator, for all participants.
-pub(crate) fn commit_batch(
+/// Commits for all participants, and raises the fence to the highest of theirs. Each gets a record
+/// that stays until it has applied the decision. Rejects if one has stopped waiting.
+pub(crate) fn commit(
     batch: &mut WriteBatch<'_>,
-    participants: &[(GroupId, TxnId)],
+    participants: &[Participant],
+    request: Option<RequestId>,
 ) -> StepResult<()> {
-    for (_, txn) in participants {
-        ensure_undecided(batch, *txn)?;
+    let Some(first) = participants.first() else {
+        return Ok(());
+    };
+    let fences = participants.iter().map(|participant| participant.fence);
+    let fence = fences.fold(batch.header().fence, u64::max);
+    batch.header_mut().fence = fence;
+    let id = first.txn;
+    for &Participant { shard, txn, .. } in participants {
+        if find_transaction(batch, txn)?.is_some() {
+            return reject(Reason::PreparationOutdated);
+        }
+        let committed = Transaction::Committed(Committed {
+            participant: shard,
+            decision: Decision::Commit { id, fence },
+            request,
+        });
+        batch.put(keys::transaction(txn), encode(&committed));
     }
-    record_commit(batch, participants);
     Ok(())
 }
 
-/// Returns the chunks that prepared batches will reference, with their lengths.
+/// Returns whether a name or one of its ancestors has an intent, even in the trash. Maintenance
+/// leaves the records of such a name alone, because a prepared operation may depend on them.
+pub(crate) fn is_held(batch: &mut WriteBatch<'_>, dir: Inode, name: &Name) -> Result<bool> {
+    if !batch.has_intents() {
+        return Ok(false);
+    }
+    let (mut at, mut name) = (dir, name.clone());
+    for _ in 0..WALK_MAX {
+        if batch.get(&keys::intent(at, &name))?.is_some() {
+            return Ok(true);
+        }
+        let record = batch.find_dir(at)?.filter(|record| record.parent != at);
+        match record.and_then(|record| Some((record.parent, record.name.clone()?))) {
+            Some(above) => (at, name) = above,
+            None => return Ok(false),
+        }
+    }
+    Err(unreachable_dir(dir))
+}
+
+/// Returns the chunks that prepared operations will reference, with their lengths. Those of an
+/// entry that arrives from another shard need not be listed: it has references once it is staged.
 ///
 /// # Errors
 /// `corrupt` for a corrupt record.
 pub fn prepared_chunks(view: &dyn KeyspaceRead) -> Result<BTreeMap<ChunkHash, u32>> {
-    let table = keys::table(keys::TRANSACTIONS);
     let mut found = BTreeMap::new();
-    view.scan(&table, keys::after(&table).as_deref(), &mut |_, row| {
-        if let Transaction::AtomicBatch(prepared) = decode(row)? {
-            for op in &prepared.ops {
-                match op {
-                    Op::PutChunk { chunk, .. } => drop(found.insert(chunk.hash, chunk.len)),
-                    Op::Commit { tail, .. } => {
-                        found.extend(tail.iter().map(|chunk| (chunk.hash, chunk.len)));
-                    }
-                    _ => {}
-                }
-            }
+    for (_, row) in transactions(view)? {
+        if let Transaction::Prepared(prepared) = row {
+            let ranges = prepared.ops.iter().flat_map(|(op, _)| op.chunks());
+            found.extend(ranges.map(|range| (range.chunk.hash, range.chunk_len)));
         }
-        Ok(true)
-    })?;
+    }
     Ok(found)
 }
 
-/// Records the commit for each participant, until that participant has applied it.
-pub(crate) fn record_commit(batch: &mut WriteBatch<'_>, participants: &[(GroupId, TxnId)]) {
-    for (shard, txn) in participants {
-        let committed = Transaction::Committed(Committed {
-            participant: *shard,
-            retained: Revision(0),
-        });
-        batch.put(keys::transaction(*txn), encode(&committed));
+/// Returns the child shards in transit: those recently exported from this shard and those prepared
+/// for import. Source and target may both report the same shard, even if the move is aborted later.
+///
+/// # Errors
+/// `corrupt` for a corrupt record.
+pub fn shards_in_transit(view: &dyn KeyspaceRead) -> Result<Vec<GroupId>> {
+    let mut shards = Vec::new();
+    for (_, row) in transactions(view)? {
+        match row {
+            Transaction::MountExported { shard, .. } => shards.push(shard),
+            Transaction::Prepared(prepared) => {
+                let halves = prepared.ops.iter().filter_map(|(_, half)| half.as_ref());
+                shards.extend(halves.filter_map(|half| match half.incoming? {
+                    Incoming::Mount { shard, .. } => Some(shard),
+                    Incoming::Staged(_) => None,
+                }));
+            }
+            _ => {}
+        }
     }
+    Ok(shards)
 }

@@ -1,276 +1,269 @@
-//! Pure: exports a file or a small directory for a cross-shard rename. The payload holds all of its
-//! records, without the ids that are local to the source shard.
+//! Pure: reads a tree piece by piece. The caller ensures that it does not change between pieces.
 //!
-//! The target assigns new inodes, because both shards may share a keyspace on a node, where the
-//! source still has to purge the records under the old inodes.
-//!
-//! Deletions that can still be undeleted move with their directory. Uploads in progress below it do
-//! not; they fail.
+//! Uploads are not exported. Those in live directories prevent the export; those in the trash could
+//! not be committed anyway.
 
 use crate::read;
 use crate::schema::keys;
-use crate::schema::payload::{Deletion, EntryData, ExportedContent, ExportedEntry, ExportedTree};
-use crate::schema::records::{Deleted, Entry, ManifestPage, OldVersion, Reference, decode};
-use crate::schema::reject::{HAS_CHILD_SHARDS, corrupt_record};
-use crate::state::content;
+use crate::schema::payload::{Deletion, ExportedDir, ExportedVersion, Link, Piece, Record};
+use crate::schema::records::{Deleted, Entry, PageIndex, decode};
+use crate::schema::reject::{StepResult, corrupt_record, reject};
+use crate::state::{blobs, pages, versions};
 use bytes::Bytes;
-use dfs_core::error::{Code, Error, Result};
-use dfs_core::limits::{MOVED_BYTES_MAX, MOVED_NAMES_MAX};
-use dfs_core::types::{Content, ContentId, DfsPath, FileAttrs, FileVersion, Inode, Name};
+use dfs_core::codec;
+use dfs_core::error::{Reason, Result};
+use dfs_core::limits::{MOVED_BYTES_MAX, MOVED_NAMES_MAX, REQUEST_EXTENTS_MAX};
+use dfs_core::types::{Content, FileInfo, FileVersion, Inode, Name, PageId, PageRef, Pages};
 use dfs_store::KeyspaceRead;
-use dfs_store::record::record_hash;
-use std::collections::VecDeque;
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeSet;
 
-/// An entry that is about to be exported, as read from one state.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct TreeExport {
-    /// Detects changes between the export and the commit.
-    pub fingerprint: u64,
-    /// `conflict` if the entry can only move as a shard of its own, because it is too large for one
-    /// step or contains child shards.
-    pub payload: Result<ExportedTree>,
+/// The position at which the next piece starts. The default is the beginning.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Cursor {
+    /// The open directories from the top down, each with the key of its next row.
+    dirs: Vec<(Inode, Bytes)>,
+    /// How many versions of the next file are exported, and how many pages of the version after
+    /// those.
+    versions: u32,
+    pages: usize,
+    /// The entries exported so far.
+    names: u64,
 }
 
-/// Returns a hash that changes if the entry or any entry below it changes. `subtree_checksum` is 0
-/// for a file.
-pub(crate) fn entry_fingerprint(key: &[u8], entry: &[u8], subtree_checksum: u64) -> u64 {
-    record_hash(key, entry).wrapping_add(subtree_checksum)
+/// Bounds on an entire tree.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct TreeLimits {
+    /// Entries, including its top and those in the trash.
+    pub names: u64,
+    /// Levels below its top.
+    pub height: usize,
 }
 
-/// Builds the export of the entry at `path`. Returns `None` if the rename will be rejected anyway.
+/// Exports the piece at `cursor` of the tree whose top is `entry`. Also returns the cursor of the
+/// following piece, if there is one.
 ///
-/// # Errors
-/// `corrupt` for a corrupt record.
-pub fn build_export(view: &dyn KeyspaceRead, path: &DfsPath) -> Result<Option<TreeExport>> {
-    let Some((parent_path, name)) = path.parent().zip(path.name()) else {
-        return Ok(None);
-    };
-    let parent = match read::lookup(view, &parent_path) {
-        Ok(read::LookupResult::Dir { inode, .. }) => inode,
-        Err(error) if error.code == Code::Corrupt => return Err(error),
-        _ => return Ok(None),
-    };
-    let key = keys::entry(parent, &name);
-    let Some(raw) = view.get(&key)? else {
-        return Ok(None);
-    };
-    let entry: Entry = decode(&raw)?;
-    let (mut subtree_checksum, mut has_mounts) = (0, false);
-    match &entry {
-        Entry::Dir { inode, .. } => {
-            let record = read::dir_record(view, *inode)?;
-            (subtree_checksum, has_mounts) = (record.checksum, record.stats.mounts > 0);
+/// Rejects a tree that exceeds the limits, or has uploads or mount points.
+pub(crate) fn piece(
+    view: &dyn KeyspaceRead,
+    (name, entry): (Name, &Entry),
+    cursor: Cursor,
+    limits: TreeLimits,
+) -> StepResult<(Piece, Option<Cursor>)> {
+    if let Entry::Dir { inode, .. } = entry {
+        let stats = read::dir_record(view, *inode)?.stats;
+        if stats.mounts > 0 {
+            return reject(Reason::HasChildShards);
+        } else if stats.uploads > 0 {
+            return reject(Reason::HasUploads);
+        } else if stats.entries >= limits.names {
+            return reject(Reason::TooLargeToMerge { max: limits.names });
         }
-        Entry::File { .. } => {}
-        Entry::Mount { .. } => return Ok(None),
     }
     let mut exporter = Exporter {
         view,
-        payload: ExportedTree {
+        limits,
+        piece: Piece {
             time: read::header(view)?.time,
-            entries: Vec::new(),
+            records: Vec::new(),
         },
+        names_before: cursor.names,
+        cursor,
         bytes: 0,
-        dirs: VecDeque::new(),
+        extents: 0,
     };
-    let collected = match has_mounts {
-        true => Err(Error::new(Code::Conflict, HAS_CHILD_SHARDS).hint(COPY_MANUALLY_HINT)),
-        false => exporter.export_all(name, &entry),
+    let top = Link {
+        dir: None,
+        name,
+        deletion: None,
     };
-    let payload = match collected {
-        Err(error) if error.code == Code::Corrupt => return Err(error),
-        Err(too_large) => Err(too_large),
-        Ok(()) => Ok(exporter.payload),
-    };
-    Ok(Some(TreeExport {
-        fingerprint: entry_fingerprint(&key, &raw, subtree_checksum),
-        payload,
-    }))
+    let is_open = !exporter.cursor.dirs.is_empty();
+    let is_complete = (is_open || exporter.entry(top, entry)?) && exporter.open_dirs()?;
+    Ok((exporter.piece, (!is_complete).then_some(exporter.cursor)))
 }
 
-/// Upper bound for the size of a name and its attributes.
-const ENTRY_COST_BYTES: usize = 512;
-
-/// Collects the records of an entry and everything below it.
-pub(super) struct Exporter<'v> {
-    pub(super) view: &'v dyn KeyspaceRead,
-    pub(super) payload: ExportedTree,
-    pub(super) bytes: usize,
-    /// Directories whose entries are still to be exported, with their indexes in the payload.
-    pub(super) dirs: VecDeque<(u32, Inode)>,
-}
-
-/// Hint for a directory that cannot become a shard either, which is tried first.
-const COPY_MANUALLY_HINT: &str = "download it and upload it to the target";
-
-fn too_large() -> Error {
-    let why = format!(
-        "too large to be moved to another shard in one step (at most {MOVED_NAMES_MAX} names and \
-         {} MiB of metadata)",
-        MOVED_BYTES_MAX >> 20
-    );
-    Error::new(Code::Conflict, why).hint(COPY_MANUALLY_HINT)
+/// Fills one piece. Its methods return false if the piece became full before they were done.
+struct Exporter<'v> {
+    view: &'v dyn KeyspaceRead,
+    limits: TreeLimits,
+    cursor: Cursor,
+    piece: Piece,
+    /// The entries in earlier pieces.
+    names_before: u64,
+    /// The encoded size of the piece, and the extents of its pages.
+    bytes: usize,
+    extents: usize,
 }
 
 impl Exporter<'_> {
-    fn export_all(&mut self, name: Name, entry: &Entry) -> Result<()> {
-        self.add(0, name, entry, None)?;
-        while let Some((index, dir)) = self.dirs.pop_front() {
-            self.export_dir(index, dir)?;
-        }
-        Ok(())
+    fn is_full(&self) -> bool {
+        self.bytes >= MOVED_BYTES_MAX
+            || self.extents >= REQUEST_EXTENTS_MAX
+            || self.cursor.names - self.names_before >= MOVED_NAMES_MAX as u64
     }
 
-    fn add(
-        &mut self,
-        dir: u32,
-        name: Name,
-        entry: &Entry,
-        deletion: Option<Deletion>,
-    ) -> Result<()> {
-        let index = u32::try_from(self.payload.entries.len()).unwrap_or(u32::MAX);
-        if index as usize >= MOVED_NAMES_MAX {
-            return Err(too_large());
-        }
-        if let Entry::Dir { inode, .. } = entry {
-            self.dirs.push_back((index, *inode));
-        }
-        let data = self.entry_data(entry)?;
-        self.payload.entries.push(ExportedEntry {
-            dir,
-            name,
-            deletion,
-            data,
-        });
-        Ok(())
+    fn push(&mut self, record: Record) {
+        self.bytes += codec::with_encoded(&record, <[u8]>::len);
+        self.piece.records.push(record);
     }
 
-    /// Reads the attributes and contents of one entry, and charges their size.
-    pub(super) fn entry_data(&mut self, entry: &Entry) -> Result<EntryData> {
-        self.charge(ENTRY_COST_BYTES)?;
-        Ok(match entry {
-            Entry::Dir { inode, .. } => {
-                let record = read::dir_record(self.view, *inode)?;
-                EntryData::Dir {
-                    owner: record.owner,
-                    group: record.group,
-                    mode: record.mode,
-                    created: record.created,
-                    modified: record.modified,
-                }
-            }
-            Entry::File { inode, attrs, .. } => self.file(*inode, attrs)?,
-            // Only reached inside deleted trees. Live mount points show in the recursive stats and
-            // were rejected earlier.
-            Entry::Mount { .. } => {
-                let why = "it contains a removed shard that can still be undeleted";
-                let error = Error::new(Code::Conflict, why);
-                return Err(
-                    error.hint("move it when the grace period is over, or run `dfs gc --now`")
-                );
-            }
-        })
-    }
-
-    /// Charges `bytes` against the memory limit of one export.
-    fn charge(&mut self, bytes: usize) -> Result<()> {
-        self.bytes += bytes;
-        match self.bytes > MOVED_BYTES_MAX {
-            true => Err(too_large()),
-            false => Ok(()),
-        }
-    }
-
-    fn file(&mut self, inode: Inode, attrs: &FileAttrs) -> Result<EntryData> {
-        let mut versions: Vec<OldVersion> = Vec::new();
-        if attrs.version > FileVersion(1) {
-            for (_, raw) in self.read_prefix(&keys::versions_of(inode))? {
-                let old: OldVersion = decode(&raw)?;
-                if !old.dropping {
-                    versions.push(old);
-                }
-            }
-        }
-        let all = versions.iter().map(|old| old.attrs.content);
-        let mut contents: Vec<(ContentId, ExportedContent)> = Vec::new();
-        for content in all.chain([attrs.content]) {
-            let Some(id) = content::id_of(&content) else {
+    /// Exports the remaining rows of the open directories, depth first.
+    fn open_dirs(&mut self) -> StepResult<bool> {
+        while let Some((dir, from)) = self.cursor.dirs.last().cloned() {
+            let Some((key, value)) = next_row(self.view, dir, &from)? else {
+                self.cursor.dirs.pop();
                 continue;
             };
-            if contents.iter().all(|(known, _)| *known != id) {
-                let stored = self.content(inode, id, &content)?;
-                contents.push((id, stored));
+            let level = self.cursor.dirs.len();
+            if let Some((link, entry)) = self.decode_row(dir, &key, &value)? {
+                if level > self.limits.height {
+                    return reject(Reason::TooDeep);
+                }
+                if self.is_full() || !self.entry(link, &entry)? {
+                    return Ok(false);
+                }
             }
+            // A deletion that was partly exported may have become due since.
+            (self.cursor.versions, self.cursor.pages) = (0, 0);
+            self.cursor.dirs[level - 1].1 = keys::successor(&key);
         }
-        Ok(EntryData::File {
-            attrs: attrs.clone(),
-            versions,
-            contents,
-        })
+        Ok(true)
     }
 
-    fn content(
-        &mut self,
-        inode: Inode,
-        id: ContentId,
-        content: &Content,
-    ) -> Result<ExportedContent> {
-        let missing = || corrupt_record(format!("content {id} of file {inode} is incomplete"));
-        let Content::Chunks { pages, .. } = content else {
-            let data = self.view.get(&keys::inline(inode, id))?;
-            let data = data.ok_or_else(missing)?;
-            self.charge(data.len())?;
-            return Ok(ExportedContent::Inline(data));
+    /// Decodes an entry or a deletion. Skips a deletion that is hidden, or due and so perhaps partly
+    /// purged.
+    fn decode_row(&self, dir: Inode, key: &[u8], value: &[u8]) -> Result<Option<(Link, Entry)>> {
+        let mut link = Link {
+            dir: Some(dir),
+            name: keys::name_of(key)?,
+            deletion: None,
         };
-        let mut stored: Vec<ManifestPage> = Vec::new();
-        for (_, raw) in self.read_prefix(&keys::manifest_of(inode, id))? {
-            stored.push(decode(&raw)?);
+        if key[0] == keys::ENTRIES {
+            return Ok(Some((link, decode(value)?)));
         }
-        if stored.len() != *pages as usize {
-            return Err(missing());
-        }
-        let first = stored.first().and_then(|page| page.chunks.first());
-        let first = first.ok_or_else(missing)?;
-        let reference = self.view.get(&keys::reference(&first.hash, inode, id))?;
-        let reference: Reference = decode(&reference.ok_or_else(missing)?)?;
-        Ok(ExportedContent::Chunks {
-            user: reference.user,
-            pages: stored,
-        })
+        let row: Deleted = decode(value)?;
+        let Some(user) = row.user.filter(|_| row.due > self.piece.time) else {
+            return Ok(None);
+        };
+        let inverted = keys::number_at(key, key.len().saturating_sub(size_of::<u64>()));
+        link.deletion = Some(Deletion {
+            sequence: !inverted.ok_or_else(|| corrupt_record("a deletion's key is too short"))?,
+            at: row.at,
+            due: row.due,
+            user,
+        });
+        Ok(Some((link, row.entry)))
     }
 
-    fn export_dir(&mut self, index: u32, dir: Inode) -> Result<()> {
-        for (key, raw) in self.read_prefix(&keys::entries_of(dir))? {
-            let name = keys::entry_name(&key);
-            let name = name.ok_or_else(|| corrupt_record("an entry's key has no name"))?;
-            self.add(index, name, &decode(&raw)?, None)?;
+    /// Exports a file, or the record of a directory, which it then opens.
+    fn entry(&mut self, link: Link, entry: &Entry) -> StepResult<bool> {
+        let max = self.limits.names;
+        if self.cursor.names >= max {
+            return reject(Reason::TooLargeToMerge { max });
         }
-        for (_, raw) in self.read_prefix(&keys::deleted_of(dir))? {
-            let row: Deleted = decode(&raw)?;
-            // A deletion that is due may be partly purged.
-            if row.due > self.payload.time {
-                let deletion = Deletion {
-                    at: row.at,
-                    due: row.due,
-                    user: row.user,
-                };
-                self.add(index, row.name, &row.entry, Some(deletion))?;
+        match entry {
+            Entry::Mount { .. } => return reject(Reason::HasChildShards),
+            Entry::Dir { inode, .. } => self.dir(link, *inode)?,
+            Entry::File {
+                inode,
+                old_versions,
+                file,
+            } => {
+                while self.cursor.versions <= *old_versions {
+                    if !self.next_version(&link, *inode, file)? {
+                        return Ok(false);
+                    }
+                    (self.cursor.versions, self.cursor.pages) = (self.cursor.versions + 1, 0);
+                }
+                self.cursor.versions = 0;
             }
         }
+        self.cursor.names += 1;
+        Ok(true)
+    }
+
+    fn dir(&mut self, link: Link, inode: Inode) -> Result<()> {
+        let record = read::dir_record(self.view, inode)?;
+        let xattrs = record.attrs.xattrs.map(|id| blobs::get(self.view, id));
+        self.push(Record::Dir(Box::new(ExportedDir {
+            link,
+            inode,
+            xattrs: xattrs.transpose()?,
+            record,
+        })));
+        let first = keys::rows_of(keys::ENTRIES, inode);
+        self.cursor.dirs.push((inode, first));
         Ok(())
     }
 
-    /// Reads all records with this prefix, within the memory limit.
-    fn read_prefix(&mut self, prefix: &Bytes) -> Result<Vec<(Bytes, Bytes)>> {
-        let (mut found, mut bytes) = (Vec::new(), 0);
-        let bytes_max = MOVED_BYTES_MAX - self.bytes;
+    /// Exports the version that the cursor is at, with the records that it does not share with the
+    /// next newer one.
+    fn next_version(&mut self, link: &Link, inode: Inode, current: &FileInfo) -> Result<bool> {
         let view = self.view;
-        view.scan(prefix, keys::after(prefix).as_deref(), &mut |key, value| {
-            found.push((Bytes::copy_from_slice(key), Bytes::copy_from_slice(value)));
-            bytes += value.len();
-            Ok(bytes <= bytes_max)
-        })?;
-        self.charge(bytes)?;
-        Ok(found)
+        let old = |back: u32| {
+            let number = current.version.0.saturating_sub(u64::from(back));
+            let old = (back > 0).then(|| versions::old(view, inode, FileVersion(number)));
+            old.transpose()
+        };
+        let this = old(self.cursor.versions)?;
+        let file = this.as_ref().map_or(current, |old| &old.file);
+        let newer = match self.cursor.versions {
+            0 => None,
+            back => Some(old(back - 1)?.map_or_else(|| current.clone(), |old| old.file)),
+        };
+        let listed = page_list(view, Some(file))?;
+        let shared = page_list(view, newer.as_ref())?;
+        let shared: BTreeSet<PageId> = shared.iter().map(|page| page.id).collect();
+        let own = listed.iter().filter(|page| !shared.contains(&page.id));
+        for page in own.skip(self.cursor.pages) {
+            if self.is_full() {
+                return Ok(false);
+            }
+            self.push(Record::Page(page.id, pages::get(view, page.id)?));
+            self.extents += usize::from(page.extents);
+            self.cursor.pages += 1;
+        }
+        if self.is_full() {
+            return Ok(false);
+        }
+        let mut own_blobs = Vec::new();
+        if let Content::Inline(id) = file.content {
+            own_blobs.push(id);
+        }
+        let newer_xattrs = newer.and_then(|newer| newer.attrs.xattrs);
+        own_blobs.extend(file.attrs.xattrs.filter(|id| Some(*id) != newer_xattrs));
+        let own_blobs = own_blobs.into_iter();
+        let own_blobs = own_blobs.map(|id| Ok((id, blobs::get(view, id)?)));
+        let has_index = matches!(file.content, Content::Paged(Pages::Index { .. }));
+        self.push(Record::Version(Box::new(ExportedVersion {
+            link: link.clone(),
+            inode,
+            file: file.clone(),
+            old: this.as_ref().map(|old| (old.superseded, old.unseen)),
+            blobs: own_blobs.collect::<Result<_>>()?,
+            index: has_index.then_some(PageIndex { pages: listed }),
+        })));
+        Ok(true)
     }
+}
+
+fn page_list(view: &dyn KeyspaceRead, file: Option<&FileInfo>) -> Result<Vec<PageRef>> {
+    let content = file.and_then(|file| file.content.pages());
+    content.map_or(Ok(Vec::new()), |content| pages::list(view, content))
+}
+
+/// Returns a directory's first entry or deletion whose key is not before `from`.
+fn next_row(view: &dyn KeyspaceRead, dir: Inode, from: &[u8]) -> Result<Option<(Bytes, Bytes)>> {
+    let mut found = None;
+    for table in [keys::ENTRIES, keys::DELETED] {
+        if found.is_none() && from.first() <= Some(&table) {
+            let prefix = keys::rows_of(table, dir);
+            let end = keys::after(&prefix);
+            view.scan(from.max(&prefix), end.as_deref(), &mut |key, value| {
+                found = Some((Bytes::copy_from_slice(key), Bytes::copy_from_slice(value)));
+                Ok(false)
+            })?;
+        }
+    }
+    Ok(found)
 }

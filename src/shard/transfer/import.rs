@@ -1,297 +1,260 @@
-//! Pure: writes the records for entries imported by a cross-shard rename or a merge.
+//! Pure: stores one piece of a copied tree in its staging, under new ids.
+//!
+//! After each piece every record is reachable, every file is complete with the versions that it has
+//! so far, and all stats and checksums are correct. A piece that arrives twice is rejected, or only
+//! adds pages that no version names and that are dropped later.
 
 use crate::schema::keys;
-use crate::schema::payload::{
-    EntryData, EntryOrigin, ExportedContent, ExportedEntry, ExportedTree, MergePiece,
-};
-use crate::schema::records::{Change, ChildShard, Deleted, DirRecord, Entry, OldVersion, encode};
-use crate::schema::reject::corrupt_record;
-use crate::state::caller::Caller;
+use crate::schema::payload::{ExportedDir, ExportedVersion, Link, Record};
+use crate::schema::records::{Deleted, Entry, OldVersion, Page, decode, encode};
+use crate::schema::reject::{StepResult, reject};
+use crate::schema::steps::{Stage, TxnOutput};
 use crate::state::dir_delta::DirDelta;
-use crate::state::resolve::{self, EntryLocation};
+use crate::state::intents::ensure_mounted;
 use crate::state::write_batch::WriteBatch;
-use crate::state::{changelog, checksum, content};
-use dfs_core::error::Result;
-use dfs_core::types::{
-    Content, ContentId, DirVersion, FileAttrs, Inode, RecursiveStats, Revision, ShardTime, TxnId,
-};
-use std::sync::Arc;
+use crate::state::{blobs, checksum, entries, pages, resolve, versions};
+use crate::transfer::staging::{self, LoosePages};
+use bytes::Bytes;
+use dfs_core::error::{Invalid, Reason};
+use dfs_core::types::{BlobId, Content, FileInfo, Inode, Name, PageId, Pages, ShardTime};
+use std::collections::{BTreeMap, BTreeSet};
 
-/// Imports a tree under a free name. Its inodes are the consecutive numbers from `txn` on.
-pub(crate) fn import_tree(
-    batch: &mut WriteBatch<'_>,
-    caller: &Caller<'_>,
-    location: &EntryLocation,
-    (txn, payload): (TxnId, &ExportedTree),
-    revision: Revision,
-) -> Result<()> {
-    let mut importer = Importer::new(batch, payload.time, revision, &[]);
-    importer.import_all(
-        batch,
-        caller,
-        (Inode(txn.0), &payload.entries),
-        Some(location),
-    )
-}
+const MALFORMED: Reason = Reason::Invalid(Invalid::Payload);
 
-/// A previously imported directory that receives more entries.
-pub(crate) struct ImportParent {
-    pub dir: Inode,
-    /// Its ancestors, for the change rows.
-    pub chain: Arc<[Inode]>,
-    /// The highest directory whose recursive stats include its contents.
-    pub stats_until: Option<Inode>,
-}
-
-/// Imports a merge piece below previously imported directories. If there are none, the piece's
-/// first entry is the shard's root and is linked at `root`.
-pub(crate) fn import_piece(
-    batch: &mut WriteBatch<'_>,
-    caller: &Caller<'_>,
-    (parents, root): (Vec<ImportParent>, &EntryLocation),
-    (first, piece): (Inode, &MergePiece),
-) -> Result<()> {
-    let revision = batch.header().revision;
-    let mut importer = Importer::new(batch, piece.time, revision, &piece.origins);
-    let root = parents.is_empty().then_some(root);
-    importer.earlier_dirs = parents.len();
-    importer.dirs = parents
-        .into_iter()
-        .map(|parent| (parent.dir, parent.chain, parent.stats_until))
-        .collect();
-    importer.import_all(batch, caller, (first, &piece.entries), root)
-}
-
-struct Importer<'p> {
-    time: ShardTime,
-    /// The same moment in the source shard's time.
-    source_time: ShardTime,
-    revision: Revision,
-    /// For each imported entry: its inode, its parent's ancestor chain, and the highest directory
-    /// whose recursive stats include its contents.
-    dirs: Vec<(Inode, Arc<[Inode]>, Option<Inode>)>,
-    /// Number of those that earlier pieces imported.
-    earlier_dirs: usize,
-    /// The directories' versions in the source shard. New versions must be higher, so that a client
-    /// that cached a listing of the path notices the change.
-    origins: &'p [EntryOrigin],
-}
-
-impl<'p> Importer<'p> {
-    fn new(
-        batch: &WriteBatch<'_>,
-        source_time: ShardTime,
-        revision: Revision,
-        origins: &'p [EntryOrigin],
-    ) -> Importer<'p> {
-        Importer {
-            time: batch.header().time,
-            source_time,
-            revision,
-            dirs: Vec::new(),
-            earlier_dirs: 0,
-            origins,
+/// Applies `TxnStep::Stage`.
+pub(crate) fn stage(batch: &mut WriteBatch<'_>, request: &Stage) -> StepResult<TxnOutput> {
+    ensure_mounted(batch)?;
+    let staging = match request.staging {
+        Some(staging) => staging,
+        None => staging::create(batch)?,
+    };
+    let row = staging::open(batch, staging)?.row;
+    let loose = LoosePages::of(batch, staging, row.at);
+    let mut importer = Importer {
+        top: row.entry.inode(),
+        source_time: request.piece.time,
+        known: &request.known,
+        new: BTreeMap::new(),
+        loose: loose.get(batch)?.into_iter().collect(),
+    };
+    for record in &request.piece.records {
+        match record {
+            Record::Dir(dir) => importer.dir(batch, dir)?,
+            Record::Page(id, page) => importer.page(batch, *id, page)?,
+            Record::Version(version) => importer.version(batch, version)?,
         }
     }
+    loose.set(batch, importer.loose.into_iter().collect())?;
+    let ids = importer.new;
+    Ok(TxnOutput::Staged { staging, ids })
+}
 
-    /// Imports all entries. `first` is where the first entry is linked; with `None` it is linked in
-    /// an imported directory like the others.
-    fn import_all(
-        &mut self,
-        batch: &mut WriteBatch<'_>,
-        caller: &Caller<'_>,
-        (first_inode, entries): (Inode, &[ExportedEntry]),
-        mut first: Option<&EntryLocation>,
-    ) -> Result<()> {
-        for (exported, inode) in entries.iter().zip(first_inode.0..) {
-            let inode = Inode(inode);
-            let (at, stats_until) = match first.take() {
-                Some(location) => (location.clone(), None),
-                None => self.location_of(exported)?,
-            };
-            let contents_stats_until = match exported.deletion {
-                Some(_) => Some(inode),
-                None => stats_until,
-            };
-            self.dirs
-                .push((inode, Arc::clone(&at.chain), contents_stats_until));
-            self.add(batch, caller, (exported, inode), &at, stats_until)?;
+struct Importer<'r> {
+    /// The hidden directory.
+    top: Inode,
+    /// The source shard's time that corresponds to this shard's present.
+    source_time: ShardTime,
+    /// The ids from earlier pieces and those from this one, by their ids in the source shard.
+    known: &'r BTreeMap<u64, u64>,
+    new: BTreeMap<u64, u64>,
+    /// The pages that no version names yet.
+    loose: BTreeSet<PageId>,
+}
+
+/// The row that holds an imported entry: an entry of a directory, or a row of its trash.
+struct Slot {
+    dir: Inode,
+    name: Name,
+    key: Bytes,
+}
+
+impl Importer<'_> {
+    /// Allocates the id for a record that this piece brings.
+    fn allocate(&mut self, batch: &mut WriteBatch<'_>, source: u64) -> StepResult<u64> {
+        let id = batch.next_id()?;
+        self.new.insert(source, id);
+        Ok(id)
+    }
+
+    /// Returns the id of a record that is already stored.
+    fn lookup(&self, source: u64) -> StepResult<u64> {
+        let id = self.new.get(&source).or(self.known.get(&source));
+        Ok(*id.ok_or(MALFORMED)?)
+    }
+
+    /// Converts a time of the source shard, past or future.
+    fn local_time(&self, batch: &WriteBatch<'_>, at: ShardTime) -> ShardTime {
+        let later = batch.header().time.plus_ms(at.since(self.source_time));
+        ShardTime(later.0.saturating_sub(self.source_time.since(at)))
+    }
+
+    fn page(&mut self, batch: &mut WriteBatch<'_>, source: PageId, page: &Page) -> StepResult<()> {
+        if !pages::is_valid(page) {
+            return reject(MALFORMED);
         }
+        let id = PageId(self.allocate(batch, source.0)?);
+        pages::put(batch, id, page);
+        self.loose.insert(id);
         Ok(())
     }
 
-    /// Returns the version for the directory that was added last.
-    fn version(&self) -> DirVersion {
-        let origin = self.origins.get(self.dirs.len() - 1 - self.earlier_dirs);
-        let after_origin = origin.map_or(DirVersion(0), |origin| origin.version.next());
-        DirVersion(self.revision.0).max(after_origin)
+    fn blob(&mut self, batch: &mut WriteBatch<'_>, id: BlobId, value: Bytes) -> StepResult<BlobId> {
+        let id = BlobId(self.allocate(batch, id.0)?);
+        blobs::put(batch, id, value);
+        Ok(id)
     }
 
-    fn location_of(&self, exported: &ExportedEntry) -> Result<(EntryLocation, Option<Inode>)> {
-        let dir = self.dirs.get(exported.dir as usize);
-        let (parent, chain, stats_until) =
-            dir.ok_or_else(|| corrupt_record("an imported entry has no parent directory"))?;
-        let location = EntryLocation {
-            parent: *parent,
-            name: exported.name.clone(),
-            chain: std::iter::once(*parent)
-                .chain(chain.iter().copied())
-                .collect(),
+    fn dir(&mut self, batch: &mut WriteBatch<'_>, dir: &ExportedDir) -> StepResult<()> {
+        let slot = self.slot(batch, &dir.link)?;
+        let inode = Inode(self.allocate(batch, dir.inode.0)?);
+        let mut record = dir.record.clone();
+        (record.parent, record.name) = (slot.dir, Some(slot.name.clone()));
+        if let Some(id) = &mut record.attrs.xattrs {
+            *id = self.blob(batch, *id, dir.xattrs.clone().ok_or(MALFORMED)?)?;
+        }
+        let id = record.attrs.id;
+        staging::create_dir(batch, inode, record)?;
+        self.link(batch, slot, &dir.link, Entry::Dir { inode, id })
+    }
+
+    fn version(&mut self, batch: &mut WriteBatch<'_>, version: &ExportedVersion) -> StepResult<()> {
+        let slot = self.slot(batch, &version.link)?;
+        let file = self.content(batch, version)?;
+        let Some((superseded, unseen)) = version.old else {
+            let entry = Entry::File {
+                inode: Inode(self.allocate(batch, version.inode.0)?),
+                old_versions: 0,
+                file,
+            };
+            return self.link(batch, slot, &version.link, entry);
         };
-        Ok((location, *stats_until))
+        let old = OldVersion {
+            file,
+            superseded: self.local_time(batch, superseded),
+            unseen,
+        };
+        add_oldest_version(batch, slot, &old)
     }
 
-    /// Converts a past time of the source shard to this shard's time.
-    fn to_local_time(&self, at: ShardTime) -> ShardTime {
-        ShardTime(self.time.0.saturating_sub(self.source_time.since(at)))
-    }
-
-    fn add(
+    /// Stores a version's blobs, and returns the version with the new ids of all its records.
+    fn content(
         &mut self,
         batch: &mut WriteBatch<'_>,
-        caller: &Caller<'_>,
-        (exported, inode): (&ExportedEntry, Inode),
-        at: &EntryLocation,
-        stats_until: Option<Inode>,
-    ) -> Result<()> {
-        let mut delta = DirDelta {
-            entries: 1,
-            ..DirDelta::default()
-        };
-        let mod_revision = self.revision;
-        let entry = match &exported.data {
-            EntryData::Dir {
-                owner,
-                group,
-                mode,
-                created,
-                modified,
-            } => {
-                let record = DirRecord {
-                    mod_revision,
-                    snapshot: batch.dir(at.parent)?.snapshot,
-                    parent: at.parent,
-                    name: Some(at.name.clone()),
-                    owner: owner.clone(),
-                    group: group.clone(),
-                    mode: *mode,
-                    created: *created,
-                    modified: *modified,
-                    version: self.version(),
-                    stats: RecursiveStats::default(),
-                    checksum: 0,
-                };
-                delta.checksum = batch.set_dir(inode, Some(record))?;
-                batch.apply_delta(inode, DirDelta::checksum(delta.checksum))?;
-                Entry::Dir {
-                    inode,
-                    mod_revision,
+        version: &ExportedVersion,
+    ) -> StepResult<FileInfo> {
+        for (id, value) in &version.blobs {
+            self.blob(batch, *id, value.clone())?;
+        }
+        let mut file = version.file.clone();
+        if let Some(id) = &mut file.attrs.xattrs {
+            id.0 = self.lookup(id.0)?;
+        }
+        match &mut file.content {
+            Content::Empty | Content::Special(_) | Content::DeleteMarker => {}
+            Content::Inline(id) => id.0 = self.lookup(id.0)?,
+            Content::Paged(Pages::One(page)) => page.id = self.claim(page.id)?,
+            Content::Paged(Pages::Index { id, .. }) => {
+                let mut index = version.index.clone().ok_or(MALFORMED)?;
+                for page in &mut index.pages {
+                    page.id = self.claim(page.id)?;
                 }
+                *id = self.blob(batch, *id, encode(&index))?;
             }
-            EntryData::File {
-                attrs,
-                versions,
-                contents,
-            } => {
-                delta.bytes = attrs.size;
-                let attrs = self.store(batch, inode, (attrs, versions, contents))?;
-                Entry::File {
-                    inode,
-                    mod_revision,
-                    attrs,
-                }
-            }
-            EntryData::Mount { inode, shard } => {
-                delta.mounts = 1;
-                let child = ChildShard {
-                    dir: at.parent,
-                    name: at.name.clone(),
-                    root: *inode,
-                    // The child inherited no records from this shard.
-                    reconciled: true,
-                };
-                batch.put(keys::child_shard(*shard), encode(&child));
-                Entry::Mount {
-                    inode: *inode,
-                    mod_revision,
-                    shard: *shard,
-                }
-            }
-        };
-        let Some(deletion) = &exported.deletion else {
-            let entry = resolve::set_entry(batch, at, None, Some(&entry));
-            let delta = delta.plus(DirDelta::checksum(entry));
-            return checksum::propagate_until(batch, at.parent, delta, stats_until);
-        };
-        // Deletions are keyed by revision, so new revisions preserve their order.
-        let revision = batch.next_revision();
-        let row = Deleted {
-            name: at.name.clone(),
-            entry,
-            at: self.to_local_time(deletion.at),
-            due: self.time.plus_ms(deletion.due.since(self.source_time)),
-            user: deletion.user.clone(),
-        };
-        let key = keys::deleted(at.parent, revision);
-        let row = checksum::replace(batch, key, None, Some(encode(&row)));
-        let header = batch.header_mut();
-        header.deletions = header.deletions.wrapping_add(1);
-        let change = Change::Removed {
-            name: at.name.clone(),
-            inode,
-        };
-        changelog::record(batch, caller, change, &at.chain);
-        checksum::propagate(
-            batch,
-            at.parent,
-            DirDelta::checksum(delta.checksum.wrapping_add(row)),
-        )
+        }
+        Ok(file)
     }
 
-    /// Stores a file's contents and old versions under new content ids, and returns its attributes
-    /// with those ids.
-    fn store(
+    /// Returns the new id of a page that a version names.
+    fn claim(&mut self, source: PageId) -> StepResult<PageId> {
+        let id = PageId(self.lookup(source.0)?);
+        self.loose.remove(&id);
+        Ok(id)
+    }
+
+    fn slot(&self, batch: &mut WriteBatch<'_>, link: &Link) -> StepResult<Slot> {
+        let (dir, name) = match link.dir {
+            None => (self.top, staging::name()),
+            Some(dir) => (Inode(self.lookup(dir.0)?), link.name.clone()),
+        };
+        // The id must not lead into the visible tree, or into another shard.
+        if !resolve::is_own(batch, dir)? || resolve::removed_ancestor(batch, dir)?.is_none() {
+            return reject(MALFORMED);
+        }
+        let key = match link.deletion {
+            None => keys::entry(dir, &name),
+            Some(deletion) => keys::deleted(dir, &name, deletion.sequence),
+        };
+        Ok(Slot { dir, name, key })
+    }
+
+    /// Stores a new entry in its slot. Its directory keeps its version and times.
+    fn link(
         &self,
         batch: &mut WriteBatch<'_>,
-        inode: Inode,
-        (attrs, versions, contents): (&FileAttrs, &[OldVersion], &[(ContentId, ExportedContent)]),
-    ) -> Result<FileAttrs> {
-        let mut ids = Vec::with_capacity(contents.len());
-        for (old, stored) in contents {
-            let new = batch.next_content();
-            match stored {
-                ExportedContent::Inline(data) => {
-                    let key = keys::inline(inode, new);
-                    content::replace(batch, key, None, Some(data.clone()));
-                }
-                ExportedContent::Chunks { user, pages } => {
-                    for (page, number) in pages.iter().zip(0..) {
-                        let chunks = page.chunks.clone();
-                        content::put_page(batch, inode, new, number, chunks, user)?;
-                    }
-                }
-            }
-            ids.push((*old, new));
+        slot: Slot,
+        link: &Link,
+        entry: Entry,
+    ) -> StepResult<()> {
+        if batch.get(&slot.key)?.is_some() {
+            return reject(Reason::PreparationOutdated);
         }
-        let renumbered = |attrs: &FileAttrs| -> Result<FileAttrs> {
-            let mut attrs = attrs.clone();
-            if let Content::Inline { id } | Content::Chunks { id, .. } = &mut attrs.content {
-                let new = ids.iter().find(|(old, _)| old == id);
-                *id = new
-                    .ok_or_else(|| corrupt_record("an imported file lacks its content"))?
-                    .1;
+        let mut delta = entries::subtree(batch, &entry)?;
+        let value = match link.deletion {
+            None => encode(&entry),
+            Some(deletion) => {
+                let header = batch.header_mut();
+                header.deletions = header.deletions.wrapping_add(1);
+                // Later deletions of the name must be newer.
+                header.next_deletion = header.next_deletion.max(deletion.sequence + 1);
+                delta = DirDelta::checksum(delta.checksum);
+                encode(&Deleted {
+                    entry,
+                    at: self.local_time(batch, deletion.at),
+                    due: self.local_time(batch, deletion.due),
+                    user: Some(deletion.user),
+                })
             }
-            Ok(attrs)
         };
-        for old in versions {
-            let row = OldVersion {
-                attrs: renumbered(&old.attrs)?,
-                superseded: self.to_local_time(old.superseded),
-                ..old.clone()
-            };
-            let key = keys::version(inode, old.attrs.version);
-            content::replace(batch, key, None, Some(encode(&row)));
-        }
-        renumbered(attrs)
+        let hash = checksum::replace(batch, slot.key, None, Some(value));
+        let delta = delta.plus(DirDelta::checksum(hash));
+        let stats_until = resolve::removed_ancestor(batch, slot.dir)?;
+        Ok(checksum::propagate_until(
+            batch,
+            slot.dir,
+            delta,
+            stats_until,
+        )?)
     }
+}
+
+/// Adds a version before the oldest one of the file in a slot.
+fn add_oldest_version(batch: &mut WriteBatch<'_>, slot: Slot, old: &OldVersion) -> StepResult<()> {
+    let raw = batch.get(&slot.key)?.ok_or(Reason::PreparationOutdated)?;
+    let mut add = |entry: &mut Entry| match entry {
+        Entry::File {
+            inode,
+            old_versions,
+            file,
+        } if old.file.version.0 + u64::from(*old_versions) + 1 == file.version.0 => {
+            *old_versions += 1;
+            versions::put_old(batch, *inode, old);
+            Ok(())
+        }
+        _ => reject(Reason::PreparationOutdated),
+    };
+    let value = if slot.key[0] == keys::ENTRIES {
+        let mut entry: Entry = decode(&raw)?;
+        add(&mut entry)?;
+        encode(&entry)
+    } else {
+        let mut row: Deleted = decode(&raw)?;
+        add(&mut row.entry)?;
+        encode(&row)
+    };
+    let hash = checksum::replace(batch, slot.key, Some(&raw), Some(value));
+    Ok(checksum::propagate(
+        batch,
+        slot.dir,
+        DirDelta::checksum(hash),
+    )?)
 }

@@ -18,20 +18,19 @@
 //! Knowing that no directory was too deep before is not enough. Some directory could be at the
 //! limit, so no large tree could ever move down even one level.
 
-use crate::ops::remove::find_deleted;
 use crate::ops::rename::resolve_source;
 use crate::read;
 use crate::schema::keys;
-use crate::schema::op::{Op, undeleted_name};
-use crate::schema::payload::MergePiece;
 use crate::schema::records::{Deleted, DirRecord, Entry, decode};
-use crate::schema::reject::{corrupt_record, no_such_entry};
+use crate::schema::reject::corrupt_record;
 use crate::state::write_batch::WriteBatch;
-use dfs_core::error::{Code, Error, Result};
+use crate::state::{resolve, trash};
+use dfs_core::error::{Code, Reason, Result};
 use dfs_core::limits::DEPTH_MAX;
-use dfs_core::types::{DfsPath, Inode};
+use dfs_core::types::{DfsPath, Inode, Replacement};
+use dfs_proto::Op;
 use dfs_store::KeyspaceRead;
-use std::collections::{BTreeMap, HashMap};
+use std::collections::HashMap;
 
 /// Entries that a quick scan visits while other requests may be waiting: a few milliseconds.
 const QUICK_NAMES_MAX: usize = 1 << 14;
@@ -45,15 +44,25 @@ const FULL_NAMES_MAX: usize = 100_000;
 const DIRS_MAX: usize = 1 << 21;
 /// Entries visited for one request if there are more than `DIRS_MAX` directories: a few seconds.
 const FALLBACK_NAMES_MAX: usize = 1 << 22;
-/// Maximum encoded size of a directory's entry. A file's entry is always larger because of its
-/// hash, so it need not be decoded.
-const DIR_ENTRY_BYTES_MAX: usize = 32;
+/// Maximum encoded size of a directory's entry. A longer entry need not be decoded.
+const DIR_ENTRY_BYTES_MAX: usize = 24;
 
 /// Returns whether any operation renames something to a deeper path.
 pub fn goes_deeper(ops: &[Op]) -> bool {
-    let is_deeper =
-        |op: &Op| matches!(op, Op::Rename { from, to, .. } if to.depth() > from.depth());
-    ops.iter().any(is_deeper)
+    let mut renames = ops.iter().flat_map(moves);
+    renames.any(|(from, to)| to.depth() > from.depth())
+}
+
+/// Returns the old and the new path of each entry that an operation gives a name.
+fn moves(op: &Op) -> Vec<(&DfsPath, &DfsPath)> {
+    match op {
+        Op::Rename { from, to, replace } if *replace == Replacement::Exchange => {
+            vec![(from, to), (to, from)]
+        }
+        Op::Rename { from, to, .. } => vec![(from, to)],
+        Op::Undelete { path } => vec![(path, path)],
+        _ => Vec::new(),
+    }
 }
 
 /// How thoroughly the moved trees are scanned.
@@ -77,90 +86,55 @@ pub fn depth_after(view: &dyn KeyspaceRead, ops: &[Op], scan: ScanMode) -> Resul
 
 fn deepest(ops: &[Op], mut heights: Heights<'_>) -> Result<Option<usize>> {
     let mut batch = WriteBatch::new(heights.view)?;
-    batch.expect_undeletes(ops.iter().filter_map(undeleted_name));
     let mut placed = PlacedDirs::default();
     let mut deepest: usize = 0;
     for op in ops {
-        let (from, to) = match op {
-            Op::Rename { from, to, .. } => (from, to),
-            Op::Undelete { path } => (path, path),
-            Op::Mkdir { path, .. } => {
-                placed.add(path, path.depth());
+        if let Op::Mkdir { path, .. } = op {
+            placed.add(path, path.depth());
+        }
+        // Both entries of an exchange are measured before either has moved.
+        let mut reached = Vec::new();
+        for (from, to) in moves(op) {
+            let mut height = placed.height(from);
+            if let Some(dir) = dir_at(&mut batch, from, matches!(op, Op::Undelete { .. }))? {
+                match heights.of(dir)? {
+                    None if heights.scan == ScanMode::Quick => return Ok(None),
+                    None => return Err(Reason::DepthUnknown.at(from)),
+                    below => height = height.max(below),
+                }
+            }
+            let Some(depth) = height.map(|height| to.depth() + height) else {
                 continue;
+            };
+            if to.depth() > from.depth() {
+                if depth > DEPTH_MAX {
+                    return Err(Reason::TooDeep.at(from));
+                }
+                deepest = deepest.max(depth);
             }
-            _ => continue,
-        };
-        let mut height = placed.height(from);
-        if let Some(dir) = dir_of(&mut batch, op)? {
-            match heights.of(dir)? {
-                None if heights.scan == ScanMode::Quick => return Ok(None),
-                None => return Err(too_large_to_scan().at(from)),
-                below => height = height.max(below),
-            }
+            reached.push((to, depth));
         }
-        let Some(height) = height else {
-            continue;
-        };
-        let depth = to.depth() + height;
-        if to.depth() > from.depth() {
-            if depth > DEPTH_MAX {
-                return Err(too_deep(Code::Usage).at(from));
-            }
-            deepest = deepest.max(depth);
+        for (to, depth) in reached {
+            placed.add(to, depth);
         }
-        placed.add(to, depth);
     }
     Ok(Some(deepest))
 }
 
-/// Records the depth of each entry of a merge piece in `known`, by inode, for a shard whose root is
-/// at depth `root`.
-///
-/// # Errors
-/// `conflict` if an entry would exceed the depth limit.
-pub fn check_merge_piece(
-    known: &mut BTreeMap<Inode, usize>,
-    piece: &MergePiece,
-    root: usize,
-) -> Result<()> {
-    let dirs = piece.dirs.iter();
-    let mut depths: Vec<usize> = dirs
-        .map(|dir| known.get(dir).copied().unwrap_or(root))
-        .collect();
-    for (entry, origin) in piece.entries.iter().zip(&piece.origins) {
-        let parent_depth = depths.get(entry.dir as usize);
-        let depth = parent_depth.map_or(root, |parent_depth| parent_depth + 1);
-        if depth > DEPTH_MAX {
-            return Err(too_deep(Code::Conflict));
+/// Returns the directory at a path, or the one that was last removed there; `None` if the entry is
+/// missing or not a directory.
+fn dir_at(batch: &mut WriteBatch<'_>, path: &DfsPath, in_trash: bool) -> Result<Option<Inode>> {
+    let found = batch.attempt(|batch| {
+        if !in_trash {
+            return Ok(Some(resolve_source(batch, path)?.1.entry));
         }
-        depths.push(depth);
-        known.insert(origin.inode, depth);
-    }
-    Ok(())
-}
-
-fn too_deep(code: Code) -> Error {
-    let why = format!("its subtree would be more than {DEPTH_MAX} directories deep");
-    Error::new(code, why)
-        .hint("use a flatter tree; removed entries count as long as they can be undeleted")
-}
-
-fn too_large_to_scan() -> Error {
-    Error::usage("its subtree is too large to check the resulting depth")
-        .hint("move it in parts, or to a path that is no deeper than its current one")
-}
-
-/// Returns the directory that an operation renames or undeletes; `None` if the entry is missing or
-/// not a directory.
-fn dir_of(batch: &mut WriteBatch<'_>, op: &Op) -> Result<Option<Inode>> {
-    let found = batch.attempt(|batch| match op {
-        Op::Rename { from, .. } => Ok(resolve_source(batch, from)?.1.entry),
-        Op::Undelete { path } => Ok(find_deleted(batch, path)?.row.entry),
-        _ => no_such_entry(),
+        let location = resolve::target(batch, path)?;
+        let deleted = trash::newest(batch, location.parent, &location.name)?;
+        Ok(deleted.map(|deleted| deleted.row.entry))
     })?;
     match found {
-        Ok(Entry::Dir { inode, .. }) => Ok(Some(inode)),
-        Err(error) if error.code == Code::Busy => Err(error),
+        Ok(Some(Entry::Dir { inode, .. })) => Ok(Some(inode)),
+        Err(why) if why.reason.code() == Code::Busy => Err(why.reason.at(path)),
         _ => Ok(None),
     }
 }
@@ -253,7 +227,7 @@ fn descend(view: &dyn KeyspaceRead, dir: Inode, names: &mut usize) -> Result<Opt
     let (mut height, mut is_complete): (usize, bool) = (0, true);
     let mut dirs: Vec<(Inode, usize)> = vec![(dir, 0)];
     while let Some((dir, depth)) = dirs.pop() {
-        for prefix in [keys::deleted_of(dir), keys::entries_of(dir)] {
+        for prefix in [keys::DELETED, keys::ENTRIES].map(|table| keys::rows_of(table, dir)) {
             view.scan(&prefix, keys::after(&prefix).as_deref(), &mut |key, row| {
                 is_complete = *names > 0;
                 if !is_complete {
@@ -384,19 +358,10 @@ fn ancestor_paths(path: &DfsPath) -> impl Iterator<Item = &str> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::schema::op::{Removal, Settings};
-    use crate::schema::payload::{EntryOrigin, ExportedEntry, ExportedTree};
     use crate::schema::records::encode;
-    use crate::testing::{TestShard, path, put, remove};
-    use dfs_core::types::{DirVersion, Precondition, Replacement, Revision};
-
-    fn mkdir_p(at: &str) -> Op {
-        Op::Mkdir {
-            path: path(at),
-            mode: 0o755,
-            parents: true,
-        }
-    }
+    use crate::testing::{TestShard, mkdir_all as mkdir_p, path, put, remove};
+    use dfs_core::types::{FileId, Precondition};
+    use dfs_proto::Removal;
 
     fn mv(from: &str, to: &str) -> Op {
         Op::Rename {
@@ -412,7 +377,7 @@ mod tests {
     }
 
     fn shard_with(chains: &[(&str, usize)]) -> TestShard {
-        let mut shard = TestShard::new(Settings::default());
+        let mut shard = TestShard::default();
         for (name, levels) in chains {
             shard.op(mkdir_p(&chain(name, *levels)));
         }
@@ -461,10 +426,10 @@ mod tests {
         let scan = |from, names, dirs_max| scan_with(&shard, from, (names, dirs_max, 0));
         assert_eq!(scan("/a", 8, 0).unwrap(), None);
         let rejected = |dirs_max| scan("/a", 8, dirs_max).unwrap_err();
-        assert_eq!(rejected(1_000), too_deep(Code::Usage).at("/a"));
+        assert_eq!(rejected(1_000), Reason::TooDeep.at("/a"));
         // The root, both chains, and one more.
-        assert_eq!(rejected(301), too_large_to_scan().at("/a"));
-        assert_eq!(rejected(302), too_deep(Code::Usage).at("/a"));
+        assert_eq!(rejected(301), Reason::DepthUnknown.at("/a"));
+        assert_eq!(rejected(302), Reason::TooDeep.at("/a"));
         // The number of files does not matter.
         assert_eq!(scan("/a/z", 4, 0).unwrap(), None);
         assert_eq!(scan("/a/z", 4, 302).unwrap(), Some(102));
@@ -517,9 +482,12 @@ mod tests {
         let moved =
             |shard: &TestShard, fallback_names| scan_with(shard, "/a", (8, 300, fallback_names));
         assert_eq!(moved(&shard, 49).unwrap(), Some(150));
-        assert_eq!(moved(&shard, 48).unwrap_err(), too_large_to_scan().at("/a"));
+        assert_eq!(
+            moved(&shard, 48).unwrap_err(),
+            Reason::DepthUnknown.at("/a")
+        );
         let too_long = scan_with(&shard, "/c", (8, 300, 1_000)).unwrap_err();
-        assert_eq!(too_long, too_deep(Code::Usage).at("/c"));
+        assert_eq!(too_long, Reason::TooDeep.at("/c"));
         // A corrupt record of another directory does not block the move either.
         let mut dirs = shard.keyspace.0.keys().filter(|key| key[0] == keys::DIRS);
         let last = dirs.next_back().cloned().unwrap();
@@ -581,39 +549,19 @@ mod tests {
         }
         let longest = Entry::Dir {
             inode: Inode(u64::MAX),
-            mod_revision: Revision(u64::MAX),
+            id: FileId(u64::MAX),
         };
         assert!(encode(&longest).len() <= DIR_ENTRY_BYTES_MAX);
     }
 
     #[test]
-    fn merge_is_rejected_if_it_would_exceed_the_depth_limit() {
-        let name = path("/d").name().unwrap();
-        let piece = |dirs: Vec<Inode>, names: &[(u64, u32)]| {
-            let entry = |(_, dir): &(u64, u32)| ExportedEntry {
-                dir: *dir,
-                ..ExportedTree::empty_dir(name.clone()).entries.remove(0)
-            };
-            let origin = |(inode, _): &(u64, u32)| EntryOrigin {
-                inode: Inode(*inode),
-                version: DirVersion(0),
-            };
-            MergePiece {
-                dirs,
-                entries: names.iter().map(entry).collect(),
-                origins: names.iter().map(origin).collect(),
-                ..MergePiece::default()
-            }
+    fn exchange_is_checked_in_both_directions() {
+        let shard = shard_with(&[("a", 200), ("b", 100)]);
+        let exchange = Op::Rename {
+            from: path(&chain("b", 100)),
+            to: path("/a"),
+            replace: Replacement::Exchange,
         };
-        // The shard's root, followed by a chain of directories.
-        let first = piece(Vec::new(), &[(1, 0), (2, 0), (3, 1)]);
-        let second = piece(vec![Inode(3)], &[(4, 0), (5, 1)]);
-        let merge = |root| {
-            let mut known = BTreeMap::new();
-            check_merge_piece(&mut known, &first, root)?;
-            check_merge_piece(&mut known, &second, root)
-        };
-        merge(251).unwrap();
-        assert_eq!(merge(252).unwrap_err().code, Code::Conflict);
+        assert_eq!(after(&shard, &[exchange]), Err(Reason::TooDeep.at("/a")));
     }
 }

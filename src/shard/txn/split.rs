@@ -1,6 +1,7 @@
 //! Pure: splits a directory off into a shard of its own. No tree record moves: on this shard's
 //! nodes the new shard uses the records in place. It gets its own header and a copy of the session
-//! slots, so both shards return the same reply to a retry.
+//! slots, so both shards return the same reply to a retry. It also gets a copy of the pins, and the
+//! parent notes the split, so that a running read can follow its pages.
 //!
 //! # Shard-wide counters
 //! The header holds a deletion count and a content checksum for the entire shard. The child's share
@@ -13,192 +14,161 @@
 //!    counters.
 //! 2. The header of a reconciled shard matches its records, which fsck verifies.
 
-use crate::ops::rename;
-use crate::read::{self, LookupResult};
+use crate::ops::rename::resolve_source;
+use crate::read;
 use crate::schema::command::MaintenanceProgress;
-use crate::schema::features::{SPLIT_SINCE, SPLIT_WITH_CHILDREN_SINCE};
+use crate::schema::cross_shard::Remount;
 use crate::schema::keys;
-use crate::schema::op::{OpOutput, op_output};
-use crate::schema::payload::{ChildMount, SplitOff};
-use crate::schema::records::{
-    Change, ChildShard, DirRecord, Entry, Header, ParentLink, decode, encode,
-};
-use crate::schema::reject::{
-    HAS_CHILD_SHARDS, StepResult, cross_shard_unsupported, no_such_entry, reject, reject_with_hint,
-};
-use crate::schema::steps::NewShard;
+use crate::schema::payload::SplitOff;
+use crate::schema::records::{Change, ChildShard, DirRecord, Entry, Header, ParentLink, encode};
+use crate::schema::reject::{StepResult, corrupt_record, reject};
+use crate::schema::steps::{NewShard, Principal, Split};
 use crate::state::caller::Caller;
 use crate::state::dir_delta::DirDelta;
 use crate::state::intents::{ensure_mounted, ensure_no_intent_below};
-use crate::state::mounts::{
-    AncestorPath, FrozenShards, all_children_reconciled, ancestor_path, child_rows_below,
-    children_at, commit_frozen, ensure_all_frozen,
-};
-use crate::state::resolve::{self, EntryLocation};
-use crate::state::subtree::SubtreeIter;
+use crate::state::resolve::{self, EntryLocation, StoredEntry};
+use crate::state::subtree::{self, SubtreeIter};
 use crate::state::write_batch::WriteBatch;
-use crate::state::{changelog, checksum};
+use crate::state::{changelog, entries, mounts, transactions};
 use bytes::Bytes;
-use dfs_core::error::{Code, Error, Result};
-use dfs_core::types::{DfsPath, FileVersion, GroupId, Inode, Revision, TxnId, UploadId};
+use dfs_core::error::{Reason, Result};
+use dfs_core::types::{DfsPath, GroupId, Inode};
+use dfs_proto::{Effect, OpOutput};
 use dfs_store::record::record_hash;
 use dfs_store::{Change as RecordChange, KeyspaceRead};
-const SPLIT_UNSUPPORTED: (&str, &str) = (
-    "not all nodes of the cluster can split shards yet",
-    "start the same version of dfs on all of them",
-);
-const CHILD_UNRECONCILED: &str =
-    "a shard below it was just split off and is still being reconciled";
 
-/// Splits off the directory at `path`. `frozen` lists the frozen shards mounted below it, which
-/// become children of the new shard.
-pub(crate) fn split(
+/// The tables of which a new shard gets a copy.
+const COPIED_TABLES: [u8; 4] = [
+    keys::SESSION_SLOTS,
+    keys::SESSION_SLOTS_BY_AGE,
+    keys::EVICTED,
+    keys::PINS,
+];
+
+/// Checks against one state whether a directory can become a shard.
+///
+/// # Errors
+/// The rejection that the command itself would get.
+pub fn ensure_splittable(view: &dyn KeyspaceRead, path: &DfsPath) -> Result<()> {
+    let valid = WriteBatch::new(view)?.attempt(|batch| validate(batch, path).map(drop))?;
+    valid.map_err(|rejection| rejection.reason.at(path))
+}
+
+/// Returns the remounts of the shards below a directory that is to become the shard `new`.
+///
+/// # Errors
+/// As [`ensure_splittable`].
+pub fn plan(view: &dyn KeyspaceRead, path: &DfsPath, new: GroupId) -> Result<Vec<Remount>> {
+    let planned = WriteBatch::new(view)?.attempt(|batch| {
+        let (_, found) = validate(batch, path)?;
+        Ok(remounts(batch, found.entry.inode(), new)?)
+    })?;
+    planned.map_err(|rejection| rejection.reason.at(path))
+}
+
+/// Resolves a directory that can become a shard.
+fn validate(
     batch: &mut WriteBatch<'_>,
-    caller: &Caller<'_>,
     path: &DfsPath,
-    new: &NewShard,
-    frozen: &[(GroupId, TxnId)],
-) -> StepResult<OpOutput> {
-    if batch.header().state_machine < SPLIT_SINCE {
-        return reject_with_hint(Code::Failed, SPLIT_UNSUPPORTED.0, SPLIT_UNSUPPORTED.1);
-    }
+) -> StepResult<(EntryLocation, StoredEntry)> {
     ensure_mounted(batch)?;
     if resolve::is_own_root(batch, path)? {
-        return reject_with_hint(
-            Code::Exists,
-            "a shard begins here already",
-            "name a directory in it",
-        );
+        return reject(Reason::AlreadyShardRoot);
     }
-    let Some(location) = resolve::locate(batch, path)? else {
-        return resolve::outside_shard();
-    };
-    let Some(found) = resolve::find(batch, location.parent, &location.name)? else {
-        return no_such_entry();
-    };
-    let inode = match found.entry {
-        Entry::Dir { inode, .. } => inode,
-        // The command is a retry, or an equivalent command came first.
-        Entry::Mount { inode, shard, .. } if shard == new.group => {
-            return Ok(op_output(
-                Revision(0),
-                inode,
-                FileVersion(0),
-                location.parent,
-            ));
-        }
-        Entry::Mount { .. } => {
-            return reject_with_hint(
-                Code::Exists,
-                "a shard begins here already",
-                "name a directory in it",
-            );
-        }
-        Entry::File { .. } => {
-            return reject(
-                Code::Conflict,
-                "it is a file (only directories can be shards)",
-            );
-        }
+    let (location, found) = resolve_source(batch, path)?;
+    let inode = match &found.entry {
+        Entry::Dir { inode, .. } => *inode,
+        Entry::Mount { .. } => return reject(Reason::AlreadyShardRoot),
+        Entry::File { file, .. } => return reject(Reason::NotDir { kind: file.kind() }),
     };
     // Intents stay in this shard, so none may be below the directory.
     ensure_no_intent_below(batch, inode)?;
-    let record = batch.dir(inode)?.clone();
-    let child_rows = transfer_children(batch, &location, &found.entry, frozen)?;
-    let revision = batch.next_revision();
-    convert_to_mount(batch, &location, &found, inode, &record, new.group)?;
-    let change = Change::Moved {
-        inode,
-        shard: new.group,
+    let children = mounts::child_rows_below(batch, inode)?;
+    match children.iter().all(|(_, child)| child.reconciled) {
+        true => Ok((location, found)),
+        false => reject(Reason::Unreconciled),
+    }
+}
+
+/// The shards below the directory keep their paths, but get `new` as their parent.
+fn remounts(batch: &mut WriteBatch<'_>, dir: Inode, new: GroupId) -> Result<Vec<Remount>> {
+    let children = mounts::children_under(batch, dir)?.into_iter();
+    let remounts = children.map(|child| {
+        let from = mounts::link_of(batch, child.shard)?;
+        let to = from.clone().map(|link| ParentLink {
+            parent: new,
+            ..link
+        });
+        Ok(Remount {
+            shard: child.shard,
+            from,
+            to,
+            require_empty: false,
+        })
+    });
+    remounts.collect()
+}
+
+/// Applies `Command::Split`.
+pub(crate) fn split(batch: &mut WriteBatch<'_>, request: &Split) -> StepResult<OpOutput> {
+    let shard = request.new.group;
+    // The command is a duplicate.
+    if let Some(child) = mounts::child_row(batch, shard)?
+        && let Some(found) = resolve::find(batch, child.dir, &child.name)?
+    {
+        return Ok(found.entry.output(Effect::Unchanged));
+    }
+    let (location, found) = validate(batch, &request.path)?;
+    let (inode, id) = (found.entry.inode(), found.entry.id());
+    if Remount::digest(&remounts(batch, inode, shard)?) != request.remounts {
+        return reject(Reason::PreparationOutdated);
+    }
+    transactions::commit(batch, &request.frozen, None)?;
+    let mut records = Vec::new();
+    for (child, row) in mounts::child_rows_below(batch, inode)? {
+        batch.delete(keys::child_shard(child));
+        records.push((keys::child_shard(child), Some(encode(&row))));
+    }
+    let user = Principal {
+        uid: request.user,
+        ..Principal::default()
     };
-    changelog::record(batch, caller, change, &location.chain);
-    let mut records = initial_records(batch, &location, inode, new)?;
-    records.extend(child_rows);
+    let mut caller = Caller::new(&user, request.wall);
+    caller.txn = request.frozen.first().map(|first| first.txn);
+    let stamp = changelog::record(batch, &caller, id, location.path(), Change::Split(shard));
+    batch.put(keys::split(stamp.revision), encode(&shard));
+    let mount = Entry::Mount { inode, id, shard };
+    entries::set(batch, stamp, &location, Some(&found), Some(&mount))?;
+    make_root(batch, location, inode, shard)?;
+    records.extend(initial_records(batch, inode, &request.new)?);
     batch.split_off(SplitOff {
-        group: new.group,
+        group: shard,
         root: inode,
-        voters: new.voters.clone(),
+        voters: request.new.voters.clone(),
         records,
     });
-    Ok(op_output(revision, inode, FileVersion(0), location.parent))
+    Ok(mount.output(Effect::Changed))
 }
 
-/// Removes the rows of the child shards below a directory and returns them for the new shard.
-fn transfer_children(
+/// Makes a directory that no longer counts in its parent the root of a child shard.
+fn make_root(
     batch: &mut WriteBatch<'_>,
-    location: &EntryLocation,
-    dir: &Entry,
-    frozen: &[(GroupId, TxnId)],
-) -> StepResult<Vec<RecordChange>> {
-    let inode = dir.inode();
-    if batch.header().state_machine < SPLIT_WITH_CHILDREN_SINCE {
-        if batch.dir(inode)?.stats.mounts > 0 {
-            return cross_shard_unsupported(HAS_CHILD_SHARDS);
-        }
-        return match child_rows_below(batch, inode)?.is_empty() {
-            true => Ok(Vec::new()),
-            false => reject_with_hint(
-                Code::Conflict,
-                "it contains a removed shard that can still be undeleted",
-                "wait until its grace period is over, or run `dfs gc --now`",
-            ),
-        };
-    }
-    let children = child_rows_below(batch, inode)?;
-    if children.iter().any(|(_, child)| !child.reconciled) {
-        return reject(Code::Busy, CHILD_UNRECONCILED);
-    }
-    let mounted = children_at(batch, dir)?;
-    let ancestors = ancestor_path(batch, location, inode)?;
-    let frozen = (!frozen.is_empty()).then_some(FrozenShards {
-        to: &ancestors,
-        shards: frozen,
-    });
-    ensure_all_frozen(batch, &mounted, Some((location, inode)), frozen)?;
-    commit_frozen(batch, frozen);
-    let rows = children.into_iter().map(|(shard, child)| {
-        let key = keys::child_shard(shard);
-        batch.delete(key.clone());
-        (key, Some(encode(&child)))
-    });
-    Ok(rows.collect())
-}
-
-/// Turns the directory's entry into a mount point and subtracts its subtree from its ancestors.
-fn convert_to_mount(
-    batch: &mut WriteBatch<'_>,
-    location: &EntryLocation,
-    found: &resolve::StoredEntry,
+    location: EntryLocation,
     inode: Inode,
-    record: &DirRecord,
     shard: GroupId,
 ) -> Result<()> {
-    let mount = Entry::Mount {
-        inode,
-        mod_revision: batch.header().revision,
-        shard,
-    };
-    let entry = resolve::set_entry(batch, location, Some(found), Some(&mount));
-    let stats = record.stats;
-    let delta = DirDelta {
-        entries: stats.entries.wrapping_neg(),
-        bytes: stats.bytes.wrapping_neg(),
-        mounts: 1u64.wrapping_sub(stats.mounts),
-        checksum: entry.wrapping_sub(record.checksum),
-    };
-    checksum::propagate(batch, location.parent, delta)?;
     // The upward walk now ends here, on every replica that still sees this record.
     let root = DirRecord {
         parent: inode,
-        ..record.clone()
+        ..batch.dir(inode)?.clone()
     };
-    let hash_delta = batch.set_dir(inode, Some(root))?;
-    batch.apply_delta(inode, DirDelta::checksum(hash_delta))?;
-    batch.clear_path_cache();
+    let hash = batch.set_dir(inode, Some(root))?;
+    batch.apply_delta(inode, DirDelta::checksum(hash))?;
     let child = ChildShard {
         dir: location.parent,
-        name: location.name.clone(),
+        name: location.name,
         root: inode,
+        names: None,
         reconciled: false,
     };
     batch.put(keys::child_shard(shard), encode(&child));
@@ -208,7 +178,6 @@ fn convert_to_mount(
 /// Returns the new shard's initial records outside the tree tables.
 fn initial_records(
     batch: &mut WriteBatch<'_>,
-    location: &EntryLocation,
     root: Inode,
     new: &NewShard,
 ) -> Result<Vec<RecordChange>> {
@@ -216,89 +185,26 @@ fn initial_records(
     let header = Header {
         group: new.group,
         root,
-        next_inode: new.inodes.0,
-        end_inode: new.inodes.1,
+        ids: new.ids,
+        next_ids: None,
         changes_trimmed: parent.revision,
         changes_bytes: 0,
         deletions: 0,
         content_checksum: 0,
-        purge_cursor: (Inode(0), Revision(0)),
-        upload_cursor: (Inode(0), UploadId([0; 16])),
-        ..parent.clone()
+        ..parent
     };
-    let link = ParentLink {
-        parent: parent.group,
-        dirs: ancestor_path(batch, location, root)?,
-    };
+    let link = mounts::link_of(batch, new.group)?;
+    let link = link.ok_or_else(|| corrupt_record("a new shard has no path"))?;
     let mut records = vec![
         (keys::header(), Some(encode(&header))),
         (keys::parent_link(), Some(encode(&link))),
         (keys::unreconciled(), Some(Bytes::new())),
     ];
-    for table in [
-        keys::SESSION_SLOTS,
-        keys::SESSION_SLOTS_BY_AGE,
-        keys::EVICTED,
-    ] {
-        let prefix = keys::table(table);
-        let rows = batch.collect(&prefix, &prefix, usize::MAX)?;
+    for table in COPIED_TABLES.map(keys::table) {
+        let rows = batch.collect(&table, &table, usize::MAX)?;
         records.extend(rows.into_iter().map(|(key, row)| (key, Some(row))));
     }
     Ok(records)
-}
-
-/// Checks against one state whether a directory can become a shard.
-///
-/// # Errors
-/// The rejection that the command itself would get.
-pub fn ensure_splittable(view: &dyn KeyspaceRead, path: &DfsPath) -> Result<()> {
-    let reject = |code, why: &str, hint: &str| Err(Error::new(code, why).hint(hint).at(path));
-    let already_split = "a shard begins here already";
-    if read::header(view)?.state_machine < SPLIT_SINCE {
-        return reject(Code::Failed, SPLIT_UNSUPPORTED.0, SPLIT_UNSUPPORTED.1);
-    }
-    match read::lookup(view, path)? {
-        LookupResult::Dir { inode, .. } if inode == read::header(view)?.root => {
-            reject(Code::Exists, already_split, "name a directory in it")
-        }
-        LookupResult::Mount { .. } => reject(Code::Exists, already_split, "name a directory in it"),
-        LookupResult::File { .. } => reject(
-            Code::Conflict,
-            "it is a file (only directories can be shards)",
-            "name a directory",
-        ),
-        LookupResult::Dir { record, .. } if record.stats.mounts == 0 => Ok(()),
-        LookupResult::Dir { .. }
-            if read::header(view)?.state_machine < SPLIT_WITH_CHILDREN_SINCE =>
-        {
-            reject(Code::Conflict, HAS_CHILD_SHARDS, "split from the top down")
-        }
-        LookupResult::Dir { inode, .. } => {
-            let children = child_rows_below(&mut WriteBatch::new(view)?, inode)?;
-            match children.iter().all(|(_, child)| child.reconciled) {
-                true => Ok(()),
-                false => reject(Code::Busy, CHILD_UNRECONCILED, "try again in a moment"),
-            }
-        }
-    }
-}
-
-/// Returns the ancestor path of a directory that is to be split off, and the shards mounted below
-/// it.
-///
-/// # Errors
-/// `busy` if the directory has changed since [`ensure_splittable`]; `corrupt` for a corrupt record.
-pub fn children_to_freeze(
-    view: &dyn KeyspaceRead,
-    path: &DfsPath,
-) -> Result<(AncestorPath, Vec<ChildMount>)> {
-    let mut batch = WriteBatch::new(view)?;
-    let found = batch.attempt(|batch| {
-        let (location, found) = rename::resolve_source(batch, path)?;
-        let ancestors = ancestor_path(batch, &location, found.entry.inode())?;
-        Ok((ancestors, children_at(batch, &found.entry)?))
-    })?;
-    found.map_err(|error| Error::new(Code::Busy, error.message).at(path))
 }
 
 /// Applies `MaintenanceTask::Reconcile`: adds the share that this shard inherited in its split.
@@ -322,7 +228,7 @@ pub(crate) fn reconcile_child(
     deletions: u64,
 ) -> Result<MaintenanceProgress> {
     let key = keys::child_shard(shard);
-    let row: Option<ChildShard> = batch.get(&key)?.map(|row| decode(&row)).transpose()?;
+    let row = mounts::child_row(batch, shard)?;
     if let Some(row) = row.filter(|row| !row.reconciled) {
         let reconciled = ChildShard {
             reconciled: true,
@@ -338,16 +244,14 @@ pub(crate) fn reconcile_child(
     Ok(MaintenanceProgress::default())
 }
 
-/// Applies `MaintenanceTask::ForgetChild`. A marker row stays permanently, because some replicas
-/// may still have the destroyed shard's records in their keyspace.
+/// Applies `MaintenanceTask::ForgetChild`.
 pub(crate) fn forget_child(
     batch: &mut WriteBatch<'_>,
     shard: GroupId,
 ) -> Result<MaintenanceProgress> {
-    if let Some(at) = batch.get(&keys::to_destroy(shard))? {
+    if batch.get(&keys::to_destroy(shard))?.is_some() {
         batch.delete(keys::child_shard(shard));
         batch.delete(keys::to_destroy(shard));
-        batch.put(keys::to_destroy(GroupId(0)), at);
     }
     Ok(MaintenanceProgress::default())
 }
@@ -365,20 +269,16 @@ fn add_to_counters(batch: &mut WriteBatch<'_>, content_checksum: u64, deletions:
 /// # Errors
 /// `busy` while a child shard is not reconciled; `corrupt` for a corrupt record.
 pub fn inherited_counters(view: &dyn KeyspaceRead) -> Result<(u64, u64)> {
-    if !all_children_reconciled(view)? {
-        return Err(Error::new(
-            Code::Busy,
-            "a child shard is not reconciled yet",
-        ));
+    if !mounts::all_children_reconciled(view)? {
+        return Err(Reason::Unreconciled.into());
     }
     let header = read::header(view)?;
     let (mut content_checksum, mut deletions) = (0u64, 0u64);
     let mut records = SubtreeIter::new(header.root);
     while let Some((key, value)) = records.next(view)? {
-        match key[0] {
-            keys::ENTRIES | keys::DIRS | keys::UPLOADS => {}
-            keys::DELETED => deletions += 1,
-            _ => content_checksum = content_checksum.wrapping_add(record_hash(&key, &value)),
+        deletions += u64::from(key[0] == keys::DELETED);
+        if subtree::is_content(&key) {
+            content_checksum = content_checksum.wrapping_add(record_hash(&key, &value));
         }
     }
     Ok((

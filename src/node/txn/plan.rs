@@ -1,0 +1,247 @@
+//! Pure: decides which shards execute each operation of a request.
+//!
+//! Operations are routed by their paths as they are before the request, and entries are copied to
+//! other shards as they are then. An operation that relies on an earlier one in either respect
+//! cannot be prepared. The shard boundary between the two is then removed by a merge.
+
+use dfs_core::error::{Code, Error, Reason, Result};
+use dfs_core::limits::ATOMIC_BATCH_SHARDS_MAX;
+use dfs_core::types::{DfsPath, GroupId, Replacement};
+use dfs_proto::{Mutation, Op, OpResult};
+use dfs_shard::schema::cross_shard::Remount;
+use dfs_shard::schema::records::ParentLink;
+use dfs_shard::txn::trial::remounted_paths;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// Why a request could not be prepared.
+#[derive(Debug)]
+pub(super) enum Obstacle {
+    Failed(Error),
+    /// These child shards, which it would remove as empty directories, have that many entries.
+    NotEmpty(BTreeMap<GroupId, u64>),
+    /// Its operations depend on each other across the boundary of the shard at this path.
+    Boundary(DfsPath),
+}
+
+impl From<Error> for Obstacle {
+    fn from(error: Error) -> Obstacle {
+        Obstacle::Failed(error)
+    }
+}
+
+/// A rename whose two names are in different shards.
+#[derive(Clone, Debug)]
+pub(super) struct CrossRename {
+    /// Its index in the request.
+    pub index: usize,
+    pub from: DfsPath,
+    pub to: DfsPath,
+    pub replace: Replacement,
+    pub source: GroupId,
+    pub target: GroupId,
+    /// The root of the deeper one of the two shards.
+    boundary: DfsPath,
+}
+
+impl CrossRename {
+    /// Returns the paths of the entries that leave their shards.
+    fn outgoing(&self) -> impl Iterator<Item = &DfsPath> {
+        let back = (self.replace == Replacement::Exchange).then_some(&self.to);
+        std::iter::once(&self.from).chain(back)
+    }
+}
+
+/// Where the operations of a request run.
+#[derive(Debug, Default)]
+pub(super) struct Plan {
+    /// The operations that run entirely in one shard other than the coordinator, by index.
+    pub remote: BTreeMap<usize, GroupId>,
+    pub renames: Vec<CrossRename>,
+}
+
+impl Plan {
+    /// Routes a request that `coordinator` has received. `shard_of` names the owner of a directory.
+    ///
+    /// Only an atomic batch has operations in other shards. Those of an ordinary request are
+    /// redirected, as is a batch whose first operation belongs elsewhere.
+    pub fn new(
+        coordinator: GroupId,
+        mutation: &Mutation,
+        mut shard_of: impl FnMut(&DfsPath) -> GroupId,
+    ) -> Plan {
+        let mut plan = Plan::default();
+        for (index, op) in mutation.ops.iter().enumerate() {
+            let dir = mutation.atomic.then(|| routing_dir(op)).flatten();
+            let source = dir.map_or(coordinator, |dir| shard_of(&dir));
+            if index == 0 && source != coordinator {
+                break;
+            }
+            match cross_rename(index, op, source, &mut shard_of) {
+                Some(rename) => plan.renames.push(rename),
+                None if source != coordinator => drop(plan.remote.insert(index, source)),
+                None => {}
+            }
+        }
+        plan
+    }
+
+    /// Returns whether the coordinator executes all operations alone.
+    pub fn is_local(&self) -> bool {
+        self.remote.is_empty() && self.renames.is_empty()
+    }
+
+    /// Returns the shards that execute operations.
+    pub fn shards(&self, coordinator: GroupId) -> BTreeSet<GroupId> {
+        let sides = self.renames.iter().flat_map(|it| [it.source, it.target]);
+        let others = self.remote.values().copied().chain(sides);
+        others.chain([coordinator]).collect()
+    }
+
+    /// Rejects a batch that spans too many shards.
+    pub fn ensure_within_limit(&self, coordinator: GroupId, mutation: &Mutation) -> Result<()> {
+        let shards = self.shards(coordinator).len();
+        match mutation.atomic && shards > ATOMIC_BATCH_SHARDS_MAX {
+            true => Err(Reason::TooManyShards {
+                shards: shards as u32,
+            }
+            .into()),
+            false => Ok(()),
+        }
+    }
+
+    /// Fails if an operation changes an entry that a later one renames to another shard.
+    pub fn ensure_independent(&self, ops: &[Op]) -> Result<(), Obstacle> {
+        // The paths that earlier operations have changed, and those whose subtrees they have moved.
+        let (mut changed, mut moved) = (BTreeSet::new(), BTreeSet::new());
+        let mut seen = 0;
+        for rename in &self.renames {
+            for op in &ops[seen..rename.index] {
+                match op {
+                    Op::Check { .. } => {}
+                    Op::Rename { .. } | Op::Remove { .. } | Op::Undelete { .. } => {
+                        moved.extend(remounted_paths(op));
+                        changed.extend(remounted_paths(op).into_iter().flat_map(ancestry));
+                    }
+                    _ => changed.extend(op.path().into_iter().flat_map(ancestry)),
+                }
+            }
+            seen = rename.index;
+            let is_affected = |path: &DfsPath| {
+                changed.contains(path) || ancestry(path).any(|above| moved.contains(&above))
+            };
+            if rename.outgoing().any(is_affected) {
+                return Err(Obstacle::Boundary(rename.boundary.clone()));
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the obstacle that a shard is if the request both remounts it and has an operation in
+    /// it. `link` is where it is mounted now.
+    pub fn entangled(&self, link: Option<&ParentLink>) -> Obstacle {
+        let Some(root) = link.and_then(root_path) else {
+            return Obstacle::Failed(Reason::DependsAcrossShards.into());
+        };
+        // Merging a directory that moves to another shard is futile: it would be split off again.
+        let mut renames = self.renames.iter();
+        let moving = renames.find(|it| it.outgoing().any(|path| root.is_at_or_below(path)));
+        Obstacle::Boundary(moving.map_or(root, |rename| rename.boundary.clone()))
+    }
+
+    /// Fails unless the result of a trial run is final. It is not if the operation must wait, if the
+    /// routes were outdated, or if earlier operations have remounted a shard onto its path.
+    pub fn ensure_final(
+        &self,
+        op: &Op,
+        result: &OpResult,
+        remounts: &[Remount],
+    ) -> Result<(), Obstacle> {
+        let reason = result.err().map(|rejection| rejection.reason);
+        if !matches!(
+            reason,
+            Some(Reason::WrongShard | Reason::PreparationOutdated)
+        ) {
+            let busy = result.err().filter(|why| why.reason.code() == Code::Busy);
+            return busy.map_or(Ok(()), |why| Err(why.to_error(op, None).into()));
+        }
+        let paths: Vec<_> = op.path().into_iter().chain(remounted_paths(op)).collect();
+        // Only a change of attributes enters a shard at its root, and it is redirected there.
+        let enters = |path: &DfsPath, root: &DfsPath| {
+            path.is_at_or_below(root) && (path != root || reason == Some(Reason::WrongShard))
+        };
+        let is_on_path = |remount: &&Remount| {
+            let root = remount.to.as_ref().and_then(root_path);
+            root.is_some_and(|root| paths.iter().any(|path| enters(path, &root)))
+        };
+        Err(match remounts.iter().find(is_on_path) {
+            Some(remount) => self.entangled(remount.from.as_ref()),
+            None => Obstacle::Failed(Reason::PreparationOutdated.into()),
+        })
+    }
+}
+
+/// Combines the remounts that several shards have reported. The source of a mount point knows only
+/// its old link, and the target only its new one.
+pub(super) fn combine(reported: impl IntoIterator<Item = Remount>) -> Vec<Remount> {
+    let mut by_shard: BTreeMap<GroupId, Remount> = BTreeMap::new();
+    for mut remount in reported {
+        if let Some(other) = by_shard.remove(&remount.shard) {
+            remount.from = remount.from.or(other.from);
+            remount.to = remount.to.or(other.to);
+            remount.require_empty |= other.require_empty;
+        }
+        by_shard.insert(remount.shard, remount);
+    }
+    by_shard.into_values().collect()
+}
+
+/// Returns the directory whose shard executes an operation.
+fn routing_dir(op: &Op) -> Option<DfsPath> {
+    let path = op.path()?;
+    match (op, path.parent()) {
+        // The attributes of a shard's root directory are stored in that shard.
+        (Op::SetAttrs { .. } | Op::SetPolicy { .. }, _) | (_, None) => Some(path.clone()),
+        (_, parent) => parent,
+    }
+}
+
+fn cross_rename(
+    index: usize,
+    op: &Op,
+    source: GroupId,
+    shard_of: &mut impl FnMut(&DfsPath) -> GroupId,
+) -> Option<CrossRename> {
+    let Op::Rename { from, to, replace } = op else {
+        return None;
+    };
+    let dirs = [from.parent()?, to.parent()?];
+    let target = shard_of(&dirs[1]);
+    // The source rejects these by their paths alone.
+    let is_nested =
+        to.is_at_or_below(from) || *replace == Replacement::Exchange && from.is_at_or_below(to);
+    if target == source || is_nested {
+        return None;
+    }
+    let roots = dirs.iter().filter_map(|dir| {
+        let shard = shard_of(dir);
+        ancestry(dir).take_while(|up| shard_of(up) == shard).last()
+    });
+    Some(CrossRename {
+        index,
+        from: from.clone(),
+        to: to.clone(),
+        replace: *replace,
+        source,
+        target,
+        boundary: roots.max_by_key(DfsPath::depth)?,
+    })
+}
+
+/// Returns a path and all its ancestors.
+fn ancestry(path: &DfsPath) -> impl Iterator<Item = DfsPath> + use<> {
+    std::iter::successors(Some(path.clone()), DfsPath::parent)
+}
+
+fn root_path(link: &ParentLink) -> Option<DfsPath> {
+    DfsPath::parse(&link.prefix()).ok()
+}

@@ -1,0 +1,159 @@
+//! Prepares the other shards that a client's request involves, on the leader of the shard that has
+//! received it.
+
+use crate::replica::handle::Group;
+use crate::txn::coordinator::Coordinator;
+use crate::txn::finish::PreparedTxns;
+use crate::txn::plan::{Obstacle, Plan, combine};
+use dfs_core::error::{Code, Error, Reason, Result};
+use dfs_core::types::{DfsPath, GroupId, ReadLevel, ShardTime, Uid};
+use dfs_proto::{OpResult, is_rejected};
+use dfs_shard::schema::command::Request;
+use dfs_shard::schema::cross_shard::{CrossShard, Remount};
+use dfs_shard::state::transactions::commits;
+use dfs_shard::txn::trial::{self, Trial, remounted_paths};
+use dfs_store::meta::ReadView;
+use std::sync::Arc;
+
+impl Coordinator {
+    /// Has other shards prepare their parts of a request, and annotates it with their responses.
+    /// Returns what was prepared and the shard time from just before, or `None` if no other shard
+    /// is involved.
+    ///
+    /// A request with a cached reply is not executed again; [`Self::finish_cross_shard`] then
+    /// aborts what was prepared.
+    ///
+    /// # Errors
+    /// `busy` if the request must be prepared again; `unavailable` if another shard cannot take
+    /// part now; `usage` or `conflict` if it exceeds a limit. Nothing was executed.
+    pub(crate) async fn prepare_cross_shard(
+        self: &Arc<Self>,
+        shard: &Arc<Group>,
+        request: &mut Request,
+    ) -> Result<Option<(PreparedTxns, ShardTime)>> {
+        let error = loop {
+            let mut prepared = PreparedTxns::of(&request.mutation);
+            let obstacle = match self.try_prepare(shard, request, &mut prepared).await {
+                Ok(since) => return Ok(since.map(|since| (prepared, since))),
+                Err(obstacle) => obstacle,
+            };
+            self.abort(shard, prepared).await;
+            let mut not_empty = std::mem::take(&mut request.cross_shard).not_empty;
+            match obstacle {
+                // The operations on these shards are now rejected, so this ends.
+                Obstacle::NotEmpty(found) => {
+                    not_empty.extend(found);
+                    request.cross_shard.not_empty = not_empty;
+                }
+                Obstacle::Boundary(path) => {
+                    break self.remove_boundary(path, request.user.uid).await;
+                }
+                Obstacle::Failed(error) => break error,
+            }
+        };
+        // A retry gets its cached reply, whatever the tree looks like now.
+        match error.code != Code::Busy && matches!(shard.cached_reply(request).await, Ok(Some(_))) {
+            true => Ok(Some((
+                PreparedTxns::of(&request.mutation),
+                shard.proposer.time(),
+            ))),
+            false => Err(error),
+        }
+    }
+
+    /// Runs all phases before the commit, and notes in `prepared` what must be finished. Returns the
+    /// shard time before the first lock, or `None` if the request involves no other shard.
+    async fn try_prepare(
+        self: &Arc<Self>,
+        shard: &Arc<Group>,
+        request: &mut Request,
+        prepared: &mut PreparedTxns,
+    ) -> Result<Option<ShardTime>, Obstacle> {
+        let (mutation, user) = (&request.mutation, request.user.uid);
+        self.ensure_depth_within_limit(shard, &mutation.ops, user)
+            .await?;
+        let may_remount = mutation
+            .ops
+            .iter()
+            .any(|op| !remounted_paths(op).is_empty());
+        if !(may_remount || mutation.atomic) || !self.has_child_shards() {
+            return Ok(None);
+        }
+        let mut router = self.cluster.path_router();
+        let plan = Plan::new(shard.id, mutation, |dir| router.shard_for(dir));
+        plan.ensure_within_limit(shard.id, mutation)?;
+        plan.ensure_independent(&mutation.ops)?;
+
+        let parts = self.transfer_all(shard, request, &plan, prepared).await?;
+        let since = shard.proposer.time();
+        let responses = self.prepare_participants(shard, request, parts, prepared);
+        let responses = responses.await?;
+        request.cross_shard.roles = responses.roles();
+        let (trial, is_committed) = try_locally(shard, request).await?;
+        let reported = responses.remounts().chain(trial.remounts.iter().cloned());
+        let remounts = combine(reported);
+
+        let ops = &request.mutation.ops;
+        for (index, result) in responses.results().chain(cause_of_abort(&trial)) {
+            plan.ensure_final(&ops[index], result, &remounts)?;
+        }
+        if trial.is_aborted || request.mutation.atomic && responses.has_rejection() {
+            request.cross_shard.remounts = Remount::NOT_FROZEN;
+        } else {
+            request.cross_shard.remounts = Remount::digest(&trial.remounts);
+            // A single operation cannot run in a shard that it remounts.
+            let plan = (ops.len() > 1).then_some(&plan);
+            self.freeze_trees(shard, user, remounts, plan, prepared)
+                .await?;
+        }
+        request.cross_shard.participants = prepared.participants();
+        let is_local = plan.is_local() && request.cross_shard == CrossShard::default();
+        Ok((is_committed || !is_local).then_some(since))
+    }
+
+    /// Returns whether this node knows of any shard other than the first.
+    fn has_child_shards(&self) -> bool {
+        let is_child = |group: GroupId| !GroupId::BUILTIN.contains(&group);
+        let view = self.cluster.view();
+        view.groups.iter().any(|location| is_child(location.group))
+            || self.replicas.shards().iter().any(|one| is_child(one.id))
+    }
+
+    /// Merges the shard at a path into its parent, because the operations of a request depend on
+    /// each other across its boundary. Returns `busy` once the request can be tried again.
+    async fn remove_boundary(self: &Arc<Self>, path: DfsPath, user: Uid) -> Error {
+        match self.merge_shard(path.clone(), user).await {
+            Err(error) if matches!(error.code, Code::Conflict | Code::Usage) => {
+                let mut refusal = Reason::DependsAcrossShards.at(path);
+                refusal.message = format!("{} ({})", refusal.message, error.message);
+                refusal
+            }
+            // Whatever the outcome of the merge, the request has not been executed.
+            Err(error) if error.code == Code::Unavailable => Error {
+                may_have_happened: false,
+                ..error
+            },
+            Ok(_) | Err(_) => Reason::PreparationOutdated.at(path),
+        }
+    }
+}
+
+/// Returns the result that has ended a trial, with its index. A redirect of the first operation is
+/// left to the state machine, which passes it on to the client.
+fn cause_of_abort(trial: &Trial) -> Option<(usize, &OpResult)> {
+    let (index, result) = trial.results.iter().enumerate().next_back()?;
+    let is_redirect = index == 0 && is_rejected(result, Reason::WrongShard);
+    (trial.is_aborted && !is_redirect).then_some((index, result))
+}
+
+/// Tries the annotated request on the coordinator's state. Also returns whether an earlier attempt
+/// has committed it, which a participant may not know yet.
+async fn try_locally(shard: &Group, request: &Request) -> Result<(Trial, bool)> {
+    let request = request.clone();
+    let read = move |view: &ReadView| {
+        let id = Some((&request.mutation).into());
+        let is_committed = commits(view)?.values().any(|commit| commit.request == id);
+        Ok((trial::of_request(view, &request)?, is_committed))
+    };
+    shard.read(ReadLevel::Stale, read).await
+}

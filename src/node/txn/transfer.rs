@@ -1,0 +1,293 @@
+//! Copies the entries of cross-shard renames to their new shards, before anything is locked.
+//!
+//! A file of any size and a small directory are copied piece by piece. Any other directory is split
+//! off first, so that only its mount point moves.
+
+use crate::replica::handle::Group;
+use crate::txn::coordinator::Coordinator;
+use crate::txn::finish::{PreparedTxns, StagedTree};
+use crate::txn::plan::{CrossRename, Plan};
+use crate::txn::step::{STEP_TIMEOUT, must_retry, unexpected_response};
+use dfs_core::error::{Code, Error, Reason, Result};
+use dfs_core::types::{DfsPath, GroupId, Kind, Replacement, Uid};
+use dfs_proto::Rejection;
+use dfs_shard::schema::command::Request;
+use dfs_shard::schema::cross_shard::{Incoming, Move, Staging};
+use dfs_shard::schema::payload::Piece;
+use dfs_shard::schema::steps::{TxnOutput, TxnStep};
+use dfs_shard::transfer::export::Cursor;
+use dfs_shard::transfer::renumber::Renumbering;
+use dfs_shard::txn::query::{Export, Exported, Query, Response};
+use futures::{StreamExt, stream};
+use parking_lot::Mutex;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+/// Renames of one request that are copied concurrently. Each holds one piece in memory.
+const RENAME_CONCURRENCY: usize = 16;
+
+/// Interval between polls for whether a new shard is reconciled, and the number of polls per
+/// attempt. Counting a million names takes about a second, and a request gets nine attempts before
+/// the client is told to retry.
+const RECONCILE_POLL_INTERVAL: Duration = Duration::from_millis(5);
+const RECONCILE_POLLS_MAX: u32 = 20;
+
+/// The time that a shard gets for each record of a piece, in addition to `STEP_TIMEOUT`.
+const RECORD_TIMEOUT: Duration = Duration::from_micros(500);
+
+/// What each shard executes: operations by index, with its half if it is a cross-shard rename. Of
+/// the coordinator's operations, only such halves are listed.
+pub(super) type Parts = BTreeMap<GroupId, BTreeMap<usize, Option<Move>>>;
+
+/// The state of the transfers for one request.
+struct Transfers<'c> {
+    coordinator: &'c Arc<Coordinator>,
+    /// The shard that has received the request.
+    shard: GroupId,
+    user: Uid,
+    atomic: bool,
+    staged: Mutex<Vec<StagedTree>>,
+}
+
+/// An entry that has been read, and what has become of it.
+struct Sent {
+    fingerprint: u64,
+    /// What its new shard receives, or why that would reject it.
+    incoming: Result<Incoming, Rejection>,
+}
+
+impl Coordinator {
+    /// Copies the entries of all cross-shard renames, and returns what each shard must execute.
+    ///
+    /// # Errors
+    /// `busy` or `unavailable` if a shard cannot take part now. `prepared` lists what was staged.
+    pub(super) async fn transfer_all(
+        self: &Arc<Self>,
+        shard: &Group,
+        request: &Request,
+        plan: &Plan,
+        prepared: &mut PreparedTxns,
+    ) -> Result<Parts> {
+        let mut parts = Parts::new();
+        for (index, shard) in &plan.remote {
+            parts.entry(*shard).or_default().insert(*index, None);
+        }
+        let transfers = &Transfers {
+            coordinator: self,
+            shard: shard.id,
+            user: request.user.uid,
+            atomic: request.mutation.atomic,
+            staged: Mutex::default(),
+        };
+        // After a failure start no more, but wait for those in flight, so that they are discarded.
+        let (stopped, mut failed) = (AtomicBool::new(false), Ok(()));
+        let mut pending = stream::iter(plan.renames.clone())
+            .take_while(|_| std::future::ready(!stopped.load(Ordering::Relaxed)))
+            .map(|rename| async move { (rename.index, transfers.halves(&rename).await) })
+            .buffer_unordered(RENAME_CONCURRENCY);
+        while let Some((index, halves)) = pending.next().await {
+            match halves {
+                Ok(halves) => halves.into_iter().for_each(|(shard, half)| {
+                    parts.entry(shard).or_default().insert(index, half);
+                }),
+                Err(error) => {
+                    stopped.store(true, Ordering::Relaxed);
+                    failed = Err(error);
+                }
+            }
+        }
+        prepared.staged.append(&mut transfers.staged.lock());
+        failed.map(|()| parts)
+    }
+
+    /// Stores the next piece of a tree in `target`.
+    ///
+    /// # Errors
+    /// `busy` or `unavailable` if the target cannot take it now.
+    pub(super) async fn stage_piece(
+        self: &Arc<Self>,
+        target: GroupId,
+        renumbering: &mut Renumbering,
+        piece: Piece,
+    ) -> Result<Staging> {
+        let timeout = STEP_TIMEOUT + RECORD_TIMEOUT * piece.weight() as u32;
+        let step = TxnStep::Stage(Box::new(renumbering.stage(piece)));
+        match self.send_before_decision(target, step, timeout).await? {
+            Ok(TxnOutput::Staged { staging, ids }) => {
+                renumbering.record(staging, ids);
+                Ok(staging)
+            }
+            Ok(_) => Err(unexpected_response()),
+            Err(rejection) => Err(must_retry(rejection)),
+        }
+    }
+}
+
+impl Transfers<'_> {
+    /// Copies the entries of one rename, and returns what each shard must execute of it.
+    async fn halves(&self, rename: &CrossRename) -> Result<Vec<(GroupId, Option<Move>)>> {
+        let Some(sent) = self.send(rename, false).await? else {
+            // The source shard rejects the plain operation, or has the request prepared again.
+            return Ok(vec![(rename.source, None)]);
+        };
+        let mut source = Move {
+            is_target: false,
+            outgoing: Some(sent.fingerprint),
+            incoming: None,
+            rejection: sent.incoming.err(),
+        };
+        let Ok(incoming) = sent.incoming else {
+            return Ok(vec![(rename.source, Some(source))]);
+        };
+        let mut target = Move {
+            is_target: true,
+            outgoing: None,
+            incoming: Some(incoming),
+            rejection: None,
+        };
+        if rename.replace == Replacement::Exchange {
+            match self.send(rename, true).await? {
+                Some(back) => {
+                    target.outgoing = Some(back.fingerprint);
+                    source.incoming = back.incoming.ok();
+                }
+                // The target will reject its half, and only a coordinator can pass that on.
+                None if rename.source != self.shard => {
+                    return Ok(vec![(rename.target, Some(target))]);
+                }
+                None => {}
+            }
+        }
+        Ok(vec![
+            (rename.source, Some(source)),
+            (rename.target, Some(target)),
+        ])
+    }
+
+    /// Sends the source of a rename to the target shard or, with `back`, the target of an exchange
+    /// to the source shard. Returns `None` if there is no such entry.
+    async fn send(&self, rename: &CrossRename, back: bool) -> Result<Option<Sent>> {
+        let (owner, path, receiver) = match back {
+            false => (rename.source, &rename.from, rename.target),
+            true => (rename.target, &rename.to, rename.source),
+        };
+        let (mut renumbering, mut resume) = (Renumbering::default(), None);
+        loop {
+            let is_first = resume.is_none();
+            let Some(export) = self.export(owner, path, resume.take()).await? else {
+                return Ok(None);
+            };
+            let fingerprint = export.fingerprint;
+            let sent = |incoming| {
+                Ok(Some(Sent {
+                    fingerprint,
+                    incoming,
+                }))
+            };
+            let is_costly = matches!(
+                export.content,
+                Exported::OnlyAsShard | Exported::Piece(_, Some(_))
+            );
+            if is_first
+                && is_costly
+                && let Some(why) = self.probe(rename, export.kind).await?
+            {
+                return sent(Err(why));
+            }
+            match export.content {
+                Exported::Mount(incoming) => return sent(Ok(incoming)),
+                Exported::OnlyAsShard => self.split_off(path).await?,
+                Exported::Piece(piece, next) => {
+                    if is_first {
+                        renumbering = Renumbering::default();
+                    }
+                    let staging = self
+                        .coordinator
+                        .stage_piece(receiver, &mut renumbering, piece);
+                    let staging = staging.await?;
+                    if is_first {
+                        // A tree that later turns out too large is of no use to its operation.
+                        let used_by = next.is_none().then_some(rename.index);
+                        let tree = StagedTree {
+                            shard: receiver,
+                            staging,
+                            used_by,
+                        };
+                        self.staged.lock().push(tree);
+                    }
+                    match next {
+                        Some(cursor) => resume = Some((fingerprint, cursor)),
+                        None => return sent(Ok(Incoming::Staged(staging))),
+                    }
+                }
+            }
+        }
+    }
+
+    /// Reads a piece of an entry; `None` if its shard has no such entry. Waits a bounded time for a
+    /// new shard to be reconciled: with its own backoff, the client would retry much later.
+    async fn export(
+        &self,
+        owner: GroupId,
+        path: &DfsPath,
+        resume: Option<(u64, Cursor)>,
+    ) -> Result<Option<Export>> {
+        for _ in 0..RECONCILE_POLLS_MAX {
+            let query = Query::Export {
+                path: path.clone(),
+                resume: resume.clone(),
+            };
+            match self.coordinator.send_query(owner, query).await? {
+                Ok(Response::Export(export)) => return Ok(Some(export)),
+                Ok(_) => return Err(unexpected_response()),
+                Err(why) if why.reason == Reason::Unreconciled => {
+                    tokio::time::sleep(RECONCILE_POLL_INTERVAL).await;
+                }
+                Err(why) if why.reason.code() == Code::Busy => return Err(why.reason.at(path)),
+                Err(_) => return Ok(None),
+            }
+        }
+        Err(Reason::Unreconciled.at(path))
+    }
+
+    /// Returns why the target would reject a rename, so that no effort is spent on it. Does not ask
+    /// if an earlier operation of a batch may change the response.
+    async fn probe(&self, rename: &CrossRename, kind: Kind) -> Result<Option<Rejection>> {
+        if self.atomic && rename.index > 0 {
+            return Ok(None);
+        }
+        let (to, replace) = (rename.to.clone(), rename.replace);
+        let query = Query::Accepts { kind, to, replace };
+        match self.coordinator.send_query(rename.target, query).await? {
+            Ok(_) => Ok(None),
+            Err(why) if why.reason.code().is_retryable() => Err(must_retry(why)),
+            Err(why) => Ok(Some(why)),
+        }
+    }
+
+    /// Makes a directory a shard, so that it can move as a mount point.
+    async fn split_off(&self, path: &DfsPath) -> Result<()> {
+        match self.coordinator.split_shard(path.clone(), self.user).await {
+            Ok(new) => {
+                tracing::info!(%path, %new, "split off a directory for a cross-shard rename");
+                Ok(())
+            }
+            // The directory has changed, or is a shard already.
+            Err(error) if error.reason.is_some() && error.code != Code::Unavailable => {
+                Err(Reason::PreparationOutdated.at(path))
+            }
+            // Whatever the outcome of the split, nothing has been renamed yet.
+            Err(error) => Err(Error {
+                may_have_happened: false,
+                code: if error.code.is_retryable() {
+                    Code::Busy
+                } else {
+                    error.code
+                },
+                ..error
+            }),
+        }
+    }
+}

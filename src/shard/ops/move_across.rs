@@ -1,0 +1,217 @@
+//! Pure: runs a request together with what other shards have prepared for it, and applies one
+//! shard's half of a cross-shard rename. [`txn`](crate::txn) describes the protocol.
+
+use crate::ops::dispatch;
+use crate::ops::rename::{resolve_source, validate_paths, validate_target};
+use crate::schema::command::Request;
+use crate::schema::cross_shard::{CrossShard, Incoming, Move, Remount, Role};
+use crate::schema::keys;
+use crate::schema::records::{Change, ChildShard, Deleted, Entry, encode};
+use crate::schema::reject::{OpError, StepResult, reject};
+use crate::schema::txn_record::{EXPORT_RETENTION_MS, Transaction};
+use crate::state::caller::Caller;
+use crate::state::intents::ensure_mounted;
+use crate::state::remount_log::RemountLog;
+use crate::state::resolve::{EntryLocation, StoredEntry};
+use crate::state::write_batch::WriteBatch;
+use crate::state::{changelog, entries, mounts, transactions, trash};
+use crate::transfer::staging;
+use dfs_core::error::{Invalid, Reason, Result};
+use dfs_core::types::{Kind, Name, Replacement, TxnId};
+use dfs_proto::{Effect, Op, OpOutput, OpResult, Rejection};
+use dfs_store::record::record_hash;
+
+const OUTDATED: Reason = Reason::PreparationOutdated;
+
+/// Starts a request.
+pub(crate) fn begin(batch: &mut WriteBatch<'_>, cross_shard: &CrossShard) {
+    batch.remount_log = RemountLog::new(cross_shard.not_empty.clone());
+}
+
+/// Runs this shard's part of the operation at `index`, and rolls it back if it is rejected.
+pub(crate) fn run_op(
+    batch: &mut WriteBatch<'_>,
+    caller: &Caller<'_>,
+    request: &Request,
+    index: usize,
+) -> Result<OpResult> {
+    let op = &request.mutation.ops[index];
+    match request.cross_shard.role(index) {
+        None => dispatch::run_op(batch, caller, op),
+        Some(Role::Remote(result)) => Ok(*result),
+        Some(Role::Move(half)) => Ok(match run_half(batch, caller, op, half)? {
+            // The request would go on and commit the other half.
+            Err(why) if !request.mutation.atomic && half.rejection != Some(why) => {
+                Err(OUTDATED.into())
+            }
+            result => result,
+        }),
+    }
+}
+
+/// Ends a request whose operations have run: commits its participants. Rejects, so that all must be
+/// rolled back, unless exactly the child shards that it has remounted are frozen for that.
+pub(crate) fn commit(
+    batch: &mut WriteBatch<'_>,
+    request: &Request,
+) -> Result<Result<(), Rejection>> {
+    let (prepared, mutation) = (&request.cross_shard, &request.mutation);
+    if Remount::digest(&mounts::remounts(batch)?) != prepared.remounts {
+        return Ok(Err(OUTDATED.into()));
+    }
+    if prepared.participants.is_empty() {
+        return Ok(Ok(()));
+    }
+    let id = Some(mutation.into());
+    batch.attempt(|batch| transactions::commit(batch, &prepared.participants, id))
+}
+
+/// Returns a hash that changes if an entry or anything below it changes.
+pub(crate) fn fingerprint(
+    batch: &mut WriteBatch<'_>,
+    location: &EntryLocation,
+    found: &StoredEntry,
+) -> Result<u64> {
+    let key = keys::entry(location.parent, &location.name);
+    let below = entries::subtree(batch, &found.entry)?.checksum;
+    Ok(record_hash(&key, &found.raw).wrapping_add(below))
+}
+
+/// Applies one half of a rename, provided that the outgoing entry is still what was copied.
+pub(crate) fn run_half(
+    batch: &mut WriteBatch<'_>,
+    caller: &Caller<'_>,
+    op: &Op,
+    half: &Move,
+) -> Result<OpResult> {
+    batch.attempt(|batch| {
+        ensure_mounted(batch)?;
+        if let (Some(copied), Op::Rename { from, to, .. }) = (half.outgoing, op) {
+            let (location, found) =
+                match resolve_source(batch, if half.is_target { to } else { from }) {
+                    Err(OpError::Rejected(_)) => return reject(OUTDATED),
+                    resolved => resolved?,
+                };
+            if fingerprint(batch, &location, &found)? != copied {
+                return reject(OUTDATED);
+            }
+        }
+        match half.rejection {
+            Some(rejection) => Err(OpError::Rejected(rejection)),
+            None => apply_half(batch, caller, op, half),
+        }
+    })
+}
+
+/// Applies a half that was prepared. Its fingerprint is not compared again, because locking a name
+/// changes the version of its directory.
+pub(crate) fn replay_half(
+    batch: &mut WriteBatch<'_>,
+    caller: &Caller<'_>,
+    op: &Op,
+    half: &Move,
+) -> Result<OpResult> {
+    batch.attempt(|batch| apply_half(batch, caller, op, half))
+}
+
+fn apply_half(
+    batch: &mut WriteBatch<'_>,
+    caller: &Caller<'_>,
+    op: &Op,
+    half: &Move,
+) -> StepResult<OpOutput> {
+    let Op::Rename { from, to, replace } = op else {
+        return reject(Reason::Invalid(Invalid::Payload));
+    };
+    validate_paths(from, to, *replace)?;
+    let incoming = half.incoming.map(|incoming| receive(batch, incoming));
+    let incoming = incoming.transpose()?;
+    let (location, present) = if half.is_target {
+        let kind = incoming.as_ref().map_or(Kind::File, Entry::kind);
+        validate_target(batch, kind, to, *replace)?
+    } else {
+        let (location, found) = resolve_source(batch, from)?;
+        mounts::before_change(batch, &found.entry)?;
+        (location, Some(found))
+    };
+    let is_exchange = *replace == Replacement::Exchange;
+    let outgoing = half
+        .outgoing
+        .and(present.as_ref().map(|found| &found.entry));
+    let (subject, change) = match (&incoming, outgoing, is_exchange) {
+        (Some(arrived), Some(left), true) => {
+            let with = if half.is_target { from } else { to }.to_string();
+            let other = left.id();
+            (arrived, Change::Exchanged { with, other })
+        }
+        (Some(arrived), None, false) if half.is_target => {
+            (arrived, Change::Created(arrived.kind()))
+        }
+        (None, Some(left), false) if !half.is_target => (left, Change::Removed),
+        _ => return reject(OUTDATED),
+    };
+    let renamed = outgoing.filter(|_| !half.is_target).unwrap_or(subject);
+    let output = renamed.output(Effect::Changed);
+    let stamp = changelog::record(batch, caller, subject.id(), location.path(), change);
+    entries::set(batch, stamp, &location, present.as_ref(), incoming.as_ref())?;
+    if let Some(arrived) = &incoming {
+        add_child_row(batch, &location, arrived);
+    }
+    match present {
+        None => {}
+        Some(left) if half.outgoing.is_some() => retain(batch, &location.name, left.entry)?,
+        Some(replaced) => {
+            let trash_ms = location.settings().trash_ms;
+            trash::discard(batch, &location, replaced.entry, caller.user.uid, trash_ms)?;
+        }
+    }
+    Ok(output)
+}
+
+/// Returns the entry that arrives, which counts in no directory yet.
+fn receive(batch: &mut WriteBatch<'_>, incoming: Incoming) -> StepResult<Entry> {
+    match incoming {
+        Incoming::Staged(staged) => staging::take(batch, staged),
+        Incoming::Mount { inode, id, shard } => {
+            let entry = Entry::Mount { inode, id, shard };
+            mounts::before_change(batch, &entry)?;
+            Ok(entry)
+        }
+    }
+}
+
+/// If a mount point has arrived, makes its shard a child of this one.
+fn add_child_row(batch: &mut WriteBatch<'_>, location: &EntryLocation, arrived: &Entry) {
+    if let Entry::Mount { inode, shard, .. } = *arrived {
+        let child = ChildShard {
+            dir: location.parent,
+            name: location.name.clone(),
+            root: inode,
+            names: None,
+            // The child inherited no records from this shard.
+            reconciled: true,
+        };
+        batch.put(keys::child_shard(shard), encode(&child));
+    }
+}
+
+/// Keeps an entry that has left for another shard visible to scans over all shards. A file or
+/// directory is hidden in the root's trash; purging it there releases its pages, so its readers can
+/// finish.
+fn retain(batch: &mut WriteBatch<'_>, name: &Name, entry: Entry) -> StepResult<()> {
+    let (root, at) = (batch.header().root, batch.header().time);
+    if let Entry::Mount { shard, .. } = entry {
+        batch.delete(keys::child_shard(shard));
+        let key = keys::transaction(TxnId(batch.next_id()?));
+        batch.put(key, encode(&Transaction::MountExported { shard, at }));
+        return Ok(());
+    }
+    let row = Deleted {
+        entry,
+        at,
+        due: at.plus_ms(EXPORT_RETENTION_MS),
+        user: None,
+    };
+    trash::insert(batch, root, name, &row)?;
+    Ok(())
+}

@@ -1,0 +1,114 @@
+//! Pure: what the leader adds to a request whose operations involve other shards.
+//!
+//! The operations themselves are never rewritten. [`txn`](crate::txn) describes the protocol.
+
+use crate::schema::records::ParentLink;
+use dfs_core::codec;
+use dfs_core::limits::PARTICIPANTS_MAX;
+use dfs_core::types::{FileId, GroupId, Inode, TxnId};
+use dfs_proto::{OpResult, Rejection};
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+
+/// What other shards have prepared for a request. The default is a request of one shard.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CrossShard {
+    /// The operations that this shard does not execute alone, by their index in the request.
+    pub roles: BTreeMap<u32, Role>,
+    /// The shards that wait for the decision. The request commits all of them or none.
+    #[serde(deserialize_with = "codec::at_most::<_, _, PARTICIPANTS_MAX>")]
+    pub participants: Vec<Participant>,
+    /// The [`Remount::digest`] of the child shards that were frozen for this shard's operations.
+    pub remounts: u64,
+    /// Child shards that an operation needs empty, but that were found to have this many entries.
+    pub not_empty: BTreeMap<GroupId, u64>,
+}
+
+impl CrossShard {
+    /// Returns the role of the operation at `index`, unless this shard executes it alone.
+    pub fn role(&self, index: usize) -> Option<&Role> {
+        self.roles.get(&u32::try_from(index).ok()?)
+    }
+
+    /// Returns the id that the change rows of all shards carry for this request.
+    pub fn txn(&self) -> Option<TxnId> {
+        self.participants.first().map(|first| first.txn)
+    }
+}
+
+/// This shard's part in an operation that involves another shard.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Role {
+    /// None: other shards execute the operation, with this result.
+    Remote(OpResult),
+    /// It has one of the two names of a rename.
+    Move(Move),
+}
+
+/// One shard's half of a cross-shard rename. The source has an outgoing entry and the target an
+/// incoming one. In an exchange, each side has both.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Move {
+    /// This shard has the rename's target name, not its source name.
+    pub is_target: bool,
+    /// The fingerprint of the entry that leaves, as it was copied to the other shard.
+    pub outgoing: Option<u64>,
+    pub incoming: Option<Incoming>,
+    /// The other side's rejection. It holds only if the outgoing entry is still unchanged.
+    pub rejection: Option<Rejection>,
+}
+
+/// An entry that arrives from another shard.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Incoming {
+    /// A file or directory whose records were copied to this shard beforehand.
+    Staged(Staging),
+    /// The mount point of a shard, whose records stay in place.
+    Mount {
+        inode: Inode,
+        id: FileId,
+        shard: GroupId,
+    },
+}
+
+/// Names a copied tree that waits, hidden, in the trash of a shard's root: the sequence number of
+/// its trash row.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Staging(pub u64);
+
+/// A shard that has prepared operations or is frozen.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Participant {
+    pub shard: GroupId,
+    /// The id of its transaction record.
+    pub txn: TxnId,
+    /// Its [`Header::fence`](crate::schema::records::Header::fence) when it prepared.
+    pub fence: u64,
+}
+
+/// A change of a shard's parent link.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Remount {
+    pub shard: GroupId,
+    /// Where the shard is mounted before and after the change. `None`: it is removed, or mounted in
+    /// a shard other than the one that reports this remount.
+    pub from: Option<ParentLink>,
+    pub to: Option<ParentLink>,
+    /// The change is valid only if the shard is empty.
+    pub require_empty: bool,
+}
+
+impl Remount {
+    /// Stands for the digest if the leader expects a rejection and has frozen no shard. It matches
+    /// no remounts, so the request cannot commit.
+    pub const NOT_FROZEN: u64 = u64::MAX;
+
+    /// Returns a hash by which a shard recognises the remounts that its leader has planned; 0 for
+    /// none. The links themselves could exceed a log entry.
+    pub fn digest(remounts: &[Remount]) -> u64 {
+        match remounts {
+            [] => 0,
+            all => codec::with_encoded(&all, xxhash_rust::xxh3::xxh3_64),
+        }
+    }
+}

@@ -1,0 +1,200 @@
+//! Pure: a participant's operations, from the prepare step to the decision.
+//!
+//! The participant runs the operations, rolls them back, and stores them with an intent on each of
+//! their names. On commit it runs them again.
+//!
+//! # A prepared operation cannot fail
+//! The second run is an exact replay of the first, because everything that an operation reads is
+//! the same:
+//! 1. Requests wait at a name with an intent, and maintenance skips it and all that is below it. So
+//!    no version, upload or deletion expires there.
+//! 2. A directory with an intent below it keeps its name, owner, mode and policy, and a shard with
+//!    an intent is not frozen. So the same holds for all ancestors.
+//! 3. The replay sees the clocks of the first run, and gets the ids that were reserved by it, also
+//!    if they span two ranges. New files therefore have the ids that the client was told.
+//! 4. A staged tree is held.
+//!
+//! The chunks of the operations count as referenced meanwhile
+//! ([`prepared_chunks`](crate::state::transactions::prepared_chunks)).
+
+use crate::ops::{dispatch, move_across};
+use crate::schema::command::CHUNK_PIN_MS;
+use crate::schema::cross_shard::{Incoming, Move, Participant, Staging};
+use crate::schema::keys;
+use crate::schema::records::{Entry, encode};
+use crate::schema::reject::{StepResult, corrupt_record, reject};
+use crate::schema::steps::{Prepare, TxnOutput};
+use crate::schema::txn_record::{Prepared, Transaction};
+use crate::state::caller::Caller;
+use crate::state::intents::{ensure_mounted, ensure_no_intent, ensure_no_intent_below};
+use crate::state::write_batch::WriteBatch;
+use crate::state::{entries, resolve};
+use crate::transfer::staging::{self, STAGING_TTL_MS};
+use crate::txn::trial;
+use dfs_core::error::{Invalid, Reason, Result};
+use dfs_core::types::{DfsPath, Inode, Name, Timestamp, TxnId};
+use dfs_proto::Op;
+use std::collections::BTreeSet;
+
+/// Applies `TxnStep::Prepare`.
+pub(super) fn prepare(
+    batch: &mut WriteBatch<'_>,
+    request: &Prepare,
+    wall: Timestamp,
+) -> StepResult<TxnOutput> {
+    let time = batch.header().time;
+    if (request.pinned_at).is_some_and(|pinned_at| time.since(pinned_at) > CHUNK_PIN_MS) {
+        return reject(Reason::ConfirmationExpired);
+    }
+    ensure_mounted(batch)?;
+    let txn = TxnId(batch.next_id()?);
+    let (ids, next_ids) = (batch.header().ids, batch.header().next_ids);
+    let caller = Caller::new(&request.user, wall);
+    let run_op = |batch: &mut WriteBatch<'_>, at: usize| match &request.ops[at] {
+        (op, Some(half)) => move_across::run_half(batch, &caller, op, half),
+        (op, None) => dispatch::run_op(batch, &caller, op),
+    };
+    let ops = (request.ops.len(), request.atomic);
+    let (trial, left) = trial::run(batch, ops, &request.not_empty, run_op)?;
+    let results = request.ops.iter().zip(&trial.results);
+    let accepted = results.filter(|(_, result)| result.is_ok() && !trial.is_aborted);
+    let mut prepared = Prepared {
+        coordinator: request.coordinator,
+        user: request.user.clone(),
+        time,
+        wall,
+        ids,
+        next_ids,
+        names: Vec::new(),
+        locks_root: false,
+        ops: accepted.map(|(op, _)| op.clone()).collect(),
+    };
+    let mut participant = None;
+    if !prepared.ops.is_empty() {
+        lock(batch, txn, &mut prepared)?;
+        let row = encode(&Transaction::Prepared(prepared));
+        batch.put(keys::transaction(txn), row);
+        let header = batch.header_mut();
+        (header.ids, header.next_ids) = left;
+        let (shard, fence) = (header.group, header.fence);
+        participant = Some(Participant { shard, txn, fence });
+    }
+    Ok(TxnOutput::Prepared {
+        participant,
+        results: trial.results,
+        remounts: trial.remounts,
+    })
+}
+
+/// Takes the locks for the prepared operations, and lists them in the record.
+fn lock(batch: &mut WriteBatch<'_>, txn: TxnId, prepared: &mut Prepared) -> StepResult<()> {
+    let mut names = BTreeSet::new();
+    for (op, half) in &prepared.ops {
+        for path in paths_of(op, half.as_ref())? {
+            match name_to_lock(batch, path)? {
+                Some(name) => drop(names.insert(name)),
+                None if trial::remounted_paths(op).is_empty() => {}
+                None => prepared.locks_root = true,
+            }
+        }
+    }
+    if prepared.locks_root {
+        ensure_no_intent_below(batch, batch.header().root)?;
+        batch.put_intent(keys::freeze_intent(), encode(&txn));
+    }
+    for (dir, name) in &names {
+        batch.put_intent(keys::intent(*dir, name), encode(&txn));
+    }
+    // Clients with a cached listing must list again, and wait.
+    for dir in names.iter().map(|(dir, _)| *dir).collect::<BTreeSet<_>>() {
+        entries::invalidate_listing(batch, dir)?;
+    }
+    for staged in staged_trees(prepared) {
+        staging::hold(batch, staged)?;
+    }
+    prepared.names = names.into_iter().collect();
+    Ok(())
+}
+
+/// Returns the paths of an operation that are in this shard.
+fn paths_of<'o>(op: &'o Op, half: Option<&Move>) -> StepResult<Vec<&'o DfsPath>> {
+    Ok(match (op, half) {
+        (Op::Rename { from, to, .. }, None) => vec![from, to],
+        (Op::Rename { to, .. }, Some(half)) if half.is_target => vec![to],
+        // An operation without a path always runs in the coordinator.
+        _ => vec![op.path().ok_or(Reason::Invalid(Invalid::Payload))?],
+    })
+}
+
+/// Returns the last name of a path, or the first one that is not an existing directory. Returns
+/// `None` for the shard's root.
+fn name_to_lock(batch: &mut WriteBatch<'_>, path: &DfsPath) -> StepResult<Option<(Inode, Name)>> {
+    let above = batch.parent_link()?.map_or(0, |link| link.dirs.len());
+    let mut dir = batch.header().root;
+    let mut names = path.names().skip(above).peekable();
+    while let Some(name) = names.next() {
+        ensure_no_intent(batch, dir, &name)?;
+        match resolve::find(batch, dir, &name)?.map(|found| found.entry) {
+            Some(Entry::Dir { inode, .. }) if names.peek().is_some() => dir = inode,
+            found => {
+                if let Some(Entry::Dir { inode, .. }) = found {
+                    // The paths to intents below this directory lead through this name.
+                    ensure_no_intent_below(batch, inode)?;
+                }
+                return Ok(Some((dir, name)));
+            }
+        }
+    }
+    Ok(None)
+}
+
+fn staged_trees(prepared: &Prepared) -> impl Iterator<Item = Staging> {
+    let halves = prepared.ops.iter().filter_map(|(_, half)| half.as_ref());
+    halves.filter_map(|half| match half.incoming? {
+        Incoming::Staged(staged) => Some(staged),
+        Incoming::Mount { .. } => None,
+    })
+}
+
+/// Drops the locks and, on commit, executes the operations. `commit_id` is for their change rows.
+pub(super) fn finish(
+    batch: &mut WriteBatch<'_>,
+    prepared: &Prepared,
+    commit_id: Option<TxnId>,
+) -> Result<()> {
+    for (dir, name) in &prepared.names {
+        batch.delete(keys::intent(*dir, name));
+    }
+    if prepared.locks_root {
+        batch.delete(keys::freeze_intent());
+    }
+    for staged in staged_trees(prepared) {
+        staging::release(batch, staged, commit_id.map_or(0, |_| STAGING_TTL_MS))?;
+    }
+    let Some(id) = commit_id else {
+        return Ok(());
+    };
+    let header = batch.header_mut();
+    let present = (header.time, header.ids, header.next_ids);
+    (header.time, header.ids, header.next_ids) = (prepared.time, prepared.ids, prepared.next_ids);
+    let replayed = batch.without_intents(|batch| replay(batch, prepared, id));
+    let header = batch.header_mut();
+    (header.time, header.ids, header.next_ids) = present;
+    replayed
+}
+
+fn replay(batch: &mut WriteBatch<'_>, prepared: &Prepared, id: TxnId) -> Result<()> {
+    let caller = Caller::new(&prepared.user, prepared.wall).in_txn(id);
+    batch.remount_log = Default::default();
+    for (op, half) in &prepared.ops {
+        let result = match half {
+            Some(half) => move_across::replay_half(batch, &caller, op, half)?,
+            None => dispatch::run_op(batch, &caller, op)?,
+        };
+        if let Err(rejection) = result {
+            let why = format!("a committed operation cannot be executed ({rejection:?})");
+            return Err(corrupt_record(why));
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,157 @@
+//! Pure: the reads that a coordinator sends to the leaders of other shards.
+
+use crate::ops::move_across::fingerprint;
+use crate::ops::rename::{resolve_source, validate_target};
+use crate::read;
+use crate::schema::cross_shard::Incoming;
+use crate::schema::payload::{Piece, SessionSlots};
+use crate::schema::records::Entry;
+use crate::schema::reject::{OpError, StepResult, reject};
+use crate::state::intents::{ensure_mounted, ensure_no_intent_below};
+use crate::state::mounts::is_child_reconciled;
+use crate::state::write_batch::WriteBatch;
+use crate::transfer::export::{self, Cursor, TreeLimits};
+use crate::txn::merge;
+use bytes::Bytes;
+use dfs_core::error::{Reason, Result};
+use dfs_core::limits::MOVED_NAMES_MAX;
+use dfs_core::types::{DfsPath, Kind, Replacement, Revision, ShardTime, TxnId};
+use dfs_proto::Rejection;
+use dfs_store::KeyspaceRead;
+use serde::{Deserialize, Serialize};
+
+/// A read of one shard.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Query {
+    /// The next piece of an entry that is renamed to another shard.
+    Export {
+        path: DfsPath,
+        /// The fingerprint and the cursor that came with the previous piece.
+        resume: Option<(u64, Cursor)>,
+    },
+    /// Whether a rename of an entry of this kind to `to` would be accepted.
+    Accepts {
+        kind: Kind,
+        to: DfsPath,
+        replace: Replacement,
+    },
+    /// The next piece of a shard that is frozen by `txn` for a merge.
+    MergeTree {
+        txn: TxnId,
+        cursor: Cursor,
+        /// Limit on the entries of the shard, including its trash.
+        names_max: u64,
+    },
+    /// Its session slots, from a key on; `None`: from the first.
+    MergeSlots { txn: TxnId, from: Option<Bytes> },
+    /// Whether a reader has a pin in the shard.
+    HasPins,
+}
+
+/// The response to the [`Query`] of the same name.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Response {
+    Export(Export),
+    Accepts,
+    MergeTree {
+        piece: Piece,
+        next: Option<Cursor>,
+        /// The shard's last revision.
+        last: Revision,
+    },
+    MergeSlots {
+        slots: SessionSlots,
+        next: Option<Bytes>,
+    },
+    HasPins(bool),
+}
+
+/// An entry that is about to leave its shard, as read from one state.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Export {
+    /// Detects a change between the export and the commit.
+    pub fingerprint: u64,
+    pub kind: Kind,
+    pub content: Exported,
+}
+
+/// How an entry gets to another shard.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Exported {
+    /// It is copied. This is one piece, with the cursor of the next one.
+    Piece(Piece, Option<Cursor>),
+    /// It is a mount point, so there is nothing to copy.
+    Mount(Incoming),
+    /// It is a directory that must become a shard first: it is large, or has uploads or shards
+    /// below it.
+    OnlyAsShard,
+}
+
+/// Serves a query at shard time `now`.
+///
+/// # Errors
+/// `corrupt` for a corrupt record.
+pub fn respond(
+    view: &dyn KeyspaceRead,
+    query: Query,
+    now: ShardTime,
+) -> Result<Result<Response, Rejection>> {
+    WriteBatch::new(view)?.attempt(|batch| match query {
+        Query::Export { path, resume } => export(batch, &path, resume).map(Response::Export),
+        Query::Accepts { kind, to, replace } => {
+            ensure_mounted(batch)?;
+            validate_target(batch, kind, &to, replace).map(|_| Response::Accepts)
+        }
+        Query::MergeTree {
+            txn,
+            cursor,
+            names_max,
+        } => {
+            let (piece, next) = merge::export_tree(view, txn, cursor, names_max)?;
+            let last = batch.header().revision;
+            Ok(Response::MergeTree { piece, next, last })
+        }
+        Query::MergeSlots { txn, from } => {
+            let (slots, next) = merge::export_slots(view, txn, from)?;
+            Ok(Response::MergeSlots { slots, next })
+        }
+        Query::HasPins => Ok(Response::HasPins(read::has_live_pins(view, now)?)),
+    })
+}
+
+fn export(
+    batch: &mut WriteBatch<'_>,
+    path: &DfsPath,
+    resume: Option<(u64, Cursor)>,
+) -> StepResult<Export> {
+    ensure_mounted(batch)?;
+    let (location, found) = resolve_source(batch, path)?;
+    let fingerprint = fingerprint(batch, &location, &found)?;
+    let (expected, cursor) = resume.unwrap_or((fingerprint, Cursor::default()));
+    if fingerprint != expected {
+        return reject(Reason::PreparationOutdated);
+    }
+    let content = match found.entry {
+        Entry::Mount { shard, .. } if !is_child_reconciled(batch, shard)? => {
+            return reject(Reason::Unreconciled);
+        }
+        Entry::Mount { inode, id, shard } => Exported::Mount(Incoming::Mount { inode, id, shard }),
+        Entry::File { .. } | Entry::Dir { .. } => {
+            ensure_no_intent_below(batch, found.entry.inode())?;
+            // The leader has checked the depth.
+            let limits = TreeLimits {
+                names: MOVED_NAMES_MAX as u64,
+                height: usize::MAX,
+            };
+            match export::piece(batch, (location.name, &found.entry), cursor, limits) {
+                Err(OpError::Rejected(_)) => Exported::OnlyAsShard,
+                piece => piece.map(|(piece, next)| Exported::Piece(piece, next))?,
+            }
+        }
+    };
+    Ok(Export {
+        fingerprint,
+        kind: found.entry.kind(),
+        content,
+    })
+}

@@ -1,0 +1,113 @@
+//! Pure: runs operations and rolls them back, to learn their results and which child shards they
+//! remount.
+
+use crate::ops::move_across;
+use crate::read::{self, LookupResult};
+use crate::schema::command::Request;
+use crate::schema::cross_shard::{Remount, Role};
+use crate::schema::keys;
+use crate::schema::records::IdRange;
+use crate::state::caller::Caller;
+use crate::state::mounts;
+use crate::state::remount_log::RemountLog;
+use crate::state::write_batch::WriteBatch;
+use dfs_core::error::{Code, Result};
+use dfs_core::types::{DfsPath, GroupId, Timestamp};
+use dfs_proto::{Op, OpResult};
+use dfs_store::KeyspaceRead;
+use std::collections::BTreeMap;
+
+/// What some operations would do.
+#[derive(Debug, Default)]
+pub struct Trial {
+    /// The results, up to a rejection that fails all operations.
+    pub results: Vec<OpResult>,
+    /// The remounts of the operations that have succeeded.
+    pub remounts: Vec<Remount>,
+    /// The last result is such a rejection.
+    pub is_aborted: bool,
+}
+
+/// The unused ids of a shard: its current range and its next one.
+pub(super) type UnusedIds = (IdRange, Option<IdRange>);
+
+/// Runs `count` operations by calling `run_op` with each index, and rolls them back. Also returns
+/// the ids that were left.
+pub(super) fn run(
+    batch: &mut WriteBatch<'_>,
+    (count, atomic): (usize, bool),
+    not_empty: &BTreeMap<GroupId, u64>,
+    mut run_op: impl FnMut(&mut WriteBatch<'_>, usize) -> Result<OpResult>,
+) -> Result<(Trial, UnusedIds)> {
+    let mut trial = Trial::default();
+    let mut left = (batch.header().ids, batch.header().next_ids);
+    batch.remount_log = RemountLog::new(not_empty.clone());
+    batch.attempt_all(|batch| {
+        while trial.results.len() < count && !trial.is_aborted {
+            let result = run_op(batch, trial.results.len())?;
+            trial.is_aborted = result.is_err_and(|why| atomic || why.reason.code() == Code::Busy);
+            trial.results.push(result);
+        }
+        trial.remounts = mounts::remounts(batch)?;
+        left = (batch.header().ids, batch.header().next_ids);
+        Ok(None::<()>)
+    })?;
+    Ok((trial, left))
+}
+
+/// Tries a request on its coordinator's state. Returns an empty trial, at little cost, if the
+/// request cannot remount a child shard.
+///
+/// # Errors
+/// `corrupt` for a corrupt record.
+pub fn of_request(view: &dyn KeyspaceRead, request: &Request) -> Result<Trial> {
+    if !may_remount(view, request)? {
+        return Ok(Trial::default());
+    }
+    let mut batch = WriteBatch::new(view)?;
+    let caller = Caller::new(&request.user, Timestamp::default());
+    let ops = (request.mutation.ops.len(), request.mutation.atomic);
+    let run_op = |batch: &mut WriteBatch<'_>, at| move_across::run_op(batch, &caller, request, at);
+    Ok(run(&mut batch, ops, &request.cross_shard.not_empty, run_op)?.0)
+}
+
+/// Returns the paths at which an operation may change the links of the shards at or below them.
+pub fn remounted_paths(op: &Op) -> Vec<&DfsPath> {
+    match op {
+        Op::Rename { from, to, .. } => vec![from, to],
+        Op::Remove { path, .. }
+        | Op::Undelete { path }
+        | Op::SetAttrs { path, .. }
+        | Op::SetPolicy { path, .. } => vec![path],
+        Op::Mkdir { .. }
+        | Op::Write(_)
+        | Op::Reserve { .. }
+        | Op::Stage { .. }
+        | Op::Abort(_)
+        | Op::Check { .. } => Vec::new(),
+    }
+}
+
+/// The present state suffices for this: shards get below a path only through an operation that
+/// remounts them, and the first such operation finds them where they are now.
+fn may_remount(view: &dyn KeyspaceRead, request: &Request) -> Result<bool> {
+    let mut roles = request.cross_shard.roles.values();
+    if roles.any(|role| matches!(role, Role::Move(half) if half.incoming.is_some())) {
+        return Ok(true);
+    }
+    let table = keys::table(keys::CHILD_SHARDS);
+    let mut has_children = false;
+    view.scan(&table, keys::after(&table).as_deref(), &mut |_, _| {
+        has_children = true;
+        Ok(false)
+    })?;
+    let has_mounts = |path: &DfsPath| match read::lookup(view, path) {
+        Ok(LookupResult::Mount { .. }) => true,
+        Ok(LookupResult::Dir { record, .. }) => record.stats.mounts > 0,
+        Ok(LookupResult::File { .. }) | Err(_) => false,
+    };
+    let may_remount = |op: &Op| {
+        matches!(op, Op::Undelete { .. }) || remounted_paths(op).into_iter().any(has_mounts)
+    };
+    Ok(has_children && request.mutation.ops.iter().any(may_remount))
+}
