@@ -1,145 +1,175 @@
-//! Pure: checks the records that belong to files: versions, inline data, manifests and references.
+//! Pure: checks the records that belong to files, uploads and released rows: old versions, blobs,
+//! pages and references.
 //!
-//! All records of a readable content must exist, so their keys are counted without a lookup; the
-//! tally reveals any that are missing. Records of a content that is being dropped are looked up.
+//! Each record is checked from its owner, as `state::versions` defines it. References are not read
+//! here; the tally reveals any that are missing or wrong.
 
 use crate::check::Check;
 use crate::schema::keys;
-use crate::schema::records::{ManifestPage, OldVersion};
-use crate::state::content::id_of;
-use crate::state::subtree::{PAGES_AT_ONCE, hash_partition};
+use crate::schema::records::{OldVersion, Page, PageIndex, Released, Upload, encode};
+use crate::state::{pages, versions};
+use bytes::Bytes;
 use dfs_core::error::Result;
-use dfs_core::limits::{MANIFEST_PAGE_REFS, MANIFEST_PAGES_MAX};
-use dfs_core::types::{Content, ContentId, FileAttrs, FileVersion, Inode};
+use dfs_core::limits::INDEX_PAGES_MAX;
+use dfs_core::types::{BlobId, Content, FileInfo, Inode, Name, PageId, PageRef, Pages, Xattrs};
 use std::collections::HashSet;
+use std::fmt::Display;
 
 impl Check<'_> {
-    /// Checks a file that is reachable from the root. `live` means that the file is readable.
-    pub(super) fn file(&mut self, inode: Inode, attrs: &FileAttrs, live: bool) -> Result<()> {
-        self.highest_ids.0 = self.highest_ids.0.max(inode);
-        self.report.files += u64::from(live);
-        self.content(inode, attrs, live)?;
-        // A file at version 1 has no old versions.
-        match attrs.version > FileVersion(1) {
-            true => self.versions(inode, live),
-            false => Ok(()),
+    /// Checks all versions of a file that is reachable from the root.
+    pub(super) fn file(&mut self, inode: Inode, old_versions: u32, file: &FileInfo) -> Result<()> {
+        self.id_in_use(inode.0);
+        self.version(inode, file, None)?;
+        if u64::from(old_versions) >= file.version.0 {
+            self.problem(format!(
+                "file {inode} counts more old versions than it has had"
+            ));
+            return Ok(());
         }
+        let mut next = None;
+        for number in versions::numbers(old_versions, file).rev() {
+            let what = format!("version {number} of file {inode}");
+            let row = self.owned_record(&what, &keys::version(inode, number))?;
+            let Some(old) = row.and_then(|row| self.decoded::<OldVersion>(&what, &row)) else {
+                continue;
+            };
+            if (old.file.attrs.id, old.file.version) != (file.attrs.id, number) {
+                self.problem(format!("{what} stores the ETag {}", old.file.etag()));
+            }
+            self.version(inode, &old.file, Some(next.as_ref().unwrap_or(file)))?;
+            next = Some(old.file);
+        }
+        Ok(())
     }
 
-    fn versions(&mut self, inode: Inode, live: bool) -> Result<()> {
-        let mut last: Option<FileVersion> = None;
-        self.scan_prefix(&keys::versions_of(inode), |this, key, value| {
+    /// Checks an upload and the pages that it has staged.
+    pub(super) fn upload(&mut self, dir: Inode, name: &Name, upload: &Upload) -> Result<()> {
+        let what = format_args!("an upload of {name} in directory {dir}");
+        let size = match &upload.pages {
+            Some(paged) => self.pages(&what, paged, |_| true)?,
+            None => Some(0),
+        };
+        self.size(&what, upload.size, size);
+        Ok(())
+    }
+
+    /// Checks the shard's released rows.
+    pub(super) fn released(&mut self) -> Result<()> {
+        let own = keys::rows_of(keys::RELEASED, self.root);
+        self.scan_prefix(&own, |this, key, value| {
             this.tally.reached(key);
-            let Some(version) = keys::number_at(key, 9).map(FileVersion) else {
-                this.problem(format!("a version of file {inode} has no number"));
+            let Some(row) = this.decoded::<Released>("released row", value) else {
                 return Ok(());
             };
-            let what = format!("version {version} of file {inode}");
-            let Some(old) = this.decoded::<OldVersion>(&what, value) else {
-                return Ok(());
-            };
-            if let Some(last) = last.filter(|last| live && last.0.checked_add(1) != Some(version.0))
-            {
-                this.problem(format!(
-                    "file {inode}: versions {last} to {version} are missing"
-                ));
-            }
-            last = Some(version);
-            if old.attrs.version != version {
-                this.problem(format!(
-                    "{what} stores the version number {}",
-                    old.attrs.version
-                ));
-            }
-            let live = live && !old.dropping;
-            this.report.versions += u64::from(live);
-            match old.shared {
-                // Shared content belongs to the newest version that uses it.
-                true => Ok(()),
-                false => this.content(inode, &old.attrs, live),
-            }
+            row.index.map(|id| this.blob(id)).transpose()?;
+            row.pages.iter().try_for_each(|id| this.page(*id).map(drop))
         })
     }
 
-    /// Checks the content of one file version. If `live`, no record may be missing.
-    fn content(&mut self, inode: Inode, attrs: &FileAttrs, live: bool) -> Result<()> {
-        let Some(id) = id_of(&attrs.content) else {
-            return Ok(());
-        };
-        self.highest_ids.1 = self.highest_ids.1.max(id);
-        match attrs.content {
-            Content::Chunks { pages, .. } => self.pages((inode, id), pages, Some(attrs.size), live),
-            _ => self.expect_record(&keys::inline(inode, id), live),
-        }
-    }
-
-    /// Counts a record that must exist if its content is `live`, and may exist otherwise.
-    fn expect_record(&mut self, key: &[u8], live: bool) -> Result<()> {
-        if live || self.view.get(key)?.is_some() {
-            self.tally.reached(key);
+    /// Checks a set of extended attributes that the caller owns.
+    pub(super) fn xattrs(&mut self, id: Option<BlobId>) -> Result<()> {
+        if let Some(id) = id
+            && let Some(blob) = self.blob(id)?
+        {
+            self.decoded::<Xattrs>(format_args!("the attributes in blob {id}"), &blob);
         }
         Ok(())
     }
 
-    /// Checks a content's manifest and the references to its chunks. `size` is the file's size in
-    /// bytes, if the content is committed.
-    pub(super) fn pages(
+    fn version(&mut self, inode: Inode, file: &FileInfo, next: Option<&FileInfo>) -> Result<()> {
+        let view = self.view;
+        // An index that cannot be read is reported with its own version.
+        let list = |paged: &Pages| Ok(pages::list(view, paged).unwrap_or_default());
+        let owned = versions::owned(file, next, list)?;
+        self.xattrs(file.attrs.xattrs.filter(|id| owned.blobs.contains(id)))?;
+        let what = format_args!("version {} of file {inode}", file.version);
+        let size = match &file.content {
+            Content::Empty | Content::DeleteMarker => Some(0),
+            Content::Special(_) => None,
+            Content::Inline(id) => self.blob(*id)?.map(|blob| blob.len() as u64),
+            Content::Paged(paged) => {
+                let owned: HashSet<PageId> = owned.pages.into_iter().collect();
+                self.pages(&what, paged, |id| owned.contains(&id))?
+            }
+        };
+        self.size(&what, file.size, size);
+        Ok(())
+    }
+
+    fn size(&mut self, what: &dyn Display, stored: u64, found: Option<u64>) {
+        if let Some(found) = found.filter(|found| *found != stored) {
+            self.problem(format!(
+                "{what} has {stored} bytes, but its content adds up to {found}"
+            ));
+        }
+    }
+
+    /// Checks a content's index and the pages that it owns. Returns its size, if it is readable.
+    fn pages(
         &mut self,
-        (inode, id): (Inode, ContentId),
-        pages: u32,
-        size: Option<u64>,
-        live: bool,
-    ) -> Result<()> {
-        let (mut seen, mut bytes) = (0, 0_u64);
-        let partitions = pages.min(MANIFEST_PAGES_MAX).div_ceil(PAGES_AT_ONCE);
-        for partition in 0..partitions {
-            (seen, bytes) = (0, 0);
-            // A content has one reference per distinct chunk, however often it uses the chunk.
-            let mut chunks = HashSet::new();
-            self.scan_prefix(&keys::manifest_of(inode, id), |this, key, value| {
-                let number = page_number(key).filter(|number| *number < pages);
-                let Some(number) = number else {
-                    // An orphaned page; the tally reports it.
-                    return Ok(());
+        what: &dyn Display,
+        paged: &Pages,
+        is_owned: impl Fn(PageId) -> bool,
+    ) -> Result<Option<u64>> {
+        let list = match *paged {
+            Pages::One(page) => vec![page],
+            Pages::Index { id, .. } => {
+                let blob = self.blob(id)?;
+                let index = blob.and_then(|blob| self.decoded::<PageIndex>(what, &blob));
+                let Some(PageIndex { pages: list }) = index else {
+                    return Ok(None);
                 };
-                if partition == 0 {
-                    this.tally.reached(key);
+                let is_in_range = (2..=INDEX_PAGES_MAX).contains(&list.len());
+                if !is_in_range || pages::describe_index(id, &list) != *paged {
+                    self.problem(format!("{what} does not match its index {id}"));
                 }
-                seen += 1;
-                let what = format!("manifest page {number} of content {id} of file {inode}");
-                let Some(page) = this.decoded::<ManifestPage>(&what, value) else {
-                    return Ok(());
-                };
-                if number + 1 < pages && page.chunks.len() != MANIFEST_PAGE_REFS {
-                    this.problem(format!("{what} has {} chunks", page.chunks.len()));
-                }
-                for chunk in &page.chunks {
-                    bytes = bytes.wrapping_add(chunk.len.into());
-                    if hash_partition(&chunk.hash, partitions) == partition {
-                        chunks.insert(chunk.hash);
-                    }
-                }
-                Ok(())
-            })?;
-            for chunk in &chunks {
-                // A content that is being dropped loses the reference to a repeated chunk early.
-                self.expect_record(&keys::reference(chunk, inode, id), live)?;
+                list
+            }
+        };
+        for listed in list.iter().filter(|page| is_owned(page.id)) {
+            if self.page(listed.id)?.is_some_and(|found| found != *listed) {
+                self.problem(format!(
+                    "{what} has the wrong totals for page {}",
+                    listed.id
+                ));
             }
         }
-        if live && seen != pages {
+        let sizes = list.iter().map(|page| page.bytes);
+        Ok(Some(sizes.fold(0, u64::saturating_add)))
+    }
+
+    /// Checks a page that the caller owns, and returns its totals if it is readable.
+    fn page(&mut self, id: PageId) -> Result<Option<PageRef>> {
+        self.id_in_use(id.0);
+        let what = format_args!("page {id}");
+        let row = self.owned_record(&what, &keys::page(id))?;
+        let Some(page) = row.and_then(|row| self.decoded::<Page>(what, &row)) else {
+            return Ok(None);
+        };
+        if !pages::is_valid(&page) {
             self.problem(format!(
-                "content {id} of file {inode} has {seen} of {pages} manifest pages"
-            ));
-        } else if let Some(size) = size.filter(|size| live && *size != bytes) {
-            self.problem(format!(
-                "content {id} of file {inode} has {size} bytes, but its chunks add up to {bytes}"
+                "{what} has an invalid extent, or too few or too many"
             ));
         }
-        Ok(())
+        for (chunk, reference) in pages::references(&page) {
+            let key = keys::reference(&chunk, id);
+            self.tally.expected_reference(&key, &encode(&reference));
+        }
+        Ok(Some(pages::describe(id, &page)))
     }
-}
 
-/// Parses the page number, which follows the inode and content id in a manifest key.
-fn page_number(key: &[u8]) -> Option<u32> {
-    Some(u32::from_be_bytes(key.get(17..21)?.try_into().ok()?))
+    fn blob(&mut self, id: BlobId) -> Result<Option<Bytes>> {
+        self.id_in_use(id.0);
+        self.owned_record(&format_args!("blob {id}"), &keys::blob(id))
+    }
+
+    /// Reads and counts a record that the caller owns, or reports that it is missing.
+    fn owned_record(&mut self, what: &dyn Display, key: &[u8]) -> Result<Option<Bytes>> {
+        let record = self.view.get(key)?;
+        match record {
+            Some(_) => self.tally.reached(key),
+            None => self.problem(format!("{what} is missing")),
+        }
+        Ok(record)
+    }
 }

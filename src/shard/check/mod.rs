@@ -4,9 +4,9 @@
 //! The check scans all tables and also walks the tree from the root. Both traversals must find the
 //! same records (see `Tally`).
 //!
-//! Memory is bounded regardless of the number of records: fixed-size counters, one bit per inode
-//! and content id ever allocated (up to 64 MiB), the chunks of one manifest, a few directories per
-//! tree level, and the session slots, whose number is bounded.
+//! Memory is bounded regardless of the number of records: fixed-size counters, one bit per id ever
+//! allocated (up to 32 MiB), the page indexes of two versions, a few directories per tree level, and
+//! the session slots, whose number is bounded.
 //!
 //! The read view stays open for the entire check, a few microseconds per record at most, and the KV
 //! engine cannot reuse pages meanwhile. The view cannot be reopened in between: a file's records do
@@ -16,17 +16,18 @@
 //! The check verifies that:
 //! 1. every directory record, entry, upload and deletion is reachable from the root, and no file or
 //!    directory is linked twice;
-//! 2. recursive stats and subtree checksums match the records;
-//! 3. every record of a file belongs to one of its contents or versions, and live contents are
-//!    complete;
-//! 4. references and manifests agree in both directions;
-//! 5. the header's counts, checksums and next ids are correct.
+//! 2. recursive stats, subtree checksums and the bounds of `Newest` match the records;
+//! 3. every blob, old version and page has exactly one owner, and every content is complete and has
+//!    the totals that its owner stores;
+//! 4. references and pages agree in both directions;
+//! 5. the header's counts, checksums and unused ids are correct.
 //!
-//! This file scans the tables and checks the header. `tree` walks the directories, `contents`
-//! checks the records of files, and `tally` compares the two traversals. `unique_ids` and
-//! `transactions` check ids and intents.
+//! This file scans the tree tables and checks the header. `tree` walks the directories, `contents`
+//! checks the records of files, and `tally` compares the two traversals. `unique_ids`,
+//! `transactions` and `own_tables` check inodes, intents and the remaining tables.
 
 mod contents;
+mod own_tables;
 mod tally;
 mod transactions;
 mod tree;
@@ -34,18 +35,17 @@ mod unique_ids;
 
 use crate::read;
 use crate::schema::keys;
-use crate::schema::records::{ChangeRow, Header, Reference, SessionSlotRow, decode};
+use crate::schema::records::{Header, IdRange, Reference, decode};
 use crate::state::mounts::is_reconciled;
-use crate::state::subtree::SubtreeIter;
+use crate::state::subtree::{SubtreeIter, TABLES, is_content};
 use dfs_core::error::Result;
-use dfs_core::types::{ContentId, Inode, Revision, ShardTime};
+use dfs_core::types::{Inode, Revision};
 use dfs_proto::FsckReport;
 use dfs_store::KeyspaceRead;
 use dfs_store::record::record_hash;
 use serde::de::DeserializeOwned;
-use std::collections::BTreeSet;
 use std::fmt::Display;
-use tally::{TABLES, Tally};
+use tally::Tally;
 
 /// Maximum number of problems listed. Further problems are only counted.
 const PROBLEMS_MAX: usize = 1_000;
@@ -60,7 +60,8 @@ pub fn check(view: &dyn KeyspaceRead) -> Result<FsckReport> {
     let mut check = Check {
         view,
         root: header.root,
-        time: header.time,
+        revision: header.revision,
+        unused_ids: header.next_ids.into_iter().chain([header.ids]).collect(),
         report: FsckReport::default(),
         problems_omitted: 0,
         tally: Tally::new(),
@@ -68,15 +69,17 @@ pub fn check(view: &dyn KeyspaceRead) -> Result<FsckReport> {
         dirs_reached: 0,
         deletions: 0,
         content_checksum: 0,
-        highest_ids: (Inode(0), ContentId(0)),
     };
     check.tables()?;
     check.walk()?;
+    check.released()?;
     check.unique_ids()?;
     check.report_mismatches();
     check.session_slots(&header)?;
     check.changes(&header)?;
-    check.transactions(&header)?;
+    check.pins(&header)?;
+    check.splits(&header)?;
+    check.transactions()?;
     check.header(&header, is_reconciled(view)?);
     if check.problems_omitted > 0 {
         let more = format!("and {} more problems", check.problems_omitted);
@@ -88,7 +91,8 @@ pub fn check(view: &dyn KeyspaceRead) -> Result<FsckReport> {
 struct Check<'v> {
     view: &'v dyn KeyspaceRead,
     root: Inode,
-    time: ShardTime,
+    revision: Revision,
+    unused_ids: Vec<IdRange>,
     report: FsckReport,
     problems_omitted: u64,
     tally: Tally,
@@ -98,8 +102,6 @@ struct Check<'v> {
     deletions: u64,
     /// Wrapping sum of the hashes of all records that belong to files.
     content_checksum: u64,
-    /// Highest inode and content id found.
-    highest_ids: (Inode, ContentId),
 }
 
 impl Check<'_> {
@@ -158,17 +160,14 @@ impl Check<'_> {
     /// Scans the tables whose records must all be reachable from the root.
     fn tables(&mut self) -> Result<()> {
         let mut chunk = None;
-        self.scan_tree_tables(&TABLES.map(|(table, _)| table), |this, key, value| {
-            if !this.tally.stored(key) {
+        self.scan_tree_tables(&TABLES, |this, key, value| {
+            if !this.tally.stored(key, value) {
                 this.problem(format!("a key of table {} is too short", key[0]));
             }
-            match key[0] {
-                keys::DIRS => this.dirs_stored += 1,
-                keys::ENTRIES | keys::UPLOADS | keys::DELETED => {}
-                _ => {
-                    this.content_checksum =
-                        this.content_checksum.wrapping_add(record_hash(key, value))
-                }
+            this.dirs_stored += u64::from(key[0] == keys::DIRS);
+            if is_content(key) {
+                let hash = record_hash(key, value);
+                this.content_checksum = this.content_checksum.wrapping_add(hash);
             }
             if key[0] == keys::REFERENCES {
                 this.report.references += 1;
@@ -190,67 +189,6 @@ impl Check<'_> {
         mismatches.into_iter().for_each(|what| self.problem(what));
     }
 
-    // --- the shard's own tables ---
-
-    fn session_slots(&mut self, header: &Header) -> Result<()> {
-        let mut rows = BTreeSet::new();
-        self.scan_prefix(&keys::table(keys::SESSION_SLOTS), |this, key, value| {
-            if let Some(row) = this.decoded::<SessionSlotRow>("session slot", value) {
-                let minute = (row.last_used.0 / 60_000).to_be_bytes();
-                rows.insert([&[keys::SESSION_SLOTS_BY_AGE][..], &minute, &key[1..]].concat());
-            }
-            Ok(())
-        })?;
-        let mut ages = BTreeSet::new();
-        self.scan_prefix(&keys::table(keys::SESSION_SLOTS_BY_AGE), |_, key, _| {
-            ages.insert(key.to_vec());
-            Ok(())
-        })?;
-        if rows != ages {
-            self.problem("the session slot table and its age index do not agree".to_owned());
-        }
-        if header.session_slots != rows.len() as u64 {
-            self.problem(format!(
-                "the header counts {} session slots, there are {}",
-                header.session_slots,
-                rows.len()
-            ));
-        }
-        Ok(())
-    }
-
-    fn changes(&mut self, header: &Header) -> Result<()> {
-        let mut bytes = 0;
-        let mut last = header.changes_trimmed;
-        self.scan_prefix(&keys::table(keys::CHANGES), |this, key, value| {
-            bytes += value.len() as u64;
-            this.decoded::<ChangeRow>("change row", value);
-            let revision = keys::number_at(key, 1).map(Revision);
-            match revision {
-                Some(revision) if revision == last.next() => {}
-                Some(revision) => this.problem(format!("change row {revision} comes after {last}")),
-                None => this.problem(format!(
-                    "the key of the change row after {last} is too short"
-                )),
-            }
-            last = revision.unwrap_or(last);
-            Ok(())
-        })?;
-        if last != header.revision {
-            self.problem(format!(
-                "the header is at revision {}, the newest change row is {last}",
-                header.revision
-            ));
-        }
-        if bytes != header.changes_bytes {
-            self.problem(format!(
-                "the header counts {} bytes of changes, there are {bytes}",
-                header.changes_bytes
-            ));
-        }
-        Ok(())
-    }
-
     fn header(&mut self, header: &Header, reconciled: bool) {
         if reconciled && header.deletions != self.deletions {
             self.problem(format!(
@@ -264,16 +202,17 @@ impl Check<'_> {
                     .to_owned(),
             );
         }
-        if self.highest_ids.0 >= header.next_inode {
+    }
+
+    /// Checks that an id which is in use will not be allocated again.
+    fn id_in_use(&mut self, id: u64) {
+        if self
+            .unused_ids
+            .iter()
+            .any(|ids| (ids.next..ids.end).contains(&id))
+        {
             self.problem(format!(
-                "inode {} is in use, but the next to be allocated is {}",
-                self.highest_ids.0, header.next_inode
-            ));
-        }
-        if self.highest_ids.1 >= header.next_content {
-            self.problem(format!(
-                "content {} is in use, but the next to be allocated is {}",
-                self.highest_ids.1, header.next_content
+                "id {id} is in use, but the header has it as unused"
             ));
         }
     }

@@ -1,16 +1,17 @@
 //! Pure: walks the tree from the root and checks directories, entries, deletions and uploads, as
-//! well as recursive stats and subtree checksums.
+//! well as recursive stats, subtree checksums and the bounds of `Newest`.
 //!
 //! Each directory is compared with its own records plus the values stored in its subdirectories'
 //! records, which are checked in the same way. So no directory has to wait for the walk below it.
 
 use crate::check::Check;
 use crate::schema::keys;
-use crate::schema::records::{Deleted, DirRecord, Entry, Upload};
-use crate::state::dir_delta::{DirDelta, attrs_hash};
+use crate::schema::records::{DirRecord, Entry};
+use crate::state::dir_delta::{DirDelta, attrs_hash, newest_of};
+use crate::state::subtree::{DIR_ROWS, DirRow};
 use bytes::Bytes;
 use dfs_core::error::Result;
-use dfs_core::types::{GroupId, Inode, Name, RecursiveStats};
+use dfs_core::types::{GroupId, Inode, Name};
 use dfs_store::record::record_hash;
 
 /// Number of subdirectories of one directory that are read ahead before the walk descends. Each
@@ -22,8 +23,8 @@ struct Dir {
     inode: Inode,
     /// Neither the directory nor any ancestor is deleted.
     live: bool,
-    /// The recursive stats and subtree checksum in its record.
-    stored: (RecursiveStats, u64),
+    /// The fields of its record that describe its subtree.
+    stored: DirDelta,
     /// The values computed from the records read so far.
     computed: DirDelta,
     /// Key ranges still to be read; the next one is last.
@@ -34,17 +35,24 @@ struct Dir {
 
 impl Dir {
     fn new(inode: Inode, live: bool, record: &mut DirRecord) -> Dir {
-        let parts = [
-            keys::uploads_of(inode),
-            keys::deleted_of(inode),
-            keys::entries_of(inode),
-        ];
+        let mut computed = DirDelta::checksum(attrs_hash(inode, record));
+        computed.newest.mtime = record.attrs.mtime;
+        let prefixes = DIR_ROWS
+            .iter()
+            .rev()
+            .map(|table| keys::rows_of(*table, inode));
         Dir {
             inode,
             live,
-            stored: (record.stats, record.checksum),
-            computed: DirDelta::checksum(attrs_hash(inode, record)),
-            ranges: parts.map(|part| (part.clone(), keys::after(&part))).into(),
+            stored: DirDelta {
+                stats: record.stats,
+                checksum: record.checksum,
+                newest: record.newest,
+            },
+            computed,
+            ranges: prefixes
+                .map(|prefix| (prefix.clone(), keys::after(&prefix)))
+                .collect(),
             subdirs: Vec::new(),
         }
     }
@@ -55,7 +63,7 @@ impl Check<'_> {
         let Some(mut root) = self.dir_record(self.root)? else {
             return Ok(());
         };
-        let mut open = vec![self.enter_dir(self.root, true, &mut root)];
+        let mut open = vec![self.enter_dir(self.root, true, &mut root)?];
         while let Some(dir) = open.last_mut() {
             if self.dirs_reached > self.dirs_stored {
                 self.problem("directories form a cycle or are linked in two places".to_owned());
@@ -74,12 +82,13 @@ impl Check<'_> {
     }
 
     /// Counts a directory that the walk has reached.
-    fn enter_dir(&mut self, inode: Inode, live: bool, record: &mut DirRecord) -> Dir {
+    fn enter_dir(&mut self, inode: Inode, live: bool, record: &mut DirRecord) -> Result<Dir> {
         self.tally.reached(&keys::dir(inode));
         self.dirs_reached += 1;
-        self.highest_ids.0 = self.highest_ids.0.max(inode);
+        self.id_in_use(inode.0);
         self.report.dirs += u64::from(live);
-        Dir::new(inode, live, record)
+        self.xattrs(record.attrs.xattrs)?;
+        Ok(Dir::new(inode, live, record))
     }
 
     fn dir_record(&mut self, inode: Inode) -> Result<Option<DirRecord>> {
@@ -97,11 +106,7 @@ impl Check<'_> {
         view.scan(from, to.as_deref(), &mut |key, value| {
             self.tally.reached(key);
             dir.computed.checksum = dir.computed.checksum.wrapping_add(record_hash(key, value));
-            match key[0] {
-                keys::ENTRIES => self.entry(dir, key, value)?,
-                keys::DELETED => self.deletion(dir, value)?,
-                _ => self.upload(dir, value)?,
-            }
+            self.row(dir, key, value)?;
             let proceed = dir.subdirs.len() < SUBDIRS_AHEAD_MAX;
             if !proceed {
                 stopped_at = Some(Bytes::copy_from_slice(key));
@@ -110,51 +115,55 @@ impl Check<'_> {
         })?;
         if let Some(key) = stopped_at {
             // Resume at the next key.
-            dir.ranges.push(([&key[..], &[0]].concat().into(), to));
+            dir.ranges.push((keys::successor(&key), to));
         }
         Ok(())
     }
 
-    fn entry(&mut self, dir: &mut Dir, key: &[u8], value: &[u8]) -> Result<()> {
-        let name = keys::entry_name(key);
-        if name.is_none() {
-            self.problem(format!(
-                "an entry of directory {} has a bad name",
-                dir.inode
-            ));
-        }
-        dir.computed.entries += 1;
-        let at = dir.inode;
-        let shown = display_name(name.as_ref());
-        match self.decoded(format_args!("entry {shown} of directory {at}"), value) {
-            Some(Entry::Dir { inode, .. }) => {
-                self.subdirectory(dir, inode, name.as_ref(), false)?;
+    fn row(&mut self, dir: &mut Dir, key: &[u8], value: &[u8]) -> Result<()> {
+        self.deletions += u64::from(key[0] == keys::DELETED);
+        let decoded = keys::name_of(key).and_then(|name| Ok((name, DirRow::decode(key, value)?)));
+        let added = match decoded {
+            Ok((name, DirRow::Entry(entry))) => self.entry(dir, &name, &entry, dir.live)?,
+            Ok((name, DirRow::Deleted(row))) => {
+                DirDelta::checksum(self.entry(dir, &name, &row.entry, false)?.checksum)
             }
-            Some(Entry::File { inode, attrs, .. }) => {
-                dir.computed.bytes = dir.computed.bytes.wrapping_add(attrs.size);
-                self.file(inode, &attrs, dir.live)?;
+            Ok((name, DirRow::Upload(upload))) => {
+                self.upload(dir.inode, &name, &upload)?;
+                let mut added = DirDelta::default();
+                added.stats.uploads = 1;
+                added
             }
-            Some(Entry::Mount { shard, .. }) => {
-                dir.computed.mounts += 1;
-                self.mount(dir.inode, shard)?;
+            Err(error) => {
+                let (at, why) = (dir.inode, error.message);
+                self.problem(format!(
+                    "a row of directory {at} in table {}: {why}",
+                    key[0]
+                ));
+                DirDelta::default()
             }
-            None => {}
-        }
-        Ok(())
-    }
-
-    fn deletion(&mut self, dir: &mut Dir, value: &[u8]) -> Result<()> {
-        self.deletions += 1;
-        let at = dir.inode;
-        let row = self.decoded::<Deleted>(format_args!("deletion in directory {at}"), value);
-        let Some(row) = row else {
-            return Ok(());
         };
-        match &row.entry {
-            Entry::Dir { inode, .. } => self.subdirectory(dir, *inode, Some(&row.name), true),
-            Entry::File { inode, attrs, .. } => self.file(*inode, attrs, false),
-            Entry::Mount { shard, .. } => self.mount(at, *shard),
+        dir.computed = dir.computed.plus(added);
+        Ok(())
+    }
+
+    /// Checks an entry that is linked in `dir` as `name`, or was before its deletion. Returns what
+    /// it and its subtree add to the directory.
+    fn entry(&mut self, dir: &mut Dir, name: &Name, entry: &Entry, live: bool) -> Result<DirDelta> {
+        match entry {
+            Entry::Dir { .. } => return self.subdirectory(dir, name, entry, live),
+            Entry::File {
+                inode,
+                old_versions,
+                file,
+            } => {
+                self.report.files += u64::from(live);
+                self.report.versions += if live { u64::from(*old_versions) } else { 0 };
+                self.file(*inode, *old_versions, file)?;
+            }
+            Entry::Mount { shard, .. } => self.mount(dir.inode, *shard)?,
         }
+        Ok(DirDelta::of_leaf(entry))
     }
 
     /// Checks that a mount point has a child shard row. Path changes find child shards by that row,
@@ -166,95 +175,61 @@ impl Check<'_> {
         Ok(())
     }
 
-    fn upload(&mut self, dir: &mut Dir, value: &[u8]) -> Result<()> {
-        let at = dir.inode;
-        let row = self.decoded::<Upload>(format_args!("upload in directory {at}"), value);
-        let Some(row) = row else {
-            return Ok(());
-        };
-        self.highest_ids = (
-            self.highest_ids.0.max(row.inode),
-            self.highest_ids.1.max(row.content),
-        );
-        // An upload that has expired or is in a removed tree may be partly dropped.
-        let live = dir.live && row.expires > self.time;
-        self.pages((row.inode, row.content), row.pages, None, live)
-    }
-
-    /// Checks a subdirectory that is linked in `dir` as `name`, or was before its deletion. Its
-    /// record must name the same parent and name.
+    /// Checks that a subdirectory's record names the parent, name and id that its entry has, and
+    /// queues it.
     fn subdirectory(
         &mut self,
         dir: &mut Dir,
-        inode: Inode,
-        name: Option<&Name>,
-        deleted: bool,
-    ) -> Result<()> {
+        name: &Name,
+        entry: &Entry,
+        live: bool,
+    ) -> Result<DirDelta> {
+        let inode = entry.inode();
         let Some(mut record) = self.dir_record(inode)? else {
-            return Ok(());
+            return Ok(DirDelta::default());
         };
-        let counted = match deleted {
-            true => RecursiveStats::default(),
-            false => record.stats,
-        };
-        dir.computed = dir.computed.plus(DirDelta {
-            entries: counted.entries,
-            bytes: counted.bytes,
-            mounts: counted.mounts,
-            checksum: record.checksum,
-        });
-        if record.parent != dir.inode || record.name.as_ref() != name {
+        if record.attrs.id != entry.id() {
+            self.problem(format!("directory {inode} has another id than its entry"));
+        }
+        if record.parent == dir.inode && record.name.as_ref() == Some(name) {
+            dir.subdirs.push(self.enter_dir(inode, live, &mut record)?);
+        } else {
             // The walk enters it from the parent that its record names, if it is linked there.
             self.problem(format!(
-                "directory {inode} records parent {} and name {}, but is linked in {} as {}",
+                "directory {inode} records parent {} and name {}, but is linked in {} as {name}",
                 record.parent,
-                display_name(record.name.as_ref()),
+                record.name.as_ref().map_or("(none)", Name::as_str),
                 dir.inode,
-                display_name(name)
             ));
-            return Ok(());
         }
-        let subdir = self.enter_dir(inode, dir.live && !deleted, &mut record);
-        dir.subdirs.push(subdir);
-        Ok(())
+        Ok(DirDelta::of_dir(&record))
     }
 
-    /// Compares the recursive stats and subtree checksum of a directory whose records have all been
-    /// read.
+    /// Compares the stored and the computed values of a directory whose records have all been read.
     fn verify_dir(&mut self, dir: &Dir) {
-        let (inode, computed) = (dir.inode, dir.computed);
-        let stats = RecursiveStats {
-            entries: computed.entries,
-            bytes: computed.bytes,
-            mounts: computed.mounts,
-        };
-        let (stored, stored_checksum) = dir.stored;
-        if stats != stored {
+        let (inode, stored, computed) = (dir.inode, dir.stored, dir.computed);
+        if computed.stats != stored.stats {
             self.problem(format!(
-                "directory {inode} stores {}, but its entries add up to {}",
-                describe_stats(stored),
-                describe_stats(stats)
+                "directory {inode} stores {:?}, but its entries add up to {:?}",
+                stored.stats, computed.stats
             ));
         }
-        if computed.checksum != stored_checksum {
+        if computed.checksum != stored.checksum {
             self.problem(format!(
                 "directory {inode}: the subtree checksum does not match its records (one is \
                  lost or corrupt)"
             ));
         }
+        if newest_of(stored.newest, computed.newest) != stored.newest {
+            self.problem(format!(
+                "directory {inode} has a newer change or modification time in it than it records"
+            ));
+        }
+        if stored.newest.revision > self.revision {
+            let revision = stored.newest.revision;
+            self.problem(format!(
+                "directory {inode} records the future revision {revision}"
+            ));
+        }
     }
-}
-
-/// Returns a name for a problem report; `None` stands for a missing or invalid name.
-fn display_name(name: Option<&Name>) -> &str {
-    name.map_or("(none)", Name::as_str)
-}
-
-fn describe_stats(stats: RecursiveStats) -> String {
-    let RecursiveStats {
-        entries,
-        bytes,
-        mounts,
-    } = stats;
-    format!("{entries} entries, {bytes} bytes and {mounts} mount points")
 }

@@ -1,16 +1,16 @@
-//! Pure: checks that each inode and each content id is used only once.
+//! Pure: checks that no file or directory is linked twice.
 //!
 //! A file has no record of its own that names its directory, so the check searches all entries for
 //! its inode. It uses one bit per id, because a shard allocates ids consecutively.
 
 use crate::check::Check;
 use crate::schema::keys;
-use crate::schema::records::{Deleted, Entry, Upload, decode};
-use crate::state::content::id_of;
+use crate::schema::records::{Deleted, Entry};
+use crate::state::subtree::DirRow;
 use dfs_core::error::Result;
 
-/// Number of inodes, and of content ids, checked in one round: a bitmap of 32 MiB each. If more
-/// were ever allocated, the entries are read again for the next window.
+/// Number of ids checked in one round: a bitmap of 32 MiB. The entries are read again for each
+/// further window that holds an inode.
 const WINDOW: u64 = 1 << 28;
 
 /// A bitmap of the ids seen in one window.
@@ -51,42 +51,25 @@ impl SeenIds {
 }
 
 impl Check<'_> {
-    /// Checks that no file or directory is linked twice and that no content has two owners.
     pub(super) fn unique_ids(&mut self) -> Result<()> {
-        let (mut inodes, mut contents) = (SeenIds::default(), SeenIds::default());
+        let mut inodes = SeenIds::default();
         loop {
-            let tables = [keys::ENTRIES, keys::DELETED, keys::UPLOADS];
-            self.scan_tree_tables(&tables, |this, key, value| {
-                // The tree walk has already reported records that cannot be decoded.
-                let (inode, content) = match key[0] {
-                    keys::ENTRIES => ids_of(decode(value).ok()),
-                    keys::DELETED => ids_of(decode(value).ok().map(|row: Deleted| row.entry)),
-                    _ => (None, decode(value).ok().map(|row: Upload| row.content.0)),
-                };
-                if let Some(inode) = inode.filter(|inode| !inodes.insert(*inode)) {
-                    this.problem(format!("inode {inode} is linked in two places"));
-                }
-                if let Some(content) = content.filter(|content| !contents.insert(*content)) {
-                    this.problem(format!("content {content} has two owners"));
+            self.scan_tree_tables(&[keys::ENTRIES, keys::DELETED], |this, key, value| {
+                // The tree walk has already reported records that cannot be decoded. A mount
+                // point's inode belongs to another shard.
+                if let Ok(DirRow::Entry(entry) | DirRow::Deleted(Deleted { entry, .. })) =
+                    DirRow::decode(key, value)
+                    && !matches!(entry, Entry::Mount { .. })
+                    && !inodes.insert(entry.inode().0)
+                {
+                    this.problem(format!("inode {} is linked in two places", entry.inode()));
                 }
                 Ok(())
             })?;
-            // Advance both windows; `||` would short-circuit.
-            if !(inodes.advance() | contents.advance()) {
+            if !inodes.advance() {
                 return Ok(());
             }
         }
-    }
-}
-
-/// Returns the inode and content id of an entry. A mount point's inode belongs to another shard.
-fn ids_of(entry: Option<Entry>) -> (Option<u64>, Option<u64>) {
-    match entry {
-        Some(Entry::Dir { inode, .. }) => (Some(inode.0), None),
-        Some(Entry::File { inode, attrs, .. }) => {
-            (Some(inode.0), id_of(&attrs.content).map(|id| id.0))
-        }
-        Some(Entry::Mount { .. }) | None => (None, None),
     }
 }
 

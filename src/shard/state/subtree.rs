@@ -1,63 +1,117 @@
-//! Pure: iterates over all records of a subtree, from a directory down to the mount points. Several
-//! shards of one node may share a keyspace, so no key range holds exactly one shard's records. Used
-//! to build Raft snapshots, to check such a shard, and to remove its records.
+//! Pure: defines which records belong to a subtree, from a directory down to the mount points.
+//! Several shards of one node may share a keyspace, so no key range holds exactly one shard's
+//! records.
 //!
+//! [`TABLES`] lists the tree tables and [`DirRow`] the rows of a directory. Raft snapshots, splits,
+//! purging, export and the check all start from these, so a new table is added here first.
+//!
+//! [`SubtreeIter`] keeps two rules:
 //! 1. Each record is returned once, before the records that lead to it. So if a walk stops halfway
 //!    and its records are removed, a new walk from the root finds all the rest.
-//! 2. Memory holds a few records per tree level, and the chunk hashes of at most `PAGES_AT_ONCE`
-//!    manifest pages of one content.
+//! 2. Memory holds a few rows per tree level, the page ids of two versions, and the references of
+//!    one page.
 
 use crate::schema::keys;
-use crate::schema::records::{Deleted, Entry, ManifestPage, OldVersion, Upload, decode};
-use crate::state::content::id_of;
+use crate::schema::records::{
+    Deleted, DirRecord, Entry, OldVersion, PageIndex, Released, Upload, decode,
+};
+use crate::schema::reject::corrupt_record;
+use crate::state::{pages, versions};
 use bytes::Bytes;
 use dfs_core::error::Result;
-use dfs_core::types::{ChunkHash, Content, ContentId, FileAttrs, FileVersion, Inode};
+use dfs_core::types::{FileInfo, FileVersion, Inode, PageId, PageRef, Pages};
 use dfs_store::KeyspaceRead;
-use std::collections::HashSet;
 
-/// Number of directory records or file versions read ahead.
+/// The tree tables.
+pub const TABLES: [u8; 9] = [
+    keys::ENTRIES,
+    keys::DIRS,
+    keys::BLOBS,
+    keys::VERSIONS,
+    keys::PAGES,
+    keys::REFERENCES,
+    keys::UPLOADS,
+    keys::DELETED,
+    keys::RELEASED,
+];
+
+/// The tables of [`DirRow`]. Their keys start with a directory's inode and a name.
+pub const DIR_ROWS: [u8; 3] = [keys::ENTRIES, keys::DELETED, keys::UPLOADS];
+
+/// Returns whether a record of a tree table counts in the header's content checksum. The others
+/// count in the subtree checksum of their directory.
+pub fn is_content(key: &[u8]) -> bool {
+    key[0] != keys::DIRS && !DIR_ROWS.contains(&key[0])
+}
+
+/// A row that belongs to a directory.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum DirRow {
+    Entry(Entry),
+    Deleted(Deleted),
+    Upload(Upload),
+}
+
+impl DirRow {
+    /// Decodes a record of one of the [`DIR_ROWS`] tables.
+    ///
+    /// # Errors
+    /// `corrupt` for any other record.
+    pub fn decode(key: &[u8], value: &[u8]) -> Result<DirRow> {
+        match key.first() {
+            Some(&keys::ENTRIES) => decode(value).map(DirRow::Entry),
+            Some(&keys::DELETED) => decode(value).map(DirRow::Deleted),
+            Some(&keys::UPLOADS) => decode(value).map(DirRow::Upload),
+            _ => Err(corrupt_record("a record is not a row of a directory")),
+        }
+    }
+}
+
+/// Number of a directory's rows that are read ahead.
 const READ_AHEAD: usize = 64;
-/// Number of manifest pages whose chunk hashes are kept in memory at once, about 16 MiB. The pages
-/// of a larger content (over 4 TiB) are read several times, once per partition of the hash space.
-pub(crate) const PAGES_AT_ONCE: u32 = 256;
 
 type Record = (Bytes, Bytes);
 
-/// A pending step of the walk. Steps form a stack.
+/// A pending step of the walk. Steps form a stack, so a record is pushed before those it leads to.
 enum Task {
     Emit(Record),
+    /// The record with this key, which leads to no other.
+    Leaf(Bytes),
     Dir(Inode),
-    /// The records in a key range: start (inclusive) and end (exclusive).
-    Rows(Bytes, Bytes),
-    References(References),
-}
-
-/// Iteration state for a content's references, of which there is one per distinct chunk.
-struct References {
-    of: (Inode, ContentId),
-    /// Key of the next manifest page.
-    from: Bytes,
-    seen: HashSet<ChunkHash>,
-    /// The current partition of the hash space, and the number of partitions.
-    partition: u32,
-    partitions: u32,
-}
-
-/// Returns the partition of the hash space that a chunk falls into.
-pub(crate) fn hash_partition(hash: &ChunkHash, partitions: u32) -> u32 {
-    let [a, b, c, d, ..] = hash.0;
-    u32::from_be_bytes([a, b, c, d]) % partitions
+    /// The rows that have this prefix, from a key on.
+    Rows {
+        prefix: Bytes,
+        from: Bytes,
+    },
+    /// A row that has been read, with everything it leads to.
+    Row(Record),
+    /// The versions of a file, from this one up to the current one.
+    Versions {
+        inode: Inode,
+        from: FileVersion,
+        current: Box<FileInfo>,
+    },
+    Page(PageId),
 }
 
 /// Returns a subtree's records one by one. Each call must see the same state, except that records
-/// already returned may be gone.
+/// already returned may be gone. Missing records are skipped.
 pub struct SubtreeIter(Vec<Task>);
 
 impl SubtreeIter {
-    /// Starts at this directory. The walk includes the directory's own record.
+    /// Starts at this directory. The walk includes the directory's own record and, if it is the
+    /// root of a shard, the pages that the shard has released.
     pub fn new(root: Inode) -> SubtreeIter {
-        SubtreeIter(vec![Task::Dir(root)])
+        let mut walk = SubtreeIter(vec![Task::Dir(root)]);
+        walk.push_rows(keys::RELEASED, root);
+        walk
+    }
+
+    /// Starts at an entry. The walk excludes the entry's own row.
+    pub fn of_entry(entry: &Entry) -> SubtreeIter {
+        let mut walk = SubtreeIter(Vec::new());
+        walk.push_entry(entry.clone());
+        walk
     }
 
     /// Returns the next record, or `None` at the end.
@@ -68,141 +122,167 @@ impl SubtreeIter {
         while let Some(task) = self.0.pop() {
             match task {
                 Task::Emit(record) => return Ok(Some(record)),
+                Task::Leaf(key) => drop(self.push_record(view, key)?),
                 Task::Dir(inode) => self.dir(view, inode)?,
-                Task::Rows(from, to) => self.rows(view, &from, to)?,
-                Task::References(references) => self.references(view, references)?,
+                Task::Rows { prefix, from } => self.rows(view, prefix, &from)?,
+                Task::Row(record) => self.row(view, record)?,
+                Task::Versions {
+                    inode,
+                    from,
+                    current,
+                } => self.versions(view, inode, from, current)?,
+                Task::Page(id) => self.page(view, id)?,
             }
         }
         Ok(None)
     }
 
-    fn push_record(&mut self, view: &dyn KeyspaceRead, key: Bytes) -> Result<()> {
-        // A content that is being dropped may already lack some records.
-        if let Some(value) = view.get(&key)? {
-            self.0.push(Task::Emit((key, value)));
-        }
-        Ok(())
+    /// Queues a record if it exists, and returns its value.
+    fn push_record(&mut self, view: &dyn KeyspaceRead, key: Bytes) -> Result<Option<Bytes>> {
+        let value = view.get(&key)?;
+        let record = value.clone().map(|value| Task::Emit((key, value)));
+        self.0.extend(record);
+        Ok(value)
     }
 
-    fn push_prefix(&mut self, prefix: Bytes) {
-        if let Some(end) = keys::after(&prefix) {
-            self.0.push(Task::Rows(prefix, end));
-        }
+    fn push_rows(&mut self, table: u8, dir: Inode) {
+        let prefix = keys::rows_of(table, dir);
+        let from = prefix.clone();
+        self.0.push(Task::Rows { prefix, from });
     }
 
-    fn dir(&mut self, view: &dyn KeyspaceRead, inode: Inode) -> Result<()> {
-        self.push_record(view, keys::dir(inode))?;
-        self.push_prefix(keys::uploads_of(inode));
-        self.push_prefix(keys::deleted_of(inode));
-        self.push_prefix(keys::entries_of(inode));
-        Ok(())
-    }
-
-    /// Reads some rows and queues each row's dependent records ahead of it.
-    fn rows(&mut self, view: &dyn KeyspaceRead, from: &[u8], to: Bytes) -> Result<()> {
-        let mut found: Vec<Record> = Vec::new();
-        view.scan(from, Some(&to), &mut |key, value| {
-            found.push((Bytes::copy_from_slice(key), Bytes::copy_from_slice(value)));
-            Ok(found.len() < READ_AHEAD)
-        })?;
-        if found.len() == READ_AHEAD
-            && let Some((last, _)) = found.last()
-        {
-            self.0
-                .push(Task::Rows([&last[..], &[0]].concat().into(), to));
-        }
-        for (key, value) in found.into_iter().rev() {
-            self.0.push(Task::Emit((key.clone(), value.clone())));
-            match key[0] {
-                keys::ENTRIES => self.entry(view, &decode(&value)?)?,
-                keys::DELETED => self.entry(view, &decode::<Deleted>(&value)?.entry)?,
-                keys::MANIFESTS => {}
-                keys::UPLOADS => {
-                    let row: Upload = decode(&value)?;
-                    self.pages(row.inode, row.content, row.pages);
-                }
-                _ => {
-                    let old: OldVersion = decode(&value)?;
-                    let inode = keys::number_at(&key, 1).map(Inode);
-                    // Shared content belongs to the newest version that uses it.
-                    if let Some(inode) = inode.filter(|_| !old.shared) {
-                        self.content(view, inode, &old.attrs)?;
-                    }
-                }
-            }
-        }
-        Ok(())
-    }
-
-    fn entry(&mut self, view: &dyn KeyspaceRead, entry: &Entry) -> Result<()> {
+    fn push_entry(&mut self, entry: Entry) {
         match entry {
-            Entry::Dir { inode, .. } => self.0.push(Task::Dir(*inode)),
-            Entry::File { inode, attrs, .. } => {
-                self.content(view, *inode, attrs)?;
-                // A file at version 1 has no old versions.
-                if attrs.version > FileVersion(1) {
-                    self.push_prefix(keys::versions_of(*inode));
-                }
+            Entry::Dir { inode, .. } => self.0.push(Task::Dir(inode)),
+            Entry::File {
+                inode,
+                old_versions,
+                file,
+            } => {
+                let oldest = versions::numbers(old_versions, &file).next();
+                self.0.push(Task::Versions {
+                    inode,
+                    from: oldest.unwrap_or(file.version),
+                    current: Box::new(file),
+                });
             }
             Entry::Mount { .. } => {}
         }
-        Ok(())
     }
 
-    fn content(&mut self, view: &dyn KeyspaceRead, inode: Inode, attrs: &FileAttrs) -> Result<()> {
-        match (&attrs.content, id_of(&attrs.content)) {
-            (Content::Chunks { pages, .. }, Some(id)) => self.pages(inode, id, *pages),
-            (_, Some(id)) => self.push_record(view, keys::inline(inode, id))?,
-            (_, None) => {}
+    fn push_owned(&mut self, owned: versions::Owned) {
+        let blobs = owned.blobs.into_iter().chain(owned.index);
+        self.0.extend(blobs.map(|id| Task::Leaf(keys::blob(id))));
+        self.0.extend(owned.pages.into_iter().rev().map(Task::Page));
+    }
+
+    fn dir(&mut self, view: &dyn KeyspaceRead, inode: Inode) -> Result<()> {
+        if let Some(record) = self.push_record(view, keys::dir(inode))? {
+            let xattrs = decode::<DirRecord>(&record)?.attrs.xattrs;
+            self.0.extend(xattrs.map(|id| Task::Leaf(keys::blob(id))));
+        }
+        for table in DIR_ROWS.into_iter().rev() {
+            self.push_rows(table, inode);
         }
         Ok(())
     }
 
-    /// Queues a content's references, followed by its manifest pages.
-    fn pages(&mut self, inode: Inode, id: ContentId, pages: u32) {
-        let first = keys::manifest_of(inode, id);
-        self.push_prefix(first.clone());
-        self.0.push(Task::References(References {
-            of: (inode, id),
-            from: first,
-            seen: HashSet::new(),
-            partition: 0,
-            partitions: pages.div_ceil(PAGES_AT_ONCE).max(1),
-        }));
-    }
-
-    /// Queues the new references of the next manifest page.
-    fn references(&mut self, view: &dyn KeyspaceRead, mut state: References) -> Result<()> {
-        let (inode, id) = state.of;
-        let first = keys::manifest_of(inode, id);
-        let mut found: Option<Record> = None;
-        view.scan(
-            &state.from,
-            keys::after(&first).as_deref(),
-            &mut |key, value| {
-                found = Some((Bytes::copy_from_slice(key), Bytes::copy_from_slice(value)));
-                Ok(false)
-            },
-        )?;
-        let Some((key, value)) = found else {
-            state.partition += 1;
-            if state.partition < state.partitions {
-                (state.from, state.seen) = (first, HashSet::new());
-                self.0.push(Task::References(state));
-            }
-            return Ok(());
+    fn rows(&mut self, view: &dyn KeyspaceRead, prefix: Bytes, from: &[u8]) -> Result<()> {
+        // A released row may list every page of a file.
+        let limit = match prefix[0] {
+            keys::RELEASED => 1,
+            _ => READ_AHEAD,
         };
-        let page: ManifestPage = decode(&value)?;
-        let hashes = page.chunks.iter().map(|chunk| chunk.hash);
-        let hashes =
-            hashes.filter(|hash| hash_partition(hash, state.partitions) == state.partition);
-        let new: Vec<ChunkHash> = hashes.filter(|hash| state.seen.insert(*hash)).collect();
-        state.from = [&key[..], &[0]].concat().into();
-        self.0.push(Task::References(state));
-        for hash in new {
-            self.push_record(view, keys::reference(&hash, inode, id))?;
+        let mut found: Vec<Record> = Vec::new();
+        view.scan(from, keys::after(&prefix).as_deref(), &mut |key, value| {
+            found.push((Bytes::copy_from_slice(key), Bytes::copy_from_slice(value)));
+            Ok(found.len() < limit)
+        })?;
+        if let Some((last, _)) = found.get(limit - 1) {
+            let from = keys::successor(last);
+            self.0.push(Task::Rows { prefix, from });
+        }
+        self.0.extend(found.into_iter().rev().map(Task::Row));
+        Ok(())
+    }
+
+    fn row(&mut self, view: &dyn KeyspaceRead, (key, value): Record) -> Result<()> {
+        self.0.push(Task::Emit((key.clone(), value.clone())));
+        let (index, pages) = if key[0] == keys::RELEASED {
+            let row: Released = decode(&value)?;
+            (row.index, row.pages)
+        } else {
+            match DirRow::decode(&key, &value)? {
+                DirRow::Entry(entry) | DirRow::Deleted(Deleted { entry, .. }) => {
+                    self.push_entry(entry);
+                    return Ok(());
+                }
+                DirRow::Upload(Upload { pages: None, .. }) => return Ok(()),
+                DirRow::Upload(Upload {
+                    pages: Some(staged),
+                    ..
+                }) => {
+                    let ids = pages_left(view, &staged)?.into_iter().map(|page| page.id);
+                    (pages::index_of(&staged), ids.collect())
+                }
+            }
+        };
+        self.push_owned(versions::Owned {
+            blobs: Vec::new(),
+            index,
+            pages,
+        });
+        Ok(())
+    }
+
+    /// Queues one version with the records it owns, ahead of the later versions. What it owns
+    /// depends on the next version, which must therefore be removed later.
+    fn versions(
+        &mut self,
+        view: &dyn KeyspaceRead,
+        inode: Inode,
+        from: FileVersion,
+        current: Box<FileInfo>,
+    ) -> Result<()> {
+        let list = |paged: &Pages| pages_left(view, paged);
+        if from == current.version {
+            self.push_owned(versions::owned(&current, None, list)?);
+            return Ok(());
+        }
+        let next = match from.next() == current.version {
+            true => Some(FileInfo::clone(&current)),
+            false => versions::find(view, inode, from.next())?.map(|next| next.file),
+        };
+        self.0.push(Task::Versions {
+            inode,
+            from: from.next(),
+            current,
+        });
+        if let Some(row) = self.push_record(view, keys::version(inode, from))? {
+            let old: OldVersion = decode(&row)?;
+            self.push_owned(versions::owned(&old.file, next.as_ref(), list)?);
         }
         Ok(())
+    }
+
+    fn page(&mut self, view: &dyn KeyspaceRead, id: PageId) -> Result<()> {
+        if let Some(page) = self.push_record(view, keys::page(id))? {
+            let chunks = pages::references(&decode(&page)?).into_keys();
+            let references = chunks.map(|chunk| Task::Leaf(keys::reference(&chunk, id)));
+            self.0.extend(references);
+        }
+        Ok(())
+    }
+}
+
+/// Returns the pages of a content; none if its index is gone, which happens after them.
+fn pages_left(view: &dyn KeyspaceRead, paged: &Pages) -> Result<Vec<PageRef>> {
+    match paged {
+        Pages::One(page) => Ok(vec![*page]),
+        Pages::Index { id, .. } => match view.get(&keys::blob(*id))? {
+            Some(index) => Ok(decode::<PageIndex>(&index)?.pages),
+            None => Ok(Vec::new()),
+        },
     }
 }
 

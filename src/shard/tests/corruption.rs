@@ -2,157 +2,160 @@
 //! match.
 
 use crate::check::check;
-use crate::read;
+use crate::schema::command::MaintenanceTask;
 use crate::schema::keys;
-use crate::schema::op::{ChunkRef, Op, Removal, Settings};
-use crate::schema::records::{Deleted, DirRecord, Entry, ManifestPage, Upload, decode, encode};
-use crate::state::dir_delta::{DirDelta, attrs_hash};
-use crate::testing::{MemKeyspace, TestShard, path, remove, version};
-use bytes::Bytes;
-use dfs_core::limits::MANIFEST_PAGE_REFS;
-use dfs_core::types::{
-    ChunkHash, Content, FileAttrs, FileVersion, Inode, Name, Precondition, Revision, UploadId,
+use crate::schema::records::{
+    Deleted, DirRecord, Entry, IdRange, Page, Reference, Upload, decode, encode,
 };
+use crate::state::dir_delta::{DirDelta, attrs_hash};
+use crate::state::subtree::{DIR_ROWS, DirRow, TABLES, is_content};
+use crate::testing::{TestShard, mkdir, path, remove, set_attrs};
+use crate::tests::content_support::{CHUNK, append, chunks, data, hash, stage};
+use bytes::Bytes;
+use dfs_core::types::{
+    BlobId, Content, Extent, FileInfo, FileVersion, Inode, Name, Pages, PinId, Precondition,
+    RecursiveStats, Revision, Timestamp, Uid,
+};
+use dfs_proto::{AttrChanges, Op, Removal, XattrChange};
 use dfs_store::record::record_hash;
-
-const ROOT: Inode = Inode(1);
+use serde::Serialize;
+use serde::de::DeserializeOwned;
 
 /// Builds a valid shard with every kind of record.
-fn valid_shard() -> MemKeyspace {
-    let mut shard = TestShard::new(Settings::default());
+fn valid_shard() -> TestShard {
+    let mut shard = TestShard::default();
     for at in ["/d", "/d/sub", "/e", "/gone"] {
         shard.mkdir(at);
     }
     for at in ["/d/f", "/d/sub/g", "/gone/h"] {
         shard.put(at, "one", Precondition::Absent);
-        shard.put(at, "two", version(1));
-        shard.put(at, "three", version(2));
+        for text in ["two", "three", "four"] {
+            shard.overwrite(at, text);
+        }
     }
     shard.put("/d/empty", "", Precondition::Absent);
-    let hash = ChunkHash::of(b"big");
-    shard.op(Op::PutChunk {
-        path: path("/d/big"),
-        precondition: Precondition::Absent,
-        mode: 0o644,
-        chunk: ChunkRef { hash, len: 70_000 },
-    });
-    for (number, at) in ["/d/up", "/d/other"].into_iter().enumerate() {
-        shard.op(Op::Reserve {
-            path: path(at),
-            upload: UploadId([number as u8; 16]),
-            precondition: Precondition::Absent,
-            mode: 0o644,
-        });
-    }
+    shard.op(append("/d/big", data(chunks(0..1))));
+    shard.op(append("/d/indexed", data(chunks(1..3))));
+    shard.op(append("/d/indexed", data(chunks(3..4))));
+    let (name, value) = ("user.a".to_owned(), "1".into());
+    let xattr = AttrChanges {
+        xattrs: Some(Box::new(XattrChange::Set { name, value })),
+        ..AttrChanges::default()
+    };
+    shard.op(set_attrs("/d/sub", xattr));
+    let [kept, aborted] = [1, 2].map(|id| shard.start_upload("/d/up", id));
+    shard.op(stage(&kept, 0, chunks(10..11)));
+    shard.op(stage(&aborted, 0, chunks(11..12)));
+    shard.op(Op::Abort(aborted));
     shard.op(remove("/gone", Removal::Tree));
-    shard.keyspace
+    shard.run_task(MaintenanceTask::Pin {
+        inode: shard.inode("/d/big"),
+        version: FileVersion(1),
+        pin: PinId([1; 16]),
+        user: Uid(1),
+        release: false,
+    });
+    shard
 }
 
 fn name(text: &str) -> Name {
     Name::parse(text).unwrap()
 }
 
-fn entry(keyspace: &MemKeyspace, at: &str) -> Entry {
-    let parts = at.split('/').skip(1);
-    let mut found = None;
-    for part in parts {
-        let parent = found.as_ref().map_or(ROOT, Entry::inode);
-        found = Some(decode(&keyspace.0[&keys::entry(parent, &name(part))]).unwrap());
+fn entry_key(shard: &TestShard, at: &str) -> Bytes {
+    let (parent, name) = (path(at).parent().unwrap(), path(at).name().unwrap());
+    keys::entry(shard.inode(parent.as_str()), &name)
+}
+
+/// Returns a copy of the shard with one record changed.
+fn changed<T: Serialize + DeserializeOwned>(
+    shard: &TestShard,
+    key: Bytes,
+    change: impl FnOnce(&mut T),
+) -> TestShard {
+    let mut record = decode(&shard.keyspace.0[&key]).unwrap();
+    change(&mut record);
+    let mut shard = shard.clone();
+    shard.keyspace.0.insert(key, encode(&record));
+    shard
+}
+
+fn changed_file(shard: &TestShard, at: &str, change: impl FnOnce(&mut FileInfo)) -> TestShard {
+    changed(shard, entry_key(shard, at), |entry| match entry {
+        Entry::File { file, .. } => change(file),
+        _ => panic!("{at} is not a file"),
+    })
+}
+
+fn without(shard: &TestShard, key: &Bytes) -> TestShard {
+    let mut shard = shard.clone();
+    shard.keyspace.0.remove(key).unwrap();
+    shard
+}
+
+fn inline_blob(shard: &TestShard, at: &str) -> BlobId {
+    match shard.file(at).content {
+        Content::Inline(id) => id,
+        other => panic!("{at} is not inline: {other:?}"),
     }
-    found.unwrap()
-}
-
-fn inode(keyspace: &MemKeyspace, at: &str) -> Inode {
-    entry(keyspace, at).inode()
-}
-
-fn file(keyspace: &MemKeyspace, at: &str) -> (Inode, Revision, FileAttrs) {
-    match entry(keyspace, at) {
-        Entry::File {
-            inode,
-            mod_revision,
-            attrs,
-        } => (inode, mod_revision, attrs),
-        other => unreachable!("{at} is a file, not {other:?}"),
-    }
-}
-
-fn dir(keyspace: &MemKeyspace, inode: Inode) -> DirRecord {
-    decode(&keyspace.0[&keys::dir(inode)]).unwrap()
-}
-
-fn with_prefix(keyspace: &MemKeyspace, prefix: &[u8]) -> Vec<(Bytes, Bytes)> {
-    let all = keyspace.0.iter().filter(|(key, _)| key.starts_with(prefix));
-    all.map(|(key, value)| (key.clone(), value.clone()))
-        .collect()
 }
 
 /// Recomputes the recursive stats and checksums of a directory and its subtree.
-fn recompute(keyspace: &mut MemKeyspace, inode: Inode) -> DirRecord {
-    let mut record = dir(keyspace, inode);
+fn recompute(shard: &mut TestShard, inode: Inode) -> DirDelta {
+    let mut record: DirRecord = decode(&shard.keyspace.0[&keys::dir(inode)]).unwrap();
     (record.stats, record.checksum) = Default::default();
     let mut delta = DirDelta::checksum(attrs_hash(inode, &mut record));
-    for (key, value) in with_prefix(keyspace, &keys::entries_of(inode)) {
-        delta.entries += 1;
-        delta.checksum = delta.checksum.wrapping_add(record_hash(&key, &value));
-        match decode(&value).unwrap() {
-            Entry::Dir { inode, .. } => {
-                let below = recompute(keyspace, inode);
-                delta.entries += below.stats.entries;
-                delta.bytes += below.stats.bytes;
-                delta.checksum = delta.checksum.wrapping_add(below.checksum);
+    let mut rows = shard.keyspace.0.clone();
+    rows.retain(|key, _| DIR_ROWS.contains(&key[0]) && keys::inode_of(key).unwrap() == inode);
+    let mut below = |entry: &Entry| match entry {
+        Entry::Dir { inode, .. } => recompute(shard, *inode),
+        leaf => DirDelta::of_leaf(leaf),
+    };
+    for (key, value) in rows {
+        delta = delta.plus(DirDelta::checksum(record_hash(&key, &value)));
+        match DirRow::decode(&key, &value).unwrap() {
+            DirRow::Entry(entry) => delta = delta.plus(below(&entry)),
+            DirRow::Deleted(row) => {
+                delta = delta.plus(DirDelta::checksum(below(&row.entry).checksum));
             }
-            Entry::File { attrs, .. } => delta.bytes += attrs.size,
-            Entry::Mount { .. } => delta.mounts += 1,
+            DirRow::Upload(_) => delta.stats.uploads += 1,
         }
-    }
-    for (key, value) in with_prefix(keyspace, &keys::deleted_of(inode)) {
-        delta.checksum = delta.checksum.wrapping_add(record_hash(&key, &value));
-        if let Entry::Dir { inode, .. } = decode::<Deleted>(&value).unwrap().entry {
-            delta.checksum = delta
-                .checksum
-                .wrapping_add(recompute(keyspace, inode).checksum);
-        }
-    }
-    for (key, value) in with_prefix(keyspace, &keys::uploads_of(inode)) {
-        delta.checksum = delta.checksum.wrapping_add(record_hash(&key, &value));
     }
     delta.add_to(&mut record);
-    keyspace.0.insert(keys::dir(inode), encode(&record));
-    record
+    shard.keyspace.0.insert(keys::dir(inode), encode(&record));
+    DirDelta::of_dir(&record)
 }
 
 /// Recomputes all checksums and counters, then runs the check.
-fn problems(mut keyspace: MemKeyspace) -> Vec<String> {
-    recompute(&mut keyspace, ROOT);
-    let mut header = read::header(&keyspace).unwrap();
-    header.deletions = with_prefix(&keyspace, &[keys::DELETED]).len() as u64;
-    header.content_checksum = 0;
-    for table in [
-        keys::INLINE,
-        keys::VERSIONS,
-        keys::MANIFESTS,
-        keys::REFERENCES,
-    ] {
-        for (key, value) in with_prefix(&keyspace, &[table]) {
-            header.content_checksum = header
-                .content_checksum
-                .wrapping_add(record_hash(&key, &value));
-        }
-    }
-    keyspace.0.insert(keys::header(), encode(&header));
-    check(&keyspace).unwrap().problems
+fn problems(mut shard: TestShard) -> Vec<String> {
+    recompute(&mut shard, Inode::ROOT);
+    let all = shard.keyspace.0.iter();
+    let contents = all.filter(|(key, _)| TABLES.contains(&key[0]) && is_content(key));
+    let hashes = contents.map(|(key, value)| record_hash(key, value));
+    let counters = (
+        hashes.fold(0, u64::wrapping_add),
+        shard.keys(keys::DELETED).len() as u64,
+    );
+    shard.edit_header(|header| (header.content_checksum, header.deletions) = counters);
+    check(&shard.keyspace).unwrap().problems
 }
 
 /// Asserts that the check reports exactly these problems, in this order.
 #[track_caller]
-fn assert_problems(keyspace: MemKeyspace, expected: &[&str]) {
-    let problems = problems(keyspace);
+fn assert_problems(shard: TestShard, expected: &[&str]) {
+    let problems = problems(shard);
     let fits = problems
         .iter()
         .zip(expected)
         .all(|(is, part)| is.contains(part));
     assert!(fits && problems.len() == expected.len(), "{problems:#?}");
+}
+
+#[track_caller]
+fn assert_among_problems(shard: TestShard, expected: &[&str]) {
+    let problems = problems(shard);
+    let is_found = |part: &&str| problems.iter().any(|is| is.contains(part));
+    assert!(expected.iter().all(is_found), "{problems:#?}");
 }
 
 #[test]
@@ -161,271 +164,248 @@ fn valid_state_has_no_problems() {
 }
 
 #[test]
-fn unreachable_directory_is_reported() {
-    let mut keyspace = valid_shard();
-    let lost = inode(&keyspace, "/e");
-    keyspace.0.remove(&keys::entry(ROOT, &name("e")));
-    assert_problems(
-        keyspace,
-        &[&format!(
-            "directory records of inode {lost} are unreachable"
-        )],
-    );
-}
-
-#[test]
-fn detached_directory_cycle_is_reported() {
-    let mut keyspace = valid_shard();
-    let (top, sub) = (inode(&keyspace, "/d"), inode(&keyspace, "/d/sub"));
-    let link = keyspace.0.remove(&keys::entry(ROOT, &name("d"))).unwrap();
-    keyspace.0.insert(keys::entry(sub, &name("d")), link);
-    let mut record = dir(&keyspace, top);
-    record.parent = sub;
-    keyspace.0.insert(keys::dir(top), encode(&record));
-    let found = problems(keyspace);
-    for lost in [top, sub] {
-        let expected = format!("directory records of inode {lost} are unreachable");
-        assert!(found.iter().any(|is| is.contains(&expected)), "{found:#?}");
-    }
-}
-
-#[test]
-fn records_of_a_missing_file_are_reported() {
-    let mut keyspace = valid_shard();
-    let (big, f) = (inode(&keyspace, "/d/big"), inode(&keyspace, "/d/f"));
-    for lost in ["big", "f"] {
-        let parent = inode(&keyspace, "/d");
-        keyspace.0.remove(&keys::entry(parent, &name(lost)));
-    }
-    assert_problems(
-        keyspace,
-        &[
-            &format!("old versions of inode {f} are unreachable"),
-            &format!("pieces of inline data of inode {f} are unreachable"),
-            &format!("manifest pages of inode {big} are unreachable"),
-            &format!("references of inode {big} are unreachable"),
-        ],
-    );
-}
-
-#[test]
-fn missing_records_of_a_file_are_reported() {
-    let keyspace = valid_shard();
-    let (big, f) = (inode(&keyspace, "/d/big"), inode(&keyspace, "/d/f"));
-    let without = |table: u8, of: Inode| {
-        let mut keyspace = keyspace.clone();
-        let keys: Vec<Bytes> = with_prefix(&keyspace, &[table])
-            .into_iter()
-            .map(|(key, _)| key)
-            .collect();
-        let at = if table == keys::REFERENCES { 33 } else { 1 };
-        let key = keys
-            .iter()
-            .find(|key| keys::number_at(key, at) == Some(of.0));
-        keyspace.0.remove(key.unwrap());
-        keyspace
-    };
-    let inline = format!("pieces of inline data of inode {f} are missing");
-    assert_problems(without(keys::INLINE, f), &[&inline]);
-    let reference = format!("references of inode {big} are missing");
-    assert_problems(without(keys::REFERENCES, big), &[&reference]);
-    let orphan = format!("references of inode {big} are unreachable");
-    assert_problems(
-        without(keys::MANIFESTS, big),
-        &["has 0 of 1 manifest pages", &orphan],
-    );
-}
-
-#[test]
-fn gap_in_versions_is_reported() {
-    let mut shard = TestShard::new(Settings::default());
-    let file = shard.put("/f", "", Precondition::Absent).inode;
-    for number in 1..4 {
-        shard.put("/f", "", version(number));
-    }
-    shard
-        .keyspace
-        .0
-        .remove(&keys::version(file, FileVersion(2)));
-    assert_problems(shard.keyspace, &["versions 1 to 3 are missing"]);
-}
-
-#[test]
-fn size_that_differs_from_the_chunks_is_reported() {
-    let mut keyspace = valid_shard();
-    let (inode, mod_revision, mut attrs) = file(&keyspace, "/d/big");
-    attrs.size += 1;
-    let parent = self::inode(&keyspace, "/d");
-    let entry = Entry::File {
-        inode,
-        mod_revision,
-        attrs,
-    };
-    keyspace
-        .0
-        .insert(keys::entry(parent, &name("big")), encode(&entry));
-    assert_problems(
-        keyspace,
-        &["has 70001 bytes, but its chunks add up to 70000"],
-    );
-}
-
-#[test]
-fn manifest_larger_than_one_partition_is_checked() {
-    let mut keyspace = valid_shard();
-    let (inode, mod_revision, mut attrs) = file(&keyspace, "/d/big");
-    let Content::Chunks {
-        id, chunk_bytes, ..
-    } = attrs.content
-    else {
-        unreachable!("it is large");
-    };
-    let only = keys::reference(&ChunkHash::of(b"big"), inode, id);
-    let reference = keyspace.0.remove(&only).unwrap();
-    // Each page holds the same chunks, with one reference each.
-    let chunks: Vec<ChunkRef> = (0..MANIFEST_PAGE_REFS)
-        .map(|number| ChunkRef {
-            hash: ChunkHash::of(&number.to_be_bytes()),
-            len: 1,
-        })
-        .collect();
-    for chunk in &chunks {
-        let key = keys::reference(&chunk.hash, inode, id);
-        keyspace.0.insert(key, reference.clone());
-    }
-    let (pages, page) = (300, encode(&ManifestPage { chunks }));
-    for number in 0..pages {
-        keyspace
-            .0
-            .insert(keys::manifest(inode, id, number), page.clone());
-    }
-    attrs.size = u64::from(pages) * MANIFEST_PAGE_REFS as u64;
-    attrs.content = Content::Chunks {
-        id,
-        pages,
-        chunk_bytes,
-    };
-    let parent = self::inode(&keyspace, "/d");
-    let entry = Entry::File {
-        inode,
-        mod_revision,
-        attrs,
-    };
-    keyspace
-        .0
-        .insert(keys::entry(parent, &name("big")), encode(&entry));
-    assert_problems(keyspace.clone(), &[]);
-    let lost = with_prefix(&keyspace, &[keys::REFERENCES]).remove(500).0;
-    keyspace.0.remove(&lost);
-    let expected = format!("references of inode {inode} are missing or have two owners (1)");
-    assert_problems(keyspace, &[&expected]);
-}
-
-#[test]
-fn subdirectories_beyond_the_read_ahead_are_checked() {
-    let mut shard = TestShard::new(Settings::default());
-    for number in 0..150 {
-        shard.mkdir(&format!("/{number}"));
-        shard.mkdir(&format!("/{number}/below"));
-    }
-    assert_eq!(check(&shard.keyspace).unwrap().dirs, 301);
-    let lost = inode(&shard.keyspace, "/149/below");
-    shard.keyspace.0.remove(&keys::dir(lost));
-    let expected = check(&shard.keyspace).unwrap().problems;
-    let missing = format!("the record of directory {lost} is missing");
-    assert!(expected.contains(&missing), "{expected:#?}");
-}
-
-#[test]
-fn wrong_stats_and_checksums_are_reported_at_any_depth() {
-    let valid = valid_shard();
-    for at in ["/d", "/d/sub", "/e"] {
-        let inode = inode(&valid, at);
-        let expected = |change: fn(&mut DirRecord)| {
-            let mut keyspace = valid.clone();
-            let mut record = dir(&keyspace, inode);
-            change(&mut record);
-            keyspace.0.insert(keys::dir(inode), encode(&record));
-            check(&keyspace).unwrap().problems
-        };
-        // The parent directory mismatches as well.
-        let counts = expected(|record| record.stats.entries += 1);
-        assert_eq!(counts.len(), 2, "{counts:#?}");
-        let bytes = expected(|record| record.stats.bytes += 1);
-        assert_eq!(bytes.len(), 2, "{bytes:#?}");
-        let sums = expected(|record| record.checksum += 1);
-        assert_eq!(sums.len(), 2, "{sums:#?}");
-        let own = format!("directory {inode}");
-        for found in [counts, bytes, sums] {
-            assert!(found.iter().any(|is| is.contains(&own)), "{found:#?}");
+fn loss_of_any_record_is_reported() {
+    let shard = valid_shard();
+    for table in TABLES.into_iter().chain([keys::PINS]) {
+        assert!(!shard.keys(table).is_empty(), "table {table}");
+        for key in shard.keys(table) {
+            let report = check(&without(&shard, &key).keyspace).unwrap();
+            assert!(!report.problems.is_empty(), "{key:?}");
         }
     }
 }
 
 #[test]
-fn file_linked_twice_is_reported() {
-    let mut keyspace = valid_shard();
-    let (from, to) = (inode(&keyspace, "/d"), inode(&keyspace, "/e"));
-    // An empty file has no content record that the walk would reach twice.
-    let file = keyspace.0[&keys::entry(from, &name("empty"))].clone();
-    let twice = format!(
-        "inode {} is linked in two places",
-        inode(&keyspace, "/d/empty")
+fn unreachable_directory_is_reported() {
+    let shard = valid_shard();
+    let lost = format!("records of directory {} are unreachable", shard.inode("/e"));
+    assert_problems(without(&shard, &entry_key(&shard, "/e")), &[&lost]);
+}
+
+#[test]
+fn detached_directory_cycle_is_reported() {
+    let shard = valid_shard();
+    let (top, sub) = (shard.inode("/d"), shard.inode("/d/sub"));
+    let mut cyclic = changed(&shard, keys::dir(top), |dir: &mut DirRecord| {
+        dir.parent = sub
+    });
+    let link = cyclic.keyspace.0.remove(&entry_key(&shard, "/d")).unwrap();
+    cyclic.keyspace.0.insert(keys::entry(sub, &name("d")), link);
+    let [top, sub] = [top, sub].map(|dir| format!("records of directory {dir} are unreachable"));
+    assert_among_problems(cyclic, &[&top, &sub]);
+}
+
+#[test]
+fn records_of_a_missing_owner_are_reported() {
+    let shard = valid_shard();
+    let (inode, blob) = (shard.inode("/d/f"), inline_blob(&shard, "/d/f"));
+    let versions = format!("old versions of file {inode} are unreachable");
+    let blob = format!("records of blob {blob} are unreachable");
+    assert_among_problems(
+        without(&shard, &entry_key(&shard, "/d/f")),
+        &[&versions, &blob],
     );
-    keyspace.0.insert(keys::entry(to, &name("again")), file);
-    assert_problems(keyspace, &[&twice]);
+    let (big, upload) = (
+        entry_key(&shard, "/d/big"),
+        shard.keys(keys::UPLOADS).remove(0),
+    );
+    for owner in [big, upload, shard.keys(keys::RELEASED).remove(0)] {
+        assert_problems(
+            without(&shard, &owner),
+            &["records of page", "references of page"],
+        );
+    }
+}
+
+#[test]
+fn missing_records_of_a_file_are_reported() {
+    let shard = valid_shard();
+    let xattrs = shard.dir("/d/sub").attrs.xattrs.unwrap();
+    for blob in [inline_blob(&shard, "/d/f"), xattrs] {
+        let missing = format!("blob {blob} is missing");
+        assert_problems(without(&shard, &keys::blob(blob)), &[&missing]);
+    }
+    let page = shard.page_ids("/d/big")[0];
+    let reference = keys::reference(&hash(0).into(), page);
+    let missing = format!("references of page {page} are missing");
+    assert_problems(without(&shard, &reference), &[&missing]);
+    let orphan = format!("references of page {page} are unreachable");
+    let missing = format!("page {page} is missing");
+    assert_problems(without(&shard, &keys::page(page)), &[&missing, &orphan]);
+}
+
+#[test]
+fn gap_in_versions_is_reported() {
+    let shard = valid_shard();
+    let inode = shard.inode("/d/f");
+    let missing = format!("version 2 of file {inode} is missing");
+    let key = keys::version(inode, FileVersion(2));
+    assert_problems(without(&shard, &key), &[&missing, "are unreachable"]);
+}
+
+#[test]
+fn totals_that_differ_from_the_content_are_reported() {
+    let shard = valid_shard();
+    for at in ["/d/big", "/d/indexed", "/d/f", "/d/empty"] {
+        let size = shard.file(at).size;
+        let expected = format!("has {} bytes, but its content adds up to {size}", size + 1);
+        assert_problems(
+            changed_file(&shard, at, |file| file.size += 1),
+            &[&expected],
+        );
+    }
+    let more_holes = |file: &mut FileInfo| match &mut file.content {
+        Content::Paged(Pages::One(page)) => page.hole_bytes += 1,
+        Content::Paged(Pages::Index { hole_bytes, .. }) => *hole_bytes += 1,
+        _ => panic!("not paged"),
+    };
+    assert_problems(
+        changed_file(&shard, "/d/big", more_holes),
+        &["wrong totals for page"],
+    );
+    let index = changed_file(&shard, "/d/indexed", more_holes);
+    assert_problems(index, &["does not match its index"]);
+    let key = shard.keys(keys::UPLOADS).remove(0);
+    let upload = changed(&shard, key, |upload: &mut Upload| upload.size = 1);
+    assert_problems(
+        upload,
+        &[&format!("has 1 bytes, but its content adds up to {CHUNK}")],
+    );
+}
+
+#[test]
+fn invalid_page_and_wrong_reference_are_reported() {
+    let shard = valid_shard();
+    let page = shard.page_ids("/d/big")[0];
+    let empty_hole = |page: &mut Page| page.extents.push((Extent::Hole(0), Uid(0)));
+    let invalid = changed(&shard, keys::page(page), empty_hole);
+    assert_problems(invalid, &["has an invalid extent", "wrong totals"]);
+    let key = keys::reference(&hash(0).into(), page);
+    let forged = changed(&shard, key, |row: &mut Reference| {
+        row.known_to = Some(Uid(5))
+    });
+    assert_problems(forged, &["references of some page differ"]);
+}
+
+#[test]
+fn subdirectories_beyond_the_read_ahead_are_checked() {
+    let mut shard = TestShard::default();
+    let paths = (0..150).flat_map(|at| [format!("/{at}"), format!("/{at}/below")]);
+    let request = shard.request(paths.map(|at| mkdir(&at)).collect());
+    shard.send(request);
+    assert_eq!(check(&shard.keyspace).unwrap().dirs, 301);
+    let lost = shard.inode("/99/below");
+    let found = check(&without(&shard, &keys::dir(lost)).keyspace)
+        .unwrap()
+        .problems;
+    let missing = format!("the record of directory {lost} is missing");
+    assert!(found.contains(&missing), "{found:#?}");
+}
+
+#[test]
+fn wrong_stats_and_checksums_are_reported_at_any_depth() {
+    let shard = valid_shard();
+    let fields: [fn(&mut DirRecord) -> &mut u64; 10] = [
+        |dir| &mut dir.stats.entries,
+        |dir| &mut dir.stats.bytes,
+        |dir| &mut dir.stats.mounts,
+        |dir| &mut dir.stats.files,
+        |dir| &mut dir.stats.dirs,
+        |dir| &mut dir.stats.owner_sum,
+        |dir| &mut dir.stats.uploads,
+        |dir| &mut dir.stats.leases,
+        |dir| &mut dir.stats.snapshots,
+        |dir| &mut dir.checksum,
+    ];
+    assert_eq!(
+        size_of::<RecursiveStats>(),
+        (fields.len() - 1) * size_of::<u64>()
+    );
+    for inode in ["/d", "/d/sub", "/e"].map(|at| shard.inode(at)) {
+        for field in fields {
+            let wrong = changed(&shard, keys::dir(inode), |dir| *field(dir) ^= 1);
+            let found = check(&wrong.keyspace).unwrap().problems;
+            // The parent directory mismatches as well.
+            assert_eq!(found.len(), 2, "{found:#?}");
+            assert!(
+                found[0].contains(&format!("directory {inode}")),
+                "{found:#?}"
+            );
+        }
+    }
+}
+
+#[test]
+fn bounds_that_do_not_cover_a_subtree_are_reported() {
+    let shard = valid_shard();
+    let changes: [fn(&mut DirRecord); 3] = [
+        |dir| dir.newest.mtime = Timestamp::default(),
+        |dir| dir.newest.revision = Revision(1),
+        |dir| dir.newest.revision = Revision(1_000),
+    ];
+    for (change, expected) in changes.into_iter().zip(["newer", "newer", "future"]) {
+        let wrong = changed(&shard, keys::dir(Inode::ROOT), change);
+        let found = check(&wrong.keyspace).unwrap().problems;
+        assert!(
+            found.len() == 1 && found[0].contains(expected),
+            "{found:#?}"
+        );
+    }
+}
+
+#[test]
+fn id_that_would_be_allocated_again_is_reported() {
+    let mut shard = valid_shard();
+    let page = shard.page_ids("/d/big")[0];
+    shard.edit_header(|header| {
+        let (next, end) = (page.0, page.0 + 1);
+        header.next_ids = Some(IdRange { next, end });
+    });
+    assert_problems(shard, &[&format!("id {page} is in use")]);
+}
+
+#[test]
+fn file_linked_twice_is_reported() {
+    let mut shard = valid_shard();
+    // An empty file has no content record that the walk would reach twice.
+    let file = shard.keyspace.0[&entry_key(&shard, "/d/empty")].clone();
+    let twice = format!("inode {} is linked in two places", shard.inode("/d/empty"));
+    shard.keyspace.0.insert(entry_key(&shard, "/e/again"), file);
+    assert_problems(shard, &[&twice]);
 }
 
 #[test]
 fn directory_linked_twice_is_reported() {
-    let mut keyspace = valid_shard();
-    let (from, to) = (inode(&keyspace, "/d"), inode(&keyspace, "/e"));
-    let link = keyspace.0[&keys::entry(from, &name("sub"))].clone();
-    let sub = inode(&keyspace, "/d/sub");
-    keyspace.0.insert(keys::entry(to, &name("sub")), link);
+    let mut shard = valid_shard();
+    let (parent, sub) = (shard.inode("/d"), shard.inode("/d/sub"));
+    let link = shard.keyspace.0[&entry_key(&shard, "/d/sub")].clone();
+    shard.keyspace.0.insert(entry_key(&shard, "/e/sub"), link);
+    let misplaced = format!("directory {sub} records parent {parent}");
     assert_problems(
-        keyspace,
-        &[
-            &format!("directory {sub} records parent {from}"),
-            &format!("inode {sub} is linked in two places"),
-        ],
+        shard,
+        &[&misplaced, &format!("inode {sub} is linked in two places")],
     );
 }
 
 #[test]
 fn directory_both_linked_and_deleted_is_reported() {
-    let mut keyspace = valid_shard();
-    let link = entry(&keyspace, "/e");
-    let (key, value) = with_prefix(&keyspace, &keys::deleted_of(ROOT)).remove(0);
-    let mut row: Deleted = decode(&value).unwrap();
-    let revision = Revision(keys::number_at(&key, 9).unwrap() + 1);
-    (row.name, row.entry) = (name("e"), link);
-    keyspace
-        .0
-        .insert(keys::deleted(ROOT, revision), encode(&row));
-    let twice = format!("inode {} is linked in two places", inode(&keyspace, "/e"));
-    let found = problems(keyspace);
-    assert!(found.contains(&twice), "{found:#?}");
+    let mut shard = valid_shard();
+    let mut row: Deleted = decode(&shard.keyspace.0[&shard.keys(keys::DELETED)[0]]).unwrap();
+    row.entry = decode(&shard.keyspace.0[&entry_key(&shard, "/e")]).unwrap();
+    let key = keys::deleted(Inode::ROOT, &name("e"), 0);
+    shard.keyspace.0.insert(key, encode(&row));
+    let twice = format!("inode {} is linked in two places", shard.inode("/e"));
+    assert_among_problems(shard, &[&twice]);
 }
 
 #[test]
 fn content_with_two_owners_is_reported() {
-    let mut keyspace = valid_shard();
-    let rows = with_prefix(&keyspace, &keys::uploads_of(inode(&keyspace, "/d")));
-    let [first, second] = [0, 1].map(|at| decode::<Upload>(&rows[at].1).unwrap());
-    // Reuse the content id of another upload, then that of a file.
-    let Content::Inline { id } = file(&keyspace, "/d/f").2.content else {
-        unreachable!("it is small");
-    };
-    for content in [first.content, id] {
-        let mut keyspace = keyspace.clone();
-        let upload = Upload {
-            content,
-            ..second.clone()
-        };
-        keyspace.0.insert(rows[1].0.clone(), encode(&upload));
-        assert_problems(keyspace, &[&format!("content {content} has two owners")]);
+    let shard = valid_shard();
+    for (at, table) in [("/d/f", "blob"), ("/d/big", "page")] {
+        let owner = shard.file(at);
+        let twice = changed_file(&shard, "/d/empty", |file| {
+            (file.size, file.content) = (owner.size, owner.content);
+        });
+        assert_among_problems(twice, &[&format!("records of {table}"), "have two owners"]);
     }
-    keyspace.0.remove(&rows[1].0);
-    assert_problems(keyspace, &[]);
 }

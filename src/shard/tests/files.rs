@@ -1,252 +1,375 @@
-//! Tests file versions: preconditions, retention, restore and copy.
+//! Tests writes: preconditions, hashes, attributes, special files and unchanged content.
 
 use crate::read;
 use crate::schema::keys;
-use crate::schema::op::{Op, Removal, Settings};
-use crate::schema::records::encode;
-use crate::testing::{TestShard, path, put, remove, version};
+use crate::schema::records::Entry;
+use crate::state::changelog::Stamp;
+use crate::state::write_batch::WriteBatch;
+use crate::state::{entries, resolve};
+use crate::testing::{TestShard, admin, path, put, remove, set_attrs, set_policy, write};
+use crate::tests::content_support::{CHUNK, append, chunks, data, hash, keeping, replace, reserve};
 use bytes::Bytes;
-use dfs_core::error::Code;
+use dfs_core::error::{Invalid, Reason};
+use dfs_core::limits::{EMBEDDED_BYTES_MAX, INLINE_BYTES_MAX, LINK_TARGET_BYTES_MAX};
 use dfs_core::types::{
-    ChunkHash, FileVersion, Precondition, Replacement, Revision, TxnId, UploadId,
+    AccessTime, ChunkHash, Content, Device, Extent, FileVersion, Kind, OverwriteRule, Policy,
+    Precondition, S3Checksum, Special, Timestamp, Uid,
 };
+use dfs_proto::{AttrChanges, Body, Data, Edit, Effect, Op, Removal, Write, XattrChange};
 
-fn keeping(keep_versions: u32) -> TestShard {
-    TestShard::new(Settings {
-        keep_versions,
-        ..Settings::default()
-    })
+fn text(text: &str) -> Data {
+    Bytes::copy_from_slice(text.as_bytes()).into()
 }
 
-fn kept(shard: &TestShard, at: &str) -> Vec<u64> {
-    read::versions(&shard.keyspace, &path(at))
-        .unwrap()
-        .iter()
-        .map(|view| view.attrs.version.0)
-        .collect()
+fn link(at: &str, target: &[u8], precondition: Precondition) -> Op {
+    let special = Special::Symlink(Bytes::copy_from_slice(target));
+    write(at, Body::Special(special), precondition)
 }
 
-fn restore(at: &str, number: u64) -> Op {
-    Op::Restore {
-        path: path(at),
-        version: FileVersion(number),
-    }
+fn with(mut op: Op, change: impl FnOnce(&mut Write)) -> Op {
+    let Op::Write(write) = &mut op else {
+        panic!("not a write");
+    };
+    change(write);
+    op
 }
 
-fn copy(from: &str, to: &str, precondition: Precondition) -> Op {
-    Op::Copy {
-        from: path(from),
-        version: None,
-        to: path(to),
-        precondition,
+fn xattr(value: &'static str) -> AttrChanges {
+    let (name, value) = ("user.a".to_owned(), Bytes::from(value));
+    AttrChanges {
+        xattrs: Some(Box::new(XattrChange::Set { name, value })),
+        ..AttrChanges::default()
     }
 }
 
 #[test]
-fn exact_precondition_detects_a_recreated_file() {
-    let mut shard = keeping(10);
-    let read = shard.put("/f", "1", Precondition::Absent);
-    let exact = Precondition::Exactly {
-        inode: read.inode,
-        version: read.version,
-    };
+fn etag_never_matches_a_recreated_file() {
+    let mut shard = TestShard::default();
+    let read = shard.put("/f", "1", Precondition::Absent).etag;
     shard.op(remove("/f", Removal::File));
-    let again = shard.put("/f", "2", Precondition::Absent);
-    assert_eq!(
-        (read.version, again.version),
-        (FileVersion(1), FileVersion(1))
-    );
-    let error = shard.rejected_with(put("/f", "3", exact), Code::Conflict);
-    assert_eq!(error.current_version, Some(1));
-    let removal = |precondition| Op::Remove {
-        path: path("/f"),
-        what: Removal::File,
-        precondition,
-    };
-    shard.rejected_with(removal(exact), Code::Conflict);
-    let reserve = Op::Reserve {
-        path: path("/f"),
-        upload: UploadId([1; 16]),
-        precondition: exact,
-        mode: 0o644,
-    };
-    shard.rejected_with(reserve, Code::Conflict);
+    let stale = Precondition::Matches(read);
+    shard.rejected_with(put("/f", "3", stale), Reason::ExpectedFileGone);
+    let current = shard.put("/f", "2", Precondition::Absent).etag;
+    assert_eq!(read.version, current.version);
+    shard.rejected_with(put("/f", "3", stale), Reason::Replaced { current });
+    shard.rejected_with(reserve("/f", 1, stale), Reason::Replaced { current });
     assert_eq!(shard.text("/f"), "2");
-
-    let exact = |version| Precondition::Exactly {
-        inode: again.inode,
-        version: FileVersion(version),
-    };
-    assert_eq!(shard.put("/f", "3", exact(1)).version, FileVersion(2));
-    let error = shard.rejected_with(put("/f", "4", exact(1)), Code::Conflict);
-    assert!(error.message.contains("version 1 was expected"), "{error}");
-    shard.rejected_with(removal(exact(1)), Code::Conflict);
-    shard.op(removal(exact(2)));
-    shard.rejected_with(put("/f", "4", exact(2)), Code::NotFound);
 }
 
 #[test]
 fn exactly_one_of_two_writers_of_the_same_version_wins() {
-    let mut shard = keeping(10);
-    shard.put("/f", "1", Precondition::Absent);
-    let first = shard.put("/f", "2", version(1));
-    assert_eq!(first.version, FileVersion(2));
-    let error = shard.rejected_with(put("/f", "3", version(1)), Code::Conflict);
-    assert_eq!(error.current_version, Some(2));
-    let error = shard.rejected_with(put("/f", "3", Precondition::Absent), Code::Exists);
-    assert_eq!(error.current_version, Some(2));
-    assert!(error.hint.unwrap().contains("--if-version 2"));
-    shard.rejected_with(put("/f", "3", Precondition::Any), Code::Usage);
-    shard.rejected_with(put("/g", "3", version(1)), Code::NotFound);
+    let mut shard = TestShard::default();
+    let base = Precondition::Matches(shard.put("/f", "1", Precondition::Absent).etag);
+    let current = shard.put("/f", "2", base).etag;
+    assert_eq!(current.version, FileVersion(2));
+    shard.rejected_with(put("/f", "3", base), Reason::VersionMismatch { current });
+    let absent = put("/f", "3", Precondition::Absent);
+    shard.rejected_with(absent, Reason::FileExists { current });
     shard.mkdir("/d");
-    shard.rejected_with(put("/d", "3", Precondition::Absent), Code::Conflict);
+    for at in ["/d", "/"] {
+        shard.rejected_with(put(at, "3", Precondition::Absent), Reason::IsDir);
+    }
     assert_eq!(shard.text("/f"), "2");
 }
 
 #[test]
-fn corrupt_and_oversized_puts_are_rejected() {
-    let mut shard = keeping(10);
-    let with = |data: Bytes, hash| Op::Put {
-        path: path("/f"),
-        precondition: Precondition::Absent,
-        mode: 0o644,
-        hash,
-        data,
+fn only_appends_need_no_version() {
+    let mut shard = TestShard::default();
+    let id = shard.op(append("/f", text("a"))).etag.id;
+    for unseen in [Precondition::Any, Precondition::Is(id)] {
+        let (offset, data) = (1_000, text("x"));
+        for op in [
+            put("/f", "x", unseen),
+            link("/f", b"x", unseen),
+            write("/f", Body::Edit(vec![Edit::Truncate(0)]), unseen),
+            write("/f", Body::Edit(vec![Edit::Write { offset, data }]), unseen),
+        ] {
+            shard.rejected_with(op, Reason::PreconditionRequired);
+        }
+        shard.op(with(append("/f", text("b")), |write| {
+            write.precondition = unseen
+        }));
+    }
+    assert_eq!(shard.text("/f"), "abb");
+    assert!(matches!(shard.file("/f").content, Content::Inline(_)));
+}
+
+#[test]
+fn supersede_keeps_the_version_that_its_writer_has_not_seen() {
+    let mut shard = keeping(0);
+    for text in ["1", "2", "3"] {
+        shard.put("/f", text, Precondition::Supersede);
+    }
+    assert_eq!(shard.kept_versions("/f"), [3, 2]);
+    shard.overwrite("/f", "4");
+    assert_eq!(shard.kept_versions("/f"), [4]);
+
+    let conditional = Policy {
+        overwrite: Some(OverwriteRule::Conditional),
+        ..Policy::default()
     };
-    shard.rejected_with(
-        with(Bytes::from_static(b"x"), ChunkHash::of(b"y")),
-        Code::Corrupt,
+    shard.op(set_policy("/", conditional));
+    let again = put("/f", "5", Precondition::Supersede);
+    shard.rejected_with(again, Reason::PreconditionRequired);
+    shard.put("/new", "replaces nothing", Precondition::Supersede);
+}
+
+#[test]
+fn hash_is_verified_up_to_one_chunk_and_dropped_for_holes_and_edits() {
+    let mut shard = TestShard::default();
+    let claim = |at, data, hash| {
+        let hash = Some(hash);
+        write(at, Body::Replace { data, hash }, Precondition::Absent)
+    };
+    let embedded = "x".repeat(EMBEDDED_BYTES_MAX as usize);
+    for wrong in [text(""), text("x"), text(&embedded), data(chunks(1..2))] {
+        shard.rejected_with(claim("/f", wrong, hash(0)), Reason::HashMismatch);
+    }
+    shard.op(claim("/one", data(chunks(0..1)), hash(0)));
+    shard.op(claim("/two", data(chunks(0..2)), hash(9)));
+    shard.op(claim("/sparse", data(vec![Extent::Hole(CHUNK)]), hash(9)));
+    shard.put("/empty", "", Precondition::Absent);
+    let hashes = ["/one", "/two", "/sparse", "/empty"].map(|at| shard.file(at).hash());
+    let empty = ChunkHash::of(b"");
+    assert_eq!(hashes, [Some(hash(0)), Some(hash(9)), None, Some(empty)]);
+    shard.op(append("/one", text("more")));
+    assert_eq!(shard.file("/one").hash(), None);
+}
+
+#[test]
+fn file_is_inline_exactly_while_it_is_small_and_has_only_inline_bytes() {
+    let mut shard = TestShard::default();
+    let is_inline = |shard: &TestShard| matches!(shard.file("/f").content, Content::Inline(_));
+    shard.put(
+        "/f",
+        &"x".repeat(INLINE_BYTES_MAX as usize),
+        Precondition::Absent,
     );
-    let large = vec![0; 64 * 1024 + 1];
-    let hash = ChunkHash::of(&large);
-    shard.rejected_with(with(large.into(), hash), Code::Usage);
+    assert!(is_inline(&shard));
+    shard.op(append("/f", text("y")));
+    assert_eq!(shard.page_ids("/f").len(), 2);
+    shard.op(shard.edit("/f", vec![Edit::Truncate(2)]));
+    assert!(is_inline(&shard));
+    shard.op(shard.edit("/f", vec![Edit::Truncate(5)]));
+    let expected = [Extent::Inline("xx".into()), Extent::Hole(3)];
+    assert_eq!(shard.extents("/f", None), expected);
+    shard.op(shard.edit("/f", vec![Edit::Truncate(0)]));
+    assert_eq!(shard.file("/f").content, Content::Empty);
+
+    let oversized = "x".repeat(EMBEDDED_BYTES_MAX as usize + 1);
+    let oversized = put("/g", &oversized, Precondition::Absent);
+    shard.rejected_with(oversized, Reason::Invalid(Invalid::Extent));
 }
 
 #[test]
-fn overwrite_keeps_the_attributes_of_a_file() {
-    let mut shard = keeping(10);
+fn new_version_keeps_the_attributes_but_not_the_set_id_bits() {
+    let mut shard = TestShard::default();
+    let attrs = AttrChanges {
+        mtime: Timestamp::new(-5, 7),
+        ..AttrChanges::mode(0o6750)
+    };
+    shard.op(with(put("/f", "1", Precondition::Absent), |write| {
+        write.attrs = attrs
+    }));
+    let first = shard.file("/f");
+    assert_eq!(
+        (first.attrs.mode, first.attrs.mtime.seconds()),
+        (0o6750, -5)
+    );
+    (shard.time, shard.user) = (9, admin());
+    shard.overwrite("/f", "22");
+    let second = shard.file("/f");
+    assert_eq!(
+        (second.attrs.mode, second.attrs.uid),
+        (0o750, first.attrs.uid)
+    );
+    assert_eq!(
+        (second.attrs.mtime, second.committed()),
+        (shard.wall(), shard.wall())
+    );
+    assert_eq!(second.attrs.created, first.attrs.created);
+    assert_eq!((first.author, second.author), (Uid(1_000), Uid(0)));
+}
+
+#[test]
+fn s3_checksum_no_longer_matches_after_an_append() {
+    let mut shard = TestShard::default();
     shard.put("/f", "1", Precondition::Absent);
-    shard.op(Op::SetAttrs {
-        path: path("/f"),
-        mode: Some(0o600),
-        owner: Some("bob".into()),
-        group: None,
+    let checksum = S3Checksum {
+        md5: [1; 16],
+        parts: 0,
+    };
+    // No operation sets a checksum yet.
+    let stamp = Stamp {
+        revision: shard.header().revision,
+        wall: shard.wall(),
+    };
+    let mut batch = WriteBatch::new(&shard.keyspace).unwrap();
+    let location = resolve::target(&mut batch, &path("/f")).unwrap();
+    let found = resolve::find(&batch, location.parent, &location.name).unwrap();
+    let mut entry = found.clone().unwrap().entry;
+    if let Entry::File { file, .. } = &mut entry {
+        file.attrs.extensions.set(&checksum);
+        file.attrs.extensions.set(&AccessTime(stamp.wall));
+    }
+    entries::set(&mut batch, stamp, &location, found.as_ref(), Some(&entry)).unwrap();
+    let changes = batch.finish();
+    shard.keyspace.write(changes);
+
+    let op = with(append("/f", text("2")), |write| {
+        write.precondition = Precondition::MatchesS3(checksum);
     });
-    shard.time += 5;
-    shard.put("/f", "22", version(1));
-    let read::LookupResult::File { attrs, .. } =
-        read::lookup(&shard.keyspace, &path("/f")).unwrap()
-    else {
-        panic!("a file")
-    };
-    assert_eq!((attrs.mode, attrs.owner.as_str()), (0o600, "bob"));
-    assert!(attrs.modified > attrs.created);
-    assert_eq!(attrs.size, 2);
+    let current = shard.op(op.clone()).etag;
+    shard.rejected_with(op, Reason::VersionMismatch { current });
+    let atime = shard.file("/f").attrs.extensions.get();
+    assert_eq!(atime, Some(AccessTime(stamp.wall)));
 }
 
 #[test]
-fn old_versions_are_kept_by_number_and_by_age() {
-    let mut shard = keeping(2);
+fn special_files_are_stored_as_they_are() {
+    let mut shard = keeping(1);
+    shard.op(link("/l", b"../\xff", Precondition::Absent));
+    let stored = shard.file("/l");
+    assert_eq!(
+        (stored.kind(), stored.size, stored.attrs.mode),
+        (Kind::Symlink, 4, 0o777)
+    );
+    assert_eq!(
+        (stored.hash(), shard.extents("/l", None)),
+        (None, Vec::new())
+    );
+    for target in [&b""[..], b"a\0b", &[b'x'; LINK_TARGET_BYTES_MAX + 1]] {
+        let bad = link("/bad", target, Precondition::Absent);
+        shard.rejected_with(bad, Reason::Invalid(Invalid::LinkTarget));
+    }
+    let kind = Kind::Symlink;
+    shard.rejected_with(append("/l", text("x")), Reason::NotRegularFile { kind });
+
+    let device = Special::CharDevice(Device { major: 1, minor: 3 });
+    let device = write("/null", Body::Special(device), Precondition::Absent);
+    shard.rejected_with(device.clone(), Reason::OnlyAdminCreatesDevices);
+    shard.op(write(
+        "/fifo",
+        Body::Special(Special::Fifo),
+        Precondition::Absent,
+    ));
+    shard.user = admin();
+    shard.op(device);
+    let stats = shard.dir("/").stats;
+    assert_eq!((stats.entries, stats.files, stats.bytes), (3, 0, 0));
+}
+
+#[test]
+fn file_that_replaces_a_link_is_not_writable_by_all_users() {
+    let mut shard = TestShard::default();
+    shard.op(link("/f", b"target", Precondition::Absent));
+    shard.overwrite("/f", "text");
+    assert_eq!(shard.file("/f").attrs.mode, 0o644);
+    assert_eq!(shard.dir("/").stats.bytes, 4);
+}
+
+#[test]
+fn equal_content_makes_no_new_version_but_sets_the_attributes() {
+    let mut shard = TestShard::default();
+    let absent = Precondition::Absent;
+    let sparse = [chunks(0..300), vec![Extent::Hole(9)]].concat();
+    let mut other = sparse.clone();
+    other.swap(0, 1);
+    for (at, same, different) in [
+        (
+            "/hash",
+            put("/hash", "a", absent),
+            put("/hash", "b", absent),
+        ),
+        (
+            "/bytes",
+            replace("/bytes", text("a"), absent),
+            put("/bytes", "b", absent),
+        ),
+        (
+            "/link",
+            link("/link", b"a", absent),
+            put("/link", "a", absent),
+        ),
+        (
+            "/big",
+            replace("/big", data(sparse), absent),
+            replace("/big", data(other), absent),
+        ),
+    ] {
+        let first = shard.op(same.clone()).etag;
+        let mut is_new = |op| {
+            let output = shard.op(with(op, |write| {
+                (write.precondition, write.skip_if_equal) = (Precondition::Matches(first), true);
+                write.attrs = AttrChanges::mode(0o600);
+            }));
+            assert_eq!(
+                (shard.file(at).attrs.mode, shard.etag(at)),
+                (0o600, output.etag)
+            );
+            let is_new = matches!(
+                output.effect,
+                Effect::Written {
+                    new_version: true,
+                    ..
+                }
+            );
+            assert_eq!(is_new, output.etag != first);
+            is_new
+        };
+        assert_eq!((is_new(same), is_new(different)), (false, true), "{at}");
+    }
+}
+
+#[test]
+fn versions_share_extended_attributes_until_they_change() {
+    let mut shard = keeping(1);
+    let value = |shard: &TestShard, version| {
+        let resolved = read::resolve(&shard.keyspace, &path("/f"), Some(FileVersion(version)));
+        resolved.unwrap().xattrs.0["user.a"].clone()
+    };
+    let blobs = |shard: &TestShard| shard.keys(keys::BLOBS).len();
+    shard.op(with(put("/f", "", Precondition::Absent), |write| {
+        write.attrs = xattr("1")
+    }));
+    shard.overwrite("/f", "");
+    assert_eq!(blobs(&shard), 1);
+    shard.op(set_attrs("/f", xattr("2")));
+    shard.op(set_attrs("/f", xattr("3")));
+    assert_eq!(
+        (value(&shard, 1), value(&shard, 2)),
+        ("1".into(), "3".into())
+    );
+    assert_eq!(blobs(&shard), 2);
+    shard.overwrite("/f", "");
+    assert_eq!((blobs(&shard), value(&shard, 3)), (1, "3".into()));
+    assert_eq!(
+        read::xattrs(&shard.keyspace, &path("/f")).unwrap().0["user.a"],
+        "3"
+    );
+}
+
+#[test]
+fn version_is_kept_by_number_or_by_age_up_to_the_cap() {
+    let mut shard = TestShard::new(Policy {
+        keep_versions: Some(2),
+        keep_for_ms: Some(1_000),
+        versions_max: Some(4),
+        ..Policy::default()
+    });
     shard.put("/f", "1", Precondition::Absent);
-    for number in 1..5 {
-        shard.put("/f", &(number + 1).to_string(), version(number));
+    for _ in 2..=7 {
+        shard.overwrite("/f", "more");
     }
-    assert_eq!(kept(&shard, "/f"), [5, 4, 3]);
-    shard.time += Settings::default().keep_for_ms;
-    shard.put("/f", "6", version(5));
-    assert_eq!(kept(&shard, "/f"), [6, 5]);
-    let mut none = keeping(0);
-    none.put("/f", "1", Precondition::Absent);
-    none.put("/f", "2", version(1));
-    assert_eq!(kept(&none, "/f"), [2]);
-}
-
-#[test]
-fn restored_content_is_kept_until_its_last_version_is_dropped() {
-    let mut shard = keeping(2);
-    shard.put("/f", "one", Precondition::Absent);
-    shard.put("/f", "two", version(1));
-    assert_eq!(shard.op(restore("/f", 1)).version, FileVersion(3));
-    assert_eq!(shard.text("/f"), "one");
-    // Version 1 is dropped, but version 3 still owns its content.
-    shard.put("/f", "four", version(3));
-    assert_eq!(kept(&shard, "/f"), [4, 3, 2]);
-    let old = read::resolve(&shard.keyspace, &path("/f"), Some(FileVersion(3)), 0, None).unwrap();
-    assert_eq!(old.inline.unwrap(), "one");
-    shard.put("/f", "five", version(4));
-    shard.put("/f", "six", version(5));
-    assert_eq!(kept(&shard, "/f"), [6, 5, 4]);
-    shard.rejected_with(restore("/f", 3), Code::NotFound);
-    assert_eq!(shard.op(restore("/f", 6)).revision, Revision(0));
-}
-
-#[test]
-fn copies_are_independent() {
-    let mut shard = keeping(2);
-    shard.put("/f", "one", Precondition::Absent);
-    shard.op(copy("/f", "/g", Precondition::Absent));
-    shard.put("/f", "two", version(1));
-    assert_eq!(shard.text("/g"), "one");
-    shard.rejected_with(copy("/f", "/g", Precondition::Absent), Code::Exists);
-    shard.op(copy("/f", "/g", version(1)));
-    assert_eq!(shard.text("/g"), "two");
-    // Copying a file onto itself creates a new version with the same content.
-    shard.op(copy("/g", "/g", version(2)));
-    assert_eq!(kept(&shard, "/g"), [3, 2, 1]);
-    shard.mkdir("/d");
-    shard.rejected_with(copy("/d", "/e", Precondition::Absent), Code::Conflict);
-    let error = shard.rejected_with(copy("/f", "/x/y", Precondition::Absent), Code::NotFound);
-    assert_eq!(error.path.as_deref(), Some("/x/y"));
-    shard.purge_all();
-}
-
-/// Each copy writes its references, and a request is applied in one step.
-#[test]
-fn copy_limit_of_a_request_holds_after_renaming_the_source() {
-    let mut shard = keeping(2);
-    let text = "x".repeat(64 << 10);
-    shard.put("/f", &text, Precondition::Absent);
-    let rename = Op::Rename {
-        from: path("/f"),
-        to: path("/g"),
-        replace: Replacement::Never,
-    };
-    // Each counts as 256 references to chunks.
-    let copies = (0..257).map(|at| copy("/g", &format!("/g{at}"), Precondition::Absent));
-    let request = shard.request(std::iter::once(rename).chain(copies).collect());
-    let mut results = shard.send(request);
-    let error = results.pop().unwrap().unwrap_err();
-    assert_eq!(error.code, Code::Usage, "{error}");
-    assert!(results.iter().all(Result::is_ok));
-    // The limit is reset for the next request.
-    shard.op(copy("/g", "/last", Precondition::Absent));
-}
-
-#[test]
-fn a_pinned_reader_keeps_its_version() {
-    let mut shard = keeping(2);
-    let first = shard.put("/f", "one", Precondition::Absent);
-    shard.put("/f", "two", version(1));
-    let pin = Some((first.inode, FileVersion(1)));
-    let read = |shard: &TestShard| read::resolve(&shard.keyspace, &path("/f"), None, 0, pin);
-    assert_eq!(read(&shard).unwrap().inline.unwrap(), "one");
-    for number in 2..5 {
-        shard.put("/f", "more", version(number));
-    }
-    assert_eq!(read(&shard).unwrap_err().code, Code::Conflict);
-}
-
-/// A reader requests another page while a cross-shard rename targets the name. The reader must
-/// wait.
-#[test]
-fn pinned_read_is_busy_while_its_name_has_an_intent() {
-    let mut shard = keeping(2);
-    let first = shard.put("/f", "one", Precondition::Absent);
-    let name = path("/f").name().unwrap();
-    let intent = keys::intent(first.parent, &name);
-    let row = Some(encode(&TxnId(9)));
-    shard.keyspace.write(vec![(intent, row)]);
-    let pin = Some((first.inode, first.version));
-    let found = read::resolve(&shard.keyspace, &path("/f"), None, 0, pin);
-    assert_eq!(found.unwrap_err().code, Code::Busy);
+    assert_eq!(shard.kept_versions("/f"), [7, 6, 5, 4, 3]);
+    shard.time += 999;
+    shard.overwrite("/f", "8");
+    assert_eq!(shard.kept_versions("/f"), [8, 7, 6, 5, 4]);
+    shard.time += 1;
+    shard.overwrite("/f", "9");
+    assert_eq!(shard.kept_versions("/f"), [9, 8, 7]);
+    assert_eq!(shard.extents("/f", Some(8)), [Extent::Inline("8".into())]);
+    let dropped = read::resolve(&shard.keyspace, &path("/f"), Some(FileVersion(6)));
+    let current = FileVersion(9);
+    assert!(dropped.unwrap_err().is(Reason::NoSuchVersion { current }));
 }

@@ -1,121 +1,197 @@
-//! Tests the maintenance tasks: purge, retention and changelog trimming.
+//! Tests the maintenance tasks for the trash, retention and the changelog.
 
 use crate::apply::{apply, apply_bytes};
 use crate::schema::command::{Command, MaintenanceTask};
-use crate::schema::features::STATE_MACHINE_VERSION;
 use crate::schema::keys;
-use crate::schema::op::{Op, Removal, Settings};
+use crate::schema::records::STATE_MACHINE_VERSION;
+use crate::state::subtree::{TABLES, next_keys};
 use crate::state::write_batch::WriteBatch;
-use crate::testing::{TestShard, mkdir, path, put, remove, version};
+use crate::testing::{TestShard, mkdir, put, remove, set_attrs, set_policy, undelete};
+use crate::tests::content_support::{append, chunks, data, keeping, stage};
 use crate::{check, read};
-use dfs_core::types::{Inode, Precondition, Revision, ShardTime};
+use dfs_core::codec::FORMAT;
+use dfs_core::error::Reason;
+use dfs_core::limits::{GRACE_MS_DEFAULT, KEEP_FOR_MS_DEFAULT, RELEASE_DELAY_MS};
+use dfs_core::types::{Inode, Name, Policy, Precondition, Revision, ShardTime};
+use dfs_proto::{AttrChanges, Removal, XattrChange};
 
-fn shard() -> TestShard {
-    TestShard::new(Settings::default())
-}
-
-/// Builds a tree with deletions, an upload and old versions.
+/// Builds a tree with every kind of record.
 fn tree(shard: &mut TestShard) {
+    let (name, value) = ("user.a".to_owned(), "1".into());
+    let xattr = AttrChanges {
+        xattrs: Some(Box::new(XattrChange::Set { name, value })),
+        ..AttrChanges::default()
+    };
     for at in ["/t", "/t/a", "/t/a/b", "/t/c", "/t/c/d"] {
         shard.mkdir(at);
+        shard.op(set_attrs(at, xattr.clone()));
     }
     for at in ["/t/f", "/t/a/f", "/t/a/b/f", "/t/c/d/f"] {
         shard.put(at, "one", Precondition::Absent);
-        shard.put(at, "two", version(1));
+        shard.op(set_attrs(at, xattr.clone()));
+        for numbers in [0..4, 4..6, 6..7] {
+            shard.op(append(at, data(chunks(numbers))));
+        }
     }
+    let upload = shard.start_upload("/t/a/up", 1);
+    shard.op(stage(&upload, 0, chunks(0..257)));
     shard.op(remove("/t/a/f", Removal::File));
     shard.op(remove("/t/c", Removal::Tree));
-    shard.op(Op::Reserve {
-        path: path("/t/a/up"),
-        upload: dfs_core::types::UploadId([1; 16]),
-        precondition: Precondition::Absent,
-        mode: 0o644,
-    });
+}
+
+fn purge(shard: &TestShard, records: u32, now: bool) -> MaintenanceTask {
+    let rows = shard.keys(keys::DELETED);
+    MaintenanceTask::Purge { rows, records, now }
 }
 
 #[test]
 fn purge_resumes_where_it_stopped_and_leaves_no_orphan() {
-    let mut shard = shard();
+    let mut shard = TestShard::default();
     let empty = check::check(&shard.keyspace).unwrap();
     tree(&mut shard);
     shard.op(remove("/t", Removal::Tree));
-    let task = |now| MaintenanceTask::Purge { records: 2, now };
-    assert_eq!(shard.run_task(task(false)).dropped, 0);
-    shard.time += Settings::default().grace_ms;
+    assert_eq!(shard.run_task(purge(&shard, 2, false)).dropped, 0);
+    shard.time += GRACE_MS_DEFAULT;
     // The test shard checks the records after every step, so a crash between steps loses nothing.
     let mut steps = 0;
-    while shard.run_task(task(false)).more {
+    while shard.run_task(purge(&shard, 2, false)).more {
         steps += 1;
     }
     assert!(steps > 5, "{steps} steps");
-    assert_eq!(read::header(&shard.keyspace).unwrap().deletions, 0);
-    assert_eq!(read::header(&shard.keyspace).unwrap().content_checksum, 0);
-    let report = check::check(&shard.keyspace).unwrap();
-    assert_eq!(report, empty);
-    for table in [keys::ENTRIES, keys::INLINE, keys::VERSIONS, keys::UPLOADS] {
-        assert!(shard.keyspace.0.keys().all(|key| key[0] != table));
+    shard.time += RELEASE_DELAY_MS;
+    shard.drop_released();
+    assert_eq!(
+        (shard.header().deletions, shard.header().content_checksum),
+        (0, 0)
+    );
+    assert_eq!(check::check(&shard.keyspace).unwrap(), empty);
+    assert_eq!(
+        TABLES.map(|table| shard.keys(table)).concat(),
+        [keys::dir(Inode::ROOT)]
+    );
+}
+
+/// A node removes the records of a replica in this way, and may stop at any point.
+#[test]
+fn subtree_can_be_removed_one_record_at_a_time() {
+    let mut shard = keeping(2);
+    tree(&mut shard);
+    shard.overwrite("/t/f", "releases pages");
+    assert!(TABLES.iter().all(|table| !shard.keys(*table).is_empty()));
+    while let [key] = &next_keys(&shard.keyspace, Inode::ROOT, 1).unwrap()[..] {
+        shard.keyspace.0.remove(key).unwrap();
     }
+    assert!(TABLES.iter().all(|table| shard.keys(*table).is_empty()));
 }
 
 #[test]
 fn partly_purged_deletion_cannot_be_undeleted() {
-    let mut shard = shard();
+    let mut shard = TestShard::default();
     tree(&mut shard);
     shard.op(remove("/t", Removal::Tree));
-    let progress = shard.run_task(MaintenanceTask::Purge {
-        records: 3,
-        now: true,
-    });
+    let progress = shard.run_task(purge(&shard, 3, true));
     assert!(progress.more && progress.dropped >= 3);
-    shard.rejected(Op::Undelete { path: path("/t") });
+    shard.rejected_with(undelete("/t"), Reason::NothingToUndelete);
     shard.purge_all();
 }
 
 #[test]
 fn purge_skips_deletions_that_are_not_due() {
-    let mut shard = shard();
+    let mut shard = TestShard::default();
     shard.mkdir("/a");
     shard.mkdir("/b");
-    shard.op(remove("/a", Removal::EmptyDir));
-    shard.time += Settings::default().grace_ms - 10;
     shard.op(remove("/b", Removal::EmptyDir));
+    shard.time += GRACE_MS_DEFAULT - 10;
+    shard.op(remove("/a", Removal::EmptyDir));
     shard.time += 10;
-    let done = shard.run_task(MaintenanceTask::Purge {
-        records: 100,
-        now: false,
-    });
+    let time = ShardTime(shard.time);
+    let scan = |from, now| read::deletions_due(&shard.keyspace, from, time, now, 1).unwrap();
+    let first = scan(None, false);
+    assert_eq!(first.next_due, Some(time.plus_ms(GRACE_MS_DEFAULT - 10)));
+    let second = scan(first.next, false);
+    assert_eq!((first.found.len(), second.found.len()), (0, 1));
+    assert_eq!(scan(second.next, false), read::Due::default());
+    assert_eq!(scan(None, true).found.len(), 1);
+
+    let done = shard.run_task(purge(&shard, 100, false));
     assert_eq!((done.dropped, done.more), (2, false));
-    shard.op(Op::Undelete { path: path("/b") });
-    assert_eq!(shard.names("/"), ["b"]);
+    shard.op(undelete("/a"));
+    assert_eq!(shard.names("/"), ["a"]);
 }
 
 #[test]
-fn retention_by_age_needs_no_further_commit() {
-    let mut shard = shard();
-    for name in ["/f", "/g", "/h"] {
-        shard.put(name, "1", Precondition::Absent);
-        shard.put(name, "2", version(1));
-        shard.put(name, "3", version(2));
+fn tasks_ignore_keys_of_other_tables() {
+    let mut shard = keeping(1);
+    tree(&mut shard);
+    shard.time += KEEP_FOR_MS_DEFAULT;
+    let before = shard.visible();
+    let others = |table: u8| {
+        let all = shard
+            .keyspace
+            .0
+            .keys()
+            .filter(|key| key[0] != table)
+            .cloned();
+        all.chain([keys::table(table), "".into()]).collect()
+    };
+    let (records, now) = (100, true);
+    let rows = others(keys::DELETED);
+    let tasks = vec![
+        MaintenanceTask::Purge { rows, records, now },
+        MaintenanceTask::DropUploads(others(keys::UPLOADS)),
+        MaintenanceTask::DropPins(others(keys::PINS)),
+        MaintenanceTask::DropReleased {
+            rows: others(keys::RELEASED),
+            records,
+        },
+    ];
+    shard.command(&shard.proposal(Vec::new(), tasks));
+    assert_eq!(shard.visible(), before);
+}
+
+/// Returns the files that a walk finds when it scans one entry at a time.
+fn past_retention(shard: &TestShard) -> Vec<(Inode, Name)> {
+    let (mut walk, time) = (read::VersionsWalk::new(), ShardTime(shard.time));
+    let steps = std::iter::from_fn(|| walk.next(&shard.keyspace, time, 1).unwrap());
+    steps.flatten().collect()
+}
+
+#[test]
+fn retention_by_age_follows_each_directory_and_needs_no_further_write() {
+    let mut shard = TestShard::default();
+    shard.mkdir("/d");
+    let files = ["/a", "/d/f", "/d/s3", "/z"];
+    for at in files {
+        shard.put(at, "1", Precondition::Absent);
+        shard.overwrite(at, "2");
+        shard.overwrite(at, "3");
     }
-    shard.time += Settings::default().keep_for_ms;
-    let mut after = Inode(0);
-    let mut rounds = 0;
-    loop {
-        let done = shard.run_task(MaintenanceTask::ExpireVersions { after, rows: 1 });
-        rounds += 1;
-        after = done.next;
-        if !done.more {
-            break;
-        }
+    shard.put("/d/s3", "4", Precondition::Supersede);
+    for (at, keep_versions) in [("/", Some(1)), ("/d", Some(0))] {
+        let policy = Policy {
+            keep_versions,
+            ..Policy::default()
+        };
+        shard.op(set_policy(at, policy));
     }
-    assert!(rounds >= 3);
-    assert_eq!(check::check(&shard.keyspace).unwrap().versions, 0);
-    assert_eq!(shard.text("/g"), "3");
+    shard.time += KEEP_FOR_MS_DEFAULT - 1;
+    assert_eq!(past_retention(&shard), []);
+    shard.time += 1;
+    let (found, listing) = (past_retention(&shard), shard.dir("/d").tag());
+    assert_eq!(found.len(), 4);
+    let done = shard.run_task(MaintenanceTask::DropVersions(found));
+    assert_eq!((done.dropped, done.more), (6, false));
+    let kept = files.map(|at| shard.kept_versions(at));
+    assert_eq!(kept, [vec![3, 2], vec![3], vec![4, 3], vec![3, 2]]);
+    assert_eq!(
+        (past_retention(&shard), shard.dir("/d").tag()),
+        (vec![], listing)
+    );
 }
 
 #[test]
 fn change_rows_are_trimmed_in_order() {
-    let mut shard = shard();
+    let mut shard = TestShard::default();
     for number in 0..5 {
         shard.mkdir(&format!("/d{number}"));
     }
@@ -132,7 +208,7 @@ fn change_rows_are_trimmed_in_order() {
 
 #[test]
 fn change_rows_are_due_only_by_age_or_total_size() {
-    let mut shard = shard();
+    let mut shard = TestShard::default();
     for number in 1..=6 {
         shard.time = 100 * number;
         shard.mkdir(&format!("/d{number}"));
@@ -157,7 +233,7 @@ fn change_rows_are_due_only_by_age_or_total_size() {
 
 #[test]
 fn shard_time_never_goes_back() {
-    let mut shard = shard();
+    let mut shard = TestShard::default();
     shard.time = 500;
     shard.mkdir("/a");
     shard.time = 100;
@@ -167,9 +243,9 @@ fn shard_time_never_goes_back() {
 
 #[test]
 fn unknown_command_or_state_machine_version_stops_the_replica() {
-    let shard = shard();
+    let shard = TestShard::default();
     let mut batch = WriteBatch::new(&shard.keyspace).unwrap();
-    assert!(apply_bytes(&mut batch, &[1, 77]).is_err());
+    assert!(apply_bytes(&mut batch, &[FORMAT, 77]).is_err());
     assert!(apply_bytes(&mut batch, &[]).is_err());
     assert!(
         apply(
@@ -182,42 +258,8 @@ fn unknown_command_or_state_machine_version_stops_the_replica() {
 }
 
 #[test]
-fn invalid_settings_are_rejected() {
-    let mut shard = shard();
-    let good = Settings {
-        grace_ms: 0,
-        ..Settings::default()
-    };
-    shard.op(Op::Settings(good.clone()));
-    for bad in [
-        Settings {
-            inline_bytes: 1 << 20,
-            ..good.clone()
-        },
-        Settings {
-            chunk_bytes: 1,
-            ..good.clone()
-        },
-        Settings {
-            keep_versions: 100_000,
-            ..good
-        },
-    ] {
-        shard.rejected(Op::Settings(bad));
-    }
-    // With no grace period, a deletion is due at once.
-    shard.mkdir("/a");
-    shard.op(remove("/a", Removal::Tree));
-    let done = shard.run_task(MaintenanceTask::Purge {
-        records: 10,
-        now: false,
-    });
-    assert_eq!(done.dropped, 2);
-}
-
-#[test]
 fn rejected_operation_does_not_affect_the_others_in_its_request() {
-    let mut shard = shard();
+    let mut shard = TestShard::default();
     let request = shard.request(vec![
         mkdir("/a"),
         put("/a/f", "x", Precondition::Absent),
@@ -228,6 +270,6 @@ fn rejected_operation_does_not_affect_the_others_in_its_request() {
     let results = shard.send(request);
     let good: Vec<bool> = results.iter().map(Result::is_ok).collect();
     assert_eq!(good, [true, true, false, false, true]);
-    assert_eq!(results[4].as_ref().unwrap().revision, Revision(3));
+    assert_eq!(shard.header().revision, Revision(3));
     assert_eq!(shard.names("/a"), ["f", "g"]);
 }

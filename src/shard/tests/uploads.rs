@@ -1,354 +1,251 @@
-//! Tests two-phase uploads.
+//! Tests uploads: staging, the write that consumes them, aborts and expiry.
 
 use crate::read;
 use crate::schema::command::MaintenanceTask;
-use crate::schema::op::{ChunkRef, Op, OpOutput, Removal, Settings};
-use crate::testing::{TestShard, path, put, remove, version};
-use dfs_core::error::Code;
-use dfs_core::limits::MANIFEST_PAGE_REFS;
-use dfs_core::types::{ChunkHash, Inode, Precondition, Replacement, Revision, UploadId};
+use crate::schema::keys;
+use crate::testing::{TestShard, admin, ann, remove, rename, undelete, write};
+use crate::tests::content_support::{CHUNK, append, chunks, hash, replace, reserve, stage};
+use dfs_core::error::Reason;
+use dfs_core::limits::{CHUNK_BYTES_DEFAULT, UPLOAD_TTL_MS_DEFAULT};
+use dfs_core::types::{Content, Extent, Inode, Precondition, Replacement, ShardTime};
+use dfs_proto::{Body, Data, Edit, Effect, Op, Removal, Staged, Target, UploadRef, Write};
 
-const CHUNK: u64 = 4_096;
-const ID: UploadId = UploadId([9; 16]);
-
-fn shard() -> TestShard {
-    TestShard::new(Settings {
-        chunk_bytes: CHUNK,
-        ..Settings::default()
-    })
-}
-
-fn reserve(at: &str, precondition: Precondition) -> Op {
-    Op::Reserve {
-        path: path(at),
-        upload: ID,
-        precondition,
-        mode: 0o640,
-    }
-}
-
-fn chunks(from: u64, count: usize) -> Vec<ChunkRef> {
-    (from..)
-        .take(count)
-        .map(|number| ChunkRef {
-            hash: ChunkHash::of(&number.to_be_bytes()),
-            len: CHUNK as u32,
-        })
-        .collect()
-}
-
-fn stage(done: OpOutput, page: u32, chunks: Vec<ChunkRef>) -> Op {
-    Op::Stage {
-        parent: done.parent,
-        upload: ID,
-        page,
-        chunks,
-    }
-}
-
-fn commit(done: OpOutput, size: u64, tail: Vec<ChunkRef>) -> Op {
-    Op::Commit {
-        parent: done.parent,
-        upload: ID,
-        size,
-        hash: tail.first().map_or(ChunkHash::of(b""), |chunk| chunk.hash),
-        tail,
-    }
-}
-
-#[test]
-fn upload_is_invisible_before_the_commit() {
-    let mut shard = shard();
-    let reserved = shard.op(reserve("/f", Precondition::Absent));
-    assert_eq!(reserved.revision, Revision(0));
-    assert_eq!(reserved.chunk_bytes, CHUNK);
-    assert_eq!(shard.op(reserve("/f", Precondition::Absent)), reserved);
-    let page = chunks(0, MANIFEST_PAGE_REFS);
-    shard.op(stage(reserved, 0, page.clone()));
-    assert!(shard.names("/").is_empty());
-    // Staging the same page again succeeds; different chunks are rejected.
-    shard.op(stage(reserved, 0, page));
-    shard.rejected_with(
-        stage(reserved, 0, chunks(7, MANIFEST_PAGE_REFS)),
-        Code::Conflict,
-    );
-    shard.rejected_with(
-        stage(reserved, 2, chunks(7, MANIFEST_PAGE_REFS)),
-        Code::Conflict,
-    );
-    shard.rejected_with(stage(reserved, 1, chunks(7, 3)), Code::Usage);
-    let size = (MANIFEST_PAGE_REFS as u64 + 1) * CHUNK + 5;
-    let mut tail = chunks(9_000, 2);
-    tail[1].len = 5;
-    let done = shard.op(commit(reserved, size, tail));
-    assert_eq!(done.inode, reserved.inode);
-    let first = read::resolve(&shard.keyspace, &path("/f"), None, 0, None).unwrap();
-    assert_eq!(first.chunks.len(), MANIFEST_PAGE_REFS);
-    assert_eq!(first.file.attrs.size, size);
-    let pin = Some((done.inode, done.version));
-    let second = read::resolve(&shard.keyspace, &path("/f"), None, 1, pin).unwrap();
-    assert_eq!(second.chunks.len(), 2);
-    let known = read::referenced_by_user(
-        &shard.keyspace,
-        "ann",
-        &[second.chunks[0].hash, ChunkHash::of(b"not there")],
-    );
-    assert_eq!(known.unwrap(), [true, false]);
-    let foreign = read::referenced_by_user(&shard.keyspace, "bob", &[second.chunks[0].hash]);
-    assert_eq!(foreign.unwrap(), [false]);
-    shard.rejected_with(commit(reserved, size, chunks(0, 1)), Code::NotFound);
-}
-
-#[test]
-fn commit_with_inconsistent_sizes_or_hash_is_rejected() {
-    let mut shard = shard();
-    let reserved = shard.op(reserve("/f", Precondition::Absent));
-    shard.rejected_with(commit(reserved, CHUNK + 1, chunks(0, 1)), Code::Usage);
-    shard.rejected_with(commit(reserved, 2 * CHUNK - 1, chunks(0, 1)), Code::Usage);
-    let mut empty = chunks(0, 1);
-    empty[0].len = 0;
-    shard.rejected_with(commit(reserved, 0, empty), Code::Usage);
-    let mut short_first = chunks(0, 2);
-    short_first[0].len = 7;
-    shard.rejected_with(commit(reserved, CHUNK + 7, short_first), Code::Usage);
-    let wrong_hash = Op::Commit {
-        parent: reserved.parent,
-        upload: ID,
-        size: CHUNK,
-        hash: ChunkHash::of(b"other"),
-        tail: chunks(0, 1),
+/// Returns the data of an upload of this many chunks without holes.
+fn staged(upload: &UploadRef, chunks: u64) -> Data {
+    let staged = Staged {
+        upload: upload.id,
+        size: chunks * CHUNK,
+        hole_bytes: 0,
     };
-    shard.rejected_with(wrong_hash, Code::Corrupt);
-    shard.op(commit(reserved, CHUNK, chunks(0, 1)));
+    Data {
+        staged: Some(staged),
+        extents: Vec::new(),
+    }
+}
+
+/// Builds the write that creates the upload's file.
+fn commit(upload: &UploadRef, data: Data) -> Write {
+    Write {
+        target: Target::Entry(upload.entry.clone()),
+        precondition: Precondition::Absent,
+        attrs: Default::default(),
+        body: Body::Replace { data, hash: None },
+        skip_if_equal: false,
+    }
+}
+
+fn commit_chunks(upload: &UploadRef, chunks: u64) -> Op {
+    Op::Write(commit(upload, staged(upload, chunks)).into())
 }
 
 #[test]
-fn an_empty_upload_is_an_empty_file() {
-    let mut shard = shard();
-    let reserved = shard.op(reserve("/f", Precondition::Absent));
-    shard.op(commit(reserved, 0, Vec::new()));
-    assert_eq!(shard.text("/f"), "");
+fn upload_is_invisible_and_its_pages_become_the_file() {
+    let mut shard = TestShard::default();
+    let reserved = shard.op(reserve("/f", 1, Precondition::Absent)).effect;
+    assert!(matches!(
+        reserved,
+        Effect::Reserved {
+            chunk_bytes: CHUNK_BYTES_DEFAULT,
+            ..
+        }
+    ));
+    let upload = shard.start_upload("/f", 1);
+    shard.op(stage(&upload, 0, chunks(0..520)));
+    assert_eq!((shard.names("/").len(), shard.header().revision.0), (0, 0));
+    assert_eq!(shard.dir("/").stats.uploads, 1);
+    let known = read::known_chunks(&shard.keyspace, ann().uid, &[hash(519).into()]);
+    assert_eq!(known.unwrap(), [Some(CHUNK as u32)]);
+
+    let pages = shard.keys(keys::PAGES);
+    let data = Data {
+        extents: chunks(520..522),
+        ..staged(&upload, 520)
+    };
+    shard.op(Op::Write(commit(&upload, data).into()));
+    assert_eq!(shard.extents("/f", None), chunks(0..522));
+    assert_eq!(shard.keys(keys::PAGES), pages);
+    assert_eq!(shard.dir("/").stats.uploads, 0);
+    assert!(
+        read::upload(&shard.keyspace, &upload)
+            .unwrap_err()
+            .is(Reason::NoSuchUpload)
+    );
+    shard.rejected_with(stage(&upload, 0, chunks(0..1)), Reason::NoSuchUpload);
 }
 
 #[test]
-fn precondition_is_validated_again_at_commit() {
-    let mut shard = shard();
-    let reserved = shard.op(reserve("/f", Precondition::Absent));
-    shard.put("/f", "first", Precondition::Absent);
-    let error = shard.rejected_with(commit(reserved, CHUNK, chunks(0, 1)), Code::Exists);
-    assert_eq!(error.current_version, Some(1));
-    shard.op(Op::Abort {
-        parent: reserved.parent,
-        upload: ID,
-    });
-    // A different file with the same name and version is not the reserved one.
-    let reserved = shard.op(reserve("/f", version(1)));
-    shard.op(remove("/f", Removal::File));
-    shard.rejected_with(commit(reserved, CHUNK, chunks(0, 1)), Code::NotFound);
-    shard.put("/f", "another", Precondition::Absent);
-    shard.rejected_with(commit(reserved, CHUNK, chunks(0, 1)), Code::Conflict);
-    shard.rejected_with(reserve("/f", version(7)), Code::Usage);
+fn chunks_are_staged_in_any_order_and_any_number_of_times() {
+    let mut shard = TestShard::default();
+    let upload = shard.start_upload("/f", 1);
+    // 7 and 600 have no common factor, so this names every chunk, and the first hundred twice.
+    let numbers = (0..700).map(|at| at * 7 % 600);
+    let ops = numbers.map(|at| stage(&upload, at * CHUNK, chunks(at..at + 1)));
+    for ops in ops.collect::<Vec<Op>>().chunks(100) {
+        let request = shard.request(ops.to_vec());
+        assert!(shard.send(request).iter().all(Result::is_ok));
+    }
+    shard.op(commit_chunks(&upload, 600));
+    assert_eq!(shard.extents("/f", None), chunks(0..600));
+    assert!(shard.page_ids("/f").len() <= 5);
+    assert!(shard.keys(keys::RELEASED).is_empty());
 }
 
 #[test]
-fn commit_fails_below_a_removed_ancestor_but_follows_a_rename() {
-    let mut shard = shard();
+fn missing_stage_is_not_taken_for_a_hole() {
+    let mut shard = TestShard::default();
+    let upload = shard.start_upload("/f", 1);
+    shard.op(stage(&upload, CHUNK, chunks(1..2)));
+    for chunks in [1, 2, 3] {
+        shard.rejected_with(commit_chunks(&upload, chunks), Reason::UploadIncomplete);
+    }
+    let mut sparse = staged(&upload, 3);
+    sparse.staged.as_mut().unwrap().hole_bytes = 2 * CHUNK;
+    shard.op(Op::Write(commit(&upload, sparse).into()));
+    let hole = vec![Extent::Hole(CHUNK)];
+    assert_eq!(
+        shard.extents("/f", None),
+        [hole.clone(), chunks(1..2), hole].concat()
+    );
+}
+
+#[test]
+fn hash_of_a_single_staged_chunk_is_verified() {
+    let mut shard = TestShard::default();
+    let upload = shard.start_upload("/f", 1);
+    shard.op(stage(&upload, 0, chunks(0..1)));
+    let claim = |number| {
+        let (data, hash) = (staged(&upload, 1), Some(hash(number)));
+        write("/f", Body::Replace { data, hash }, Precondition::Absent)
+    };
+    shard.rejected_with(claim(1), Reason::HashMismatch);
+    shard.op(claim(0));
+}
+
+#[test]
+fn empty_upload_is_an_empty_file() {
+    let mut shard = TestShard::default();
+    let upload = shard.start_upload("/f", 1);
+    shard.op(commit_chunks(&upload, 0));
+    assert_eq!(shard.file("/f").content, Content::Empty);
+}
+
+#[test]
+fn rejected_write_leaves_its_upload_for_another_attempt() {
+    let mut shard = TestShard::default();
+    let upload = shard.start_upload("/f", 1);
+    shard.op(stage(&upload, 0, chunks(0..300)));
+    let current = shard.put("/f", "first", Precondition::Absent).etag;
+    shard.rejected_with(commit_chunks(&upload, 300), Reason::FileExists { current });
+    let twice = vec![Edit::Append(staged(&upload, 300)); 2];
+    shard.rejected_with(shard.edit("/f", twice), Reason::NoSuchUpload);
+    shard.rejected_with(append("/other", staged(&upload, 300)), Reason::NoSuchUpload);
+    shard.op(replace("/f", staged(&upload, 300), shard.current("/f")));
+    assert_eq!(shard.extents("/f", None), chunks(0..300));
+}
+
+#[test]
+fn upload_of_equal_content_is_released_at_once() {
+    let mut shard = TestShard::default();
+    for new_version in [true, false] {
+        let upload = shard.start_upload("/f", 1);
+        shard.op(stage(&upload, 0, chunks(0..300)));
+        let output = shard.op(Op::Write(Box::new(Write {
+            precondition: Precondition::Supersede,
+            skip_if_equal: true,
+            ..commit(&upload, staged(&upload, 300))
+        })));
+        let (size, chunks) = (300 * CHUNK, 300);
+        assert_eq!(
+            output.effect,
+            Effect::Written {
+                size,
+                chunks,
+                new_version
+            }
+        );
+    }
+    shard.drop_released();
+    assert_eq!(shard.keys(keys::PAGES).len(), 2);
+}
+
+#[test]
+fn small_appended_uploads_do_not_lengthen_the_index() {
+    let mut shard = TestShard::default();
+    for at in 0..16 {
+        let upload = shard.start_upload("/f", 1);
+        shard.op(stage(&upload, 0, chunks(at..at + 1)));
+        shard.op(append("/f", staged(&upload, 1)));
+    }
+    assert_eq!(shard.page_ids("/f").len(), 1);
+    assert_eq!(shard.extents("/f", None), chunks(0..16));
+}
+
+#[test]
+fn upload_fails_below_a_removed_ancestor_but_follows_a_rename() {
+    let mut shard = TestShard::default();
     shard.mkdir("/a");
     shard.mkdir("/a/b");
-    let reserved = shard.op(reserve("/a/b/f", Precondition::Absent));
+    let upload = shard.start_upload("/a/b/f", 1);
+    let mut foreign = upload.clone();
+    foreign.entry.dir = Inode(77);
     shard.op(remove("/a", Removal::Tree));
-    shard.rejected_with(commit(reserved, CHUNK, chunks(0, 1)), Code::NotFound);
-    shard.rejected_with(
-        stage(reserved, 0, chunks(0, MANIFEST_PAGE_REFS)),
-        Code::NotFound,
-    );
-    shard.op(Op::Undelete { path: path("/a") });
-    shard.op(Op::Rename {
-        from: path("/a"),
-        to: path("/c"),
-        replace: Replacement::Never,
-    });
-    shard.op(commit(reserved, CHUNK, chunks(0, 1)));
+    for (upload, reason) in [
+        (&upload, Reason::DirRemoved),
+        (&foreign, Reason::WrongShard),
+    ] {
+        shard.rejected_with(stage(upload, 0, chunks(0..1)), reason);
+        shard.rejected_with(commit_chunks(upload, 0), reason);
+        shard.rejected_with(Op::Abort(upload.clone()), reason);
+    }
+    shard.op(undelete("/a"));
+    shard.op(rename("/a", "/c", Replacement::Never));
+    shard.op(commit_chunks(&upload, 0));
     assert_eq!(shard.names("/c/b"), ["f"]);
 }
 
 #[test]
-fn an_upload_belongs_to_its_user_and_expires() {
-    let mut shard = shard();
-    let reserved = shard.op(reserve("/f", Precondition::Absent));
-    let mut request = shard.request(vec![commit(reserved, CHUNK, chunks(0, 1))]);
-    request.user = "eve".into();
-    let rejected = shard.send(request).remove(0).unwrap_err();
-    assert_eq!(rejected.code, Code::Denied);
-    shard.op(stage(reserved, 0, chunks(0, MANIFEST_PAGE_REFS)));
-    let expire = MaintenanceTask::ExpireUploads { uploads: 10 };
-    assert_eq!(shard.run_task(expire.clone()).dropped, 0);
-    assert!(
-        read::upload(&shard.keyspace, reserved.parent, ID)
-            .unwrap()
-            .is_some()
-    );
-    shard.time += Settings::default().upload_ttl_ms;
-    shard.rejected_with(commit(reserved, CHUNK, chunks(0, 1)), Code::NotFound);
-    let done = shard.run_task(expire);
-    assert_eq!((done.dropped, done.more), (1, false));
-    assert!(
-        read::upload(&shard.keyspace, reserved.parent, ID)
-            .unwrap()
-            .is_none()
-    );
-    let report = crate::check::check(&shard.keyspace).unwrap();
-    assert_eq!(report.references, 0);
+fn upload_belongs_to_its_user() {
+    let mut shard = TestShard::default();
+    let upload = shard.start_upload("/f", 1);
+    shard.user = admin();
+    for op in [
+        reserve("/f", 1, Precondition::Absent),
+        stage(&upload, 0, chunks(0..1)),
+        commit_chunks(&upload, 0),
+        Op::Abort(upload),
+    ] {
+        shard.rejected_with(op, Reason::OtherUsersUpload);
+    }
 }
 
 #[test]
-fn large_upload_is_aborted_incrementally() {
-    let mut shard = shard();
-    let reserved = shard.op(reserve("/f", Precondition::Absent));
-    for page in 0..6 {
-        let from = u64::from(page) * MANIFEST_PAGE_REFS as u64;
-        shard.op(stage(reserved, page, chunks(from, MANIFEST_PAGE_REFS)));
+fn idle_upload_expires_even_in_the_trash() {
+    let mut shard = TestShard::default();
+    shard.mkdir("/d");
+    let upload = shard.start_upload("/d/f", 1);
+    shard.time += UPLOAD_TTL_MS_DEFAULT - 1;
+    shard.op(stage(&upload, 0, chunks(0..300)));
+    shard.op(remove("/d", Removal::Tree));
+    let expire = MaintenanceTask::DropUploads(shard.keys(keys::UPLOADS));
+    for (ms, expired) in [(UPLOAD_TTL_MS_DEFAULT - 1, 0), (1, 1)] {
+        shard.time += ms;
+        let due = read::uploads_due(&shard.keyspace, None, ShardTime(shard.time), 9).unwrap();
+        assert_eq!(due.found.len() as u64, expired);
+        assert_eq!(shard.run_task(expire.clone()).dropped, expired);
     }
-    let abort = Op::Abort {
-        parent: reserved.parent,
-        upload: ID,
-    };
-    shard.op(abort.clone());
-    shard.rejected_with(commit(reserved, CHUNK, chunks(0, 1)), Code::NotFound);
-    while shard
-        .run_task(MaintenanceTask::ExpireUploads { uploads: 1 })
-        .more
-    {}
-    let report = crate::check::check(&shard.keyspace).unwrap();
-    assert_eq!(report.references, 0);
-    assert_eq!(shard.op(abort).inode, Inode(0));
-    shard.rejected_with(put("/", "x", Precondition::Absent), Code::Conflict);
-}
-
-/// One request may abort thousands of uploads, and it is applied in one step.
-#[test]
-fn many_uploads_are_aborted_incrementally() {
-    let mut shard = shard();
-    let id = |number: u32| UploadId([number as u8; 16]);
-    let reserve = |number| Op::Reserve {
-        path: path(&format!("/{number}")),
-        upload: id(number),
-        precondition: Precondition::Absent,
-        mode: 0o640,
-    };
-    let stage = |at: u32| Op::Stage {
-        parent: Inode::ROOT,
-        upload: id(at / 4),
-        page: at % 4,
-        chunks: chunks(
-            u64::from(at) * MANIFEST_PAGE_REFS as u64,
-            MANIFEST_PAGE_REFS,
-        ),
-    };
-    let abort = |number| Op::Abort {
-        parent: Inode::ROOT,
-        upload: id(number),
-    };
-    let requests: [Vec<Op>; 3] = [
-        (0..9).map(reserve).collect(),
-        (0..36).map(stage).collect(),
-        (0..9).map(abort).collect(),
-    ];
-    for ops in requests {
-        let request = shard.request(ops);
-        assert!(shard.send(request).iter().all(Result::is_ok));
-    }
-    let left = |shard: &TestShard| {
-        let report = crate::check::check(&shard.keyspace).unwrap();
-        report.references
-    };
-    assert_eq!(left(&shard), 4 * MANIFEST_PAGE_REFS as u64);
-    while shard
-        .run_task(MaintenanceTask::ExpireUploads { uploads: 1 })
-        .more
-    {}
-    assert_eq!(left(&shard), 0);
+    shard.drop_released();
+    assert!(shard.keys(keys::REFERENCES).is_empty());
 }
 
 #[test]
-fn large_old_version_is_hidden_at_once_and_dropped_incrementally() {
-    let mut shard = shard();
-    shard.op(Op::Settings(Settings {
-        chunk_bytes: CHUNK,
-        keep_versions: 0,
-        ..Settings::default()
-    }));
-    let reserved = shard.op(reserve("/f", Precondition::Absent));
-    for page in 0..24 {
-        let from = u64::from(page) * MANIFEST_PAGE_REFS as u64;
-        shard.op(stage(reserved, page, chunks(from, MANIFEST_PAGE_REFS)));
-    }
-    let size = 24 * MANIFEST_PAGE_REFS as u64 * CHUNK;
-    let first = shard.op(commit(reserved, size, Vec::new()));
-    shard.put("/f", "small", version(1));
-    // The content is dropped later, but the version is no longer visible.
-    let old = |shard: &TestShard| {
-        read::resolve(&shard.keyspace, &path("/f"), Some(first.version), 0, None)
-    };
-    assert_eq!(old(&shard).unwrap_err().code, Code::NotFound);
-    assert_eq!(
-        read::versions(&shard.keyspace, &path("/f")).unwrap().len(),
-        1
-    );
-    let restore = Op::Restore {
-        path: path("/f"),
-        version: first.version,
-    };
-    shard.rejected_with(restore, Code::NotFound);
-    let mut after = Inode(0);
-    let mut rounds = 0;
-    loop {
-        let done = shard.run_task(MaintenanceTask::ExpireVersions { after, rows: 10 });
-        rounds += 1;
-        after = done.next;
-        if !done.more {
-            break;
-        }
-        // 0 would mean starting over.
-        assert_ne!(after, Inode(0));
-    }
-    assert!(rounds > 1);
-    let report = crate::check::check(&shard.keyspace).unwrap();
-    assert_eq!((report.references, report.problems.len()), (0, 0));
-}
-
-#[test]
-fn reader_of_a_partly_purged_file_gets_a_conflict() {
-    let mut shard = shard();
-    let reserved = shard.op(reserve("/f", Precondition::Absent));
-    for page in 0..4 {
-        let from = u64::from(page) * MANIFEST_PAGE_REFS as u64;
-        shard.op(stage(reserved, page, chunks(from, MANIFEST_PAGE_REFS)));
-    }
-    let size = 4 * MANIFEST_PAGE_REFS as u64 * CHUNK;
-    let first = shard.op(commit(reserved, size, Vec::new()));
-    shard.put("/f", "small", version(1));
-    let pin = Some((first.inode, first.version));
-    let read = |shard: &TestShard, page| {
-        read::resolve(&shard.keyspace, &path("/f"), None, page, pin).map(drop)
-    };
-    shard.op(remove("/f", Removal::File));
-    let mut rejected = 0;
-    loop {
-        for page in 0..4 {
-            if let Err(error) = read(&shard, page) {
-                assert_eq!(error.code, Code::Conflict, "{error}");
-                rejected += usize::from(read(&shard, 3).is_ok());
-            }
-        }
-        let purge = MaintenanceTask::Purge {
-            records: 50,
-            now: true,
-        };
-        if !shard.run_task(purge).more {
-            break;
-        }
-    }
-    assert!(rejected > 0, "pages are purged before their version row");
-    assert_eq!(read(&shard, 0).unwrap_err().code, Code::Conflict);
+fn abort_of_a_large_upload_leaves_its_pages_to_maintenance() {
+    let mut shard = TestShard::default();
+    let upload = shard.start_upload("/f", 1);
+    shard.op(stage(&upload, 0, chunks(0..1_500)));
+    shard.op(Op::Abort(upload.clone()));
+    shard.op(Op::Abort(upload.clone()));
+    shard.rejected_with(commit_chunks(&upload, 1_500), Reason::NoSuchUpload);
+    assert_eq!(shard.keys(keys::REFERENCES).len(), 1_500);
+    shard.drop_released();
+    assert_eq!(shard.header().content_checksum, 0);
 }

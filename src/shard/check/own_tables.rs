@@ -1,0 +1,104 @@
+//! Pure: checks the tables that belong to one shard against the counters in its header.
+
+use crate::check::Check;
+use crate::schema::keys;
+use crate::schema::records::{ChangeRow, Header, Pin, SessionSlotRow, encode};
+use dfs_core::error::Result;
+use dfs_core::types::{GroupId, Revision, Uid};
+use std::collections::{BTreeMap, BTreeSet};
+
+impl Check<'_> {
+    pub(super) fn session_slots(&mut self, header: &Header) -> Result<()> {
+        let mut rows = BTreeSet::new();
+        self.scan_prefix(&keys::table(keys::SESSION_SLOTS), |this, key, value| {
+            if let Some(row) = this.decoded::<SessionSlotRow>("session slot", value) {
+                let minute = (row.last_used.0 / 60_000).to_be_bytes();
+                rows.insert([&[keys::SESSION_SLOTS_BY_AGE][..], &minute, &key[1..]].concat());
+            }
+            Ok(())
+        })?;
+        let mut ages = BTreeSet::new();
+        self.scan_prefix(&keys::table(keys::SESSION_SLOTS_BY_AGE), |_, key, _| {
+            ages.insert(key.to_vec());
+            Ok(())
+        })?;
+        if rows != ages {
+            self.problem("the session slot table and its age index do not agree".to_owned());
+        }
+        if header.session_slots != rows.len() as u64 {
+            self.problem(format!(
+                "the header counts {} session slots, there are {}",
+                header.session_slots,
+                rows.len()
+            ));
+        }
+        Ok(())
+    }
+
+    pub(super) fn changes(&mut self, header: &Header) -> Result<()> {
+        let mut bytes = 0;
+        let mut last = header.changes_trimmed;
+        self.scan_prefix(&keys::table(keys::CHANGES), |this, key, value| {
+            bytes += value.len() as u64;
+            this.decoded::<ChangeRow>("change row", value);
+            let revision = keys::number_at(key, 1).map(Revision);
+            match revision {
+                Some(revision) if revision == last.next() => {}
+                Some(revision) => this.problem(format!("change row {revision} comes after {last}")),
+                None => this.problem(format!(
+                    "the key of the change row after {last} is too short"
+                )),
+            }
+            last = revision.unwrap_or(last);
+            Ok(())
+        })?;
+        if last != header.revision {
+            self.problem(format!(
+                "the header is at revision {}, the newest change row is {last}",
+                header.revision
+            ));
+        }
+        if bytes != header.changes_bytes {
+            self.problem(format!(
+                "the header counts {} bytes of changes, there are {bytes}",
+                header.changes_bytes
+            ));
+        }
+        Ok(())
+    }
+
+    pub(super) fn pins(&mut self, header: &Header) -> Result<()> {
+        let (mut stored, mut counted) = (Vec::new(), BTreeMap::<Uid, u64>::new());
+        let first_pin = keys::first_pin();
+        self.scan_prefix(&keys::table(keys::PINS), |this, key, value| {
+            if *key < first_pin[..] {
+                stored.push((key.to_vec().into(), value.to_vec().into()));
+            } else if let Some(pin) = this.decoded::<Pin>("pin", value) {
+                *counted.entry(pin.user).or_default() += 1;
+            }
+            Ok(())
+        })?;
+        let rows = counted.iter();
+        let rows = rows.map(|(user, count)| (keys::pin_count(*user), encode(count)));
+        if !rows.eq(stored) {
+            self.problem("the pins and their counts per user do not agree".to_owned());
+        }
+        let pins: u64 = counted.values().sum();
+        if header.pins != pins {
+            let counts = header.pins;
+            self.problem(format!("the header counts {counts} pins, there are {pins}"));
+        }
+        Ok(())
+    }
+
+    pub(super) fn splits(&mut self, header: &Header) -> Result<()> {
+        self.scan_prefix(&keys::table(keys::SPLITS), |this, key, value| {
+            if let Some(shard) = this.decoded::<GroupId>("split", value)
+                && keys::number_at(key, 1).is_none_or(|revision| revision > header.revision.0)
+            {
+                this.problem(format!("the split of shard {shard} has no valid revision"));
+            }
+            Ok(())
+        })
+    }
+}

@@ -1,0 +1,309 @@
+//! Pure: applies `Op::Write`, which creates a file or makes its next version.
+
+use crate::ops::attrs::change_file;
+use crate::ops::uploads;
+use crate::schema::records::{Change, Entry, OldVersion};
+use crate::schema::reject::{StepResult, reject};
+use crate::state::caller::Caller;
+use crate::state::draft::{self, ContentWriter, Draft, Packing};
+use crate::state::resolve::{self, EntryLocation, StoredEntry};
+use crate::state::write_batch::WriteBatch;
+use crate::state::{attrs, changelog, entries, versions};
+use dfs_core::error::{Invalid, Reason};
+use dfs_core::limits::LINK_TARGET_BYTES_MAX;
+use dfs_core::types::{
+    Attrs, ChunkHash, Content, FileId, FileInfo, FileVersion, Inode, Kind, Precondition,
+    SET_ID_BITS, Special,
+};
+use dfs_proto::{Body, Data, Edit, Effect, OpOutput, Target, Write};
+
+/// Old versions that one write drops at most. It adds one, so a file catches up with a lowered
+/// limit even before maintenance drops the rest.
+const WRITE_DROPS_MAX: u32 = 4;
+
+/// The content that a write asks for, before it is stored.
+enum NewContent {
+    Regular {
+        draft: Draft,
+        packing: Packing,
+        hash: Option<ChunkHash>,
+    },
+    Special(Special),
+}
+
+/// A write whose target is resolved and whose precondition holds.
+struct Writer<'a> {
+    caller: &'a Caller<'a>,
+    write: &'a Write,
+    location: EntryLocation,
+    found: Option<StoredEntry>,
+}
+
+/// Applies `Op::Write`.
+pub(crate) fn write(
+    batch: &mut WriteBatch<'_>,
+    caller: &Caller<'_>,
+    write: &Write,
+) -> StepResult<OpOutput> {
+    let location = match &write.target {
+        Target::Path(path) => resolve::target(batch, path)?,
+        Target::Entry(entry) => resolve::target_entry(batch, entry)?,
+    };
+    let is_conditional = !matches!(write.precondition, Precondition::Any | Precondition::Is(_));
+    if !is_conditional && !only_appends(&write.body) {
+        return reject(Reason::PreconditionRequired);
+    }
+    let writer = Writer {
+        caller,
+        write,
+        found: uploads::find_writable(batch, &location, write.precondition)?,
+        location,
+    };
+    let mut records = ContentWriter::default();
+    let new = writer.build(batch, &mut records)?;
+    if write.skip_if_equal
+        && let (Some(found), Some(current)) = (&writer.found, writer.current())
+        && is_equal(batch, current, &new)?
+    {
+        records.discard(batch);
+        change_file(batch, caller, &writer.location, found, &write.attrs)?;
+        return Ok(output(current, false));
+    }
+    writer.commit(batch, records, new)
+}
+
+impl Writer<'_> {
+    fn current(&self) -> Option<&FileInfo> {
+        self.found.as_ref()?.entry.file()
+    }
+
+    fn build(
+        &self,
+        batch: &mut WriteBatch<'_>,
+        records: &mut ContentWriter,
+    ) -> StepResult<NewContent> {
+        let (draft, packing, hash) = match &self.write.body {
+            Body::Special(special) => {
+                validate_special(self.caller, special)?;
+                return Ok(NewContent::Special(special.clone()));
+            }
+            Body::Replace { data, hash } => {
+                let draft = self.data(batch, records, data)?;
+                if let Some(claimed) = hash
+                    && draft.hash(batch)?.is_some_and(|actual| actual != *claimed)
+                {
+                    return reject(Reason::HashMismatch);
+                }
+                (draft, Packing::Full, *hash)
+            }
+            Body::Edit(edits) => (self.edit(batch, records, edits)?, Packing::Amortized, None),
+        };
+        Ok(NewContent::Regular {
+            draft,
+            packing,
+            hash,
+        })
+    }
+
+    fn edit(
+        &self,
+        batch: &mut WriteBatch<'_>,
+        records: &mut ContentWriter,
+        edits: &[Edit],
+    ) -> StepResult<Draft> {
+        let current = self.current().map(|file| draft::of_file(batch, file));
+        let mut draft = current.transpose()?.unwrap_or_default();
+        for edit in edits {
+            draft::charge_edit(batch, &draft)?;
+            match edit {
+                Edit::Write { offset, data } => {
+                    let data = self.data(batch, records, data)?;
+                    draft.write(batch, *offset, data)?;
+                }
+                Edit::Append(data) => draft.append(self.data(batch, records, data)?)?,
+                Edit::Truncate(size) => draft.resize(batch, *size)?,
+            }
+        }
+        Ok(draft)
+    }
+
+    /// Returns the content of `data`, and consumes its upload.
+    fn data(
+        &self,
+        batch: &mut WriteBatch<'_>,
+        records: &mut ContentWriter,
+        data: &Data,
+    ) -> StepResult<Draft> {
+        let rest = Draft::requested(&data.extents, self.caller.user.uid)?;
+        let Some(staged) = &data.staged else {
+            return Ok(rest);
+        };
+        let upload = uploads::consume(batch, self.caller, &self.location, staged)?;
+        let mut draft = records.take(batch, &upload)?;
+        draft.resize(batch, staged.size)?;
+        draft.append(rest)?;
+        Ok(draft)
+    }
+
+    /// Stores the new version and makes it the current one.
+    fn commit(
+        &self,
+        batch: &mut WriteBatch<'_>,
+        records: ContentWriter,
+        new: NewContent,
+    ) -> StepResult<OpOutput> {
+        let inode = match &self.found {
+            Some(found) => found.entry.inode(),
+            None => batch.next_inode()?,
+        };
+        let file = self.next_version(batch, inode, records, new)?;
+        let old_versions = self.archive(batch, &file)?;
+        let change = match self.found {
+            Some(_) => Change::Wrote(file.version),
+            None => Change::Created(file.kind()),
+        };
+        let path = self.location.path();
+        let stamp = changelog::record(batch, self.caller, file.attrs.id, path, change);
+        let output = output(&file, true);
+        let entry = Entry::File {
+            inode,
+            old_versions,
+            file,
+        };
+        let found = self.found.as_ref();
+        entries::set(batch, stamp, &self.location, found, Some(&entry))?;
+        Ok(output)
+    }
+
+    fn next_version(
+        &self,
+        batch: &mut WriteBatch<'_>,
+        inode: Inode,
+        records: ContentWriter,
+        new: NewContent,
+    ) -> StepResult<FileInfo> {
+        let (kind, size, hash, content) = match new {
+            NewContent::Regular {
+                draft,
+                packing,
+                hash,
+            } => {
+                let size = draft.size();
+                let content = records.store_content(batch, draft, packing)?;
+                let has_holes = content.pages().is_some_and(|pages| pages.hole_bytes() > 0);
+                let hash = hash.filter(|_| size > 0 && !has_holes);
+                (Kind::File, size, hash, content)
+            }
+            NewContent::Special(special) => {
+                let size = match &special {
+                    Special::Symlink(target) => target.len() as u64,
+                    _ => 0,
+                };
+                (special.kind(), size, None, Content::Special(special))
+            }
+        };
+        let mut attrs = self.base_attrs(inode, kind);
+        attrs::apply(batch, self.caller, &mut attrs, kind, &self.write.attrs)?;
+        let current = self.current();
+        Ok(FileInfo {
+            attrs,
+            version: current.map_or(FileVersion(1), |file| file.version.next()),
+            incarnation: batch.header().incarnation,
+            attr_changes: 0,
+            author: self.caller.user.uid,
+            rewritten: current.map(|_| self.caller.wall),
+            size,
+            content_hash: hash,
+            content,
+        })
+    }
+
+    /// Returns the attributes of the new version before the write's own changes.
+    fn base_attrs(&self, inode: Inode, kind: Kind) -> Attrs {
+        let default_mode = if kind == Kind::Symlink { 0o777 } else { 0o644 };
+        let Some(current) = self.current() else {
+            return attrs::new(self.caller, FileId(inode.0), default_mode);
+        };
+        let mut attrs = current.attrs.clone();
+        (attrs.ctime, attrs.mtime) = (self.caller.wall, self.caller.wall);
+        attrs.extensions.clear_content_fields();
+        // A file that replaces a link must not inherit its mode, which lets all users write.
+        attrs.mode = match current.kind() == kind {
+            true => attrs.mode & !SET_ID_BITS,
+            false => default_mode,
+        };
+        attrs
+    }
+
+    /// Turns the current version into an old one and applies retention. Returns the number of old
+    /// versions.
+    fn archive(&self, batch: &mut WriteBatch<'_>, new: &FileInfo) -> StepResult<u32> {
+        let Some(Entry::File {
+            inode,
+            old_versions,
+            file,
+        }) = self.found.as_ref().map(|found| &found.entry)
+        else {
+            return Ok(0);
+        };
+        let old = OldVersion {
+            file: file.clone(),
+            superseded: batch.header().time,
+            unseen: self.write.precondition == Precondition::Supersede,
+        };
+        versions::put_old(batch, *inode, &old);
+        let (count, settings) = (old_versions + 1, self.location.settings());
+        let dropped =
+            versions::drop_expired(batch, *inode, (count, new), &settings, WRITE_DROPS_MAX)?;
+        Ok(count - dropped)
+    }
+}
+
+/// Returns whether a body leaves every existing byte as it is.
+fn only_appends(body: &Body) -> bool {
+    let is_append = |edit: &Edit| matches!(edit, Edit::Append(_));
+    matches!(body, Body::Edit(edits) if edits.iter().all(is_append))
+}
+
+fn validate_special(caller: &Caller<'_>, special: &Special) -> StepResult<()> {
+    match special {
+        Special::Symlink(target)
+            if target.is_empty() || target.len() > LINK_TARGET_BYTES_MAX || target.contains(&0) =>
+        {
+            reject(Reason::Invalid(Invalid::LinkTarget))
+        }
+        Special::CharDevice(_) | Special::BlockDevice(_) if !caller.user.admin => {
+            reject(Reason::OnlyAdminCreatesDevices)
+        }
+        _ => Ok(()),
+    }
+}
+
+/// Returns whether a file has this content already: by hash if both have one, or else by extents.
+fn is_equal(batch: &mut WriteBatch<'_>, current: &FileInfo, new: &NewContent) -> StepResult<bool> {
+    match new {
+        NewContent::Special(special) => {
+            Ok(matches!(&current.content, Content::Special(same) if same == special))
+        }
+        NewContent::Regular { draft, hash, .. } => {
+            if current.kind() != Kind::File || current.size != draft.size() {
+                return Ok(false);
+            }
+            match hash.zip(current.hash()) {
+                Some((new, current)) => Ok(new == current),
+                None => draft::of_file(batch, current)?.equals(batch, draft),
+            }
+        }
+    }
+}
+
+fn output(file: &FileInfo, new_version: bool) -> OpOutput {
+    OpOutput {
+        etag: file.etag(),
+        effect: Effect::Written {
+            size: file.size,
+            chunks: file.chunks(),
+            new_version,
+        },
+    }
+}

@@ -1,0 +1,203 @@
+//! Pure: queries for the chunks that a shard references. Released pages and uploads count.
+
+use crate::schema::keys;
+use crate::schema::records::{Reference, decode};
+use crate::schema::reject::corrupt_record;
+use crate::state::transactions::prepared_chunks;
+use dfs_core::error::Result;
+use dfs_core::types::{ChunkHash, ChunkId, PageId, Uid};
+use dfs_store::KeyspaceRead;
+
+/// References of one chunk that are scanned to find one by a given user. If others have more
+/// references than this, the only cost is that the chunk is sent again.
+const USER_REFERENCE_SCAN_MAX: usize = 64;
+
+/// Returns the length of each chunk that the user has proved to know entirely. `None` may also mean
+/// that too many other users reference it.
+///
+/// # Errors
+/// `corrupt` for a corrupt row.
+pub fn known_chunks(
+    view: &dyn KeyspaceRead,
+    user: Uid,
+    chunks: &[ChunkId],
+) -> Result<Vec<Option<u32>>> {
+    let known = |chunk: &ChunkId| {
+        let from = keys::reference(chunk, PageId(0));
+        let to = keys::reference(chunk, PageId(u64::MAX));
+        let (mut len, mut scanned) = (None, 0);
+        view.scan(&from, Some(&to), &mut |_, row| {
+            let reference: Reference = decode(row)?;
+            len = (reference.known_to == Some(user)).then_some(reference.len);
+            scanned += 1;
+            Ok(len.is_none() && scanned < USER_REFERENCE_SCAN_MAX)
+        })?;
+        Ok(len)
+    };
+    chunks.iter().map(known).collect()
+}
+
+/// Returns for each chunk whether the shard references it, counting prepared transactions. If the
+/// shard references few of many chunks, it scans little more than those few.
+pub fn are_referenced(view: &dyn KeyspaceRead, hashes: &[ChunkHash]) -> Result<Vec<bool>> {
+    let prepared = prepared_chunks(view)?;
+    let is_prepared = |hash: &ChunkHash| prepared.contains_key(hash);
+    let mut found: Vec<bool> = hashes.iter().map(is_prepared).collect();
+    let mut order: Vec<usize> = (0..hashes.len()).collect();
+    order.sort_unstable_by_key(|index| hashes[*index]);
+    // Probe a range of hashes at once: first one, then twice as many each time that none is
+    // referenced.
+    let (mut at, mut reach) = (0, 1);
+    while at < order.len() {
+        let range_end = (at + reach).min(order.len());
+        let (first, last) = (hashes[order[at]], hashes[order[range_end - 1]]);
+        let Some(next) = first_referenced(view, &first, &last)? else {
+            (at, reach) = (range_end, reach * 2);
+            continue;
+        };
+        at += order[at..].partition_point(|index| hashes[*index] < next);
+        while let Some(index) = order.get(at).filter(|index| hashes[**index] == next) {
+            found[*index] = true;
+            at += 1;
+        }
+        reach = 1;
+    }
+    Ok(found)
+}
+
+/// Returns the first referenced chunk with a hash from `from` to `last`, inclusive.
+fn first_referenced(
+    view: &dyn KeyspaceRead,
+    from: &ChunkHash,
+    last: &ChunkHash,
+) -> Result<Option<ChunkHash>> {
+    let (from, last) = (keys::references_of(from), keys::references_of(last));
+    let mut found = None;
+    view.scan(&from, keys::after(&last).as_deref(), &mut |key, _| {
+        found = Some(chunk_of(key)?);
+        Ok(false)
+    })?;
+    Ok(found)
+}
+
+fn chunk_of(reference: &[u8]) -> Result<ChunkHash> {
+    let hash = keys::chunk_of_reference(reference);
+    hash.ok_or_else(|| corrupt_record("a chunk reference has too short a key"))
+}
+
+/// A page of distinct referenced chunks with their lengths, in hash order.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct ReferencePage {
+    pub chunks: Vec<(ChunkHash, u32)>,
+    /// The hash to resume at; `None` on the last page.
+    pub next: Option<ChunkHash>,
+}
+
+/// Returns the referenced chunks from hash `from` on, counting prepared transactions. Scans at most
+/// `rows` references.
+///
+/// # Errors
+/// `corrupt` for a corrupt row.
+pub fn references(view: &dyn KeyspaceRead, from: ChunkHash, rows: usize) -> Result<ReferencePage> {
+    let mut page = ReferencePage::default();
+    let mut seen = 0;
+    let end = keys::after(&keys::table(keys::REFERENCES));
+    view.scan(
+        &keys::references_of(&from),
+        end.as_deref(),
+        &mut |key, row| {
+            let hash = chunk_of(key)?;
+            let known = page.chunks.last().is_some_and(|(last, _)| *last == hash);
+            if seen >= rows.max(1) && !known {
+                page.next = Some(hash);
+                return Ok(false);
+            }
+            seen += 1;
+            if !known {
+                let reference: Reference = decode(row)?;
+                page.chunks.push((hash, reference.len));
+            }
+            Ok(true)
+        },
+    )?;
+    let next = page.next;
+    let is_in_page = |hash: &ChunkHash| *hash >= from && next.is_none_or(|next| *hash < next);
+    let mut prepared = prepared_chunks(view)?;
+    prepared.retain(|hash, _| is_in_page(hash));
+    page.chunks.extend(prepared);
+    page.chunks.sort_unstable_by_key(|(hash, _)| *hash);
+    page.chunks.dedup_by_key(|(hash, _)| *hash);
+    Ok(page)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::MemKeyspace;
+    use bytes::Bytes;
+    use dfs_store::VisitRecord;
+    use std::cell::Cell;
+
+    /// A table of references that counts its scans.
+    #[derive(Default)]
+    struct Rows {
+        keyspace: MemKeyspace,
+        scans: Cell<usize>,
+    }
+
+    impl KeyspaceRead for Rows {
+        fn get(&self, key: &[u8]) -> Result<Option<Bytes>> {
+            self.keyspace.get(key)
+        }
+
+        fn scan(&self, from: &[u8], to: Option<&[u8]>, visit: &mut VisitRecord<'_>) -> Result<()> {
+            self.scans.set(self.scans.get() + 1);
+            self.keyspace.scan(from, to, visit)
+        }
+    }
+
+    fn hash(number: u16) -> ChunkHash {
+        let mut hash = [0xff; 32];
+        hash[..2].copy_from_slice(&number.to_be_bytes());
+        ChunkHash(hash)
+    }
+
+    /// Queries `hashes` in a shard that references the chunks selected by `is`. Also returns the
+    /// number of scans.
+    fn query(hashes: &[u16], is: impl Fn(u16) -> bool) -> (Vec<bool>, usize) {
+        let mut rows = Rows::default();
+        for number in (0..=u16::MAX).filter(|number| is(*number)) {
+            for file in 0..2 {
+                let key = [&keys::references_of(&hash(number))[..], &[file]].concat();
+                rows.keyspace.0.insert(key.into(), Bytes::new());
+            }
+        }
+        let hashes: Vec<ChunkHash> = hashes.iter().map(|number| hash(*number)).collect();
+        (are_referenced(&rows, &hashes).unwrap(), rows.scans.get())
+    }
+
+    #[test]
+    fn referenced_chunks_are_found_in_any_query_order() {
+        let (up, down): (Vec<u16>, Vec<u16>) = (0..2_000).map(|at| (at * 3, 60_000 - at)).unzip();
+        let mixed: Vec<u16> = (0..2_000u16).map(|at| at.wrapping_mul(40_503)).collect();
+        let twice = [&up[..], &mixed[..], &up[..], &[u16::MAX, 0]].concat();
+        for hashes in [&up, &down, &mixed, &twice] {
+            for every in [3, 7, 1_000, 30_000] {
+                let is = |number: u16| number.is_multiple_of(every);
+                let expected: Vec<bool> = hashes.iter().map(|number| is(*number)).collect();
+                let (found, scans) = query(hashes, is);
+                assert!(found == expected, "one in {every}");
+                assert!(scans <= hashes.len() + 1, "{scans} scans");
+            }
+        }
+    }
+
+    #[test]
+    fn shard_with_few_references_needs_few_scans() {
+        let all: Vec<u16> = (0..16_384).collect();
+        let (found, scans) = query(&all, |number| number == 5_000);
+        assert_eq!(found.iter().filter(|found| **found).count(), 1);
+        assert!(scans < 40, "{scans} scans");
+        assert!(query(&all, |_| false).1 < 20);
+    }
+}
