@@ -3,6 +3,7 @@
 //! - [`error`]: the error type, and its exit statuses and JSON names.
 //! - [`types`]: identifiers, paths, attributes and certificates.
 //! - [`limits`]: every limit and default.
+//! - [`outboard`]: the verification of part of a chunk.
 //! - [`codec`]: the binary encoding on the wire and on disk.
 //! - [`config`]: the settings, and the syntax of sizes and durations.
 
@@ -10,5 +11,6 @@ pub mod codec;
 pub mod config;
 pub mod error;
 pub mod limits;
+pub mod outboard;
 pub mod types;
 mod values;

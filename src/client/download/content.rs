@@ -1,216 +1,258 @@
-//! Resolves one file version and yields the chunk ranges to fetch, one manifest page at a time.
-//! Used by get and cat.
+//! Fetches the extents of a version into a part file, and verifies the result.
+//!
+//! Hashing takes much of a download's CPU time. So if the chunks are subtrees of the file's BLAKE3
+//! tree, each is hashed only as that: a matching file hash verifies every byte and its position.
+//! Only after a mismatch is each chunk checked against its own hash, and fetched again if it fails.
 
-use crate::client::Client;
-use crate::error::unexpected_response;
-use crate::options::GetOptions;
-use crate::transfer::manifest::{ChunkLayout, ChunkRange};
-use bytes::Bytes;
-use dfs_core::error::{Code, Error, Result};
-use dfs_core::types::{ChunkHash, DfsPath, Mac, ReadLevel};
-use dfs_proto::{FileInfo, Resolved, Ticket};
-use futures::stream::{self, Stream, TryStreamExt};
+use crate::download::fetch::Fetcher;
+use crate::download::file_hash::{UnorderedFileHasher, check_file_hash};
+use crate::download::piece::{ChunkSource, Piece, Source};
+use crate::download::sink::{FileSink, Region, subtree_hasher};
+use crate::local::PartFile;
+use crate::transfer::progress::Progress;
+use crate::transfer::tree_hash::is_subtree_size;
+use crate::transfer::window::Window;
+use crate::version::OpenVersion;
+use blake3::hazmat::{ChainingValue, HasherExt};
+use dfs_core::error::{Reason, Result};
+use dfs_core::types::ChunkHash;
+use dfs_env::Env;
+use futures::future::BoxFuture;
+use futures::{FutureExt, StreamExt, TryStreamExt};
 use std::ops::Range;
+use std::os::unix::fs::FileExt;
 use std::sync::Arc;
-use tokio::sync::Mutex;
 
-/// The latest resolution of one manifest page. It can be refreshed, because its ticket expires
-/// after a day and a read may take longer.
-pub(super) struct ManifestPage {
-    number: u32,
-    resolved: Mutex<Resolved>,
+/// The download of a range of one version.
+pub(super) struct ContentDownload<'a> {
+    pub(super) version: &'a OpenVersion,
+    pub(super) bytes: Range<u64>,
+    pub(super) part: &'a Arc<PartFile>,
+    pub(super) window: &'a Window,
+    pub(super) progress: &'a dyn Progress,
 }
 
-/// The credentials for reading one chunk.
-pub(super) struct ChunkAccess {
-    pub(super) ticket: Ticket,
-    pub(super) mac: Mac,
+/// Where the bytes of a download came from. Holes count as neither.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Transferred {
+    pub(super) fetched_bytes: u64,
+    pub(super) kept_bytes: u64,
 }
 
-/// A resolved file, pinned to its version.
-pub(super) struct ResolvedFile<'a> {
-    pub(super) client: &'a Client,
-    pub(super) path: &'a DfsPath,
-    pub(super) file: FileInfo,
-    /// `None`: inline or empty.
-    pub(super) layout: Option<ChunkLayout>,
-    level: ReadLevel,
-    first: Resolved,
+/// One pass over the extents.
+#[derive(Clone, Copy)]
+enum Pass {
+    /// Fetches what no earlier run has written. Chunks of `subtree_bytes` are hashed as subtrees.
+    First { subtree_bytes: Option<u64> },
+    /// Verifies what is in the part file, and fetches what does not match.
+    Repair,
 }
 
-impl<'a> ResolvedFile<'a> {
-    pub(super) async fn open(
-        client: &'a Client,
-        path: &'a DfsPath,
-        options: &GetOptions,
-    ) -> Result<ResolvedFile<'a>> {
-        let first = client
-            .resolve(path, options.version, 0, None, options.level)
-            .await?;
-        let content = ResolvedFile {
-            client,
-            path,
-            file: first.file.clone(),
-            layout: ChunkLayout::of(&first.file).map_err(|e| e.at(path))?,
-            level: options.level,
-            first,
+/// A piece that is in the part file.
+struct Written {
+    /// The number of the extent, counted from the first that is downloaded.
+    index: u64,
+    piece: Piece,
+    was_kept: bool,
+    subtree: Option<ChainingValue>,
+}
+
+/// The result of a pass.
+#[derive(Default)]
+struct Outcome {
+    transferred: Transferred,
+    /// The file's hash, if it follows from those of the pieces.
+    hash: Option<ChunkHash>,
+}
+
+impl ContentDownload<'_> {
+    /// Fetches and verifies the range. Discards the part file if no later run can finish it.
+    pub(super) async fn run(&self) -> Result<Transferred> {
+        let error = match self.fetch_and_hash().await {
+            Ok(Outcome { transferred, hash }) => match hash.zip(self.expected_hash()) {
+                Some((found, expected)) => match check_file_hash(found, expected) {
+                    Ok(()) => return Ok(transferred),
+                    Err(mismatch) => mismatch,
+                },
+                None => return Ok(transferred),
+            },
+            Err(error) if error.is(Reason::VersionExpired) => error,
+            Err(error) => return Err(error),
         };
-        if content.layout.is_none() {
-            content.check_inline()?;
+        let part = self.part.clone();
+        self.env().run_blocking(move || part.discard()).await;
+        Err(error)
+    }
+
+    /// Returns an outcome with a hash whenever one is expected.
+    async fn fetch_and_hash(&self) -> Result<Outcome> {
+        let subtree_bytes = self.subtree_bytes().await?;
+        let first = self.run_pass(Pass::First { subtree_bytes }).await?;
+        if subtree_bytes.is_none() || first.hash == self.expected_hash() {
+            return Ok(first);
         }
-        Ok(content)
+        tracing::debug!(path = %self.version.path, "file hash mismatch; verifying each chunk");
+        let hash = self.run_pass(Pass::Repair).await?.hash;
+        Ok(Outcome { hash, ..first })
     }
 
-    pub(super) fn size(&self) -> u64 {
-        self.file.attrs.size
+    /// Returns the hash that the part file must have.
+    fn expected_hash(&self) -> Option<ChunkHash> {
+        let file = &self.version.file;
+        file.hash().filter(|_| self.bytes == (0..file.size))
     }
 
-    /// Returns the content if it is stored inline rather than in chunks.
-    pub(super) fn inline(&self) -> Option<Bytes> {
-        let bytes = self.first.inline.clone().unwrap_or_default();
-        self.layout.is_none().then_some(bytes)
+    /// Returns the length of the first extent, if a file cut at multiples of it consists of
+    /// several subtrees that its hash verifies.
+    async fn subtree_bytes(&self) -> Result<Option<u64>> {
+        if self.expected_hash().is_none() || self.bytes.is_empty() {
+            return Ok(None);
+        }
+        let bytes = self.version.extent_at(0).await?.bytes.end;
+        Ok((is_subtree_size(bytes) && bytes < self.bytes.end).then_some(bytes))
     }
 
-    fn check_inline(&self) -> Result<()> {
-        let bytes = self.first.inline.as_deref().unwrap_or_default();
-        let is_intact =
-            bytes.len() as u64 == self.size() && ChunkHash::of(bytes) == self.file.attrs.hash;
-        if is_intact {
+    async fn run_pass(&self, pass: Pass) -> Result<Outcome> {
+        let (size, expected) = (self.version.file.size, self.expected_hash());
+        let mut written = (self.version.pieces(self.bytes.clone()).enumerate())
+            .map(|(index, piece)| self.write_piece(index as u64, piece, pass))
+            .buffer_unordered(self.version.concurrency(self.window))
+            .boxed();
+        let mut outcome = Outcome::default();
+        // `None` once a piece is not a subtree.
+        let mut tree = Some(UnorderedFileHasher::default());
+        while let Some(done) = written.try_next().await? {
+            match (&done.piece.source, done.was_kept) {
+                (Source::Hole, _) => {}
+                (_, true) => outcome.transferred.kept_bytes += done.piece.len(),
+                (_, false) => outcome.transferred.fetched_bytes += done.piece.len(),
+            }
+            match (&mut tree, done.subtree) {
+                (Some(tree), Some(subtree)) => tree.add(done.index, subtree),
+                _ => tree = None,
+            }
+            outcome.hash = expected.filter(|hash| done.piece.is_file(size, *hash));
+        }
+        if expected.is_some() && outcome.hash.is_none() {
+            let part = self.part.clone();
+            outcome.hash = Some(match tree {
+                Some(tree) => tree.finish(),
+                None => self.env().run_blocking(move || part.hash()).await?,
+            });
+        }
+        Ok(outcome)
+    }
+
+    /// Boxed, because the compiler cannot otherwise prove that the stream is `Send`.
+    fn write_piece(
+        &self,
+        index: u64,
+        piece: Result<Piece>,
+        pass: Pass,
+    ) -> BoxFuture<'_, Result<Written>> {
+        async move {
+            let mut written = Written {
+                index,
+                piece: piece?,
+                was_kept: false,
+                subtree: None,
+            };
+            match written.piece.source.clone() {
+                Source::Chunk(source) => self.write_chunk(&mut written, &source, pass).await?,
+                Source::Inline(data) => {
+                    let (file, offset) = (self.part.file.clone(), self.local_offset(&written));
+                    let write = move || file.write_all_at(&data, offset);
+                    let result = self.env().run_blocking(write).await;
+                    result.map_err(|e| self.part.file.write_error(e))?;
+                    self.advance(pass, written.piece.len());
+                }
+                Source::Hole => self.advance(pass, written.piece.len()),
+            }
+            Ok(written)
+        }
+        .boxed()
+    }
+
+    async fn write_chunk(
+        &self,
+        written: &mut Written,
+        source: &ChunkSource,
+        pass: Pass,
+    ) -> Result<()> {
+        let _permit = self.window.acquire(source.range.len.into()).await;
+        let subtree_offset = self.subtree_offset(&written.piece, pass);
+        if self.keep(written, source, pass).await {
+            self.advance(pass, written.piece.len());
             return Ok(());
         }
-        Err(Error::new(
-            Code::Corrupt,
-            "the content from the node does not match its hash",
-        )
-        .at(self.path)
-        .hint("run `dfs fsck` on it"))
-    }
-
-    /// Validates the requested byte range against the file's size.
-    ///
-    /// # Errors
-    /// `usage`, naming the size, if the range is not inside the file.
-    pub(super) fn range(&self, range: Option<(u64, Option<u64>)>) -> Result<Range<u64>> {
-        range_within(range, self.size()).map_err(|e| e.at(self.path))
-    }
-
-    /// Yields the chunk ranges that cover `range`, in order, each with its manifest page.
-    pub(super) fn chunk_ranges(
-        &'a self,
-        range: Range<u64>,
-    ) -> impl Stream<Item = Result<(ChunkRange, Arc<ManifestPage>)>> + Send + 'a {
-        let pages = match &self.layout {
-            Some(layout) => layout.pages_of(range.start, range.end),
-            None => 0..0,
+        let region = Region {
+            file: self.part.file.clone(),
+            wanted: source.position_of(&written.piece.bytes),
+            offset: self.local_offset(written),
         };
-        let pages = stream::iter(pages.map(Ok));
-        let pages = pages.and_then(move |page| {
-            let range = range.clone();
-            async move {
-                let ranges = self
-                    .ranges_of_page(page, range)
-                    .await
-                    .map_err(|e| e.at(self.path))?;
-                Ok(stream::iter(ranges.into_iter().map(Ok)))
-            }
-        });
-        pages.try_flatten()
-    }
-
-    async fn ranges_of_page(
-        &self,
-        number: u32,
-        range: Range<u64>,
-    ) -> Result<Vec<(ChunkRange, Arc<ManifestPage>)>> {
-        let Some(layout) = &self.layout else {
-            return Ok(Vec::new());
+        let mut sink = FileSink::new(region, subtree_offset);
+        let fetcher = Fetcher {
+            client: &self.version.client,
+            version: Some(self.version),
+            window: self.window,
         };
-        let resolved = match number {
-            0 => self.first.clone(),
-            _ => self.resolve_page(number).await?,
+        let mut unreported = written.piece.len();
+        let mut on_progress = |bytes: u64| {
+            self.advance(pass, bytes.min(unreported));
+            unreported = unreported.saturating_sub(bytes);
         };
-        let ranges = layout.chunk_ranges(number, &resolved.chunks, range.start, range.end)?;
-        let resolved = Mutex::new(resolved);
-        let page = Arc::new(ManifestPage { number, resolved });
-        Ok(ranges
-            .into_iter()
-            .map(|chunk_range| (chunk_range, Arc::clone(&page)))
-            .collect())
-    }
-
-    async fn resolve_page(&self, number: u32) -> Result<Resolved> {
-        let attrs = &self.file.attrs;
-        let pinned = Some((self.file.inode, attrs.version));
-        let version = Some(attrs.version);
-        let resolved = self
-            .client
-            .resolve(self.path, version, number, pinned, self.level)
-            .await?;
-        let same = resolved.file.inode == self.file.inode
-            && resolved.file.attrs.version == attrs.version
-            && resolved.file.attrs.hash == attrs.hash;
-        if !same {
-            let error = Error::new(Code::Conflict, "the file was replaced during the download");
-            return Err(error.hint("get it again"));
+        fetcher.fetch(source, &mut sink, &mut on_progress).await?;
+        written.subtree = sink.subtree();
+        if self.part.is_resumable() {
+            let (part, index) = (self.part.clone(), written.index);
+            self.env().run_blocking(move || part.mark(index)).await?;
         }
-        Ok(resolved)
+        Ok(())
     }
 
-    /// Returns the credentials for a chunk of a manifest page. If a node rejected the previous
-    /// ticket, resolves the page again for a new one, once for all chunks that used the same
-    /// ticket.
-    pub(super) async fn chunk_access(
-        &self,
-        page: &ManifestPage,
-        chunk: ChunkHash,
-        rejected: Option<&Ticket>,
-    ) -> Result<ChunkAccess> {
-        let mut resolved = page.resolved.lock().await;
-        if rejected.is_some() && resolved.ticket.as_ref() == rejected {
-            *resolved = self.resolve_page(page.number).await?;
+    /// Returns true if the part file already has the chunk. Part of a chunk cannot be verified
+    /// without its outboard, so it is always fetched.
+    async fn keep(&self, written: &mut Written, source: &ChunkSource, pass: Pass) -> bool {
+        let is_repair = matches!(pass, Pass::Repair);
+        if !source.range.is_entire() || !(is_repair || self.part.is_resumed()) {
+            return false;
         }
-        let no_ticket = || Error::failed("the node returned no ticket for the file's chunks");
-        let ticket = resolved.ticket.clone().ok_or_else(no_ticket)?;
-        let location = resolved
-            .chunks
-            .iter()
-            .find(|location| location.hash == chunk);
-        let mac = location
-            .ok_or_else(|| unexpected_response("the same chunks as before"))?
-            .mac;
-        Ok(ChunkAccess { ticket, mac })
+        let (part, index, range) = (self.part.clone(), written.index, source.range);
+        let offset = self.local_offset(written);
+        let subtree_offset = self.subtree_offset(&written.piece, pass);
+        let verify = move || {
+            (is_repair || part.is_marked(index)).then_some(())?;
+            let mut bytes = vec![0; range.len as usize];
+            part.file.read_exact_at(&mut bytes, offset).ok()?;
+            let subtree = |offset| subtree_hasher(offset).update(&bytes).finalize_non_root();
+            (ChunkHash::of(&bytes) == range.chunk.hash).then(|| subtree_offset.map(subtree))
+        };
+        let kept = self.env().run_blocking(verify).await;
+        (written.was_kept, written.subtree) = (kept.is_some(), kept.flatten());
+        written.was_kept
     }
-}
 
-fn range_within(range: Option<(u64, Option<u64>)>, size: u64) -> Result<Range<u64>> {
-    let (start, end) = range.unwrap_or((0, None));
-    let end = end.unwrap_or(size);
-    if start > end && end <= size && start <= size {
-        return Err(Error::usage("the range ends before it begins"));
+    /// Returns the offset of a piece if this pass hashes it as a subtree of the file.
+    fn subtree_offset(&self, piece: &Piece, pass: Pass) -> Option<u64> {
+        let Pass::First { subtree_bytes } = pass else {
+            return None;
+        };
+        let (start, bytes) = (piece.bytes.start, subtree_bytes?);
+        let end = start.saturating_add(bytes).min(self.bytes.end);
+        (start.is_multiple_of(bytes) && piece.bytes.end == end).then_some(start)
     }
-    if start > size || end > size {
-        return Err(Error::usage(format!(
-            "the range is beyond the end of the file (it has {size} bytes)"
-        )));
+
+    fn local_offset(&self, written: &Written) -> u64 {
+        written.piece.bytes.start - self.bytes.start
     }
-    Ok(start..end)
-}
 
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn ranges_stay_within_the_file() {
-        assert_eq!(range_within(None, 10).unwrap(), 0..10);
-        assert_eq!(range_within(Some((3, None)), 10).unwrap(), 3..10);
-        assert_eq!(range_within(Some((3, Some(10))), 10).unwrap(), 3..10);
-        assert_eq!(range_within(Some((0, None)), 0).unwrap(), 0..0);
-        for bad in [(0, Some(11)), (11, None), (11, Some(12))] {
-            let error = range_within(Some(bad), 10).unwrap_err();
-            assert!(error.message.contains("10 bytes"), "{bad:?} {error}");
+    fn advance(&self, pass: Pass, bytes: u64) {
+        if matches!(pass, Pass::First { .. }) {
+            self.progress.advance(bytes);
         }
-        let error = range_within(Some((5, Some(4))), 10).unwrap_err();
-        assert_eq!(error.code, Code::Usage);
+    }
+
+    fn env(&self) -> &Env {
+        &self.version.client.core.env
     }
 }

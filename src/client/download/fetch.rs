@@ -1,20 +1,23 @@
-//! Fetches one chunk, or a range of it, from its owners and verifies it. Fails over to the next
-//! owner if one is slow, down or has a corrupt copy. An owner that is busy with the same user's
-//! other requests has not failed and is retried. Used by get and cat.
+//! Fetches one range of a chunk from its owners and verifies it. Fails over to the next owner if
+//! one is slow, down or has a corrupt copy. An owner that is busy with the same user's other
+//! requests has not failed and is retried. Used by get, cat and file handles.
 
 use crate::client::Client;
 use crate::conn::connection::NodeConnection;
 use crate::conn::retry::{Backoff, Retry, with_stall_timeout};
-use crate::download::content::{ChunkAccess, ManifestPage, ResolvedFile};
-use crate::download::sink::{Hashed, Sink};
+use crate::download::piece::ChunkSource;
+use crate::download::sink::{MemorySink, Sink};
 use crate::error::{is_transient, unexpected_response, user_error};
 use crate::rpc::busy::BusyWait;
 use crate::rpc::call::Destination;
-use crate::transfer::manifest::ChunkRange;
+use crate::transfer::window::Window;
+use crate::version::OpenVersion;
+use bytes::Bytes;
 use dfs_core::codec;
 use dfs_core::error::{Code, Error, Result};
-use dfs_core::types::{ChunkHash, NodeId};
-use dfs_proto::{ClientRequest, ClientResponse};
+use dfs_core::limits::GROUP_BYTES;
+use dfs_core::types::{ChunkHash, ChunkRange, NodeId};
+use dfs_proto::{ClientRequest, ClientResponse, LocatedExtent};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -23,10 +26,13 @@ const RECV_BYTES: usize = 256 << 10;
 /// Maximum rounds over a chunk's owners, even if each makes progress. Rounds with a busy owner do
 /// not count.
 const ROUNDS_MAX: u32 = 32;
-/// After this many failures, the chunk is requested in pieces of `VERIFIED_PIECE_BYTES`.
-const PIECEWISE_AFTER_FAILURES: u32 = 2;
-/// Size of a piece that a node verifies completely before it responds.
-const VERIFIED_PIECE_BYTES: u32 = 512 << 10;
+/// After this many failures, the range is requested in parts of `VERIFIED_PART_BYTES`.
+const PARTWISE_AFTER_FAILURES: u32 = 2;
+/// Size of a part that a node verifies completely before it responds.
+const VERIFIED_PART_BYTES: u64 = 512 << 10;
+/// New proofs for one range, without progress in between. One may be issued just before its ticket
+/// expires.
+const PROOFS_MAX: u32 = 3;
 /// Corrupt or missing responses after which an owner is skipped. More than one, because the fault
 /// may be in the network path.
 const STRIKES_MAX: u32 = 2;
@@ -41,60 +47,91 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// Maximum number of candidate nodes accepted for one chunk.
 const READERS_MAX: usize = 64;
 
-/// The state of one chunk download, over all owners and rounds.
-struct ChunkFetch<'a> {
+/// Fetches ranges for one read.
+#[derive(Clone, Copy)]
+pub(crate) struct Fetcher<'a> {
+    pub(crate) client: &'a Client,
+    /// The version that has the ranges, and renews their proofs. `None`: they are not yet committed.
+    pub(crate) version: Option<&'a OpenVersion>,
+    /// Limits the bandwidth. The caller acquires the memory.
+    pub(crate) window: &'a Window,
+}
+
+/// The state of one fetch, over all owners and rounds.
+struct ChunkFetch<'a, S> {
+    fetcher: Fetcher<'a>,
     client: &'a Client,
-    access: ChunkAccess,
-    chunk_range: &'a ChunkRange,
-    sink: &'a mut Sink,
-    on_progress: &'a (dyn Fn(u64) + Sync),
+    source: ChunkSource,
+    sink: &'a mut S,
+    on_progress: &'a mut (dyn FnMut(u64) + Send),
     /// Bytes already reported as progress.
     reported: u64,
-    owners: Vec<NodeId>,
     /// How often each owner returned corrupt data or lacked the chunk.
     strikes: BTreeMap<NodeId, u32>,
     /// Failed attempts, excluding `busy` responses.
     failures: u32,
+    /// Proofs that were rejected since the last progress.
+    rejected_proofs: u32,
     /// This round received more bytes than any earlier one.
     advanced: bool,
     /// An owner lacked the chunk, so it may have moved.
     missed: bool,
 }
 
-impl ResolvedFile<'_> {
-    /// Fetches one chunk range into `sink` and calls `on_progress` with each increment of bytes
-    /// received. Returns the hashes that the sink computes.
+impl Fetcher<'_> {
+    /// Returns the verified bytes of a range. Fails like [`Fetcher::fetch`].
+    pub(crate) async fn read(
+        self,
+        source: &ChunkSource,
+        on_progress: &mut (dyn FnMut(u64) + Send),
+    ) -> Result<Bytes> {
+        let mut sink = MemorySink::new(source.range);
+        self.fetch(source, &mut sink, on_progress).await?;
+        Ok(sink.into_bytes())
+    }
+
+    /// Fetches a range into `sink` and calls `on_progress` with each increment of bytes received.
     ///
     /// # Errors
-    /// `corrupt` if no owner returned bytes that match the chunk's hash (if the sink checks it);
-    /// `unavailable` while an owner that may have the chunk does not respond.
+    /// `corrupt` if no owner returned bytes that match the chunk's hash; `conflict` if the version
+    /// has expired; `unavailable` while an owner that may have the chunk does not respond.
     pub(super) async fn fetch(
-        &self,
-        page: &ManifestPage,
-        chunk_range: &ChunkRange,
-        sink: &mut Sink,
-        on_progress: &(dyn Fn(u64) + Sync),
-    ) -> Result<Hashed> {
-        let (core, hash) = (&self.client.core, chunk_range.location.hash);
-        let timeout = core.timeout;
-        let access = self.chunk_access(page, hash, None).await?;
-        let mut retry = Retry::within(timeout);
-        let (mut busy_wait, mut rounds) = (BusyWait::begin(core), 0);
-        let mut chunk_fetch = ChunkFetch::new(self.client, access, chunk_range, sink, on_progress);
-        let (mut refreshed, mut rejected) = (false, false);
+        self,
+        source: &ChunkSource,
+        sink: &mut impl Sink,
+        on_progress: &mut (dyn FnMut(u64) + Send),
+    ) -> Result<()> {
+        let fetch = ChunkFetch {
+            fetcher: self,
+            client: self.client,
+            source: source.clone(),
+            sink,
+            on_progress,
+            reported: 0,
+            strikes: BTreeMap::new(),
+            failures: 0,
+            rejected_proofs: 0,
+            advanced: false,
+            missed: false,
+        };
+        fetch.run().await
+    }
+}
+
+impl<S: Sink> ChunkFetch<'_, S> {
+    async fn run(mut self) -> Result<()> {
+        let core = &self.client.core;
+        let mut retry = Retry::within(core.timeout);
+        let (mut busy_wait, mut rounds, mut refreshed) = (BusyWait::begin(core), 0, false);
         loop {
-            let cause = match chunk_fetch.try_owners().await {
-                Ok(hashed) => {
+            let cause = match self.try_owners().await {
+                Ok(()) => {
                     busy_wait.succeeded();
-                    return Ok(hashed);
+                    return Ok(());
                 }
-                Err(error) if error.code == Code::Denied && !rejected => {
-                    // A ticket is valid only as long as its key, and a read may take longer.
-                    rejected = true;
-                    let access = self
-                        .chunk_access(page, hash, Some(&chunk_fetch.access.ticket))
-                        .await?;
-                    chunk_fetch.access = access;
+                Err(error) if error.code == Code::Denied && self.rejected_proofs < PROOFS_MAX => {
+                    self.rejected_proofs += 1;
+                    self.refresh_proof().await?;
                     continue;
                 }
                 Err(error) if is_transient(&error) || is_bad_copy(&error) => error,
@@ -103,56 +140,58 @@ impl ResolvedFile<'_> {
             let was_busy = busy_wait.extend_if_busy(&cause, true, &mut retry);
             // The cluster eventually replaces owners that are down.
             let owner_down = is_transient(&cause) && !was_busy && rounds > 0;
-            if chunk_fetch.missed && !refreshed || owner_down {
+            if self.missed && !refreshed || owner_down {
                 refreshed = true;
-                chunk_fetch.refresh_owners().await?;
-            }
-            if chunk_fetch.is_lost() {
-                return Err(no_intact_copy(&cause));
-            }
-            if !was_busy && rounds >= ROUNDS_MAX {
-                return Err(user_error(cause));
+                self.refresh_owners().await?;
             }
             // The first round may have used up the deadline: a sole owner gets the full timeout,
             // and this process may have been suspended.
-            if std::mem::take(&mut chunk_fetch.advanced) || !was_busy && rounds == 0 {
-                retry.reset(timeout);
+            if std::mem::take(&mut self.advanced) || !was_busy && rounds == 0 {
+                retry.reset(core.timeout);
+            }
+            let paused = match self.is_lost() || !was_busy && rounds >= ROUNDS_MAX {
+                true => Err(cause),
+                false => retry.pause(&*core.env.rng, cause, Backoff::Normal).await,
+            };
+            if let Err(cause) = paused {
+                return Err(self.explain(cause).await);
             }
             rounds += u32::from(!was_busy);
-            let paused = retry.pause(&*core.env.rng, cause, Backoff::Normal).await;
-            paused.map_err(user_error)?;
         }
     }
-}
 
-impl<'a> ChunkFetch<'a> {
-    fn new(
-        client: &'a Client,
-        access: ChunkAccess,
-        chunk_range: &'a ChunkRange,
-        sink: &'a mut Sink,
-        on_progress: &'a (dyn Fn(u64) + Sync),
-    ) -> ChunkFetch<'a> {
-        ChunkFetch {
-            client,
-            access,
-            chunk_range,
-            sink,
-            on_progress,
-            reported: 0,
-            owners: chunk_range.location.owners.clone(),
-            strikes: BTreeMap::new(),
-            failures: 0,
-            advanced: false,
-            missed: false,
+    /// Converts the last error into an error about the file.
+    async fn explain(&mut self, cause: Error) -> Error {
+        if !self.is_lost() && !is_bad_copy(&cause) {
+            return user_error(cause);
         }
+        // The chunks of a dropped version are collected, which is not corruption.
+        match self.refresh_proof().await {
+            Ok(()) => no_intact_copy(&cause),
+            Err(error) => error,
+        }
+    }
+
+    /// Replaces the proof. Fails if the version has expired.
+    async fn refresh_proof(&mut self) -> Result<()> {
+        if let Some(version) = self.fetcher.version {
+            match version
+                .refresh_extent(self.source.file_offset)
+                .await?
+                .extent
+            {
+                LocatedExtent::Chunk { proof, .. } => self.source.proof = proof,
+                _ => return Err(unexpected_response("the same extents as before")),
+            }
+        }
+        Ok(())
     }
 
     /// Tries each remaining owner once. If all fail, returns a `busy` error if there was one, since
     /// that owner will serve the chunk eventually; otherwise the last transient error; otherwise
     /// the last error.
-    async fn try_owners(&mut self) -> Result<Hashed> {
-        let len = u64::from(self.chunk_range.len);
+    async fn try_owners(&mut self) -> Result<()> {
+        let len = u64::from(self.source.range.len);
         let order = self.client.core.pool.rank_by_load(&self.candidates(), len);
         // No owner has a known address, so the owners must be refreshed.
         self.missed |= order.is_empty();
@@ -166,7 +205,7 @@ impl<'a> ChunkFetch<'a> {
                 (_, false) => timeout.min(STALL_TIMEOUT),
             };
             let error = match self.fetch_from(*node, stall_timeout).await {
-                Ok(hashed) => return Ok(hashed),
+                Ok(()) => return Ok(()),
                 Err(error) => error,
             };
             tracing::debug!(%error, %node, "cannot fetch a chunk from an owner");
@@ -187,12 +226,13 @@ impl<'a> ChunkFetch<'a> {
 
     /// Returns the owners that are below their strike limit.
     fn candidates(&self) -> Vec<NodeId> {
-        let strikes_max = match self.owners.len() {
+        let strikes_max = match self.source.owners.len() {
             1 => SOLE_OWNER_STRIKES_MAX,
             _ => STRIKES_MAX,
         };
         let strikes = |node| self.strikes.get(node).copied().unwrap_or(0);
         let remaining = self
+            .source
             .owners
             .iter()
             .filter(|node| strikes(node) < strikes_max);
@@ -201,66 +241,76 @@ impl<'a> ChunkFetch<'a> {
 
     /// Returns true if every owner has reached its strike limit.
     fn is_lost(&self) -> bool {
-        !self.owners.is_empty() && self.candidates().is_empty()
+        !self.source.owners.is_empty() && self.candidates().is_empty()
     }
 
     /// Adds the nodes that may have the chunk now: its current owners and their handoff nodes.
     async fn refresh_owners(&mut self) -> Result<()> {
-        for node in readers_of(self.client, self.chunk_range.location.hash).await? {
-            if !self.owners.contains(&node) {
-                self.owners.push(node);
+        for node in readers_of(self.client, self.source.range.chunk.hash).await? {
+            if !self.source.owners.contains(&node) {
+                self.source.owners.push(node);
             }
         }
         Ok(())
     }
 
-    async fn fetch_from(&mut self, node: NodeId, stall_timeout: Duration) -> Result<Hashed> {
-        let connect_timeout = stall_timeout.max(CONNECT_TIMEOUT.min(self.client.core.timeout));
-        let conn = self
-            .client
-            .core
-            .pool
-            .connect_to(node, connect_timeout)
-            .await?;
+    async fn fetch_from(&mut self, node: NodeId, stall_timeout: Duration) -> Result<()> {
+        let (core, range) = (&self.client.core, self.source.range);
+        let connect_timeout = stall_timeout.max(CONNECT_TIMEOUT.min(core.timeout));
+        let conn = core.pool.connect_to(node, connect_timeout).await?;
         self.sink.restart();
-        // A node that detects corruption mid-stream can only reset the stream. With small requests
-        // it can return a proper error.
-        let step = match self.failures < PIECEWISE_AFTER_FAILURES {
-            true => self.chunk_range.len,
-            false => VERIFIED_PIECE_BYTES,
-        };
-        let mut done = 0;
-        while done < self.chunk_range.len {
-            let len = step.min(self.chunk_range.len - done);
-            self.fetch_piece(&conn, (done, len), stall_timeout).await?;
-            done += len;
+        let part_bytes = self.part_bytes();
+        for done in (0..range.len).step_by(part_bytes as usize) {
+            let part = ChunkRange {
+                offset: range.offset + done,
+                len: part_bytes.min(range.len - done),
+                ..range
+            };
+            self.fetcher.window.throttle(part.len.into()).await;
+            self.sink.begin(part);
+            let outboard = match self.receive(&conn, part, stall_timeout).await {
+                // Under a bandwidth limit, a range may take longer than a proof lasts.
+                Err(error) if error.code == Code::Denied && done > 0 => {
+                    self.refresh_proof().await?;
+                    self.receive(&conn, part, stall_timeout).await?
+                }
+                outboard => outboard?,
+            };
+            if !self.sink.verify(&core.env, outboard).await? {
+                return Err(Error::corrupt(format!(
+                    "chunk {} from {} does not match its hash",
+                    range.chunk.hash, conn.address
+                )));
+            }
         }
-        let hashed = self.sink.finish(&self.client.core.env).await?;
-        let hash = self.chunk_range.location.hash;
-        if self.chunk_range.is_entire_chunk() && hashed.own.is_some_and(|own| own != hash) {
-            return Err(Error::corrupt(format!(
-                "chunk {hash} from {} does not match its hash",
-                conn.address
-            )));
-        }
-        Ok(hashed)
+        Ok(())
     }
 
-    /// Fetches `len` bytes, starting `done` bytes into the chunk range.
-    async fn fetch_piece(
+    /// Returns the size of one request.
+    fn part_bytes(&self) -> u32 {
+        // A node that detects corruption mid-stream can only reset the stream. With small requests
+        // it can return a proper error.
+        let verified = (self.failures >= PARTWISE_AFTER_FAILURES).then_some(VERIFIED_PART_BYTES);
+        // A limit delays requests. Reading slowly would not limit the node, which fills the
+        // stream's large buffer at full speed.
+        let limited = self.fetcher.window.burst_bytes();
+        let limits = [verified, limited].into_iter().flatten();
+        let bytes = limits.fold(self.source.range.len.into(), u64::min);
+        bytes.next_multiple_of(GROUP_BYTES) as u32
+    }
+
+    /// Receives one part of the range into the sink, and returns its outboard.
+    async fn receive(
         &mut self,
         conn: &NodeConnection,
-        (done, len): (u32, u32),
+        part: ChunkRange,
         stall_timeout: Duration,
-    ) -> Result<()> {
+    ) -> Result<Bytes> {
         let frame = codec::encode(&ClientRequest::GetChunk {
-            ticket: self.access.ticket.clone(),
-            hash: self.chunk_range.location.hash,
-            mac: self.access.mac,
-            offset: self.chunk_range.from + done,
-            len,
+            proof: self.source.proof,
+            range: part,
         });
-        let wanted = u64::from(len);
+        let wanted = u64::from(part.len);
         let mut transfer = conn.track_transfer(wanted);
         let mut stream = with_stall_timeout(stall_timeout, conn.open()).await?;
         with_stall_timeout(stall_timeout, stream.send_frame(&frame)).await?;
@@ -268,11 +318,11 @@ impl<'a> ChunkFetch<'a> {
         let reply = with_stall_timeout(stall_timeout, stream.recv_frame()).await?;
         let reply = reply.ok_or_else(|| Error::unavailable("the node closed the stream"))?;
         conn.record_response();
-        match codec::decode(&reply)? {
-            ClientResponse::Chunk { len: returned } if returned == len => {}
+        let outboard = match codec::decode(&reply)? {
+            ClientResponse::Chunk { len, outboard } if len == part.len => outboard,
             ClientResponse::Failed(error) => return Err(error),
             _ => return Err(unexpected_response("a chunk")),
-        }
+        };
         let (mut got, mut packets) = (0, Vec::new());
         while got < wanted {
             let most = usize::try_from(wanted - got).unwrap_or(RECV_BYTES);
@@ -286,18 +336,17 @@ impl<'a> ChunkFetch<'a> {
             conn.record_response();
             got += more;
             transfer.advance(more);
-            let taken = self.sink.write_packets(&self.client.core.env, &mut packets);
-            taken.await?;
-            self.record_received(u64::from(done) + got);
+            self.sink.write(&self.client.core.env, &mut packets).await?;
+            self.record_received(u64::from(part.offset - self.source.range.offset) + got);
         }
-        Ok(())
+        Ok(outboard)
     }
 
     /// Records the bytes received so far in this attempt. Bytes that an earlier attempt already
     /// received are not progress.
     fn record_received(&mut self, now: u64) {
         if now > self.reported {
-            self.advanced = true;
+            (self.advanced, self.rejected_proofs) = (true, 0);
             (self.on_progress)(now - self.reported);
             self.reported = now;
         }
@@ -317,18 +366,13 @@ async fn readers_of(client: &Client, hash: ChunkHash) -> Result<Vec<NodeId>> {
             readers.truncate(READERS_MAX);
             Ok(readers)
         }
-        // Older nodes support only the lookup of owners.
-        Err(error) if error.code == Code::Usage => {
-            let owners = client.owners_of(hash, true).await?;
-            Ok(owners.to_vec())
-        }
         Err(error) => Err(error),
         Ok(_) => Err(unexpected_response("the locations of a chunk")),
     }
 }
 
 /// Returns true if the node's copy is corrupt or missing; another node may have an intact one. A
-/// missing chunk counts because the manifest references it.
+/// missing chunk counts because the version refers to it.
 fn is_bad_copy(error: &Error) -> bool {
     matches!(error.code, Code::Corrupt | Code::NotFound)
 }

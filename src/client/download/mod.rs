@@ -1,48 +1,44 @@
-//! Downloads: resolve a file version, fetch its chunks in parallel, verify them, and move the file
+//! Downloads: open a file version, fetch its extents in parallel, verify them, and move the file
 //! into place.
 //!
 //! ```text
-//! get_file ── resolve manifest pages ── fetch chunks ── part file, renamed when complete
-//! cat      ── resolve manifest pages ── fetch chunks ── writer, in order
-//! get_tree ── list page by page, create directories ── download files concurrently
+//! get_file ── open the version ── fetch extents ── part file, renamed when complete
+//! cat      ── open the version ── fetch extents ── writer, in order
+//! get_tree ── list page by page, create directories ── open files in batches ── as get_file
 //! ```
 //! # Choice of owner
 //! The client picks the owner with the shortest estimated transfer time. It fails over to the next
-//! owner if one sends nothing for a second, lacks the chunk or returns corrupt data. The chunk then
+//! owner if one sends nothing for a second, lacks the chunk or returns corrupt data. The range then
 //! restarts from its beginning, because it can be verified only when complete. A chunk counts as
-//! lost only after each owner has returned a missing or corrupt copy twice and the list of owners
-//! has been refreshed.
+//! lost only after each owner has returned a missing or corrupt copy twice, the list of owners has
+//! been refreshed, and the cluster has confirmed that it still keeps the version.
 //!
 //! # Verification
-//! A complete chunk is accepted only if its BLAKE3 hash matches the manifest; the same holds for
-//! inline content. An entire file is accepted only if it matches the file's own BLAKE3 hash,
-//! because intact chunks could still be in the wrong order. The client cannot verify a range that
-//! covers only part of a chunk; it relies on the node, which verifies the data before sending it,
-//! and on TLS.
-//!
-//! # Durability
-//! A downloaded file is renamed into place when complete. As with `cp`, it is not synced.
+//! The client verifies every byte. An entire chunk must match its BLAKE3 hash. Part of a chunk is
+//! fetched in entire groups of 64 KiB, with the outboard that links them to that hash. An entire
+//! file must also match its own hash if it has one, because intact chunks could still be in the
+//! wrong order.
 //!
 //! # Files
-//! - `get`, `cat`, `tree`: the entry points
-//! - `content`: the manifest of one version; `fetch`: one chunk, into a `sink`
+//! - `get`, `cat`, `tree`: the entry points; `options`: their arguments
+//! - `walk`: the entries of a remote tree; `links`: follows remote symbolic links
+//! - `place`: one version to one local name; `content`: its extents to a part file
+//! - `piece`: what to read of each extent; `fetch`: one range of a chunk, into a `sink`
 //! - `file_hash`: verification of an entire file
-//! - `part_file`, `writer`, `dir`, `error`: the local files and directories
-//! - `resume`, `marker`: the resume state of a file and of a tree
 
 mod cat;
 mod content;
-mod dir;
-mod error;
-mod fetch;
+pub(crate) mod fetch;
 mod file_hash;
 mod get;
-mod marker;
-mod part_file;
-mod resume;
+mod links;
+mod options;
+pub(crate) mod piece;
+mod place;
 mod sink;
+#[cfg(test)]
+mod tests;
 mod tree;
-mod writer;
+mod walk;
 
-pub use part_file::remove_part_files;
-pub(crate) use resume::is_part_file;
+pub use options::GetOptions;

@@ -1,220 +1,239 @@
-//! The destination of a fetched chunk, in memory or in a file. Hashes the bytes as they are stored.
+//! The destination of a fetched range, in memory or in a file. Verifies the bytes as they are
+//! stored.
 
-use crate::download::writer::SerialWriter;
-use crate::transfer::tree_hash::PartHasher;
-use blake3::hazmat::ChainingValue;
+use crate::local::SerialWriter;
+use blake3::Hasher;
+use blake3::hazmat::{ChainingValue, HasherExt};
 use bytes::{Bytes, BytesMut};
 use dfs_core::error::Result;
 use dfs_core::limits::MIB;
-use dfs_core::types::ChunkHash;
+use dfs_core::outboard::RangeVerifier;
+use dfs_core::types::ChunkRange;
 use dfs_env::Env;
+use std::ops::Range;
 use std::sync::Arc;
 
 /// Bytes buffered before they are hashed and written on the blocking pool.
 const FLUSH_BYTES: usize = 2 * MIB as usize;
-/// Bytes hashed and written at a time.
+/// Bytes hashed and written at a time: few enough for the CPU cache.
 const WRITE_BYTES: usize = 256 << 10;
+/// Hashing at most this many bytes is faster than a round trip to the blocking pool.
+const HASH_INLINE_BYTES_MAX: u32 = 128 << 10;
 
-/// How a chunk is verified.
-#[derive(Clone, Copy, Debug)]
-pub(super) enum Verify {
-    /// Against its own hash, as soon as the chunk is complete.
-    Own,
-    /// As the subtree at this byte offset of the file's BLAKE3 tree. The caller checks the file's
-    /// hash.
-    Tree(u64),
-    /// Both ways, for the chunk of `len` bytes at `offset` of a file with chunks of `part_bytes`.
-    Both {
-        offset: u64,
-        len: u64,
-        part_bytes: u64,
-    },
+/// Receives a range in one or more consecutive responses. The bytes must not be used until each
+/// response has been verified.
+pub(super) trait Sink: Send {
+    /// Discards the bytes of a failed attempt.
+    fn restart(&mut self);
+
+    /// Starts the response for the next part of the range.
+    fn begin(&mut self, part: ChunkRange);
+
+    /// Consumes all of `packets`.
+    fn write(
+        &mut self,
+        env: &Env,
+        packets: &mut Vec<Bytes>,
+    ) -> impl Future<Output = Result<()>> + Send;
+
+    /// Ends the response, and returns whether it matches the chunk's hash.
+    fn verify(&mut self, env: &Env, outboard: Bytes) -> impl Future<Output = Result<bool>> + Send;
 }
 
-impl Verify {
-    fn hasher(self) -> PartHasher {
-        match self {
-            Verify::Own => PartHasher::own(),
-            Verify::Tree(offset) => PartHasher::subtree(offset),
-            Verify::Both {
-                offset,
-                len,
-                part_bytes,
-            } => PartHasher::for_part(offset, len, part_bytes),
+/// Collects a range in memory.
+pub(super) struct MemorySink {
+    bytes: BytesMut,
+    part: ChunkRange,
+}
+
+impl MemorySink {
+    pub(super) fn new(range: ChunkRange) -> MemorySink {
+        MemorySink {
+            bytes: BytesMut::with_capacity(range.len as usize),
+            part: range,
         }
+    }
+
+    pub(super) fn into_bytes(self) -> Bytes {
+        self.bytes.freeze()
     }
 }
 
-/// The destination of a chunk's bytes. They must not be used until they are verified.
-pub(super) enum Sink {
-    Memory { bytes: BytesMut, verify: Verify },
-    File(FileSink),
+impl Sink for MemorySink {
+    fn restart(&mut self) {
+        self.bytes.clear();
+    }
+
+    fn begin(&mut self, part: ChunkRange) {
+        self.part = part;
+    }
+
+    async fn write(&mut self, _: &Env, packets: &mut Vec<Bytes>) -> Result<()> {
+        for packet in packets.drain(..) {
+            self.bytes.extend_from_slice(&packet);
+        }
+        Ok(())
+    }
+
+    async fn verify(&mut self, env: &Env, outboard: Bytes) -> Result<bool> {
+        let (bytes, part) = (std::mem::take(&mut self.bytes), self.part);
+        let verify = move || {
+            let mut verifier = RangeVerifier::new(part);
+            verifier.update(&bytes[bytes.len().saturating_sub(part.len as usize)..]);
+            (bytes, verifier.matches(&outboard))
+        };
+        let (bytes, matches) = match part.len <= HASH_INLINE_BYTES_MAX {
+            true => verify(),
+            false => env.run_blocking(verify).await,
+        };
+        self.bytes = bytes;
+        Ok(matches)
+    }
 }
 
-/// A region of a local file.
+/// Writes the wanted bytes of a range to a local file.
 pub(super) struct FileSink {
-    file: Arc<SerialWriter>,
-    /// File offset of the first requested byte.
-    offset: u64,
-    written: u64,
-    verify: Verify,
-    hasher: Box<PartHasher>,
+    region: Region,
+    /// The offset of the range in the file's BLAKE3 tree, if it is hashed as a subtree.
+    subtree_offset: Option<u64>,
+    /// Moves to the blocking pool for each flush.
+    state: Box<WriteState>,
     pending: Vec<Bytes>,
     pending_bytes: usize,
+}
+
+/// Where the bytes of a range go.
+#[derive(Clone)]
+pub(super) struct Region {
+    pub(super) file: Arc<SerialWriter>,
+    /// The bytes of the range to write; the others are only verified.
+    pub(super) wanted: Range<usize>,
+    /// The offset in the local file of the first wanted byte.
+    pub(super) offset: u64,
+}
+
+#[derive(Default)]
+struct WriteState {
+    /// Bytes of the range that have been hashed.
+    position: usize,
+    verifier: Option<RangeVerifier>,
+    subtree: Option<Hasher>,
     /// Buffer in which pending packets are coalesced. Packets hold a few KiB, too little for
     /// efficient hashing and writing.
     coalesced: Vec<u8>,
 }
 
 impl FileSink {
+    /// With `subtree_offset`, hashes the bytes as that subtree of the file, and skips the
+    /// verification of an entire chunk. The caller must then check the file's hash.
+    pub(super) fn new(region: Region, subtree_offset: Option<u64>) -> FileSink {
+        FileSink {
+            region,
+            subtree_offset,
+            state: Box::default(),
+            pending: Vec::new(),
+            pending_bytes: 0,
+        }
+    }
+
+    /// Returns the chaining value of the complete range, if it was hashed as a subtree.
+    pub(super) fn subtree(&self) -> Option<ChainingValue> {
+        self.state.subtree.as_ref().map(Hasher::finalize_non_root)
+    }
+
+    async fn flush(&mut self, env: &Env) -> Result<()> {
+        let (packets, region) = (std::mem::take(&mut self.pending), self.region.clone());
+        let mut state = std::mem::take(&mut self.state);
+        self.pending_bytes = 0;
+        let flushed = env.run_blocking(move || state.write(&packets, &region).map(|()| state));
+        self.state = flushed.await.map_err(|e| self.region.file.write_error(e))?;
+        Ok(())
+    }
+}
+
+impl Sink for FileSink {
     fn restart(&mut self) {
-        self.written = 0;
-        *self.hasher = self.verify.hasher();
+        self.state.position = 0;
+        self.state.subtree = self.subtree_offset.map(subtree_hasher);
         self.pending.clear();
         self.pending_bytes = 0;
     }
 
-    async fn flush(&mut self, env: &Env) -> Result<()> {
-        let parts = std::mem::take(&mut self.pending);
-        let bytes = std::mem::take(&mut self.pending_bytes) as u64;
-        let (at, file) = (self.offset + self.written, Arc::clone(&self.file));
-        let mut hasher = std::mem::replace(&mut self.hasher, Box::new(PartHasher::own()));
-        let mut coalesced = std::mem::take(&mut self.coalesced);
-        let flushed = env.run_blocking(move || {
-            write_parts(&file, at, &parts, &mut hasher, &mut coalesced)?;
-            file.finish_range(at, at + bytes);
-            Ok::<_, std::io::Error>((hasher, coalesced))
-        });
-        (self.hasher, self.coalesced) = flushed.await.map_err(|e| self.file.write_error(&e))?;
-        self.written += bytes;
-        Ok(())
-    }
-}
-
-/// Hashes and writes `parts` in order, in pieces that fit in the CPU cache.
-fn write_parts(
-    file: &SerialWriter,
-    mut at: u64,
-    parts: &[Bytes],
-    hasher: &mut PartHasher,
-    coalesced: &mut Vec<u8>,
-) -> std::io::Result<()> {
-    coalesced.reserve_exact(WRITE_BYTES);
-    let mut parts = parts.iter();
-    let mut rest: &[u8] = &[];
-    loop {
-        coalesced.clear();
-        while coalesced.len() < WRITE_BYTES {
-            if rest.is_empty() {
-                let Some(part) = parts.next() else { break };
-                rest = part;
-            }
-            let (now, later) = rest.split_at(rest.len().min(WRITE_BYTES - coalesced.len()));
-            coalesced.extend_from_slice(now);
-            rest = later;
-        }
-        if coalesced.is_empty() {
-            return Ok(());
-        }
-        hasher.update(coalesced);
-        file.write_all_at(coalesced, at)?;
-        at += coalesced.len() as u64;
-    }
-}
-
-/// The hashes of the received bytes that the verification mode requires.
-pub(super) struct Hashed {
-    pub(super) own: Option<ChunkHash>,
-    pub(super) subtree: Option<ChainingValue>,
-}
-
-impl Hashed {
-    fn from_hasher(hasher: &PartHasher) -> Hashed {
-        Hashed {
-            own: hasher.finish_own(),
-            subtree: hasher.finish_subtree(),
-        }
-    }
-}
-
-impl Sink {
-    /// Creates an in-memory sink for `len` bytes.
-    pub(super) fn memory(len: u32, verify: Verify) -> Sink {
-        let bytes = BytesMut::with_capacity(len as usize);
-        Sink::Memory { bytes, verify }
+    fn begin(&mut self, part: ChunkRange) {
+        let is_deferred = self.subtree_offset.is_some() && part.is_entire();
+        self.state.verifier = (!is_deferred).then(|| RangeVerifier::new(part));
     }
 
-    pub(super) fn file(file: Arc<SerialWriter>, offset: u64, verify: Verify) -> Sink {
-        Sink::File(FileSink {
-            file,
-            offset,
-            written: 0,
-            verify,
-            hasher: Box::new(verify.hasher()),
-            pending: Vec::new(),
-            pending_bytes: 0,
-            coalesced: Vec::new(),
-        })
-    }
-
-    /// Discards the bytes of a failed attempt.
-    pub(super) fn restart(&mut self) {
-        match self {
-            Sink::Memory { bytes, .. } => bytes.clear(),
-            Sink::File(file) => file.restart(),
-        }
-    }
-
-    /// Consumes all of `packets`.
-    pub(super) async fn write_packets(
-        &mut self,
-        env: &Env,
-        packets: &mut Vec<Bytes>,
-    ) -> Result<()> {
-        match self {
-            Sink::Memory { bytes, .. } => {
-                for packet in packets.drain(..) {
-                    bytes.extend_from_slice(&packet);
-                }
-            }
-            Sink::File(file) => {
-                file.pending_bytes += packets.iter().map(Bytes::len).sum::<usize>();
-                file.pending.append(packets);
-                if file.pending_bytes >= FLUSH_BYTES {
-                    file.flush(env).await?;
-                }
-            }
+    async fn write(&mut self, env: &Env, packets: &mut Vec<Bytes>) -> Result<()> {
+        self.pending_bytes += packets.iter().map(Bytes::len).sum::<usize>();
+        self.pending.append(packets);
+        if self.pending_bytes >= FLUSH_BYTES {
+            self.flush(env).await?;
         }
         Ok(())
     }
 
-    /// Writes any pending bytes and returns the hashes of all bytes received.
-    pub(super) async fn finish(&mut self, env: &Env) -> Result<Hashed> {
-        match self {
-            Sink::Memory { bytes, verify } => {
-                let frozen = std::mem::take(bytes).freeze();
-                let (shared, mut hasher) = (frozen.clone(), verify.hasher());
-                let hashed = env.run_blocking(move || {
-                    hasher.update(&shared);
-                    Hashed::from_hasher(&hasher)
-                });
-                let hashed = hashed.await;
-                // This is the only reference left, so the conversion does not copy.
-                *bytes = frozen.into();
-                Ok(hashed)
-            }
-            Sink::File(file) => {
-                file.flush(env).await?;
-                Ok(Hashed::from_hasher(&file.hasher))
+    async fn verify(&mut self, env: &Env, outboard: Bytes) -> Result<bool> {
+        self.flush(env).await?;
+        let verifier = self.state.verifier.as_ref();
+        Ok(verifier.is_none_or(|verifier| verifier.matches(&outboard)))
+    }
+}
+
+impl WriteState {
+    /// Hashes and writes `packets` in order.
+    fn write(&mut self, packets: &[Bytes], region: &Region) -> std::io::Result<()> {
+        let start = self.position;
+        let total_bytes: usize = packets.iter().map(Bytes::len).sum();
+        self.coalesced.reserve_exact(total_bytes.min(WRITE_BYTES));
+        for packet in packets {
+            let mut rest = &packet[..];
+            while !rest.is_empty() {
+                let (now, later) =
+                    rest.split_at(rest.len().min(WRITE_BYTES - self.coalesced.len()));
+                self.coalesced.extend_from_slice(now);
+                if self.coalesced.len() == WRITE_BYTES {
+                    self.write_coalesced(region)?;
+                }
+                rest = later;
             }
         }
+        self.write_coalesced(region)?;
+        let (from, to) = (region.offset_of(start), region.offset_of(self.position));
+        if from < to {
+            region.file.finish_range(from, to);
+        }
+        Ok(())
     }
 
-    /// Returns the bytes of an in-memory sink; empty for a file sink.
-    pub(super) fn into_bytes(self) -> Bytes {
-        match self {
-            Sink::Memory { bytes, .. } => bytes.freeze(),
-            Sink::File(_) => Bytes::new(),
+    fn write_coalesced(&mut self, region: &Region) -> std::io::Result<()> {
+        let (start, bytes) = (self.position, &self.coalesced);
+        if let Some(verifier) = &mut self.verifier {
+            verifier.update(bytes);
         }
+        if let Some(subtree) = &mut self.subtree {
+            subtree.update(bytes);
+        }
+        let index_of = |position: usize| position.saturating_sub(start).min(bytes.len());
+        let wanted = &bytes[index_of(region.wanted.start)..index_of(region.wanted.end)];
+        region.file.write_all_at(wanted, region.offset_of(start))?;
+        self.position += bytes.len();
+        self.coalesced.clear();
+        Ok(())
     }
+}
+
+impl Region {
+    /// Returns the offset in the local file of the wanted byte that is nearest to this position.
+    fn offset_of(&self, position: usize) -> u64 {
+        let position = position.clamp(self.wanted.start, self.wanted.end);
+        self.offset + (position - self.wanted.start) as u64
+    }
+}
+
+/// Returns a hasher for the subtree at this offset of a BLAKE3 tree.
+pub(super) fn subtree_hasher(offset: u64) -> Hasher {
+    let mut hasher = Hasher::new();
+    hasher.set_input_offset(offset);
+    hasher
 }

@@ -1,8 +1,10 @@
 //! `dfs cat`: writes file contents, and nothing else, to standard output, even with `--json`.
 
 use crate::args::globals::{ContentFlags, ReadFlag};
+use crate::args::transfer::RateFlag;
 use crate::output::error::{Failure, Outcome};
 use crate::support::context::Context;
+use crate::support::expand::expand_all;
 use crate::support::items::{Items, parse_paths};
 use dfs_client::{Client, GetOptions, NoProgress};
 use dfs_core::types::DfsPath;
@@ -18,18 +20,30 @@ dfs cat /app/config.toml
 # Print the first 100 bytes of version 2
 dfs cat --version 2 --range 0-99 /app/config.toml
 
+# Print all logs of a directory, following links
+dfs cat -L '/logs/*.log'
+
 # Unpack an archive without saving it first
 dfs cat /src.tar.gz | tar -xz";
 
 /// Print the contents of files to standard output
+///
+/// Every byte is verified before it is printed, and holes are printed as zeros. Each file is one
+/// version, even if it is renamed, replaced or removed meanwhile. A symbolic link is an error
+/// without -L.
 #[derive(clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub struct Args {
     #[command(flatten)]
     content: ContentFlags,
+    /// Follow symbolic links, within the cluster
+    #[arg(short = 'L', long)]
+    dereference: bool,
+    #[command(flatten)]
+    rate: RateFlag,
     #[command(flatten)]
     read: ReadFlag,
-    /// Remote files, printed one after another
+    /// Remote files or quoted patterns, printed one after another
     #[arg(value_name = "REMOTE", required = true)]
     paths: Vec<String>,
 }
@@ -42,8 +56,11 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
         range: args.content.half_open(),
         level: args.read.level(),
         window_bytes: cx.window_bytes(),
+        follow_links: args.dereference,
+        bytes_per_second: args.rate.bwlimit,
         ..GetOptions::default()
     };
+    let paths = expand_all(&client, &paths, options.level).await?;
     write_all_files(cx, &client, &paths, &options).await
 }
 

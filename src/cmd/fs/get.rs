@@ -2,169 +2,179 @@
 
 use crate::args::globals::{ContentFlags, ReadFlag};
 use crate::args::operands;
-use crate::args::targets::{self, PathState, Target};
+use crate::args::targets::{self, PathState, Source, Target};
+use crate::args::transfer::{RateFlag, TreeFlags};
 use crate::fs::cat;
-use crate::output::error::{Failure, Outcome, replace_hint};
+use crate::output::error::{Outcome, replace_hint};
 use crate::support::context::Context;
+use crate::support::expand::expand_all;
 use crate::support::items::Items;
 use crate::support::progress::Bar;
-use crate::support::transfer::{show_get, show_tree};
+use crate::support::transfer::{show_get, show_tree, tree_outcome};
 use dfs_client::{Client, GetOptions};
-use dfs_core::error::{Code, Error, Result};
+use dfs_core::error::{Code, Error, Reason, Result};
 use dfs_core::types::{DfsPath, Kind};
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 
 const EXAMPLES: &str = "\
 # Download a file into the current directory
-dfs get /docs/report.pdf .
+dfs get /docs/report.pdf
 
-# Download a directory tree, 16 files at a time
-dfs get -r -j 16 /photos photos
+# Download a directory tree as `photos`, without its raw files
+dfs get -r --exclude '*.raw' /photos photos
+
+# Restore a tree with its owners, as root, at no more than 50 MiB per second
+dfs get -r -a --bwlimit 50MiB /backup/home /home
 
 # Download an old version under another name
 dfs get --version 2 /docs/report.pdf report-v2.pdf";
 
 /// Download files and directories
 ///
-/// If LOCAL is an existing directory or ends in `/`, the sources are downloaded into it. Otherwise
-/// LOCAL is the new name, or `-` for standard output. A file appears under its name only when it is
-/// complete and verified. To resume an interrupted download of a file or a directory, run the same
-/// command again.
+/// A LOCAL that ends in `/` is a directory to download into, and is created if missing; without
+/// LOCAL, that is the current directory. Otherwise a remote directory becomes LOCAL, merged into it
+/// if it exists, and a file goes into LOCAL if that is a directory. `-` is standard output.
+///
+/// Symbolic links, permissions, modification times, empty directories and holes are kept, and the
+/// summary counts what is not. Nothing is written through a link. A file appears under its name
+/// only when it is complete and verified. To resume an interrupted download, run it again.
 #[derive(clap::Args)]
-#[command(override_usage = "dfs get [OPTIONS] <REMOTE>... <LOCAL>", after_help = EXAMPLES)]
+#[command(override_usage = "dfs get [OPTIONS] <REMOTE>... [LOCAL]", after_help = EXAMPLES)]
 pub struct Args {
     /// Download directories and their contents
     #[arg(short, long, conflicts_with_all = ["version", "range"])]
     recursive: bool,
     #[command(flatten)]
+    tree: TreeFlags,
+    #[command(flatten)]
     content: ContentFlags,
     /// Number of files to download in parallel with -r
     #[arg(short, long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=256))]
     jobs: Option<u16>,
-    /// Overwrite existing local files
+    /// Replace existing local files and links
     #[arg(short, long)]
     force: bool,
     #[command(flatten)]
+    rate: RateFlag,
+    #[command(flatten)]
     read: ReadFlag,
-    /// Remote files (or directories, with -r), followed by the local destination; `-` is standard
-    /// output
+    /// Remote files (or directories, with -r) or quoted patterns, followed by the local target
     #[arg(value_name = "REMOTE… LOCAL", required = true)]
     paths: Vec<OsString>,
 }
 
-pub async fn run(args: Args, cx: &Context) -> Outcome {
-    let (sources, target) = operands::split(args.paths.clone(), "LOCAL")?;
-    let sources: Result<Vec<_>> = sources
-        .iter()
-        .map(|typed| DfsPath::parse(operands::remote_text(typed)?))
-        .collect();
-    let (sources, local) = (sources?, PathBuf::from(target));
-    let client = cx.connect().await?;
-    let options = options(&args, cx);
-    if local == Path::new("-") {
-        return cat::write_all_files(cx, &client, &sources, &options).await;
+pub async fn run(mut args: Args, cx: &Context) -> Outcome {
+    if args.paths.len() == 1 {
+        args.paths.push("./".into());
     }
-    let tree = match &sources[..] {
-        [only] => is_tree(&client, only, args.recursive, &options).await?,
-        _ => false,
-    };
-    let typed = local.to_string_lossy();
-    let found = match std::fs::metadata(&local) {
-        // An interrupted run of this command created the directory. Treat it as missing, so that
-        // this run picks the same target.
-        Ok(_) if tree && client.has_unfinished_get(&sources[0], &local).await => PathState::Missing,
-        Ok(meta) if meta.is_dir() => PathState::Dir,
-        Ok(_) => PathState::File,
-        Err(_) => PathState::Missing,
-    };
-    let target = Target {
-        typed: &typed,
-        found,
-        sources: sources.len(),
-        tree,
-    };
-    let names: Vec<_> = sources.iter().map(DfsPath::name).collect();
-    let locals = targets::local(target, &local, &names)?;
-    let mut items = Items::new(sources.len(), cx);
-    for (path, local) in sources.iter().zip(&locals) {
-        items.record(get(cx, &client, path, local, args.recursive, &options).await)?;
+    let options = options(&args, cx)?;
+    let (paths, local) = operands::split(args.paths, "LOCAL")?;
+    let parse = |typed: &OsString| DfsPath::parse(operands::remote_text(typed)?);
+    let paths = paths.iter().map(parse).collect::<Result<Vec<_>>>()?;
+    let (client, local) = (cx.connect().await?, PathBuf::from(local));
+    let paths = expand_all(&client, &paths, options.level).await?;
+    if local == Path::new("-") {
+        return cat::write_all_files(cx, &client, &paths, &options).await;
+    }
+    let mut sources = Vec::new();
+    for path in &paths {
+        let is_dir = args.recursive
+            && match kind_of(&client, path, &options).await {
+                Err(error) if error.code == Code::Unavailable => return Err(error.into()),
+                // The download of a source that is missing reports that.
+                kind => kind == Ok(Kind::Dir),
+            };
+        let name = path.name();
+        sources.push(Source { name, is_dir });
+    }
+    let (typed, found) = (&local.to_string_lossy(), probe(&local)?);
+    let plan = targets::local(Target { typed, found }, &local, &sources)?;
+    if plan.make_dir {
+        // A mistyped source must not leave a directory behind.
+        kind_of(&client, &paths[0], &options).await?;
+        let made = std::fs::create_dir_all(&local);
+        made.map_err(|e| Error::io("make the directory", &local, &e))?;
+    }
+    let mut items = Items::new(paths.len(), cx);
+    for ((path, source), local) in paths.iter().zip(sources).zip(&plan.paths) {
+        items.record(match source.is_dir {
+            true => get_tree(cx, &client, path, local, &options).await,
+            false => get_file(cx, &client, path, local, &options).await,
+        })?;
     }
     items.finish()
 }
 
-/// Returns whether `path` is a directory to download recursively. Uses the same read level as the
-/// download.
-async fn is_tree(
-    client: &Client,
-    path: &DfsPath,
-    recursive: bool,
-    options: &GetOptions,
-) -> Result<bool> {
-    Ok(recursive && client.stat(path, options.level).await?.kind() == Kind::Dir)
-}
-
-async fn get(
+async fn get_tree(
     cx: &Context,
     client: &Client,
     path: &DfsPath,
     local: &Path,
-    recursive: bool,
     options: &GetOptions,
 ) -> Outcome {
-    let tree = is_tree(client, path, recursive, options).await?;
-    let bar = Bar::new(cx, tree);
-    if tree {
-        let tree = client.get_tree(path, local, options, &bar).await;
-        bar.finish()?;
-        let tree = tree?;
-        show_tree(cx, &local.display().to_string(), &tree)?;
-        return if tree.failed > 0 {
-            Err(Failure::Reported(Code::Partial))
-        } else {
-            Ok(())
-        };
-    }
+    let bar = Bar::new(cx, true);
+    let tree = client.get_tree(path, local, options, &bar).await;
+    bar.finish()?;
+    let tree = tree?;
+    show_tree(cx, &local.display().to_string(), &tree)?;
+    tree_outcome(&tree)
+}
+
+async fn get_file(
+    cx: &Context,
+    client: &Client,
+    path: &DfsPath,
+    local: &Path,
+    options: &GetOptions,
+) -> Outcome {
+    let bar = Bar::new(cx, false);
     let file = client.get_file(path, local, options, &bar).await;
     bar.finish()?;
     show_get(cx, &file.map_err(|e| hint(e).at(path))?, !cx.quiet())
 }
 
-fn options(args: &Args, cx: &Context) -> GetOptions {
-    let defaults = GetOptions::default();
-    GetOptions {
+async fn kind_of(client: &Client, path: &DfsPath, options: &GetOptions) -> Result<Kind> {
+    match options.follow_links {
+        true => Ok(client.follow_links(path, options.level).await?.1.kind()),
+        false => Ok(client.stat(path, options.level).await?.kind()),
+    }
+}
+
+/// Returns what is at the target. A link to a directory counts only with a trailing slash: an
+/// earlier run may have put it there, when the source was a link.
+fn probe(local: &Path) -> Result<PathState> {
+    match std::fs::symlink_metadata(local) {
+        Ok(meta) if meta.is_dir() => Ok(PathState::Dir),
+        Ok(_) if local.is_dir() => {
+            let error = Error::new(Code::Conflict, "is a local symbolic link to a directory");
+            let hint = "end it with `/` to download into it, or name the directory itself";
+            Err(error.at(local.display()).hint(hint))
+        }
+        Ok(_) => Ok(PathState::File),
+        Err(e) if e.kind() == std::io::ErrorKind::NotADirectory => Ok(PathState::File),
+        Err(_) => Ok(PathState::Missing),
+    }
+}
+
+fn options(args: &Args, cx: &Context) -> Result<GetOptions> {
+    Ok(GetOptions {
         version: args.content.version,
         range: args.content.half_open(),
         force: args.force,
+        archive: args.tree.archive,
+        follow_links: args.tree.dereference,
+        excludes: args.tree.excludes()?,
         level: args.read.level(),
         window_bytes: cx.window_bytes(),
-        jobs: args.jobs.map_or(defaults.jobs, usize::from),
-    }
+        bytes_per_second: args.rate.bwlimit,
+        jobs: args.jobs.map_or(GetOptions::default().jobs, usize::from),
+    })
 }
 
 fn hint(error: Error) -> Error {
-    match error.code {
-        Code::Exists => error.hint("use -f to replace it"),
-        _ if error.is_directory_conflict() => {
-            replace_hint(error, "use get -r to download a directory")
-        }
-        _ => error,
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn only_a_directory_gets_the_get_r_hint() {
-        let conflict = |message: &str| Error::new(Code::Conflict, message);
-        let directory = hint(conflict("it is a directory (not a file)"));
-        assert_eq!(
-            directory.hint.as_deref(),
-            Some("use get -r to download a directory")
-        );
-        let busy = conflict("another get is writing this file").hint("wait until it has ended");
-        assert_eq!(hint(busy.clone()), busy);
+    match error.is(Reason::IsDir) {
+        true => replace_hint(error, "use get -r to download a directory"),
+        false => error,
     }
 }

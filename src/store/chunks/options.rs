@@ -3,7 +3,7 @@
 use crate::OnFatal;
 use dfs_core::error::{Error, Result};
 use dfs_core::limits::{
-    CHUNK_BYTES_MAX, CHUNK_WRITERS_MAX, CHUNKS_QUEUED_BYTES_MAX, KIB, MIB, PACK_CHUNK_BYTES_MAX,
+    CHUNK_BYTES_MAX, CHUNK_WRITERS_MAX, CHUNKS_QUEUED_BYTES_MAX, GROUP_BYTES, KIB, MIB, PACK_CHUNK_BYTES_MAX,
 };
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,7 +22,7 @@ pub struct ChunkOptions {
     /// not affect existing packs, which store their slot count in their header.
     pub pack_records_max: u32,
     /// Size of an outboard group in bytes, which is the minimum read from a large chunk. A power of
-    /// two, at least 1,024.
+    /// two from 1,024 to `GROUP_BYTES`.
     pub group_bytes: u32,
     /// Bytes that are written, read and hashed at once. A multiple of `group_bytes`.
     pub slice_bytes: u64,
@@ -56,7 +56,7 @@ impl Default for ChunkOptions {
             chunk_bytes_max: CHUNK_BYTES_MAX,
             pack_bytes_max: 128 * MIB,
             pack_records_max: 8_192,
-            group_bytes: 64 * KIB as u32,
+            group_bytes: GROUP_BYTES as u32,
             slice_bytes: MIB,
             queued_bytes_max: CHUNKS_QUEUED_BYTES_MAX,
             large_writers_max: CHUNK_WRITERS_MAX,
@@ -79,7 +79,7 @@ impl ChunkOptions {
     pub(super) fn check(&self) -> Result<()> {
         let group = u64::from(self.group_bytes);
         let valid = self.group_bytes.is_power_of_two()
-            && group >= KIB
+            && (KIB..=GROUP_BYTES).contains(&group)
             && self.slice_bytes >= group
             && self.slice_bytes.is_multiple_of(group)
             && self.pack_chunk_bytes_max <= self.chunk_bytes_max

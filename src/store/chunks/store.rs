@@ -6,7 +6,7 @@ use crate::chunks::background::index_flush::flush_index;
 use crate::chunks::background::ops::{Op, QUEUE_MAX};
 use crate::chunks::background::quarantine_file;
 use crate::chunks::check::{self, ChunkCheckReport};
-use crate::chunks::core::Core;
+use crate::chunks::core::{ChunkHandle, Core};
 use crate::chunks::fail_stop::FailStop;
 use crate::chunks::index::Index;
 use crate::chunks::index::rows::Location;
@@ -18,8 +18,9 @@ use crate::chunks::reader::ChunkReader;
 use crate::chunks::recovery;
 use crate::chunks::recovery::findings::{Findings, Recovered};
 use bytes::Bytes;
-use dfs_core::error::{Error, Result};
-use dfs_core::types::ChunkHash;
+use dfs_core::error::{Error, Invalid, Reason, Result};
+use dfs_core::outboard;
+use dfs_core::types::{ChunkHash, ChunkRange};
 use dfs_env::{Env, KvEngine};
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -167,6 +168,28 @@ impl ChunkStore {
             ))
         })?;
         self.core.read_range(hash, &handle, offset..end).await
+    }
+
+    /// Returns the chaining values with which a client verifies a range against the chunk's hash;
+    /// see [`dfs_core::outboard`]. An entire chunk needs none, and is not even opened.
+    ///
+    /// # Errors
+    /// `not_found`; `corrupt` with file and offset; `usage` if it is no valid range of the chunk.
+    pub async fn outboard(&self, range: ChunkRange) -> Result<Bytes> {
+        if range.is_entire() {
+            return Ok(Bytes::new());
+        }
+        let handle = self.core.open_chunk(range.chunk.hash).await?;
+        if !range.is_valid() || handle.len() != u64::from(range.chunk_len) {
+            return Err(Reason::Invalid(Invalid::Extent).into());
+        }
+        Ok(match handle {
+            ChunkHandle::Large(chunk) => chunk.outboard.for_range(&range),
+            ChunkHandle::Small(bytes) => {
+                let hash = move || outboard::from_chunk(&range, &bytes);
+                self.core.env.run_blocking(hash).await
+            }
+        })
     }
 
     /// Opens a chunk for streaming.

@@ -16,6 +16,7 @@ use crate::chunks::quarantine::Quarantine;
 use crate::retry::is_corruption;
 use bytes::{Bytes, BytesMut};
 use dfs_core::error::{Error, Result};
+use dfs_core::limits::GROUP_BYTES;
 use dfs_core::types::ChunkHash;
 use dfs_env::{DiskFile, Env, OpenMode};
 use dirsync::DirSync;
@@ -237,7 +238,8 @@ impl LargeFiles {
         let footer = Footer::decode(&file.read_at(at, HEADER_BYTES as usize).await.ok()?)?;
         let group = u64::from(footer.group_bytes);
         let values = value_count(footer.len, group).checked_mul(VALUE_BYTES as u64)?;
-        let fits = footer.len.checked_add(values) == Some(at) && group <= self.slice_bytes;
+        let group_max = self.slice_bytes.min(GROUP_BYTES);
+        let fits = footer.len.checked_add(values) == Some(at) && group <= group_max;
         fits.then_some(footer)
     }
 

@@ -10,7 +10,8 @@
 
 use blake3::Hasher;
 use blake3::hazmat::{self, ChainingValue, HasherExt, Mode};
-use dfs_core::types::ChunkHash;
+use bytes::Bytes;
+use dfs_core::types::{ChunkHash, ChunkRange};
 use std::ops::Range;
 
 /// Bytes of one chaining value.
@@ -68,6 +69,14 @@ impl Outboard {
     /// Returns the stored form.
     pub fn bytes(&self) -> Vec<u8> {
         self.values.concat()
+    }
+
+    /// Returns the values with which a reader verifies a valid range of this chunk.
+    pub fn for_range(&self, range: &ChunkRange) -> Bytes {
+        dfs_core::outboard::build(range, |bytes| {
+            let groups = bytes.start / self.group_bytes..bytes.end.div_ceil(self.group_bytes);
+            subtree(&self.values[groups.start as usize..groups.end as usize])
+        })
     }
 
     /// Expands `range` to group boundaries, clamped to the chunk's end.

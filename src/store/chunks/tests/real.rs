@@ -4,7 +4,10 @@ use crate::chunks::options::ChunkOptions;
 use crate::chunks::store::ChunkStore;
 use crate::chunks::tests::{get, put, sample};
 use bytes::Bytes;
-use dfs_core::types::ChunkHash;
+use dfs_core::error::Code;
+use dfs_core::limits::GROUP_BYTES;
+use dfs_core::outboard;
+use dfs_core::types::{ChunkHash, ChunkRange};
 use dfs_env::kv::LmdbEngine;
 use dfs_env::real;
 use std::sync::Arc;
@@ -41,5 +44,31 @@ async fn stores_reads_removes_and_reopens_on_a_real_disk() {
         store.remove(ChunkHash::of(&chunks[1])).await.unwrap();
         store.remove(ChunkHash::of(&chunks[4])).await.unwrap();
         assert_eq!(store.totals().0, chunks.len() as u64 - 2);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn packed_and_large_chunks_have_the_outboard_that_readers_expect() {
+    let dir = tempfile::tempdir().unwrap();
+    let env = real::env(tokio::runtime::Handle::current());
+    let index = dir.path().join("index");
+    std::fs::create_dir(&index).unwrap();
+    let engine = Arc::new(LmdbEngine::open(&index, 64 << 20).unwrap());
+    let store = ChunkStore::open(env, dir.path(), engine).await.unwrap();
+    let group = GROUP_BYTES as u32;
+    for chunk_len in [3 * group + 5, 21 * group + 5] {
+        let bytes = sample(1, chunk_len as usize);
+        let entire = ChunkRange::entire(put(&store, &bytes).await.unwrap(), chunk_len);
+        let part = |offset, len| ChunkRange {
+            offset,
+            len,
+            ..entire
+        };
+        for range in [entire, part(group, 2 * group), part(chunk_len - 5, 5)] {
+            let expected = outboard::from_chunk(&range, &bytes);
+            assert_eq!(store.outboard(range).await.unwrap(), expected);
+        }
+        let unaligned = store.outboard(part(1, group)).await;
+        assert_eq!(unaligned.unwrap_err().code, Code::Usage);
     }
 }

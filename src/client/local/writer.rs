@@ -1,14 +1,13 @@
 //! Writes the chunks of a download to one local file, and limits its use of the page cache.
-//! Does blocking I/O.
 
-use crate::download::error::local_io_error;
+use crate::local::error::local_io_error;
 use dfs_core::error::Error;
 use dfs_env::real::{begin_writeback, drop_cache};
 use parking_lot::Mutex;
 use std::collections::VecDeque;
 use std::fs::File;
 use std::os::unix::fs::FileExt;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 /// How many of the most recently written bytes of a file stay in the page cache.
 const CACHED_BYTES_MAX: u64 = 64 << 20;
@@ -16,7 +15,7 @@ const CACHED_BYTES_MAX: u64 = 64 << 20;
 /// A file whose writes are serialized, because concurrent writers would spin on the kernel's inode
 /// lock. Written ranges are evicted from the page cache, as far as the disk keeps up, so that a
 /// large file does not fill it.
-pub(super) struct SerialWriter {
+pub(crate) struct SerialWriter {
     file: File,
     /// The file's final path.
     target: PathBuf,
@@ -32,27 +31,27 @@ struct CachedRanges {
 }
 
 impl SerialWriter {
-    pub(super) fn new(file: File, target: &Path) -> SerialWriter {
+    pub(super) fn new(file: File, target: PathBuf) -> SerialWriter {
         SerialWriter {
             file,
-            target: target.to_owned(),
+            target,
             write_lock: Mutex::default(),
             cached: Mutex::default(),
         }
     }
 
     /// Returns the error for a failed write to this file.
-    pub(super) fn write_error(&self, source: &std::io::Error) -> Error {
+    pub(crate) fn write_error(&self, source: std::io::Error) -> Error {
         local_io_error("write the local file", &self.target, source)
     }
 
-    pub(super) fn write_all_at(&self, bytes: &[u8], offset: u64) -> std::io::Result<()> {
+    pub(crate) fn write_all_at(&self, bytes: &[u8], offset: u64) -> std::io::Result<()> {
         let _guard = self.write_lock.lock();
         self.file.write_all_at(bytes, offset)
     }
 
     /// Starts writeback of a completed range and evicts older ranges from the page cache.
-    pub(super) fn finish_range(&self, from: u64, to: u64) {
+    pub(crate) fn finish_range(&self, from: u64, to: u64) {
         begin_writeback(&self.file, from, to);
         let mut cached = self.cached.lock();
         cached.ranges.push_back((from, to));

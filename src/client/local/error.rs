@@ -1,12 +1,12 @@
-//! The errors of a download that concern the local file system.
+//! The errors that concern the local file system.
 
 use dfs_core::error::{Code, Error};
 use std::path::Path;
 
 /// Converts a local I/O error. Adds a hint to `no_space`, which could otherwise be mistaken for a
 /// full cluster.
-pub(super) fn local_io_error(verb: &str, path: &Path, source: &std::io::Error) -> Error {
-    let error = Error::io(verb, path, source);
+pub(super) fn local_io_error(verb: &str, path: &Path, source: impl Into<std::io::Error>) -> Error {
+    let error = Error::io(verb, path, &source.into());
     match error.code {
         Code::NoSpace => error.hint("free space on the local disk, then run it again"),
         _ => error,
@@ -26,6 +26,13 @@ pub(super) fn exists(target: &Path) -> Error {
     Error::new(Code::Exists, "the local file exists")
         .at(target.display())
         .hint("use -f to replace it")
+}
+
+/// Returns the error for a name that is a directory on only one side.
+pub(super) fn other_kind(target: &Path, found: &str) -> Error {
+    Error::new(Code::Conflict, found)
+        .at(target.display())
+        .hint("rename or remove it, or choose another name")
 }
 
 pub(super) fn no_directory(target: &Path) -> Error {

@@ -1,0 +1,119 @@
+//! Follows symbolic links within the cluster. Nodes never do, so the client walks the path.
+
+use crate::client::Client;
+use crate::download::options::GetOptions;
+use crate::version::OpenVersion;
+use dfs_core::error::{Error, Reason, Result};
+use dfs_core::types::{Content, DfsPath, FileInfo, Kind, Name, ReadLevel, Special};
+use dfs_proto::EntryInfo;
+
+/// Links followed for one path (Linux `MAXSYMLINKS`).
+const LINKS_MAX: u32 = 40;
+
+impl Client {
+    /// Follows every symbolic link in `path`, as realpath(3) does, and returns the resulting path
+    /// with its attributes. An absolute target starts at the root of the cluster. Each component is
+    /// read at its own point in time.
+    ///
+    /// # Errors
+    /// `not_found` for a dangling link; `failed` for a loop.
+    pub async fn follow_links(
+        &self,
+        path: &DfsPath,
+        level: ReadLevel,
+    ) -> Result<(DfsPath, EntryInfo)> {
+        let followed = self.follow_from(DfsPath::root(), path.as_str(), level);
+        followed.await.map_err(|e| e.at(path))
+    }
+
+    /// Like [`Client::follow_links`] for a path relative to `dir`, which must contain no links.
+    pub(super) async fn follow_from(
+        &self,
+        dir: DfsPath,
+        relative: &str,
+        level: ReadLevel,
+    ) -> Result<(DfsPath, EntryInfo)> {
+        let (mut path, mut found, mut links) = (dir, None::<EntryInfo>, 0);
+        let mut remaining = components(relative);
+        // The last link that was followed, and its target.
+        let mut link: Option<(DfsPath, String)> = None;
+        let blame = |error: Error, link: &Option<(DfsPath, String)>| match link {
+            Some((link, target)) => broken_link(link, target, error),
+            None => error,
+        };
+        while let Some(component) = remaining.pop() {
+            let kind = found.take().map_or(Kind::Dir, |entry| entry.kind());
+            if kind != Kind::Dir {
+                return Err(blame(Reason::NotDir { kind }.at(&path), &link));
+            }
+            let next = match component.as_str() {
+                "" | "." => continue,
+                ".." => {
+                    path = path.parent().unwrap_or(path);
+                    continue;
+                }
+                name => Name::parse(name).and_then(|name| path.join(&name)),
+            };
+            let next = next.map_err(|e| blame(e, &link))?;
+            let entry = self.stat(&next, level).await.map_err(|e| blame(e, &link))?;
+            let Some(target) = link_target(&entry) else {
+                (path, found) = (next, Some(entry));
+                continue;
+            };
+            links += 1;
+            if links > LINKS_MAX {
+                return Err(Error::failed("too many levels of symbolic links (a loop)")
+                    .hint("leave out -L to get the link itself"));
+            }
+            let target = String::from_utf8(target.to_vec()).map_err(|_| {
+                Error::not_found("the target of the link is not UTF-8, unlike all names").at(&next)
+            })?;
+            if target.starts_with('/') {
+                path = DfsPath::root();
+            }
+            remaining.extend(components(&target));
+            link = Some((next, target));
+        }
+        match found {
+            Some(entry) => Ok((path, entry)),
+            None => self.stat(&path, level).await.map(|entry| (path, entry)),
+        }
+    }
+
+    /// Opens the version that `options` selects, after following links if it asks for that.
+    pub(super) async fn open_source(
+        &self,
+        path: &DfsPath,
+        options: &GetOptions,
+    ) -> Result<OpenVersion> {
+        let path = match options.follow_links {
+            true => &self.follow_links(path, options.level).await?.0,
+            false => path,
+        };
+        self.open_version(path, options.version, options.level)
+            .await
+    }
+}
+
+/// Returns the components of a path, the last one first.
+fn components(path: &str) -> Vec<String> {
+    path.rsplit('/').map(str::to_owned).collect()
+}
+
+fn link_target(entry: &EntryInfo) -> Option<&[u8]> {
+    match entry {
+        EntryInfo::File(FileInfo {
+            content: Content::Special(Special::Symlink(target)),
+            ..
+        }) => Some(target),
+        _ => None,
+    }
+}
+
+fn broken_link(link: &DfsPath, target: &str, cause: Error) -> Error {
+    Error {
+        path: Some(link.to_string()),
+        message: format!("cannot follow the link to {target:?} ({})", cause.message),
+        ..cause
+    }
+}

@@ -1,0 +1,140 @@
+//! Cuts the extents of a version to the bytes that a read wants.
+
+use crate::download::file_hash::check_file_hash;
+use crate::transfer::window::Window;
+use crate::version::{OpenVersion, PlacedExtent};
+use bytes::Bytes;
+use dfs_core::error::Result;
+use dfs_core::limits::GROUP_BYTES;
+use dfs_core::types::{ChunkHash, ChunkRange, NodeId};
+use dfs_proto::{LocatedExtent, Proof};
+use futures::stream::{BoxStream, StreamExt, TryStreamExt};
+use std::ops::Range;
+
+/// The part of one extent that a read wants.
+#[derive(Clone, Debug)]
+pub(crate) struct Piece {
+    /// The wanted bytes of the file.
+    pub(crate) bytes: Range<u64>,
+    pub(crate) source: Source,
+}
+
+/// Where the bytes of a piece come from.
+#[derive(Clone, Debug)]
+pub(crate) enum Source {
+    Hole,
+    /// Exactly the wanted bytes.
+    Inline(Bytes),
+    Chunk(ChunkSource),
+}
+
+/// The verification groups that contain the wanted bytes, and the right to read them.
+#[derive(Clone, Debug)]
+pub(crate) struct ChunkSource {
+    pub(crate) range: ChunkRange,
+    /// The offset in the file at which `range` starts.
+    pub(crate) file_offset: u64,
+    pub(crate) proof: Proof,
+    pub(crate) owners: Vec<NodeId>,
+}
+
+impl Piece {
+    /// Returns the part of `extent` that is in `wanted`. The two must overlap.
+    pub(crate) fn new(extent: PlacedExtent, wanted: &Range<u64>) -> Piece {
+        let start = extent.bytes.start;
+        let bytes = wanted.start.max(start)..wanted.end.min(extent.bytes.end);
+        let (from, to) = (bytes.start - start, bytes.end - start);
+        let source = match extent.extent {
+            LocatedExtent::Hole(_) => Source::Hole,
+            LocatedExtent::Inline(data) => Source::Inline(data.slice(from as usize..to as usize)),
+            LocatedExtent::Chunk { proof, owners } => {
+                let entire = ChunkSource {
+                    range: proof.right,
+                    file_offset: start,
+                    proof,
+                    owners,
+                };
+                Source::Chunk(entire.groups_of(&bytes))
+            }
+        };
+        Piece { bytes, source }
+    }
+
+    /// Returns the number of wanted bytes.
+    pub(crate) fn len(&self) -> u64 {
+        self.bytes.end - self.bytes.start
+    }
+
+    /// Returns the number of bytes to fetch.
+    pub(crate) fn fetched_bytes(&self) -> u64 {
+        match &self.source {
+            Source::Chunk(source) => source.range.len.into(),
+            Source::Hole | Source::Inline(_) => 0,
+        }
+    }
+
+    /// Returns whether the piece is the entire content of a file with this size and hash, so that
+    /// verifying the piece verifies the file.
+    pub(super) fn is_file(&self, size: u64, hash: ChunkHash) -> bool {
+        let is_file = |range: ChunkRange| range.is_entire() && range.chunk.hash == hash;
+        self.len() == size && matches!(&self.source, Source::Chunk(chunk) if is_file(chunk.range))
+    }
+}
+
+impl ChunkSource {
+    /// Narrows the range to the groups that contain these bytes of the file.
+    pub(crate) fn groups_of(self, bytes: &Range<u64>) -> ChunkSource {
+        let (from, to) = (bytes.start - self.file_offset, bytes.end - self.file_offset);
+        let from = from - from % GROUP_BYTES;
+        let to = to.next_multiple_of(GROUP_BYTES).min(self.range.len.into());
+        ChunkSource {
+            range: ChunkRange {
+                offset: self.range.offset + from as u32,
+                len: (to - from) as u32,
+                ..self.range
+            },
+            file_offset: self.file_offset + from,
+            ..self
+        }
+    }
+
+    /// Returns where these bytes of the file are within `range`.
+    pub(crate) fn position_of(&self, bytes: &Range<u64>) -> Range<usize> {
+        (bytes.start - self.file_offset) as usize..(bytes.end - self.file_offset) as usize
+    }
+}
+
+impl OpenVersion {
+    /// Yields the pieces that make up `bytes`, in order.
+    pub(crate) fn pieces(&self, bytes: Range<u64>) -> BoxStream<'_, Result<Piece>> {
+        let extents = self.extents(bytes.clone());
+        let pieces = extents.map_ok(move |extent| Piece::new(extent, &bytes));
+        pieces.boxed()
+    }
+
+    /// Returns the verified content of a regular file without pages, which came with the version.
+    /// `None`: the file has pages.
+    pub(crate) async fn inline_content(&self) -> Result<Option<Bytes>> {
+        if self.file.content.pages().is_some() {
+            return Ok(None);
+        }
+        let mut content = Vec::new();
+        let mut pieces = self.pieces(0..self.file.size);
+        while let Some(Piece { source, .. }) = pieces.try_next().await? {
+            let Source::Inline(data) = source else {
+                return Ok(None);
+            };
+            content.extend_from_slice(&data);
+        }
+        if let Some(expected) = self.file.hash() {
+            check_file_hash(ChunkHash::of(&content), expected).map_err(|e| e.at(&self.path))?;
+        }
+        Ok(Some(content.into()))
+    }
+
+    /// Returns how many pieces to fetch concurrently, judging by their average size.
+    pub(super) fn concurrency(&self, window: &Window) -> usize {
+        let stored_bytes = self.file.size.saturating_sub(self.file.hole_bytes());
+        window.chunk_concurrency(stored_bytes.div_ceil(self.file.chunks().max(1)))
+    }
+}

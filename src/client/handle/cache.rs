@@ -1,0 +1,219 @@
+//! The cache of verified chunk data. Its unit is the verification group, so a small random read
+//! fetches and keeps 64 KiB rather than a chunk. Chunks never change, so nothing is invalidated.
+
+use bytes::Bytes;
+use dfs_core::error::Result;
+use dfs_core::limits::GROUP_BYTES;
+use dfs_core::types::{ChunkId, ChunkRange};
+use quick_cache::Weighter;
+use quick_cache::sync::{Cache, GuardResult};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+/// The memory that an entry takes besides its data.
+const ENTRY_OVERHEAD_BYTES: u64 = 128;
+
+/// A bounded cache of chunk data, shared by its clones. One long scan does not evict the data that
+/// is read repeatedly.
+///
+/// Handles of different users may share a cache: a handle looks up only the ranges that its file
+/// consists of.
+#[derive(Clone)]
+pub struct ChunkCache(Arc<Shared>);
+
+struct Shared {
+    /// The key is a chunk, and the offset of a group in it.
+    groups: Cache<(ChunkId, u32), Bytes, ByLength>,
+    hits: AtomicU64,
+    misses: AtomicU64,
+    fetched_bytes: AtomicU64,
+}
+
+/// The counters of a [`ChunkCache`] since it was created.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct CacheStats {
+    /// Groups of 64 KiB that a read found in the cache, or on their way there.
+    pub hits: u64,
+    /// Groups that a read had to fetch. Read-ahead counts as neither.
+    pub misses: u64,
+    /// Bytes fetched, including read-ahead.
+    pub fetched_bytes: u64,
+    /// Bytes of memory in use now.
+    pub used_bytes: u64,
+}
+
+/// Why groups are loaded.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Purpose {
+    Read,
+    ReadAhead,
+}
+
+#[derive(Clone)]
+struct ByLength;
+
+impl ChunkCache {
+    /// Creates a cache that uses at most this much memory. 0: it keeps nothing.
+    pub fn new(capacity_bytes: u64) -> ChunkCache {
+        let groups = capacity_bytes.div_ceil(GROUP_BYTES).max(1) as usize;
+        ChunkCache(Arc::new(Shared {
+            groups: Cache::with_weighter(groups, capacity_bytes, ByLength),
+            hits: AtomicU64::new(0),
+            misses: AtomicU64::new(0),
+            fetched_bytes: AtomicU64::new(0),
+        }))
+    }
+
+    /// Returns the counters, for metrics.
+    pub fn stats(&self) -> CacheStats {
+        CacheStats {
+            hits: self.0.hits.load(Ordering::Relaxed),
+            misses: self.0.misses.load(Ordering::Relaxed),
+            fetched_bytes: self.0.fetched_bytes.load(Ordering::Relaxed),
+            used_bytes: self.0.groups.weight(),
+        }
+    }
+
+    pub(super) fn capacity_bytes(&self) -> u64 {
+        self.0.groups.capacity()
+    }
+
+    /// Returns the groups of a valid range, in order. Calls `fetch` once for each run of missing
+    /// ones, and waits for those that another call is fetching.
+    pub(super) async fn load<F: Future<Output = Result<Bytes>>>(
+        &self,
+        range: ChunkRange,
+        purpose: Purpose,
+        fetch: impl Fn(ChunkRange) -> F,
+    ) -> Result<Vec<Bytes>> {
+        let (cache, count) = (
+            &self.0.groups,
+            range.len.div_ceil(GROUP_BYTES as u32) as usize,
+        );
+        let key = |index| (range.chunk, groups_of(range, index, 1).offset);
+        let (mut groups, mut missing) = (vec![None; count], Vec::new());
+        for (index, group) in groups.iter_mut().enumerate() {
+            match cache.get_value_or_guard(&key(index), Some(Duration::ZERO)) {
+                GuardResult::Value(bytes) => *group = Some(bytes),
+                GuardResult::Guard(guard) => missing.push((index, guard)),
+                GuardResult::Timeout => {}
+            }
+        }
+        if purpose == Purpose::Read {
+            let (hits, misses) = ((count - missing.len()) as u64, missing.len() as u64);
+            self.0.hits.fetch_add(hits, Ordering::Relaxed);
+            self.0.misses.fetch_add(misses, Ordering::Relaxed);
+        }
+        let fetch = |run: ChunkRange| {
+            let fetched_bytes = &self.0.fetched_bytes;
+            fetched_bytes.fetch_add(run.len.into(), Ordering::Relaxed);
+            fetch(run)
+        };
+        while let Some(&(first, _)) = missing.first() {
+            let run = (0..missing.len()).take_while(|at| missing[*at].0 == first + at);
+            let run = run.count();
+            let bytes = fetch(groups_of(range, first, run)).await?;
+            for ((index, guard), group) in missing.drain(..run).zip(bytes.chunks(GROUP_BYTES as _))
+            {
+                // Copy, or one cached group would keep the buffer of the entire run alive.
+                let group = groups[index].insert(Bytes::copy_from_slice(group));
+                let _ = guard.insert(group.clone());
+            }
+        }
+        // Wait only now, holding no guard: the other call may be waiting for one of ours.
+        let mut loaded = Vec::with_capacity(count);
+        for (index, group) in groups.into_iter().enumerate() {
+            let fetch = async { fetch(groups_of(range, index, 1)).await };
+            loaded.push(match group {
+                Some(bytes) => bytes,
+                None => cache.get_or_insert_async(&key(index), fetch).await?,
+            });
+        }
+        Ok(loaded)
+    }
+}
+
+impl std::fmt::Debug for ChunkCache {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_tuple("ChunkCache").field(&self.stats()).finish()
+    }
+}
+
+impl<Key> Weighter<Key, Bytes> for ByLength {
+    fn weight(&self, _: &Key, group: &Bytes) -> u64 {
+        group.len() as u64 + ENTRY_OVERHEAD_BYTES
+    }
+}
+
+/// Returns `count` groups of a range, starting with the one at index `first`.
+fn groups_of(range: ChunkRange, first: usize, count: usize) -> ChunkRange {
+    let skipped = (first as u64 * GROUP_BYTES) as u32;
+    ChunkRange {
+        offset: range.offset + skipped,
+        len: (range.len - skipped).min((count as u64 * GROUP_BYTES) as u32),
+        ..range
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use dfs_core::error::Error;
+    use dfs_core::types::ChunkHash;
+    use parking_lot::Mutex;
+
+    const GROUP: u32 = GROUP_BYTES as u32;
+
+    fn groups(first: usize, count: usize) -> ChunkRange {
+        let chunk = ChunkRange::entire(ChunkHash([1; 32]), 100 * GROUP);
+        groups_of(chunk, first, count)
+    }
+
+    /// Fills each group with its index.
+    async fn fetch(range: ChunkRange) -> Result<Bytes> {
+        tokio::time::sleep(Duration::from_millis(1)).await;
+        let first = range.offset / GROUP;
+        let group = |index| vec![index as u8; GROUP as usize];
+        let groups: Vec<_> = (first..first + range.len / GROUP).map(group).collect();
+        Ok(groups.concat().into())
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn concurrent_loads_fetch_each_group_once_and_in_runs() {
+        let (cache, requests) = (ChunkCache::new(16 * GROUP_BYTES), Mutex::new(Vec::new()));
+        let load = |range| {
+            cache.load(range, Purpose::Read, |run| {
+                requests.lock().push(run);
+                fetch(run)
+            })
+        };
+        let (_, all) = tokio::try_join!(load(groups(2, 2)), load(groups(0, 7))).unwrap();
+        let firsts: Vec<u8> = all.iter().map(|group| group[0]).collect();
+        assert_eq!(firsts, [0, 1, 2, 3, 4, 5, 6]);
+        assert_eq!(*requests.lock(), [groups(2, 2), groups(0, 2), groups(4, 3)]);
+        assert_eq!((cache.stats().hits, cache.stats().misses), (2, 7));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_waiting_load_takes_over_from_one_that_fails() {
+        let cache = ChunkCache::new(16 * GROUP_BYTES);
+        let fail = |run| async move { fetch(run).await.and(Err(Error::unavailable("down"))) };
+        let (failed, waited) = tokio::join!(
+            cache.load(groups(3, 1), Purpose::ReadAhead, fail),
+            cache.load(groups(3, 1), Purpose::Read, fetch)
+        );
+        assert!(failed.is_err());
+        assert_eq!(waited.unwrap()[0][0], 3);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_range_may_exceed_the_capacity() {
+        for capacity in [0, 4 * GROUP_BYTES] {
+            let cache = ChunkCache::new(capacity);
+            let all = cache.load(groups(0, 50), Purpose::Read, fetch).await;
+            assert_eq!(all.unwrap().len(), 50);
+            assert!(cache.stats().used_bytes <= capacity);
+        }
+    }
+}

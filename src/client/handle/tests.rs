@@ -1,0 +1,244 @@
+//! Tests of file handles against the in-memory cluster.
+
+use crate::client::Client;
+use crate::download::GetOptions;
+use crate::handle::cache::ChunkCache;
+use crate::handle::file::FileHandle;
+use crate::handle::options::HandleOptions;
+use crate::testing::TestCluster;
+use crate::tests::{bytes, cat, path, put};
+use crate::upload::options::PutOptions;
+use dfs_core::error::Code;
+use dfs_core::limits::{BATCH_ITEMS_MAX, FILE_BYTES_MAX, GIB, GROUP_BYTES, MIB};
+use dfs_core::types::ReadLevel;
+use dfs_proto::EntryInfo;
+use proptest::prelude::*;
+use std::time::Duration;
+
+const CHUNK: u64 = 4 * GROUP_BYTES;
+
+/// Returns a cluster in which `/d/f` has this content.
+async fn cluster_with(data: &[u8]) -> (TestCluster, Client) {
+    let cluster = TestCluster::with_chunk_bytes(1, CHUNK);
+    let (client, options) = (cluster.client(None).await, PutOptions::default());
+    put(&client, data, "/d/f", &options).await.unwrap();
+    cluster.counts();
+    (cluster, client)
+}
+
+/// Opens `/d/f` with little memory.
+async fn open(client: &Client) -> FileHandle {
+    let options = HandleOptions {
+        cache: ChunkCache::new(MIB),
+        dirty_bytes_max: 5 * GROUP_BYTES,
+        ..HandleOptions::default()
+    };
+    client.open(path("/d/f"), &options).await.unwrap()
+}
+
+async fn stored(client: &Client, at: &str) -> Vec<u8> {
+    cat(client, at, &GetOptions::default()).await.unwrap()
+}
+
+async fn uploads(client: &Client) -> u64 {
+    match client.stat(path("/d"), ReadLevel::Linearizable).await {
+        Ok(EntryInfo::Dir(dir)) => dir.stats.uploads,
+        other => panic!("{other:?}"),
+    }
+}
+
+#[derive(Clone, Debug)]
+enum Step {
+    Read { offset: u64, len: u64 },
+    Write { offset: u64, len: u64 },
+    Append(u64),
+    Truncate(u64),
+    Commit,
+}
+
+fn steps() -> impl Strategy<Value = Vec<Step>> {
+    // Positions at, next to and between group boundaries.
+    let within = || prop_oneof![0..2u64, GROUP_BYTES - 1..GROUP_BYTES, 0..GROUP_BYTES];
+    let bytes = |groups| (0..groups, within()).prop_map(|(n, more)| n * GROUP_BYTES + more);
+    let len = || prop_oneof![0..300u64, bytes(7u64)];
+    let step = prop_oneof![
+        2 => (bytes(14), len()).prop_map(|(offset, len)| Step::Read { offset, len }),
+        4 => (bytes(14), len()).prop_map(|(offset, len)| Step::Write { offset, len }),
+        1 => len().prop_map(Step::Append),
+        1 => bytes(14).prop_map(Step::Truncate),
+        2 => Just(Step::Commit),
+    ];
+    prop::collection::vec(step, 1..16)
+}
+
+async fn run_model(size: u64, steps: Vec<Step>) {
+    let noise = bytes(16 * GROUP_BYTES, 1);
+    let mut model = noise[..size as usize].to_vec();
+    let (_cluster, client) = cluster_with(&model).await;
+    let (mut file, mut committed) = (open(&client).await, model.clone());
+    for (number, step) in steps.into_iter().chain([Step::Commit]).enumerate() {
+        let data = |len: u64| &noise[1 + 7 * number..][..len as usize];
+        match step {
+            Step::Read { offset, len } => {
+                let clamp = |position: u64| model.len().min(position as usize);
+                let read = file.read_at(offset, len as usize).await.unwrap();
+                assert!(read == model[clamp(offset)..clamp(offset + len)]);
+            }
+            Step::Write { offset, len } => {
+                file.write_at(offset, data(len)).await.unwrap();
+                if len > 0 {
+                    model.resize(model.len().max((offset + len) as usize), 0);
+                    model[offset as usize..][..len as usize].copy_from_slice(data(len));
+                }
+            }
+            Step::Append(len) => {
+                file.append(data(len)).await.unwrap();
+                model.extend(data(len));
+            }
+            Step::Truncate(size) => {
+                file.truncate(size).await.unwrap();
+                model.resize(size as usize, 0);
+            }
+            Step::Commit => {
+                assert!(file.read_at(0, usize::MAX).await.unwrap() == model);
+                assert!(stored(&client, "/d/f").await == committed);
+                file.commit().await.unwrap();
+                assert!(stored(&client, "/d/f").await == model);
+                committed = model.clone();
+            }
+        }
+        assert_eq!(file.size(), model.len() as u64);
+        assert!(file.dirty.memory_bytes() <= (5 + 2) * GROUP_BYTES + 1_024);
+    }
+    assert_eq!(uploads(&client).await, 0);
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig::with_cases(64))]
+    #[test]
+    fn behaves_like_a_vector(size in prop_oneof![0..200u64, 0..3 * CHUNK], steps in steps()) {
+        let mut runtime = tokio::runtime::Builder::new_current_thread();
+        let runtime = runtime.enable_time().start_paused(true).build().unwrap();
+        runtime.block_on(run_model(size, steps));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_random_read_fetches_one_group_once_for_all_handles() {
+    let data = bytes(4 * CHUNK, 1);
+    let (cluster, client) = cluster_with(&data).await;
+    let (options, at) = (HandleOptions::default(), CHUNK + GROUP_BYTES + 5);
+    for _ in 0..2 {
+        let file = client.open(path("/d/f"), &options).await.unwrap();
+        let read = file.read_at(at, 9).await.unwrap();
+        assert_eq!(read, data[at as usize..][..9]);
+    }
+    let stats = options.cache.stats();
+    assert_eq!((stats.hits, stats.misses), (1, 1));
+    assert_eq!(stats.fetched_bytes, GROUP_BYTES);
+    assert_eq!(cluster.counts().chunks_got, 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn sequential_reads_find_their_data_fetched_ahead() {
+    let data = bytes(16 * CHUNK, 1);
+    let (cluster, client) = cluster_with(&data).await;
+    cluster.set_latency(Duration::from_millis(1));
+    let options = HandleOptions::default();
+    let file = client.open(path("/d/f"), &options).await.unwrap();
+    for (expected, offset) in data.chunks(16 << 10).zip((0..).step_by(16 << 10)) {
+        assert!(file.read_at(offset, 16 << 10).await.unwrap() == expected);
+        tokio::task::yield_now().await;
+    }
+    let stats = options.cache.stats();
+    assert_eq!((stats.misses, stats.fetched_bytes), (1, 16 * CHUNK));
+    assert!(cluster.counts().chunks_got < 32);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_conflict_loses_neither_writer_s_content() {
+    let mut mine = bytes(4 * CHUNK, 1);
+    let (_cluster, client) = cluster_with(&mine).await;
+    let (mut winner, mut loser) = (open(&client).await, open(&client).await);
+    winner.truncate(3).await.unwrap();
+    let current = winner.commit().await.unwrap();
+    // Enough to spill.
+    let patch = bytes(2 * CHUNK, 2);
+    loser.write_at(77, &patch).await.unwrap();
+    let theirs = mine[..3].to_vec();
+    mine[77..][..patch.len()].copy_from_slice(&patch);
+    let error = loser.commit().await.unwrap_err();
+    assert_eq!(error.code, Code::Conflict);
+    assert_eq!(error.current_etag(), Some(current));
+
+    // Every proof and ticket expires meanwhile.
+    tokio::time::sleep(Duration::from_secs(7_200)).await;
+    assert!(loser.is_dirty() && loser.read_at(0, usize::MAX).await.unwrap() == mine);
+    let taken = loser.commit_as(path("/d/f")).await.unwrap_err();
+    assert_eq!(taken.code, Code::Exists);
+    loser.commit_as(path("/d/f.conflict")).await.unwrap();
+    assert!(stored(&client, "/d/f.conflict").await == mine);
+    assert_eq!(stored(&client, "/d/f").await, theirs);
+    assert_eq!(uploads(&client).await, 0);
+}
+
+#[tokio::test(start_paused = true)]
+async fn more_ranges_than_one_request_has_edits_are_committed_at_once() {
+    let (_cluster, client) = cluster_with(b"").await;
+    let mut model = vec![0; 4 * BATCH_ITEMS_MAX];
+    let mut file = open(&client).await;
+    file.truncate(model.len() as u64).await.unwrap();
+    let before = file.commit().await.unwrap();
+    for offset in (0..model.len()).step_by(3) {
+        file.write_at(offset as u64, b"x").await.unwrap();
+        model[offset] = b'x';
+    }
+    assert_eq!(file.commit().await.unwrap().version, before.version.next());
+    assert!(stored(&client, "/d/f").await == model);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_repeated_commit_is_not_applied_twice() {
+    let (cluster, client) = cluster_with(b"a").await;
+    let mut file = open(&client).await;
+    file.append(b"b").await.unwrap();
+    cluster.faults(|faults| faults.lost_replies = u32::MAX);
+    assert!(file.commit().await.unwrap_err().may_have_happened);
+    cluster.faults(|faults| faults.lost_replies = 0);
+    assert_eq!(file.commit().await.unwrap_err().code, Code::Conflict);
+    assert_eq!(stored(&client, "/d/f").await, b"ab");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_new_file_appears_at_its_commit_and_may_be_sparse() {
+    let (_cluster, client) = cluster_with(b"").await;
+    let options = HandleOptions::default();
+    let taken = client.create(path("/d/f"), &options).commit().await;
+    assert_eq!(taken.unwrap_err().code, Code::Exists);
+    let mut file = client.create(path("/d/new"), &options);
+    file.write_at(100 * GIB, b"end").await.unwrap();
+    let too_far = file.write_at(FILE_BYTES_MAX, b"x").await;
+    assert_eq!(too_far.unwrap_err().code, Code::Usage);
+    assert!(client.open(path("/d/new"), &options).await.is_err());
+    file.commit().await.unwrap();
+    assert_eq!(file.info().unwrap().hole_bytes(), 100 * GIB);
+    assert_eq!(file.read_at(100 * GIB - 1, 9).await.unwrap(), "\0end");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_dropped_handle_releases_what_it_has_spilled() {
+    let (_cluster, client) = cluster_with(b"").await;
+    let mut file = open(&client).await;
+    file.append(&bytes(3 * CHUNK, 1)).await.unwrap();
+    assert_eq!(uploads(&client).await, 1);
+    // A gateway uses handles from its tasks.
+    fn assert_send(_: impl Send) {}
+    let _: &(dyn Send + Sync) = &file;
+    assert_send(file.read_at(0, 0));
+    assert_send(file.write_at(0, b""));
+    assert_send(file.commit());
+    drop(file);
+    tokio::time::sleep(Duration::from_secs(1)).await;
+    assert_eq!(uploads(&client).await, 0);
+    assert_eq!(stored(&client, "/d/f").await, b"");
+}

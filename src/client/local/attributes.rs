@@ -1,0 +1,218 @@
+//! Gives local files and directories their stored attributes, and counts those that they cannot
+//! get.
+
+use crate::local::entry::{Dir, Entry};
+use crate::local::error::local_io_error;
+use crate::transfer::report::NotKept;
+use dfs_core::error::Result;
+use dfs_core::types::{Attrs, Gid, SET_ID_BITS, Timestamp, Uid, Xattrs};
+use rustix::fs::{self, AtFlags, Mode, Timespec, Timestamps, UTIME_OMIT, XattrFlags};
+use rustix::io::{self, Errno};
+use std::fs::File;
+use std::os::fd::AsRawFd;
+
+/// The attributes to give to a local entry.
+#[derive(Clone, Debug)]
+pub(crate) struct Attributes {
+    pub(crate) mode: u16,
+    mtime: Timestamp,
+    /// `None` also drops the set-id bits, which must not pass to another owner.
+    owner: Option<(Uid, Gid)>,
+    xattrs: Xattrs,
+    /// What the entry has in the cluster, but was not asked for.
+    left_out: NotKept,
+}
+
+/// The local file to change.
+#[derive(Clone, Copy)]
+pub(super) enum Inode<'a> {
+    /// A regular file or a directory.
+    Open(&'a File),
+    /// A link or special file, with its `O_PATH` descriptor. Opening it would follow the link or
+    /// start the device.
+    Special {
+        entry: &'a Entry,
+        file: &'a File,
+        is_link: bool,
+    },
+}
+
+impl Attributes {
+    /// Selects all attributes.
+    pub(crate) fn all(attrs: &Attrs, xattrs: Xattrs) -> Attributes {
+        Attributes {
+            mode: attrs.mode,
+            mtime: attrs.mtime,
+            owner: Some((attrs.uid, attrs.gid)),
+            xattrs,
+            left_out: NotKept::default(),
+        }
+    }
+
+    /// Selects the permissions and the modification time. An entry of `reader` does not lose its
+    /// owner by becoming the local user's.
+    pub(crate) fn basic(attrs: &Attrs, reader: Uid) -> Attributes {
+        Attributes {
+            owner: None,
+            left_out: NotKept {
+                owners: u64::from(attrs.uid != reader),
+                xattrs: u64::from(attrs.xattrs.is_some()),
+                ..NotKept::default()
+            },
+            ..Attributes::all(attrs, Xattrs::default())
+        }
+    }
+
+    /// Sets the owner first, since that clears set-id bits and capabilities, and the mode after the
+    /// extended attributes, which need write permission. Keeps the set-id bits in `inherited`.
+    pub(super) fn apply(&self, inode: Inode<'_>, inherited: u16) -> io::Result<NotKept> {
+        let mut not_kept = self.left_out;
+        let has_owner = match self.owner {
+            Some((uid, gid)) => inode.set_owner(uid, gid)?,
+            None => false,
+        };
+        not_kept.owners += u64::from(self.owner.is_some() && !has_owner);
+        let mut lacks_xattrs = false;
+        // `user.*` before `system.*`, because an ACL may remove the write permission.
+        for (name, value) in self.xattrs.0.iter().rev() {
+            lacks_xattrs |= inode.set_xattr(name, value).is_err();
+        }
+        not_kept.xattrs += u64::from(lacks_xattrs);
+        let mode = match has_owner {
+            true => self.mode,
+            false => self.mode & !SET_ID_BITS | inherited & SET_ID_BITS,
+        };
+        not_kept.set_id_bits += u64::from(self.mode & !mode != 0);
+        inode.set_mode(Mode::from(u32::from(mode)))?;
+        inode.set_mtime(self.mtime)?;
+        Ok(not_kept)
+    }
+}
+
+impl Dir {
+    /// Sets the directory's attributes, after its last entry has been created. What happens in its
+    /// subdirectories does not affect them.
+    pub(crate) fn finish(&self, attributes: &Attributes) -> Result<NotKept> {
+        let applied = fs::fstat(&self.file)
+            .and_then(|stat| attributes.apply(Inode::Open(&self.file), stat.st_mode as u16));
+        let not_kept = applied.map_err(|e| local_io_error("set the attributes", &self.path, e))?;
+        if let Some(restore) = self.read_only.lock().take() {
+            restore.cancel();
+        }
+        Ok(not_kept)
+    }
+}
+
+impl Inode<'_> {
+    /// Returns false if this process may not give the file away. It may still set the group.
+    fn set_owner(self, uid: Uid, gid: Gid) -> io::Result<bool> {
+        // chown(2) reads this id as "unchanged".
+        if uid.0 == u32::MAX || gid.0 == u32::MAX {
+            return Ok(false);
+        }
+        let (Inode::Open(file) | Inode::Special { file, .. }) = self;
+        let gid = Some(fs::Gid::from_raw(gid.0));
+        let chown = |uid| fs::chownat(file, "", uid, gid, AtFlags::EMPTY_PATH);
+        match chown(Some(fs::Uid::from_raw(uid.0))) {
+            Ok(()) => Ok(true),
+            // `EINVAL`: the user namespace has no such id.
+            Err(Errno::PERM | Errno::INVAL | Errno::NOTSUP) => {
+                let _ = chown(None);
+                Ok(false)
+            }
+            Err(e) => Err(e),
+        }
+    }
+
+    fn set_xattr(self, name: &str, value: &[u8]) -> io::Result<()> {
+        let flags = XattrFlags::empty();
+        match self {
+            Inode::Open(file) => fs::fsetxattr(file, name, value, flags),
+            Inode::Special { file, .. } => fs::setxattr(proc_path(file), name, value, flags),
+        }
+    }
+
+    fn set_mode(self, mode: Mode) -> io::Result<()> {
+        match self {
+            Inode::Open(file) => fs::fchmod(file, mode),
+            // On Linux a link has no mode of its own.
+            Inode::Special { is_link: true, .. } => Ok(()),
+            Inode::Special { file, .. } => fs::chmod(proc_path(file), mode),
+        }
+    }
+
+    fn set_mtime(self, mtime: Timestamp) -> io::Result<()> {
+        let times = Timestamps {
+            last_access: Timespec {
+                tv_sec: 0,
+                tv_nsec: UTIME_OMIT,
+            },
+            last_modification: Timespec {
+                tv_sec: mtime.seconds(),
+                tv_nsec: mtime.nanos().into(),
+            },
+        };
+        match self {
+            Inode::Open(file) => fs::futimens(file, &times),
+            Inode::Special { entry, .. } => {
+                let flags = AtFlags::SYMLINK_NOFOLLOW;
+                fs::utimensat(&entry.dir.file, &entry.name, &times, flags)
+            }
+        }
+    }
+}
+
+/// Returns a path to exactly this file, for the calls that reject an `O_PATH` descriptor. glibc
+/// implements `lchmod` in the same way.
+fn proc_path(file: &File) -> String {
+    format!("/proc/self/fd/{}", file.as_raw_fd())
+}
+
+#[cfg(test)]
+impl Attributes {
+    /// Returns attributes with this mode, and a time before 1970.
+    pub(super) fn sample(mode: u16) -> Attributes {
+        Attributes {
+            mode,
+            mtime: Timestamp::new(-86_400, 5).expect("less than a second"),
+            owner: None,
+            xattrs: Xattrs::default(),
+            left_out: NotKept::default(),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::os::unix::fs::MetadataExt;
+
+    #[test]
+    fn set_id_bits_are_set_only_together_with_the_owner() {
+        let file = tempfile::tempfile().unwrap();
+        let own = file.metadata().unwrap();
+        let cases = [
+            (None, 0o1755, (0, 1)),
+            (Some((Uid(u32::MAX), Gid(own.gid()))), 0o1755, (1, 1)),
+            (Some((Uid(own.uid()), Gid(own.gid()))), 0o7755, (0, 0)),
+        ];
+        for (owner, mode, lost) in cases {
+            let attributes = Attributes {
+                owner,
+                ..Attributes::sample(0o7755)
+            };
+            let not_kept = attributes.apply(Inode::Open(&file), 0).unwrap();
+            assert_eq!((not_kept.owners, not_kept.set_id_bits), lost);
+            let found = file.metadata().unwrap();
+            assert_eq!((found.mode() & 0o7777, found.mtime()), (mode, -86_400));
+        }
+    }
+
+    #[test]
+    fn an_attribute_that_the_file_system_rejects_is_counted() {
+        let file = tempfile::tempfile().unwrap();
+        let mut attributes = Attributes::sample(0o644);
+        attributes.xattrs.0.insert("unknown.a".into(), "1".into());
+        assert_eq!(attributes.apply(Inode::Open(&file), 0).unwrap().xattrs, 1);
+    }
+}

@@ -1,0 +1,69 @@
+//! Recognises the files that an earlier download placed, so that a tree needs no resume state.
+
+use crate::local::attributes::{Attributes, Inode};
+use crate::local::entry::{Entry, is_sole};
+use crate::local::special::type_and_device;
+use crate::transfer::report::NotKept;
+use dfs_core::error::Result;
+use dfs_core::types::{ChunkHash, Content, FileInfo, Special};
+use rustix::fs::{self, FileType, OFlags, Stat};
+use std::fs::File;
+
+impl Entry {
+    /// If this is a copy of `file`, gives it the attributes and returns what it could not get.
+    ///
+    /// A copy has the file's type, size, modification time and content, and no other name. A
+    /// regular file without a hash is judged by the others alone, as rsync does, unless `strict` is
+    /// set: then it has no copies.
+    pub(crate) fn keep_copy(
+        &self,
+        file: &FileInfo,
+        attributes: &Attributes,
+        strict: bool,
+    ) -> Result<Option<NotKept>> {
+        // Many file systems store less than nanoseconds.
+        let has_mtime = |stat: &Stat| stat.st_mtime == file.attrs.mtime.seconds();
+        let Some(stat) = self.stat()?.filter(has_mtime) else {
+            return Ok(None);
+        };
+        if let Content::Special(special) = &file.content {
+            let (file_type, _) = type_and_device(special);
+            let keep = || self.set_special_attributes(file_type, attributes);
+            return self.is_special(&stat, special).then(keep).transpose();
+        }
+        let is_intact = |open: &File| match file.hash() {
+            Some(hash) => hash_of(open).is_ok_and(|found| found == hash),
+            None => !strict && stat.st_mtime_nsec == u64::from(file.attrs.mtime.nanos()),
+        };
+        let Some(open) = self.open_regular(&stat, file.size).filter(is_intact) else {
+            return Ok(None);
+        };
+        let applied = attributes.apply(Inode::Open(&open), 0).map(Some);
+        applied.map_err(|e| self.error("set the attributes", e))
+    }
+
+    fn is_special(&self, stat: &Stat, special: &Special) -> bool {
+        let (file_type, device) = type_and_device(special);
+        is_sole(stat, file_type)
+            && match special {
+                Special::Symlink(target) => fs::readlinkat(&self.dir.file, &self.name, [])
+                    .is_ok_and(|found| found.as_bytes() == target),
+                _ => stat.st_rdev == device,
+            }
+    }
+
+    /// Checks before opening, because a device must not be opened, and after, because the name may
+    /// have been replaced.
+    fn open_regular(&self, stat: &Stat, size: u64) -> Option<File> {
+        let fits =
+            |stat: &Stat| is_sole(stat, FileType::RegularFile) && stat.st_size as u64 == size;
+        let open = fits(stat).then(|| self.open(OFlags::RDONLY).ok())??;
+        fits(&fs::fstat(&open).ok()?).then_some(open)
+    }
+}
+
+/// Hashes a file from its current position on.
+pub(super) fn hash_of(file: &File) -> std::io::Result<ChunkHash> {
+    let hash = blake3::Hasher::new().update_reader(file)?.finalize();
+    Ok(ChunkHash(*hash.as_bytes()))
+}

@@ -1,0 +1,14 @@
+//! An open file version: what downloads, copies and file handles read from.
+//!
+//! Only opening depends on the file's name. After that, a read ticket names the version's pages,
+//! which never change. So a read finishes although the file is renamed, replaced or removed.
+//!
+//! - `open`: opens versions, and lists their extents with proofs that have not expired
+//! - `ticket`: the requests that need the read ticket, and its renewal
+//! - `pin`: keeps the pages of a dropped version for as long as it is open
+
+mod open;
+mod pin;
+mod ticket;
+
+pub(crate) use open::{OpenVersion, PlacedExtent};

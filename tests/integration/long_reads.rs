@@ -1,0 +1,92 @@
+//! Tests that a read which has started finishes, whatever happens to the file meanwhile.
+
+use crate::support::{Node, bytes, until};
+use std::io::Read;
+use std::process::{Child, Stdio};
+use std::time::Duration;
+
+/// More chunks than one page lists, and than a read fetches ahead.
+const CHUNKS: usize = 400;
+const CHUNK_BYTES: usize = 64 << 10;
+/// Deadline for collecting a dropped version, which is kept for a minute after `gc --now`.
+const COLLECTED_WITHIN: Duration = Duration::from_secs(240);
+
+/// Returns a node with small chunks, and the content of its local file `big`.
+fn start() -> (Node, Vec<u8>) {
+    let (node, data) = (Node::start(), bytes(1, CHUNKS * CHUNK_BYTES));
+    node.write("big", &data);
+    let policy = "policy set / --chunk-size 64KiB --keep-versions 1 --keep-for 0s";
+    node.dfs(&Vec::from_iter(policy.split(' '))).ok();
+    (node, data)
+}
+
+/// A `dfs cat` whose first byte has been read.
+struct StalledCat(Child);
+
+impl StalledCat {
+    fn start(node: &Node, path: &str) -> StalledCat {
+        let mut command = node.command(&["cat", path]);
+        let mut child = command.stdout(Stdio::piped()).spawn().unwrap();
+        child.stdout.as_mut().unwrap().read_exact(&mut [0]).unwrap();
+        StalledCat(child)
+    }
+
+    #[track_caller]
+    fn finishes_with(self, data: &[u8]) {
+        let output = self.0.wait_with_output().unwrap();
+        assert_eq!(output.status.code(), Some(0));
+        assert!(output.stdout == data[1..]);
+    }
+}
+
+fn stored_chunks(node: &Node) -> usize {
+    let status = node.dfs(&["--json", "status"]).json();
+    status["nodes"][0]["chunks"].as_u64().unwrap() as usize
+}
+
+#[test]
+fn a_read_finishes_whatever_happens_to_the_name() {
+    let (node, data) = start();
+    node.dfs(&["mkdir", "/other"]).ok();
+    node.dfs(&["shard", "split", "/other"]).ok();
+    let changes: [&[&str]; 6] = [
+        &["mv @/f @/g"],
+        &["rm @/f"],
+        &["rm --purge @/f", "gc --now"],
+        &["mv @/f /other/"],
+        &["shard split @", "rm -r @"],
+        &["shard split @", "mv @/f @/g", "shard merge @"],
+    ];
+    for (number, commands) in changes.into_iter().enumerate() {
+        let (dir, path) = (format!("/{number}"), format!("/{number}/f"));
+        node.dfs(&["mkdir", &dir]).ok();
+        node.dfs(&["put", "big", &path]).ok();
+        let cat = StalledCat::start(&node, &path);
+        for command in commands {
+            let command = command.replace('@', &dir);
+            node.dfs(&Vec::from_iter(command.split(' '))).ok();
+        }
+        cat.finishes_with(&data);
+    }
+}
+
+#[test]
+fn a_read_outlasts_the_collection_of_newer_versions() {
+    let (node, data) = start();
+    node.dfs(&["put", "big", "/f"]).ok();
+    let cat = StalledCat::start(&node, "/f");
+    for seed in 2..13 {
+        node.write("small", &bytes(seed, CHUNK_BYTES));
+        node.dfs(&["put", "--overwrite", "small", "/f"]).ok();
+    }
+    let reaches = |what: &str, holds: fn(usize) -> bool| {
+        until(COLLECTED_WITHIN, what, || {
+            node.dfs(&["gc", "--now"]).ok();
+            holds(stored_chunks(&node))
+        });
+    };
+    reaches("all chunks are counted", |chunks| chunks == CHUNKS + 11);
+    reaches("unread versions are collected", |n| n <= CHUNKS + 2);
+    cat.finishes_with(&data);
+    reaches("the released version is collected", |chunks| chunks <= 2);
+}
