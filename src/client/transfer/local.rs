@@ -1,53 +1,36 @@
 //! Reads local files for transfers: opens each once, reads by offset, and detects concurrent
 //! modification. Blocking; called from the blocking pool.
 
+use crate::transfer::sparse::DataRuns;
 use bytes::Bytes;
 use dfs_core::error::{Code, Error, Result};
 use dfs_core::types::ChunkHash;
 use std::fs::{File, Metadata};
-use std::os::unix::fs::{FileExt, MetadataExt};
+use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
 /// Bytes read at a time to hash a file.
 const READ_BYTES: usize = 1 << 20;
+/// A file of up to this size is not searched for holes. That saves two system calls for most files.
+const UNSCANNED_BYTES_MAX: u64 = 64 << 10;
 
 /// The metadata that distinguishes one state of a local file from another.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Fingerprint {
-    pub(crate) size: u64,
+struct Fingerprint {
+    size: u64,
     /// Modification time, as seconds and nanoseconds.
-    pub(crate) modified: (i64, i64),
+    modified: (i64, i64),
     /// Device and inode.
-    pub(crate) identity: (u64, u64),
+    identity: (u64, u64),
 }
 
 impl Fingerprint {
-    pub(crate) fn of(meta: &Metadata) -> Self {
+    fn of(meta: &Metadata) -> Self {
         Fingerprint {
             size: meta.len(),
             modified: (meta.mtime(), meta.mtime_nsec()),
             identity: (meta.dev(), meta.ino()),
         }
-    }
-
-    /// Returns a key for the state directory that identifies this state of the file and its remote
-    /// destination.
-    pub(crate) fn key(&self, local: &Path, remote: &[&str]) -> ChunkHash {
-        use std::os::unix::ffi::OsStrExt;
-        let mut hasher = blake3::Hasher::new();
-        let texts = remote.iter().map(|text| text.as_bytes());
-        for part in texts.chain([local.as_os_str().as_bytes()]) {
-            hasher.update(&(part.len() as u64).to_le_bytes());
-            hasher.update(part);
-        }
-        let (seconds, nanos) = self.modified;
-        for number in [self.size, self.identity.0, self.identity.1] {
-            hasher.update(&number.to_le_bytes());
-        }
-        for number in [seconds, nanos] {
-            hasher.update(&number.to_le_bytes());
-        }
-        ChunkHash(*hasher.finalize().as_bytes())
     }
 }
 
@@ -55,9 +38,9 @@ impl Fingerprint {
 #[derive(Debug)]
 pub(crate) struct LocalFile {
     pub(crate) path: PathBuf,
-    pub(crate) fingerprint: Fingerprint,
-    /// Permission bits.
-    pub(crate) mode: u16,
+    /// As of when the file was opened.
+    pub(crate) meta: Metadata,
+    pub(crate) data: DataRuns,
     file: File,
 }
 
@@ -67,8 +50,8 @@ pub(crate) enum LocalSource {
     /// A pipe or device, which can only be read sequentially.
     Stream(File),
     /// A file that has content but reports size 0 (`/proc`, some FUSE file systems), with its
-    /// permission bits. Must also be read sequentially.
-    Unsized(File, u16),
+    /// metadata. Must also be read sequentially.
+    Unsized(File, Metadata),
 }
 
 impl LocalFile {
@@ -78,7 +61,26 @@ impl LocalFile {
     /// `usage` for a directory; otherwise the operating system's error, such as `not_found` or
     /// `denied`.
     pub(crate) fn open(path: &Path) -> Result<LocalSource> {
-        let file = File::open(path).map_err(|e| Error::io("open it", path, &e))?;
+        LocalFile::open_with_flags(path, 0)
+    }
+
+    /// Opens what a walk has seen as a regular file. If it was replaced since, this neither waits
+    /// for the writer of a FIFO nor, unless `follow` is set, reads through a link.
+    ///
+    /// # Errors
+    /// `conflict` if it is no longer a regular file; otherwise as for [`open`](Self::open).
+    pub(crate) fn open_walked(path: &Path, follow: bool) -> Result<LocalSource> {
+        let no_follow = if follow { 0 } else { libc::O_NOFOLLOW };
+        match LocalFile::open_with_flags(path, libc::O_NONBLOCK | no_follow) {
+            Ok(LocalSource::Stream(_)) => Err(changed_error(path)),
+            Err(error) if error.code == Code::Usage => Err(changed_error(path)),
+            opened => opened,
+        }
+    }
+
+    fn open_with_flags(path: &Path, flags: i32) -> Result<LocalSource> {
+        let file = File::options().read(true).custom_flags(flags).open(path);
+        let file = file.map_err(|e| Error::io("open it", path, &e))?;
         let stat = || {
             let meta = file.metadata();
             meta.map_err(|e| Error::io("stat it", path, &e))
@@ -100,15 +102,28 @@ impl LocalFile {
             // Stat again: another process may have just written to the file.
             meta = stat()?;
             if has_content && meta.len() == 0 {
-                return Ok(LocalSource::Unsized(file, permission_bits(&meta)));
+                return Ok(LocalSource::Unsized(file, meta));
             }
         }
         Ok(LocalSource::Regular(LocalFile {
             path: path.to_owned(),
-            fingerprint: Fingerprint::of(&meta),
-            mode: permission_bits(&meta),
+            data: match meta.len() > UNSCANNED_BYTES_MAX {
+                true => DataRuns::scan(&file, meta.len()),
+                false => DataRuns::dense(meta.len()),
+            },
+            meta,
             file,
         }))
+    }
+
+    /// Returns the size in bytes at the time of opening.
+    pub(crate) fn size(&self) -> u64 {
+        self.meta.len()
+    }
+
+    /// Returns whether the file has holes that are worth keeping.
+    pub(crate) fn has_holes(&self) -> bool {
+        self.data.bytes() < self.size()
     }
 
     /// Fills `out` with the bytes at `offset`.
@@ -121,7 +136,7 @@ impl LocalFile {
             Ok(()) => Ok(()),
             Err(e) if e.kind() == std::io::ErrorKind::UnexpectedEof => {
                 self.check_unchanged()?;
-                Err(short_file_error(&self.path, self.fingerprint.size))
+                Err(short_file_error(&self.path, self.size()))
             }
             Err(e) => Err(Error::io("read it", &self.path, &e)),
         }
@@ -129,24 +144,30 @@ impl LocalFile {
 
     /// Reads a small file completely, and fails if it has changed since it was opened.
     pub(crate) fn read_all(&self) -> Result<Bytes> {
-        let len = usize::try_from(self.fingerprint.size).map_err(|_| changed_error(&self.path))?;
+        let len = usize::try_from(self.size()).map_err(|_| changed_error(&self.path))?;
         let mut bytes = vec![0; len];
         self.read_exact_at(&mut bytes, 0)?;
         self.check_unchanged()?;
         Ok(bytes.into())
     }
 
-    /// Hashes the whole file, and fails if it has changed since it was opened.
-    pub(crate) fn hash(&self) -> Result<ChunkHash> {
+    /// Returns the BLAKE3 hash of the file, except that the positions of holes are hashed instead of
+    /// their zeros. Fails if the file has changed since it was opened.
+    pub(crate) fn hash_without_holes(&self) -> Result<ChunkHash> {
         let mut hasher = blake3::Hasher::new();
+        if self.has_holes() {
+            let bounds = self.data.runs.iter().flat_map(|run| [run.start, run.end]);
+            for bound in bounds.chain([self.size()]) {
+                hasher.update(&bound.to_le_bytes());
+            }
+        }
         let mut buffer = vec![0; READ_BYTES];
-        let mut at = 0;
-        while at < self.fingerprint.size {
-            let left = usize::try_from(self.fingerprint.size - at).unwrap_or(READ_BYTES);
-            let part = &mut buffer[..left.min(READ_BYTES)];
-            self.read_exact_at(part, at)?;
-            hasher.update(part);
-            at += part.len() as u64;
+        for run in &self.data.runs {
+            for at in run.clone().step_by(READ_BYTES) {
+                let part = &mut buffer[..(run.end - at).min(READ_BYTES as u64) as usize];
+                self.read_exact_at(part, at)?;
+                hasher.update(part);
+            }
         }
         self.check_unchanged()?;
         Ok(ChunkHash(*hasher.finalize().as_bytes()))
@@ -159,26 +180,13 @@ impl LocalFile {
     pub(crate) fn check_unchanged(&self) -> Result<()> {
         let now = std::fs::metadata(&self.path);
         match now {
-            Ok(meta) if Fingerprint::of(&meta) == self.fingerprint => Ok(()),
+            Ok(meta) if Fingerprint::of(&meta) == Fingerprint::of(&self.meta) => Ok(()),
             _ => Err(changed_error(&self.path)),
         }
     }
 }
 
-/// Returns true if `path` is a regular file with this size and hash.
-pub(crate) fn has_content(path: &Path, size: u64, hash: &ChunkHash) -> bool {
-    let may_have = std::fs::metadata(path).is_ok_and(|meta| meta.is_file() && meta.len() == size);
-    match may_have.then(|| LocalFile::open(path)) {
-        Some(Ok(LocalSource::Regular(file))) => file.hash().is_ok_and(|found| found == *hash),
-        _ => false,
-    }
-}
-
-pub(crate) fn permission_bits(meta: &Metadata) -> u16 {
-    u16::try_from(meta.mode() & 0o7777).expect("twelve bits fit sixteen")
-}
-
-fn changed_error(path: &Path) -> Error {
+pub(crate) fn changed_error(path: &Path) -> Error {
     Error::new(Code::Conflict, "the local file changed while it was read")
         .at(path.display())
         .hint("nothing was stored; put it again when no process is writing to it")
@@ -206,7 +214,7 @@ mod tests {
     #[test]
     fn zero_size_file_with_content_is_opened_as_unsized() {
         let opened = LocalFile::open(Path::new("/proc/version")).unwrap();
-        assert!(matches!(opened, LocalSource::Unsized(_, 0o444)));
+        assert!(matches!(opened, LocalSource::Unsized(..)));
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("f");
         std::fs::write(&path, b"").unwrap();
@@ -236,10 +244,7 @@ mod tests {
         let file = open(&path);
         assert_eq!(file.read_all().unwrap(), "0123456789");
         let hash = ChunkHash::of(b"0123456789");
-        assert_eq!(file.hash().unwrap(), hash);
-        assert!(has_content(&path, 10, &hash) && !has_content(&path, 9, &hash));
-        assert!(!has_content(&path, 10, &ChunkHash::of(b"")));
-        assert!(!has_content(dir.path(), 10, &hash));
+        assert_eq!(file.hash_without_holes().unwrap(), hash);
 
         std::fs::write(&path, b"01234").unwrap();
         assert_eq!(
@@ -255,6 +260,18 @@ mod tests {
     }
 
     #[test]
+    fn walked_file_that_became_a_link_or_a_fifo_is_not_read() {
+        let dir = tempfile::tempdir().unwrap();
+        let (link, fifo) = (dir.path().join("link"), dir.path().join("fifo"));
+        std::os::unix::fs::symlink("/etc/passwd", &link).unwrap();
+        rustix::fs::mkfifoat(rustix::fs::CWD, &fifo, 0o600.into()).unwrap();
+        assert!(LocalFile::open_walked(&link, true).is_ok());
+        assert!(LocalFile::open_walked(&link, false).is_err());
+        let error = LocalFile::open_walked(&fifo, false).err().unwrap();
+        assert_eq!(error.code, Code::Conflict);
+    }
+
+    #[test]
     fn opening_a_directory_or_a_missing_file_fails() {
         let dir = tempfile::tempdir().unwrap();
         let error = LocalFile::open(dir.path()).err().unwrap();
@@ -262,31 +279,5 @@ mod tests {
         let error = LocalFile::open(&dir.path().join("none")).err().unwrap();
         assert_eq!(error.code, Code::NotFound);
         assert!(error.path.unwrap().ends_with("none"));
-    }
-
-    #[test]
-    fn keys_differ_by_file_state_and_target() {
-        let fingerprint = Fingerprint {
-            size: 1,
-            modified: (2, 3),
-            identity: (4, 5),
-        };
-        let newer = Fingerprint {
-            modified: (2, 4),
-            ..fingerprint
-        };
-        let path = Path::new("/x");
-        assert_eq!(
-            fingerprint.key(path, &["a", "b"]),
-            fingerprint.key(path, &["a", "b"])
-        );
-        assert_ne!(
-            fingerprint.key(path, &["a", "b"]),
-            newer.key(path, &["a", "b"])
-        );
-        assert_ne!(
-            fingerprint.key(path, &["ab", ""]),
-            fingerprint.key(path, &["a", "b"])
-        );
     }
 }

@@ -1,16 +1,19 @@
 //! Building blocks that uploads and downloads share.
 //!
-//! - `manifest`, `tree_hash`: a file's chunks and its hash
-//! - `window`, `buffers`: the memory of a transfer
-//! - `local`: reads of local files; `state_files`: expiry of resume state
+//! - `tree_hash`: a file's hash from those of its chunks
+//! - `window`, `buffers`, `rate`: the memory and the bandwidth of a transfer
+//! - `local`, `sparse`: reads of local files
+//! - `exclude`: the entries that a tree transfer leaves out
 //! - `small_files`: groups small files into requests
-//! - `progress`: callbacks for the caller
+//! - `progress`, `report`: callbacks and results for the caller
 
 pub(crate) mod buffers;
+pub(crate) mod exclude;
 pub(crate) mod local;
-pub(crate) mod manifest;
 pub(crate) mod progress;
+mod rate;
+pub(crate) mod report;
 pub(crate) mod small_files;
-pub(crate) mod state_files;
+pub(crate) mod sparse;
 pub(crate) mod tree_hash;
 pub(crate) mod window;

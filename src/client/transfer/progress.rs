@@ -1,11 +1,15 @@
 //! Progress callbacks for transfers. The command line implements them with progress bars.
 
-use crate::report::{GetReport, PutReport};
+use crate::transfer::report::{GetReport, PutReport};
 use dfs_core::error::Error;
 
 /// Receives the progress of a transfer. The methods are called often, from the transfer's task, and
 /// must not block. Each does nothing by default.
 pub trait Progress: Send + Sync {
+    /// Returns whether the expected total is worth a separate walk of a local tree.
+    fn shows_total(&self) -> bool {
+        false
+    }
     /// Adds files and bytes to the expected total. The total grows while a tree is walked; a pipe
     /// announces nothing.
     fn expect(&self, _files: u64, _bytes: u64) {}
@@ -17,7 +21,7 @@ pub trait Progress: Send + Sync {
     fn got(&self, _report: &GetReport) {}
     /// Reports that one item of a tree failed; the transfer continues. The error names the path.
     fn failed(&self, _error: &Error) {}
-    /// Reports an informational event, such as a resumed upload. The CLI prints it to stderr with
+    /// Reports an informational event, such as a resumed download. The CLI prints it to stderr with
     /// `-v`.
     fn note(&self, _text: &str) {}
 }

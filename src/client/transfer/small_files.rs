@@ -1,50 +1,32 @@
-//! Pure: groups small files into requests. Used by tree uploads.
+//! Pure: groups small files into requests. Used by tree uploads and copies.
 
 use dfs_core::limits::{BATCH_BYTES_MAX, BATCH_ITEMS_MAX};
 
-/// Estimated bytes per operation in addition to its content: path, hash and numeric fields.
+/// Estimated bytes per operation in addition to its content: hash, attributes and numeric fields.
 const ITEM_OVERHEAD_BYTES: u64 = 128;
 
-/// Collects items until a request is full.
+/// Divides items into requests. `bytes` returns the size of an item's content and path.
 ///
 /// Invariants:
-/// 1. A returned batch has 1 to `BATCH_ITEMS_MAX` items.
+/// 1. A batch has 1 to `BATCH_ITEMS_MAX` items.
 /// 2. Its size, including overhead, is at most `BATCH_BYTES_MAX`, unless it has a single item.
-/// 3. Each item is returned exactly once, in insertion order.
-#[derive(Debug)]
-pub(crate) struct SmallFileBatch<T> {
-    items: Vec<T>,
-    bytes: u64,
-}
-
-impl<T> Default for SmallFileBatch<T> {
-    fn default() -> Self {
-        SmallFileBatch {
-            items: Vec::new(),
-            bytes: 0,
+/// 3. Each item is returned exactly once, in order.
+pub(crate) fn in_batches<T>(items: Vec<T>, bytes: impl Fn(&T) -> u64) -> Vec<Vec<T>> {
+    let (mut batches, mut total): (Vec<Vec<T>>, u64) = (Vec::new(), 0);
+    for item in items {
+        let cost = bytes(&item).saturating_add(ITEM_OVERHEAD_BYTES);
+        total = total.saturating_add(cost);
+        match batches.last_mut() {
+            Some(batch) if batch.len() < BATCH_ITEMS_MAX && total <= BATCH_BYTES_MAX as u64 => {
+                batch.push(item);
+            }
+            _ => {
+                batches.push(vec![item]);
+                total = cost;
+            }
         }
     }
-}
-
-impl<T> SmallFileBatch<T> {
-    /// Adds an item with `bytes` of content and path. Returns the previous batch if the item did
-    /// not fit in it.
-    pub(crate) fn push(&mut self, item: T, bytes: u64) -> Option<Vec<T>> {
-        let cost = bytes.saturating_add(ITEM_OVERHEAD_BYTES);
-        let full = self.items.len() >= BATCH_ITEMS_MAX
-            || self.bytes.saturating_add(cost) > BATCH_BYTES_MAX as u64;
-        let out = if full { self.take() } else { None };
-        self.items.push(item);
-        self.bytes = self.bytes.saturating_add(cost);
-        out
-    }
-
-    /// Takes the collected items; `None` if there are none.
-    pub(crate) fn take(&mut self) -> Option<Vec<T>> {
-        self.bytes = 0;
-        let items = std::mem::take(&mut self.items);
-        (!items.is_empty()).then_some(items)
-    }
+    batches
 }
 
 #[cfg(test)]
@@ -60,23 +42,13 @@ mod tests {
                 prop_oneof![0u64..200, 0u64..20_000, 3_000_000u64..6_000_000], 0..1_500
             ),
         ) {
-            let (mut batch, mut out) = (SmallFileBatch::default(), Vec::new());
-            for (index, size) in sizes.iter().enumerate() {
-                out.extend(batch.push((index, *size), *size));
-            }
-            out.extend(batch.take());
-            for items in &out {
+            let batches = in_batches(sizes.clone(), |size| *size);
+            for items in &batches {
                 prop_assert!((1..=BATCH_ITEMS_MAX).contains(&items.len()), "1");
-                let bytes: u64 = items.iter().map(|(_, size)| size + ITEM_OVERHEAD_BYTES).sum();
+                let bytes: u64 = items.iter().map(|size| size + ITEM_OVERHEAD_BYTES).sum();
                 prop_assert!(bytes <= BATCH_BYTES_MAX as u64 || items.len() == 1, "2");
             }
-            let flat: Vec<usize> = out.into_iter().flatten().map(|(index, _)| index).collect();
-            prop_assert_eq!(flat, (0..sizes.len()).collect::<Vec<_>>(), "3");
+            prop_assert_eq!(batches.concat(), sizes, "3");
         }
-    }
-
-    #[test]
-    fn empty_batch_yields_nothing() {
-        assert_eq!(SmallFileBatch::<u8>::default().take(), None);
     }
 }

@@ -28,22 +28,21 @@ pub(crate) fn is_subtree_size(part_bytes: u64) -> bool {
     part_bytes.is_power_of_two() && part_bytes >= blake3::CHUNK_LEN as u64
 }
 
+#[cfg(test)]
 impl PartHash {
     /// Hashes the part at `offset` of its file. All parts have `part_bytes`, except that the last
     /// may be shorter.
     pub(crate) fn of(bytes: &[u8], offset: u64, part_bytes: u64) -> PartHash {
         let mut hasher = PartHasher::for_part(offset, bytes.len() as u64, part_bytes);
         hasher.update(bytes);
-        hasher
-            .finish()
-            .expect("a part's own hash is always computed")
+        hasher.finish()
     }
 }
 
-/// Hashes one part incrementally: as standalone content, as a subtree, or both.
+/// Hashes one part incrementally: as standalone content and, if needed, as a subtree.
 #[derive(Debug)]
 pub(crate) struct PartHasher {
-    own: Option<Hasher>,
+    own: Hasher,
     /// Computes the part's chaining value in the file's tree.
     subtree: Option<Hasher>,
 }
@@ -57,7 +56,7 @@ impl PartHasher {
         let subtree = is_subtree_size(part_bytes) && !is_only;
         let subtree = subtree.then(|| subtree_hasher(offset));
         PartHasher {
-            own: Some(Hasher::new()),
+            own: Hasher::new(),
             subtree,
         }
     }
@@ -65,48 +64,32 @@ impl PartHasher {
     /// Creates a hasher for the part's own hash only.
     pub(crate) fn own() -> Self {
         PartHasher {
-            own: Some(Hasher::new()),
+            own: Hasher::new(),
             subtree: None,
-        }
-    }
-
-    /// Creates a hasher for the chaining value only.
-    pub(crate) fn subtree(offset: u64) -> Self {
-        PartHasher {
-            own: None,
-            subtree: Some(subtree_hasher(offset)),
         }
     }
 
     pub(crate) fn update(&mut self, bytes: &[u8]) {
         // Alternate in small pieces, so that the second hasher finds the bytes in the CPU cache.
         for piece in bytes.chunks(PIECE_BYTES) {
-            for hasher in self.own.iter_mut().chain(&mut self.subtree) {
+            for hasher in std::iter::once(&mut self.own).chain(&mut self.subtree) {
                 hasher.update(piece);
             }
         }
     }
 
-    /// Returns the part's own hash, if it was requested.
-    pub(crate) fn finish_own(&self) -> Option<ChunkHash> {
-        let hash = |own: &Hasher| ChunkHash(*own.finalize().as_bytes());
-        self.own.as_ref().map(hash)
-    }
-
-    /// Returns both hashes, if the part's own hash was requested.
-    pub(crate) fn finish(&self) -> Option<PartHash> {
-        let subtree = self.finish_subtree();
-        self.finish_own().map(|hash| PartHash { hash, subtree })
-    }
-
-    /// Returns the chaining value, if it was requested and the part is not empty.
-    pub(crate) fn finish_subtree(&self) -> Option<ChainingValue> {
+    /// Returns the hashes. An empty part has no chaining value.
+    pub(crate) fn finish(&self) -> PartHash {
         let subtree = self.subtree.as_ref().filter(|hasher| hasher.count() > 0);
-        subtree.map(Hasher::finalize_non_root)
+        PartHash {
+            hash: ChunkHash(*self.own.finalize().as_bytes()),
+            subtree: subtree.map(Hasher::finalize_non_root),
+        }
     }
 }
 
-fn subtree_hasher(offset: u64) -> Hasher {
+/// Returns a hasher for the subtree at this offset of a file.
+pub(crate) fn subtree_hasher(offset: u64) -> Hasher {
     let mut hasher = Hasher::new();
     hasher.set_input_offset(offset);
     hasher
@@ -184,6 +167,37 @@ impl TreeHash {
     }
 }
 
+/// Computes a file's hash from its chunks, in order.
+pub(crate) enum FileHasher {
+    Tree(TreeHash),
+    /// For chunk sizes that are not BLAKE3 subtrees: hashes the bytes sequentially.
+    InOrder(Box<Hasher>),
+}
+
+impl FileHasher {
+    pub(crate) fn new(chunk_bytes: u64) -> Self {
+        match is_subtree_size(chunk_bytes) {
+            true => FileHasher::Tree(TreeHash::default()),
+            false => FileHasher::InOrder(Box::default()),
+        }
+    }
+
+    /// Adds the next chunk. `bytes` is used only if chunks are not subtrees.
+    pub(crate) fn add(&mut self, part: &PartHash, bytes: &[u8]) {
+        match self {
+            FileHasher::Tree(tree) => tree.push(part),
+            FileHasher::InOrder(hasher) => drop(hasher.update(bytes)),
+        }
+    }
+
+    pub(crate) fn finish(self) -> ChunkHash {
+        match self {
+            FileHasher::Tree(tree) => tree.finish(),
+            FileHasher::InOrder(hasher) => ChunkHash(*hasher.finalize().as_bytes()),
+        }
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -226,20 +240,12 @@ mod tests {
             data.chunks(700).for_each(|piece| hasher.update(piece));
             let expected = PartHash::of(&data, offset, part_bytes);
             assert_eq!(expected.hash, ChunkHash::of(&data));
-            assert_eq!(hasher.finish(), Some(expected));
+            assert_eq!(hasher.finish(), expected);
         }
         let mut hasher = PartHasher::own();
         hasher.update(&data);
-        assert_eq!(hasher.finish_own(), Some(ChunkHash::of(&data)));
-        assert_eq!(hasher.finish_subtree(), None);
-        let mut hasher = PartHasher::subtree(16_384);
-        assert_eq!(hasher.finish_subtree(), None, "no input yet");
-        hasher.update(&data);
-        let subtree = PartHash::of(&data, 16_384, 8_192).subtree;
-        assert_eq!(
-            (hasher.finish_own(), hasher.finish_subtree()),
-            (None, subtree)
-        );
+        let (hash, subtree) = (ChunkHash::of(&data), None);
+        assert_eq!(hasher.finish(), PartHash { hash, subtree });
     }
 
     #[test]

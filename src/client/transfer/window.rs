@@ -1,7 +1,9 @@
-//! Limits the bytes in flight, and so the memory, of a transfer. One window is shared by all files
-//! of the transfer.
+//! Limits the bytes in flight, and so the memory, of a transfer, and optionally its bandwidth. One
+//! window is shared by all files of the transfer.
 
 use crate::transfer::buffers::BufferPool;
+use crate::transfer::rate::RateLimit;
+use dfs_core::limits::{KIB, MIB};
 use std::sync::Arc;
 use tokio::sync::{Semaphore, SemaphorePermit};
 
@@ -13,6 +15,7 @@ const PERMIT_BYTES: u64 = 1_024;
 pub(crate) struct Window {
     units: u32,
     free: Semaphore,
+    rate: Option<RateLimit>,
     /// The buffers that hold these bytes.
     pub(crate) buffers: Arc<BufferPool>,
 }
@@ -25,8 +28,36 @@ impl Window {
         Window {
             units,
             free: Semaphore::new(units as usize),
+            rate: None,
             buffers: Arc::default(),
         }
+    }
+
+    /// Limits the bandwidth to this many bytes per second; `None`: unlimited.
+    pub(crate) fn with_rate(mut self, bytes_per_second: Option<u64>) -> Self {
+        self.rate = bytes_per_second.map(RateLimit::new);
+        self
+    }
+
+    /// Waits until the bandwidth limit allows `bytes` more. A stream calls this for each piece.
+    pub(crate) async fn throttle(&self, bytes: u64) {
+        if let Some(rate) = &self.rate {
+            rate.acquire(bytes).await;
+        }
+    }
+
+    /// Returns how many bytes a stream moves at a time: the granularity of progress, throttling and
+    /// stall detection.
+    pub(crate) fn piece_bytes(&self) -> usize {
+        let rate = self.rate.as_ref();
+        let bytes = rate.map_or(MIB, |rate| rate.bytes_per_second / PIECES_PER_SECOND);
+        bytes.clamp(KIB, MIB) as usize
+    }
+
+    /// Returns how many bytes a download may request at once; `None`: the bandwidth is unlimited.
+    pub(crate) fn burst_bytes(&self) -> Option<u64> {
+        let rate = self.rate.as_ref()?;
+        Some(rate.bytes_per_second.div_ceil(BURSTS_PER_SECOND))
     }
 
     /// Waits until `bytes` are available. A request larger than the window waits for the whole
@@ -43,7 +74,11 @@ impl Window {
     pub(crate) fn chunk_concurrency(&self, bytes: u64) -> usize {
         let units = bytes.div_ceil(PERMIT_BYTES).max(1);
         let fit = usize::try_from(u64::from(self.units) / units).unwrap_or(usize::MAX);
-        let useful = usize::try_from(SATURATION_BYTES / bytes.max(1)).unwrap_or(usize::MAX);
+        let saturation_bytes = match &self.rate {
+            Some(rate) => rate.bytes_per_second.min(SATURATION_BYTES),
+            None => SATURATION_BYTES,
+        };
+        let useful = usize::try_from(saturation_bytes / bytes.max(1)).unwrap_or(usize::MAX);
         fit.min(useful.max(CONCURRENT_CHUNKS_MIN))
             .clamp(1, CONCURRENT_CHUNKS_MAX)
     }
@@ -54,6 +89,12 @@ impl Window {
 const SATURATION_BYTES: u64 = 48 << 20;
 /// One chunk being transmitted, one being synced and one being read.
 const CONCURRENT_CHUNKS_MIN: usize = 3;
+
+/// Under a bandwidth limit, pieces are so small that this many streams each move one per second.
+/// A stream that pauses for long would be taken for stalled.
+const PIECES_PER_SECOND: u64 = 64;
+/// Under a bandwidth limit, a download sends this many requests per second, each after a round trip.
+const BURSTS_PER_SECOND: u64 = 4;
 
 /// Maximum chunks of one file in flight, however small, because each uses a stream.
 const CONCURRENT_CHUNKS_MAX: usize = 64;

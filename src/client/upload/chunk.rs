@@ -1,142 +1,201 @@
-//! Stores one chunk of an upload: pins it if the cluster already has it, and sends it otherwise.
+//! Stores one chunk of an upload, unless the user has stored it before, and stores it again if it is
+//! lost before the shard refers to it.
 
+use crate::conn::retry::{Backoff, Retry};
 use crate::error::{is_transient, unexpected_response};
 use crate::rpc::call::Destination;
-use crate::upload::reservation::Reservation;
+use crate::rpc::route::for_shard;
+use crate::upload::reservation::Upload;
 use bytes::Bytes;
-use dfs_core::error::{Code, Error, Result};
+use dfs_core::error::{Code, Error, Reason, Result};
 use dfs_core::limits::MIB;
-use dfs_core::types::{ChunkHash, Precondition};
-use dfs_proto::{ClientRequest, ClientResponse, Ticket};
+use dfs_core::types::{ChunkHash, ChunkRange};
+use dfs_proto::{ClientRequest, ClientResponse, Proof};
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// A smaller chunk of a new file is sent without a deduplication lookup, which would cost as much
-/// as sending it.
-const DEDUP_BYTES_MIN: u64 = MIB;
+/// A smaller chunk that is all of a new file is sent without a lookup, which would cost as much as
+/// sending it.
+const LOOKUP_BYTES_MIN: u64 = MIB;
+/// How often the chunks of one request are sent again.
+const RESENDS_MAX: u32 = 32;
 
-impl Reservation<'_> {
-    /// Ensures that the chunk is stored on its owners and pinned for this upload. Calls
-    /// `on_progress` with increments that add up to `bytes.len()`. Returns true if the chunk had to
-    /// be sent.
-    pub(super) async fn store_chunk(
+/// A chunk that is stored, but that nothing refers to yet. The cluster does not repair such a chunk,
+/// so its bytes are kept.
+pub(super) struct HeldChunk {
+    pub(super) range: ChunkRange,
+    bytes: Bytes,
+    proof: Proof,
+    /// How often it was sent; 0 if it was already stored.
+    sends: u64,
+}
+
+impl HeldChunk {
+    /// Returns the bytes sent, counting each transmission.
+    pub(super) fn sent_bytes(&self) -> u64 {
+        self.sends * u64::from(self.range.len)
+    }
+
+    /// Returns the bytes that never had to be sent.
+    pub(super) fn reused_bytes(&self) -> u64 {
+        u64::from(self.range.len).saturating_sub(self.sent_bytes())
+    }
+}
+
+impl Upload<'_> {
+    /// Ensures that a chunk is stored on its owners, and reports its length as progress. `is_only`
+    /// means that the file has no other chunk.
+    pub(super) async fn store(
         &self,
         hash: ChunkHash,
         bytes: Bytes,
-        on_progress: &(dyn Fn(u64) + Sync),
-    ) -> Result<bool> {
-        // Prefetch the owners concurrently, before it is known whether they are needed.
-        let (ticket, proof, _) = tokio::try_join!(
-            self.ticket(),
-            self.dedup_proof(hash, bytes.len()),
-            self.client.owners_of(hash, false)
-        )?;
-        if let Some(mac) = proof {
-            let request = ClientRequest::Pin {
-                ticket: ticket.clone(),
-                hashes: vec![(hash, mac)],
-                ack: self.target.ack,
-            };
-            match self.client.call(Destination::Any, &request).await {
-                Ok(ClientResponse::Pinned(pinned)) if pinned == [true] => {
-                    on_progress(bytes.len() as u64);
-                    return Ok(false);
-                }
-                Ok(ClientResponse::Pinned(_)) => {}
-                Ok(_) => return Err(unexpected_response("the status of each chunk")),
-                Err(error) if is_transient(&error) => return Err(error),
-                // Fall back to sending the chunk.
-                Err(error) => tracing::debug!(%error, %hash, "a chunk could not be pinned"),
-            }
-        }
+        is_only: bool,
+    ) -> Result<HeldChunk> {
+        let len = u32::try_from(bytes.len()).expect("a chunk has at most CHUNK_BYTES_MAX");
+        let range = ChunkRange::entire(hash, len);
         let reported = AtomicU64::new(0);
-        let report_first = |more| {
-            reported.fetch_add(more, Ordering::Relaxed);
-            on_progress(more);
+        let report = |done: u64| {
+            let before = reported.fetch_max(done, Ordering::Relaxed);
+            self.writer.progress.advance(done.saturating_sub(before));
         };
-        match self.send(&ticket, hash, bytes.clone(), &report_first).await {
-            Err(error) if error.code == Code::Denied => {}
-            sent => return sent.map(|()| true),
-        }
-        // A ticket is valid only as long as its key, and an upload may take longer.
-        let fresh = self.refresh_ticket(&ticket).await?;
-        let report_retry = |more: u64| {
-            let before = reported.load(Ordering::Relaxed).min(more);
-            reported.fetch_sub(before, Ordering::Relaxed);
-            on_progress(more - before);
+        let look_up = async {
+            match is_only && self.is_new_file && u64::from(len) < LOOKUP_BYTES_MIN {
+                true => Ok(None),
+                false => self.look_up(range).await,
+            }
         };
-        self.send(&fresh, hash, bytes, &report_retry).await?;
-        Ok(true)
+        // Fetch the owners concurrently, before it is known whether they are needed.
+        let (known, _) = tokio::try_join!(look_up, self.writer.client.owners_of(hash, false))?;
+        let proof = match known {
+            Some(proof) => proof,
+            None => self.send_chunk(range, &bytes, &report).await?,
+        };
+        report(u64::from(len));
+        Ok(HeldChunk {
+            range,
+            bytes,
+            proof,
+            sends: u64::from(known.is_none()),
+        })
     }
 
-    /// Returns true if a chunk that was sent earlier still has as many copies as the put requires.
-    pub(super) async fn is_stored(&self, hash: ChunkHash) -> Result<bool> {
-        let ticket = self.ticket().await?;
-        let stored = match self.query_stored(&ticket, hash).await {
-            Err(error) if error.code == Code::Denied => {
-                let fresh = self.refresh_ticket(&ticket).await?;
-                self.query_stored(&fresh, hash).await
+    /// Sends a request that refers to `chunks`, given their proofs. While the shard misses a chunk
+    /// or rejects a proof, stores the chunks again and repeats the request.
+    pub(super) async fn refer_to<T, F: Future<Output = Result<T>>>(
+        &self,
+        chunks: &mut [HeldChunk],
+        request: impl Fn(Vec<Proof>) -> F,
+    ) -> Result<T> {
+        let core = &self.writer.client.core;
+        let (mut retry, mut resends) = (Retry::within(core.timeout), 0);
+        loop {
+            let cause = match request(chunks.iter().map(|chunk| chunk.proof).collect()).await {
+                Err(error) if error.code == Code::NotStored => error,
+                Err(error) if is_stale_ticket(&error) && !chunks.is_empty() => error,
+                done => return done,
+            };
+            if resends == RESENDS_MAX {
+                return Err(as_unavailable(cause));
             }
-            stored => stored,
+            let paused = retry.pause(&*core.env.rng, cause, Backoff::Normal);
+            paused.await.map_err(as_unavailable)?;
+            let mut was_resent = false;
+            for chunk in &mut *chunks {
+                was_resent |= Box::pin(self.store_again(chunk)).await?;
+            }
+            if was_resent {
+                resends += 1;
+                retry.reset(core.timeout);
+            }
+        }
+    }
+
+    /// Renews the proof of a chunk. Returns whether the chunk had to be sent for that.
+    async fn store_again(&self, chunk: &mut HeldChunk) -> Result<bool> {
+        let confirmed = self.confirm(chunk.proof).await?;
+        chunk.proof = match confirmed {
+            Some(proof) => proof,
+            None => self.send_chunk(chunk.range, &chunk.bytes, &|_| {}).await?,
         };
-        match stored {
+        chunk.sends += u64::from(confirmed.is_none());
+        Ok(confirmed.is_none())
+    }
+
+    /// Returns a proof if this user has stored the chunk in the shard and it has enough copies.
+    async fn look_up(&self, range: ChunkRange) -> Result<Option<Proof>> {
+        let shard = self.shard();
+        let request = for_shard(shard, ClientRequest::Known(vec![range.chunk]));
+        let response = self.writer.client.call(Destination::Shard(shard), &request);
+        let known = match response.await {
+            // The shard is gone. The next request of the upload finds the new one.
+            Err(error) if error.code == Code::Redirect => None,
+            response => only_proof(response?)?,
+        };
+        match known {
+            Some(proof) if proof.right == range => self.confirm(proof).await,
+            _ => Ok(None),
+        }
+    }
+
+    /// Returns a fresh proof if the chunk has as many copies as the write requires.
+    async fn confirm(&self, proof: Proof) -> Result<Option<Proof>> {
+        let request = ClientRequest::Confirm {
+            proofs: vec![proof],
+            ack: self.writer.options.ack,
+        };
+        match self.writer.client.call(Destination::Any, &request).await {
             Err(error) if !is_transient(&error) => {
-                // Fall back to sending the chunk.
-                tracing::debug!(%error, %hash, "cannot check whether a chunk is stored");
-                Ok(false)
+                tracing::debug!(%error, "cannot confirm a chunk; sending it instead");
+                Ok(None)
             }
-            stored => stored,
+            response => only_proof(response?),
         }
     }
 
-    async fn query_stored(&self, ticket: &Ticket, hash: ChunkHash) -> Result<bool> {
-        let request = ClientRequest::Stored {
-            ticket: ticket.clone(),
-            hashes: vec![hash],
-            ack: self.target.ack,
-        };
-        match self.client.call(Destination::Any, &request).await? {
-            ClientResponse::Pinned(stored) if stored.len() == 1 => Ok(stored[0]),
-            _ => Err(unexpected_response("the status of each chunk")),
-        }
-    }
-
-    async fn send(
+    async fn send_chunk(
         &self,
-        ticket: &Ticket,
-        hash: ChunkHash,
-        bytes: Bytes,
+        range: ChunkRange,
+        bytes: &Bytes,
         on_progress: &(dyn Fn(u64) + Sync),
-    ) -> Result<()> {
-        let len = u32::try_from(bytes.len())
-            .map_err(|_| Error::failed("a chunk is larger than 4 GiB"))?;
-        let request = ClientRequest::PutChunk {
-            ticket: ticket.clone(),
-            hash,
-            len,
-            ack: self.target.ack,
-        };
-        self.client
-            .put_chunk(hash, &request, bytes, on_progress)
-            .await
+    ) -> Result<Proof> {
+        let mut rejected = None;
+        loop {
+            let ticket = self.ticket(rejected).await?;
+            let request = ClientRequest::PutChunk {
+                ticket,
+                chunk: range.chunk,
+                len: range.len,
+                ack: self.writer.options.ack,
+            };
+            let (writer, hash) = (self.writer, range.chunk.hash);
+            match writer
+                .put_chunk(hash, &request, bytes.clone(), on_progress)
+                .await
+            {
+                Err(error) if is_stale_ticket(&error) && rejected.is_none() => {
+                    rejected = Some(ticket);
+                }
+                sent => return sent,
+            }
+        }
     }
+}
 
-    /// Returns the proof that this user already references the chunk, if there is one.
-    async fn dedup_proof(
-        &self,
-        hash: ChunkHash,
-        len: usize,
-    ) -> Result<Option<dfs_core::types::Mac>> {
-        if self.target.precondition == Precondition::Absent && (len as u64) < DEDUP_BYTES_MIN {
-            return Ok(None);
-        }
-        let request = ClientRequest::Known {
-            parent: self.parent,
-            upload: self.upload,
-            hashes: vec![hash],
-        };
-        match self.call_shard(request).await? {
-            ClientResponse::Known(proofs) if proofs.len() == 1 => Ok(proofs[0]),
-            _ => Err(unexpected_response("one proof per chunk")),
-        }
+/// Returns whether a ticket or proof has expired, or the key that signed it has.
+fn is_stale_ticket(error: &Error) -> bool {
+    error.is(Reason::TicketExpired) || error.is(Reason::BadProof)
+}
+
+fn only_proof(response: ClientResponse) -> Result<Option<Proof>> {
+    match response {
+        ClientResponse::Proofs(proofs) if proofs.len() == 1 => Ok(proofs[0]),
+        _ => Err(unexpected_response("one proof per chunk")),
     }
+}
+
+/// Converts a persistent `not_stored` into the user-facing `unavailable`.
+pub(super) fn as_unavailable(mut error: Error) -> Error {
+    if error.code == Code::NotStored {
+        error.code = Code::Unavailable;
+    }
+    error
 }

@@ -1,35 +1,46 @@
-//! Uploads. Small content is embedded in one operation; larger content takes a reservation, chunk
-//! writes and a commit.
+//! Writes files. Small content is embedded in one operation; larger content takes a reservation,
+//! chunk writes and a commit.
 //!
 //! ```text
-//! put_bytes ─┐   ┌─ ≤ 256 KiB, one chunk: embedded in one operation
-//! put_file  ─┼───┤
-//! put_reader─┘   └─ larger: reserve ─ send chunks ─ stage manifest pages ─ commit
-//! put_tree ── walk ── batches of small files, larger files one by one
+//! put, append ─┬─ ≤ 256 KiB: embedded ────────────────────┐
+//!              └─ larger: reserve ─ send and stage chunks ─┼─ PendingWrite ─ commit
+//! copy, concat ── extents with proofs, staged if many ─────┘
 //! ```
-//! `Client::prepare_put` does the same up to the commit, which it leaves to an atomic batch.
+//! A `PendingWrite` is committed alone, together with other files of a tree, or in an atomic batch.
 //!
-//! Each chunk is read once. It is hashed, checked for deduplication and, if needed, sent, all from
-//! the same buffer within the window, so the bytes sent are the bytes hashed.
+//! Each chunk is read once. It is hashed, looked up and, if needed, sent, all from the same buffer
+//! within the window, so the bytes sent are the bytes hashed. The buffer is kept until the shard
+//! refers to the chunk. A chunk that is lost before then is sent again, even from a pipe.
+//!
+//! # Resuming
+//! An upload has no local state. Each chunk is staged as soon as it is stored, and the shard gives a
+//! user a proof for every chunk that the user has staged. So the same put, run again on any machine,
+//! sends only the missing chunks.
 //!
 //! # Files
-//! - `put`, `deferred`: the entry points for one file; `target`: where it goes
-//! - `tree`: a whole tree, which `walk` lists and `units` divides into work
-//! - `chunked`: the steps of a chunked upload, under a `reservation`
-//! - `stream`: all chunks of a file; `chunk`: deduplication of one; `send`: its transmission
-//! - `sent`: progress; `resume`: the state file; `replay`: comparison with an earlier put
+//! - `options`, `writer`: the settings and the shared state of one command
+//! - `put`, `compose`: prepare a write from a `source`, or from other files
+//! - `target`: where a write goes; `commit`: sends it; `replay`: finds its earlier result
+//! - `reservation`: one upload; `stage`: adds extents to it; `spool`: one for a file handle
+//! - `stream`: all chunks of a source; `chunk`: deduplication of one; `send`: its transmission
+//! - `tree`: a local tree, which `walk` lists; `tree_writer`: what it shares with a tree copy
+//! - `attrs`: the attributes that a copy keeps
 
+pub(crate) mod attrs;
 mod chunk;
-mod chunked;
-mod deferred;
+pub(crate) mod commit;
+pub(crate) mod compose;
+pub(crate) mod options;
 mod put;
-mod replay;
+pub(crate) mod replay;
 mod reservation;
-mod resume;
 mod send;
-mod sent;
-mod stream;
-mod target;
+pub(crate) mod source;
+pub(crate) mod spool;
+mod stage;
+pub(crate) mod stream;
+pub(crate) mod target;
 mod tree;
-mod units;
-mod walk;
+pub(crate) mod tree_writer;
+pub(crate) mod walk;
+pub(crate) mod writer;

@@ -1,128 +1,132 @@
-//! Checks whether a put has the same content as an earlier put with the same operation id. Called
-//! once the earlier put has been found.
+//! Returns the first result of a write that is repeated under its operation id.
+//!
+//! The shard would return it for the repeated commit, but the steps before the commit fail or do
+//! useless work: the target exists by now, and the source of a copy may be gone. So the reply is
+//! looked up first.
 
-use crate::transfer::local::LocalFile;
-use bytes::Bytes;
-use dfs_core::error::{Error, Result};
-use dfs_core::types::ChunkHash;
-use dfs_env::Env;
-use std::pin::Pin;
-use std::sync::Arc;
-use std::task::{Context, Poll, ready};
-use tokio::io::{AsyncRead, AsyncReadExt, ReadBuf};
+use crate::client::Client;
+use crate::error::is_transient;
+use crate::options::OpIds;
+use crate::report::OpState;
+use crate::rpc::change::Change;
+use crate::state::opid::OpId;
+use crate::transfer::report::PutReport;
+use crate::upload::commit::ContentSummary;
+use crate::upload::target::WriteTarget;
+use crate::upload::writer::Writer;
+use dfs_core::error::{Reason, Result};
+use dfs_core::types::{ChunkHash, DfsPath, Precondition};
+use dfs_proto::{Effect, Op, OpResult};
 
-/// Bytes read at a time from a pipe that is only being compared.
-const READ_BYTES: usize = 256 << 10;
-
-/// The content of the current put, which is always compared in full. A pipe is read to its end, or
-/// until it is too long, and must start at the same position as in the earlier run.
-pub(super) enum PutContent<'a, 'r> {
-    Memory(&'a Bytes),
-    File(Arc<LocalFile>),
-    Pipe(&'a mut HashingReader<'r>),
+/// The reply that a shard has stored under a caller-supplied id. It may belong to another request
+/// until [`Client::verify_reply`] has accepted it.
+pub(crate) struct StoredReply {
+    id: OpId,
+    ids: OpIds,
+    step: String,
+    pub(crate) results: Vec<OpResult>,
 }
 
-impl PutContent<'_, '_> {
-    /// Returns true if the content has this size and hash.
+/// How a write ended that may have been executed before.
+pub(crate) enum Attempt {
+    Done(PutReport),
+    Repeated(StoredReply),
+}
+
+impl Client {
+    /// Returns the reply to an earlier run of this step. Only a caller-supplied id can have one.
+    pub(crate) async fn stored_reply(
+        &self,
+        ids: &OpIds,
+        step: &str,
+    ) -> Result<Option<StoredReply>> {
+        let OpIds::Given(text) = ids else {
+            return Ok(None);
+        };
+        let id = OpId::for_step(text, step)?;
+        Ok(match self.find_op(id).await? {
+            OpState::Applied(results) => Some(StoredReply {
+                id,
+                ids: ids.clone(),
+                step: step.to_owned(),
+                results,
+            }),
+            OpState::Started | OpState::Unknown => None,
+        })
+    }
+
+    /// Fails with `usage` unless the reply belongs to a request with this digest. The shard compares
+    /// the digests when it gets another request under the id, for which no-ops on `path` suffice.
+    pub(crate) async fn verify_reply(
+        &self,
+        reply: &StoredReply,
+        digest: u64,
+        path: &DfsPath,
+    ) -> Result<()> {
+        let no_op = Op::Check {
+            path: path.clone(),
+            precondition: Precondition::Any,
+        };
+        let change = Change {
+            atomic: true,
+            digest: Some(digest),
+            ..Change::new(vec![no_op; reply.results.len()]).under(&reply.ids, &reply.step)
+        };
+        let results = self.send(&change).await?.results;
+        let mut errors = results.into_iter().filter_map(Result::err);
+        errors
+            .find(|error| error.is(Reason::OpIdReused))
+            .map_or(Ok(()), Err)
+    }
+}
+
+impl Writer<'_> {
+    /// Runs `write`, unless its operation id has a reply already.
+    pub(crate) async fn attempt(
+        &self,
+        target: &WriteTarget,
+        write: impl Future<Output = Result<PutReport>>,
+    ) -> Result<Attempt> {
+        let stored_reply = || Box::pin(self.client.stored_reply(&self.options.op, target.step()));
+        if let Some(reply) = stored_reply().await? {
+            return Ok(Attempt::Repeated(reply));
+        }
+        match write.await {
+            // An earlier run with an unknown outcome may have been executed since the lookup. Its
+            // file then causes this failure.
+            Err(error) if !is_transient(&error) => match stored_reply().await? {
+                Some(reply) if reply.results.iter().all(Result::is_ok) => {
+                    Ok(Attempt::Repeated(reply))
+                }
+                _ => Err(error),
+            },
+            done => done.map(Attempt::Done),
+        }
+    }
+
+    /// Returns the result of the earlier run of a write with this digest and content hash.
     ///
     /// # Errors
-    /// The content cannot be read; `conflict` if a file changes meanwhile.
-    pub(super) async fn matches(self, env: &Env, size: u64, hash: ChunkHash) -> Result<bool> {
-        match self {
-            PutContent::Memory(bytes) => {
-                Ok(bytes.len() as u64 == size && ChunkHash::of(bytes) == hash)
-            }
-            PutContent::File(file) if file.fingerprint.size != size => Ok(false),
-            PutContent::File(file) => Ok(env.run_blocking(move || file.hash()).await? == hash),
-            PutContent::Pipe(pipe) => pipe.matches(size, hash).await,
+    /// Its rejection; `usage` if the id was used for other content or another target.
+    pub(crate) async fn replay(
+        &self,
+        target: &WriteTarget,
+        reply: StoredReply,
+        digest: u64,
+        hash: Option<ChunkHash>,
+    ) -> Result<PutReport> {
+        Box::pin(self.client.verify_reply(&reply, digest, &target.path)).await?;
+        let [result] = reply.results[..] else {
+            return Err(Reason::OpIdReused.into());
+        };
+        let done = result.map_err(|rejection| rejection.reason.at(&target.path))?;
+        let mut content = ContentSummary {
+            hash,
+            ..ContentSummary::default()
+        };
+        if let Effect::Written { size, .. } = done.effect {
+            content.reused_bytes = size;
         }
-    }
-}
-
-/// Hashes a pipe's bytes as they are read, since they can be read only once. Never reads past the
-/// first end of file: a FIFO would continue with its next writer, and a terminal with its next
-/// line.
-pub(super) struct HashingReader<'r> {
-    reader: &'r mut (dyn AsyncRead + Send + Unpin),
-    /// `None` if the content will not be compared.
-    hasher: Option<blake3::Hasher>,
-    /// Bytes read so far.
-    len: u64,
-    ended: bool,
-}
-
-impl<'r> HashingReader<'r> {
-    pub(super) fn new(
-        reader: &'r mut (dyn AsyncRead + Send + Unpin),
-        compared: bool,
-    ) -> HashingReader<'r> {
-        HashingReader {
-            reader,
-            hasher: compared.then(blake3::Hasher::new),
-            len: 0,
-            ended: false,
-        }
-    }
-
-    async fn matches(&mut self, size: u64, hash: ChunkHash) -> Result<bool> {
-        let mut buffer = vec![0; READ_BYTES];
-        while self.len <= size {
-            let read = self.read(&mut buffer).await;
-            if read.map_err(|e| Error::failed(format!("cannot read the input ({e})")))? == 0 {
-                let found = self
-                    .hasher
-                    .as_ref()
-                    .map(|hasher| *hasher.finalize().as_bytes());
-                return Ok(self.len == size && found == Some(hash.0));
-            }
-        }
-        Ok(false)
-    }
-}
-
-impl AsyncRead for HashingReader<'_> {
-    fn poll_read(
-        mut self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-        to: &mut ReadBuf<'_>,
-    ) -> Poll<std::io::Result<()>> {
-        if self.ended {
-            return Poll::Ready(Ok(()));
-        }
-        let (before, capacity) = (to.filled().len(), to.remaining());
-        ready!(Pin::new(&mut *self.reader).poll_read(cx, to))?;
-        let fresh = &to.filled()[before..];
-        self.ended = fresh.is_empty() && capacity > 0;
-        if let Some(hasher) = &mut self.hasher {
-            hasher.update(fresh);
-        }
-        self.len += fresh.len() as u64;
-        Poll::Ready(Ok(()))
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[tokio::test]
-    async fn pipe_is_compared_in_full_from_any_read_position() {
-        let data: Vec<u8> = (0..600_000u32).map(|i| (i * 7) as u8).collect();
-        let hash = ChunkHash::of(&data);
-        for read in [0, 1, 300_000, data.len()] {
-            let mut reader = &data[..];
-            let mut pipe = HashingReader::new(&mut reader, true);
-            pipe.read_exact(&mut vec![0; read]).await.unwrap();
-            assert!(pipe.matches(600_000, hash).await.unwrap(), "{read}");
-        }
-        for (size, hash) in [
-            (599_999, hash),
-            (600_001, hash),
-            (600_000, ChunkHash::of(b"")),
-        ] {
-            let mut reader = &data[..];
-            let mut pipe = HashingReader::new(&mut reader, true);
-            assert!(!pipe.matches(size, hash).await.unwrap(), "{size}");
-        }
+        self.report(target, (reply.id, done), content)
     }
 }

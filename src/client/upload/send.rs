@@ -7,22 +7,20 @@
 //! exceed the timeout, which is meant to detect stalls, so it does not count as long as nodes
 //! occasionally accept a chunk from this client.
 
-use crate::client::Client;
 use crate::conn::connection::NodeConnection;
 use crate::conn::retry::{Backoff, Retry, with_stall_timeout};
 use crate::conn::transport::BulkStream;
 use crate::error::{is_transient, unexpected_response, user_error};
 use crate::rpc::busy::BusyWait;
+use crate::transfer::window::Window;
+use crate::upload::writer::Writer;
 use bytes::Bytes;
 use dfs_core::codec;
 use dfs_core::error::{Code, Error, Result};
-use dfs_core::limits::MIB;
 use dfs_core::types::{ChunkHash, NodeId};
-use dfs_proto::{ClientRequest, ClientResponse};
+use dfs_proto::{ClientRequest, ClientResponse, Proof};
 use std::time::Duration;
 
-/// Bytes written to the stream at a time; the granularity of progress and stall detection.
-const SEND_BYTES: usize = MIB as usize;
 /// Maximum rounds over a chunk's owners, even if each makes progress.
 const ROUNDS_MAX: u32 = 32;
 /// Delay between the request and the data after a node was busy. A node that is still busy rejects
@@ -36,8 +34,9 @@ const STALL_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long to wait for the error response after a node has stopped reading.
 const REASON_TIMEOUT: Duration = Duration::from_secs(2);
 
-impl Client {
-    /// Sends a chunk until it is acknowledged. Idempotent, because chunks are content-addressed.
+impl Writer<'_> {
+    /// Sends a chunk until it is acknowledged, and returns its proof. Idempotent, because chunks are
+    /// content-addressed. Calls `on_progress` with the number of bytes sent so far.
     ///
     /// # Errors
     /// `no_space` if all owners are full.
@@ -47,26 +46,25 @@ impl Client {
         request: &ClientRequest,
         bytes: Bytes,
         on_progress: &(dyn Fn(u64) + Sync),
-    ) -> Result<()> {
-        let timeout = self.core.timeout;
+    ) -> Result<Proof> {
+        let (client, timeout) = (self.client, self.client.core.timeout);
         let mut retry = Retry::within(timeout);
-        let (mut busy_wait, mut rounds) = (BusyWait::begin(&self.core), 0);
+        let (mut busy_wait, mut rounds) = (BusyWait::begin(&client.core), 0);
         let mut chunk_send = ChunkSend {
-            client: self,
+            writer: self,
             frame: codec::encode(request),
             bytes,
             on_progress,
-            reported: 0,
             high_water_bytes: 0,
             advanced: false,
             was_busy: false,
         };
-        let mut owners = self.owners_of(hash, false).await?;
+        let mut owners = client.owners_of(hash, false).await?;
         loop {
             let cause = match chunk_send.try_owners(&owners).await {
-                Ok(()) => {
+                Ok(proof) => {
                     busy_wait.succeeded();
-                    return Ok(());
+                    return Ok(proof);
                 }
                 Err(error) if is_transient(&error) => error,
                 Err(error) => return Err(error),
@@ -80,22 +78,20 @@ impl Client {
                 retry.reset(timeout);
             }
             let paused = retry
-                .pause(&*self.core.env.rng, cause, Backoff::Normal)
+                .pause(&*client.core.env.rng, cause, Backoff::Normal)
                 .await;
             paused.map_err(user_error)?;
-            owners = self.owners_of(hash, true).await?;
+            owners = client.owners_of(hash, true).await?;
         }
     }
 }
 
 /// The state of one chunk upload, over all owners and rounds.
 struct ChunkSend<'a> {
-    client: &'a Client,
+    writer: &'a Writer<'a>,
     frame: Vec<u8>,
     bytes: Bytes,
     on_progress: &'a (dyn Fn(u64) + Sync),
-    /// Bytes already reported as progress.
-    reported: u64,
     /// The most bytes that a responsive node accepted in one attempt. Sending the same bytes again,
     /// without an acknowledgement, is not progress.
     high_water_bytes: u64,
@@ -107,8 +103,8 @@ struct ChunkSend<'a> {
 
 impl ChunkSend<'_> {
     /// Tries each owner once, until one succeeds.
-    async fn try_owners(&mut self, owners: &[NodeId]) -> Result<()> {
-        let order = self.client.core.pool.rank_by_liveness(owners);
+    async fn try_owners(&mut self, owners: &[NodeId]) -> Result<Proof> {
+        let order = self.writer.client.core.pool.rank_by_liveness(owners);
         let mut cause = Error::unavailable("no owner of the chunk can be reached");
         let mut full = 0;
         for node in &order {
@@ -132,8 +128,8 @@ impl ChunkSend<'_> {
         Err(cause)
     }
 
-    async fn send_to(&mut self, node: NodeId, is_sole_owner: bool) -> Result<()> {
-        let core = &self.client.core;
+    async fn send_to(&mut self, node: NodeId, is_sole_owner: bool) -> Result<Proof> {
+        let core = &self.writer.client.core;
         let (connect_timeout, stall_timeout) = match is_sole_owner {
             true => (core.timeout, core.timeout),
             false => (
@@ -149,17 +145,19 @@ impl ChunkSend<'_> {
         let mut sent = 0;
         let done = {
             let mut transfer = conn.track_transfer(self.bytes.len() as u64);
-            let (on_progress, reported) = (self.on_progress, &mut self.reported);
             let mut report = |now: u64| {
                 transfer.advance(now - sent);
                 sent = now;
-                if now > *reported {
-                    on_progress(now - *reported);
-                    *reported = now;
-                }
+                (self.on_progress)(now);
             };
-            let message = (&self.frame[..], self.bytes.clone());
-            let sending = send_once(&conn, message, data_delay, stall_timeout, &mut report);
+            let attempt = Attempt {
+                frame: &self.frame,
+                bytes: &self.bytes,
+                window: &self.writer.window,
+                data_delay,
+                stall_timeout,
+            };
+            let sending = attempt.run(&conn, &mut report);
             tokio::select! {
                 biased;
                 done = sending => done,
@@ -174,54 +172,62 @@ impl ChunkSend<'_> {
     }
 }
 
-/// Sends a request followed by the chunk's bytes, and waits for the response.
-async fn send_once(
-    conn: &NodeConnection,
-    message: (&[u8], Bytes),
+/// One transmission of a chunk to one node.
+struct Attempt<'a> {
+    /// The encoded request.
+    frame: &'a [u8],
+    bytes: &'a Bytes,
+    window: &'a Window,
+    /// The pause between the request and the bytes.
     data_delay: Duration,
-    timeout: Duration,
-    report: &mut (dyn FnMut(u64) + Send),
-) -> Result<()> {
-    let mut stream = with_stall_timeout(timeout, conn.open()).await?;
-    if let Err(error) = send_all(&mut *stream, message, data_delay, timeout, report).await {
-        // A node that rejects the chunk stops reading and sends the reason.
-        let reason = with_stall_timeout(REASON_TIMEOUT, stream.recv_frame()).await;
-        return match reason.map(|reason| reason.map(|frame| codec::decode(&frame))) {
-            Ok(Some(Ok(ClientResponse::Failed(reason)))) => {
-                conn.record_response();
-                Err(reason)
-            }
-            _ => Err(error),
-        };
-    }
-    let reply = with_stall_timeout(timeout, stream.recv_frame()).await?;
-    let reply = reply.ok_or_else(|| Error::unavailable("the node closed the stream"))?;
-    conn.record_response();
-    match codec::decode(&reply)? {
-        ClientResponse::PutChunk { .. } => Ok(()),
-        ClientResponse::Failed(error) => Err(error),
-        _ => Err(unexpected_response("a chunk acknowledgement")),
-    }
+    stall_timeout: Duration,
 }
 
-async fn send_all(
-    stream: &mut dyn BulkStream,
-    (frame, mut bytes): (&[u8], Bytes),
-    data_delay: Duration,
-    timeout: Duration,
-    report: &mut (dyn FnMut(u64) + Send),
-) -> Result<()> {
-    with_stall_timeout(timeout, stream.send_frame(frame)).await?;
-    if !data_delay.is_zero() {
-        tokio::time::sleep(data_delay).await;
+impl Attempt<'_> {
+    /// Sends the request followed by the chunk's bytes, and waits for the response.
+    async fn run(
+        &self,
+        conn: &NodeConnection,
+        report: &mut (dyn FnMut(u64) + Send),
+    ) -> Result<Proof> {
+        let mut stream = with_stall_timeout(self.stall_timeout, conn.open()).await?;
+        if let Err(error) = self.send(&mut *stream, report).await {
+            // A node that rejects the chunk stops reading and sends the reason.
+            let reason = with_stall_timeout(REASON_TIMEOUT, stream.recv_frame()).await;
+            return match reason.map(|reason| reason.map(|frame| codec::decode(&frame))) {
+                Ok(Some(Ok(ClientResponse::Failed(reason)))) => {
+                    conn.record_response();
+                    Err(reason)
+                }
+                _ => Err(error),
+            };
+        }
+        let reply = with_stall_timeout(self.stall_timeout, stream.recv_frame()).await?;
+        let reply = reply.ok_or_else(|| Error::unavailable("the node closed the stream"))?;
+        conn.record_response();
+        match codec::decode(&reply)? {
+            ClientResponse::PutChunk { proof, .. } => Ok(proof),
+            ClientResponse::Failed(error) => Err(error),
+            _ => Err(unexpected_response("a chunk acknowledgement")),
+        }
     }
-    let mut sent = 0;
-    while !bytes.is_empty() {
-        let part = bytes.split_to(bytes.len().min(SEND_BYTES));
-        let len = part.len() as u64;
-        with_stall_timeout(timeout, stream.send_bytes(part)).await?;
-        sent += len;
-        report(sent);
+
+    async fn send(
+        &self,
+        stream: &mut dyn BulkStream,
+        report: &mut (dyn FnMut(u64) + Send),
+    ) -> Result<()> {
+        with_stall_timeout(self.stall_timeout, stream.send_frame(self.frame)).await?;
+        if !self.data_delay.is_zero() {
+            tokio::time::sleep(self.data_delay).await;
+        }
+        let mut rest = self.bytes.clone();
+        while !rest.is_empty() {
+            let piece = rest.split_to(rest.len().min(self.window.piece_bytes()));
+            self.window.throttle(piece.len() as u64).await;
+            with_stall_timeout(self.stall_timeout, stream.send_bytes(piece)).await?;
+            report((self.bytes.len() - rest.len()) as u64);
+        }
+        stream.finish()
     }
-    stream.finish()
 }

@@ -1,362 +1,213 @@
-//! Uploads the chunks of one file in parallel, within the window, and adds them to the manifest in
-//! order.
+//! Uploads the chunks of one source in parallel, within the window, and hashes the entire content.
 
-use crate::transfer::buffers::BufferPool;
-use crate::transfer::local::LocalFile;
-use crate::transfer::manifest::{ChunkSpan, Manifest, ManifestBuilder, chunk_spans, size_max};
-use crate::transfer::progress::Progress;
-use crate::transfer::tree_hash::{PIECE_BYTES, PartHash, PartHasher};
-use crate::transfer::window::Window;
-use crate::upload::reservation::{OnMissingChunks, Reservation};
-use crate::upload::resume::ResumeState;
-use crate::upload::sent::UploadProgress;
-use bytes::{Bytes, BytesMut};
-use dfs_core::error::{Error, Result};
-use dfs_core::types::ChunkHash;
+use crate::transfer::tree_hash::{FileHasher, PartHash, PartHasher, is_subtree_size};
+use crate::upload::chunk::HeldChunk;
+use crate::upload::commit::ContentSummary;
+use crate::upload::reservation::Upload;
+use crate::upload::source::{Part, Source};
+use crate::upload::stage::Stager;
+use bytes::Bytes;
+use dfs_core::error::Result;
+use dfs_core::types::Extent;
+use dfs_proto::Data;
 use futures::future::BoxFuture;
 use futures::stream::{self, BoxStream};
 use futures::{FutureExt, StreamExt, TryStreamExt};
-use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
-use tokio::io::{AsyncRead, AsyncReadExt};
-use tokio::sync::SemaphorePermit;
+use std::ops::Range;
+use tokio::sync::{Semaphore, SemaphorePermit};
 
-/// Minimum growth of a pipe's buffer. The buffer grows as bytes arrive, so a short pipe needs
-/// little memory.
-const PIPE_GROWTH_BYTES: usize = 256 << 10;
-
-/// In-memory chunks up to this size are hashed inline, because a hop to the blocking pool would
-/// cost as much.
-const HASH_INLINE_BYTES_MAX: u64 = 256 << 10;
-
-/// The source of an upload's bytes.
-pub(super) enum Source<'a> {
-    File(Arc<LocalFile>),
-    Memory(Bytes),
-    /// The bytes already read from a pipe, and the rest of the pipe, which yields nothing after its
-    /// first end of file.
-    Pipe(Bytes, Box<dyn AsyncRead + Send + Unpin + 'a>),
+/// What becomes of the last chunk of a source.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum LastChunk {
+    /// The commit follows at once and names the chunk. So a file of one chunk stages nothing.
+    InCommit,
+    /// It is staged like the others, because the commit may be long in coming.
+    Staged,
 }
 
-impl Source<'_> {
-    /// Returns the total size in bytes; `None` for a pipe.
-    pub(super) fn len(&self) -> Option<u64> {
-        match self {
-            Source::File(file) => Some(file.fingerprint.size),
-            Source::Memory(bytes) => Some(bytes.len() as u64),
-            Source::Pipe(..) => None,
-        }
-    }
-
-    /// Returns a source for the same bytes from the start; `None` for a pipe, which can be read
-    /// only once.
-    pub(super) fn try_clone<'b>(&self) -> Option<Source<'b>> {
-        match self {
-            Source::File(file) => Some(Source::File(Arc::clone(file))),
-            Source::Memory(bytes) => Some(Source::Memory(bytes.clone())),
-            Source::Pipe(..) => None,
-        }
-    }
+/// A source whose chunks are stored.
+pub(super) struct Streamed<'a> {
+    pub(super) data: Data,
+    pub(super) summary: ContentSummary,
+    /// The chunk that `data` names, with its share of the window.
+    pub(super) last: Option<(HeldChunk, SemaphorePermit<'a>)>,
 }
 
-/// A chunk to upload: still in the file, or already in memory.
-enum PendingChunk<'w> {
-    File(ChunkSpan),
-    Read {
-        span: ChunkSpan,
-        bytes: Bytes,
-        permit: SemaphorePermit<'w>,
-    },
+/// The state that the chunks of one source share.
+struct Transfer<'u, 'a> {
+    upload: &'u Upload<'a>,
+    last_chunk: LastChunk,
+    /// The content gets a hash. One with holes does not, because that would take reading them.
+    is_hashed: bool,
+    /// Limits the chunks that are being read and sent. Others wait to be staged meanwhile.
+    sending: Semaphore,
+    stager: Stager,
 }
 
-/// A chunk that is stored on its owners.
-struct StoredChunk {
-    part: PartHash,
-    len: u32,
-    /// Empty unless the file's hash must be computed sequentially.
+/// A part that may be read and sent.
+struct Admitted<'t, 'a> {
+    part: Part,
+    memory: SemaphorePermit<'a>,
+    sending: SemaphorePermit<'t>,
+}
+
+/// A part that is stored.
+struct Stored<'a> {
+    span: Range<u64>,
+    hashes: PartHash,
+    /// Empty unless the content must be hashed sequentially.
     bytes: Bytes,
+    sent_bytes: u64,
+    reused_bytes: u64,
+    /// `None`: the chunk is staged.
+    held: Option<(HeldChunk, SemaphorePermit<'a>)>,
 }
 
-/// The state shared by the chunks of one upload pass.
-pub(super) struct Transfer<'a> {
-    pub(super) reservation: &'a Reservation<'a>,
-    pub(super) window: &'a Window,
-    pub(super) progress: &'a dyn Progress,
-    pub(super) resume: Option<&'a Arc<ResumeState>>,
-    pub(super) upload_progress: &'a UploadProgress,
-    pub(super) on_missing: OnMissingChunks,
-}
-
-impl Transfer<'_> {
-    /// Uploads all chunks and stages all full manifest pages.
-    pub(super) async fn run<'s>(&'s self, source: Source<'s>) -> Result<Manifest> {
-        let chunk_bytes = self.reservation.chunk_bytes;
-        let mut builder = ManifestBuilder::new(chunk_bytes);
-        let keep = builder.needs_bytes();
-        let file = match &source {
-            Source::File(file) => Some(Arc::clone(file)),
-            _ => None,
-        };
-        let pending_chunks = self.pending_chunks(source, chunk_bytes);
-        let concurrency = self.window.chunk_concurrency(chunk_bytes);
-        let mut stored = pending_chunks
-            .map(|pending| self.store(pending, file.clone(), keep))
-            .buffered(concurrency)
-            .boxed();
-        while let Some(chunk) = stored.try_next().await? {
-            if let Some((page, refs)) = builder.add(&chunk.part, chunk.len, &chunk.bytes)? {
-                // Stage the page even if an earlier run did: the shard compares them, and the state
-                // file may describe different content.
-                self.reservation.stage(page, refs, self.on_missing).await?;
-            }
-        }
-        Ok(builder.finish())
-    }
-
-    fn pending_chunks<'s>(
-        &'s self,
-        source: Source<'s>,
-        chunk_bytes: u64,
-    ) -> BoxStream<'s, Result<PendingChunk<'s>>> {
-        match source {
-            Source::File(file) => {
-                let spans = chunk_spans(file.fingerprint.size, chunk_bytes);
-                stream::iter(spans.map(|span| Ok(PendingChunk::File(span)))).boxed()
-            }
-            Source::Memory(bytes) => {
-                let spans = chunk_spans(bytes.len() as u64, chunk_bytes);
-                let parts = spans.zip(std::iter::repeat(bytes));
-                stream::iter(parts)
-                    .then(move |(span, bytes)| self.slice(span, bytes))
-                    .boxed()
-            }
-            Source::Pipe(prefix, reader) => {
-                let pipe = Pipe {
-                    prefix,
-                    reader,
-                    index: 0,
-                    chunk_bytes,
-                };
-                stream::try_unfold(pipe, move |pipe| self.next_pipe_chunk(pipe)).boxed()
-            }
-        }
-    }
-
-    fn slice(&self, span: ChunkSpan, full: Bytes) -> BoxFuture<'_, Result<PendingChunk<'_>>> {
-        async move {
-            let permit = self.window.acquire(span.len).await;
-            // A slice of something in memory: its offsets fit `usize`.
-            let (from, to) = (span.offset as usize, span.offset + span.len);
-            let bytes = full.slice(from..to as usize);
-            Ok(PendingChunk::Read {
-                span,
-                bytes,
-                permit,
-            })
-        }
-        .boxed()
-    }
-
-    async fn next_pipe_chunk<'s>(
-        &'s self,
-        mut pipe: Pipe<'s>,
-    ) -> Result<Option<(PendingChunk<'s>, Pipe<'s>)>> {
-        let permit = self.window.acquire(pipe.chunk_bytes).await;
-        let Some((span, bytes)) = pipe.next().await? else {
-            return Ok(None);
-        };
-        let pending = PendingChunk::Read {
-            span,
-            bytes,
-            permit,
-        };
-        Ok(Some((pending, pipe)))
-    }
-
-    /// Stores one chunk. Boxed, because the compiler cannot otherwise prove that the stream is
-    /// `Send`.
-    fn store<'s>(
-        &'s self,
-        pending: Result<PendingChunk<'s>>,
-        file: Option<Arc<LocalFile>>,
-        keep: bool,
-    ) -> BoxFuture<'s, Result<StoredChunk>> {
-        async move { self.hash_and_store(pending?, file, keep).await }.boxed()
-    }
-
-    async fn hash_and_store(
+impl<'a> Upload<'a> {
+    /// Stores all of `source`, and returns the data that a write needs to take it over.
+    pub(super) async fn stream(
         &self,
-        pending: PendingChunk<'_>,
-        file: Option<Arc<LocalFile>>,
-        keep: bool,
-    ) -> Result<StoredChunk> {
-        let chunk_bytes = self.reservation.chunk_bytes;
-        let env = &self.reservation.client.core.env;
-        let (span, bytes, part, _permit) = match pending {
-            PendingChunk::File(span) => {
-                let permit = self.window.acquire(span.len).await;
-                let file = file.expect("chunks of a file source come with the file");
-                let buffers = Arc::clone(&self.window.buffers);
-                let read =
-                    env.run_blocking(move || read_and_hash(&file, span, chunk_bytes, &buffers));
-                let (bytes, part) = read.await?;
-                (span, bytes, part, permit)
-            }
-            PendingChunk::Read {
-                span,
-                bytes,
-                permit,
-            } => {
-                let shared = bytes.clone();
-                let hash = move || PartHash::of(&shared, span.offset, chunk_bytes);
-                let part = match span.len <= HASH_INLINE_BYTES_MAX {
-                    true => hash(),
-                    false => env.run_blocking(hash).await,
-                };
-                (span, bytes, part, permit)
-            }
+        source: &mut Source<'_>,
+        last_chunk: LastChunk,
+    ) -> Result<Streamed<'a>> {
+        let concurrency = self.writer.window.chunk_concurrency(self.chunk_bytes);
+        let transfer = Transfer {
+            upload: self,
+            last_chunk,
+            is_hashed: !source.has_holes(),
+            sending: Semaphore::new(concurrency),
+            stager: Stager::default(),
         };
-        self.store_bytes(span, part.hash, bytes.clone()).await?;
-        Ok(StoredChunk {
-            part,
-            len: u32::try_from(span.len)
-                .map_err(|_| Error::failed("a chunk is larger than 4 GiB"))?,
-            bytes: if keep { bytes } else { Bytes::new() },
+        let size = source.size();
+        let mut hasher = transfer
+            .is_hashed
+            .then(|| FileHasher::new(self.chunk_bytes));
+        let (mut summary, mut last) = (ContentSummary::default(), None);
+        let (mut staged_size, mut staged_bytes) = (0, 0);
+        let mut parts = transfer.store_all(source, 2 * concurrency);
+        while let Some(part) = parts.try_next().await? {
+            self.writer.progress.advance(part.span.start - summary.size);
+            if let Some(hasher) = &mut hasher {
+                hasher.add(&part.hashes, &part.bytes);
+            }
+            summary.size = part.span.end;
+            match part.held {
+                Some(held) => last = Some((part.span, held)),
+                None => {
+                    staged_size = part.span.end;
+                    staged_bytes += part.span.end - part.span.start;
+                    summary.sent_bytes += part.sent_bytes;
+                    summary.reused_bytes += part.reused_bytes;
+                }
+            }
+        }
+        let trailing_hole = size.map_or(0, |size| size - summary.size);
+        self.writer.progress.advance(trailing_hole);
+        summary.size += trailing_hole;
+        summary.hash = hasher.map(FileHasher::finish);
+        let chunk = last.iter().flat_map(|(span, (chunk, _))| {
+            [
+                Extent::Hole(span.start - staged_size),
+                Extent::Chunk(chunk.range),
+            ]
+        });
+        let extents = chunk.chain([Extent::Hole(trailing_hole)]);
+        Ok(Streamed {
+            data: Data {
+                staged: Some(self.staged(staged_size, staged_size - staged_bytes)),
+                extents: extents.filter(|extent| extent.bytes() > 0).collect(),
+            },
+            summary,
+            last: last.map(|(_, held)| held),
         })
     }
-
-    async fn store_bytes(&self, span: ChunkSpan, hash: ChunkHash, bytes: Bytes) -> Result<()> {
-        let env = &self.reservation.client.core.env;
-        let mut sent_before = self.upload_progress.was_sent(span.index);
-        if let Some(state) = self.resume {
-            let state = Arc::clone(state);
-            let marked = env.run_blocking(move || state.marked(span.index)).await;
-            sent_before |= marked == Some(hash);
-        }
-        let done = AtomicU64::new(0);
-        let advance = |more| {
-            let now = done.fetch_add(more, Ordering::Relaxed) + more;
-            self.upload_progress.report(span.index, now, self.progress);
-        };
-        // Check a chunk that was sent earlier: its copies may have been lost or collected since.
-        if sent_before && self.reservation.is_stored(hash).await? {
-            advance(span.len);
-            return Ok(());
-        }
-        if self.reservation.store_chunk(hash, bytes, &advance).await? {
-            self.upload_progress.record_sent(span.index, span.len);
-        }
-        if let Some(state) = self.resume {
-            let state = Arc::clone(state);
-            let marked = env.run_blocking(move || state.mark(span.index, &hash));
-            if let Err(error) = marked.await {
-                // The chunk is stored anyway.
-                let what = format!("this put may not be resumable from where it stops: {error}");
-                self.progress.note(&what);
-            }
-        }
-        Ok(())
-    }
 }
 
-/// Reads one chunk of a file and hashes each piece while it is in the CPU cache.
-fn read_and_hash(
-    file: &LocalFile,
-    span: ChunkSpan,
-    chunk_bytes: u64,
-    buffers: &Arc<BufferPool>,
-) -> Result<(Bytes, PartHash)> {
-    let len = usize::try_from(span.len)
-        .map_err(|_| Error::failed("a chunk is too large for the address space"))?;
-    let mut hasher = PartHasher::for_part(span.offset, span.len, chunk_bytes);
-    let bytes = buffers.filled(len, |out| {
-        let mut at = span.offset;
-        for part in out.chunks_mut(PIECE_BYTES) {
-            file.read_exact_at(part, at)?;
-            hasher.update(part);
-            at += part.len() as u64;
-        }
-        Ok::<_, Error>(())
-    })?;
-    let part = hasher.finish();
-    Ok((bytes, part.expect("a part's own hash is always computed")))
-}
-
-/// A pipe that is being split into chunks.
-struct Pipe<'a> {
-    prefix: Bytes,
-    reader: Box<dyn AsyncRead + Send + Unpin + 'a>,
-    index: u64,
-    chunk_bytes: u64,
-}
-
-impl Pipe<'_> {
-    /// Reads the next chunk, which is full unless the pipe ends.
-    async fn next(&mut self) -> Result<Option<(ChunkSpan, Bytes)>> {
-        let full = usize::try_from(self.chunk_bytes).unwrap_or(usize::MAX);
-        let taken = self.prefix.split_to(self.prefix.len().min(full));
-        let bytes = match taken.len() == full {
-            true => taken,
-            false => read_up_to(&mut *self.reader, BytesMut::from(&taken[..]), full).await?,
-        };
-        if bytes.is_empty() {
-            return Ok(None);
-        }
-        let span = ChunkSpan {
-            index: self.index,
-            offset: self.index * self.chunk_bytes,
-            len: bytes.len() as u64,
-        };
-        if span.offset >= size_max(self.chunk_bytes) {
-            return Err(Error::usage("the input exceeds the maximum file size"));
-        }
-        self.index += 1;
-        Ok(Some((span, bytes)))
-    }
-}
-
-/// Reads until the buffer holds `full` bytes or the pipe ends.
-pub(super) async fn read_up_to(
-    reader: &mut (dyn AsyncRead + Send + Unpin),
-    mut buffer: BytesMut,
-    full: usize,
-) -> Result<Bytes> {
-    while buffer.len() < full {
-        let missing = full - buffer.len();
-        buffer.reserve(missing.min(PIPE_GROWTH_BYTES.max(buffer.len())));
-        let mut limited = (&mut *reader).take(missing as u64);
-        let read = limited.read_buf(&mut buffer).await;
-        if read.map_err(|e| Error::failed(format!("cannot read the input ({e})")))? == 0 {
-            break;
-        }
-    }
-    Ok(buffer.freeze())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[tokio::test]
-    async fn pipe_is_split_into_full_chunks_and_a_remainder() {
-        let data: Vec<u8> = (0..10_000u32).map(|i| i as u8).collect();
-        for prefix in [0, 10, 3_000, 3_001, 7_000] {
-            let mut rest = &data[prefix..];
-            let mut pipe = Pipe {
-                prefix: Bytes::copy_from_slice(&data[..prefix]),
-                reader: Box::new(&mut rest),
-                index: 0,
-                chunk_bytes: 3_000,
+impl<'a> Transfer<'_, 'a> {
+    /// Yields the stored parts in order, with up to `ahead` in progress.
+    fn store_all<'t>(
+        &'t self,
+        source: &'t mut Source<'_>,
+        ahead: usize,
+    ) -> BoxStream<'t, Result<Stored<'a>>> {
+        let admitted = stream::try_unfold((source, 0), move |(source, offset)| async move {
+            let Some(admitted) = self.admit(source, offset).await? else {
+                return Ok(None);
             };
-            let mut all = Vec::new();
-            let mut lens = Vec::new();
-            while let Some((span, bytes)) = pipe.next().await.unwrap() {
-                assert_eq!(span.offset as usize, all.len());
-                lens.push(bytes.len());
-                all.extend_from_slice(&bytes);
+            let end = admitted.part.offset + admitted.part.len as u64;
+            Ok(Some((admitted, (source, end))))
+        });
+        let stored = admitted.map_ok(move |admitted| self.store(admitted));
+        stored.try_buffered(ahead).boxed()
+    }
+
+    /// Takes the next part at or after `offset`, once there is room for it.
+    async fn admit(
+        &self,
+        source: &mut Source<'_>,
+        offset: u64,
+    ) -> Result<Option<Admitted<'_, 'a>>> {
+        let Some(span) = source.span_at(offset, self.upload.chunk_bytes) else {
+            return Ok(None);
+        };
+        let sending = self.sending.acquire().await;
+        let sending = sending.expect("the semaphore is never closed");
+        let memory = self
+            .upload
+            .writer
+            .window
+            .acquire(span.end - span.start)
+            .await;
+        Ok(source.take(span).await?.map(|part| Admitted {
+            part,
+            memory,
+            sending,
+        }))
+    }
+
+    /// Reads, stores and stages one part. Boxed, because the compiler cannot otherwise prove that
+    /// the stream is `Send`.
+    fn store<'t>(&'t self, admitted: Admitted<'t, 'a>) -> BoxFuture<'t, Result<Stored<'a>>> {
+        let (upload, chunk_bytes) = (self.upload, self.upload.chunk_bytes);
+        let Admitted {
+            part,
+            memory,
+            sending,
+        } = admitted;
+        let (offset, len, is_last) = (part.offset, part.len as u64, part.is_last);
+        let hasher = match self.is_hashed {
+            true => PartHasher::for_part(offset, len, chunk_bytes),
+            false => PartHasher::own(),
+        };
+        let store = async move {
+            let (window, env) = (&upload.writer.window, &upload.writer.client.core.env);
+            let (bytes, hashes) = part.load(hasher, &window.buffers, env).await?;
+            let needs_bytes = self.is_hashed && !is_subtree_size(chunk_bytes);
+            let kept = if needs_bytes {
+                bytes.clone()
+            } else {
+                Bytes::new()
+            };
+            let mut chunk = upload
+                .store(hashes.hash, bytes, is_last && offset == 0)
+                .await?;
+            drop(sending);
+            let is_held = is_last && self.last_chunk == LastChunk::InCommit;
+            if !is_held {
+                let stage = |proofs: Vec<_>| self.stager.stage(upload, offset, proofs[0]);
+                upload
+                    .refer_to(std::slice::from_mut(&mut chunk), stage)
+                    .await?;
             }
-            assert_eq!(all, data, "{prefix}");
-            assert_eq!(lens, [3_000, 3_000, 3_000, 1_000]);
-        }
+            Ok(Stored {
+                span: offset..offset + len,
+                hashes,
+                bytes: kept,
+                sent_bytes: chunk.sent_bytes(),
+                reused_bytes: chunk.reused_bytes(),
+                held: is_held.then_some((chunk, memory)),
+            })
+        };
+        store.boxed()
     }
 }

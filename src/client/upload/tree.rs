@@ -1,58 +1,57 @@
-//! Uploads a local tree: first the directories, then, concurrently, batches of small files and
-//! single larger files.
+//! Uploads a local tree. The walk proceeds in batches: the directories of a batch are created, and
+//! its files then join those that are being uploaded concurrently.
 
 use crate::client::Client;
-use crate::error::{is_transient, unexpected_response};
-use crate::options::{OpIds, Overwrite, PutOptions};
-use crate::report::{PutReport, TreeReport};
-use crate::state::opid::OpId;
-use crate::transfer::local::{LocalFile, LocalSource, has_content, permission_bits};
-use crate::transfer::manifest::ChunkLayout;
+use crate::transfer::local::{LocalFile, LocalSource};
 use crate::transfer::progress::Progress;
-use crate::transfer::window::Window;
-use crate::upload::put::{precondition_of, put_window};
-use crate::upload::units::{Unit, Units, is_below, read_small};
-use crate::upload::walk::{FoundFile, Item, Walk, no_longer_regular_error};
-use dfs_core::error::{Code, Error, Result};
+use crate::transfer::report::TreeReport;
+use crate::transfer::small_files::in_batches;
+use crate::upload::attrs::Fidelity;
+use crate::upload::commit::{ContentSummary, PendingWrite};
+use crate::upload::options::{Overwrite, PutOptions};
+use crate::upload::source::Source;
+use crate::upload::target::{Placement, WriteTarget};
+use crate::upload::tree_writer::{NewDir, TreeWriter};
+use crate::upload::walk::{LocalEntry, LocalWalk, Walked};
+use crate::upload::writer::Writer;
+use dfs_core::error::{Error, Result};
 use dfs_core::limits::BATCH_ITEMS_MAX;
-use dfs_core::types::{ChunkHash, DfsPath, Precondition, ReadLevel};
-use dfs_proto::{EntryInfo, FileInfo};
-use dfs_shard::schema::op::{Op, OpResult};
+use dfs_core::types::{DfsPath, Kind, Precondition};
+use dfs_env::Env;
 use futures::future::BoxFuture;
-use futures::{FutureExt, StreamExt, stream};
+use futures::stream::{self, BoxStream};
+use futures::{FutureExt, StreamExt, TryStreamExt};
 use parking_lot::Mutex;
-use std::collections::BTreeSet;
-use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::path::Path;
 
-/// Maximum number of directories that may fail, and have their contents skipped, before the whole
-/// upload is aborted.
-const FAILED_DIRS_MAX: usize = 10_000;
+/// A local entry, and the condition on its target.
+type Item = (LocalEntry, Overwrite);
+
+/// One job of a tree upload.
+enum Unit {
+    /// Entries that can be embedded in one request.
+    Small(Vec<Item>),
+    Large(Box<Item>),
+}
 
 struct TreePut<'a> {
-    client: &'a Client,
-    options: &'a PutOptions,
-    progress: &'a dyn Progress,
-    window: Window,
-    /// An earlier run with the same id created the root directory or started uploading into it.
-    resuming: bool,
-    /// An earlier run created the root, so everything in it is attributed to that run.
-    created_root: bool,
-    report: Mutex<TreeReport>,
+    tree: TreeWriter<'a>,
+    /// Further names of large files. They go last, when the chunks are known and need not be sent.
+    hard_links: Mutex<Vec<Unit>>,
 }
 
 impl Client {
-    /// Uploads the local directory `local` as the remote directory `to`, which is created if
-    /// missing. The upload is not atomic. An entry that cannot be read or stored (such as a symlink
-    /// or a device) is passed to `progress` and counted in the report.
+    /// Uploads the local directory `local` as the remote directory `to`, which is created if it is
+    /// missing and merged into otherwise. `local` may also be a single link or file. The upload is
+    /// not atomic. An entry that cannot be read or stored is passed to `progress` and counted in the
+    /// report.
     ///
-    /// If an earlier run with the same supplied id created `to` or started uploading into it,
-    /// existing files with the same content count as uploaded. If that run did not create `to`,
-    /// other users' files are excluded from this, unless `options` allows overwriting.
+    /// Directories that exist keep their attributes, unless `options` allows overwriting. If an
+    /// earlier run with the same id has started on `to`, the files that it wrote count as uploaded.
     ///
     /// # Errors
     /// Only failures of the whole tree, for example: the cluster is unavailable, or the root cannot
-    /// be read or created. `usage` for `Overwrite::IfVersion`.
+    /// be read or created. `usage` for `Overwrite::IfMatch`.
     pub async fn put_tree(
         &self,
         local: &Path,
@@ -60,504 +59,299 @@ impl Client {
         options: &PutOptions,
         progress: &dyn Progress,
     ) -> Result<TreeReport> {
-        if matches!(options.overwrite, Overwrite::IfVersion(_)) {
-            return Err(
-                Error::usage("a version precondition cannot apply to a whole tree")
-                    .hint("put single files with --if-version"),
-            );
+        let (env, walk) = (&self.core.env, || LocalWalk::new(local, to, options));
+        let mut batches = walk_in_batches(env, walk());
+        let first = batches.next().await.unwrap_or_default();
+        // An unreadable tree creates nothing.
+        for walked in &first {
+            if let Walked::Failed { remote, error } = walked
+                && remote.as_ref() == Some(to)
+            {
+                return Err(error.clone());
+            }
         }
-        let mut tree = TreePut {
-            client: self,
-            options,
-            progress,
-            window: put_window(options),
-            resuming: false,
-            created_root: false,
-            report: Mutex::default(),
+        let writer = Writer::new(self, options, progress);
+        let put = TreePut::new(TreeWriter::begin(&writer, to).await?);
+        let batches = stream::iter([first]).chain(batches);
+        let items = batches.map(|batch| put.entries_of(batch));
+        let announce = async {
+            if progress.shows_total() {
+                announce(walk_in_batches(env, walk()), &writer).await;
+            }
+            Ok(())
         };
-        let local = Arc::new(local.to_owned());
-        tree.resuming = tree.make_root(&local, to).await?;
-        let failed_dirs = tree.make_dirs(&local, to).await?;
-        tree.put_files(&local, to, failed_dirs).await?;
-        Ok(tree.report.into_inner())
+        let (report, ()) = tokio::try_join!(put.run(items.boxed()), announce)?;
+        Ok(report)
+    }
+
+    /// Uploads entries of a [`LocalWalk`], each under its own condition. Otherwise like
+    /// [`put_tree`](Self::put_tree). A directory that may be missing must precede its entries.
+    ///
+    /// With `Overwrite::Current` in `options`, directories that exist get the attributes of their
+    /// sources, and a file that already has its content gets no new version.
+    pub async fn put_entries(
+        &self,
+        entries: Vec<(LocalEntry, Overwrite)>,
+        options: &PutOptions,
+        progress: &dyn Progress,
+    ) -> Result<TreeReport> {
+        let writer = Writer::new(self, options, progress);
+        expect(entries.iter().map(|(entry, _)| entry), &writer);
+        let batches = in_batches(entries, |_| 0).into_iter().map(Ok);
+        let put = TreePut::new(TreeWriter::new(&writer));
+        put.run(stream::iter(batches).boxed()).await
     }
 }
 
-impl TreePut<'_> {
-    async fn walk(&self, local: &Arc<PathBuf>, to: &DfsPath) -> Result<Walk> {
-        let (local, to) = (Arc::clone(local), to.clone());
-        let env = &self.client.core.env;
-        env.run_blocking(move || Walk::new(&local, &to)).await
+impl<'a> TreePut<'a> {
+    fn new(tree: TreeWriter<'a>) -> TreePut<'a> {
+        let hard_links = Mutex::default();
+        TreePut { tree, hard_links }
     }
 
-    async fn next_items(&self, mut walk: Walk) -> (Walk, Vec<Item>) {
-        let env = &self.client.core.env;
-        env.run_blocking(move || {
-            let items = walk.next_batch(BATCH_ITEMS_MAX);
-            (walk, items)
-        })
-        .await
-    }
-
-    /// Creates the remote root if it is missing. Returns true if an earlier run created it or
-    /// started in it.
-    async fn make_root(&mut self, local: &Arc<PathBuf>, to: &DfsPath) -> Result<bool> {
-        let step = PutOptions::root_step(to);
-        let ids = match &self.options.op {
-            OpIds::Automatic => &self.options.root_op,
-            given => given,
-        };
-        // Open the local root first, so that an unreadable tree creates nothing remotely.
-        self.walk(local, to).await?;
-        match self.client.stat(to, ReadLevel::Linearizable).await {
-            Ok(EntryInfo::File(_)) => Err(Error::new(Code::Exists, "is a file").at(to)),
-            Ok(_) => {
-                self.created_root = self
-                    .client
-                    .was_created_by(to, &self.options.op, &step)
-                    .await?;
-                Ok(self.created_root || self.check_or_mark_started(to, ids).await?)
-            }
-            Err(error) if error.code == Code::NotFound => {
-                let local = Arc::clone(local);
-                let env = &self.client.core.env;
-                let mode = env.run_blocking(move || {
-                    let meta = std::fs::metadata(&*local);
-                    meta.map_or(0o755, |meta| permission_bits(&meta))
-                });
-                let op = Op::Mkdir {
-                    path: to.clone(),
-                    mode: mode.await,
-                    parents: false,
-                };
-                let made = self.send(vec![op], ids, &step).await?.pop();
-                made.unwrap_or_else(|| Err(missing_result_error()))
-                    .map_err(|e| e.at(to))?;
-                self.report.lock().dirs += 1;
-                Ok(false)
-            }
-            Err(error) => Err(error),
-        }
-    }
-
-    /// Returns true if an earlier run started in this pre-existing directory. Otherwise records a
-    /// marker for later runs.
-    async fn check_or_mark_started(&self, to: &DfsPath, ids: &OpIds) -> Result<bool> {
-        let step = format!("{to}#begun");
-        let started = self
-            .client
-            .was_created_by(to, &self.options.op, &step)
-            .await?;
-        if !started && *ids != OpIds::Automatic {
-            // A no-op, because the directory exists, but the shard stores the reply.
-            let op = Op::Mkdir {
-                path: to.clone(),
-                mode: 0o755,
-                parents: true,
-            };
-            self.send(vec![op], ids, &step).await?;
-        }
-        Ok(started)
-    }
-
-    /// Creates all directories and announces the files to `progress`. Returns the directories that
-    /// could not be created.
-    async fn make_dirs(&self, local: &Arc<PathBuf>, to: &DfsPath) -> Result<BTreeSet<DfsPath>> {
-        let mut walk = self.walk(local, to).await?;
-        let mut failed = BTreeSet::new();
-        loop {
-            let (rest, items) = self.next_items(walk).await;
-            walk = rest;
-            if items.is_empty() {
-                return Ok(failed);
-            }
-            let (mut dirs, mut files, mut bytes) = (Vec::new(), 0, 0);
-            for item in items {
-                match item {
-                    Item::Dir { remote, mode } if !is_below(&failed, &remote) => {
-                        dirs.push((remote, mode));
-                    }
-                    Item::File(file) => {
-                        files += 1;
-                        bytes += file.size;
-                    }
-                    // Reported later, in the pass over the files.
-                    Item::Dir { .. } | Item::PartFile(_) | Item::Failed(_) => {}
+    /// Returns the entries among the results of a walk, and reports the others.
+    fn entries_of(&self, batch: Vec<Walked>) -> Result<Vec<Item>> {
+        let (writer, mut items) = (self.tree.writer, Vec::with_capacity(batch.len()));
+        for walked in batch {
+            match walked {
+                Walked::Entry(entry) => items.push((entry, writer.options.overwrite)),
+                Walked::Failed { error, .. } => self.tree.fail(error)?,
+                Walked::PartFile(local) => {
+                    let local = local.display();
+                    let note = format!("{local}: skipped (part file of an interrupted get)");
+                    writer.progress.note(&note);
                 }
             }
-            self.progress.expect(files, bytes);
-            self.make_dir_batch(dirs, &mut failed).await?;
         }
+        Ok(items)
     }
 
-    async fn make_dir_batch(
-        &self,
-        dirs: Vec<(DfsPath, u16)>,
-        failed: &mut BTreeSet<DfsPath>,
-    ) -> Result<()> {
+    async fn run<'s>(&'s self, batches: BoxStream<'s, Result<Vec<Item>>>) -> Result<TreeReport> {
+        let units = batches.and_then(|batch| self.plan(batch).boxed());
+        let units = units
+            .map_ok(|units| stream::iter(units).map(Ok))
+            .try_flatten();
+        self.put_units(units.boxed()).await?;
+        let hard_links = std::mem::take(&mut *self.hard_links.lock());
+        self.put_units(stream::iter(hard_links).map(Ok).boxed())
+            .await?;
+        self.tree.finish().await
+    }
+
+    fn put_units<'s>(&'s self, units: BoxStream<'s, Result<Unit>>) -> BoxFuture<'s, Result<()>> {
+        let jobs = self.tree.writer.options.jobs.max(1);
+        let put = move |unit| match unit {
+            Unit::Small(items) => self.put_small(items).boxed(),
+            Unit::Large(item) => self.put_large(*item).boxed(),
+        };
+        units.try_for_each_concurrent(jobs, put).boxed()
+    }
+
+    /// Creates the directories of a batch, and divides its files into units.
+    async fn plan(&self, batch: Vec<Item>) -> Result<Vec<Unit>> {
+        let is_dir = |(entry, _): &Item| entry.kind() == Kind::Dir;
+        let (dirs, files): (Vec<Item>, Vec<Item>) = batch.into_iter().partition(is_dir);
+        self.make_dirs(dirs).await?;
+        let (mut units, mut small) = (Vec::new(), Vec::new());
+        for item in files {
+            let entry = &item.0;
+            if !self.tree.admits(&entry.remote, entry.kind())? {
+                continue;
+            }
+            let is_large = file_bytes(entry) > self.tree.writer.client.core.embedded_bytes_max;
+            match (is_large, entry.is_hard_link) {
+                (false, _) => small.push(item),
+                (true, false) => units.push(Unit::Large(item.into())),
+                (true, true) => self.hard_links.lock().push(Unit::Large(item.into())),
+            }
+        }
+        let cost = |(entry, _): &Item| file_bytes(entry) + entry.remote.as_str().len() as u64;
+        units.extend(in_batches(small, cost).into_iter().map(Unit::Small));
+        Ok(units)
+    }
+
+    async fn make_dirs(&self, dirs: Vec<Item>) -> Result<()> {
         if dirs.is_empty() {
             return Ok(());
         }
-        let ops = dirs.iter().map(|(path, mode)| Op::Mkdir {
-            path: path.clone(),
-            mode: *mode,
-            parents: true,
-        });
-        // Use an automatic id: another run may see a different tree and form different batches, and
-        // an existing directory counts as created.
-        let results = self.send(ops.collect(), &OpIds::Automatic, "").await?;
-        for ((path, _), op_result) in dirs.into_iter().zip(results) {
-            match op_result {
-                Ok(_) => self.report.lock().dirs += 1,
-                Err(error) if failed.len() >= FAILED_DIRS_MAX => return Err(error.at(&path)),
-                Err(error) => {
-                    // Report only the topmost failure, which causes those below it.
-                    if !is_below(failed, &path) {
-                        self.failed(error.at(&path));
-                    }
-                    failed.insert(path);
-                }
-            }
-        }
-        Ok(())
-    }
-
-    async fn put_files(
-        &self,
-        local: &Arc<PathBuf>,
-        to: &DfsPath,
-        failed_dirs: BTreeSet<DfsPath>,
-    ) -> Result<()> {
-        let walk = self.walk(local, to).await?;
-        let units = Units::new(walk, self.client.embedded_bytes_max(), failed_dirs);
-        let units = stream::unfold(units, |mut units| async {
-            loop {
-                if let Some(unit) = units.next() {
-                    return Some((unit, units));
-                }
-                let (walk, items) = self.next_items(units.walk.take()?).await;
-                units.add_items(walk, items);
-            }
-        });
-        let mut done = units
-            .map(|unit| self.put_unit(unit))
-            .buffer_unordered(self.options.jobs.max(1))
-            .boxed();
-        while let Some(result) = done.next().await {
-            result?;
-        }
-        Ok(())
-    }
-
-    /// Uploads one unit. An error aborts the whole tree; failures of single files are reported and
-    /// counted instead.
-    fn put_unit(&self, unit: Unit) -> BoxFuture<'_, Result<()>> {
-        self.put_one(unit).boxed()
-    }
-
-    async fn put_one(&self, unit: Unit) -> Result<()> {
-        match unit {
-            Unit::Failed(error) => {
-                self.failed(error);
-                Ok(())
-            }
-            Unit::PartFile(local) => {
-                let local = local.display();
-                let note = format!("{local}: skipped (part file of an interrupted get)");
-                self.progress.note(&note);
-                Ok(())
-            }
-            // Batch only with automatic ids. Under a supplied id each file is its own step, so that
-            // the id maps to the same file in any walk order.
-            Unit::Small(files) if self.options.op == OpIds::Automatic => {
-                self.put_small(files).await
-            }
-            Unit::Small(files) => self.put_each(files).await,
-            Unit::Large(file) => self.put_each(vec![file]).await,
-        }
-    }
-
-    async fn put_each(&self, files: Vec<FoundFile>) -> Result<()> {
-        let existing = self.already_stored(&files).await?;
-        for (file, existing) in files.into_iter().zip(existing) {
-            let put = match existing {
-                Some(report) => Ok(report),
-                None => self.put_large(&file).await,
+        let fidelity = self.tree.writer.fidelity;
+        let read = move || {
+            let mut errors = Vec::new();
+            let new_dir = |(dir, _): Item| NewDir {
+                // Without its extended attributes, the directory can still hold its entries.
+                attrs: fidelity
+                    .of_local(&dir.local, &dir.meta)
+                    .unwrap_or_else(|error| {
+                        errors.push(error);
+                        fidelity.of_metadata(&dir.meta)
+                    }),
+                path: dir.remote,
             };
-            match put {
-                Ok(report) => self.succeeded(&report),
-                Err(error) if is_transient(&error) => return Err(error),
-                Err(error) => self.failed(error),
-            }
-        }
-        Ok(())
-    }
-
-    /// When resuming, returns a report for each file that is already stored. An earlier run may
-    /// have stored it in a batch, and so not under its own id.
-    async fn already_stored(&self, files: &[FoundFile]) -> Result<Vec<Option<PutReport>>> {
-        let mut existing = vec![None; files.len()];
-        if !self.resuming {
-            return Ok(existing);
-        }
-        let paths: Vec<_> = files.iter().map(|file| file.remote.clone()).collect();
-        let stats = self.client.stat_many(&paths, ReadLevel::Linearizable);
-        let stats = stats.await?.into_iter().zip(files);
-        for (existing, (stat, file)) in existing.iter_mut().zip(stats) {
-            if let Ok(EntryInfo::File(info)) = stat {
-                *existing = self.report_if_identical(file, &info).await?;
-            }
-        }
-        Ok(existing)
-    }
-
-    /// Returns a report as if this run had stored the remote file, if it matches the local one.
-    async fn report_if_identical(
-        &self,
-        file: &FoundFile,
-        info: &FileInfo,
-    ) -> Result<Option<PutReport>> {
-        let Some(id) = self.options.op.text() else {
-            return Ok(None);
+            (dirs.into_iter().map(new_dir).collect(), errors)
         };
-        // Another user's file was a conflict for the earlier run too.
-        let own = self.created_root
-            || self
-                .client
-                .with_hello(|hello| hello.user == info.attrs.owner);
-        if !own && self.options.overwrite == Overwrite::IfAbsent {
-            return Ok(None);
-        }
-        let (local, size, hash) = (file.local.clone(), info.attrs.size, info.attrs.hash);
-        // An overwrite also sets the permission bits, so these must match as well.
-        let stored_mode =
-            (self.options.overwrite != Overwrite::IfAbsent).then_some(info.attrs.mode);
-        let (requested_mode, env) = (self.options.mode, &self.client.core.env);
-        let same = env.run_blocking(move || {
-            let mode = || Some(permission_bits(&std::fs::metadata(&local).ok()?));
-            stored_mode.is_none_or(|stored_mode| requested_mode.or_else(mode) == Some(stored_mode))
-                && has_content(&local, size, &hash)
-        });
-        if !same.await {
-            return Ok(None);
-        }
-        self.progress.advance(size);
-        Ok(Some(PutReport {
-            path: file.remote.clone(),
-            inode: info.inode,
-            version: info.attrs.version,
-            size,
-            hash,
-            chunks: ChunkLayout::of(info)?.map_or(0, |layout| layout.chunks()),
-            sent_bytes: 0,
-            reused_bytes: size,
-            op_id: OpId::for_step(id, file.remote.as_str())?.to_string(),
-        }))
+        let (dirs, errors): (Vec<NewDir>, Vec<Error>) = self.env().run_blocking(read).await;
+        errors
+            .into_iter()
+            .try_for_each(|error| self.tree.fail(error))?;
+        self.tree.make_dirs(dirs).await
     }
 
-    async fn put_large(&self, found: &FoundFile) -> Result<PutReport> {
-        let (client, path) = (self.client, found.local.clone());
-        let env = &client.core.env;
-        let opened = env.run_blocking(move || LocalFile::open(&path)).await?;
-        let (to, options) = (&found.remote, self.options);
-        let (step, window, progress) = (to.as_str(), &self.window, self.progress);
-        match opened {
-            LocalSource::Regular(file) => {
-                let file = Arc::new(file);
-                let put = client.put_opened(file, to, options, step, window, progress);
-                put.await
-            }
-            LocalSource::Unsized(file, mode) => {
-                let mut reader = tokio::fs::File::from_std(file);
-                let options = &options.for_mode(mode);
-                let put = client.put_stream(&mut reader, to, options, step, window, progress);
-                put.await
-            }
-            LocalSource::Stream(_) => Err(no_longer_regular_error(found)),
-        }
-    }
-
-    async fn put_small(&self, files: Vec<FoundFile>) -> Result<()> {
-        let total = files.iter().map(|file| file.size).sum();
-        let permit = self.window.acquire(total).await;
-        let preconditions = self.preconditions(&files).await?;
-        let mode = self.options.mode;
-        let env = &self.client.core.env;
-        let read = env.run_blocking(move || {
-            let files = files.into_iter().zip(preconditions);
-            let read = files.map(|(file, precondition)| {
-                let read =
-                    precondition.and_then(|precondition| read_small(&file, precondition, mode));
-                (file, read)
+    async fn put_small(&self, items: Vec<Item>) -> Result<()> {
+        let writer = self.tree.writer;
+        let bytes = items.iter().map(|(entry, _)| file_bytes(entry)).sum();
+        let memory = writer.window.acquire(bytes).await;
+        let targets: Vec<WriteTarget> = items.iter().map(|item| self.target_of(item)).collect();
+        let preconditions = writer.client.preconditions(&targets).await?;
+        let (fidelity, follow) = (writer.fidelity, writer.options.follow_links);
+        let read = move || {
+            let all = items.into_iter().zip(targets).zip(preconditions);
+            let read = all.map(|((item, target), precondition)| {
+                let write = read_small(&item.0, target, precondition?, &fidelity, follow)?;
+                Ok(write.ok_or(item))
             });
-            read.collect::<Vec<_>>()
-        });
-        let (mut ops, mut summaries, mut unsized_files) = (Vec::new(), Vec::new(), Vec::new());
-        for (file, read) in read.await {
+            read.collect::<Vec<Result<_>>>()
+        };
+        let (mut writes, mut others) = (Vec::new(), Vec::new());
+        for read in self.env().run_blocking(read).await {
             match read {
-                Ok(Some((op, path, size, hash))) => {
-                    ops.push(op);
-                    summaries.push((path, size, hash));
-                }
-                Ok(None) => unsized_files.push(file),
-                Err(error) => self.failed(error),
+                Ok(Ok(write)) => writes.push(write),
+                Ok(Err(item)) => others.push(item),
+                Err(error) => self.tree.fail(error)?,
             }
         }
-        if !ops.is_empty() {
-            self.send_small(ops, summaries).await?;
-        }
-        // Release the window first: the remaining files acquire their own permits.
-        drop(permit);
-        self.put_each(unsized_files).await
-    }
-
-    async fn send_small(
-        &self,
-        ops: Vec<Op>,
-        summaries: Vec<(DfsPath, u64, ChunkHash)>,
-    ) -> Result<()> {
-        let ack = self.options.ack;
-        let sent = self
-            .client
-            .send_with_ids(None, ops, &OpIds::Automatic, "", ack);
-        let sent = sent.await;
-        let (sent, ids) = sent.map_err(|e| e.at_first_of(&summaries[0].0, summaries.len()))?;
-        let results = sent.results.into_iter().zip(ids);
-        for ((path, size, hash), (op_result, id)) in summaries.into_iter().zip(results) {
-            match op_result {
-                Ok(done) => {
-                    self.progress.advance(size);
-                    self.succeeded(&PutReport {
-                        path,
-                        inode: done.inode,
-                        version: done.version,
-                        size,
-                        hash,
-                        chunks: self.client.embedded_chunk_count(size),
-                        sent_bytes: size,
-                        reused_bytes: 0,
-                        op_id: id.to_string(),
-                    });
-                }
-                Err(error) => self.failed(error.at(path)),
-            }
+        let read_bytes = writes.iter().map(|write| write.summary.size).sum();
+        writer.window.throttle(read_bytes).await;
+        self.tree.commit_all(writes).await?;
+        writer.progress.advance(read_bytes);
+        // Release the window first: the other files acquire their own shares.
+        drop(memory);
+        for item in others {
+            self.put_large(item).await?;
         }
         Ok(())
     }
 
-    async fn preconditions(&self, files: &[FoundFile]) -> Result<Vec<Result<Precondition>>> {
-        if self.options.overwrite != Overwrite::Current {
-            return Ok(files.iter().map(|_| Ok(Precondition::Absent)).collect());
-        }
-        let paths: Vec<_> = files.iter().map(|file| file.remote.clone()).collect();
-        let stats = self.client.stat_many(&paths, ReadLevel::Linearizable);
-        let stats = stats.await?.into_iter().zip(paths);
-        let preconditions = stats.map(|(stat, path)| precondition_of(stat).map_err(|e| e.at(path)));
-        Ok(preconditions.collect())
-    }
-
-    async fn send(&self, ops: Vec<Op>, ids: &OpIds, step: &str) -> Result<Vec<OpResult>> {
-        let Some(Op::Mkdir { path, .. }) = ops.first() else {
-            return Err(missing_result_error());
+    async fn put_large(&self, item: Item) -> Result<()> {
+        let (writer, mut target) = (self.tree.writer, self.target_of(&item));
+        let (entry, fidelity, follow) = (item.0, writer.fidelity, writer.options.follow_links);
+        let open = move || {
+            let opened = LocalFile::open_walked(&entry.local, follow)?;
+            let (source, mut attrs) = Source::local(opened, &entry.local, &fidelity)?;
+            attrs.not_kept.hard_links = u64::from(entry.is_hard_link);
+            Ok((source, attrs))
         };
-        let (first, count) = (path.clone(), ops.len());
-        let sent = self.client.send(ops, ids, step).await;
-        let sent = sent.map_err(|e| e.at_first_of(first, count))?;
-        Ok(sent.results)
+        let mut source;
+        (source, target.attrs) = match self.env().run_blocking(open).await {
+            Ok(opened) => opened,
+            Err(error) => return self.tree.fail(error),
+        };
+        if self.was_put_earlier(&target, &mut source).await? {
+            return Ok(());
+        }
+        self.tree
+            .record(Kind::File, writer.put(&target, source).await)
     }
 
-    fn succeeded(&self, report: &PutReport) {
-        self.progress.put(report);
-        let mut tree = self.report.lock();
-        tree.files += 1;
-        tree.bytes += report.size;
-        tree.transferred_bytes += report.sent_bytes;
-        tree.reused_bytes += report.reused_bytes;
+    /// Returns whether an earlier run has uploaded the file, and counts it if so.
+    async fn was_put_earlier(&self, target: &WriteTarget, source: &mut Source<'_>) -> Result<bool> {
+        let mut earlier = self
+            .tree
+            .written_earlier(std::slice::from_ref(&target.path))
+            .await?;
+        let file = earlier.pop().flatten();
+        let Some(file) = file.filter(|file| Some(file.size) == source.size()) else {
+            return Ok(false);
+        };
+        let hash = match source.has_holes() {
+            true => None,
+            false => source.identity(self.env()).await.ok(),
+        };
+        let content = ContentSummary {
+            size: file.size,
+            hash,
+            ..ContentSummary::default()
+        };
+        let is_same = file.hash() == hash && self.tree.accept(target, &file, content)?;
+        self.tree
+            .writer
+            .progress
+            .advance(if is_same { file.size } else { 0 });
+        Ok(is_same)
     }
 
-    fn failed(&self, error: Error) {
-        self.progress.failed(&error);
-        let mut report = self.report.lock();
-        report.failed += 1;
-        report.already_existing += u64::from(error.code == Code::Exists);
+    fn target_of(&self, (entry, overwrite): &Item) -> WriteTarget {
+        WriteTarget {
+            placement: Placement::Replace(*overwrite),
+            ..self.tree.target(&entry.remote)
+        }
+    }
+
+    fn env(&self) -> &Env {
+        &self.tree.writer.client.core.env
     }
 }
 
-fn missing_result_error() -> Error {
-    unexpected_response("one result per operation")
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::testing::{INLINE, TestCluster};
-    use crate::tests::{bytes, path};
-    use crate::transfer::progress::NoProgress;
-    use std::os::unix::fs::PermissionsExt;
-
-    #[tokio::test(start_paused = true)]
-    async fn tree_put_resumes_in_an_existing_directory_without_resending() {
-        let node = TestCluster::one();
-        let client = node.client(None).await;
-        let (dir, to) = (tempfile::tempdir().unwrap(), path("/d/t"));
-        let file = |name: &str| dir.path().join(name);
-        for name in ["a", "b", "c"] {
-            std::fs::write(file(name), bytes(INLINE, 1)).unwrap();
+/// Reads an entry into its write. `None` for a file that must be uploaded on its own: it has holes,
+/// its size is unknown, or that is not the size for which the batch was formed. Blocking.
+fn read_small(
+    entry: &LocalEntry,
+    mut target: WriteTarget,
+    precondition: Precondition,
+    fidelity: &Fidelity,
+    follow: bool,
+) -> Result<Option<PendingWrite<'static>>> {
+    let mut write = match entry.special()? {
+        Some(special) => {
+            target.attrs = fidelity.of_local(&entry.local, &entry.meta)?;
+            PendingWrite::special(target, precondition, special)
         }
-        let made = client.mkdir(to, 0o755, false, &OpIds::Automatic);
-        made.await.unwrap();
-        let put = async |options: PutOptions| {
-            let put = client.put_tree(dir.path(), to, &options, &NoProgress);
-            let report = put.await.unwrap();
-            (report.files, report.transferred_bytes)
-        };
-        for (id, overwrite) in [("one", Overwrite::IfAbsent), ("two", Overwrite::Current)] {
-            let first = PutOptions {
-                overwrite,
-                root_op: OpIds::Generated(id.into()),
-                ..PutOptions::default()
-            };
-            let again = PutOptions {
-                overwrite,
-                op: OpIds::Given(id.into()),
-                ..PutOptions::default()
-            };
-            assert_eq!(put(first).await, (3, 3 * INLINE), "{id}");
-            assert_eq!(put(again.clone()).await, (3, 0), "{id}");
-            if overwrite == Overwrite::Current {
-                let other = std::fs::Permissions::from_mode(0o400);
-                std::fs::set_permissions(file("b"), other).unwrap();
-                assert_eq!(put(again).await, (3, INLINE), "the file's mode changed");
+        None => match LocalFile::open_walked(&entry.local, follow)? {
+            LocalSource::Regular(file) if file.size() == entry.meta.len() && !file.has_holes() => {
+                target.attrs = fidelity.of_open_file(&file)?;
+                PendingWrite::embedded(target, precondition, file.read_all()?)
             }
-        }
-    }
+            _ => return Ok(None),
+        },
+    };
+    write.target.attrs.not_kept.hard_links = u64::from(entry.is_hard_link);
+    Ok(Some(write))
+}
 
-    #[tokio::test(start_paused = true)]
-    async fn file_of_another_user_conflicts_with_every_run() {
-        let node = TestCluster::one();
-        let client = node.client(None).await;
-        let (dir, to) = (tempfile::tempdir().unwrap(), path("/d/t"));
-        for name in ["a", "b"] {
-            std::fs::write(dir.path().join(name), bytes(INLINE, 1)).unwrap();
-        }
-        let (ids, plain, theirs) = (OpIds::Automatic, PutOptions::default(), path("/d/t/a"));
-        client.mkdir(to, 0o777, false, &ids).await.unwrap();
-        let put = client.put_bytes(bytes(INLINE, 1).into(), theirs, &plain);
-        put.await.unwrap();
-        let given = client.set_attrs(theirs, None, Some("eve".into()), None, &ids);
-        given.await.unwrap();
-        let first = PutOptions {
-            root_op: OpIds::Generated("job".into()),
-            ..PutOptions::default()
-        };
-        let again = PutOptions {
-            op: OpIds::Given("job".into()),
-            ..PutOptions::default()
-        };
-        for (run, options) in [("first", first), ("again", again)] {
-            let put = client.put_tree(dir.path(), to, &options, &NoProgress);
-            let report = put.await.unwrap();
-            assert_eq!((report.files, report.already_existing), (1, 1), "{run}");
-        }
+/// Returns the size of a regular file, and 0 for other kinds.
+fn file_bytes(entry: &LocalEntry) -> u64 {
+    if entry.meta.is_file() {
+        entry.meta.len()
+    } else {
+        0
     }
+}
+
+fn walk_in_batches(env: &Env, walk: LocalWalk) -> BoxStream<'_, Vec<Walked>> {
+    let next = |mut walk: LocalWalk| {
+        env.run_blocking(move || {
+            let batch: Vec<Walked> = walk.by_ref().take(BATCH_ITEMS_MAX).collect();
+            (!batch.is_empty()).then_some((batch, walk))
+        })
+    };
+    stream::unfold(walk, next).fuse().boxed()
+}
+
+/// Announces the totals of a tree, from a walk that runs ahead of the upload.
+async fn announce(mut batches: BoxStream<'_, Vec<Walked>>, writer: &Writer<'_>) {
+    while let Some(batch) = batches.next().await {
+        let entries = batch.iter().filter_map(|walked| match walked {
+            Walked::Entry(entry) => Some(entry),
+            Walked::PartFile(_) | Walked::Failed { .. } => None,
+        });
+        expect(entries, writer);
+    }
+}
+
+fn expect<'e>(entries: impl Iterator<Item = &'e LocalEntry>, writer: &Writer<'_>) {
+    let is_file = |kind| kind != Kind::Dir && writer.fidelity.keeps(kind);
+    let files = entries.filter(|entry| is_file(entry.kind()));
+    let (count, bytes) = files.fold((0, 0), |(count, bytes), entry| {
+        (count + 1, u64::saturating_add(bytes, file_bytes(entry)))
+    });
+    writer.progress.expect(count, bytes);
 }

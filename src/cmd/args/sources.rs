@@ -1,29 +1,69 @@
 //! Checks the local sources of `dfs put` before anything is sent.
 
+use crate::args::targets::{self, Plan, Source, Target};
 use dfs_core::error::{Error, Result};
+use dfs_core::types::DfsPath;
 use std::path::{Path, PathBuf};
 
-/// Returns true for a directory, and false for a file or standard input.
+/// How a local source is uploaded.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum LocalKind {
+    /// Its content is read: a file, a pipe or standard input.
+    Content,
+    Dir,
+    /// It is stored as it is: a link or a special file.
+    Entry,
+}
+
+/// Returns how a source is uploaded. As with `cp`, only a recursive command keeps a link as a link,
+/// unless it is told to `dereference`.
 ///
 /// # Errors
 /// The I/O error if the source cannot be accessed; `usage` for a directory without `recursive`.
-pub fn is_tree(local: &Path, recursive: bool) -> Result<bool> {
+pub fn local_kind(local: &Path, recursive: bool, dereference: bool) -> Result<LocalKind> {
     if local == Path::new("-") {
-        return Ok(false);
+        return Ok(LocalKind::Content);
     }
-    let failed = |e| Error::io("read", local, &e).hint("specify a readable file");
-    let meta = std::fs::metadata(local).map_err(failed)?;
-    if meta.is_dir() && !recursive {
-        return Err(Error::usage("it is a directory")
+    let meta = match recursive && !dereference {
+        true => std::fs::symlink_metadata(local),
+        false => std::fs::metadata(local),
+    };
+    let meta = meta.map_err(|e| Error::io("read", local, &e).hint("specify a readable file"))?;
+    match (meta.is_dir(), recursive) {
+        (true, true) => Ok(LocalKind::Dir),
+        (true, false) => Err(Error::usage("it is a directory")
             .at(local.display())
-            .hint("use put -r"));
+            .hint("use put -r")),
+        (false, true) if !meta.is_file() => Ok(LocalKind::Entry),
+        (false, _) => Ok(LocalKind::Content),
     }
-    Ok(meta.is_dir())
+}
+
+/// Maps the sources of `put`, each with its kind, to their paths below or at `to`.
+///
+/// # Errors
+/// As for [`targets::remote`]; `usage` for a name that is needed but not valid in the cluster.
+pub fn plan(
+    locals: &[(PathBuf, Result<LocalKind>)],
+    target: Target<'_>,
+    to: &DfsPath,
+) -> Result<Plan<DfsPath>> {
+    let unnamed = |(_, kind): &(_, Result<LocalKind>)| Source {
+        name: None,
+        is_dir: *kind == Ok(LocalKind::Dir),
+    };
+    let mut sources: Vec<Source> = locals.iter().map(unnamed).collect();
+    if targets::goes_into(target, &sources)? {
+        for (source, (local, _)) in sources.iter_mut().zip(locals) {
+            source.name = targets::local_name(&resolve_dots(local))?;
+        }
+    }
+    targets::remote(target, to, &sources)
 }
 
 /// Resolves a path without a final name (`.`, `..`) to its canonical form. Returns other paths
 /// unchanged.
-pub fn resolve_dots(local: &Path) -> PathBuf {
+fn resolve_dots(local: &Path) -> PathBuf {
     match local.file_name() {
         Some(_) => local.into(),
         None => local.canonicalize().unwrap_or_else(|_| local.into()),
@@ -38,13 +78,26 @@ mod tests {
     #[test]
     fn directories_need_r_and_missing_files_are_named() {
         let dir = tempfile::tempdir().unwrap();
-        assert!(is_tree(dir.path(), true).unwrap());
-        let rejected = is_tree(dir.path(), false).unwrap_err();
+        assert_eq!(local_kind(dir.path(), true, false), Ok(LocalKind::Dir));
+        let rejected = local_kind(dir.path(), false, false).unwrap_err();
         assert_eq!(rejected.code, Code::Usage);
         assert_eq!(rejected.hint.as_deref(), Some("use put -r"));
-        let missing = is_tree(&dir.path().join("none"), true).unwrap_err();
+        let missing = local_kind(&dir.path().join("none"), true, false).unwrap_err();
         assert_eq!(missing.code, Code::NotFound);
-        assert!(!is_tree(Path::new("-"), false).unwrap());
+        assert_eq!(
+            local_kind(Path::new("-"), false, false),
+            Ok(LocalKind::Content)
+        );
+    }
+
+    #[test]
+    fn a_link_is_followed_only_on_request_or_with_a_trailing_slash() {
+        let dir = tempfile::tempdir().unwrap();
+        let link = dir.path().join("link");
+        std::os::unix::fs::symlink(".", &link).unwrap();
+        assert_eq!(local_kind(&link, true, false), Ok(LocalKind::Entry));
+        assert_eq!(local_kind(&link, true, true), Ok(LocalKind::Dir));
+        assert_eq!(local_kind(&link.join(""), true, false), Ok(LocalKind::Dir));
     }
 
     #[test]

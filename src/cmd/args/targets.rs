@@ -1,12 +1,13 @@
-//! Pure: maps sources to their target paths. `put`, `get`, `mv` and `cp` all follow the rules of
-//! the Unix `cp`:
+//! Pure: maps the sources of `put`, `get` and `cp` to their target paths.
 //!
-//! | target | one source | several sources |
-//! |---|---|---|
-//! | existing directory | into it, under the source's name | the same |
-//! | existing file | that name, subject to the precondition | rejected |
-//! | missing | that name | rejected |
-//! | missing, ends in `/` | directory: that name; file: rejected | rejected |
+//! | target | one directory | one file | several sources |
+//! |---|---|---|---|
+//! | ends in `/`, or in `.` or `..` | into it, made if missing | the same | the same |
+//! | existing directory | merged into it | into it | into it |
+//! | missing, or a file | that name | that name | rejected |
+//!
+//! Unlike with the Unix `cp`, a command names the same paths when it is run again: nothing that the
+//! first run creates changes the row that applies.
 
 use dfs_core::error::{Code, Error, Result};
 use dfs_core::types::{DfsPath, Name};
@@ -17,6 +18,7 @@ use std::path::{Path, PathBuf};
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PathState {
     Missing,
+    /// Anything but a directory.
     File,
     Dir,
 }
@@ -24,66 +26,83 @@ pub enum PathState {
 /// The target argument and what exists there.
 #[derive(Clone, Copy, Debug)]
 pub struct Target<'a> {
-    /// The argument as typed. A trailing slash means a directory.
+    /// The argument as typed.
     pub typed: &'a str,
     pub found: PathState,
-    /// Number of sources.
-    pub sources: usize,
-    /// There is a single source, and it is a directory.
-    pub tree: bool,
+}
+
+/// One source of a command.
+#[derive(Clone, Debug)]
+pub struct Source {
+    /// `None` for standard input and `/`.
+    pub name: Option<Name>,
+    pub is_dir: bool,
+}
+
+/// Where the sources go.
+#[derive(Debug, PartialEq, Eq)]
+pub struct Plan<P> {
+    /// One path per source.
+    pub paths: Vec<P>,
+    /// The target is a directory that must be created first.
+    pub make_dir: bool,
 }
 
 /// Returns true if the sources go into the target under their own names, and false if the target is
-/// the new name.
+/// the new name. Does not use the names.
 ///
 /// # Errors
 /// If a directory is required: `not_found` if the target is missing, `conflict` if it is a file.
-pub fn goes_into(target: Target<'_>) -> Result<bool> {
-    let slash = target.typed.ends_with('/') || target.typed.ends_with("/.");
-    let needs_directory = target.sources > 1 || (slash && !target.tree);
-    match target.found {
-        PathState::Dir => Ok(true),
-        PathState::Missing if !needs_directory => Ok(false),
-        PathState::File if !needs_directory && !slash => Ok(false),
-        PathState::Missing => Err(Error::not_found(
-            "no such directory (the target must be an existing directory)",
-        )
-        .at(target.typed)
-        .hint("create it first with mkdir -p")),
-        PathState::File => Err(Error::new(Code::Conflict, "not a directory (it is a file)")
+pub fn goes_into(target: Target<'_>, sources: &[Source]) -> Result<bool> {
+    let names_dir = matches!(target.typed.rsplit('/').next(), Some("" | "." | ".."));
+    match (sources, target.found) {
+        ([only], found) if !names_dir => Ok(found == PathState::Dir && !only.is_dir),
+        (_, PathState::File) => Err(Error::new(Code::Conflict, "not a directory (it is a file)")
             .at(target.typed)
             .hint("specify a directory, or a single source and a new name")),
+        (_, PathState::Missing) if !names_dir => Err(Error::not_found(
+            "no such directory (several sources need a directory as their target)",
+        )
+        .at(target.typed)
+        .hint("end it with `/` to create it")),
+        _ => Ok(true),
     }
 }
 
-/// Returns the remote target path for each source name.
+/// Returns the remote paths of the sources. `path` is the parsed target.
 ///
 /// # Errors
 /// The errors of [`goes_into`]; `usage` if a source has no name or two sources have the same name.
-pub fn remote(target: Target<'_>, path: &DfsPath, names: &[Option<Name>]) -> Result<Vec<DfsPath>> {
-    if !goes_into(target)? {
-        return Ok(vec![path.clone()]);
-    }
-    ensure_distinct(target.typed, names)?;
-    let under =
-        |name: &Option<Name>| path.join(name.as_ref().ok_or_else(|| no_source_name(target.typed))?);
-    names.iter().map(under).collect()
+pub fn remote(target: Target<'_>, path: &DfsPath, sources: &[Source]) -> Result<Plan<DfsPath>> {
+    plan(target, path.clone(), sources, |name| path.join(name))
 }
 
-/// Returns the local target path for each remote source name.
-///
-/// # Errors
-/// The same as [`remote`].
-pub fn local(target: Target<'_>, path: &Path, names: &[Option<Name>]) -> Result<Vec<PathBuf>> {
-    if !goes_into(target)? {
-        return Ok(vec![path.to_path_buf()]);
+/// Like [`remote`], for a local target.
+pub fn local(target: Target<'_>, path: &Path, sources: &[Source]) -> Result<Plan<PathBuf>> {
+    plan(target, path.to_owned(), sources, |name| {
+        Ok(path.join(name.as_str()))
+    })
+}
+
+fn plan<P>(
+    target: Target<'_>,
+    path: P,
+    sources: &[Source],
+    join: impl Fn(&Name) -> Result<P>,
+) -> Result<Plan<P>> {
+    if !goes_into(target, sources)? {
+        let (paths, make_dir) = (vec![path], false);
+        return Ok(Plan { paths, make_dir });
     }
-    ensure_distinct(target.typed, names)?;
-    let under = |name: &Option<Name>| match name {
-        Some(name) => Ok(path.join(name.as_str())),
+    ensure_distinct(target.typed, sources)?;
+    let inside = |source: &Source| match &source.name {
+        Some(name) => join(name),
         None => Err(no_source_name(target.typed)),
     };
-    names.iter().map(under).collect()
+    Ok(Plan {
+        paths: sources.iter().map(inside).collect::<Result<_>>()?,
+        make_dir: target.found == PathState::Missing,
+    })
 }
 
 /// Returns the name of a local source, or `None` for standard input and `/`.
@@ -106,15 +125,16 @@ pub fn local_name(source: &Path) -> Result<Option<Name>> {
 }
 
 /// Rejects two sources with the same name, because they would overwrite each other.
-fn ensure_distinct(typed: &str, names: &[Option<Name>]) -> Result<()> {
+fn ensure_distinct(typed: &str, sources: &[Source]) -> Result<()> {
     let mut seen = BTreeSet::new();
-    match names.iter().flatten().find(|name| !seen.insert(*name)) {
+    let mut names = sources.iter().filter_map(|source| source.name.as_ref());
+    match names.find(|name| !seen.insert(*name)) {
         None => Ok(()),
         Some(duplicate) => Err(Error::usage(format!(
             "two sources have the same name `{duplicate}`"
         ))
         .at(typed)
-        .hint("copy or move them separately, under different names")),
+        .hint("copy them separately, under different names")),
     }
 }
 
@@ -127,100 +147,51 @@ fn no_source_name(typed: &str) -> Error {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use PathState::{Dir, File, Missing};
 
-    fn target(typed: &str, found: PathState, sources: usize, tree: bool) -> Target<'_> {
-        Target {
-            typed,
-            found,
-            sources,
-            tree,
+    /// Sources are names, of which those of directories end in `/`. An empty one has no name.
+    fn sources(names: &[&str]) -> Vec<Source> {
+        let source = |text: &&str| Source {
+            name: Name::parse(text.trim_end_matches('/')).ok(),
+            is_dir: text.ends_with('/'),
+        };
+        names.iter().map(source).collect()
+    }
+
+    /// Returns the paths, preceded by `+` if the target is created first.
+    fn paths(typed: &str, found: PathState, names: &[&str]) -> Result<String, Code> {
+        let path = DfsPath::parse(typed).unwrap();
+        let plan = remote(Target { typed, found }, &path, &sources(names)).map_err(|e| e.code)?;
+        let made = plan.make_dir.then_some("+");
+        let words = made
+            .into_iter()
+            .chain(plan.paths.iter().map(DfsPath::as_str));
+        Ok(words.collect::<Vec<_>>().join(" "))
+    }
+
+    #[test]
+    fn each_form_of_target_follows_the_table() {
+        for (typed, found, names, expected) in [
+            ("/x", Missing, &["a"][..], Ok("/x")),
+            ("/x", File, &["a"], Ok("/x")),
+            ("/x", Dir, &["a"], Ok("/x/a")),
+            ("/x", Missing, &["a/"], Ok("/x")),
+            ("/x", Dir, &["a/"], Ok("/x")),
+            ("/x/", Missing, &["a/"], Ok("+ /x/a")),
+            ("/x/", Dir, &["a/"], Ok("/x/a")),
+            ("/x/", Missing, &["a", "b/"], Ok("+ /x/a /x/b")),
+            ("/", Dir, &["a/"], Ok("/a")),
+            ("/x", Dir, &["a", "b/"], Ok("/x/a /x/b")),
+            ("/x", Missing, &[""], Ok("/x")),
+            ("/x/", File, &["a"], Err(Code::Conflict)),
+            ("/x", File, &["a", "b"], Err(Code::Conflict)),
+            ("/x", Missing, &["a", "b"], Err(Code::NotFound)),
+            ("/x", Dir, &["a", "a/"], Err(Code::Usage)),
+            ("/x", Dir, &[""], Err(Code::Usage)),
+        ] {
+            let (found_paths, expected) = (paths(typed, found, names), expected.map(String::from));
+            assert_eq!(found_paths, expected, "{names:?} to {typed} ({found:?})");
         }
-    }
-
-    fn names(names: &[&str]) -> Vec<Option<Name>> {
-        names
-            .iter()
-            .map(|name| Some(Name::parse(name).unwrap()))
-            .collect()
-    }
-
-    fn paths(target: Target<'_>, sources: &[&str]) -> Result<Vec<String>> {
-        let path = DfsPath::parse(target.typed).unwrap();
-        let paths = remote(target, &path, &names(sources))?;
-        Ok(paths.iter().map(DfsPath::to_string).collect())
-    }
-
-    #[test]
-    fn one_source_maps_to_a_new_or_existing_name() {
-        assert_eq!(
-            paths(target("/x", PathState::Missing, 1, false), &["a"]).unwrap(),
-            ["/x"]
-        );
-        assert_eq!(
-            paths(target("/x", PathState::File, 1, false), &["a"]).unwrap(),
-            ["/x"]
-        );
-    }
-
-    #[test]
-    fn sources_keep_their_names_inside_a_directory() {
-        assert_eq!(
-            paths(target("/x", PathState::Dir, 1, false), &["a"]).unwrap(),
-            ["/x/a"]
-        );
-        assert_eq!(
-            paths(target("/x/", PathState::Dir, 2, false), &["a", "b"]).unwrap(),
-            ["/x/a", "/x/b"]
-        );
-        assert_eq!(
-            paths(target("/", PathState::Dir, 1, true), &["a"]).unwrap(),
-            ["/a"]
-        );
-    }
-
-    #[test]
-    fn several_sources_need_a_directory() {
-        let missing = paths(target("/x", PathState::Missing, 2, false), &["a", "b"]).unwrap_err();
-        assert_eq!(missing.code, Code::NotFound);
-        let file = paths(target("/x", PathState::File, 2, false), &["a", "b"]).unwrap_err();
-        assert_eq!(file.code, Code::Conflict);
-    }
-
-    #[test]
-    fn a_trailing_slash_means_a_directory() {
-        let file = paths(target("/x/", PathState::Missing, 1, false), &["a"]).unwrap_err();
-        assert_eq!(file.code, Code::NotFound);
-        assert_eq!(
-            file.to_string(),
-            "/x/: no such directory (the target must be an existing directory); create it first \
-             with mkdir -p"
-        );
-        let file = paths(target("/x/", PathState::File, 1, false), &["a"]).unwrap_err();
-        assert_eq!(file.code, Code::Conflict);
-        // A tree becomes the missing directory, as with cp -r.
-        assert_eq!(
-            paths(target("/x/", PathState::Missing, 1, true), &["a"]).unwrap(),
-            ["/x"]
-        );
-        assert_eq!(
-            paths(target("/x", PathState::Dir, 1, true), &["a"]).unwrap(),
-            ["/x/a"]
-        );
-    }
-
-    #[test]
-    fn two_sources_with_the_same_name_are_rejected() {
-        let error = paths(target("/x", PathState::Dir, 2, false), &["a", "a"]).unwrap_err();
-        assert_eq!(error.code, Code::Usage);
-    }
-
-    #[test]
-    fn standard_input_needs_a_named_target() {
-        let path = DfsPath::parse("/x").unwrap();
-        let into = remote(target("/x", PathState::Dir, 1, false), &path, &[None]).unwrap_err();
-        assert_eq!(into.code, Code::Usage);
-        let named = remote(target("/x", PathState::Missing, 1, false), &path, &[None]).unwrap();
-        assert_eq!(named, [path]);
     }
 
     #[test]
@@ -236,15 +207,11 @@ mod tests {
     }
 
     #[test]
-    fn local_targets_follow_the_same_rules() {
-        let at = |found| {
-            local(
-                target("out", found, 1, false),
-                Path::new("out"),
-                &names(&["a"]),
-            )
-        };
-        assert_eq!(at(PathState::Missing).unwrap(), [PathBuf::from("out")]);
-        assert_eq!(at(PathState::Dir).unwrap(), [PathBuf::from("out/a")]);
+    fn a_tree_goes_into_the_current_directory_and_is_not_merged_with_it() {
+        for (typed, expected) in [(".", "./a"), ("..", "../a"), ("out", "out")] {
+            let target = Target { typed, found: Dir };
+            let plan = local(target, Path::new(typed), &sources(&["a/"])).unwrap();
+            assert_eq!(plan.paths, [PathBuf::from(expected)]);
+        }
     }
 }

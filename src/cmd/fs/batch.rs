@@ -3,16 +3,13 @@
 mod parse;
 
 use crate::args::globals::OpFlag;
-use crate::fs::rm::map_kind_mismatch;
-use crate::output::error::{Failure, Outcome, replace_hint};
+use crate::output::error::{Outcome, replace_hint};
 use crate::support::context::Context;
 use crate::support::items::ChangedJson;
 use crate::support::progress::Bar;
-use dfs_client::{BatchError, BatchOp, Client, Overwrite, PutOptions};
-use dfs_core::error::{Code, Error, Result};
-use dfs_core::limits::ATOMIC_BATCH_OPS_MAX;
-use dfs_shard::schema::op::{Op, OpOutput};
-use parse::{ParsedOp, Paths, parse, paths};
+use dfs_client::{BatchError, BatchOp, PutOptions};
+use dfs_core::error::{Error, Reason, Result};
+use parse::{Line, parse};
 use std::ffi::OsString;
 use std::io::Read;
 use std::path::Path;
@@ -34,30 +31,36 @@ dfs batch --op-id release-42 - < release.jsonl";
 ///
 ///   {"op":"put","path":"/a","data":"text"}
 ///       "base64":"AAEC" or "from":"LOCAL" instead of "data"; "mode":"600";
-///       "if_version":3 or "overwrite":true if the path exists
+///       "if_match":"ETAG" or "overwrite":true if the path exists
+///   {"op":"append","path":"/log","data":"text"}
+///       "base64":"AAEC" or "from":"LOCAL" instead of "data"
+///   {"op":"symlink","path":"/current","target":"v2"}
+///       "if_match":"ETAG" or "overwrite":true
 ///   {"op":"mkdir","path":"/d"}
 ///       "parents":true, "mode":"750"
 ///   {"op":"rm","path":"/b"}
-///       "if_version":3, "recursive":true
+///       "if_match":"ETAG", "recursive":true, "purge":true
 ///   {"op":"rmdir","path":"/e"}
 ///   {"op":"mv","from":"/x","to":"/y"}
-///       "overwrite":true
+///       "if_match":"ETAG" (of the target) or "overwrite":true
+///   {"op":"exchange","from":"/x","to":"/y"}
 ///   {"op":"cp","from":"/x","to":"/z"}
-///       "version":2, "if_version":3, "overwrite":true
+///       "version":2; "if_match":"ETAG" (of the target) or "overwrite":true
 ///   {"op":"restore","path":"/a","version":2}
 ///   {"op":"undelete","path":"/a"}
 ///   {"op":"chmod","path":"/a","mode":"640"}
 ///   {"op":"chown","path":"/a","user":"ann","group":"staff"}
 ///   {"op":"check","path":"/c"}
-///       "if_version":3 or "if_absent":true; a check changes nothing
+///       "if_match":"ETAG" or "if_absent":true; a check changes nothing
 ///
 /// Conditions are checked against the state before the batch, and no two
 /// operations may change the same path. A batch may create a directory and then
-/// entries inside it. Other clients never see a partly applied batch.
+/// entries inside it, and a copy sees what earlier lines put, copy or move. Other
+/// clients never see a partly applied batch.
 ///
-/// Limits: 10,000 operations, 64 shards, and 8 MiB in total, including all files
-/// of up to 256 KiB. Larger files must be given with "from" and do not count
-/// towards the total.
+/// Limits: 10,000 operations and sources of copies, 64 shards, and 8 MiB in total,
+/// including all files of up to 256 KiB. Larger files do not count towards the
+/// total, but need a directory that exists before the batch.
 #[derive(clap::Args)]
 #[command(verbatim_doc_comment, after_help = EXAMPLES)]
 pub struct Args {
@@ -71,77 +74,37 @@ pub struct Args {
 pub async fn run(args: Args, cx: &Context) -> Outcome {
     let file = args.file.clone();
     let text = cx.env.run_blocking(move || read(&file)).await?;
-    let mut line_numbers = Vec::new();
-    let mut parsed = Vec::new();
+    let (mut line_numbers, mut lines) = (Vec::new(), Vec::new());
     for (index, line) in text.lines().enumerate() {
         if !line.trim().is_empty() {
             line_numbers.push(index + 1);
-            parsed.push(parse(line).map_err(|error| at_line(index + 1, error))?);
+            lines.push(parse(line).map_err(|error| at_line(index + 1, error))?);
         }
-    }
-    if parsed.len() > ATOMIC_BATCH_OPS_MAX {
-        let count = parsed.len();
-        let why = format!("{count} operations in one batch (at most {ATOMIC_BATCH_OPS_MAX})");
-        return Err(Error::usage(why).at(args.file.display()).into());
     }
     let client = cx.connect().await?;
-    // Preparing a batch that was already applied would give a different request: the versions have
-    // changed and the uploads are gone. Look up the stored reply first.
-    let needs_prepare = parsed
-        .iter()
-        .any(|parsed| !matches!(parsed, ParsedOp::Ready(_)));
-    if let Some(id) = args.op.op_id.as_ref().filter(|_| needs_prepare)
-        && let Some(done) = client.previous_atomic_batch(id, parsed.len()).await?
-    {
-        let done =
-            done.map_err(|rejection| Failure::Error(rejection_error(rejection, &line_numbers)))?;
-        return show(cx, parsed.iter().map(ParsedOp::paths), &done, id);
-    }
+    let names = match lines.iter().any(|line| matches!(line, Line::Chown { .. })) {
+        true => client.all_account_names().await?,
+        false => client.account_names(),
+    };
+    let resolve =
+        |(line, number): (Line, &usize)| line.into_op(&names).map_err(|e| at_line(*number, e));
+    let ops = lines.into_iter().zip(&line_numbers).map(resolve);
+    let ops: Vec<BatchOp> = ops.collect::<Result<_>>()?;
+    let options = PutOptions {
+        op: args.op.single(),
+        window_bytes: cx.window_bytes(),
+        ..PutOptions::default()
+    };
     let bar = Bar::new(cx, false);
-    let mut ops = Vec::with_capacity(parsed.len());
-    let mut prepared = Ok(());
-    for (parsed, number) in parsed.into_iter().zip(&line_numbers) {
-        match prepare(&client, cx, parsed, &args.op, &bar).await {
-            Ok(op) => ops.push(op),
-            Err(error) => {
-                prepared = Err(at_line(*number, error));
-                break;
-            }
-        }
-    }
+    let applied = client.atomic_batch(&ops, &options, &bar).await;
     bar.finish()?;
-    let done = match prepared {
-        Ok(()) => client.atomic_batch(ops.clone(), &args.op.single()).await,
-        Err(error) => Err(error.into()),
-    };
-    let (op_id, done) = match done {
-        Ok(done) => done,
-        Err(rejection) => {
-            // If the cluster is unavailable, every abort would wait for the timeout. Skip them,
-            // because uncommitted uploads expire.
-            let unavailable = rejection.error.code == Code::Unavailable;
-            if !rejection.error.may_have_happened && !unavailable {
-                for op in &ops {
-                    client.abort_prepared_put(op).await;
-                }
-            }
-            return Err(Failure::Error(rejection_error(rejection, &line_numbers)));
-        }
-    };
-    show(cx, ops.iter().map(paths), &done, &op_id)
-}
-
-fn show<'a>(
-    cx: &Context,
-    paths: impl Iterator<Item = Paths<'a>>,
-    done: &[OpOutput],
-    op_id: &str,
-) -> Outcome {
+    let (op_id, outputs) =
+        applied.map_err(|rejection| rejection_error(rejection, &line_numbers))?;
     cx.note(format_args!("operation {op_id}"));
-    if cx.json() {
-        for ((path, from), done) in paths.zip(done) {
+    for (op, done) in ops.iter().zip(&outputs) {
+        if let Some(path) = op.path().filter(|_| cx.json()) {
             cx.out
-                .json(&ChangedJson::new(path, done, op_id).from(from))?;
+                .json(&ChangedJson::new(path, done, &op_id).from(op.from()))?;
         }
     }
     Ok(())
@@ -183,7 +146,6 @@ fn rejection_error(rejection: BatchError, line_numbers: &[usize]) -> Error {
         conflicts_with,
         error,
     } = rejection;
-    let error = map_kind_mismatch(error);
     let number = |at: u32| line_numbers.get(at as usize).copied().unwrap_or(0);
     let mut error = match index {
         Some(at) => at_line(number(at), error),
@@ -198,52 +160,13 @@ fn rejection_error(rejection: BatchError, line_numbers: &[usize]) -> Error {
             let done = "no operation of the batch was applied";
             // Drop the other hints: they refer to single commands and their flags.
             let hint = error.hint.take();
-            let hint = hint.filter(|hint| error.code == Code::Conflict && !hint.contains("--"));
+            let is_stale = matches!(
+                error.reason,
+                Some(Reason::VersionMismatch { .. } | Reason::Replaced { .. })
+            );
+            let hint = hint.filter(|_| is_stale || error.is(Reason::OpIdReused));
             let hint = hint.map(|hint| format!("{done}; {hint}"));
             replace_hint(error, hint.as_deref().unwrap_or(done))
-        }
-    }
-}
-
-/// Reads the current version for an overwrite, and uploads files that are too large to embed in the
-/// batch.
-async fn prepare(
-    client: &Client,
-    cx: &Context,
-    parsed: ParsedOp,
-    ids: &OpFlag,
-    bar: &Bar<'_>,
-) -> Result<BatchOp> {
-    match parsed {
-        ParsedOp::Ready(op) => Ok(op),
-        ParsedOp::Overwriting((path, mut op)) => {
-            let current = client.precondition(&path, Overwrite::Current).await;
-            if let Op::Put { precondition, .. } | Op::Copy { precondition, .. } = &mut op {
-                *precondition = current.map_err(|error| error.at(&path))?;
-            }
-            Ok((path, op))
-        }
-        ParsedOp::File {
-            from,
-            to,
-            mode,
-            overwrite,
-        } => {
-            let options = PutOptions {
-                overwrite,
-                mode,
-                op: ids.single(),
-                window_bytes: cx.window_bytes(),
-                ..PutOptions::default()
-            };
-            let put = client.prepare_put(&from, &to, &options, bar).await;
-            put.map_err(|error| match error.code {
-                Code::NotFound => error.at(&to).hint(
-                    "a large file needs an existing parent directory: upload it elsewhere \
-                     first, then move it in the batch",
-                ),
-                _ => error.at(&to),
-            })
         }
     }
 }

@@ -1,112 +1,150 @@
-//! `dfs cp`: copies by reference on the server. Contents are transferred only between shards.
+//! `dfs cp`: copies files and trees within the cluster, by reference.
 
 use crate::args::globals::OpFlag;
 use crate::args::operands;
-use crate::args::targets::{self, PathState, Target};
-use crate::output::error::{Failure, Outcome, replace_hint};
+use crate::args::targets::{self, Plan, Source, Target};
+use crate::args::transfer::ConditionFlags;
+use crate::output::error::{Outcome, replace_hint};
 use crate::support::context::Context;
-use crate::support::copy::{copy_tree, root_mkdir_ids};
-use crate::support::items::{Items, parse_paths, show_changed, with_op_markers};
-use crate::support::remote::{probe, probe_before_op, probe_existing};
-use dfs_client::{Client, OpIds};
-use dfs_core::error::{Code, Error};
-use dfs_core::types::{DfsPath, Precondition};
+use crate::support::expand::expand_all;
+use crate::support::items::{Items, parse_paths, with_op_markers};
+use crate::support::progress::Bar;
+use crate::support::remote::{make_dir, probe};
+use crate::support::transfer::{show_put, show_tree, tree_outcome};
+use dfs_client::{Client, NotKept, PutOptions};
+use dfs_core::error::{Error, Reason, Result};
+use dfs_core::types::{DfsPath, Kind, ReadLevel};
 
 const EXAMPLES: &str = "\
 # Copy a file
 dfs cp /docs/report.pdf /docs/report-draft.pdf
 
-# Copy a tree into the existing directory /backups
-dfs cp -r /photos /backups/";
+# Copy a tree into the directory /backups, with its times and owners
+dfs cp -r -a /photos /backups/";
 
 /// Copy files and directories within the cluster
 ///
-/// If DST is an existing directory or ends in `/`, the sources are copied into it. Existing files
-/// are never replaced. Within a shard, a copy shares its data with the original. A recursive copy
-/// is not a snapshot: each entry is copied as it is when the copy reaches it. To resume an
-/// interrupted recursive copy, run it again with the --op-id shown in the error message.
+/// If DST ends in `/`, the sources go into that directory, which is created if it is missing.
+/// Otherwise a directory is copied as DST, and merged into it if it exists; a file goes into DST if
+/// that is a directory. An existing file is replaced only with --overwrite or --if-match.
+///
+/// A copy shares its data with the original, and keeps symbolic links, modes and extended
+/// attributes. A recursive copy is not a snapshot: each entry is copied as it is when the copy
+/// reaches it. To resume an interrupted one, run it again with the --op-id shown in the error
+/// message.
 #[derive(clap::Args)]
 #[command(override_usage = "dfs cp [OPTIONS] <SRC>... <DST>", after_help = EXAMPLES)]
 pub struct Args {
     /// Copy directories and their contents
     #[arg(short, long)]
     recursive: bool,
+    /// Also keep modification times, owners, set-id bits and special files, where permitted
+    #[arg(short, long)]
+    archive: bool,
+    #[command(flatten)]
+    condition: ConditionFlags,
     #[command(flatten)]
     op: OpFlag,
-    /// Remote source paths, followed by the destination
+    /// Remote source paths or quoted patterns, followed by the destination
     #[arg(value_name = "SRC… DST", required = true)]
     paths: Vec<String>,
 }
 
 pub async fn run(args: Args, cx: &Context) -> Outcome {
-    let (sources, typed) = operands::split(args.paths, "DST")?;
-    let sources = parse_paths(&sources)?;
-    let to = DfsPath::parse(&typed)?;
-    let op = match args.recursive {
+    let (froms, typed) = operands::split(args.paths, "DST")?;
+    let (froms, to) = (parse_paths(&froms)?, DfsPath::parse(&typed)?);
+    let root = match args.recursive {
         true => cx.resumable_op(&args.op),
         false => args.op.clone(),
     };
     let client = cx.connect().await?;
-    let tree = match &sources[..] {
-        [only] if args.recursive => probe_existing(&client, only).await? == PathState::Dir,
-        _ => false,
+    let froms = expand_all(&client, &froms, ReadLevel::Linearizable).await?;
+    let count = froms.len();
+    let mut options = PutOptions {
+        overwrite: args.condition.overwrite(count)?,
+        archive: args.archive,
+        ..PutOptions::default()
     };
-    let names: Vec<_> = sources.iter().map(DfsPath::name).collect();
-    let mut found = probe(&client, &to).await?;
-    if tree {
-        let ids = root_mkdir_ids(&op.single());
-        found = probe_before_op(&client, (&to, found), &ids, "").await?;
-    }
-    let target = Target {
-        typed: &typed,
-        found,
-        sources: sources.len(),
-        tree,
-    };
-    let targets = targets::remote(target, &to, &names)?;
+    let (sources, plan) = prepare(&client, &froms, (&typed, &to), args.recursive).await?;
     let steps = async {
-        let mut items = Items::new(sources.len(), cx);
-        for (index, (from, to)) in sources.iter().zip(&targets).enumerate() {
-            let ids = op.nth(index, sources.len());
-            items.record(copy(cx, &client, from, to, args.recursive, &ids).await)?;
+        let mut items = Items::new(count, cx);
+        for (index, (from, to)) in froms.iter().zip(&plan.paths).enumerate() {
+            (options.op, options.root_op) = (args.op.nth(index, count), root.nth(index, count));
+            items.record(match sources[index].is_dir {
+                true => copy_tree(cx, &client, from, to, &options).await,
+                false => copy_file(cx, &client, from, to, &options).await,
+            })?;
         }
         items.finish()
     };
-    match tree || sources.len() > 1 {
-        true => with_op_markers(cx, &client, (&op, &args.op), steps).await,
+    match count > 1 || sources[0].is_dir {
+        true => with_op_markers(cx, &client, (&root, &args.op), steps).await,
         false => steps.await,
     }
 }
 
-async fn copy(
+/// Finds out which sources are trees and where they go, and creates the directory for them.
+async fn prepare(
+    client: &Client,
+    froms: &[DfsPath],
+    (typed, to): (&str, &DfsPath),
+    recursive: bool,
+) -> Result<(Vec<Source>, Plan<DfsPath>)> {
+    let stats = client.stat_many(froms, ReadLevel::Linearizable);
+    let (stats, found) = tokio::try_join!(stats, probe(client, to))?;
+    let sources = froms.iter().zip(&stats).map(|(from, stat)| Source {
+        name: from.name(),
+        is_dir: recursive && stat.as_ref().is_ok_and(|info| info.kind() == Kind::Dir),
+    });
+    let sources: Vec<Source> = sources.collect();
+    let plan = targets::remote(Target { typed, found }, to, &sources)?;
+    if plan.make_dir && stats.iter().any(Result::is_ok) {
+        make_dir(client, to, false).await?;
+    }
+    Ok((sources, plan))
+}
+
+async fn copy_file(
     cx: &Context,
     client: &Client,
     from: &DfsPath,
     to: &DfsPath,
-    recursive: bool,
-    ids: &OpIds,
+    options: &PutOptions,
 ) -> Outcome {
-    if recursive && probe_existing(client, from).await? == PathState::Dir {
-        let copied = copy_tree(cx, client, from, to, ids).await;
-        return copied.map_err(|failure| match failure {
-            Failure::Error(error) => cx.with_resume_hint(error).into(),
-            other => other,
-        });
+    // Use the resumable id, so that a second run finds that this file was copied.
+    let mut options = options.clone();
+    options.op = options.root_op.clone();
+    let file = client.copy(from, None, to, &options).await;
+    let file = file.map_err(|error| hint(error, from))?;
+    show_put(cx, &file, is_worth_a_line(cx, file.not_kept))
+}
+
+async fn copy_tree(
+    cx: &Context,
+    client: &Client,
+    from: &DfsPath,
+    to: &DfsPath,
+    options: &PutOptions,
+) -> Outcome {
+    let bar = Bar::new(cx, true);
+    let tree = client.copy_tree(from, to, options, &bar).await;
+    bar.finish()?;
+    let tree = tree.map_err(|error| cx.with_resume_hint(error))?;
+    if cx.json() || is_worth_a_line(cx, tree.not_kept) {
+        show_tree(cx, to.as_str(), &tree)?;
     }
-    let copied = client.copy(from, None, to, Precondition::Absent, ids).await;
-    let changed = copied.map_err(|e| hint(e, from))?;
-    show_changed(cx, to, Some(from), &changed)
+    tree_outcome(&tree)
+}
+
+/// Like the Unix `cp`, a copy prints nothing, unless something was not kept.
+fn is_worth_a_line(cx: &Context, not_kept: NotKept) -> bool {
+    !cx.quiet() && not_kept != NotKept::default()
 }
 
 fn hint(error: Error, from: &DfsPath) -> Error {
-    let error = error.at(from);
-    let is_about_source = error.path.as_deref() == Some(from.as_str());
-    match error.code {
-        Code::Exists => replace_hint(error, "remove it first, or choose another name"),
-        _ if is_about_source && error.is_directory_conflict() => {
-            replace_hint(error, "use cp -r to copy a directory")
-        }
-        _ => error,
+    match error.is(Reason::IsDir) && error.path.as_deref() == Some(from.as_str()) {
+        true => replace_hint(error, "use cp -r to copy a directory"),
+        false => error,
     }
 }
 
@@ -117,18 +155,9 @@ mod tests {
     #[test]
     fn only_a_source_directory_gets_the_cp_r_hint() {
         let from = DfsPath::parse("/from").unwrap();
-        let conflict = |message: &str| Error::new(Code::Conflict, message);
-        let directory = conflict("it is a directory (a file was expected)");
-        let is_about_source = hint(directory.clone(), &from);
-        assert_eq!(
-            is_about_source.hint.as_deref(),
-            Some("use cp -r to copy a directory")
-        );
-        let of_target = directory.at("/to").hint("name a file in it");
-        let version_conflict = conflict("the file is at version 2")
-            .hint("read it")
-            .at(&from);
-        for other in [of_target, version_conflict] {
+        let hinted = hint(Reason::IsDir.at(&from), &from).hint;
+        assert_eq!(hinted.as_deref(), Some("use cp -r to copy a directory"));
+        for other in [Reason::IsDir.at("/to"), Reason::NoSuchEntry.at(&from)] {
             assert_eq!(hint(other.clone(), &from), other);
         }
     }

@@ -4,7 +4,7 @@ use crate::args::globals::{OpFlag, parse_version};
 use crate::output::error::Outcome;
 use crate::output::text::Escaped;
 use crate::support::context::Context;
-use crate::support::items::show_changed;
+use crate::support::transfer::show_put;
 use dfs_core::types::{DfsPath, FileVersion};
 
 const EXAMPLES: &str = "\
@@ -12,6 +12,8 @@ const EXAMPLES: &str = "\
 dfs restore /docs/report.pdf --version 2";
 
 /// Restore an old version of a file as its newest version
+///
+/// The new version shares its data with the old one, and keeps the file's current attributes.
 #[derive(clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub struct Args {
@@ -28,13 +30,14 @@ pub struct Args {
 pub async fn run(args: Args, cx: &Context) -> Outcome {
     let path = DfsPath::parse(&args.path)?;
     let client = cx.connect().await?;
-    let restored = client.restore(&path, args.version, &args.op.single()).await;
-    let changed = restored.map_err(|e| e.at(&path))?;
-    show_changed(cx, &path, None, &changed)?;
+    let file = client
+        .restore(&path, args.version, &args.op.single())
+        .await?;
+    show_put(cx, &file, false)?;
     if cx.json() || cx.quiet() {
         return Ok(());
     }
     let shown = Escaped::new(path.as_str(), cx.out.terminal);
     cx.out
-        .line(format_args!("{shown} version {}", changed.done.version))
+        .line(format_args!("{shown} version {}", file.etag.version))
 }

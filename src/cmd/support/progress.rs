@@ -67,6 +67,10 @@ impl<'a> Bar<'a> {
 }
 
 impl Progress for Bar<'_> {
+    fn shows_total(&self) -> bool {
+        self.cx.shows_progress()
+    }
+
     fn expect(&self, files: u64, bytes: u64) {
         self.files.fetch_add(files, Ordering::Relaxed);
         self.bar.inc_length(bytes);

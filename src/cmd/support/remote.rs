@@ -3,7 +3,7 @@
 
 use crate::args::targets::PathState;
 use dfs_client::{Client, OpIds};
-use dfs_core::error::{Code, Error, NO_SUCH_ENTRY, Result};
+use dfs_core::error::{Code, Reason, Result};
 use dfs_core::types::{DfsPath, ReadLevel};
 use dfs_proto::EntryInfo;
 
@@ -20,28 +20,11 @@ pub async fn probe(client: &Client, path: &DfsPath) -> Result<PathState> {
     }
 }
 
-/// Returns what was at `path` before an operation that creates a directory there; `found` is what
-/// is there now. A directory that an earlier run with the same id created counts as missing, so
-/// that this run picks the same target as that one.
-pub async fn probe_before_op(
-    client: &Client,
-    (path, found): (&DfsPath, PathState),
-    ids: &OpIds,
-    step: &str,
-) -> Result<PathState> {
-    if found == PathState::Dir && client.was_created_by(path, ids, step).await? {
-        return Ok(PathState::Missing);
-    }
-    Ok(found)
-}
-
-/// Returns whether `path` is a file or a directory.
-///
-/// # Errors
-/// The errors of the stat request, including `not_found`.
-pub async fn probe_existing(client: &Client, path: &DfsPath) -> Result<PathState> {
-    match probe(client, path).await? {
-        PathState::Missing => Err(Error::not_found(NO_SUCH_ENTRY).at(path)),
-        found => Ok(found),
+/// Creates the directory that a command copies into, unless another process just has. With
+/// `parents`, also creates its missing ancestors.
+pub async fn make_dir(client: &Client, path: &DfsPath, parents: bool) -> Result<()> {
+    match client.mkdir(path, 0o755, parents, &OpIds::Automatic).await {
+        Err(error) if error.is(Reason::DirExists) => Ok(()),
+        made => made.map(drop),
     }
 }

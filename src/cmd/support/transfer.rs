@@ -1,12 +1,13 @@
 //! Prints the results of `put` and `get` for files and trees. The JSON of an uploaded file is part
 //! of the CLI contract.
 
-use crate::output::error::Outcome;
+use crate::output::error::{Failure, Outcome};
 use crate::output::text::{Count, Escaped};
 use crate::support::context::Context;
-use dfs_client::{GetReport, PutReport, TreeReport};
+use dfs_client::{GetReport, NotKept, PutReport, TreeReport};
 use dfs_core::config::units::human_size;
-use dfs_core::types::{ChunkHash, DfsPath, FileVersion};
+use dfs_core::error::Code;
+use dfs_core::types::{DfsPath, FileId, FileVersion, Kind, Special};
 use serde::Serialize;
 use std::borrow::Cow;
 use std::path::Path;
@@ -14,14 +15,37 @@ use std::path::Path;
 #[derive(Serialize)]
 struct PutJson<'a> {
     path: &'a DfsPath,
+    /// The source of a copy.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    from: Option<&'a DfsPath>,
+    inode: FileId,
     version: FileVersion,
+    etag: String,
+    /// False if the file already had the content.
+    changed: bool,
     size: u64,
-    #[serde(serialize_with = "crate::output::entry::text")]
-    hash: ChunkHash,
+    hash: Option<String>,
     chunks: u64,
     sent_bytes: u64,
     reused_bytes: u64,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    not_kept: Option<NotKept>,
     op_id: &'a str,
+}
+
+/// The last line of a tree. It has no `path`, which tells it from the lines of the files.
+#[derive(Serialize)]
+struct TreeJson<'a> {
+    target: &'a str,
+    files: u64,
+    dirs: u64,
+    symlinks: u64,
+    special_files: u64,
+    bytes: u64,
+    transferred_bytes: u64,
+    reused_bytes: u64,
+    failed: u64,
+    not_kept: NotKept,
 }
 
 #[derive(Serialize)]
@@ -29,16 +53,22 @@ struct GetJson<'a> {
     path: &'a DfsPath,
     /// Null for standard output.
     local: Option<Cow<'a, str>>,
+    kind: Kind,
+    /// What a symbolic link points to.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    target: Option<Cow<'a, str>>,
     version: FileVersion,
+    etag: String,
     size: u64,
-    #[serde(serialize_with = "crate::output::entry::text")]
-    hash: ChunkHash,
+    hash: Option<String>,
     chunks: u64,
     fetched_bytes: u64,
     kept_bytes: u64,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    not_kept: Option<NotKept>,
 }
 
-/// Prints an uploaded file: always with `--json`, otherwise only if `text` is set.
+/// Prints a written file: always with `--json`, otherwise only if `text` is set.
 pub fn show_put(cx: &Context, file: &PutReport, text: bool) -> Outcome {
     cx.note_op(&file.path, &file.op_id);
     if cx.json() {
@@ -48,23 +78,29 @@ pub fn show_put(cx: &Context, file: &PutReport, text: bool) -> Outcome {
         return Ok(());
     }
     let path = Escaped::new(file.path.as_str(), cx.out.terminal);
-    let reused = Reused(file.reused_bytes);
+    let (version, etag) = (file.etag.version, file.etag);
+    let unchanged = if file.new_version { "" } else { " (unchanged)" };
     let (size, sent) = (human_size(file.size), human_size(file.sent_bytes));
+    let (reused, lost) = (Reused(file.reused_bytes), Lost(file.not_kept));
     cx.out.line(format_args!(
-        "{path} version {}, {size}, sent {sent}{reused}",
-        file.version
+        "{path} version {version}{unchanged}, {size}, sent {sent}{reused}, etag {etag}{lost}"
     ))
 }
 
 fn put_json(file: &PutReport) -> PutJson<'_> {
     PutJson {
         path: &file.path,
-        version: file.version,
+        from: file.from.as_ref(),
+        inode: file.etag.id,
+        version: file.etag.version,
+        etag: file.etag.to_string(),
+        changed: file.new_version,
         size: file.size,
-        hash: file.hash,
+        hash: file.hash.map(|hash| hash.to_string()),
         chunks: file.chunks,
         sent_bytes: file.sent_bytes,
         reused_bytes: file.reused_bytes,
+        not_kept: (file.not_kept != NotKept::default()).then_some(file.not_kept),
         op_id: &file.op_id,
     }
 }
@@ -79,12 +115,15 @@ pub fn show_get(cx: &Context, file: &GetReport, text: bool) -> Outcome {
     };
     let local = local.display().to_string();
     let local = Escaped::new(&local, cx.out.terminal);
-    let kept = Reused(file.kept_bytes);
     let (size, fetched) = (human_size(file.size), human_size(file.fetched_bytes));
-    cx.out.line(format_args!(
-        "{local} version {}, {size}, fetched {fetched}{kept}",
-        file.version
-    ))
+    let what = match (link_target(file), file.kind()) {
+        (Some(to), _) => format!("symbolic link to {}", Escaped::new(&to, cx.out.terminal)),
+        (None, Kind::File) => format!("{size}, fetched {fetched}{}", Reused(file.kept_bytes)),
+        (None, kind) => kind.noun().to_owned(),
+    };
+    let (version, lost) = (file.etag.version, Lost(file.not_kept));
+    cx.out
+        .line(format_args!("{local} version {version}, {what}{lost}"))
 }
 
 fn get_json(file: &GetReport) -> GetJson<'_> {
@@ -92,30 +131,109 @@ fn get_json(file: &GetReport) -> GetJson<'_> {
         path: &file.path,
         // JSON cannot represent a name that is not UTF-8, so convert it lossily.
         local: file.local.as_deref().map(Path::to_string_lossy),
-        version: file.version,
+        kind: file.kind(),
+        target: link_target(file),
+        version: file.etag.version,
+        etag: file.etag.to_string(),
         size: file.size,
-        hash: file.hash,
+        hash: file.hash.map(|hash| hash.to_string()),
         chunks: file.chunks,
         fetched_bytes: file.fetched_bytes,
         kept_bytes: file.kept_bytes,
+        not_kept: (file.not_kept != NotKept::default()).then_some(file.not_kept),
     }
 }
 
-/// Prints the text summary of a tree. JSON output has none, because every file already has its own
-/// line.
+fn link_target(file: &GetReport) -> Option<Cow<'_, str>> {
+    match &file.special {
+        Some(Special::Symlink(target)) => Some(String::from_utf8_lossy(target)),
+        _ => None,
+    }
+}
+
+/// Prints the summary of a tree.
 pub fn show_tree(cx: &Context, target: &str, tree: &TreeReport) -> Outcome {
-    if cx.json() || cx.quiet() {
+    if cx.json() {
+        return cx.out.json(&TreeJson {
+            target,
+            files: tree.files,
+            dirs: tree.dirs,
+            symlinks: tree.symlinks,
+            special_files: tree.special_files,
+            bytes: tree.bytes,
+            transferred_bytes: tree.transferred_bytes,
+            reused_bytes: tree.reused_bytes,
+            failed: tree.failed,
+            not_kept: tree.not_kept,
+        });
+    }
+    if cx.quiet() {
         return Ok(());
     }
     let files = Count(tree.files, "file", "files");
     let dirs = Count(tree.dirs, "directory", "directories");
+    let others = [
+        Count(tree.symlinks, "symbolic link", "symbolic links"),
+        Count(tree.special_files, "special file", "special files"),
+    ];
+    let others: String = nonzero(others).map(|count| format!(", {count}")).collect();
     let (size, moved) = (human_size(tree.bytes), human_size(tree.transferred_bytes));
     let target = Escaped::new(target, cx.out.terminal);
-    let reused = Reused(tree.reused_bytes);
-    let failed = Failed(tree.failed);
+    let (reused, lost, failed) = (
+        Reused(tree.reused_bytes),
+        Lost(tree.not_kept),
+        Failed(tree.failed),
+    );
     cx.out.line(format_args!(
-        "{target}: {files}, {dirs}, {size}, transferred {moved}{reused}{failed}"
+        "{target}: {files}, {dirs}{others}, {size}, transferred {moved}{reused}{lost}{failed}"
     ))
+}
+
+/// Returns the result of a command whose failed entries have been reported.
+pub fn tree_outcome(tree: &TreeReport) -> Outcome {
+    let written = tree.files + tree.symlinks + tree.special_files;
+    match tree.failed {
+        0 => Ok(()),
+        // Every target already exists: use the same exit status as for a single file.
+        all if written == 0 && tree.already_existing == all => Err(Failure::Reported(Code::Exists)),
+        _ => Err(Failure::Reported(Code::Partial)),
+    }
+}
+
+fn nonzero<const N: usize>(counts: [Count; N]) -> impl Iterator<Item = String> {
+    let counts = counts.into_iter().filter(|count| count.0 > 0);
+    counts.map(|count| count.to_string())
+}
+
+/// Displays `; not kept: 2 hard links, 1 owner`, or nothing if everything was kept.
+struct Lost(NotKept);
+
+impl std::fmt::Display for Lost {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let Lost(lost) = self;
+        let counts = [
+            Count(lost.hard_links, "hard link", "hard links"),
+            Count(lost.special_files, "special file", "special files"),
+            Count(lost.owners, "owner", "owners"),
+            Count(lost.set_id_bits, "set-id mode", "set-id modes"),
+            Count(
+                lost.xattrs,
+                "set of extended attributes",
+                "sets of extended attributes",
+            ),
+            Count(lost.holes, "file's small holes", "files' small holes"),
+            Count(
+                lost.dir_attrs,
+                "existing directory's mode",
+                "existing directories' modes",
+            ),
+        ];
+        let counts: Vec<String> = nonzero(counts).collect();
+        if counts.is_empty() {
+            return Ok(());
+        }
+        write!(f, "; not kept: {}", counts.join(", "))
+    }
 }
 
 /// Displays `, reused 3.0MiB`, or nothing for 0.
@@ -145,26 +263,29 @@ impl std::fmt::Display for Failed {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use dfs_core::types::Inode;
+    use dfs_core::types::{ChunkHash, ETag};
 
     #[test]
     fn an_uploaded_file_serializes_to_the_documented_json() {
         let report = PutReport {
             path: DfsPath::parse("/a").unwrap(),
-            inode: Inode(5),
-            version: FileVersion(3),
+            from: None,
+            etag: ETag::parse("3-5").unwrap(),
+            new_version: true,
             size: 100,
-            hash: ChunkHash([1; 32]),
+            hash: Some(ChunkHash([1; 32])),
             chunks: 2,
             sent_bytes: 60,
             reused_bytes: 40,
+            not_kept: NotKept::default(),
             op_id: "op".into(),
         };
         assert_eq!(
             serde_json::to_string(&put_json(&report)).unwrap(),
             format!(
-                "{{\"path\":\"/a\",\"version\":3,\"size\":100,\"hash\":\"{}\",\"chunks\":2,\
-                 \"sent_bytes\":60,\"reused_bytes\":40,\"op_id\":\"op\"}}",
+                "{{\"path\":\"/a\",\"inode\":5,\"version\":3,\"etag\":\"3-5\",\"changed\":true,\
+                 \"size\":100,\"hash\":\"{}\",\"chunks\":2,\"sent_bytes\":60,\"reused_bytes\":40,\
+                 \"op_id\":\"op\"}}",
                 "01".repeat(32)
             )
         );

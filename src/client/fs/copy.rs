@@ -1,0 +1,212 @@
+//! Copies, concatenates and restores files by reference. Each is a write of the extents that reading
+//! the sources has returned. So it works at any size, and wherever the shard boundaries are.
+
+use crate::client::Client;
+use crate::options::OpIds;
+use crate::transfer::progress::NoProgress;
+use crate::transfer::report::PutReport;
+use crate::upload::attrs::CopiedAttrs;
+use crate::upload::commit::PendingWrite;
+use crate::upload::compose::Composer;
+use crate::upload::options::{Overwrite, PutOptions};
+use crate::upload::replay::Attempt;
+use crate::upload::target::WriteTarget;
+use crate::upload::writer::Writer;
+use crate::version::OpenVersion;
+use dfs_core::error::{Error, Result};
+use dfs_core::limits::{BATCH_ITEMS_MAX, CONCAT_SOURCES_MAX};
+use dfs_core::types::{Content, DfsPath, FileVersion, Precondition, ReadLevel};
+
+/// A file version to copy; `None` is the current one.
+pub(super) type CopySource = (DfsPath, Option<FileVersion>);
+
+impl Client {
+    /// Copies a version of `from` (`None`: the current one) to `to`, with its mode and its extended
+    /// attributes. With `archive` in `options`, it also keeps its time, owner and set-id bits. A
+    /// symbolic link is copied as a link. No chunk is transferred.
+    ///
+    /// # Errors
+    /// `not_found` for a missing source, and `conflict` for a directory; otherwise as for
+    /// [`put_bytes`](Client::put_bytes).
+    pub async fn copy(
+        &self,
+        from: &DfsPath,
+        version: Option<FileVersion>,
+        to: &DfsPath,
+        options: &PutOptions,
+    ) -> Result<PutReport> {
+        let writer = Writer::new(self, options, &NoProgress);
+        let mut target = writer.replacing(to, CopiedAttrs::default());
+        target.from = Some(from.clone());
+        let prepare = async {
+            let precondition = self.precondition(&target).await?;
+            let source = self
+                .open_version(from, version, ReadLevel::Linearizable)
+                .await?;
+            writer
+                .prepare_copy(target.clone(), precondition, &source)
+                .await
+        };
+        writer
+            .commit_once(&target, target.digest(&(from, version)), prepare)
+            .await
+    }
+
+    /// Makes the content of an old version the content of a new one. The file keeps its current
+    /// attributes. Restoring the current version changes nothing.
+    ///
+    /// # Errors
+    /// `not_found` if there is no such version; `conflict` if another version is committed
+    /// meanwhile; otherwise as for [`put_bytes`](Client::put_bytes).
+    pub async fn restore(
+        &self,
+        path: &DfsPath,
+        version: FileVersion,
+        ids: &OpIds,
+    ) -> Result<PutReport> {
+        let options = PutOptions {
+            overwrite: Overwrite::Current,
+            op: ids.clone(),
+            ..PutOptions::default()
+        };
+        let writer = Writer::new(self, &options, &NoProgress);
+        let target = writer.replacing(path, CopiedAttrs::default());
+        let prepare = async {
+            let precondition = self.precondition(&target).await?;
+            let old = self
+                .open_version(path, Some(version), ReadLevel::Linearizable)
+                .await?;
+            writer
+                .prepare_restore(target.clone(), precondition, &old)
+                .await
+        };
+        writer
+            .commit_once(&target, target.digest(&version), prepare)
+            .await
+    }
+
+    /// Writes the contents of 1 to 10,000 regular files, one after the other, as a version of `to`.
+    /// That version appears atomically, but the sources are not read at one point in time. `to` may
+    /// be one of them. No chunk is transferred.
+    ///
+    /// # Errors
+    /// `not_found` or `conflict` if a source is missing or not a regular file; nothing is changed
+    /// then. Otherwise as for [`put_bytes`](Client::put_bytes).
+    pub async fn concat(
+        &self,
+        sources: &[DfsPath],
+        to: &DfsPath,
+        options: &PutOptions,
+    ) -> Result<PutReport> {
+        if !(1..=CONCAT_SOURCES_MAX).contains(&sources.len()) {
+            let count = sources.len();
+            let why = format!("{count} sources (there must be 1 to {CONCAT_SOURCES_MAX})");
+            return Err(Error::usage(why)
+                .at(to)
+                .hint("concatenate them in several steps"));
+        }
+        let writer = Writer::new(self, options, &NoProgress);
+        let target = writer.replacing(to, writer.fidelity.of_stream());
+        let prepare = async {
+            let precondition = self.precondition(&target).await?;
+            let mut composer = Composer::new(&writer, target.clone(), precondition);
+            match self.add_all(&mut composer, sources).await {
+                Ok(()) => Ok(composer.finish(None)),
+                Err(error) => Err(composer.abandon(error).await),
+            }
+        };
+        writer
+            .commit_once(&target, target.digest(&sources), prepare)
+            .await
+    }
+
+    async fn add_all(&self, composer: &mut Composer<'_>, sources: &[DfsPath]) -> Result<()> {
+        for paths in sources.chunks(BATCH_ITEMS_MAX) {
+            let current: Vec<CopySource> = paths.iter().map(|path| (path.clone(), None)).collect();
+            for source in self.open_all(&current).await? {
+                composer.add(&source?).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Opens each of the sources, in as few requests as possible.
+    pub(super) async fn open_all(
+        &self,
+        sources: &[CopySource],
+    ) -> Result<Vec<Result<OpenVersion>>> {
+        let mut opened = Vec::with_capacity(sources.len());
+        while opened.len() < sources.len() {
+            let rest = &sources[opened.len()..];
+            opened.extend(self.open_some(rest, ReadLevel::Linearizable).await?);
+        }
+        Ok(opened)
+    }
+}
+
+impl<'a> Writer<'a> {
+    /// Returns the write of a copy of `source`, with its attributes.
+    pub(super) async fn prepare_copy(
+        &'a self,
+        mut target: WriteTarget,
+        precondition: Precondition,
+        source: &OpenVersion,
+    ) -> Result<PendingWrite<'a>> {
+        let (file, xattrs) = (&source.file, source.xattrs.clone());
+        target.attrs = self.fidelity.of_remote(&file.attrs, file.kind(), xattrs);
+        target.from = Some(source.path.clone());
+        self.prepare_content(target, precondition, source).await
+    }
+
+    /// Returns the write that makes the content of `old` current again.
+    pub(super) async fn prepare_restore(
+        &'a self,
+        mut target: WriteTarget,
+        precondition: Precondition,
+        old: &OpenVersion,
+    ) -> Result<PendingWrite<'a>> {
+        target.skip_if_equal = precondition == Precondition::Matches(old.file.etag());
+        self.prepare_content(target, precondition, old).await
+    }
+
+    async fn prepare_content(
+        &'a self,
+        target: WriteTarget,
+        precondition: Precondition,
+        source: &OpenVersion,
+    ) -> Result<PendingWrite<'a>> {
+        let digest = target.digest(&source.path);
+        let mut write = match &source.file.content {
+            Content::Special(what) => PendingWrite::special(target, precondition, what.clone()),
+            _ => {
+                let mut composer = Composer::new(self, target, precondition);
+                match composer.add(source).await {
+                    Ok(()) => composer.finish(source.file.hash()),
+                    Err(error) => return Err(composer.abandon(error).await),
+                }
+            }
+        };
+        write.digest = digest;
+        Ok(write)
+    }
+
+    /// Prepares and commits a write with this digest, at most once under the command's id.
+    async fn commit_once(
+        &self,
+        target: &WriteTarget,
+        digest: u64,
+        prepare: impl Future<Output = Result<PendingWrite<'a>>>,
+    ) -> Result<PutReport> {
+        let write = async {
+            let mut write = prepare.await?;
+            write.digest = digest;
+            self.commit(write).await
+        };
+        let done = match self.attempt(target, Box::pin(write)).await {
+            Ok(Attempt::Done(report)) => Ok(report),
+            Ok(Attempt::Repeated(reply)) => self.replay(target, reply, digest, None).await,
+            Err(error) => Err(error),
+        };
+        done.map_err(|error| error.at(&target.path))
+    }
+}

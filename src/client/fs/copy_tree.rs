@@ -1,0 +1,182 @@
+//! Copies a directory tree within the cluster, by reference. The listing proceeds in batches: the
+//! directories of a batch are created, and its files are then opened and written with one request
+//! each way, concurrently with other batches.
+
+use crate::client::Client;
+use crate::fs::copy::CopySource;
+use crate::fs::list::Pages;
+use crate::options::ListOptions;
+use crate::transfer::progress::Progress;
+use crate::transfer::report::TreeReport;
+use crate::upload::attrs::CopiedAttrs;
+use crate::upload::options::PutOptions;
+use crate::upload::target::WriteTarget;
+use crate::upload::tree_writer::{NewDir, TreeWriter};
+use crate::upload::writer::Writer;
+use dfs_core::error::{Code, Error, Reason, Result};
+use dfs_core::limits::BATCH_ITEMS_MAX;
+use dfs_core::types::{DfsPath, Kind, ReadLevel, Xattrs};
+use dfs_proto::EntryInfo;
+use futures::{FutureExt, StreamExt, TryStreamExt, stream};
+use std::collections::VecDeque;
+
+/// An entry of the source, and the path of its copy.
+struct Entry {
+    from: DfsPath,
+    to: DfsPath,
+    info: EntryInfo,
+}
+
+/// Lists a tree, each directory before its entries. Holds one page, and the paths of the
+/// directories that are still to be listed.
+struct Listing<'a> {
+    tree: &'a TreeWriter<'a>,
+    listed: VecDeque<Entry>,
+    /// Each directory with the path of its copy. The last one is being listed.
+    dirs: Vec<(DfsPath, DfsPath, Pages)>,
+}
+
+impl Client {
+    /// Copies the directory `from` as `to`, which is created if it is missing and merged into
+    /// otherwise. Files keep what [`copy`](Client::copy) keeps. The copy is not a snapshot: each
+    /// entry is copied as it is when the copy reaches it. Existing directories, failures of single
+    /// entries and operation ids are handled as by [`put_tree`](Client::put_tree).
+    ///
+    /// # Errors
+    /// Only failures of the whole tree. `usage` for a copy into itself, or for `Overwrite::IfMatch`.
+    pub async fn copy_tree(
+        &self,
+        from: &DfsPath,
+        to: &DfsPath,
+        options: &PutOptions,
+        progress: &dyn Progress,
+    ) -> Result<TreeReport> {
+        if to.is_at_or_below(from) {
+            return Err(Error::usage("a directory cannot be copied into itself")
+                .at(to)
+                .hint("choose a target outside the source directory"));
+        }
+        let info = self.stat(from, ReadLevel::Linearizable).await?;
+        if info.kind() != Kind::Dir {
+            return Err(Reason::NotDir { kind: info.kind() }.at(from));
+        }
+        let writer = Writer::new(self, options, progress);
+        let tree = &TreeWriter::begin(&writer, to).await?;
+        let mut listing = Listing {
+            tree,
+            listed: VecDeque::new(),
+            dirs: Vec::new(),
+        };
+        let (from, to) = (from.clone(), to.clone());
+        listing.add(Entry { from, to, info });
+        let batches = stream::try_unfold(listing, |listing| listing.next_files().boxed()).boxed();
+        let copy = |files| copy_files(tree, files).boxed();
+        let copied = batches.try_for_each_concurrent(options.jobs.max(1), copy);
+        copied.boxed().await?;
+        tree.finish().await
+    }
+}
+
+impl Listing<'_> {
+    /// Creates the directories of the next batch, and returns its files. `None` at the end.
+    async fn next_files(mut self) -> Result<Option<(Vec<Entry>, Self)>> {
+        while self.listed.len() < BATCH_ITEMS_MAX && self.list_page().await? {}
+        if self.listed.is_empty() {
+            return Ok(None);
+        }
+        let count = self.listed.len().min(BATCH_ITEMS_MAX);
+        let is_dir = |entry: &Entry| entry.info.kind() == Kind::Dir;
+        let (dirs, files): (Vec<Entry>, Vec<Entry>) = self.listed.drain(..count).partition(is_dir);
+        let mut new_dirs = Vec::with_capacity(dirs.len());
+        for dir in dirs {
+            let attrs = self.attrs_of_dir(&dir).await?;
+            new_dirs.push(NewDir {
+                path: dir.to,
+                attrs,
+            });
+        }
+        self.tree.make_dirs(new_dirs).await?;
+        Ok(Some((files, self)))
+    }
+
+    /// Returns false once all directories are listed.
+    async fn list_page(&mut self) -> Result<bool> {
+        let Some((from, to, mut pages)) = self.dirs.pop() else {
+            return Ok(false);
+        };
+        let page = match pages.next_page().await {
+            Ok(Some(page)) => page,
+            Ok(None) => return Ok(true),
+            // A directory that was removed meanwhile counts as empty.
+            Err(error) if error.code == Code::NotFound => return Ok(true),
+            Err(error) => return self.tree.fail(error).map(|()| true),
+        };
+        self.dirs.push((from.clone(), to.clone(), pages));
+        for (name, info) in page.entries {
+            match from
+                .join(&name)
+                .and_then(|from| Ok((from, to.join(&name)?)))
+            {
+                Ok((from, to)) => self.add(Entry { from, to, info }),
+                Err(error) => self.tree.fail(error)?,
+            }
+        }
+        Ok(true)
+    }
+
+    fn add(&mut self, entry: Entry) {
+        if entry.info.kind() == Kind::Dir {
+            let options = ListOptions {
+                attrs: true,
+                ..ListOptions::default()
+            };
+            let pages = self.tree.writer.client.list(&entry.from, options);
+            self.dirs
+                .push((entry.from.clone(), entry.to.clone(), pages));
+        }
+        self.listed.push_back(entry);
+    }
+
+    async fn attrs_of_dir(&self, dir: &Entry) -> Result<CopiedAttrs> {
+        let writer = self.tree.writer;
+        let Some(attrs) = dir.info.attrs() else {
+            return Ok(CopiedAttrs::default());
+        };
+        let mut xattrs = Xattrs::default();
+        if attrs.xattrs.is_some() {
+            match writer
+                .client
+                .xattrs(&dir.from, ReadLevel::Linearizable)
+                .await
+            {
+                Ok(found) => xattrs = found,
+                Err(error) => self.tree.fail(error)?,
+            }
+        }
+        Ok(writer.fidelity.of_remote(attrs, Kind::Dir, xattrs))
+    }
+}
+
+async fn copy_files(tree: &TreeWriter<'_>, files: Vec<Entry>) -> Result<()> {
+    let (mut sources, mut targets): (Vec<CopySource>, Vec<WriteTarget>) = Default::default();
+    for file in files {
+        if tree.admits(&file.to, file.info.kind())? {
+            sources.push((file.from, None));
+            targets.push(tree.target(&file.to));
+        }
+    }
+    let (writer, mut writes) = (tree.writer, Vec::with_capacity(targets.len()));
+    let preconditions = writer.client.preconditions(&targets).await?;
+    let opened = writer.client.open_all(&sources).await?;
+    for ((target, precondition), source) in targets.into_iter().zip(preconditions).zip(opened) {
+        let path = target.path.clone();
+        let write = async { writer.prepare_copy(target, precondition?, &source?).await };
+        match write.await {
+            // Commit it at once, while the proofs of its last extents are fresh.
+            Ok(write) if write.has_upload() => tree.commit_all(vec![write]).await?,
+            Ok(write) => writes.push(write),
+            Err(error) => tree.fail(error.at(path))?,
+        }
+    }
+    tree.commit_all(writes).await
+}

@@ -1,0 +1,140 @@
+//! The results of uploads, downloads and tree transfers.
+
+use dfs_core::types::{ChunkHash, DfsPath, ETag, Kind, Special};
+use serde::Serialize;
+use std::ops::AddAssign;
+use std::path::PathBuf;
+
+/// The result of writing one file.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct PutReport {
+    /// The remote path.
+    pub path: DfsPath,
+    /// The source of a copy within the cluster.
+    pub from: Option<DfsPath>,
+    /// The version that has the content.
+    pub etag: ETag,
+    /// False if the file already had this content, so that no version was made.
+    pub new_version: bool,
+    /// The size of the file after the write, in bytes.
+    pub size: u64,
+    /// BLAKE3 hash of the entire content. `None` after an append, an edit or a concatenation, and
+    /// for a file with holes.
+    pub hash: Option<ChunkHash>,
+    /// Number of chunks; 0 for content stored inline in the metadata.
+    pub chunks: u64,
+    /// Bytes of content sent. A chunk that was lost and sent again counts twice.
+    pub sent_bytes: u64,
+    /// Bytes that were already stored and were not sent.
+    pub reused_bytes: u64,
+    /// What the source has and the file lacks.
+    pub not_kept: NotKept,
+    /// The id for `Client::op_status`: the supplied or generated id, or `SESSION-SLOT-SEQ`. Files
+    /// of a tree always have the latter form.
+    pub op_id: String,
+}
+
+/// The result of downloading one file, link or special file.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct GetReport {
+    /// The remote path, after any links that were followed.
+    pub path: DfsPath,
+    /// The local path; `None` if the content was written to a writer.
+    pub local: Option<PathBuf>,
+    /// The version that was read.
+    pub etag: ETag,
+    /// What the version is; `None`: a regular file.
+    pub special: Option<Special>,
+    /// Size in bytes of a regular file, or of the requested range.
+    pub size: u64,
+    /// BLAKE3 hash of the entire content of this version, even for a range. `None`: it has none.
+    pub hash: Option<ChunkHash>,
+    /// Number of chunks of the entire file; 0 for content stored inline in the metadata.
+    pub chunks: u64,
+    /// Bytes fetched from the cluster. Holes are neither fetched nor kept.
+    pub fetched_bytes: u64,
+    /// Bytes kept from an earlier download.
+    pub kept_bytes: u64,
+    /// What the version has and the local file lacks.
+    pub not_kept: NotKept,
+}
+
+impl GetReport {
+    /// Returns the type of the file.
+    pub fn kind(&self) -> Kind {
+        self.special.as_ref().map_or(Kind::File, Special::kind)
+    }
+}
+
+/// The result of a tree transfer. Each failure that it counts was passed to [`Progress::failed`].
+///
+/// [`Progress::failed`]: crate::transfer::progress::Progress::failed
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct TreeReport {
+    /// Directories that were created or already existed, including the root.
+    pub dirs: u64,
+    /// Regular files that succeeded.
+    pub files: u64,
+    /// Symbolic links that succeeded.
+    pub symlinks: u64,
+    /// FIFOs, sockets and devices that succeeded.
+    pub special_files: u64,
+    /// Total size in bytes of the regular files that succeeded.
+    pub bytes: u64,
+    /// Bytes sent or fetched.
+    pub transferred_bytes: u64,
+    /// Bytes that were already at the destination.
+    pub reused_bytes: u64,
+    /// Entries that failed.
+    pub failed: u64,
+    /// How many of the failures of an upload or a copy occurred because the target exists.
+    pub already_existing: u64,
+    /// What the source has and the copy lacks.
+    pub not_kept: NotKept,
+}
+
+impl TreeReport {
+    /// Counts an entry that succeeded. `size` matters only for a regular file.
+    pub(crate) fn count(&mut self, kind: Kind, size: u64) {
+        match kind {
+            Kind::Dir => self.dirs += 1,
+            Kind::File => {
+                self.files += 1;
+                self.bytes = self.bytes.saturating_add(size);
+            }
+            Kind::Symlink => self.symlinks += 1,
+            _ => self.special_files += 1,
+        }
+    }
+}
+
+/// Counts the entries that lost something in a transfer. These are not failures.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
+pub struct NotKept {
+    /// Further names of a file, which became separate files with the same content.
+    pub hard_links: u64,
+    /// FIFOs, sockets and devices that were left out.
+    pub special_files: u64,
+    /// Entries of another user or group whose copies belong to the caller.
+    pub owners: u64,
+    /// Entries that lost their set-user-id or set-group-id bit.
+    pub set_id_bits: u64,
+    /// Entries that lost some or all extended attributes.
+    pub xattrs: u64,
+    /// Sparse files in which small holes were filled with zeros.
+    pub holes: u64,
+    /// Directories that existed locally with another mode, and kept their own attributes.
+    pub dir_attrs: u64,
+}
+
+impl AddAssign for NotKept {
+    fn add_assign(&mut self, more: NotKept) {
+        self.hard_links += more.hard_links;
+        self.special_files += more.special_files;
+        self.owners += more.owners;
+        self.set_id_bits += more.set_id_bits;
+        self.xattrs += more.xattrs;
+        self.holes += more.holes;
+        self.dir_attrs += more.dir_attrs;
+    }
+}

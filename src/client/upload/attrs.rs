@@ -1,0 +1,242 @@
+//! Decides which attributes of a source its copy gets, and counts those that it does not. Reads the
+//! attributes of local entries, which blocks.
+
+use crate::client::Client;
+use crate::transfer::local::LocalFile;
+use crate::transfer::report::NotKept;
+use crate::upload::options::PutOptions;
+use dfs_core::error::{Error, Reason, Result};
+use dfs_core::limits::XATTRS_BYTES_MAX;
+use dfs_core::types::{Attrs, Gid, Kind, MODE_BITS, SET_ID_BITS, Timestamp, Uid, Xattrs};
+use dfs_proto::{AttrChanges, ModeChange, XattrChange};
+use rustix::io::Errno;
+use std::fs::Metadata;
+use std::os::unix::fs::MetadataExt;
+use std::path::Path;
+
+/// The attributes of a copy, and what its source had beyond them.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct CopiedAttrs {
+    pub(crate) changes: AttrChanges,
+    pub(crate) not_kept: NotKept,
+}
+
+/// What one user's transfer keeps.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Fidelity {
+    archive: bool,
+    is_admin: bool,
+    /// The owner and group that new entries get anyway.
+    caller: (Uid, Gid),
+    /// The owner and group of this process.
+    local_user: (Uid, Gid),
+    /// Replaces the permission bits of regular files.
+    mode: Option<u16>,
+}
+
+impl Fidelity {
+    pub(crate) fn new(client: &Client, options: &PutOptions) -> Fidelity {
+        let (uid, gid) = (rustix::process::geteuid(), rustix::process::getegid());
+        client.with_hello(|hello| Fidelity {
+            archive: options.archive,
+            is_admin: hello.admin,
+            caller: (hello.user.0, hello.group.0),
+            local_user: (Uid(uid.as_raw()), Gid(gid.as_raw())),
+            mode: options.mode,
+        })
+    }
+
+    /// Returns whether entries of this kind are copied at all.
+    pub(crate) fn keeps(&self, kind: Kind) -> bool {
+        match kind {
+            Kind::File | Kind::Dir | Kind::Symlink => true,
+            Kind::Fifo | Kind::Socket => self.archive,
+            Kind::CharDevice | Kind::BlockDevice => self.archive && self.is_admin,
+            Kind::DeleteMarker => false,
+        }
+    }
+
+    /// Returns the attributes for the copy of a local entry. `meta` tells whether a link at `path`
+    /// is followed.
+    ///
+    /// # Errors
+    /// With `archive`, if its extended attributes cannot be read or are too large.
+    pub(crate) fn of_local(&self, path: &Path, meta: &Metadata) -> Result<CopiedAttrs> {
+        let mut copied = self.of_metadata(meta);
+        let local = LocalXattrs {
+            path,
+            is_link: meta.is_symlink(),
+        };
+        match self.archive {
+            true => self.add_xattrs(&mut copied, local.read()?),
+            false => copied.not_kept.xattrs = u64::from(local.list(&mut []).is_ok_and(|n| n > 0)),
+        }
+        Ok(copied)
+    }
+
+    /// Like [`of_local`](Self::of_local), for a regular file that is open.
+    pub(crate) fn of_open_file(&self, file: &LocalFile) -> Result<CopiedAttrs> {
+        let mut copied = self.of_local(&file.path, &file.meta)?;
+        copied.not_kept.holes = u64::from(file.data.has_filled_holes);
+        Ok(copied)
+    }
+
+    /// Returns the attributes for content that has none of its own.
+    pub(crate) fn of_stream(&self) -> CopiedAttrs {
+        let changes = self.mode.map(AttrChanges::mode).unwrap_or_default();
+        let not_kept = NotKept::default();
+        CopiedAttrs { changes, not_kept }
+    }
+
+    /// Like [`of_local`](Self::of_local), without the extended attributes.
+    pub(crate) fn of_metadata(&self, meta: &Metadata) -> CopiedAttrs {
+        let (owner, mode) = ((Uid(meta.uid()), Gid(meta.gid())), meta.mode() as u16);
+        let mut copied = self.of_owner_and_mode(owner, mode & MODE_BITS, meta.is_file());
+        copied.changes.mtime = Some(mtime_of(meta));
+        if !self.archive && owner == self.local_user {
+            // A download gives the file back to the same local user.
+            copied.not_kept.owners = 0;
+        }
+        copied
+    }
+
+    /// Returns the attributes for the copy of an entry of the cluster. It always keeps the extended
+    /// attributes, but the modification time only with `archive`.
+    pub(crate) fn of_remote(&self, attrs: &Attrs, kind: Kind, xattrs: Xattrs) -> CopiedAttrs {
+        let owner = (attrs.uid, attrs.gid);
+        let mut copied = self.of_owner_and_mode(owner, attrs.mode, kind == Kind::File);
+        copied.changes.mtime = self.archive.then_some(attrs.mtime);
+        self.add_xattrs(&mut copied, xattrs);
+        copied
+    }
+
+    fn of_owner_and_mode(&self, owner: (Uid, Gid), mode: u16, is_file: bool) -> CopiedAttrs {
+        let mut copied = CopiedAttrs::default();
+        let keeps_owner = self.archive && (self.is_admin || owner == self.caller);
+        if keeps_owner {
+            (copied.changes.uid, copied.changes.gid) = (Some(owner.0), Some(owner.1));
+        }
+        copied.not_kept.owners = u64::from(!keeps_owner && owner != self.caller);
+        // Under another owner, a set-id bit would grant that user's rights instead.
+        let dropped = if keeps_owner { 0 } else { mode & SET_ID_BITS };
+        copied.not_kept.set_id_bits = u64::from(dropped != 0);
+        let requested = self.mode.filter(|_| is_file);
+        copied.changes.mode = ModeChange::to(requested.unwrap_or(mode & !dropped));
+        copied
+    }
+
+    fn add_xattrs(&self, copied: &mut CopiedAttrs, mut xattrs: Xattrs) {
+        let count = xattrs.0.len();
+        let is_allowed = |name: &str| self.is_admin || !Xattrs::is_privileged(name);
+        xattrs.0.retain(|name, _| is_allowed(name));
+        copied.not_kept.xattrs = u64::from(xattrs.0.len() < count);
+        copied.changes.xattrs = Some(Box::new(XattrChange::Replace(xattrs)));
+    }
+}
+
+/// Returns the modification time of a local entry.
+pub(crate) fn mtime_of(meta: &Metadata) -> Timestamp {
+    Timestamp::new(meta.mtime(), meta.mtime_nsec() as u32).unwrap_or_default()
+}
+
+/// The extended attributes of a local entry.
+struct LocalXattrs<'a> {
+    path: &'a Path,
+    /// Those of the link itself are meant.
+    is_link: bool,
+}
+
+impl LocalXattrs<'_> {
+    /// Writes the names, each followed by NUL, and returns their length. With an empty buffer, only
+    /// returns the length.
+    fn list(&self, names: &mut [u8]) -> rustix::io::Result<usize> {
+        let listed = match self.is_link {
+            true => rustix::fs::llistxattr(self.path, names),
+            false => rustix::fs::listxattr(self.path, names),
+        };
+        listed.or_else(|e| if e == Errno::NOTSUP { Ok(0) } else { Err(e) })
+    }
+
+    fn get(&self, name: &str, value: &mut [u8]) -> rustix::io::Result<usize> {
+        match self.is_link {
+            true => rustix::fs::lgetxattr(self.path, name, value),
+            false => rustix::fs::getxattr(self.path, name, value),
+        }
+    }
+
+    fn read(&self) -> Result<Xattrs> {
+        let failed = |e: Errno| Error::io("read its extended attributes", self.path, &e.into());
+        let mut xattrs = Xattrs::default();
+        if self.list(&mut []).map_err(failed)? == 0 {
+            return Ok(xattrs);
+        }
+        // Linux has the same limit for the list and for each value.
+        let mut buffer = vec![0; XATTRS_BYTES_MAX];
+        let len = self.list(&mut buffer).map_err(failed)?;
+        let names = String::from_utf8(buffer[..len].to_vec()).map_err(|_| {
+            Error::usage("the name of an extended attribute is not UTF-8").at(self.path.display())
+        })?;
+        for name in names.split_terminator('\0') {
+            let len = self.get(name, &mut buffer).map_err(failed)?;
+            xattrs.0.insert(name.into(), buffer[..len].to_vec().into());
+            if !xattrs.is_within_limit() {
+                let bytes = xattrs.bytes() as u64;
+                return Err(Reason::XattrsTooLarge { bytes }.at(self.path.display()));
+            }
+        }
+        Ok(xattrs)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const ANN: (Uid, Gid) = (Uid(5), Gid(5));
+    const BOB: (Uid, Gid) = (Uid(6), Gid(5));
+
+    fn ann(archive: bool, is_admin: bool) -> Fidelity {
+        Fidelity {
+            archive,
+            is_admin,
+            caller: ANN,
+            local_user: ANN,
+            mode: None,
+        }
+    }
+
+    #[test]
+    fn set_id_bits_are_kept_only_with_the_owner() {
+        for (fidelity, owner, kept) in [
+            (ann(false, true), ANN, false),
+            (ann(false, true), BOB, false),
+            (ann(true, false), ANN, true),
+            (ann(true, false), BOB, false),
+            (ann(true, true), BOB, true),
+        ] {
+            let CopiedAttrs { changes, not_kept } = fidelity.of_owner_and_mode(owner, 0o7755, true);
+            assert_eq!(changes.mode.apply(0), if kept { 0o7755 } else { 0o1755 });
+            assert_eq!(changes.uid, kept.then_some(owner.0));
+            assert_eq!(not_kept.set_id_bits, u64::from(!kept));
+            assert_eq!(not_kept.owners, u64::from(!kept && owner != ANN));
+        }
+    }
+
+    #[test]
+    fn only_administrators_keep_devices_and_privileged_xattrs() {
+        let xattrs = |names: &[&str]| {
+            let pairs = names.iter().map(|name| (name.to_string(), "v".into()));
+            Xattrs(pairs.collect())
+        };
+        let all = ["user.a", "security.capability"];
+        for (is_admin, kept) in [(true, &all[..]), (false, &all[..1])] {
+            let (fidelity, mut copied) = (ann(true, is_admin), CopiedAttrs::default());
+            fidelity.add_xattrs(&mut copied, xattrs(&all));
+            let expected = XattrChange::Replace(xattrs(kept));
+            assert_eq!(copied.changes.xattrs.as_deref(), Some(&expected));
+            assert_eq!(copied.not_kept.xattrs, u64::from(!is_admin));
+            assert_eq!(fidelity.keeps(Kind::CharDevice), is_admin);
+            assert!(fidelity.keeps(Kind::Fifo));
+        }
+    }
+}

@@ -1,0 +1,365 @@
+//! Writes the entries of a tree, whether they come from a local walk or from a listing: creates
+//! directories, commits small files in batches, and counts the results.
+//!
+//! Each new entry changes the modification time of its directory. So directories get their times
+//! last, and one operation per directory is held until then.
+//!
+//! # Operation ids
+//! With an automatic id, many files share a request. Under a supplied id each file is a step of its
+//! own, so that the id means the same file however the tree has changed. A run without a supplied
+//! id only records its start, under `PutOptions::root_op`. A run that finds this record accepts the
+//! files that the same user has already written, if they equal their sources.
+
+use crate::error::is_transient;
+use crate::options::OpIds;
+use crate::report::OpState;
+use crate::rpc::change::Change;
+use crate::state::opid::OpId;
+use crate::transfer::report::{NotKept, PutReport, TreeReport};
+use crate::transfer::small_files::in_batches;
+use crate::upload::attrs::CopiedAttrs;
+use crate::upload::commit::{ContentSummary, PendingWrite};
+use crate::upload::options::Overwrite;
+use crate::upload::target::WriteTarget;
+use crate::upload::writer::Writer;
+use dfs_core::error::{Code, Error, Reason, Result};
+use dfs_core::types::{Content, DfsPath, FileInfo, GroupId, Kind, Precondition, ReadLevel};
+use dfs_proto::{AttrChanges, Body, Effect, EntryInfo, Op, OpOutput};
+use futures::{FutureExt, StreamExt, TryStreamExt, stream};
+use parking_lot::Mutex;
+use std::collections::BTreeSet;
+
+/// Directories that may fail, and have their contents skipped, before the whole tree fails.
+const FAILED_DIRS_MAX: usize = 10_000;
+/// Files of one batch that are committed concurrently if each needs its own request.
+const SINGLE_COMMITS_MAX: usize = 8;
+
+/// A directory to create, or to merge into if it exists.
+pub(crate) struct NewDir {
+    pub(crate) path: DfsPath,
+    pub(crate) attrs: CopiedAttrs,
+}
+
+/// The state of one tree upload or copy. An `Err` of any method ends the tree; the failure of a
+/// single entry is reported and counted instead.
+pub(crate) struct TreeWriter<'a> {
+    pub(crate) writer: &'a Writer<'a>,
+    /// The top of the tree, if a failure to create it ends the command.
+    root: Option<DfsPath>,
+    /// An earlier run with the same id has started on this tree.
+    is_resuming: bool,
+    report: Mutex<TreeReport>,
+    failed_dirs: Mutex<BTreeSet<DfsPath>>,
+    /// The operations that finish the directories.
+    last_ops: Mutex<Vec<Op>>,
+}
+
+impl<'a> TreeWriter<'a> {
+    /// Starts writing entries that have no common root.
+    pub(super) fn new(writer: &'a Writer<'a>) -> TreeWriter<'a> {
+        TreeWriter {
+            writer,
+            root: None,
+            is_resuming: false,
+            report: Mutex::default(),
+            failed_dirs: Mutex::default(),
+            last_ops: Mutex::default(),
+        }
+    }
+
+    /// Starts or resumes the tree at `root`.
+    ///
+    /// # Errors
+    /// `usage` for `Overwrite::IfMatch`.
+    pub(crate) async fn begin(writer: &'a Writer<'a>, root: &DfsPath) -> Result<TreeWriter<'a>> {
+        let (client, options) = (writer.client, writer.options);
+        if matches!(options.overwrite, Overwrite::IfMatch(_)) {
+            let why = "an ETag names one file, and cannot apply to a tree";
+            return Err(Error::usage(why).hint("use --if-match with single files"));
+        }
+        let mut tree = TreeWriter::new(writer);
+        tree.root = Some(root.clone());
+        let ids = match &options.op {
+            OpIds::Automatic => &options.root_op,
+            given => given,
+        };
+        let step = format!("{root}#begun");
+        if let OpIds::Given(id) = ids {
+            let state = client.op_state(GroupId::FIRST, OpId::for_step(id, &step)?);
+            tree.is_resuming = state.await? != OpState::Unknown;
+        }
+        if !tree.is_resuming {
+            client.record_step_marker(ids, &step).await?;
+        }
+        Ok(tree)
+    }
+
+    /// Creates up to `BATCH_ITEMS_MAX` directories, of which parents come before their children.
+    pub(crate) async fn make_dirs(&self, mut dirs: Vec<NewDir>) -> Result<()> {
+        dirs.retain(|dir| !self.is_below_failed_dir(&dir.path));
+        let mkdir = |dir: &NewDir| Op::Mkdir {
+            path: dir.path.clone(),
+            parents: false,
+            attrs: dir.attrs.changes.clone(),
+        };
+        let results = self.send_unnamed(dirs.iter().map(mkdir).collect()).await?;
+        for (dir, result) in dirs.into_iter().zip(results) {
+            match result {
+                Ok(done) => {
+                    let time = AttrChanges {
+                        mtime: dir.attrs.changes.mtime,
+                        ..AttrChanges::default()
+                    };
+                    self.finish_later(&dir, Precondition::Is(done.etag.id), time);
+                }
+                Err(error) if error.is(Reason::DirExists) || error.is(Reason::IsRoot) => {
+                    let may_change =
+                        self.is_resuming || self.writer.options.overwrite == Overwrite::Current;
+                    let attrs = may_change.then(|| dir.attrs.changes.clone());
+                    self.finish_later(&dir, Precondition::Any, attrs.unwrap_or_default());
+                }
+                Err(error) => self.dir_failed(dir.path, error)?,
+            }
+        }
+        Ok(())
+    }
+
+    fn finish_later(&self, dir: &NewDir, precondition: Precondition, attrs: AttrChanges) {
+        self.report.lock().count(Kind::Dir, 0);
+        self.count_not_kept(dir.attrs.not_kept);
+        if attrs != AttrChanges::default() {
+            self.last_ops.lock().push(Op::SetAttrs {
+                path: dir.path.clone(),
+                precondition,
+                attrs,
+            });
+        }
+    }
+
+    fn dir_failed(&self, path: DfsPath, mut error: Error) -> Result<()> {
+        if error.current_etag().is_some() {
+            error = Error::new(
+                Code::Conflict,
+                "it is a file, but the source is a directory",
+            )
+            .at(&path)
+            .hint("remove it first, or choose another name");
+        }
+        let too_many = self.failed_dirs.lock().len() >= FAILED_DIRS_MAX;
+        if too_many || self.root.as_ref() == Some(&path) {
+            return Err(error);
+        }
+        // Report only the topmost failure, which causes those below it.
+        if !self.is_below_failed_dir(&path) {
+            self.fail(error)?;
+            self.failed_dirs.lock().insert(path);
+        }
+        Ok(())
+    }
+
+    fn is_below_failed_dir(&self, path: &DfsPath) -> bool {
+        let failed = self.failed_dirs.lock();
+        let mut ancestors = std::iter::successors(path.parent(), DfsPath::parent);
+        !failed.is_empty() && ancestors.any(|dir| failed.contains(&dir))
+    }
+
+    /// Returns the target of a file of the tree, still without attributes.
+    pub(crate) fn target(&self, path: &DfsPath) -> WriteTarget {
+        WriteTarget {
+            is_in_tree: true,
+            ..self.writer.replacing(path, CopiedAttrs::default())
+        }
+    }
+
+    /// Returns whether a file is to be written. Counts it otherwise.
+    pub(crate) fn admits(&self, path: &DfsPath, kind: Kind) -> Result<bool> {
+        if !self.writer.fidelity.keeps(kind) {
+            let note = format!("{path}: left out (it is a {})", kind.noun());
+            self.writer.progress.note(&note);
+            self.report.lock().not_kept.special_files += 1;
+            return Ok(false);
+        }
+        if self.is_below_failed_dir(path) {
+            self.fail(Error::failed("its directory could not be created").at(path))?;
+            return Ok(false);
+        }
+        Ok(true)
+    }
+
+    /// Commits writes, in as few requests as their ids allow.
+    pub(crate) async fn commit_all(&self, writes: Vec<PendingWrite<'_>>) -> Result<()> {
+        let paths: Vec<_> = writes
+            .iter()
+            .map(|write| write.target.path.clone())
+            .collect();
+        let mut written = self.written_earlier(&paths).await?.into_iter();
+        let (mut batched, mut single) = (Vec::new(), Vec::new());
+        for write in writes {
+            let earlier = written.next().flatten();
+            if let Some(file) = earlier.filter(|file| has_content(file, &write))
+                && self.accept(&write.target, &file, write.summary)?
+            {
+                write.abort().await;
+                continue;
+            }
+            match self.writer.options.op == OpIds::Automatic && !write.has_upload() {
+                true => batched.push(write),
+                false => single.push(self.commit_single(write).boxed()),
+            }
+        }
+        for batch in in_batches(batched, PendingWrite::cost) {
+            self.commit_batch(batch).await?;
+        }
+        let single = stream::iter(single).buffer_unordered(SINGLE_COMMITS_MAX);
+        single.boxed().try_collect().await
+    }
+
+    async fn commit_single(&self, write: PendingWrite<'_>) -> Result<()> {
+        let (kind, path) = (kind_of(&write), write.target.path.clone());
+        let done = self.writer.commit(write).await;
+        self.record(kind, done.map_err(|error| error.at(path)))
+    }
+
+    async fn commit_batch(&self, writes: Vec<PendingWrite<'_>>) -> Result<()> {
+        let ops = writes.iter().map(PendingWrite::op_by_path);
+        let change = Change {
+            proofs: writes
+                .iter()
+                .flat_map(|write| write.proofs.clone())
+                .collect(),
+            ack: self.writer.options.ack,
+            ..Change::new(ops.collect())
+        };
+        let sent = self.writer.client.send_references(&change).await;
+        let sent = sent.map_err(|error| error.at_first_of(&writes[0].target.path, writes.len()))?;
+        for (write, (id, result)) in writes.iter().zip(sent.ids.into_iter().zip(sent.results)) {
+            let report = |done| self.writer.report(&write.target, (id, done), write.summary);
+            self.record(kind_of(write), result.and_then(report))?;
+        }
+        Ok(())
+    }
+
+    /// When resuming, returns for each path the file that this user has written there.
+    pub(super) async fn written_earlier(&self, paths: &[DfsPath]) -> Result<Vec<Option<FileInfo>>> {
+        if !self.is_resuming || paths.is_empty() {
+            return Ok(vec![None; paths.len()]);
+        }
+        let client = self.writer.client;
+        let user = client.with_hello(|hello| hello.user.0);
+        let own = |stat| match stat {
+            Ok(EntryInfo::File(file)) if file.author == user => Some(file),
+            _ => None,
+        };
+        let stats = client.stat_many(paths, ReadLevel::Linearizable).await?;
+        Ok(stats.into_iter().map(own).collect())
+    }
+
+    /// Counts a `file` that has the right content as written by this run, if it also has the mode
+    /// and the time. Returns whether it does.
+    pub(super) fn accept(
+        &self,
+        target: &WriteTarget,
+        file: &FileInfo,
+        content: ContentSummary,
+    ) -> Result<bool> {
+        let (wanted, attrs) = (&target.attrs.changes, &file.attrs);
+        let has_attrs = wanted.mode.apply(attrs.mode) == attrs.mode
+            && wanted.mtime.is_none_or(|mtime| mtime == attrs.mtime);
+        let Some(id) = self.writer.options.op.text().filter(|_| has_attrs) else {
+            return Ok(false);
+        };
+        let done = OpOutput {
+            etag: file.etag(),
+            effect: Effect::Written {
+                size: file.size,
+                chunks: file.chunks(),
+                new_version: true,
+            },
+        };
+        let content = ContentSummary {
+            sent_bytes: 0,
+            reused_bytes: content.size,
+            ..content
+        };
+        let sent = (OpId::for_step(id, target.step())?, done);
+        self.record(file.kind(), self.writer.report(target, sent, content))?;
+        Ok(true)
+    }
+
+    /// Counts the result of one file.
+    pub(crate) fn record(&self, kind: Kind, result: Result<PutReport>) -> Result<()> {
+        let file = match result {
+            Ok(file) => file,
+            // Unlike a file that exists, this is not what an earlier upload leaves behind.
+            Err(error) if error.is(Reason::DirExists) => {
+                return self.fail(Reason::IsDir.at(error.path.unwrap_or_default()));
+            }
+            Err(error) => return self.fail(error),
+        };
+        self.writer.progress.put(&file);
+        let mut report = self.report.lock();
+        report.count(kind, file.size);
+        report.transferred_bytes += file.sent_bytes;
+        report.reused_bytes += file.reused_bytes;
+        report.not_kept += file.not_kept;
+        Ok(())
+    }
+
+    /// Reports and counts the failure of one entry. A transient one ends the tree, because each
+    /// further entry would wait for the same timeout.
+    pub(crate) fn fail(&self, error: Error) -> Result<()> {
+        if is_transient(&error) {
+            return Err(error);
+        }
+        self.writer.progress.failed(&error);
+        let mut report = self.report.lock();
+        report.failed += 1;
+        report.already_existing += u64::from(error.code == Code::Exists);
+        Ok(())
+    }
+
+    fn count_not_kept(&self, not_kept: NotKept) {
+        self.report.lock().not_kept += not_kept;
+    }
+
+    /// Sets the remaining attributes of the directories.
+    pub(crate) async fn finish(&self) -> Result<TreeReport> {
+        let ops = std::mem::take(&mut *self.last_ops.lock());
+        for result in self.send_unnamed(ops).await? {
+            result.map(drop).or_else(|error| self.fail(error))?;
+        }
+        Ok(self.report.lock().clone())
+    }
+
+    /// Sends operations on directories under automatic ids. Repeating them does no harm, and another
+    /// run may form other batches.
+    async fn send_unnamed(&self, ops: Vec<Op>) -> Result<Vec<Result<OpOutput>>> {
+        let cost = |op: &Op| dfs_core::codec::with_encoded(op, |bytes| bytes.len() as u64);
+        let mut results = Vec::with_capacity(ops.len());
+        for batch in in_batches(ops, cost) {
+            let reports = self
+                .writer
+                .client
+                .change_many(batch, &OpIds::Automatic)
+                .await?;
+            results.extend(reports.into_iter().map(|report| Ok(report?.done)));
+        }
+        Ok(results)
+    }
+}
+
+fn kind_of(write: &PendingWrite<'_>) -> Kind {
+    match &write.body {
+        Body::Special(special) => special.kind(),
+        Body::Replace { .. } | Body::Edit(_) => Kind::File,
+    }
+}
+
+/// Returns whether a file has the content of a write. Without hashes, only the sizes are compared.
+fn has_content(file: &FileInfo, write: &PendingWrite<'_>) -> bool {
+    match (&file.content, &write.body) {
+        (Content::Special(stored), Body::Special(special)) => stored == special,
+        (Content::Special(_), _) | (_, Body::Special(_)) => false,
+        _ => (file.size, file.hash()) == (write.summary.size, write.summary.hash),
+    }
+}

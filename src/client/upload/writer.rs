@@ -1,0 +1,32 @@
+//! The state that all writes of one command share.
+
+use crate::client::Client;
+use crate::transfer::progress::Progress;
+use crate::transfer::window::Window;
+use crate::upload::attrs::Fidelity;
+use crate::upload::options::PutOptions;
+
+/// Prepares and commits the writes of one command. Its methods are in the files of their steps.
+pub(crate) struct Writer<'a> {
+    pub(crate) client: &'a Client,
+    pub(crate) options: &'a PutOptions,
+    pub(crate) progress: &'a dyn Progress,
+    pub(crate) fidelity: Fidelity,
+    pub(super) window: Window,
+}
+
+impl<'a> Writer<'a> {
+    pub(crate) fn new(
+        client: &'a Client,
+        options: &'a PutOptions,
+        progress: &'a dyn Progress,
+    ) -> Writer<'a> {
+        Writer {
+            client,
+            options,
+            progress,
+            fidelity: Fidelity::new(client, options),
+            window: Window::new(options.window_bytes).with_rate(options.bytes_per_second),
+        }
+    }
+}
