@@ -77,7 +77,7 @@ pub(crate) fn client_response(bytes: &[u8]) {
     match round_trip::<ClientResponse>(bytes) {
         Some(ClientResponse::Mutated { results, .. } | ClientResponse::OpStatus(Some(results))) => {
             for rejection in results.into_iter().filter_map(Result::err) {
-                let _ = rejection.reason.at(&path("/a/b")).to_string();
+                let _ = rejection.reason.at(path("/a/b")).to_string();
                 let _ = Error::from(rejection.reason).to_string();
             }
         }
@@ -323,7 +323,7 @@ fn hello() -> HelloResponse {
 }
 
 fn namespace_responses() -> Vec<ClientResponse> {
-    let error = || Reason::FileExists { current: etag(3) }.at(&path("/f"));
+    let error = || Reason::FileExists { current: etag(3) }.at(path("/f"));
     let effect = Effect::Reserved {
         dir: Inode::ROOT,
         origin: ORIGIN,

@@ -59,7 +59,7 @@ fn shard() -> ShardRecord {
     ShardRecord {
         group: GroupId(4),
         parent: GroupId::FIRST,
-        prefix: DfsPath::parse("/a").unwrap(),
+        prefix: DfsPath::parse("/a").expect("a valid path"),
     }
 }
 

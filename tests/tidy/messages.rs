@@ -68,7 +68,10 @@ fn inspections(source: &str) -> Vec<usize> {
 #[test]
 fn no_code_branches_on_the_text_of_an_error() {
     let files = rust_files();
-    let files = files.iter().filter(|(path, _)| !is_test(path));
+    // The simulation is a test too.
+    let files = files
+        .iter()
+        .filter(|(path, _)| !is_test(path) && !path.starts_with("src/sim/"));
     report(files.flat_map(|(path, source)| {
         let lines = inspections(source).into_iter();
         lines.map(move |line| {

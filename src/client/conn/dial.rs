@@ -354,7 +354,7 @@ pub(crate) fn hello_frame() -> Vec<u8> {
 /// Encodes a hello that requests the route of one shard only.
 pub(crate) fn shard_hello_frame(shard: GroupId) -> Vec<u8> {
     codec::encode(&ClientRequest::ForShard {
-        shard: shard.0,
+        shard,
         request: hello_frame().into(),
     })
 }

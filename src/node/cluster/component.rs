@@ -2,7 +2,7 @@
 
 use crate::cluster::liveness::Liveness;
 use crate::cluster::locations::LocationLog;
-use crate::cluster::tickets::Tickets;
+use crate::cluster::tickets::{Signer, Tickets};
 use crate::cluster::view::{ClusterState, ViewCache, ticket_keys};
 use crate::local::Local;
 use crate::peers::Peers;
@@ -11,7 +11,7 @@ use crate::replica::manager::Replicas;
 use dfs_core::codec;
 use dfs_core::error::Result;
 use dfs_core::limits::ADVERTISED_NODES_MAX;
-use dfs_core::types::{ClusterIncarnation, GroupId, NodeId, ReadLevel, ReplicaId, ShardTime};
+use dfs_core::types::{ClusterIncarnation, GroupId, NodeId, ReadLevel, ReplicaId, ShardTime, Uid};
 use dfs_env::Env;
 use dfs_net::Endpoint;
 use dfs_proto::{ClusterView, NodeAddress, NodeInfo};
@@ -118,6 +118,11 @@ impl Cluster {
     /// Returns cluster time, against which tickets and chunk proofs expire.
     pub fn ticket_time(&self) -> ShardTime {
         self.peers.clock().now()
+    }
+
+    /// Returns the signer for a user at the current cluster time.
+    pub(crate) fn signer(&self, user: Uid) -> Signer {
+        self.tickets().signer(user, self.ticket_time())
     }
 
     /// Installs a cluster view if it is newer than the current one.

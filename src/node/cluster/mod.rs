@@ -19,5 +19,5 @@ pub(crate) mod liveness;
 pub(crate) mod locations;
 pub(crate) mod root_leader;
 pub(crate) mod routing;
-mod tickets;
+pub(crate) mod tickets;
 pub(crate) mod view;

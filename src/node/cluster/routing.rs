@@ -6,8 +6,8 @@ use dfs_core::error::{Error, Result};
 use dfs_core::limits::REQUEST_TIMEOUT;
 use dfs_core::types::{DfsPath, GroupId, ReadLevel, ShardTime};
 use dfs_proto::{RouteInfo, call};
-use dfs_shard::ops::move_mount;
 use dfs_shard::read;
+use dfs_shard::state::transactions;
 use dfs_store::meta::ReadView;
 use std::collections::{BTreeSet, HashMap};
 use std::iter::successors;
@@ -153,7 +153,7 @@ impl Cluster {
         let read = |view: &ReadView| {
             Ok((
                 read::child_shards(view)?,
-                move_mount::shards_in_transit(view)?,
+                transactions::shards_in_transit(view)?,
             ))
         };
         shard.read(ReadLevel::Linearizable, read).await

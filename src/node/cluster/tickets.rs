@@ -1,265 +1,221 @@
-//! Issues and verifies the tickets and proofs that give a user access to chunks ([`Ticket`]).
-//! Each is a keyed BLAKE3 MAC over exactly what it grants. The key is a record of the root group
-//! that every node has.
+//! Issues and verifies the tickets and proofs that give a user access to content.
 //!
-//! A ticket binds a right, a user and an expiry. A proof binds one chunk to a right and a user, and
-//! is issued only to a user who may read the content or already references the chunk. A proof is
-//! presented together with a ticket for the same right.
+//! Each is a [`Signed`] right. Its MAC is a keyed BLAKE3 hash over the kind of right, the user, the
+//! right itself, the expiry and the key's epoch. The keys are records of the root group that every
+//! node has, and expiry is in cluster time, so any node verifies what any other has issued.
 
 use dfs_core::codec;
-use dfs_core::error::{Code, Error, Result};
-use dfs_core::types::{ChunkHash, Mac, ShardTime};
-use dfs_proto::{Ticket, TicketRight};
+use dfs_core::error::{Code, Error, Reason, Result};
+use dfs_core::limits::TICKET_TTL_MS;
+use dfs_core::types::{ChunkRange, Mac, ShardTime, Uid, UploadId};
+use dfs_proto::{Proof, Signed, VersionRef};
 use dfs_root::TicketKey;
 use parking_lot::RwLock;
+use serde::Serialize;
+use std::sync::Arc;
+
+/// Something that a ticket or proof grants.
+pub(crate) trait Right: Serialize {
+    /// Keeps the MAC of one kind of right from fitting another kind with the same encoding.
+    const KIND: &'static str;
+}
+
+impl Right for ChunkRange {
+    const KIND: &'static str = "chunk";
+}
+
+impl Right for UploadId {
+    const KIND: &'static str = "upload";
+}
+
+impl Right for VersionRef {
+    const KIND: &'static str = "version";
+}
 
 /// The ticket keys of the last few days, newest last.
 #[derive(Default)]
 pub struct Tickets {
-    keys: RwLock<Vec<TicketKey>>,
+    keys: RwLock<Arc<[TicketKey]>>,
 }
 
 impl Tickets {
     /// Replaces the keys with those of the root group.
     pub fn set_keys(&self, keys: Vec<TicketKey>) {
-        *self.keys.write() = keys;
+        *self.keys.write() = keys.into();
     }
 
-    /// Issues a ticket with the newest key.
-    pub fn issue(&self, right: TicketRight, user: &str, expires: ShardTime) -> Result<Ticket> {
-        let keys = self.keys.read();
-        let key = keys.last().ok_or_else(no_key)?;
-        let mut ticket = Ticket {
+    /// Returns the signer for a user at a cluster time.
+    pub(crate) fn signer(&self, user: Uid, now: ShardTime) -> Signer {
+        let keys = self.keys.read().clone();
+        Signer { keys, user, now }
+    }
+}
+
+/// Signs and verifies the rights of one user at one moment.
+pub(crate) struct Signer {
+    keys: Arc<[TicketKey]>,
+    user: Uid,
+    now: ShardTime,
+}
+
+impl Signer {
+    /// Grants a right for `TICKET_TTL_MS`.
+    ///
+    /// # Errors
+    /// `unavailable` if the node has no key yet.
+    pub fn sign<T: Right>(&self, right: T) -> Result<Signed<T>> {
+        let no_key = || Error::unavailable("this node has no ticket key yet").hint("try again");
+        let key = self.keys.last().ok_or_else(no_key)?;
+        let expires = self.now.plus_ms(TICKET_TTL_MS);
+        Ok(Signed {
+            mac: self.mac(key, &right, expires),
             right,
-            user: user.to_owned(),
             expires,
             key_epoch: key.epoch,
-            mac: Mac([0; 16]),
-        };
-        ticket.mac = sign(&key.key, &ticket);
-        Ok(ticket)
+        })
     }
 
-    /// Returns a proof, made with the newest key, that a user's right covers a chunk.
-    pub fn prove(&self, right: &TicketRight, user: &str, chunk: &ChunkHash) -> Result<Mac> {
-        let keys = self.keys.read();
-        let key = keys.last().ok_or_else(no_key)?;
-        Ok(proof(&key.key, right, user, chunk))
-    }
-
-    /// Checks that a ticket is authentic, was issued to this user, and has not expired at `now`,
-    /// the time of the issuing shard.
-    pub fn check(&self, ticket: &Ticket, user: &str, now: ShardTime) -> Result<()> {
-        let key = self.key_of(ticket)?;
-        if !constant_time_eq(sign(&key, ticket), ticket.mac) || ticket.user != user {
-            return Err(denied("the ticket is not authentic"));
+    /// Checks that a right was granted to this user and has not expired.
+    ///
+    /// # Errors
+    /// As [`Self::authenticate`]; `Reason::TicketExpired`.
+    pub fn verify<T: Right>(&self, signed: &Signed<T>) -> Result<()> {
+        self.authenticate(signed)?;
+        match self.now < signed.expires {
+            true => Ok(()),
+            false => Err(Reason::TicketExpired.into()),
         }
-        if ticket.expires <= now {
-            return Err(denied("the ticket has expired"));
-        }
-        Ok(())
     }
 
-    /// Checks a ticket and the proof for one chunk.
-    pub fn check_chunk(
-        &self,
-        ticket: &Ticket,
-        user: &str,
-        chunk: &ChunkHash,
-        presented: Mac,
-        now: ShardTime,
-    ) -> Result<()> {
-        self.check(ticket, user, now)?;
-        // Try all keys, not only the ticket's: the proof may have been made after a key rotation.
-        let keys = self.keys.read();
-        let covered = keys
-            .iter()
-            .any(|key| constant_time_eq(proof(&key.key, &ticket.right, user, chunk), presented));
-        if !covered {
-            return Err(denied("the ticket does not cover this chunk"));
+    /// Checks that a proof is valid and contains a range.
+    ///
+    /// # Errors
+    /// As [`Self::verify`]; `Reason::BadProof` if the proof is for other bytes.
+    pub fn verify_range(&self, proof: &Proof, range: &ChunkRange) -> Result<()> {
+        match proof.right.contains(range) {
+            true => self.verify(proof),
+            false => Err(Reason::BadProof.into()),
         }
-        Ok(())
     }
 
-    fn key_of(&self, ticket: &Ticket) -> Result<[u8; 32]> {
-        let keys = self.keys.read();
-        let key = keys.iter().find(|key| key.epoch == ticket.key_epoch);
-        let newest = keys.last().map_or(0, |key| key.epoch);
-        match key {
-            Some(key) => Ok(key.key),
-            None if ticket.key_epoch > newest => {
-                let why = "this node has not received the ticket's key yet";
-                Err(Error::new(Code::Busy, why).hint("try again"))
+    /// Checks that a right was granted to this user, whether or not it has expired since.
+    ///
+    /// # Errors
+    /// `Reason::BadProof` if it was not; `Reason::TicketExpired` if its key has been discarded;
+    /// `busy` if its key has not arrived yet.
+    pub fn authenticate<T: Right>(&self, signed: &Signed<T>) -> Result<()> {
+        let Some(key) = self.keys.iter().find(|key| key.epoch == signed.key_epoch) else {
+            if self.keys.iter().any(|key| key.epoch > signed.key_epoch) {
+                return Err(Reason::TicketExpired.into());
             }
-            None => Err(denied("the ticket has expired")),
+            let why = "this node has not received the ticket's key yet";
+            return Err(Error::new(Code::Busy, why).hint("try again"));
+        };
+        let expected = self.mac(key, &signed.right, signed.expires);
+        match constant_time_eq(expected, signed.mac) {
+            true => Ok(()),
+            false => Err(Reason::BadProof.into()),
         }
+    }
+
+    fn mac<T: Right>(&self, key: &TicketKey, right: &T, expires: ShardTime) -> Mac {
+        let statement = (T::KIND, self.user, right, expires, key.epoch);
+        let hash = codec::with_encoded(&statement, |bytes| blake3::keyed_hash(&key.key, bytes));
+        Mac(*hash.as_bytes().first_chunk().expect("a hash has 32 bytes"))
     }
 }
 
 /// Compares two MACs in constant time.
 fn constant_time_eq(ours: Mac, presented: Mac) -> bool {
-    ours.0
-        .iter()
-        .zip(presented.0)
-        .fold(0, |different, (a, b)| different | (a ^ b))
-        == 0
-}
-
-fn no_key() -> Error {
-    Error::unavailable("this node has no ticket key yet").hint("try again")
-}
-
-fn denied(why: &str) -> Error {
-    Error::new(Code::Denied, why.to_owned()).hint("request the file again")
-}
-
-fn keyed_mac(key: &[u8; 32], context: &[u8], parts: &[&[u8]]) -> Mac {
-    let mut hasher = blake3::Hasher::new_keyed(key);
-    hasher.update(context);
-    for part in parts {
-        hasher.update(&(part.len() as u64).to_le_bytes());
-        hasher.update(part);
-    }
-    let mut mac = [0; 16];
-    mac.copy_from_slice(&hasher.finalize().as_bytes()[..16]);
-    Mac(mac)
-}
-
-fn sign(key: &[u8; 32], ticket: &Ticket) -> Mac {
-    let right = codec::encode(&ticket.right);
-    let numbers = [
-        ticket.expires.0.to_le_bytes(),
-        ticket.key_epoch.to_le_bytes(),
-    ]
-    .concat();
-    keyed_mac(
-        key,
-        b"dfs ticket 1",
-        &[&right, ticket.user.as_bytes(), &numbers],
-    )
-}
-
-fn proof(key: &[u8; 32], right: &TicketRight, user: &str, chunk: &ChunkHash) -> Mac {
-    keyed_mac(
-        key,
-        b"dfs chunk 1",
-        &[&codec::encode(right), user.as_bytes(), &chunk.0],
-    )
+    let pairs = ours.0.iter().zip(presented.0);
+    pairs.fold(0, |different, (a, b)| different | (a ^ b)) == 0
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use dfs_core::types::{ContentId, Inode, UploadId};
+    use dfs_core::limits::GROUP_BYTES;
+    use dfs_core::types::ChunkHash;
 
+    const ANN: Uid = Uid(5);
     const NOW: ShardTime = ShardTime(8);
+    const GROUP: u32 = GROUP_BYTES as u32;
 
-    fn tickets() -> Tickets {
-        let tickets = Tickets::default();
-        tickets.set_keys(vec![TicketKey {
-            epoch: 4,
-            key: [9; 32],
+    fn with_keys(epochs: &[u8]) -> Tickets {
+        let key = |epoch: &u8| TicketKey {
+            epoch: u64::from(*epoch),
+            key: [*epoch; 32],
             created: ShardTime(0),
-        }]);
+        };
+        let tickets = Tickets::default();
+        tickets.set_keys(epochs.iter().map(key).collect());
         tickets
     }
 
-    fn read(inode: u64) -> TicketRight {
-        TicketRight::Read {
-            inode: Inode(inode),
-            content: ContentId(1),
+    fn groups(first: u32, count: u32) -> ChunkRange {
+        ChunkRange {
+            offset: first * GROUP,
+            len: count * GROUP,
+            ..ChunkRange::entire(ChunkHash([1; 32]), 4 * GROUP)
+        }
+    }
+
+    fn reason(result: Result<()>) -> Option<Reason> {
+        result.unwrap_err().reason
+    }
+
+    #[test]
+    fn a_proof_grants_only_its_range_to_only_its_user() {
+        let tickets = with_keys(&[4]);
+        let (ann, bob) = (tickets.signer(ANN, NOW), tickets.signer(Uid(6), NOW));
+        let proof = ann.sign(groups(1, 2)).unwrap();
+        ann.verify_range(&proof, &groups(1, 2)).unwrap();
+        ann.verify_range(&proof, &groups(2, 1)).unwrap();
+        let other_chunk = ChunkRange {
+            chunk: ChunkHash([2; 32]).into(),
+            ..groups(1, 2)
+        };
+        for range in [groups(0, 2), groups(2, 2), other_chunk] {
+            let rejected = ann.verify_range(&proof, &range);
+            assert_eq!(reason(rejected), Some(Reason::BadProof));
+        }
+        assert_eq!(reason(bob.verify(&proof)), Some(Reason::BadProof));
+    }
+
+    #[test]
+    fn a_change_of_any_field_is_detected() {
+        let signer = with_keys(&[4, 5]).signer(ANN, NOW);
+        let changes: [fn(&mut Proof); 4] = [
+            |proof| proof.right = groups(0, 4),
+            |proof| proof.expires.0 += 1,
+            |proof| proof.key_epoch = 4,
+            |proof| proof.mac.0[15] ^= 1,
+        ];
+        for change in changes {
+            let mut proof = signer.sign(groups(1, 2)).unwrap();
+            change(&mut proof);
+            assert_eq!(reason(signer.verify(&proof)), Some(Reason::BadProof));
         }
     }
 
     #[test]
-    fn a_ticket_grants_only_its_chunk_to_only_its_user() {
-        let tickets = tickets();
-        let (mine, other) = (ChunkHash([1; 32]), ChunkHash([2; 32]));
-        let ticket = tickets.issue(read(5), "ann", ShardTime(9)).unwrap();
-        let proof = tickets.prove(&ticket.right, "ann", &mine).unwrap();
-        tickets
-            .check_chunk(&ticket, "ann", &mine, proof, NOW)
-            .unwrap();
-        assert!(
-            tickets
-                .check_chunk(&ticket, "ann", &other, proof, NOW)
-                .is_err()
-        );
-        assert!(
-            tickets
-                .check_chunk(&ticket, "bob", &mine, proof, NOW)
-                .is_err()
-        );
-        let foreign = tickets.issue(read(6), "ann", ShardTime(9)).unwrap();
-        assert!(
-            tickets
-                .check_chunk(&foreign, "ann", &mine, proof, NOW)
-                .is_err()
-        );
+    fn a_ticket_is_valid_on_the_nodes_that_have_its_key() {
+        let signer = |epochs| with_keys(epochs).signer(ANN, NOW);
+        let ticket = signer(&[4]).sign(UploadId([0; 16])).unwrap();
+        signer(&[4, 5]).verify(&ticket).unwrap();
+        assert_eq!(signer(&[3]).verify(&ticket).unwrap_err().code, Code::Busy);
+        let discarded = signer(&[5]).verify(&ticket);
+        assert_eq!(reason(discarded), Some(Reason::TicketExpired));
     }
 
     #[test]
-    fn a_proof_made_after_key_rotation_works_with_an_older_ticket() {
-        let tickets = tickets();
-        let chunk = ChunkHash([1; 32]);
-        let ticket = tickets.issue(read(5), "ann", ShardTime(9)).unwrap();
-        let old = tickets.prove(&ticket.right, "ann", &chunk).unwrap();
-        let keys = [(4, [9; 32]), (5, [8; 32])];
-        tickets.set_keys(
-            keys.map(|(epoch, key)| TicketKey {
-                epoch,
-                key,
-                created: ShardTime(0),
-            })
-            .into(),
-        );
-        let newer = tickets.prove(&ticket.right, "ann", &chunk).unwrap();
-        assert_ne!(old, newer);
-        tickets
-            .check_chunk(&ticket, "ann", &chunk, old, NOW)
-            .unwrap();
-        tickets
-            .check_chunk(&ticket, "ann", &chunk, newer, NOW)
-            .unwrap();
-        assert!(
-            tickets
-                .check_chunk(&ticket, "bob", &chunk, newer, NOW)
-                .is_err()
-        );
-    }
-
-    #[test]
-    fn a_modified_ticket_and_a_dropped_key_are_rejected() {
-        let tickets = tickets();
-        let ticket = tickets.issue(read(5), "ann", ShardTime(9)).unwrap();
-        let mut later = ticket.clone();
-        later.expires = ShardTime(10_000);
-        assert!(tickets.check(&later, "ann", NOW).is_err());
-        let mut wider = ticket.clone();
-        wider.right = TicketRight::Write {
-            upload: UploadId([0; 16]),
-        };
-        assert!(tickets.check(&wider, "ann", NOW).is_err());
-        tickets.set_keys(vec![TicketKey {
-            epoch: 5,
-            key: [8; 32],
-            created: ShardTime(0),
-        }]);
-        assert!(
-            tickets
-                .check(&ticket, "ann", NOW)
-                .unwrap_err()
-                .message
-                .contains("expired")
-        );
-    }
-
-    #[test]
-    fn a_ticket_expires_at_its_expiry_time() {
-        let tickets = tickets();
-        let ticket = tickets.issue(read(5), "ann", ShardTime(9)).unwrap();
-        tickets.check(&ticket, "ann", ShardTime(8)).unwrap();
-        let rejected = tickets.check(&ticket, "ann", ShardTime(9)).unwrap_err();
-        assert!(rejected.message.contains("expired"), "{rejected}");
+    fn an_expired_ticket_is_still_authentic() {
+        let tickets = with_keys(&[4]);
+        let after = |ms| tickets.signer(ANN, NOW.plus_ms(ms));
+        let ticket = after(0).sign(UploadId([0; 16])).unwrap();
+        after(TICKET_TTL_MS - 1).verify(&ticket).unwrap();
+        let late = after(TICKET_TTL_MS);
+        assert_eq!(reason(late.verify(&ticket)), Some(Reason::TicketExpired));
+        late.authenticate(&ticket).unwrap();
     }
 }

@@ -381,8 +381,8 @@ mod tests {
                 weight: 1,
                 zone: String::new(),
                 rack: String::new(),
-                extensions: Default::default(),
             }],
+            extensions: Default::default(),
         };
         let stays = |id, weight, state| {
             let node = NodeInfo {

@@ -16,7 +16,7 @@ const ID: ReplicaId = ReplicaId(1);
 /// one owner.
 fn owned_by(view: &dyn KeyspaceRead, root: Inode, max: usize) -> Result<Vec<Bytes>> {
     let mut found = Vec::new();
-    view.scan(&[2], Some(&[12]), &mut |key, _| {
+    view.scan(&[2], Some(&[0x40]), &mut |key, _| {
         if u64::from(key[1]) == root.0 {
             found.push(Bytes::copy_from_slice(key));
         }
@@ -36,7 +36,7 @@ fn split_child(group: u64, replica: Option<u64>) -> SplitChild {
         replica: replica.map(ReplicaId),
         root: Inode(group),
         applied: applied_at(1),
-        own_records: vec![write(1, group, 0, 7), write(0x0c, group, 0, 7)],
+        own_records: vec![write(1, group, 0, 7), write(0x40, group, 0, 7)],
     }
 }
 
@@ -44,9 +44,9 @@ fn split_child(group: u64, replica: Option<u64>) -> SplitChild {
 fn parent() -> (Arc<MapEngine>, Arc<MetaStore>) {
     let engine = Arc::new(MapEngine::default());
     let meta = store(engine.clone());
-    let tables = [1, 2, 0x0b, 0x0c, 0xff];
+    let tables = [1, 2, 0x3f, 0x40, 0xff];
     let bootstrap = tables.map(|table| write(table, 1, 0, table));
-    let below = [write(2, 2, 0, 9), write(0x0b, 2, 1, 9)];
+    let below = [write(2, 2, 0, 9), write(0x3f, 2, 1, 9)];
     meta.add_replica(replica(1, 1), bootstrap.into_iter().chain(below).collect());
     flush(&meta);
     (engine, meta)
@@ -83,7 +83,7 @@ fn child_has_its_own_records_and_the_parent_tree_after_a_restart() {
             .collect();
         assert_eq!(
             keys,
-            [[1, 2], [2, 1], [2, 2], [0x0b, 1], [0x0b, 2], [0x0c, 2]]
+            [[1, 2], [2, 1], [2, 2], [0x3f, 1], [0x3f, 2], [0x40, 2]]
         );
         assert_eq!(visible_records(meta, 1).len(), 7);
     };
@@ -180,7 +180,7 @@ async fn removal_from_a_shared_keyspace_deletes_exactly_its_records() {
         let (engine, meta) = parent();
         split(&meta, split_child(2, Some(1)));
         for group in [1, 2] {
-            let changes = vec![write(3, group, 3, 3), write(0x0e, group, 3, 3)];
+            let changes = vec![write(3, group, 3, 3), write(0x43, group, 3, 3)];
             meta.publish((GroupId(group), ID), applied_at(5), changes)
                 .unwrap();
         }

@@ -1,0 +1,92 @@
+//! What a node takes from the root group and keeps without it: users, and cluster time.
+
+use crate::tests::{TestProcess, run};
+use dfs_core::error::Code;
+use dfs_core::types::{NodeId, ShardTime, Uid};
+use dfs_env::sim::SimDisk;
+use dfs_net::Peer;
+use dfs_proto::{HandshakeRequest, NewUser};
+use dfs_root::RootCommand;
+use std::time::Duration;
+
+fn user(name: &str) -> Peer {
+    Peer::User {
+        name: name.into(),
+        group: "admin".into(),
+        admin: false,
+        serial: 1,
+    }
+}
+
+#[test]
+fn a_new_user_is_known_at_once_and_stays_known_without_the_root_group() {
+    run(async {
+        let process = TestProcess::start(&SimDisk::new(3)).await.unwrap();
+        let (cluster, root) = (&process.node.cluster, process.root());
+        for name in ["carol", "dave"] {
+            let uid = (name == "carol").then_some(Uid(1_000));
+            let groups = vec!["staff".into(), "dev".into()];
+            let name = name.into();
+            root.propose(RootCommand::AddUser(NewUser { name, uid, groups }))
+                .await
+                .unwrap();
+        }
+        root.propose(RootCommand::RemoveUser("dave".into()))
+            .await
+            .unwrap();
+        assert!(cluster.view().cluster.accounts.user("carol").is_none());
+        let carol = cluster.identify(&user("carol"), None).await.unwrap();
+        assert_eq!((carol.uid, carol.groups.len()), (Uid(1_000), 1));
+        let hello = cluster.hello(&carol, Vec::new(), Vec::new());
+        assert_eq!(hello.group.1, "staff", "not the group in the certificate");
+
+        process.node.replicas.shutdown().await.unwrap();
+        let again = cluster.identify(&user("carol"), None).await.unwrap();
+        assert_eq!(again.principal(), carol.principal());
+        for (name, code) in [("dave", Code::Denied), ("eve", Code::Unavailable)] {
+            assert_eq!(
+                cluster.identify(&user(name), None).await.unwrap_err().code,
+                code
+            );
+        }
+        assert!(
+            cluster
+                .accounts()
+                .users
+                .contains(&(Uid(1_000), "carol".into()))
+        );
+        process.stop();
+    });
+}
+
+#[test]
+fn cluster_time_follows_the_highest_count_that_a_node_hears() {
+    run(async {
+        let process = TestProcess::start(&SimDisk::new(3)).await.unwrap();
+        let (node, hour) = (&process.node, 3_600_000);
+        let handshake = |time| {
+            let request = HandshakeRequest {
+                time,
+                ..HandshakeRequest::default()
+            };
+            node.cluster
+                .peers()
+                .handle_handshake(NodeId(2), &request)
+                .time
+        };
+        assert_eq!(handshake(ShardTime(hour)), ShardTime(hour));
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        assert_eq!(handshake(ShardTime(0)), ShardTime(hour + 1_000));
+
+        let mut heartbeat = node.status.build_heartbeat().await;
+        heartbeat.time = ShardTime(2 * hour);
+        let root = process.root();
+        let response = node
+            .cluster
+            .handle_node_heartbeat(&root, NodeId(1), heartbeat);
+        assert!(response.await.unwrap().time >= ShardTime(2 * hour));
+        assert!(node.cluster.ticket_time() >= ShardTime(2 * hour));
+        process.assert_no_failures();
+        process.stop();
+    });
+}
