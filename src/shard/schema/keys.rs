@@ -40,13 +40,14 @@
 //! | 49 | shards to destroy | group u64 | shard time | stays in the parent |
 //! | 4a | splits | revision u64 | the new shard | stays in the parent |
 //! | 4b | pins | inode u64, version u64, pin id | `Pin` | copied |
+//! | 4b | pins of a user | 0u64, uid u32 | their number | copied |
 
 use crate::schema::reject::corrupt_record;
 use bytes::Bytes;
 use dfs_core::error::Result;
 use dfs_core::types::{
     BlobId, ChunkHash, ChunkId, FileVersion, GroupId, Inode, Name, PageId, PinId, Revision,
-    SessionId, SessionSlot, ShardTime, TxnId, UploadId,
+    SessionId, SessionSlot, ShardTime, TxnId, Uid, UploadId,
 };
 
 // The table bytes. The tables at the top of this file describe each one.
@@ -230,6 +231,16 @@ pub fn split(revision: Revision) -> Bytes {
 /// Returns the key of one reader's pin on a file version.
 pub fn pin(inode: Inode, version: FileVersion, pin: PinId) -> Bytes {
     build(PINS, &[&inode.0.to_be_bytes(), &version.0.to_be_bytes(), &pin.0])
+}
+
+/// Returns the key at which the pins begin, after their counts.
+pub fn first_pin() -> Bytes {
+    numbered(PINS, 1)
+}
+
+/// Returns the key of the number of pins that a user holds. No file has inode 0.
+pub fn pin_count(user: Uid) -> Bytes {
+    build(PINS, &[&0_u64.to_be_bytes(), &user.0.to_be_bytes()])
 }
 
 /// Returns the first key after all keys with this prefix, or `None` if there is none.

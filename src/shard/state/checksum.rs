@@ -3,7 +3,8 @@
 //!
 //! # The subtree checksum
 //! A directory's checksum is the wrapping sum of:
-//! - the *attribute hash* of its own record, computed with stats and checksum zeroed,
+//! - the *attribute hash* of its own record, computed without the fields that describe its
+//!   subtree,
 //! - the `record_hash` of each of its entries, upload rows and deletion rows,
 //! - the checksums of its subdirectories, including deleted ones that are not purged yet.
 //!
@@ -13,48 +14,20 @@
 //! stats count only visible entries and shrink at once.
 //!
 //! # Records of files
-//! Inline data, versions, manifests and references are keyed by the file's inode. So renaming or
-//! removing a file touches none of them, and retention needs no link from an inode to its
-//! directory. They count in the header's shard-wide content checksum instead. Session slots and
+//! Blobs, versions, pages and references are keyed by ids. So renaming or removing a file touches
+//! none of them. They count in the header's shard-wide content checksum instead. Session slots and
 //! change rows have their own counters in the header.
 //!
-//! # One walk
-//! An operation accumulates a [`DirDelta`] and calls [`propagate`] once, which adds it to every
-//! directory from the changed one up to the shard's root.
+//! # The upward walk
+//! [`propagate`] adds a [`DirDelta`] to every directory from the changed one up to the shard's
+//! root. For entries and deletions, the modules `entries` and `trash` call it.
 
-use crate::schema::records::Entry;
 use crate::state::dir_delta::DirDelta;
 use crate::state::write_batch::WriteBatch;
 use bytes::Bytes;
 use dfs_core::error::Result;
-use dfs_core::types::{DirVersion, Inode, WallTime};
+use dfs_core::types::Inode;
 use dfs_store::record::record_hash;
-
-/// Returns what an entry and everything below it contribute to its directory's recursive stats. The
-/// checksum is 0.
-pub(crate) fn entry_stats(batch: &mut WriteBatch<'_>, entry: &Entry) -> Result<DirDelta> {
-    Ok(match entry {
-        Entry::File { attrs, .. } => DirDelta {
-            entries: 1,
-            bytes: attrs.size,
-            ..DirDelta::default()
-        },
-        Entry::Dir { inode, .. } => {
-            let stats = batch.dir(*inode)?.stats;
-            DirDelta {
-                entries: stats.entries.wrapping_add(1),
-                bytes: stats.bytes,
-                mounts: stats.mounts,
-                checksum: 0,
-            }
-        }
-        Entry::Mount { .. } => DirDelta {
-            entries: 1,
-            mounts: 1,
-            ..DirDelta::default()
-        },
-    })
-}
 
 /// Replaces a record that counts in a subtree checksum. Returns the change of that checksum.
 pub(crate) fn replace(
@@ -72,33 +45,29 @@ pub(crate) fn replace(
     new_hash.wrapping_sub(old_hash)
 }
 
-/// The kind of change to a directory.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Touch {
-    /// Its list of entries changed.
-    Names,
-    /// The attributes of one of its entries changed.
-    Attributes,
+/// Replaces a record that counts in the content checksum. `old` is its stored value.
+pub(crate) fn replace_content(
+    batch: &mut WriteBatch<'_>,
+    key: Bytes,
+    old: Option<&Bytes>,
+    new: Option<Bytes>,
+) {
+    let delta = replace(batch, key, old, new);
+    let header = batch.header_mut();
+    header.content_checksum = header.content_checksum.wrapping_add(delta);
 }
 
-/// Updates a directory's version and, for [`Touch::Names`], its modification time. The version
-/// becomes the change's revision, so that successive directories at one path never share a version.
-/// Returns the change of the attribute hash, which the caller must propagate from this directory
-/// upward.
-pub(crate) fn touch(
+/// Like [`replace_content`], for a record whose stored value the caller has not read.
+pub(crate) fn set_content(
     batch: &mut WriteBatch<'_>,
-    dir: Inode,
-    wall: WallTime,
-    what: Touch,
-) -> Result<u64> {
-    let revision = DirVersion(batch.header().revision.0);
-    let record = batch.dir(dir)?;
-    let version = revision.max(record.version.next());
-    let modified = match what {
-        Touch::Names => record.modified.max(wall),
-        Touch::Attributes => record.modified,
-    };
-    batch.touch_dir(dir, version, modified)
+    key: Bytes,
+    new: Option<Bytes>,
+) -> Result<()> {
+    let old = batch.get(&key)?;
+    if old != new {
+        replace_content(batch, key, old.as_ref(), new);
+    }
+    Ok(())
 }
 
 /// Adds a delta to a directory and all its ancestors, up to the shard's root.

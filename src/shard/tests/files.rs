@@ -108,6 +108,7 @@ fn supersede_keeps_the_version_that_its_writer_has_not_seen() {
         overwrite: Some(OverwriteRule::Conditional),
         ..Policy::default()
     };
+    shard.user = admin();
     shard.op(set_policy("/", conditional));
     let again = put("/f", "5", Precondition::Supersede);
     shard.rejected_with(again, Reason::PreconditionRequired);

@@ -6,7 +6,7 @@ use crate::schema::keys;
 use crate::schema::records::STATE_MACHINE_VERSION;
 use crate::state::subtree::{TABLES, next_keys};
 use crate::state::write_batch::WriteBatch;
-use crate::testing::{TestShard, mkdir, put, remove, set_attrs, set_policy, undelete};
+use crate::testing::{TestShard, admin, mkdir, put, remove, set_attrs, set_policy, undelete};
 use crate::tests::content_support::{append, chunks, data, keeping, stage};
 use crate::{check, read};
 use dfs_core::codec::FORMAT;
@@ -76,7 +76,8 @@ fn purge_resumes_where_it_stopped_and_leaves_no_orphan() {
 fn subtree_can_be_removed_one_record_at_a_time() {
     let mut shard = keeping(2);
     tree(&mut shard);
-    shard.overwrite("/t/f", "releases pages");
+    shard.overwrite("/t/f", "small");
+    shard.overwrite("/t/f", "releases an index");
     assert!(TABLES.iter().all(|table| !shard.keys(*table).is_empty()));
     while let [key] = &next_keys(&shard.keyspace, Inode::ROOT, 1).unwrap()[..] {
         shard.keyspace.0.remove(key).unwrap();
@@ -167,6 +168,7 @@ fn retention_by_age_follows_each_directory_and_needs_no_further_write() {
         shard.overwrite(at, "3");
     }
     shard.put("/d/s3", "4", Precondition::Supersede);
+    shard.user = admin();
     for (at, keep_versions) in [("/", Some(1)), ("/d", Some(0))] {
         let policy = Policy {
             keep_versions,
@@ -234,7 +236,7 @@ fn change_rows_are_due_only_by_age_or_total_size() {
 #[test]
 fn shard_time_never_goes_back() {
     let mut shard = TestShard::default();
-    shard.time = 500;
+    shard.time += 499;
     shard.mkdir("/a");
     shard.time = 100;
     shard.mkdir("/b");

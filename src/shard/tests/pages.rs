@@ -160,7 +160,7 @@ fn extents_that_a_request_opens_are_limited() {
     let costly = shard.edit("/f", edits.chain([Edit::Truncate(1)]).collect());
     let request = shard.request(vec![costly.clone(); BATCH_ITEMS_MAX / 4]);
     let results = shard.send(request);
-    assert!(is_rejected(&results[63], Reason::UnalignedEdit));
-    assert!(is_rejected(&results[64], Reason::TooManyExtents));
+    assert!(is_rejected(&results[62], Reason::UnalignedEdit));
+    assert!(is_rejected(&results[63], Reason::TooManyExtents));
     shard.rejected_with(costly, Reason::UnalignedEdit);
 }

@@ -87,7 +87,8 @@ fn chunks_are_staged_in_any_order_and_any_number_of_times() {
     shard.op(commit_chunks(&upload, 600));
     assert_eq!(shard.extents("/f", None), chunks(0..600));
     assert!(shard.page_ids("/f").len() <= 5);
-    assert!(shard.keys(keys::RELEASED).is_empty());
+    shard.drop_released();
+    assert_eq!(shard.keys(keys::REFERENCES).len(), 600);
 }
 
 #[test]
