@@ -5,12 +5,11 @@ use crate::measure::{Measurement, PhaseLimits, run as measure};
 use crate::options::BenchOptions;
 use crate::work_dirs::subdirectory;
 use bytes::Bytes;
-use dfs_client::{Client, OpIds, PutOptions};
+use dfs_client::{BatchContent, BatchOp, Client, NoProgress, OpIds, Overwrite, PutOptions};
 use dfs_core::error::{Error, Result};
-use dfs_core::types::{ChunkHash, DfsPath, Name, Precondition, Replacement};
+use dfs_core::types::{DfsPath, Name, Replacement};
 use dfs_env::Env;
 use dfs_proto::AdminRequest;
-use dfs_shard::schema::op::Op;
 use futures::future::BoxFuture;
 use std::sync::Arc;
 use std::time::Duration;
@@ -259,18 +258,16 @@ impl Bench {
                 Box::pin(async move {
                     let create = |at: usize| {
                         let number = number * BATCH as u64 + at as u64;
-                        let path = numbered(&dirs[at % dirs.len()], &name, number)?;
-                        let op = Op::Put {
-                            path: path.clone(),
-                            precondition: Precondition::Absent,
-                            mode: 0o644,
-                            hash: ChunkHash::of(b""),
-                            data: Bytes::new(),
-                        };
-                        Ok((path, op))
+                        Ok(BatchOp::Put {
+                            to: numbered(&dirs[at % dirs.len()], &name, number)?,
+                            content: BatchContent::Bytes(Bytes::new()),
+                            mode: None,
+                            overwrite: Overwrite::IfAbsent,
+                        })
                     };
-                    let parts = (0..BATCH).map(create).collect::<Result<_>>()?;
-                    let done = bench.client.atomic_batch(parts, &OpIds::Automatic).await;
+                    let ops: Vec<BatchOp> = (0..BATCH).map(create).collect::<Result<_>>()?;
+                    let options = PutOptions::default();
+                    let done = bench.client.atomic_batch(&ops, &options, &NoProgress).await;
                     done.map(drop).map_err(|rejected| rejected.error)
                 })
             };

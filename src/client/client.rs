@@ -11,10 +11,10 @@ use crate::state::locations::OwnersBatcher;
 use crate::state::sessions::Sessions;
 use crate::state::watermarks::ReadWatermarks;
 use dfs_core::error::{Code, Result};
+use dfs_core::limits::EMBEDDED_BYTES_MAX;
 use dfs_env::Env;
 use dfs_proto::HelloResponse;
 use parking_lot::Mutex;
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
@@ -30,7 +30,8 @@ pub(crate) struct Core {
     pub(crate) env: Env,
     pub(crate) pool: ConnectionPool,
     pub(crate) timeout: Duration,
-    pub(crate) state_dir: Option<PathBuf>,
+    /// The largest file that a put embeds in its request. Tests lower it, to upload small files.
+    pub(crate) embedded_bytes_max: u64,
     pub(crate) sessions: Sessions,
     pub(crate) in_flight: InFlightChanges,
     pub(crate) owners: OwnersBatcher,
@@ -79,7 +80,7 @@ impl Client {
             pool: ConnectionPool::new(env.clone(), dialer, targets, cached),
             env,
             timeout: options.timeout,
-            state_dir: options.state_dir,
+            embedded_bytes_max: EMBEDDED_BYTES_MAX,
             sessions: Sessions::default(),
             in_flight: options.in_flight,
             owners: OwnersBatcher::default(),

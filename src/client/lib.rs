@@ -4,13 +4,12 @@
 //! # Example
 //! ```no_run
 //! use bytes::Bytes;
-//! use dfs_client::{Client, ConnectOptions, GetOptions, NoProgress, OpIds, PutOptions};
-//! use dfs_core::types::DfsPath;
-//! use dfs_identity::{Identity, default_identity_path};
-//! use dfs_net::ClientTls;
+//! use dfs_client::types::DfsPath;
+//! use dfs_client::{Client, ClientTls, ConnectOptions, GetOptions, NoProgress, OpIds, PutOptions};
+//! use dfs_client::{Identity, default_identity_path, real_env};
 //!
-//! # async fn example() -> dfs_core::error::Result<()> {
-//! let env = dfs_env::real::env(tokio::runtime::Handle::current());
+//! # async fn example() -> dfs_client::Result<()> {
+//! let env = real_env(tokio::runtime::Handle::current());
 //! let identity = Identity::load(&default_identity_path()?)?;
 //! let tls = ClientTls::new(&identity.credentials)?;
 //! let client = Client::connect(env, ConnectOptions::new(identity.addresses.clone(), tls)).await?;
@@ -20,7 +19,7 @@
 //!
 //! let file = DfsPath::parse("/notes/hello.txt")?;
 //! let put = client.put_bytes(Bytes::from("hello"), &file, &PutOptions::default()).await?;
-//! println!("stored version {}", put.version);
+//! println!("stored as {}", put.etag);
 //!
 //! let mut content = Vec::new();
 //! client.cat(&file, &mut content, &GetOptions::default(), &NoProgress).await?;
@@ -30,19 +29,21 @@
 //! ```
 //!
 //! # Errors
-//! Each error has a [`Code`](dfs_core::error::Code), which the documentation names as the command
-//! line prints it: `not_found`, `unavailable` and so on. Transient failures are retried until
-//! [`ConnectOptions::timeout`], so any method that sends a request can fail with `unavailable`, or
-//! with `denied` if the cluster rejects the identity.
+//! Each error has a [`Code`], which the documentation names as the command
+//! line prints it: `not_found`, `unavailable` and so on. A rejection also has a [`Reason`].
+//! Transient failures are retried until [`ConnectOptions::timeout`], so any method that sends a
+//! request can fail with `unavailable`, or with `denied` if the cluster rejects the identity.
 //!
 //! # Layout
 //! From the top layer down:
 //!
 //! | module | contents |
 //! |---|---|
+//! | `handle/` | [`FileHandle`]: positional reads and writes, with read-ahead and a cache |
 //! | `upload/`, `download/` | `put_*`; `get_*` and `cat`: parallel, verified and resumable |
 //! | `fs/`, `admin` | namespace reads and changes; cluster status and administration |
-//! | `transfer/` | what uploads and downloads share: manifests, hashing, the memory window |
+//! | `version/`, `local/` | an open, pinned file version; safe writes below a local directory |
+//! | `transfer/` | what uploads and downloads share: reports, hashing, the memory window |
 //! | `rpc/` | sends a request to the right shard or node, and retries it safely |
 //! | `client` | the `Client` type and the state that its clones share |
 //! | `conn/` | the connection pool: dialling, leader lookup, liveness |
@@ -63,8 +64,8 @@
 //! requests sent to it as possibly executed.
 //!
 //! # Memory
-//! Memory is bounded by the window of each transfer (128 MiB by default) plus one
-//! manifest page per file, regardless of file size. A tree download holds one listing page per open
+//! Memory is bounded by the window of each transfer (128 MiB by default) plus one page of
+//! extents per file, regardless of file size. A tree download holds one listing page per open
 //! directory level, regardless of directory size.
 //!
 //! The client may access local files directly (`std::fs` on the blocking pool); everything else
@@ -78,7 +79,9 @@ mod conn;
 mod download;
 mod error;
 mod fs;
+mod handle;
 mod in_flight;
+mod local;
 mod options;
 mod report;
 mod rpc;
@@ -89,16 +92,35 @@ mod testing;
 mod tests;
 mod transfer;
 mod upload;
+mod version;
 
 pub use client::Client;
 #[cfg(any(test, feature = "testing"))]
 pub use conn::transport::Bind;
-pub use download::remove_part_files;
-pub use fs::batch::{BatchError, BatchOp};
-pub use fs::copy_cross_shard::is_cross_shard_copy;
+pub use download::GetOptions;
+pub use fs::batch::{BatchContent, BatchError, BatchOp};
+pub use fs::accounts::AccountNames;
 pub use fs::list::Pages;
+pub use handle::{CacheStats, ChunkCache, FileHandle, HandleOptions};
 pub use in_flight::{InFlightChanges, PendingChange};
-pub use options::{ConnectOptions, GetOptions, ListOptions, OpIds, Overwrite, PutOptions};
-pub use report::{ChangeReport, GetReport, Listing, OpState, Page, PutReport, TreeReport};
+pub use local::remove_part_files;
+pub use options::{ConnectOptions, ListOptions, OpIds};
+pub use report::{ChangeReport, Listing, OpState, Page};
 pub use rpc::mutate::op_status_hint;
+pub use transfer::exclude::Excludes;
 pub use transfer::progress::{NoProgress, Progress};
+pub use transfer::report::{GetReport, NotKept, PutReport, TreeReport};
+pub use upload::options::{Overwrite, PutOptions};
+pub use upload::walk::{LocalEntry, LocalWalk, Walked};
+
+// What the signatures above mention, so that a program needs no other crate of the workspace.
+pub use dfs_core::error::{Code, Error, Reason, Result};
+pub use dfs_core::{limits, types};
+pub use dfs_env::Env;
+pub use dfs_env::real::env as real_env;
+pub use dfs_identity::{Identity, default_identity_path};
+pub use dfs_net::ClientTls;
+pub use dfs_proto::{
+    Accounts, AttrChanges, Body, Data, DeletedInfo, DirInfo, Edit, Effect, EntryInfo, HelloResponse,
+    ModeChange, Op, OpOutput, OpResult, Rejection, Removal, Target, Write, XattrChange,
+};

@@ -3,7 +3,7 @@
 use crate::args::globals::Globals;
 use crate::output::error::Outcome;
 use crate::support::context::Context;
-use crate::{admin, fs, tools};
+use crate::{admin, attrs, fs, tools};
 use clap::{CommandFactory, Parser, Subcommand};
 
 const EXAMPLES: &str = "\
@@ -48,6 +48,9 @@ pub enum Verb {
     Rmdir(fs::rmdir::Args),
     Mv(fs::mv::Args),
     Cp(fs::cp::Args),
+    Append(fs::append::Args),
+    Concat(fs::concat::Args),
+    Ln(fs::ln::Args),
     Stat(fs::stat::Args),
     Tree(fs::tree::Args),
     Du(fs::du::Args),
@@ -56,8 +59,10 @@ pub enum Verb {
     Restore(fs::restore::Args),
     Undelete(fs::undelete::Args),
     Batch(fs::batch::Args),
-    Chmod(fs::chmod::Args),
-    Chown(fs::chown::Args),
+    Chmod(attrs::chmod::Args),
+    Chown(attrs::chown::Args),
+    Xattr(attrs::xattr::Args),
+    Policy(attrs::policy::Args),
     Status(admin::status::Args),
     Fsck(admin::fsck::Args),
     Bench(admin::bench::Args),
@@ -90,6 +95,9 @@ pub async fn run(verb: Verb, cx: &Context) -> Outcome {
         Verb::Rmdir(args) => fs::rmdir::run(args, cx).await,
         Verb::Mv(args) => fs::mv::run(args, cx).await,
         Verb::Cp(args) => fs::cp::run(args, cx).await,
+        Verb::Append(args) => fs::append::run(args, cx).await,
+        Verb::Concat(args) => fs::concat::run(args, cx).await,
+        Verb::Ln(args) => fs::ln::run(args, cx).await,
         Verb::Stat(args) => fs::stat::run(args, cx).await,
         Verb::Tree(args) => fs::tree::run(args, cx).await,
         Verb::Du(args) => fs::du::run(args, cx).await,
@@ -98,8 +106,10 @@ pub async fn run(verb: Verb, cx: &Context) -> Outcome {
         Verb::Restore(args) => fs::restore::run(args, cx).await,
         Verb::Undelete(args) => fs::undelete::run(args, cx).await,
         Verb::Batch(args) => fs::batch::run(args, cx).await,
-        Verb::Chmod(args) => fs::chmod::run(args, cx).await,
-        Verb::Chown(args) => fs::chown::run(args, cx).await,
+        Verb::Chmod(args) => attrs::chmod::run(args, cx).await,
+        Verb::Chown(args) => attrs::chown::run(args, cx).await,
+        Verb::Xattr(args) => attrs::xattr::run(args, cx).await,
+        Verb::Policy(args) => attrs::policy::run(args, cx).await,
         Verb::Status(args) => admin::status::run(args, cx).await,
         Verb::Fsck(args) => admin::fsck::run(args, cx).await,
         Verb::Bench(args) => admin::bench::run(args, cx).await,

@@ -4,7 +4,8 @@
 //! From the top down:
 //! - `process`: parses the arguments, runs the verb and returns the exit status.
 //! - `cli`: the list of verbs and the dispatch to them.
-//! - `fs/`, `admin/`, `tools/`: the verbs for files, for the cluster, and for the command line.
+//! - `fs/`, `attrs/`, `admin/`, `tools/`: the verbs for files, for their attributes, for the
+//!   cluster, and for the command line.
 //! - `help/`: the help text and the manual pages, built from the clap definition.
 //! - `support/`: what verbs share at run time: the context, transfers, tree walks, signals.
 //! - `args/`: shared flags, operands and usage errors.
@@ -14,6 +15,7 @@
 
 mod admin;
 mod args;
+mod attrs;
 mod cli;
 mod fs;
 mod help;

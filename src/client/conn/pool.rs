@@ -185,11 +185,6 @@ impl ConnectionPool {
         let mut state = self.state.lock();
         state.peers.set_last_address(hello.node, address);
         state.peers.set_advertised(&hello.nodes);
-        if let Some(known) = &mut state.hello {
-            known.inline_bytes = hello.inline_bytes;
-            known.chunk_bytes = hello.chunk_bytes;
-            known.grace_ms = hello.grace_ms;
-        }
         let route = hello.routes.first();
         route.is_some_and(|route| state.routes.learn_shard(hello.node, route, now))
     }

@@ -3,62 +3,16 @@
 
 use crate::client::Client;
 use crate::conn::retry::{Backoff, Retry};
-use crate::error::{is_transient, unexpected_response, user_error};
+use crate::error::user_error;
 use dfs_core::error::{Code, Error, Result};
-use dfs_core::limits::BATCH_ITEMS_MAX;
-use dfs_core::types::{DfsPath, FileId, GroupId, Kind, Name, ReadLevel, RecursiveStats};
+use dfs_core::types::{DfsPath, FileId, Kind, Name, ReadLevel, RecursiveStats};
 use dfs_proto::EntryInfo;
 use futures::{StreamExt, stream};
-use std::collections::BTreeMap;
 
 /// Concurrent requests to the shards below one directory.
 const CONCURRENT_REQUESTS_MAX: usize = 16;
 
 impl Client {
-    /// Reads many items with as few requests as their shards allow, and returns one result per
-    /// item, in order. `read` gets the indices of at most `BATCH_ITEMS_MAX` paths that seem to be in
-    /// one shard, and returns the results for one or more of the first.
-    pub(crate) async fn read_by_shard<T, F>(
-        &self,
-        paths: &[&DfsPath],
-        read: impl Fn(Vec<usize>) -> F,
-    ) -> Result<Vec<Result<T>>>
-    where
-        F: Future<Output = Result<Vec<Result<T>>>>,
-    {
-        let mut found: Vec<Option<Result<T>>> = paths.iter().map(|_| None).collect();
-        let mut left: Vec<usize> = (0..paths.len()).collect();
-        while !left.is_empty() {
-            let mut by_shard: BTreeMap<GroupId, Vec<usize>> = BTreeMap::new();
-            self.core.pool.routes(|routes| {
-                for index in &left {
-                    let shard = routes.shard_of(paths[*index]);
-                    by_shard.entry(shard).or_default().push(*index);
-                }
-            });
-            for part in by_shard
-                .values()
-                .flat_map(|own| own.chunks(BATCH_ITEMS_MAX))
-            {
-                let first = paths[part[0]];
-                let results = read(part.to_vec()).await;
-                let results = results.map_err(|error| error.at_first_of(first, part.len()))?;
-                if results.is_empty() {
-                    return Err(unexpected_response("one result per path").at(first));
-                }
-                for (index, result) in part.iter().zip(results) {
-                    // A path whose route was stale is read again in the next round. That ends,
-                    // because the first path of a request never has a transient result.
-                    if !result.as_ref().is_err_and(is_transient) {
-                        found[*index] = Some(result.map_err(|error| error.at(paths[*index])));
-                    }
-                }
-            }
-            left.retain(|index| found[*index].is_none());
-        }
-        Ok(found.into_iter().flatten().collect())
-    }
-
     /// Adds the recursive stats of all shards below `path` to `info`, the result of a
     /// [`stat`](Client::stat) of that path. Anything but a directory is returned unchanged. The
     /// shards are read separately, so the sum is not one point in time.

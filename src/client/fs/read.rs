@@ -1,12 +1,14 @@
 //! The client's metadata reads. Each is retried on other nodes until its deadline.
 
 use crate::client::Client;
-use crate::error::unexpected_response;
+use crate::error::{is_transient, unexpected_response};
 use crate::options::ListOptions;
 use crate::report::Page;
 use dfs_core::error::Result;
-use dfs_core::types::{DfsPath, DirTag, FileInfo, FileVersion, Name, Policy, ReadLevel, Xattrs};
-use dfs_proto::{ClientRequest, ClientResponse, DeletedInfo, EntryInfo, Resolved};
+use dfs_core::limits::BATCH_ITEMS_MAX;
+use dfs_core::types::{DfsPath, DirTag, FileInfo, GroupId, Name, Policy, ReadLevel, Xattrs};
+use dfs_proto::{ClientRequest, ClientResponse, DeletedInfo, EntryInfo};
+use std::collections::BTreeMap;
 
 impl Client {
     /// Returns the attributes of the entry at `path`, read at the consistency `level`. Symbolic
@@ -35,16 +37,52 @@ impl Client {
         paths: &[DfsPath],
         level: ReadLevel,
     ) -> Result<Vec<Result<EntryInfo>>> {
-        let read = |indices: Vec<usize>| async move {
-            let (to, level) = self.read_destination(&paths[indices[0]], level);
-            let paths = indices.iter().map(|index| paths[*index].clone()).collect();
-            let request = ClientRequest::StatMany { paths, level };
-            match self.call(to, &request).await? {
-                ClientResponse::StatMany(infos) => Ok(infos),
-                _ => Err(unexpected_response("attributes")),
+        let mut found: Vec<Option<Result<EntryInfo>>> = vec![None; paths.len()];
+        let mut left: Vec<usize> = (0..paths.len()).collect();
+        while !left.is_empty() {
+            let mut by_shard: BTreeMap<GroupId, Vec<usize>> = BTreeMap::new();
+            for index in &left {
+                by_shard
+                    .entry(self.shard_of(&paths[*index]))
+                    .or_default()
+                    .push(*index);
             }
-        };
-        self.read_by_shard(&Vec::from_iter(paths), read).await
+            for part in by_shard
+                .values()
+                .flat_map(|own| own.chunks(BATCH_ITEMS_MAX))
+            {
+                let part_paths = part.iter().map(|index| paths[*index].clone()).collect();
+                for (index, info) in part
+                    .iter()
+                    .zip(self.stat_in_shard(part_paths, level).await?)
+                {
+                    // A path whose route was stale is read again in the next round. That ends,
+                    // because the first path of a request never has a transient result.
+                    if !info.as_ref().is_err_and(is_transient) {
+                        found[*index] = Some(info.map_err(|error| error.at(&paths[*index])));
+                    }
+                }
+            }
+            left.retain(|index| found[*index].is_none());
+        }
+        Ok(found.into_iter().flatten().collect())
+    }
+
+    /// Stats one or more paths at the shard of the first.
+    async fn stat_in_shard(
+        &self,
+        paths: Vec<DfsPath>,
+        level: ReadLevel,
+    ) -> Result<Vec<Result<EntryInfo>>> {
+        let (first, count) = (paths[0].clone(), paths.len());
+        let (to, level) = self.read_destination(&first, level);
+        let response = self
+            .call(to, &ClientRequest::StatMany { paths, level })
+            .await;
+        match response.map_err(|error| error.at_first_of(&first, count))? {
+            ClientResponse::StatMany(infos) if infos.len() == count => Ok(infos),
+            _ => Err(unexpected_response("one result per path").at(&first)),
+        }
     }
 
     /// Fetches one page of at most `limit` entries that follow the name `after`. Only the attribute
@@ -125,40 +163,6 @@ impl Client {
             ClientResponse::Policy(policies) => Ok(policies),
             _ => Err(unexpected_response("policies").at(path)),
         }
-    }
-
-    /// Opens a version of a file (`None`: the current one) for reading.
-    pub(crate) async fn resolve(
-        &self,
-        path: &DfsPath,
-        version: Option<FileVersion>,
-        level: ReadLevel,
-    ) -> Result<Resolved> {
-        let mut results = self.resolve_many(&[(path.clone(), version)], level).await?;
-        results.pop().expect("there is one result per file")
-    }
-
-    /// Like [`Client::resolve`] for many files, in the manner of [`Client::stat_many`]. Each result
-    /// may hold a page of extents or an inline file, so the caller bounds the number of files.
-    pub(crate) async fn resolve_many(
-        &self,
-        files: &[(DfsPath, Option<FileVersion>)],
-        level: ReadLevel,
-    ) -> Result<Vec<Result<Resolved>>> {
-        let read = |indices: Vec<usize>| async move {
-            let (to, level) = self.read_destination(&files[indices[0]].0, level);
-            let files = indices.iter().map(|index| files[*index].clone()).collect();
-            let request = ClientRequest::Resolve { files, level };
-            let ClientResponse::Resolved(results) = self.call(to, &request).await? else {
-                return Err(unexpected_response("a file's content"));
-            };
-            for resolved in results.iter().flatten() {
-                self.core.pool.learn_nodes(&resolved.first.nodes);
-            }
-            Ok(results)
-        };
-        let paths: Vec<&DfsPath> = files.iter().map(|(path, _)| path).collect();
-        self.read_by_shard(&paths, read).await
     }
 
     /// Sends a read of one path to a replica that can serve it at this level.

@@ -9,11 +9,6 @@ impl Client {
         self.core.pool.routes(|routes| routes.shard_of(path))
     }
 
-    /// Returns the shard that stores the directory entry of `path`.
-    pub(crate) fn shard_of_entry(&self, path: &DfsPath) -> GroupId {
-        self.core.pool.routes(|routes| routes.shard_of_entry(path))
-    }
-
     /// Returns true if the cached routes contain the shard.
     pub(crate) fn knows_shard(&self, shard: GroupId) -> bool {
         let known = self.core.pool.routes(|routes| routes.shards());

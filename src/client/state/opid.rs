@@ -7,7 +7,7 @@
 
 use crate::options::OpIds;
 use dfs_core::error::{Error, Result};
-use dfs_core::types::{OpSeq, SessionId, SessionSlot, UploadId};
+use dfs_core::types::{OpSeq, SessionId, SessionSlot};
 use std::fmt;
 
 /// The identity under which a shard stores the reply to a request.
@@ -27,7 +27,7 @@ impl OpId {
     /// change, or the end marker of a multi-request command.
     pub(crate) fn given(id: &str, step: &str) -> OpId {
         OpId {
-            session: SessionId(derive("op-id", id, step)),
+            session: SessionId(derive(id, step)),
             slot: SessionSlot(0),
             seq: OpSeq(1),
         }
@@ -76,18 +76,9 @@ impl fmt::Display for OpId {
     }
 }
 
-/// Derives the upload id of a put with a caller-supplied id, so that each run uses the same
-/// reservation. `abandoned` counts the earlier uploads of this put that were abandoned.
-pub(crate) fn derive_upload_id(id: &str, step: &str, abandoned: u32) -> UploadId {
-    match abandoned {
-        0 => UploadId(derive("upload", id, step)),
-        again => UploadId(derive(&format!("upload {again}"), id, step)),
-    }
-}
-
-fn derive(purpose: &str, id: &str, step: &str) -> [u8; 16] {
+fn derive(id: &str, step: &str) -> [u8; 16] {
     let mut hasher = blake3::Hasher::new();
-    for part in [purpose, id, step] {
+    for part in ["op-id", id, step] {
         // The length prefix makes the encoding of the triple unambiguous.
         hasher.update(&(part.len() as u64).to_le_bytes());
         hasher.update(part.as_bytes());
@@ -131,12 +122,6 @@ mod tests {
         assert_eq!(OpId::given("x", ""), OpId::from_user("x"));
         assert_ne!(OpId::given("x", ""), OpId::given("x", "/a"));
         assert_ne!(OpId::given("xy", ""), OpId::given("x", "y"));
-        assert_ne!(
-            OpId::given("x", "").session.0,
-            derive_upload_id("x", "", 0).0,
-            "session and upload ids are derived separately"
-        );
-        assert_ne!(derive_upload_id("x", "", 0), derive_upload_id("x", "", 1));
     }
 
     #[test]

@@ -155,6 +155,7 @@ mod tests {
     fn route(prefix: &str, shard: u64, time: u64) -> RouteInfo {
         RouteInfo {
             prefix: prefix.into(),
+            names: None,
             shard: GroupId(shard),
             leader: Some(NodeId(shard)),
             time: ShardTime(time),

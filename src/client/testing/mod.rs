@@ -17,6 +17,7 @@ use crate::transfer::progress::NoProgress;
 use crate::{GetOptions, PutOptions};
 use bytes::Bytes;
 use dfs_core::error::Result;
+use dfs_core::limits::EMBEDDED_BYTES_MAX;
 use dfs_core::types::{Ack, ChunkHash, ClusterId, DfsPath, GroupId, NodeId, Policy, ReadLevel};
 use dfs_env::{Env, sim};
 use dfs_proto::OpResult;
@@ -136,6 +137,10 @@ pub(crate) struct State {
     /// Processing time of a change or a long-running request.
     processing_time: Duration,
     key_epoch: u64,
+    /// Number of clients that have connected.
+    clients: u64,
+    /// The largest file that new clients embed in a request.
+    embedded_bytes_max: u64,
     /// The origin of cluster time.
     started: Instant,
     /// Signs certificate requests; `None`: renewal fails.
@@ -203,6 +208,8 @@ impl TestCluster {
             rate: None,
             processing_time: Duration::ZERO,
             key_epoch: 0,
+            clients: 0,
+            embedded_bytes_max: EMBEDDED_BYTES_MAX,
             started: Instant::now(),
             signer: None,
         };
@@ -210,6 +217,12 @@ impl TestCluster {
             state: Arc::new(Mutex::new(state)),
             changed: watch::Sender::new(0),
         }
+    }
+
+    /// Makes clients upload any file of more than `CHUNK` bytes, instead of embedding it.
+    pub(crate) fn with_uploads(self) -> TestCluster {
+        self.state().embedded_bytes_max = CHUNK;
+        self
     }
 
     pub(crate) fn state(&self) -> parking_lot::MutexGuard<'_, State> {
@@ -234,7 +247,12 @@ impl TestCluster {
         nodes: &[u64],
         state_dir: Option<PathBuf>,
     ) -> Client {
-        let (env, _) = sim::env(7);
+        let (env, embedded_bytes_max) = {
+            let mut state = self.state();
+            // Each client needs its own seed, or their session ids would collide.
+            state.clients += 1;
+            (sim::env(state.clients).0, state.embedded_bytes_max)
+        };
         let given: Vec<_> = nodes.iter().map(|node| address(NodeId(*node))).collect();
         let targets = endpoints::parse_all(&given).unwrap();
         let address_cache = state_dir
@@ -244,7 +262,7 @@ impl TestCluster {
             pool: ConnectionPool::new(env.clone(), Box::new(self.clone()), targets, address_cache),
             env,
             timeout,
-            state_dir,
+            embedded_bytes_max,
             sessions: Default::default(),
             in_flight: Default::default(),
             owners: Default::default(),
@@ -402,6 +420,11 @@ fn client_futures_are_send(
     assert_send(client.put_file(local, path, &put, &NoProgress));
     assert_send(client.put_reader(reader, path, &put, &NoProgress));
     assert_send(client.put_tree(local, path, &put, &NoProgress));
+    assert_send(client.put_entries(Vec::new(), &put, &NoProgress));
+    assert_send(client.copy(path, None, path, &put));
+    assert_send(client.copy_tree(path, path, &put, &NoProgress));
+    assert_send(client.concat(&[], path, &put));
+    assert_send(client.atomic_batch(&[], &put, &NoProgress));
     assert_send(client.get_file(path, local, &get, &NoProgress));
     assert_send(client.get_tree(path, local, &get, &NoProgress));
     assert_send(client.cat(path, writer, &get, &NoProgress));

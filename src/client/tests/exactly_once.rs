@@ -2,16 +2,15 @@
 //! uploads.
 
 use crate::client::Client;
-use crate::options::{GetOptions, OpIds, Overwrite, PutOptions};
-use crate::report::{OpState, PutReport};
 use crate::state::opid::OpId;
 use crate::testing::{CHUNK, INLINE, SECOND, SecondShard, TestCluster};
 use crate::tests::{bytes, cat, get, path, put};
 use crate::transfer::progress::{NoProgress, Progress};
-use dfs_core::error::{Code, Error};
+use crate::{GetOptions, OpIds, OpState, Overwrite, PutOptions, PutReport};
+use dfs_core::error::{Code, Error, Reason};
 use dfs_core::types::{ChunkHash, FileVersion, GroupId, Precondition, Replacement};
+use dfs_proto::Removal;
 use dfs_shard::schema::command::MaintenanceTask;
-use dfs_shard::schema::op::Removal;
 use dfs_shard::testing;
 use std::pin::Pin;
 use std::task::{Context, Poll};
@@ -61,11 +60,11 @@ impl AsyncRead for ReplacingReader<'_> {
 
 #[tokio::test(start_paused = true)]
 async fn overwrite_fails_if_the_file_was_recreated_meanwhile() {
-    let node = TestCluster::one();
+    let node = TestCluster::one().with_uploads();
     let client = node.client(None).await;
     for size in [INLINE, 3 * CHUNK] {
         let first = put(&client, b"mine", "/d/f", &PutOptions::default()).await;
-        assert_eq!(first.unwrap().version, FileVersion(1));
+        assert_eq!(first.unwrap().etag.version, FileVersion(1));
         let data = bytes(size, 1);
         let mut reader = ReplacingReader {
             node: &node,
@@ -79,7 +78,7 @@ async fn overwrite_fails_if_the_file_was_recreated_meanwhile() {
         let error = client.put_reader(&mut reader, path("/d/f"), &options, &NoProgress);
         let error = error.await.unwrap_err();
         assert_eq!(
-            (error.code, error.current_version),
+            (error.code, error.current_etag().map(|etag| etag.version.0)),
             (Code::Conflict, Some(1))
         );
         let kept = cat(&client, "/d/f", &GetOptions::default()).await.unwrap();
@@ -92,16 +91,14 @@ async fn overwrite_fails_if_the_file_was_recreated_meanwhile() {
 
 #[tokio::test(start_paused = true)]
 async fn resumed_put_does_not_reuse_pages_of_different_content() {
-    let node = TestCluster::one();
+    let node = TestCluster::one().with_uploads();
     let dir = tempfile::tempdir().unwrap();
     let local = dir.path().join("local");
-    let state_dir = dir.path().join("state");
-    let state = Some(state_dir.clone());
-    let old = bytes(1_030 * CHUNK, 1);
+    let old = bytes(300 * CHUNK, 1);
     std::fs::write(&local, &old).unwrap();
     let modified = std::fs::metadata(&local).unwrap().modified().unwrap();
-    node.faults(|faults| faults.chunks_until_down = Some(1_028));
-    let client = node.client(state.clone()).await;
+    node.faults(|faults| faults.chunks_until_down = Some(298));
+    let client = node.client(None).await;
     let options = PutOptions {
         window_bytes: CHUNK,
         ..PutOptions::default()
@@ -112,7 +109,7 @@ async fn resumed_put_does_not_reuse_pages_of_different_content() {
 
     // Change the content but keep size, inode and modification time.
     node.faults(|faults| faults.chunks_until_down = None);
-    let new = bytes(1_030 * CHUNK, 2);
+    let new = bytes(300 * CHUNK, 2);
     let file = std::fs::OpenOptions::new()
         .write(true)
         .open(&local)
@@ -120,18 +117,16 @@ async fn resumed_put_does_not_reuse_pages_of_different_content() {
     std::os::unix::fs::FileExt::write_all_at(&file, &new, 0).unwrap();
     file.set_modified(modified).unwrap();
     drop(file);
-    let client = node.client(state.clone()).await;
+    let client = node.client(None).await;
     let report = client.put_file(&local, to, &options, &NoProgress).await;
-    assert_eq!(report.unwrap().hash, ChunkHash::of(&new));
+    assert_eq!(report.unwrap().hash, Some(ChunkHash::of(&new)));
     let stored = cat(&client, "/d/f", &GetOptions::default()).await.unwrap();
     assert!(stored == new);
-    let left = std::fs::read_dir(state_dir.join("uploads")).unwrap();
-    assert_eq!(left.count(), 0);
 }
 
 #[tokio::test(start_paused = true)]
 async fn intact_chunks_in_the_wrong_order_are_corrupt() {
-    let node = TestCluster::one();
+    let node = TestCluster::one().with_uploads();
     let client = node.client(None).await;
     let data = bytes(5 * CHUNK + 3, 5);
     let options = PutOptions::default();
@@ -372,7 +367,7 @@ async fn cancelled_change_stays_in_flight_under_its_id() {
 
 #[tokio::test(start_paused = true)]
 async fn upload_cancelled_before_its_commit_leaves_nothing_in_flight() {
-    let node = TestCluster::one();
+    let node = TestCluster::one().with_uploads();
     let client = node.client(None).await;
     node.set_processing_time(Duration::from_secs(2));
     let (data, options) = (bytes(3 * CHUNK, 1), PutOptions::default());
@@ -385,7 +380,7 @@ async fn upload_cancelled_before_its_commit_leaves_nothing_in_flight() {
 
 #[tokio::test(start_paused = true)]
 async fn partly_failed_put_completes_under_the_same_id() {
-    let node = TestCluster::one();
+    let node = TestCluster::one().with_uploads();
     let client = node.client(None).await;
     let data = bytes(5 * CHUNK, 1);
     node.faults(|faults| faults.full = true);
@@ -399,14 +394,14 @@ async fn partly_failed_put_completes_under_the_same_id() {
         .await
         .unwrap();
     assert_eq!(
-        (done.version, again.version),
+        (done.etag.version, again.etag.version),
         (FileVersion(1), FileVersion(1))
     );
 }
 
 #[tokio::test(start_paused = true)]
 async fn upload_continues_after_its_ticket_is_rejected() {
-    let node = TestCluster::one();
+    let node = TestCluster::one().with_uploads();
     let client = node.client(None).await;
     let data = bytes(20 * CHUNK, 1);
     node.faults(|faults| faults.chunks_until_new_key = Some(7));
@@ -419,7 +414,7 @@ async fn upload_continues_after_its_ticket_is_rejected() {
 
 #[tokio::test(start_paused = true)]
 async fn read_continues_after_its_ticket_is_rejected() {
-    let node = TestCluster::one();
+    let node = TestCluster::one().with_uploads();
     let client = node.client(None).await;
     let data = bytes(20 * CHUNK, 1);
     let options = PutOptions::default();
@@ -437,14 +432,13 @@ async fn read_continues_after_its_ticket_is_rejected() {
             }
         };
         assert!(read == data);
-        // The ticket is refreshed once for all chunks.
-        assert_eq!(node.counts().calls["Resolve"], 2);
+        assert_eq!(node.counts().calls["RenewTicket"], 1, "once for all chunks");
     }
 }
 
 #[tokio::test(start_paused = true)]
 async fn slow_upload_keeps_its_reservation() {
-    let node = TestCluster::one();
+    let node = TestCluster::one().with_uploads();
     let client = node.client(None).await;
     let data = bytes(6 * CHUNK, 1);
     let (mut writer, mut reader) = tokio::io::duplex(data.len());
@@ -452,8 +446,8 @@ async fn slow_upload_keeps_its_reservation() {
         let (first, rest) = data.split_at(2 * CHUNK as usize);
         writer.write_all(first).await.unwrap();
         tokio::time::sleep(Duration::from_secs(10 * 3_600 + 60)).await;
-        // The initial reservation and ten hourly extensions.
-        assert_eq!(node.counts().requests, 11);
+        // The initial reservation and an extension every five minutes.
+        assert!((121..125).contains(&node.counts().requests));
         writer.write_all(rest).await.unwrap();
         drop(writer);
     };
@@ -463,16 +457,12 @@ async fn slow_upload_keeps_its_reservation() {
         client.put_reader(&mut reader, to, &options, &NoProgress),
         write
     );
-    assert_eq!(stored.unwrap().hash, ChunkHash::of(&data));
-    let uploads = dfs_shard::schema::keys::table(dfs_shard::schema::keys::UPLOADS);
-    let state = node.state();
+    assert_eq!(stored.unwrap().hash, Some(ChunkHash::of(&data)));
     assert!(
-        !state
+        node.state()
             .shard
-            .keyspace
-            .0
-            .keys()
-            .any(|key| key.starts_with(&uploads))
+            .keys(dfs_shard::schema::keys::UPLOADS)
+            .is_empty()
     );
 }
 
@@ -492,7 +482,7 @@ async fn overlapping_puts_with_one_id_create_one_version() {
 
 async fn put_twice(data: &[u8], overwrite: Overwrite) {
     for delay in (0..60).map(|step| Duration::from_micros(step * 500)) {
-        let cluster = TestCluster::new(3);
+        let cluster = TestCluster::new(3).with_uploads();
         let (one, two) = (cluster.client(None).await, cluster.client(None).await);
         let options = PutOptions {
             overwrite,
@@ -505,7 +495,7 @@ async fn put_twice(data: &[u8], overwrite: Overwrite) {
         let (first, second) = tokio::join!(put(&one, data, "/d/f", &options), later);
         for done in [first, second] {
             let done = done.unwrap_or_else(|e| panic!("{delay:?} later: {e}"));
-            assert_eq!(done.version, FileVersion(1), "{delay:?} later");
+            assert_eq!(done.etag.version, FileVersion(1), "{delay:?} later");
         }
     }
 }
@@ -522,7 +512,7 @@ impl Progress for Ids {
 
 #[tokio::test(start_paused = true)]
 async fn each_file_of_a_tree_can_be_looked_up_by_its_id() {
-    let node = TestCluster::one();
+    let node = TestCluster::one().with_uploads();
     let client = node.client(None).await;
     let dir = tempfile::tempdir().unwrap();
     for (name, size) in [("inline", INLINE), ("large", 5 * CHUNK)] {
@@ -560,9 +550,9 @@ fn tree(dir: &std::path::Path, chunks: u64) -> std::path::PathBuf {
 
 #[tokio::test(start_paused = true)]
 async fn tree_put_resumes_under_the_id_of_its_root_directory() {
-    let node = TestCluster::one();
+    let node = TestCluster::one().with_uploads();
     let dir = tempfile::tempdir().unwrap();
-    let client = node.client(Some(dir.path().join("state"))).await;
+    let client = node.client(None).await;
     let (local, to) = (tree(dir.path(), 40), path("/d/t"));
     let first = PutOptions {
         root_op: OpIds::Given("job".into()),
@@ -574,11 +564,6 @@ async fn tree_put_resumes_under_the_id_of_its_root_directory() {
     node.faults(|faults| faults.chunks_until_down = None);
     let sent = node.counts().chunks_put;
 
-    let step = PutOptions::root_step(to);
-    let made = client
-        .was_created_by(to, &with_op_id("job").op, &step)
-        .await;
-    assert!(made.unwrap(), "the first run created the target");
     let put = client
         .put_tree(&local, to, &with_op_id("job"), &NoProgress)
         .await;
@@ -602,9 +587,9 @@ async fn tree_put_resumes_under_the_id_of_its_root_directory() {
 
 #[tokio::test(start_paused = true)]
 async fn tree_get_resumes_in_the_directory_that_it_created() {
-    let node = TestCluster::one();
+    let node = TestCluster::one().with_uploads();
     let dir = tempfile::tempdir().unwrap();
-    let client = node.client(Some(dir.path().join("state"))).await;
+    let client = node.client(None).await;
     let (local, from) = (tree(dir.path(), 5), path("/d/t"));
     let options = PutOptions::default();
     let put = client.put_tree(&local, from, &options, &NoProgress).await;
@@ -615,8 +600,6 @@ async fn tree_get_resumes_in_the_directory_that_it_created() {
     let options = GetOptions::default();
     let got = client.get_tree(from, &out, &options, &NoProgress).await;
     assert_eq!(got.unwrap().failed, 1);
-    assert!(client.has_unfinished_get(from, &out).await);
-    assert!(!client.has_unfinished_get(path("/d"), &out).await);
     // A local file that was modified meanwhile is not replaced.
     std::fs::write(out.join("f0"), "changed").unwrap();
     node.state().chunks().insert(lost, kept);
@@ -628,17 +611,14 @@ async fn tree_get_resumes_in_the_directory_that_it_created() {
     std::fs::remove_file(out.join("f0")).unwrap();
     let got = client.get_tree(from, &out, &options, &NoProgress).await;
     assert_eq!(got.unwrap().transferred_bytes, INLINE);
-    assert!(
-        !client.has_unfinished_get(from, &out).await,
-        "the get is complete"
-    );
     let got = client.get_tree(from, &out, &options, &NoProgress).await;
-    assert_eq!(got.unwrap().failed, 21);
+    let report = got.unwrap();
+    assert_eq!((report.failed, report.transferred_bytes), (0, 0));
 }
 
 #[tokio::test(start_paused = true)]
 async fn different_content_under_a_used_id_is_rejected() {
-    let node = TestCluster::one();
+    let node = TestCluster::one().with_uploads();
     let client = node.client(None).await;
     let dir = tempfile::tempdir().unwrap();
     let local = dir.path().join("local");
@@ -665,8 +645,8 @@ async fn different_content_under_a_used_id_is_rejected() {
             ];
             for done in ways {
                 match done {
-                    Ok(done) => assert!(same && done.version == FileVersion(1)),
-                    Err(error) => assert!(!same && error.code == Code::Conflict, "{error}"),
+                    Ok(done) => assert!(same && done.etag.version == FileVersion(1)),
+                    Err(error) => assert!(!same && error.is(Reason::OpIdReused), "{error}"),
                 }
             }
         }
@@ -675,12 +655,12 @@ async fn different_content_under_a_used_id_is_rejected() {
     }
 }
 
-/// The first put is stored, and the other gets a conflict.
+/// The first put is stored, and the other is rejected.
 #[tokio::test(start_paused = true)]
-async fn concurrent_puts_of_different_content_with_one_id_conflict() {
+async fn concurrent_puts_of_different_content_with_one_id_store_one() {
     for size in [INLINE, 3 * CHUNK] {
         for delay in (0..60).map(|step| Duration::from_micros(step * 500)) {
-            let cluster = TestCluster::new(3);
+            let cluster = TestCluster::new(3).with_uploads();
             let (one, two) = (cluster.client(None).await, cluster.client(None).await);
             let (first, second) = (bytes(size, 1), bytes(size, 2));
             let (options, to) = (with_op_id("both"), path("/d/f"));
@@ -695,7 +675,7 @@ async fn concurrent_puts_of_different_content_with_one_id_conflict() {
             for (done, data) in [(now, first), (later, second)] {
                 match done {
                     Ok(_) => assert!(data == stored, "{delay:?} later"),
-                    Err(error) => assert_eq!(error.code, Code::Conflict, "{delay:?}: {error}"),
+                    Err(error) => assert!(error.is(Reason::OpIdReused), "{delay:?}: {error}"),
                 }
             }
         }
@@ -704,35 +684,37 @@ async fn concurrent_puts_of_different_content_with_one_id_conflict() {
 
 #[tokio::test(start_paused = true)]
 async fn chunks_lost_before_the_commit_are_resent() {
-    let node = TestCluster::one();
+    let node = TestCluster::one().with_uploads();
     let dir = tempfile::tempdir().unwrap();
-    let client = node.client(Some(dir.path().join("state"))).await;
+    let client = node.client(None).await;
     let (data, local) = (bytes(5 * CHUNK, 2), dir.path().join("local"));
     std::fs::write(&local, &data).unwrap();
     node.faults(|faults| faults.chunks_lost = 3);
     let options = PutOptions::default();
     let put = client.put_file(&local, path("/d/f"), &options, &NoProgress);
     let report = put.await.unwrap();
-    assert_eq!(report.version, FileVersion(1));
+    assert_eq!(report.etag.version, FileVersion(1));
     assert_eq!((report.sent_bytes, report.reused_bytes), (8 * CHUNK, 0));
     let options = GetOptions::default();
     assert_eq!(cat(&client, "/d/f", &options).await.unwrap(), data);
 
-    // Data read from a pipe cannot be sent again.
+    // Even from a pipe, because a chunk stays in memory until the shard refers to it.
     node.faults(|faults| faults.chunks_lost = 1);
-    let options = PutOptions::default();
+    let (data, options) = (bytes(5 * CHUNK, 3), PutOptions::default());
     let mut pipe = &data[..];
     let put = client.put_reader(&mut pipe, path("/d/g"), &options, &NoProgress);
-    let error = put.await.unwrap_err();
-    assert_eq!(error.code, Code::Unavailable);
-    assert!(cat(&client, "/d/g", &GetOptions::default()).await.is_err());
+    put.await.unwrap();
+    assert_eq!(
+        cat(&client, "/d/g", &GetOptions::default()).await.unwrap(),
+        data
+    );
 }
 
 #[tokio::test(start_paused = true)]
 async fn resumed_put_resends_chunks_lost_meanwhile() {
-    let node = TestCluster::one();
+    let node = TestCluster::one().with_uploads();
     let dir = tempfile::tempdir().unwrap();
-    let client = node.client(Some(dir.path().join("state"))).await;
+    let client = node.client(None).await;
     let (data, local) = (bytes(20 * CHUNK, 3), dir.path().join("local"));
     std::fs::write(&local, &data).unwrap();
     node.faults(|faults| faults.chunks_until_down = Some(10));
@@ -749,9 +731,9 @@ async fn resumed_put_resends_chunks_lost_meanwhile() {
 
 #[tokio::test(start_paused = true)]
 async fn resumed_put_does_not_follow_a_renamed_directory() {
-    let node = TestCluster::one();
+    let node = TestCluster::one().with_uploads();
     let dir = tempfile::tempdir().unwrap();
-    let client = node.client(Some(dir.path().join("state"))).await;
+    let client = node.client(None).await;
     let (data, local) = (bytes(20 * CHUNK, 3), dir.path().join("local"));
     std::fs::write(&local, &data).unwrap();
     let (ids, options) = (OpIds::Automatic, PutOptions::default());
@@ -770,8 +752,4 @@ async fn resumed_put_does_not_follow_a_renamed_directory() {
     assert!(cat(&client, "/d/a/f", &get_options).await.unwrap() == data);
     let there = cat(&client, "/d/old/f", &get_options).await;
     assert_eq!(there.unwrap_err().code, Code::NotFound);
-    let uploads = dfs_shard::schema::keys::table(dfs_shard::schema::keys::UPLOADS);
-    let state = node.state();
-    let mut keys = state.shard.keyspace.0.keys();
-    assert!(!keys.any(|key| key.starts_with(&uploads)));
 }

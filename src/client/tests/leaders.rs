@@ -1,13 +1,13 @@
 //! Tests against an in-memory cluster whose leaders change, freeze and crash.
 
-use crate::PutOptions;
 use crate::client::Client;
 use crate::options::{ListOptions, OpIds};
 use crate::testing::{SECOND, SecondShard, TestCluster};
 use crate::tests::path;
 use crate::transfer::progress::NoProgress;
+use crate::{LocalWalk, Overwrite, PutOptions, Walked};
 use dfs_core::error::{Code, Result};
-use dfs_core::types::{GroupId, NodeId, Precondition, ReadLevel, Replacement};
+use dfs_core::types::{GroupId, Kind, NodeId, Precondition, ReadLevel, Replacement};
 use dfs_proto::{AdminRequest, AdminResponse, Removal};
 use dfs_shard::testing;
 use futures::future::join_all;
@@ -329,7 +329,11 @@ async fn failed_request_with_many_paths_names_the_first() {
     cluster.elect(Some(1));
     cluster.faults(|faults| faults.lost_replies = u32::MAX);
     let put = PutOptions::default();
-    let error = client.put_tree(local.path(), path("/d"), &put, &NoProgress);
+    let files = LocalWalk::new(local.path(), path("/d"), &put).filter_map(|walked| match walked {
+        Walked::Entry(entry) if entry.kind() == Kind::File => Some((entry, Overwrite::IfAbsent)),
+        _ => None,
+    });
+    let error = client.put_entries(files.collect(), &put, &NoProgress);
     let error = error.await.unwrap_err();
     assert!(error.may_have_happened);
     assert!(error.path.is_some_and(|at| at.starts_with("/d/")));

@@ -3,18 +3,20 @@
 pub(crate) mod exactly_once;
 pub(crate) mod leaders;
 pub(crate) mod owners;
+mod writes;
 
 use crate::client::Client;
-use crate::options::{GetOptions, ListOptions, OpIds, Overwrite, PutOptions};
-use crate::report::{GetReport, OpState, PutReport};
+use crate::{GetOptions, GetReport, ListOptions, OpIds, OpState, Overwrite, PutOptions, PutReport};
 use crate::testing::{CHUNK, INLINE, TestCluster};
 use crate::transfer::progress::{NoProgress, Progress};
 use bytes::Bytes;
 use dfs_core::error::{Code, Error, Result};
-use dfs_core::types::{ChunkHash, DfsPath, FileVersion, Name, Precondition, ReadLevel};
-use dfs_shard::schema::op::{Op, Removal};
+use dfs_core::types::{ChunkHash, DfsPath, FileVersion, Gid, Name, Precondition, ReadLevel, Uid};
+use dfs_proto::Removal;
 use parking_lot::Mutex;
 use std::collections::VecDeque;
+use std::ffi::OsStr;
+use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 use std::pin::Pin;
 use std::task::{Context, Poll};
@@ -40,6 +42,9 @@ struct RecordedProgress {
 }
 
 impl Progress for RecordedProgress {
+    fn shows_total(&self) -> bool {
+        true
+    }
     fn expect(&self, files: u64, bytes: u64) {
         let mut sums = self.sums.lock();
         sums.0 += files;
@@ -147,7 +152,7 @@ async fn multi_request_command_is_found_by_its_id() {
 
 #[tokio::test(start_paused = true)]
 async fn supplied_id_is_applied_once_across_clients() {
-    let node = TestCluster::one();
+    let node = TestCluster::one().with_uploads();
     let (one, two) = (node.client(None).await, node.client(None).await);
     let ids = OpIds::Given("backup-7".into());
     let first = one.mkdir(path("/d/a"), 0o755, false, &ids).await.unwrap();
@@ -157,7 +162,7 @@ async fn supplied_id_is_applied_once_across_clients() {
     let other = two.mkdir(path("/d/b"), 0o755, false, &ids).await;
     assert_eq!(other.unwrap_err().code, Code::Usage);
 
-    // The same holds for small and large puts, although `ActivePack` would now see a newer version.
+    // The same holds for small and large puts, although `Current` would now see a newer version.
     for (name, size) in [("small", INLINE), ("large", 5 * CHUNK)] {
         let options = PutOptions {
             op: OpIds::Given(format!("put-{name}")),
@@ -168,7 +173,7 @@ async fn supplied_id_is_applied_once_across_clients() {
         let first = put(&one, &bytes(size, 1), &to, &options).await.unwrap();
         let again = put(&two, &bytes(size, 1), &to, &options).await.unwrap();
         assert_eq!(
-            (first.version, again.version),
+            (first.etag.version, again.etag.version),
             (FileVersion(1), FileVersion(1))
         );
         assert_eq!(first.hash, again.hash);
@@ -203,7 +208,7 @@ async fn expired_session_is_replaced() {
 
 #[tokio::test(start_paused = true)]
 async fn content_of_every_size_round_trips() {
-    let node = TestCluster::one();
+    let node = TestCluster::one().with_uploads();
     let client = node.client(None).await;
     let dir = tempfile::tempdir().unwrap();
     let sizes = [
@@ -239,7 +244,7 @@ async fn content_of_every_size_round_trips() {
             .unwrap();
         assert_eq!(
             (report.size, report.hash),
-            (size, ChunkHash::of(&data)),
+            (size, Some(ChunkHash::of(&data))),
             "{size}"
         );
         assert_eq!(report.sent_bytes + report.reused_bytes, size);
@@ -260,7 +265,7 @@ async fn content_of_every_size_round_trips() {
 
 #[tokio::test(start_paused = true)]
 async fn files_with_an_unknown_size_are_stored_completely() {
-    let node = TestCluster::one();
+    let node = TestCluster::one().with_uploads();
     let client = node.client(None).await;
     let (local, options) = (Path::new("/proc/version"), PutOptions::default());
     let content = std::fs::read(local).unwrap();
@@ -294,14 +299,14 @@ async fn files_with_an_unknown_size_are_stored_completely() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn file_with_several_manifest_pages_round_trips() {
-    let node = TestCluster::one();
+async fn file_with_several_pages_round_trips() {
+    let node = TestCluster::one().with_uploads();
     let client = node.client(None).await;
     let data = bytes(1_030 * CHUNK + 5, 3);
     let report = put(&client, &data, "/d/big", &PutOptions::default())
         .await
         .unwrap();
-    assert_eq!((report.chunks, report.hash), (1_031, ChunkHash::of(&data)));
+    assert_eq!((report.chunks, report.hash), (1_031, Some(ChunkHash::of(&data))));
     assert_eq!(
         cat(&client, "/d/big", &GetOptions::default())
             .await
@@ -320,7 +325,7 @@ async fn file_with_several_manifest_pages_round_trips() {
 #[tokio::test(start_paused = true)]
 async fn requested_chunks_are_received_while_the_reader_pauses() {
     let chunk = 16 * CHUNK;
-    let node = TestCluster::with_chunk_bytes(1, chunk);
+    let node = TestCluster::with_chunk_bytes(1, chunk).with_uploads();
     let client = node.client(None).await;
     let data = bytes(5 * chunk, 5);
     put(&client, &data, "/d/f", &PutOptions::default())
@@ -371,7 +376,7 @@ impl AsyncRead for Fifo {
 
 #[tokio::test(start_paused = true)]
 async fn a_fifo_ends_with_its_first_writer() {
-    let node = TestCluster::with_chunk_bytes(1, 4 * CHUNK);
+    let node = TestCluster::with_chunk_bytes(1, 4 * CHUNK).with_uploads();
     let client = node.client(None).await;
     // Less than a chunk, and some chunks and a rest.
     for len in [CHUNK + 1, 9 * CHUNK + 1] {
@@ -387,7 +392,7 @@ async fn a_fifo_ends_with_its_first_writer() {
 
 #[tokio::test(start_paused = true)]
 async fn ranges_beyond_the_end_name_the_size() {
-    let node = TestCluster::one();
+    let node = TestCluster::one().with_uploads();
     let client = node.client(None).await;
     put(&client, &bytes(50, 1), "/d/f", &PutOptions::default())
         .await
@@ -403,7 +408,7 @@ async fn ranges_beyond_the_end_name_the_size() {
 
 #[tokio::test(start_paused = true)]
 async fn broken_streams_are_retried() {
-    let node = TestCluster::one();
+    let node = TestCluster::one().with_uploads();
     let client = node.client(None).await;
     let data = bytes(10 * CHUNK, 5);
     node.faults(|faults| faults.reset_streams = 4);
@@ -422,7 +427,7 @@ async fn broken_streams_are_retried() {
 
 #[tokio::test(start_paused = true)]
 async fn bytes_that_fail_verification_are_never_returned() {
-    let node = TestCluster::one();
+    let node = TestCluster::one().with_uploads();
     let client = node.client(None).await;
     put(
         &client,
@@ -445,7 +450,7 @@ async fn bytes_that_fail_verification_are_never_returned() {
 
 #[tokio::test(start_paused = true)]
 async fn corruption_in_the_middle_of_a_chunk_is_reported_as_corrupt() {
-    let node = TestCluster::with_chunk_bytes(1, 2 << 20);
+    let node = TestCluster::with_chunk_bytes(1, 2 << 20).with_uploads();
     let client = node.client(None).await;
     let data = bytes(3 << 20, 5);
     let options = PutOptions::default();
@@ -462,7 +467,7 @@ async fn corruption_in_the_middle_of_a_chunk_is_reported_as_corrupt() {
 
 #[tokio::test(start_paused = true)]
 async fn unchanged_chunks_are_not_sent_again() {
-    let node = TestCluster::one();
+    let node = TestCluster::one().with_uploads();
     let client = node.client(None).await;
     let mut data = bytes(100 * CHUNK, 5);
     put(&client, &data, "/d/f", &PutOptions::default())
@@ -480,7 +485,7 @@ async fn unchanged_chunks_are_not_sent_again() {
         (CHUNK, 99 * CHUNK)
     );
     assert_eq!(node.counts().chunks_put, 1);
-    assert_eq!(report.version, FileVersion(2));
+    assert_eq!(report.etag.version, FileVersion(2));
     let old = GetOptions {
         version: Some(FileVersion(1)),
         ..GetOptions::default()
@@ -493,18 +498,17 @@ async fn unchanged_chunks_are_not_sent_again() {
 
 #[tokio::test(start_paused = true)]
 async fn an_interrupted_put_sends_only_what_is_missing() {
-    let node = TestCluster::one();
+    let node = TestCluster::one().with_uploads();
     let dir = tempfile::tempdir().unwrap();
     let local = dir.path().join("local");
     let data = bytes(40 * CHUNK, 9);
     std::fs::write(&local, &data).unwrap();
-    let state = dir.path().join("state");
     let options = PutOptions {
         window_bytes: 4 * CHUNK,
         ..PutOptions::default()
     };
     node.faults(|faults| faults.chunks_until_down = Some(20));
-    let client = node.client(Some(state.clone())).await;
+    let client = node.client(None).await;
     let error = client
         .put_file(&local, path("/d/f"), &options, &NoProgress)
         .await;
@@ -520,26 +524,22 @@ async fn an_interrupted_put_sends_only_what_is_missing() {
     let first = node.counts().chunks_put;
 
     node.faults(|faults| faults.chunks_until_down = None);
-    let client = node.client(Some(state.clone())).await;
-    let progress = RecordedProgress::default();
+    let client = node.client(None).await;
     let report = client
-        .put_file(&local, path("/d/f"), &options, &progress)
+        .put_file(&local, path("/d/f"), &options, &NoProgress)
         .await
         .unwrap();
     assert_eq!(first + node.counts().chunks_put, 40);
     assert_eq!(report.reused_bytes, u64::from(first) * CHUNK);
-    assert_eq!(progress.notes.lock().len(), 1);
     assert_eq!(
         cat(&client, "/d/f", &GetOptions::default()).await.unwrap(),
         data
     );
-    let left = std::fs::read_dir(state.join("uploads")).unwrap();
-    assert_eq!(left.count(), 0);
 }
 
 #[tokio::test(start_paused = true)]
 async fn an_interrupted_get_fetches_only_what_is_missing() {
-    let node = TestCluster::one();
+    let node = TestCluster::one().with_uploads();
     let client = node.client(None).await;
     let data = bytes(20 * CHUNK, 4);
     put(&client, &data, "/d/f", &PutOptions::default())
@@ -576,7 +576,7 @@ async fn interrupt_get(node: &TestCluster, client: &Client, data: &[u8], dir: &P
 
 #[tokio::test(start_paused = true)]
 async fn tree_put_skips_the_part_file_of_an_interrupted_get() {
-    let node = TestCluster::one();
+    let node = TestCluster::one().with_uploads();
     let client = node.client(None).await;
     let data = bytes(20 * CHUNK, 4);
     let (options, progress) = (PutOptions::default(), RecordedProgress::default());
@@ -594,7 +594,7 @@ async fn tree_put_skips_the_part_file_of_an_interrupted_get() {
 
 #[tokio::test(start_paused = true)]
 async fn outdated_part_file_is_replaced_and_a_non_resumable_one_removed() {
-    let node = TestCluster::one();
+    let node = TestCluster::one().with_uploads();
     let client = node.client(None).await;
     let data = bytes(20 * CHUNK, 4);
     let options = PutOptions::default();
@@ -627,7 +627,7 @@ async fn outdated_part_file_is_replaced_and_a_non_resumable_one_removed() {
 
 #[tokio::test(start_paused = true)]
 async fn tree_with_names_like_part_files_round_trips() {
-    let node = TestCluster::one();
+    let node = TestCluster::one().with_uploads();
     let client = node.client(None).await;
     let options = PutOptions::default();
     let dir = tempfile::tempdir().unwrap();
@@ -661,7 +661,7 @@ async fn tree_with_names_like_part_files_round_trips() {
 
 #[tokio::test(start_paused = true)]
 async fn preconditions_prevent_overwriting_unseen_versions() {
-    let node = TestCluster::one();
+    let node = TestCluster::one().with_uploads();
     let client = node.client(None).await;
     let with = |overwrite| PutOptions {
         overwrite,
@@ -669,46 +669,28 @@ async fn preconditions_prevent_overwriting_unseen_versions() {
     };
     for (to, size) in [("/d/small", 10), ("/d/large", 3 * CHUNK)] {
         let data = bytes(size, 1);
-        put(&client, &data, to, &with(Overwrite::IfAbsent))
-            .await
-            .unwrap();
+        let first = put(&client, &data, to, &with(Overwrite::IfAbsent)).await.unwrap();
         let error = put(&client, &data, to, &with(Overwrite::IfAbsent))
             .await
             .unwrap_err();
         assert_eq!(error.code, Code::Exists);
         assert_eq!(error.path.as_deref(), Some(to));
-        let second = put(&client, &data, to, &with(Overwrite::Current))
+        let second = put(&client, &bytes(size, 2), to, &with(Overwrite::Current))
             .await
             .unwrap();
-        assert_eq!(second.version, FileVersion(2));
-        let stale = with(Overwrite::IfVersion(FileVersion(1)));
+        assert_eq!(second.etag.version, FileVersion(2));
+        let stale = with(Overwrite::IfMatch(first.etag));
         let error = put(&client, &data, to, &stale).await.unwrap_err();
         assert_eq!(
-            (error.code, error.current_version),
+            (error.code, error.current_etag().map(|etag| etag.version.0)),
             (Code::Conflict, Some(2))
         );
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn rejected_put_leaves_no_resume_state() {
-    let node = TestCluster::one();
-    let dir = tempfile::tempdir().unwrap();
-    let (local, state) = (dir.path().join("local"), dir.path().join("state"));
-    std::fs::write(&local, bytes(3 * CHUNK, 9)).unwrap();
-    let client = node.client(Some(state.clone())).await;
-    let options = PutOptions::default();
-    for taken in [false, true] {
-        let put = client.put_file(&local, path("/d/f"), &options, &NoProgress);
-        assert_eq!(put.await.is_err(), taken);
-        let left = std::fs::read_dir(state.join("uploads")).unwrap();
-        assert_eq!(left.count(), 0);
-    }
-}
-
-#[tokio::test(start_paused = true)]
 async fn a_file_that_changes_while_it_is_put_is_not_stored() {
-    let node = TestCluster::one();
+    let node = TestCluster::one().with_uploads();
     let client = node.client(None).await;
     let dir = tempfile::tempdir().unwrap();
     let local = dir.path().join("local");
@@ -733,27 +715,14 @@ async fn a_file_that_changes_while_it_is_put_is_not_stored() {
             .is_err()
     );
     // The reservation was aborted, so nothing is left to expire.
-    let uploads = dfs_shard::schema::keys::table(dfs_shard::schema::keys::UPLOADS);
-    let state = node.state();
-    assert!(
-        !state
-            .shard
-            .keyspace
-            .0
-            .keys()
-            .any(|key| key.starts_with(&uploads))
-    );
+    assert!(node.state().shard.keys(dfs_shard::schema::keys::UPLOADS).is_empty());
 }
 
 #[tokio::test(start_paused = true)]
 async fn listings_are_paged_and_limited() {
     let node = TestCluster::one();
     let client = node.client(None).await;
-    let ops = (0..30).map(|i| Op::Mkdir {
-        path: path(&format!("/d/n{i:02}")).clone(),
-        mode: 0o755,
-        parents: false,
-    });
+    let ops = (0..30).map(|i| dfs_shard::testing::mkdir(&format!("/d/n{i:02}")));
     let made = client.change_many(ops.collect(), &OpIds::Automatic).await;
     assert!(made.unwrap().iter().all(Result::is_ok));
     let all = client
@@ -787,7 +756,7 @@ async fn listings_are_paged_and_limited() {
 
 #[tokio::test(start_paused = true)]
 async fn tree_round_trips_and_single_failures_do_not_stop_it() {
-    let node = TestCluster::one();
+    let node = TestCluster::one().with_uploads();
     let client = node.client(None).await;
     let dir = tempfile::tempdir().unwrap();
     let source = dir.path().join("source");
@@ -801,7 +770,8 @@ async fn tree_round_trips_and_single_failures_do_not_stop_it() {
         .unwrap();
     }
     std::fs::write(source.join("a/large"), bytes(9 * CHUNK + 1, 2)).unwrap();
-    std::os::unix::fs::symlink("f0", source.join("link")).unwrap();
+    let bad_name = source.join(OsStr::from_bytes(b"not UTF-8: \xff"));
+    std::fs::write(&bad_name, "").unwrap();
 
     let progress = RecordedProgress::default();
     let options = PutOptions::default();
@@ -812,7 +782,7 @@ async fn tree_round_trips_and_single_failures_do_not_stop_it() {
     assert_eq!((put.dirs, put.files, put.failed), (4, 701, 1));
     assert_eq!(
         progress.failed.lock()[0].path,
-        Some(source.join("link").display().to_string())
+        Some(bad_name.display().to_string())
     );
     let sums = *progress.sums.lock();
     assert_eq!(
@@ -830,7 +800,7 @@ async fn tree_round_trips_and_single_failures_do_not_stop_it() {
         .unwrap();
     assert_eq!((got.dirs, got.files, got.failed), (4, 701, 0));
     assert_eq!(got.bytes, put.bytes);
-    std::fs::remove_file(source.join("link")).unwrap();
+    std::fs::remove_file(bad_name).unwrap();
     let same = std::process::Command::new("diff")
         .arg("-r")
         .args([&source, &back])
@@ -852,4 +822,17 @@ async fn tree_round_trips_and_single_failures_do_not_stop_it() {
             .iter()
             .all(|error| error.code == Code::Exists)
     );
+}
+
+#[tokio::test(start_paused = true)]
+async fn names_of_other_users_cost_one_request_and_the_callers_none() {
+    let node = TestCluster::one();
+    let client = node.client(None).await;
+    let mut names = client.account_names();
+    for (id, requests) in [(1_000, None), (0, Some(1)), (77, None)] {
+        names.learn(&client, Uid(id), Gid(id)).await.unwrap();
+        assert_eq!(node.counts().calls.get("Accounts").copied(), requests);
+    }
+    let users = [1_000, 0, 77].map(|id| names.user(Uid(id)));
+    assert_eq!(users, ["ann", "root", "77"]);
 }

@@ -1,11 +1,16 @@
-//! Arguments that several verbs share, and how they are interpreted: flags (`globals`), sources
+//! Arguments that several verbs share, and how they are interpreted: flags (`globals`, `transfer`), conditions
+//! (`etag`), symbolic modes (`mode`), users and groups (`owner`), sources
 //! and targets (`operands`, `sources`, `targets`), the conditions of `find` (`filter`, `glob`), and
 //! the errors for arguments that do not parse (`usage`).
 
+pub(crate) mod etag;
 pub(crate) mod filter;
 pub(crate) mod glob;
 pub(crate) mod globals;
+pub(crate) mod mode;
 pub(crate) mod operands;
+pub(crate) mod owner;
 pub(crate) mod sources;
 pub(crate) mod targets;
+pub(crate) mod transfer;
 pub(crate) mod usage;

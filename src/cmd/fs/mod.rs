@@ -1,13 +1,14 @@
 //! The verbs that work on files and directories, one file for each.
 
+pub(crate) mod append;
 pub(crate) mod batch;
 pub(crate) mod cat;
-pub(crate) mod chmod;
-pub(crate) mod chown;
+pub(crate) mod concat;
 pub(crate) mod cp;
 pub(crate) mod du;
 pub(crate) mod find;
 pub(crate) mod get;
+pub(crate) mod ln;
 pub(crate) mod ls;
 pub(crate) mod mkdir;
 pub(crate) mod mv;

@@ -7,8 +7,8 @@ pub const GROUPS: &[(&str, &[&str])] = &[
     (
         "Files",
         &[
-            "put", "get", "cat", "ls", "tree", "find", "stat", "du", "mkdir", "cp", "mv", "rm",
-            "rmdir", "ln", "batch", "op",
+            "put", "get", "cat", "ls", "tree", "find", "stat", "du", "mkdir", "cp", "append",
+            "concat", "mv", "rm", "rmdir", "ln", "batch", "op",
         ],
     ),
     ("Attributes", &["chmod", "chown", "xattr", "policy"]),
@@ -120,10 +120,7 @@ pub const FILES: &[(&str, &str)] = &[
         "Identity of the administrator, in the data directory of the node that created the \
          cluster.",
     ),
-    (
-        "~/.local/state/dfs/",
-        "Known node addresses and the progress of interrupted transfers.",
-    ),
+    ("~/.local/state/dfs/", "Known node addresses."),
     (
         ".NAME.TAG.dfs-part",
         "An unfinished download, next to its target. Renamed when it is complete and verified.",

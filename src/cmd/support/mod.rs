@@ -1,12 +1,13 @@
 //! What the verbs share at run time:
 //! - the process: `context` (settings and connection), `logging`, `renewal`, `signals`, `shutdown`;
-//! - commands with several paths: `items`, `remote`;
-//! - transfers: `progress`, `transfer`, `copy`;
+//! - commands with several paths: `expand`, `items`, `changes`, `remote`;
+//! - transfers: `progress`, `transfer`;
 //! - trees and listings: `walk`, `listing`, `ls_order`, `draw_tree`.
 
+pub(crate) mod changes;
 pub(crate) mod context;
-pub(crate) mod copy;
 pub(crate) mod draw_tree;
+pub(crate) mod expand;
 pub(crate) mod items;
 pub(crate) mod listing;
 pub(crate) mod logging;
