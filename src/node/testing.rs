@@ -13,7 +13,7 @@ use crate::replica::manager::RunningReplica;
 use bytes::Bytes;
 use dfs_core::error::{Error, Result};
 use dfs_core::types::{
-    ChunkHash, ClusterId, Credentials, Epoch, GroupId, NodeId, ReplicaId, Subject,
+    ChunkHash, ClusterId, Credentials, Epoch, GroupId, NodeId, Policy, ReplicaId, Subject,
 };
 use dfs_env::Env;
 use dfs_env::kv::KvEngine;
@@ -24,7 +24,6 @@ use dfs_proto::{JoinKind, NodeAddress};
 use dfs_raft::{GroupOptions, GroupStatus};
 use dfs_root::CaRecord;
 use dfs_shard::read::header;
-use dfs_shard::schema::op::Settings;
 use dfs_shard::state::subtree::SubtreeIter;
 use dfs_store::KeyspaceRead;
 use dfs_store::chunks::ChunkOptions;
@@ -77,8 +76,8 @@ pub struct StartParams {
     pub identity: NodeCredentials,
     /// The advertised HOST:PORT.
     pub address: String,
-    /// Only for the first start of the first node: the settings of the shard of `/`, and the CA.
-    pub first: Option<(Settings, CaRecord)>,
+    /// Only for the first start of the first node: the policy of `/`, and the CA.
+    pub first: Option<(Policy, CaRecord)>,
     pub sizes: Sizes,
     /// Entry count at which a shard is split automatically; 0: never.
     pub split_entries: u64,
@@ -126,10 +125,10 @@ impl StartParams {
 /// The same as at a production start.
 pub async fn open(start: StartParams) -> Result<Opened> {
     let node = node_of(&start.identity)?;
-    let first = start.first.clone().map(|(settings, ca)| FirstNodeParams {
+    let first = start.first.clone().map(|(policy, ca)| FirstNodeParams {
         cluster: start.cluster,
         node,
-        settings,
+        policy,
         ca,
         zone: String::new(),
         rack: String::new(),

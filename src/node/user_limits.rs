@@ -22,8 +22,8 @@ use dfs_core::limits::{
 use dfs_core::types::{GroupId, SessionId, SessionSlot};
 use dfs_env::Env;
 use dfs_net::RateLimiter;
+use dfs_proto::Mutation;
 use dfs_shard::read;
-use dfs_shard::schema::command::Request;
 use parking_lot::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -116,12 +116,12 @@ impl Caller {
         &self,
         env: &Env,
         shard: &Group,
-        request: &Request,
+        mutation: &Mutation,
     ) -> Result<()> {
         let Some(limits) = self.limits() else {
             return Ok(());
         };
-        let (session, slot) = (request.session, request.slot);
+        let (session, slot) = (mutation.session, mutation.slot);
         let key = slot_key(shard.id, session, slot);
         let entry = limits.cache_entry(key);
         if entry.load(Ordering::Relaxed) == key {
@@ -167,9 +167,9 @@ mod tests {
     fn user() -> Caller {
         Caller {
             user: "bob".into(),
-            group: "staff".into(),
             admin: false,
             account: Some(Arc::default()),
+            ..Caller::first_admin()
         }
     }
 

@@ -6,16 +6,21 @@
 //! an entry to the table in this file, and handle the request in the node's `rpc::peer`.
 
 use crate::admin::{RepairInfo, ScrubInfo, UserInfo};
-use crate::heartbeat::{self, HeartbeatResponse, Incarnation};
+use crate::heartbeat::{self, HandshakeRequest, HandshakeResponse, HeartbeatResponse};
 use crate::join::{JoinRequest, JoinResponse};
 use crate::peer::{
-    self, CheckedChunks, CheckedRecords, ChunkCheck, ClusterView, PeerRequest, PeerResponse,
-    RaftMessage,
+    self, CheckedChunks, CheckedRecords, ChunkCheck, PeerRequest, PeerResponse, RaftMessage,
+    SearchStep,
 };
+use crate::reply::Origin;
+use crate::view::ClusterView;
 use bytes::Bytes;
 use dfs_core::codec;
 use dfs_core::error::{Error, Result};
-use dfs_core::types::{ChunkHash, DfsPath, Epoch, GroupId, LogIndex, NodeId, ReplicaId, TxnId};
+use dfs_core::types::{
+    ChunkHash, DfsPath, Epoch, FileVersion, GroupId, Inode, LogIndex, NodeId, PinId, ReplicaId,
+    Uid,
+};
 
 /// A request to another node, with the type of its response.
 pub trait PeerCall: Sized {
@@ -95,10 +100,9 @@ peer_calls! {
     // Connections and Raft.
 
     /// Exchanges incarnations at the start of a connection.
-    Handshake { incarnation: Incarnation, address: String } -> Incarnations {
-        PeerRequest::Handshake { incarnation, address },
-        PeerResponse::Handshake { incarnation, requester_incarnation } =>
-            Incarnations { responder: incarnation, requester: requester_incarnation },
+    Handshake { request: HandshakeRequest } -> HandshakeResponse {
+        PeerRequest::Handshake(request),
+        PeerResponse::Handshake(response) => response,
     }
 
     /// Delivers Raft messages. Returns the reply to each, if there is one.
@@ -220,21 +224,21 @@ peer_calls! {
     // Shards and cross-shard transactions.
 
     /// Splits a directory off. Returns the new shard.
-    SplitShard { group: GroupId, path: DfsPath, user: String } -> GroupId {
+    SplitShard { group: GroupId, path: DfsPath, user: Uid } -> GroupId {
         PeerRequest::SplitShard { group, path, user },
         PeerResponse::SplitOff(shard) => shard,
     }
 
     /// Merges a child shard into its parent. Returns the shard that was merged away.
-    MergeShard { group: GroupId, path: DfsPath, user: String } -> GroupId {
+    MergeShard { group: GroupId, path: DfsPath, user: Uid } -> GroupId {
         PeerRequest::MergeShard { group, path, user },
         PeerResponse::Merged(shard) => shard,
     }
 
-    /// Returns the next encoded piece of a shard that is frozen for a merge.
-    MergePiece { group: GroupId, txn: TxnId, from: Bytes } -> Bytes {
-        PeerRequest::MergePiece { group, txn, from },
-        PeerResponse::MergePiece(piece) => piece,
+    /// Serves an encoded read for a transaction. Returns its encoded response or rejection.
+    TxnQuery { group: GroupId, query: Bytes } -> Bytes {
+        PeerRequest::TxnQuery { group, query },
+        PeerResponse::TxnQuery(response) => response,
     }
 
     /// Returns the shards that are mounted in a shard, and those recently moved out of it.
@@ -255,6 +259,28 @@ peer_calls! {
         PeerResponse::TxnStep(result) => result,
     }
 
+    // Records that are named by id, and may have been split off.
+
+    /// Returns a page or a page index, if the shard has it.
+    FindRecord { origin: Origin, key: Bytes } -> SearchStep<Bytes> {
+        PeerRequest::FindRecord { origin, key },
+        PeerResponse::FoundRecord(step) => step,
+    }
+
+    /// Returns the path of a directory, if the shard has it.
+    FindDir { origin: Origin, dir: Inode } -> SearchStep<DfsPath> {
+        PeerRequest::FindDir { origin, dir },
+        PeerResponse::FoundDir(step) => step,
+    }
+
+    /// Creates, extends or releases a pin in one shard.
+    PinVersion {
+        origin: Origin, inode: Inode, version: FileVersion, pin: PinId, user: Uid, release: bool
+    } -> SearchStep<()> {
+        PeerRequest::PinVersion { origin, inode, version, pin, user, release },
+        PeerResponse::PinnedVersion(step) => step,
+    }
+
     // Chunks: references, backfill and garbage collection.
 
     /// Pins chunks. Returns the length of each one that the receiver has.
@@ -269,19 +295,10 @@ peer_calls! {
         PeerResponse::Referenced { referenced, uploads } => References { referenced, uploads },
     }
 
-    /// Lists a shard's referenced chunks that belong on the sender.
+    /// Lists the referenced chunks that belong on the sender, for a shard and its keyspace.
     ListAssigned { group: GroupId, from: ChunkHash, limit: u32, epoch: Epoch } -> ReferencePage {
         PeerRequest::ListAssigned { group, from, limit, epoch },
-        PeerResponse::Assigned { chunks, next } =>
-            ReferencePage { chunks, next, colocated: Vec::new() },
-    }
-
-    /// Like [`ListAssigned`], but also covers the other shards in the same keyspace.
-    ListAssignedColocated {
-        group: GroupId, from: ChunkHash, limit: u32, epoch: Epoch
-    } -> ReferencePage {
-        PeerRequest::ListAssignedColocated { group, from, limit, epoch },
-        PeerResponse::AssignedColocated { chunks, next, colocated } =>
+        PeerResponse::Assigned { chunks, next, colocated } =>
             ReferencePage { chunks, next, colocated },
     }
 
@@ -376,14 +393,6 @@ peer_calls! {
     }
 }
 
-/// The result of a [`Handshake`].
-#[derive(Clone, Copy, Debug)]
-pub struct Incarnations {
-    pub responder: Incarnation,
-    /// The newest incarnation of the requester that the responder knows.
-    pub requester: Incarnation,
-}
-
 /// The result of [`Referenced`].
 #[derive(Clone, Debug)]
 pub struct References {
@@ -400,7 +409,7 @@ pub struct ReferencePage {
     pub chunks: Vec<(ChunkHash, u32)>,
     /// Cursor for the next request; `None`: the listing is complete.
     pub next: Option<ChunkHash>,
-    /// See [`PeerResponse::AssignedColocated`].
+    /// See [`PeerResponse::Assigned`].
     pub colocated: Vec<(GroupId, u64)>,
 }
 

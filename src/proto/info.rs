@@ -304,8 +304,8 @@ impl FsckPart {
 /// The position at which a check resumes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum FsckCursor {
-    /// Resume with the references of the manifest that has this key.
-    References(Bytes),
+    /// Resume with the references to the chunk that has this hash.
+    References(ChunkHash),
     /// Resume verifying chunk data on each of these nodes, starting at the given hash.
     Chunks(Vec<(NodeId, ChunkHash)>),
 }

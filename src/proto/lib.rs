@@ -16,6 +16,7 @@
 //! | `op`, `reply` | the changes of the namespace, and their results |
 //! | `info`, `ticket` | the data in those responses, and the tickets for chunk access |
 //! | `peer`, `heartbeat` | the messages between nodes |
+//! | `view` | the state of the cluster that every node caches |
 //! | [`call`] | a typed call for each request between nodes |
 //! | `join` | the request of a peer that has no certificate yet |
 
@@ -29,14 +30,15 @@ mod op;
 mod peer;
 mod reply;
 mod ticket;
+mod view;
 
 pub use admin::{
-    AdminRequest, AdminResponse, LocatedChunk, MemberInfo, MemberResponses, PlanInfo, RepairInfo,
+    AdminRequest, AdminResponse, LocatedChunk, MemberInfo, MemberResponses, NewUser, PlanInfo, RepairInfo,
     RingInfo, ScrubInfo, ShareInfo, TokenRole, UserInfo,
 };
 pub use client::{ClientRequest, ClientResponse};
 pub use heartbeat::{
-    GroupLocation, HeartbeatResponse, Incarnation, LocationCursor, LocationDelta, NodeHeartbeat,
+    GroupLocation, HandshakeRequest, HandshakeResponse, HeartbeatResponse, Incarnation, LocationCursor, LocationDelta, NodeHeartbeat,
     ReplicaReport,
 };
 pub use info::{
@@ -50,8 +52,9 @@ pub use op::{
     UploadRef, Write, XattrChange,
 };
 pub use peer::{
-    CheckedChunks, CheckedRecords, ChunkCheck, ClusterView, LogEnd, NodeInfo, NodeState,
-    PeerRequest, PeerResponse, REMOVED, RaftMessage, RingEpoch, RingMember,
+    CheckedChunks, CheckedRecords, ChunkCheck, LogEnd,
+    PeerRequest, PeerResponse, RaftMessage, SearchStep,
 };
 pub use reply::{Effect, OpOutput, OpResult, Origin, Rejection, is_rejected, was_redirected};
 pub use ticket::{Proof, ReadTicket, Signed, VersionRef, WriteTicket};
+pub use view::{AccountTable, ClusterView, GroupAccount, NodeInfo, NodeState, RingEpoch, RingMember, UserAccount};

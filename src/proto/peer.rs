@@ -1,4 +1,4 @@
-//! Node-to-node requests and responses, accepted only on `dfs-node/1`, one request per stream.
+//! Node-to-node requests and responses, accepted only on `dfs-node/2`, one request per stream.
 //! Append variants, never reorder: the position is the wire format. Senders use the typed calls in
 //! [`crate::call`].
 //!
@@ -11,26 +11,26 @@
 //! ```
 
 use crate::admin::{RepairInfo, ScrubInfo, UserInfo};
-use crate::heartbeat::{HeartbeatResponse, Incarnation, NodeHeartbeat};
+use crate::heartbeat::{HandshakeRequest, HandshakeResponse, HeartbeatResponse, NodeHeartbeat};
 use crate::info::FsckReport;
 use crate::join::{JoinRequest, JoinResponse};
+use crate::reply::Origin;
+use crate::view::ClusterView;
 use bytes::Bytes;
 use dfs_core::codec;
 use dfs_core::error::Error;
 use dfs_core::limits::{HAVE_HASHES_MAX, RAFT_MESSAGES_MAX};
 use dfs_core::types::{
-    ChunkHash, ClusterId, DfsPath, Epoch, GroupId, LogIndex, NodeId, ReplicaId, ShardTime, TxnId,
+    ChunkHash, DfsPath, Epoch, FileVersion, GroupId, Inode, LogIndex, NodeId, PinId, ReplicaId,
+    Uid,
 };
 use serde::{Deserialize, Serialize};
 
 /// A request from one node to another.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum PeerRequest {
-    /// The first request on each connection: the sender's incarnation and its HOST:PORT.
-    Handshake {
-        incarnation: Incarnation,
-        address: String,
-    },
+    /// The first request on each connection.
+    Handshake(HandshakeRequest),
     /// Raft messages for the receiver's replicas. The responses are in the same order.
     Raft(#[serde(deserialize_with = "codec::at_most::<_, _, RAFT_MESSAGES_MAX>")] Vec<RaftMessage>),
     /// A Raft snapshot for one of the receiver's replicas. `len` raw bytes follow.
@@ -98,7 +98,8 @@ pub enum PeerRequest {
         hashes: Vec<ChunkHash>,
     },
     /// Lists the referenced chunks that belong on the sender, in hash order, starting at `from`.
-    /// Sent to the group's leader.
+    /// Also covers all other shards that the receiver leads in the same keyspace, because the scan
+    /// reads their references anyway. Sent to the group's leader.
     ListAssigned {
         group: GroupId,
         from: ChunkHash,
@@ -159,7 +160,7 @@ pub enum PeerRequest {
         group: GroupId,
         path: DfsPath,
         /// The user who requested the split.
-        user: String,
+        user: Uid,
     },
     /// Lists the child shards that are mounted in this shard. Sent to its leader.
     ChildShards(GroupId),
@@ -198,14 +199,12 @@ pub enum PeerRequest {
         group: GroupId,
         path: DfsPath,
         /// The user who requested the merge.
-        user: String,
+        user: Uid,
     },
-    /// Reads the next piece of a shard that is frozen for a merge; `from` is an encoded cursor.
-    /// Sent to that shard's leader.
-    MergePiece {
+    /// An encoded read by the coordinator of a cross-shard transaction. Sent to the group's leader.
+    TxnQuery {
         group: GroupId,
-        txn: TxnId,
-        from: Bytes,
+        query: Bytes,
     },
     /// Queues these chunks for repair: they belong on the receiver, are missing there, and other
     /// nodes have them.
@@ -220,14 +219,24 @@ pub enum PeerRequest {
         /// Certificate signing request in DER.
         request: Bytes,
     },
-    /// Like [`PeerRequest::ListAssigned`], but also covers all other shards that the receiver leads
-    /// in the same keyspace, because the scan reads their references anyway.
-    ListAssignedColocated {
-        group: GroupId,
-        from: ChunkHash,
-        /// Maximum number of references to scan.
-        limit: u32,
-        epoch: Epoch,
+    /// Reads a page or a page index. Sent to the leader of the origin's shard, like the next two.
+    FindRecord {
+        origin: Origin,
+        key: Bytes,
+    },
+    /// Returns the path of a directory, if the shard owns it and it is not removed.
+    FindDir {
+        origin: Origin,
+        dir: Inode,
+    },
+    /// Creates, extends or releases a user's pin on a file version.
+    PinVersion {
+        origin: Origin,
+        inode: Inode,
+        version: FileVersion,
+        pin: PinId,
+        user: Uid,
+        release: bool,
     },
 }
 
@@ -235,11 +244,7 @@ pub enum PeerRequest {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum PeerResponse {
     Failed(Error),
-    /// The responder's incarnation, and the newest incarnation of the requester that it knows.
-    Handshake {
-        incarnation: Incarnation,
-        requester_incarnation: Incarnation,
-    },
+    Handshake(HandshakeResponse),
     /// `None`: the replica does not exist on the node, or could not respond.
     Raft(Vec<Option<Bytes>>),
     RaftSnapshot(Bytes),
@@ -261,11 +266,6 @@ pub enum PeerResponse {
         referenced: Vec<bool>,
         /// The shard has unfinished uploads.
         uploads: bool,
-    },
-    Assigned {
-        chunks: Vec<(ChunkHash, u32)>,
-        /// Cursor for the next request; `None`: the listing is complete.
-        next: Option<ChunkHash>,
     },
     CaKek([u8; 32]),
     Join(JoinResponse),
@@ -296,9 +296,9 @@ pub enum PeerResponse {
     Moved(bool),
     /// The shard that was merged away.
     Merged(GroupId),
-    /// An encoded piece, with the cursor for the next one.
-    MergePiece(Bytes),
-    AssignedColocated {
+    /// The encoded response or rejection of the query.
+    TxnQuery(Bytes),
+    Assigned {
         chunks: Vec<(ChunkHash, u32)>,
         /// Cursor for the next request; `None`: the listing is complete.
         next: Option<ChunkHash>,
@@ -306,6 +306,17 @@ pub enum PeerResponse {
         /// appears with the same term in every response, from first to last, was listed completely.
         colocated: Vec<(GroupId, u64)>,
     },
+    FoundRecord(SearchStep<Bytes>),
+    FoundDir(SearchStep<DfsPath>),
+    PinnedVersion(SearchStep<()>),
+}
+
+/// One shard's part in a search for something that the shard had at an [`Origin`].
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SearchStep<T> {
+    pub found: Option<T>,
+    /// If nothing was found: the shards that were split off after the origin's revision.
+    pub splits: Vec<GroupId>,
 }
 
 /// The end of a replica's log.
@@ -369,72 +380,4 @@ pub struct RaftMessage {
     pub group: GroupId,
     pub to: ReplicaId,
     pub bytes: Bytes,
-}
-
-/// The cluster state that every node caches: the root group's records, without any secrets except
-/// the ticket keys.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ClusterView {
-    /// Increases with each change.
-    pub version: u64,
-    pub cluster: ClusterId,
-    /// All nodes that ever joined, sorted by id.
-    pub nodes: Vec<NodeInfo>,
-    /// Open epochs, oldest first.
-    pub epochs: Vec<RingEpoch>,
-    /// Chunk ticket keys, oldest first.
-    pub ticket_keys: Vec<(u64, [u8; 32])>,
-    /// Names of the users whose certificates are revoked, sorted.
-    pub revoked_users: Vec<String>,
-    pub ca: Bytes,
-    pub time: ShardTime,
-}
-
-/// Part of the message that rejects a removed node or user. Code matches on this text: do not
-/// change it.
-pub const REMOVED: &str = "was removed from the cluster";
-
-/// The membership state of a node.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-pub enum NodeState {
-    Member,
-    /// Its replicas and chunks are being moved away.
-    Draining,
-    /// The node is never admitted again.
-    Removed,
-}
-
-/// A node as registered at its latest start.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct NodeInfo {
-    pub node: NodeId,
-    /// HOST:PORT at which other nodes reach it.
-    pub address: String,
-    /// Failure domains; empty: not configured.
-    pub zone: String,
-    pub rack: String,
-    pub incarnation: Incarnation,
-    /// The dfs version that the node runs.
-    pub version: String,
-    /// Units of capacity; 0: the node stores no chunks.
-    pub weight: u32,
-    pub state: NodeState,
-}
-
-/// One epoch of the ring.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct RingEpoch {
-    pub epoch: Epoch,
-    /// The weight that corresponds to a full set of tokens (see `ring`).
-    pub base: u32,
-    pub members: Vec<RingMember>,
-}
-
-/// A node of a ring epoch, with its weight and failure domains.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct RingMember {
-    pub node: NodeId,
-    pub weight: u32,
-    pub zone: String,
-    pub rack: String,
 }

@@ -43,6 +43,12 @@ pub fn with_encoded<T: Serialize + ?Sized, R>(value: &T, callback: impl FnOnce(&
     result
 }
 
+/// Returns the number of bytes that [`encode`] would return, without writing them.
+pub fn encoded_len<T: Serialize + ?Sized>(value: &T) -> usize {
+    let size = postcard::serialize_with_flavor(value, postcard::ser_flavors::Size::default());
+    size_of_val(&FORMAT) + size.expect("encoding our own types cannot fail")
+}
+
 fn encode_to<T: Serialize + ?Sized>(value: &T, mut out: Vec<u8>) -> Vec<u8> {
     out.push(FORMAT);
     postcard::to_extend(value, out).expect("encoding our own types to memory cannot fail")
@@ -117,6 +123,7 @@ mod tests {
             let bytes = encode(&value);
             let result = with_encoded(&value, |outer| with_encoded(&value, |inner| inner == outer).then(|| outer.to_vec()));
             prop_assert_eq!(result.as_ref(), Some(&bytes));
+            prop_assert_eq!(encoded_len(&value), bytes.len());
             prop_assert_eq!(decode::<(u64, String, Vec<Option<u32>>)>(&bytes).unwrap(), value);
         }
 

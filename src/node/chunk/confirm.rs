@@ -9,12 +9,10 @@ use crate::chunk::component::Chunks;
 use crate::cluster::view::ClusterState;
 use crate::peers::ensure_result_count;
 use crate::replica::handle::Group;
-use dfs_core::error::{Code, Error, Result};
+use dfs_core::error::{Code, Error, Reason, Result};
 use dfs_core::limits::{COPIES, HAVE_HASHES_MAX};
-use dfs_core::types::{Ack, ChunkHash, Mac, NodeId, ShardTime};
-use dfs_proto::{ChunkCheck, ClientResponse, Ticket, call};
-use dfs_shard::schema::command::Request;
-use dfs_shard::schema::op::{ChunkRef, Op};
+use dfs_core::types::{Ack, ChunkHash, NodeId, ShardTime};
+use dfs_proto::{ChunkCheck, ClientResponse, Op, Proof, call};
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use std::collections::BTreeMap;
@@ -94,7 +92,7 @@ impl Chunks {
     /// counted. With an ack level, stops waiting for slow nodes once that level is met.
     pub(crate) async fn confirm_on_acting_sets(
         &self,
-        wanted: &[(ChunkHash, Option<u64>)],
+        wanted: &[(ChunkHash, u64)],
         check: ChunkCheck,
         enough: Option<Ack>,
     ) -> Result<Vec<CopyCount>> {
@@ -161,16 +159,13 @@ impl Chunks {
     fn confirm_concurrently(
         &self,
         by_node: BTreeMap<NodeId, Vec<usize>>,
-        wanted: &[(ChunkHash, Option<u64>)],
+        wanted: &[(ChunkHash, u64)],
         check: ChunkCheck,
     ) -> FuturesUnordered<impl Future<Output = Confirmation>> {
         let requests = by_node.into_iter().map(move |(node, indexes)| async move {
             let hashes = indexes.iter().map(|at| wanted[*at].0).collect();
             let held = self.confirm_on(node, hashes, check).await;
-            let fits = |(at, len): (&usize, Option<u64>)| match wanted[*at].1 {
-                Some(expected) => len == Some(expected),
-                None => len.is_some(),
-            };
+            let fits = |(at, len): (&usize, Option<u64>)| len == Some(wanted[*at].1);
             let has: Result<Vec<bool>> =
                 held.map(|held| indexes.iter().zip(held).map(fits).collect());
             (node, indexes, has)
@@ -183,7 +178,7 @@ impl Chunks {
     async fn count_handoff_copies(
         &self,
         view: &ClusterState,
-        wanted: &[(ChunkHash, Option<u64>)],
+        wanted: &[(ChunkHash, u64)],
         (check, ack): (ChunkCheck, Ack),
         lacking: Vec<(usize, NodeId)>,
         counts: &mut [CopyCount],
@@ -246,50 +241,27 @@ impl Chunks {
                 hashes,
                 check: depth,
             };
-            let response = match self
-                .cluster
-                .peers()
-                .call(node, request, CONFIRM_TIMEOUT)
-                .await
-            {
-                // The node runs an older version that does not support counting only.
-                Err(error) if error.code == Code::Usage && depth == ChunkCheck::CountOnly => {
-                    let (hashes, depth) = (part.to_vec(), ChunkCheck::Present);
-                    let request = call::PinChunks {
-                        hashes,
-                        check: depth,
-                    };
-                    self.cluster
-                        .peers()
-                        .call(node, request, CONFIRM_TIMEOUT)
-                        .await
-                }
-                response => response,
-            };
-            let lengths = response?;
+            let peers = self.cluster.peers();
+            let lengths = peers.call(node, request, CONFIRM_TIMEOUT).await?;
             ensure_result_count(&lengths, part.len())?;
             all.extend(lengths);
         }
         Ok(all)
     }
 
-    /// Ensures that every chunk that a request references is on as many nodes as `ack` requires,
-    /// and stays there until the request is applied or rejected. Returns the shard time from just
-    /// before, or `None` if the request references no chunks.
+    /// Ensures that these chunks of a request, from [`referenced_chunks`], are on as many nodes as
+    /// `ack` requires, and stay there until the request is applied or rejected. Returns the shard
+    /// time from just before, or `None` if there are no chunks.
     ///
     /// # Errors
-    /// `not_stored` if a chunk is on too few nodes; `unavailable` if no node responds. A request
-    /// with a cached reply passes, because it creates no more references.
-    pub(crate) async fn confirm_referenced_chunks(
+    /// `not_stored` if a chunk is on too few nodes; `unavailable` if no node responds.
+    pub(crate) async fn confirm_for_request(
         &self,
         shard: &Group,
-        request: &Request,
+        chunks: BTreeMap<ChunkHash, u64>,
         ack: Ack,
     ) -> Result<Option<ShardTime>> {
-        let wanted: Vec<(ChunkHash, Option<u64>)> = referenced_chunks(&request.ops)?
-            .into_iter()
-            .map(|(hash, len)| (hash, Some(len)))
-            .collect();
+        let wanted: Vec<(ChunkHash, u64)> = chunks.into_iter().collect();
         if wanted.is_empty() {
             return Ok(None);
         }
@@ -301,9 +273,6 @@ impl Chunks {
         let Some(at) = held.iter().position(too_few) else {
             return Ok(Some(since));
         };
-        if shard.has_cached_reply(request).await? {
-            return Ok(Some(since));
-        }
         let (hash, held) = (wanted[at].0, held[at]);
         self.repair_queue.request_scan();
         let (copies, needed) = (held.copies, ack.needed(held.acting_set_size));
@@ -317,69 +286,53 @@ impl Chunks {
         Err(Error::new(Code::NotStored, why))
     }
 
-    /// Returns which of these chunks are on as many nodes as `ack` requires, for a user who has
-    /// proved a reference to them. The confirmation counts as their arrival.
-    pub(crate) async fn pin(
+    /// Returns a fresh proof for each of these chunks that is on as many nodes as `ack` requires,
+    /// and whose proof has not expired. The confirmation counts as their arrival.
+    ///
+    /// # Errors
+    /// `Reason::BadProof` if a proof was never the caller's.
+    pub(crate) async fn confirm_proofs(
         &self,
         caller: &Caller,
-        ticket: &Ticket,
-        hashes: Vec<(ChunkHash, Mac)>,
+        proofs: Vec<Proof>,
         ack: Ack,
     ) -> Result<ClientResponse> {
-        if hashes.len() > HAVE_HASHES_MAX {
-            return Err(Error::usage(format!(
-                "more than {HAVE_HASHES_MAX} hashes in one request"
-            )));
+        let signer = self.cluster.signer(caller.uid);
+        let mut valid = Vec::with_capacity(proofs.len());
+        for (at, proof) in proofs.iter().enumerate() {
+            match signer.verify(proof) {
+                Ok(()) => valid.push((at, proof.right)),
+                Err(error) if error.is(Reason::TicketExpired) => {}
+                Err(error) => return Err(error),
+            }
         }
-        let now = self.cluster.ticket_time();
-        for (hash, mac) in &hashes {
-            self.cluster
-                .tickets()
-                .check_chunk(ticket, &caller.user, hash, *mac, now)?;
-        }
-        let hashes = hashes.into_iter().map(|(hash, _)| hash);
-        self.confirm_ack_level(hashes, ack).await
-    }
-
-    /// Returns which of these chunks are on as many nodes as `ack` requires, for a user who is
-    /// uploading them. This reveals no more than a commit that references them would.
-    pub(crate) async fn check_stored(
-        &self,
-        caller: &Caller,
-        ticket: &Ticket,
-        hashes: Vec<ChunkHash>,
-        ack: Ack,
-    ) -> Result<ClientResponse> {
-        self.ensure_write_ticket(caller, ticket)?;
-        self.confirm_ack_level(hashes, ack).await
-    }
-
-    async fn confirm_ack_level(
-        &self,
-        hashes: impl IntoIterator<Item = ChunkHash>,
-        ack: Ack,
-    ) -> Result<ClientResponse> {
-        let wanted: Vec<_> = hashes.into_iter().map(|hash| (hash, None)).collect();
-        let held = self
+        let wanted: Vec<(ChunkHash, u64)> = valid
+            .iter()
+            .map(|(_, range)| (range.chunk.hash, u64::from(range.chunk_len)))
+            .collect();
+        let counts = self
             .confirm_on_acting_sets(&wanted, ChunkCheck::Read, Some(ack))
             .await?;
-        let enough = held.into_iter().map(|held| held.is_enough(ack));
-        Ok(ClientResponse::Pinned(enough.collect()))
+        let mut fresh = vec![None; proofs.len()];
+        for ((at, range), count) in valid.into_iter().zip(counts) {
+            if count.is_enough(ack) {
+                fresh[at] = Some(signer.sign(range)?);
+            }
+        }
+        Ok(ClientResponse::Proofs(fresh))
     }
 }
 
 /// Returns the chunks that these operations reference, with their lengths.
+///
+/// # Errors
+/// `usage` if they give one chunk two lengths.
 pub(crate) fn referenced_chunks(ops: &[Op]) -> Result<BTreeMap<ChunkHash, u64>> {
     let mut wanted = BTreeMap::new();
-    for op in ops {
-        let (Op::Stage { chunks, .. } | Op::Commit { tail: chunks, .. }) = op else {
-            continue;
-        };
-        for ChunkRef { hash, len } in chunks {
-            let len = u64::from(*len);
-            if wanted.insert(*hash, len).is_some_and(|other| other != len) {
-                return Err(Error::usage(format!("chunk {hash} was given two lengths")));
-            }
+    for range in ops.iter().flat_map(Op::chunks) {
+        let (hash, len) = (range.chunk.hash, u64::from(range.chunk_len));
+        if wanted.insert(hash, len).is_some_and(|other| other != len) {
+            return Err(Error::usage(format!("chunk {hash} was given two lengths")));
         }
     }
     Ok(wanted)

@@ -2,7 +2,6 @@
 //!
 //! - `component`: the component's state, and the fence between the commits of two ring epochs.
 //! - `write`: replicates a chunk to its acting set, using `buffers` and `forward`.
-//! - `embedded`: turns large content that arrived inside a mutation into chunks.
 //! - `read`: serves local chunks; `fetch`: gets a chunk from another node.
 //! - `confirm`: checks which nodes store a chunk.
 //! - `pins`: keeps chunks that are in use from being deleted.
@@ -11,7 +10,6 @@
 mod buffers;
 pub(crate) mod component;
 pub(crate) mod confirm;
-mod embedded;
 pub(crate) mod fetch;
 mod forward;
 pub(crate) mod pins;

@@ -5,11 +5,11 @@ use crate::caller::{Caller, local_failure_as_unavailable};
 use crate::chunk::component::Chunks;
 use bytes::Bytes;
 use dfs_core::codec;
-use dfs_core::error::{Code, Error, Result};
+use dfs_core::error::{Code, Error, Invalid, Reason, Result};
 use dfs_core::limits::PACK_CHUNK_BYTES_MAX;
-use dfs_core::types::{ChunkHash, Mac};
+use dfs_core::types::{ChunkHash, ChunkRange};
 use dfs_net::Stream;
-use dfs_proto::{ClientResponse, PeerResponse, Ticket, TicketRight};
+use dfs_proto::{ClientResponse, PeerResponse, Proof};
 use dfs_store::chunks::{ChunkReader, ChunkStore};
 use std::sync::Arc;
 use std::time::Duration;
@@ -29,34 +29,35 @@ const BUDGET_POLL_INTERVAL: Duration = Duration::from_millis(20);
 const BUDGET_POLLS_MAX: u32 = 25;
 
 impl Chunks {
-    /// Sends a range of a chunk to a client. Returns true if the request failed; `Err` means that
-    /// the stream itself failed.
+    /// Sends a range of a chunk to a client, with the outboard that verifies it. Returns true if
+    /// the request failed; `Err` means that the stream itself failed.
     pub(crate) async fn get(
         &self,
         caller: &Caller,
-        (ticket, mac): (&Ticket, Mac),
-        hash: ChunkHash,
-        range: (u64, u64),
+        proof: &Proof,
+        range: ChunkRange,
         stream: &mut Stream,
     ) -> Result<bool> {
         let failed =
             |error| codec::encode(&ClientResponse::Failed(local_failure_as_unavailable(error)));
-        let allowed = || {
-            let now = self.cluster.ticket_time();
+        let (hash, len) = (range.chunk.hash, range.len);
+        let head = async {
             self.cluster
-                .tickets()
-                .check_chunk(ticket, &caller.user, &hash, mac, now)?;
-            if !matches!(ticket.right, TicketRight::Read { .. }) {
-                return Err(Error::new(Code::Denied, "the ticket is not for reading"));
+                .signer(caller.uid)
+                .verify_range(proof, &range)?;
+            if !range.is_valid() {
+                return Err(Reason::Invalid(Invalid::Extent).into());
             }
-            Ok(())
+            let outboard = self.storage.chunk_store().outboard(range).await;
+            let outboard =
+                outboard.inspect_err(|error| self.queue_unreadable_chunk(hash, error))?;
+            Ok(codec::encode(&ClientResponse::Chunk { len, outboard }))
         };
-        if let Err(error) = allowed() {
-            return send_rejection(stream, &failed(error)).await;
+        let bytes = (u64::from(range.offset), u64::from(len));
+        match head.await {
+            Ok(head) => self.send_range(hash, bytes, head, failed, stream).await,
+            Err(error) => send_rejection(stream, &failed(error)).await,
         }
-        let len = range.1 as u32;
-        let head = codec::encode(&ClientResponse::Chunk { len });
-        self.send_range(hash, range, head, failed, stream).await
     }
 
     /// Sends `head` followed by a range of a chunk, or an error response. Returns true if the

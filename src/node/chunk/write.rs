@@ -15,9 +15,9 @@ use crate::cluster::view::ClusterState;
 use bytes::Bytes;
 use dfs_core::error::{Code, Error, Result};
 use dfs_core::limits::CHUNK_BYTES_MAX;
-use dfs_core::types::{Ack, ChunkHash, Epoch, NodeId};
+use dfs_core::types::{Ack, ChunkHash, ChunkRange, Epoch, NodeId, Redundancy};
 use dfs_net::Stream;
-use dfs_proto::{Ticket, TicketRight, call};
+use dfs_proto::{ClientResponse, WriteTicket, call};
 use dfs_store::chunks::ChunkWriter;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
@@ -47,17 +47,24 @@ impl CopyWrite {
 }
 
 impl Chunks {
-    /// Receives one chunk from a client; its bytes follow the request on the stream. Returns the
-    /// number of durable copies, which is at least what `ack` requires.
+    /// Receives one chunk from a client; its bytes follow the request on the stream. Responds once
+    /// as many copies are durable as `ack` requires.
+    ///
+    /// The response has a proof for the chunk, so this node must hash all bytes, even if it has the
+    /// chunk already.
     pub(crate) async fn put(
         self: &Arc<Self>,
         caller: &Caller,
-        ticket: &Ticket,
-        (hash, len): (ChunkHash, u32),
+        ticket: &WriteTicket,
+        chunk: ChunkRange,
         ack: Ack,
         stream: &mut Stream,
-    ) -> Result<u32> {
-        self.ensure_write_ticket(caller, ticket)?;
+    ) -> Result<ClientResponse> {
+        self.cluster.signer(caller.uid).verify(ticket)?;
+        if chunk.chunk.redundancy != Redundancy::DEFAULT {
+            return Err(Error::usage("only the default redundancy is supported"));
+        }
+        let (hash, len) = (chunk.chunk.hash, chunk.chunk_len);
         let permit = caller.acquire_write_permit(len).await?;
         let view = self.cluster.view();
         let acting_set = self.trusted_acting_set(&view, &hash);
@@ -84,14 +91,16 @@ impl Chunks {
         stored?;
         let needed = ack.needed(acting_set.len());
         let durable = self.await_durable_copies(hash, 1, forwards, needed, &view, None);
-        durable.await
+        let copies = durable.await?;
+        let proof = self.cluster.signer(caller.uid).sign(chunk)?;
+        Ok(ClientResponse::PutChunk { copies, proof })
     }
 
     /// Stores in-memory content as a chunk on as many nodes of its acting set, or handoff nodes, as
     /// `ack` requires. This node need not be one of them.
     ///
     /// # Errors
-    /// `unavailable` if too few nodes stored it; `corrupt` if the bytes do not match the hash.
+    /// `unavailable` if too few nodes stored it.
     pub(crate) async fn replicate(
         self: &Arc<Self>,
         hash: ChunkHash,
@@ -127,27 +136,7 @@ impl Chunks {
             forwards.push(self.start_local_write(hash, bytes.clone(), admit_timeout));
         }
         let stored = self.await_durable_copies(hash, 0, forwards, needed, &view, Some(&bytes));
-        let stored = stored.await;
-        // Every node verifies the hash, so after a mismatch none has stored the chunk.
-        if stored.is_err() && ChunkHash::of(&bytes) != hash {
-            return Err(Error::corrupt(format!(
-                "the content does not match its hash {hash}"
-            )));
-        }
-        stored.map(drop)
-    }
-
-    /// Checks that a ticket is valid for this caller and allows writing.
-    pub(super) fn ensure_write_ticket(&self, caller: &Caller, ticket: &Ticket) -> Result<()> {
-        self.cluster
-            .tickets()
-            .check(ticket, &caller.user, self.cluster.ticket_time())?;
-        match ticket.right {
-            TicketRight::Write { .. } => Ok(()),
-            TicketRight::Read { .. } => {
-                Err(Error::new(Code::Denied, "the ticket is not for writing"))
-            }
-        }
+        stored.await.map(drop)
     }
 
     /// Receives a chunk that another node forwards or copies.

@@ -2,7 +2,6 @@
 
 use crate::chunk::component::Chunks;
 use crate::cluster::component::Cluster;
-use crate::local::Local;
 use crate::replica::manager::Replicas;
 use crate::txn::coordinator::Coordinator;
 use dfs_env::Env;
@@ -11,7 +10,6 @@ use std::sync::Arc;
 /// Serves the namespace requests of clients. It has no state of its own.
 pub(crate) struct Meta {
     pub(super) env: Env,
-    pub(super) local: Arc<Local>,
     pub(super) replicas: Arc<Replicas>,
     pub(super) cluster: Arc<Cluster>,
     pub(super) chunks: Arc<Chunks>,
@@ -20,15 +18,14 @@ pub(crate) struct Meta {
 
 impl Meta {
     pub(crate) fn new(
-        local: Arc<Local>,
+        env: Env,
         replicas: Arc<Replicas>,
         cluster: Arc<Cluster>,
         chunks: Arc<Chunks>,
         coordinator: Arc<Coordinator>,
     ) -> Arc<Meta> {
         Arc::new(Meta {
-            env: local.env.clone(),
-            local,
+            env,
             replicas,
             cluster,
             chunks,

@@ -4,14 +4,13 @@ use crate::caller::Caller;
 use crate::cluster::view::ClusterState;
 use crate::meta::component::Meta;
 use dfs_core::types::{ChunkHash, GroupId, NodeId};
-use dfs_proto::{ClientResponse, HelloResponse, NodeAddress};
+use dfs_proto::{ClientResponse, NodeAddress};
 
 impl Meta {
     /// Returns this node's identity and the routes to all shards, or to one shard only. The short
     /// form matters after a node failure, when very many clients look for one leader among very
     /// many shards.
     pub(crate) fn hello_response(&self, caller: &Caller, about: Option<GroupId>) -> ClientResponse {
-        let settings = self.cluster.settings();
         let (routes, nodes) = match about {
             None => (self.cluster.routes(), self.cluster.advertised_nodes()),
             Some(shard) => {
@@ -21,17 +20,7 @@ impl Meta {
                 (route, nodes)
             }
         };
-        ClientResponse::Hello(HelloResponse {
-            cluster: self.local.cluster,
-            node: self.local.id,
-            user: caller.user.clone(),
-            version: env!("CARGO_PKG_VERSION").into(),
-            routes,
-            nodes,
-            inline_bytes: settings.inline_bytes,
-            chunk_bytes: settings.chunk_bytes,
-            grace_ms: settings.grace_ms,
-        })
+        ClientResponse::Hello(self.cluster.hello(caller, routes, nodes))
     }
 
     /// Returns the current acting set of each chunk.

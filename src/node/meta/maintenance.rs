@@ -1,23 +1,24 @@
-//! Background maintenance of the shards that this node leads: purges deletions, and expires
-//! uploads, old versions, session slots and changelog rows. It finds work with stale reads, which
-//! is safe because the state machine validates each task again.
+//! Background maintenance of the shards that this node leads, including removed ones. It purges
+//! deletions; drops released pages and expired uploads, pins, old versions, session slots and
+//! changelog rows; and requests new ids. It finds work with stale reads, which is safe because the
+//! state machine validates each task again.
 //!
 //! Shards are served round-robin. Work that exceeds its time slice resumes as soon as the other
 //! shards have had theirs.
 
 use crate::meta::component::Meta;
+use crate::meta::sweep::{Expiring, ROWS_PER_VIEW, Sweep, propose_until_done, read_stale};
 use crate::replica::handle::Group;
 use crate::storage::has_rows;
 use crate::worker::{Errors, Worker};
-use bytes::Bytes;
-use dfs_core::error::Result;
-use dfs_core::limits::{GIB, PURGE_BATCH_DEFAULT, SESSION_HORIZON_MS, SESSION_ROWS_MAX};
-use dfs_core::types::{GroupId, Inode, Name, ReadLevel, ShardTime};
+use dfs_core::error::{Error, Result};
+use dfs_core::limits::{GIB, SESSION_HORIZON_MS, SESSION_ROWS_MAX};
+use dfs_core::types::{GroupId, Inode, Name, ShardTime};
 use dfs_env::Env;
+use dfs_root::ID_RANGE_LEN;
 use dfs_shard::STATE_MACHINE_VERSION;
 use dfs_shard::read::{self, VersionsWalk};
 use dfs_shard::schema::command::MaintenanceTask;
-use dfs_shard::schema::features::SPLIT_SINCE;
 use dfs_shard::schema::keys;
 use dfs_shard::schema::records::Header;
 use dfs_store::KeyspaceRead;
@@ -32,23 +33,25 @@ const BATCH_PAUSE: Duration = Duration::from_millis(50);
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Approximate time that each kind of work gets in one shard before the other shards are served.
 const TIME_SLICE: Duration = Duration::from_secs(1);
-/// Scanning for due deletions takes at most one part in this many of the time, because there may be
-/// very many deletions.
-const SCAN_TIME_DIVISOR: u32 = 16;
-/// Interval between checks for expired uploads, session slots and changelog rows.
+/// Scanning a table for due rows takes at most one part in this many of the time, because it may
+/// have very many rows.
+const SCAN_TIME_DIVISOR: u32 = 64;
+/// Interval at which all tables are checked, whether or not anything is known to be due.
 const EXPIRY_INTERVAL: Duration = Duration::from_secs(60);
 /// Interval between scans for expired versions.
 const VERSION_SCAN_INTERVAL: Duration = Duration::from_secs(3_600);
 /// Changelog rows are kept for this long, up to `CHANGELOG_BYTES_MAX` in total.
 const CHANGELOG_RETENTION_MS: u64 = 24 * 3_600_000;
-/// While a deletion is pending, the leader persists shard time once it is this far ahead of the
+const CHANGELOG_BYTES_MAX: u64 = GIB;
+/// While a row waits for its time, the leader persists shard time once it is this far ahead of the
 /// stored value.
 const TIME_PERSIST_INTERVAL_MS: u64 = 3_600_000;
-const CHANGELOG_BYTES_MAX: u64 = GIB;
 /// Rows handled by one maintenance log entry.
 const ROWS_PER_ENTRY: u32 = 1_000;
-/// Rows scanned under one read view.
-const ROWS_PER_VIEW: usize = 8_192;
+/// Timeout of a request for ids, during which other maintenance waits, and the time until the next
+/// attempt. Half a range lasts for a day at the highest rate of changes.
+const ID_REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
+const ID_RETRY_INTERVAL: Duration = Duration::from_secs(30);
 
 /// Maintains all shards that this node leads.
 pub(crate) struct MaintenanceWorker {
@@ -86,7 +89,7 @@ impl Worker for MaintenanceWorker {
             .retain(|group, _| led.iter().any(|shard| shard.id == *group));
         for shard in led {
             let maintenance = self.known.entry(shard.id).or_default();
-            match maintenance.run(meta, &shard).await {
+            match maintenance.run(meta, &shard, errors).await {
                 Ok(left) => self.more |= left,
                 // For example, the proposal queue is full of user requests. Maintenance waits.
                 Err(error) if error.code.is_retryable() => {}
@@ -100,118 +103,173 @@ impl Worker for MaintenanceWorker {
     }
 }
 
-/// The leader's maintenance state for one shard.
-#[derive(Default)]
-struct ShardMaintenance {
-    /// Shard time at which the next deletion is due; `None` if unknown.
+/// When to sweep one table of a shard.
+struct SweepSchedule {
+    rows: Expiring,
+    /// The sweep that the last time slice left unfinished.
+    unfinished: Option<Sweep>,
+    /// Shard time from which the next sweep is needed; `None`: no row is known to wait.
     next_due: Option<ShardTime>,
-    /// The header's deletion count when the last scan found none. The scan is skipped while the
-    /// count is unchanged, because the table may be full of other shards' deletions and scanning it
-    /// is expensive.
-    deletions_when_empty: Option<u64>,
-    /// The purge scan that the last time slice left unfinished.
-    purge_scan: Option<PurgeScan>,
-    /// Earliest start of the next purge scan.
-    next_purge_at: Duration,
+    /// Earliest start of the next sweep.
+    not_before: Duration,
+    /// The table may have rows that the last sweep has not seen.
+    is_outdated: bool,
+}
+
+impl SweepSchedule {
+    fn new(rows: Expiring) -> SweepSchedule {
+        SweepSchedule {
+            rows,
+            unfinished: None,
+            next_due: None,
+            not_before: Duration::ZERO,
+            is_outdated: true,
+        }
+    }
+
+    fn has_work(&self, now: Duration, time: ShardTime) -> bool {
+        let is_due = self.is_outdated || self.next_due.is_some_and(|due| due <= time);
+        self.unfinished.is_some() || is_due && now >= self.not_before
+    }
+
+    /// Runs one time slice if there is work. Returns false if work remains.
+    async fn run(&mut self, env: &Env, shard: &Group) -> Result<bool> {
+        let now = env.clock.now();
+        if !self.has_work(now, shard.proposer.time()) {
+            return Ok(true);
+        }
+        let sweep = self.unfinished.get_or_insert_with(|| {
+            self.is_outdated = false;
+            Sweep::new(self.rows)
+        });
+        if !sweep.resume(env, shard, now + TIME_SLICE).await? {
+            return Ok(false);
+        }
+        self.next_due = sweep.next_due;
+        self.not_before = now + SCAN_TIME_DIVISOR * sweep.scan_time;
+        self.unfinished = None;
+        Ok(true)
+    }
+}
+
+/// The leader's maintenance state for one shard.
+struct ShardMaintenance {
+    sweeps: [SweepSchedule; 4],
     next_expiry_at: Duration,
     next_version_scan_at: Duration,
+    next_id_request_at: Duration,
     /// Position of the version scan, and the files found whose old versions are not dropped yet.
     version_scan: Option<(VersionsWalk, Vec<(Inode, Name)>)>,
-    /// Applied index at the end of the last time slice. While it is unchanged, only the passage of
-    /// time creates work.
+    /// Applied index at the start of the last time slice. While it is unchanged, only the passage
+    /// of time creates work.
     last_applied: u64,
+    /// `Header::next_deletion` at that time.
+    last_deletion: u64,
+}
+
+impl Default for ShardMaintenance {
+    fn default() -> ShardMaintenance {
+        let tables = [
+            Expiring::Deletions { now: false },
+            Expiring::Uploads,
+            Expiring::Pins,
+            Expiring::Released,
+        ];
+        ShardMaintenance {
+            sweeps: tables.map(SweepSchedule::new),
+            next_expiry_at: Duration::ZERO,
+            next_version_scan_at: Duration::ZERO,
+            next_id_request_at: Duration::ZERO,
+            version_scan: None,
+            last_applied: 0,
+            last_deletion: 0,
+        }
+    }
 }
 
 impl ShardMaintenance {
     /// Runs one time slice. Returns true if work remains.
-    async fn run(&mut self, meta: &Arc<Meta>, shard: &Arc<Group>) -> Result<bool> {
+    async fn run(&mut self, meta: &Meta, shard: &Group, errors: &Errors) -> Result<bool> {
         let env = &meta.env;
-        let (now, applied) = (env.clock.now(), shard.raft.applied());
-        let due = self
-            .next_due
-            .is_some_and(|due| due <= shard.proposer.time());
-        let waits = applied == self.last_applied && !due && self.purge_scan.is_none();
-        if waits && now < self.next_expiry_at.min(self.next_version_scan_at) {
+        let (now, time, applied) = (env.clock.now(), shard.proposer.time(), shard.raft.applied());
+        let is_idle = applied == self.last_applied
+            && now < self.next_expiry_at.min(self.next_version_scan_at)
+            && !self.sweeps.iter().any(|sweep| sweep.has_work(now, time));
+        if is_idle {
             return Ok(false);
         }
         let header = read_stale(shard, |view| read::header(view)).await?;
         if header.state_machine < STATE_MACHINE_VERSION {
             meta.cluster.upgrade_state_machine(shard).await?;
         }
-        if header.state_machine < SPLIT_SINCE {
-            // Other replicas may not support these maintenance tasks yet.
-            return Ok(false);
+        if let Err(error) = self.refill_ids(meta, shard, &header).await {
+            tracing::warn!(shard = %shard.id, %error, "cannot get more ids; retrying later");
+            errors.record(&error);
         }
-        let mut more = !self.purge_due(env, shard, &header).await?;
+        self.note_changes(now, applied, &header);
+        let mut more = false;
+        for sweep in &mut self.sweeps {
+            more |= !sweep.run(env, shard).await?;
+        }
         if now >= self.next_expiry_at {
             self.next_expiry_at = now + EXPIRY_INTERVAL;
-            let finished = expire(env, shard, &header).await?;
-            let unpersisted_ms = shard.proposer.time().since(header.time);
-            if self.next_due.is_some() && unpersisted_ms > TIME_PERSIST_INTERVAL_MS {
+            if !trim_history(env, shard, &header).await? {
+                (self.next_expiry_at, more) = (now, true);
+            }
+            let waits = self.sweeps.iter().any(|sweep| sweep.next_due.is_some());
+            if waits && time.since(header.time) > TIME_PERSIST_INTERVAL_MS {
                 // Persist shard time; the next leader continues from the stored value.
                 shard.proposer.barrier().await?;
-            }
-            // A settings change may have altered what is due.
-            (self.next_due, self.deletions_when_empty) = (None, None);
-            if !finished {
-                (self.next_expiry_at, more) = (now, true);
             }
         }
         if now >= self.next_version_scan_at {
             self.next_version_scan_at = now + VERSION_SCAN_INTERVAL;
-            if !self.expire_versions(env, shard, &header).await? {
+            if !self.expire_versions(env, shard).await? {
                 (self.next_version_scan_at, more) = (now, true);
             }
         }
-        self.last_applied = applied;
         Ok(more)
     }
 
-    /// Purges due deletions, yielding to user requests between batches. Returns false if more
-    /// remain.
-    async fn purge_due(&mut self, env: &Env, shard: &Arc<Group>, header: &Header) -> Result<bool> {
-        let (began, time) = (env.clock.now(), shard.proposer.time());
-        let waits = self.next_due.is_some_and(|due| due > time);
-        let skip = waits
-            || began < self.next_purge_at
-            || self.deletions_when_empty == Some(header.deletions);
-        if self.purge_scan.is_none()
-            && (skip || !read_stale(shard, |view| has_rows(view, keys::DELETED)).await?)
-        {
-            return Ok(true);
+    /// Marks the tables in which a row may now be due earlier than the last sweep found.
+    fn note_changes(&mut self, now: Duration, applied: u64, header: &Header) {
+        for sweep in &mut self.sweeps {
+            sweep.is_outdated |= now >= self.next_expiry_at
+                || match sweep.rows {
+                    Expiring::Deletions { .. } => header.next_deletion != self.last_deletion,
+                    // Any entry may release pages or a pin, or shorten the delay.
+                    Expiring::Released => applied != self.last_applied,
+                    Expiring::Uploads | Expiring::Pins => false,
+                };
         }
-        let mut scan = self.purge_scan.take().unwrap_or_else(|| PurgeScan {
-            began,
-            deletions: header.deletions,
-            ..PurgeScan::default()
-        });
-        let finished = scan.resume(env, shard, false, began + TIME_SLICE).await;
-        if !matches!(finished, Ok(true)) {
-            self.purge_scan = Some(scan);
-            return finished;
+        (self.last_applied, self.last_deletion) = (applied, header.next_deletion);
+    }
+
+    /// Gets the shard's next range of ids from the root group, once half of a range is left. A
+    /// range that is lost on the way is never used.
+    async fn refill_ids(&mut self, meta: &Meta, shard: &Group, header: &Header) -> Result<()> {
+        let left = header.ids.end.saturating_sub(header.ids.next);
+        let now = meta.env.clock.now();
+        if header.next_ids.is_some() || left >= ID_RANGE_LEN / 2 || now < self.next_id_request_at {
+            return Ok(());
         }
-        self.next_purge_at = scan.began + SCAN_TIME_DIVISOR * scan.scan_time;
-        self.next_due = scan.next_due;
-        let none = scan.next_due.is_none() && !scan.found;
-        self.deletions_when_empty = none.then_some(scan.deletions);
-        Ok(true)
+        self.next_id_request_at = now + ID_RETRY_INTERVAL;
+        let allocated = tokio::time::timeout(ID_REQUEST_TIMEOUT, meta.cluster.allocate_ids()).await;
+        let ids = allocated.map_err(|_| Error::unavailable("the root group did not respond"))??;
+        let task = MaintenanceTask::AddIds(ids);
+        shard.proposer.propose_maintenance(task).await.map(drop)
     }
 
     /// Drops the versions of all files that are past retention. Returns false if the scan is
     /// unfinished.
-    async fn expire_versions(
-        &mut self,
-        env: &Env,
-        shard: &Arc<Group>,
-        header: &Header,
-    ) -> Result<bool> {
+    async fn expire_versions(&mut self, env: &Env, shard: &Group) -> Result<bool> {
         let deadline = env.clock.now() + TIME_SLICE;
         if self.version_scan.is_none()
             && !read_stale(shard, |view| has_rows(view, keys::VERSIONS)).await?
         {
             return Ok(true);
         }
-        let begin = || (VersionsWalk::new(header.root), Vec::new());
+        let begin = || (VersionsWalk::new(), Vec::new());
         let (mut walk, mut files) = self.version_scan.take().unwrap_or_else(begin);
         loop {
             if files.is_empty() {
@@ -227,7 +285,7 @@ impl ShardMaintenance {
                 };
                 files = found;
             }
-            let task = || MaintenanceTask::DropVersions(files.clone());
+            let task = MaintenanceTask::DropVersions(files.clone());
             if files.is_empty() || propose_until_done(env, shard, deadline, task).await? {
                 files.clear();
             }
@@ -240,136 +298,23 @@ impl ShardMaintenance {
     }
 }
 
-/// A scan that purges a shard's deletions. It may span several time slices.
-#[derive(Default)]
-pub(crate) struct PurgeScan {
-    began: Duration,
-    /// Key at which the scan resumes.
-    from: Option<Bytes>,
-    /// Earliest due time among the skipped deletions.
-    next_due: Option<ShardTime>,
-    /// The header's deletion count when the scan started.
-    deletions: u64,
-    /// Whether any deletion was due.
-    found: bool,
-    /// Time spent searching for due deletions.
-    scan_time: Duration,
-}
-
-impl PurgeScan {
-    /// Purges due deletions; with `now`, all deletions. Returns false if it reached the deadline
-    /// first. Each call makes some progress.
-    ///
-    /// # Errors
-    /// The error of a failed batch. The scan can be restarted at any time.
-    pub(crate) async fn resume(
-        &mut self,
-        env: &Env,
-        shard: &Arc<Group>,
-        now: bool,
-        deadline: Duration,
-    ) -> Result<bool> {
-        let records = PURGE_BATCH_DEFAULT as u32;
-        loop {
-            let (start, time) = (self.from.clone(), shard.proposer.time());
-            let due =
-                move |view: &ReadView| read::deletions_due(view, start, time, now, ROWS_PER_VIEW);
-            let began = env.clock.now();
-            let due = read_stale(shard, due).await?;
-            self.scan_time += env.clock.now().saturating_sub(began);
-            self.next_due = self.next_due.into_iter().chain(due.next_due).min();
-            // Each row costs at least one record, so one entry could not finish more rows.
-            for rows in due.found.chunks(PURGE_BATCH_DEFAULT) {
-                self.found = true;
-                let purge = || MaintenanceTask::PurgeRows {
-                    rows: rows.to_vec(),
-                    records,
-                    now,
-                };
-                if propose_until_done(env, shard, deadline, purge).await?
-                    && let Some((parent, revision)) = rows.last()
-                {
-                    let last = keys::deleted(*parent, *revision);
-                    self.from = Some([&last[..], &[0]].concat().into());
-                }
-                if env.clock.now() >= deadline {
-                    return Ok(false);
-                }
-            }
-            self.from = due.next;
-            if self.from.is_none() {
-                return Ok(true);
-            }
-            if env.clock.now() >= deadline {
-                return Ok(false);
-            }
-        }
-    }
-}
-
-/// Purges all due deletions of a shard; with `now`, all its deletions.
-///
-/// # Errors
-/// The error of a failed batch. The purge can be restarted at any time.
-pub(crate) async fn purge_deletions(env: &Env, shard: &Arc<Group>, now: bool) -> Result<()> {
-    let mut scan = PurgeScan::default();
-    scan.resume(env, shard, now, Duration::MAX).await.map(drop)
-}
-
-/// Expires uploads, session slots and changelog rows by shard time; runs once a minute. Proposes
-/// nothing if nothing can expire. Returns false if work remains.
-async fn expire(env: &Env, shard: &Arc<Group>, header: &Header) -> Result<bool> {
+/// Drops old session slots and changelog rows; runs once a minute. Proposes nothing if nothing can
+/// expire. Returns false if work remains.
+async fn trim_history(env: &Env, shard: &Group, header: &Header) -> Result<bool> {
     let (now, deadline) = (shard.proposer.time(), env.clock.now() + TIME_SLICE);
-    let (mut from, mut finished) = (None, true);
-    loop {
-        let start = from.take();
-        let due = move |view: &ReadView| read::uploads_due(view, start, now, ROWS_PER_VIEW);
-        let due = read_stale(shard, due).await?;
-        if !due.found.is_empty() {
-            let rows = due.found;
-            finished = propose_until_done(env, shard, deadline, || {
-                MaintenanceTask::DropUploads(rows.clone())
-            })
-            .await?;
-        }
-        from = due.next;
-        if from.is_none() || !finished {
-            break;
-        }
-    }
     let oldest = read_stale(shard, oldest_slot_minute).await?;
     let old = oldest.is_some_and(|minute| minute * 60_000 + SESSION_HORIZON_MS < now.0);
+    let mut finished = true;
     if old || header.session_slots > SESSION_ROWS_MAX {
-        finished &= propose_until_done(env, shard, deadline, || {
-            MaintenanceTask::ExpireSessionSlots {
-                slots: ROWS_PER_ENTRY,
-            }
-        })
-        .await?;
+        let slots = ROWS_PER_ENTRY;
+        let task = MaintenanceTask::ExpireSessionSlots { slots };
+        finished = propose_until_done(env, shard, deadline, task).await?;
     }
     Ok(trim_changelog(env, shard, deadline).await? && finished)
 }
 
-/// Proposes a maintenance task until its work is done, at a third of full speed to leave capacity
-/// for user requests. Proposes it at least once. Returns false if it reached the deadline first.
-async fn propose_until_done(
-    env: &Env,
-    shard: &Arc<Group>,
-    deadline: Duration,
-    task: impl Fn() -> MaintenanceTask,
-) -> Result<bool> {
-    loop {
-        let started = env.clock.now();
-        let done = shard.proposer.propose_maintenance(task()).await?;
-        tokio::time::sleep(2 * env.clock.now().saturating_sub(started)).await;
-        if !done.more || env.clock.now() >= deadline {
-            return Ok(!done.more);
-        }
-    }
-}
-
 /// Trims the changelog to its age and size limits. Returns false if it reached the deadline first.
-async fn trim_changelog(env: &Env, shard: &Arc<Group>, deadline: Duration) -> Result<bool> {
+async fn trim_changelog(env: &Env, shard: &Group, deadline: Duration) -> Result<bool> {
     loop {
         let now = shard.proposer.time();
         let due = move |view: &ReadView| {
@@ -384,7 +329,7 @@ async fn trim_changelog(env: &Env, shard: &Arc<Group>, deadline: Duration) -> Re
         let Some(upto) = read_stale(shard, due).await? else {
             return Ok(true);
         };
-        let trim = || MaintenanceTask::TrimChanges {
+        let trim = MaintenanceTask::TrimChanges {
             upto,
             rows: ROWS_PER_ENTRY,
         };
@@ -392,14 +337,6 @@ async fn trim_changelog(env: &Env, shard: &Arc<Group>, deadline: Duration) -> Re
             return Ok(false);
         }
     }
-}
-
-/// Reads the locally applied state without a read barrier.
-async fn read_stale<T: Send + 'static>(
-    shard: &Arc<Group>,
-    read: impl FnOnce(&ReadView) -> Result<T> + Send + 'static,
-) -> Result<T> {
-    shard.read(ReadLevel::Stale, read).await
 }
 
 /// Returns the minute in which the least recently used session slot was last used.

@@ -2,17 +2,10 @@
 
 use crate::caller::Caller;
 use crate::meta::component::Meta;
-use crate::meta::locate::addresses_of;
-use crate::meta::tickets::ticket_expiry;
 use crate::meta::write::user_scoped_session;
-use dfs_core::codec;
-use dfs_core::error::{Code, Error, Result};
-use dfs_core::limits::STAT_PATHS_MAX;
-use dfs_core::types::{
-    Content, DfsPath, DirVersion, FileVersion, GroupId, Inode, Name, OpSeq, ReadLevel, SessionId,
-    SessionSlot,
-};
-use dfs_proto::{ChunkLocation, ClientResponse, Resolved, TicketRight};
+use dfs_core::error::{Code, Result};
+use dfs_core::types::{DfsPath, DirTag, GroupId, Name, OpSeq, ReadLevel, SessionId, SessionSlot};
+use dfs_proto::ClientResponse;
 use dfs_shard::read::{ListQuery, Listing};
 use dfs_store::KeyspaceRead;
 use dfs_store::meta::ReadView as StoreView;
@@ -34,11 +27,6 @@ impl Meta {
         paths: Vec<DfsPath>,
         level: ReadLevel,
     ) -> Result<ClientResponse> {
-        if paths.len() > STAT_PATHS_MAX {
-            return Err(Error::usage(format!(
-                "more than {STAT_PATHS_MAX} paths in one request"
-            )));
-        }
         let shard = match paths.first() {
             Some(first) => self.replicas.shard_of(first)?,
             None => return Ok(ClientResponse::StatMany(Vec::new())),
@@ -58,14 +46,14 @@ impl Meta {
         ))
     }
 
-    /// Returns one page of a directory, unless it still has the `known` version.
+    /// Returns one page of a directory, unless it still has the `known` tag.
     pub(crate) async fn list(
         &self,
         path: DfsPath,
         after: Option<Name>,
         limit: u32,
         attrs: bool,
-        known: Option<DirVersion>,
+        known: Option<DirTag>,
         level: ReadLevel,
     ) -> Result<ClientResponse> {
         let shard = self.replicas.shard_of(&path)?;
@@ -85,72 +73,40 @@ impl Meta {
         })
     }
 
-    /// Returns a file's inline content, or one page of its chunks with a ticket to read them.
-    pub(crate) async fn resolve(
-        &self,
-        caller: &Caller,
-        path: DfsPath,
-        version: Option<FileVersion>,
-        page: u32,
-        pinned: Option<(Inode, FileVersion)>,
-        level: ReadLevel,
-    ) -> Result<ClientResponse> {
-        let shard = self.replicas.shard_of(&path)?;
-        shard.load.record(1, |_| path.parent());
-        let read = move |view: &dyn KeyspaceRead| {
-            dfs_shard::read::resolve(view, &path, version, page, pinned)
-        };
-        let found = shard.read_names(level, read).await?;
-        let view = self.cluster.view();
-        let mut response = Resolved {
-            inline: found.inline,
-            chunks: Vec::with_capacity(found.chunks.len()),
-            ticket: None,
-            nodes: Vec::new(),
-            file: found.file,
-        };
-        if let Content::Chunks { id, .. } = response.file.attrs.content {
-            let right = TicketRight::Read {
-                inode: response.file.inode,
-                content: id,
-            };
-            let expires = ticket_expiry(&shard, shard.known_time());
-            let ticket = self.cluster.tickets().issue(right, &caller.user, expires)?;
-            for chunk in found.chunks {
-                let mac = self
-                    .cluster
-                    .tickets()
-                    .prove(&ticket.right, &caller.user, &chunk.hash)?;
-                response.chunks.push(ChunkLocation {
-                    hash: chunk.hash,
-                    len: chunk.len,
-                    mac,
-                    owners: view.read_candidates(&chunk.hash),
-                });
-            }
-            let owners = response.chunks.iter().flat_map(|chunk| &chunk.owners);
-            response.nodes = addresses_of(&view, owners);
-            response.ticket = Some(ticket);
-        }
-        Ok(ClientResponse::Resolved(response))
+    /// Returns the extended attributes of a file or directory.
+    pub(crate) async fn xattrs(&self, path: DfsPath, level: ReadLevel) -> Result<ClientResponse> {
+        let found = self.read_at(path, level, dfs_shard::read::xattrs);
+        found.await.map(ClientResponse::Xattrs)
+    }
+
+    /// Returns the policies that apply to a path.
+    pub(crate) async fn policy(&self, path: DfsPath, level: ReadLevel) -> Result<ClientResponse> {
+        let found = self.read_at(path, level, dfs_shard::read::policies);
+        found.await.map(ClientResponse::Policy)
     }
 
     /// Returns the retained versions of a file.
     pub(crate) async fn versions(&self, path: DfsPath, level: ReadLevel) -> Result<ClientResponse> {
-        let shard = self.replicas.shard_of(&path)?;
-        let read = move |view: &dyn KeyspaceRead| dfs_shard::read::versions(view, &path);
-        Ok(ClientResponse::Versions(
-            shard.read_names(level, read).await?,
-        ))
+        let found = self.read_at(path, level, dfs_shard::read::versions);
+        found.await.map(ClientResponse::Versions)
     }
 
     /// Returns the deletions at a path that can still be restored.
     pub(crate) async fn deleted(&self, path: DfsPath, level: ReadLevel) -> Result<ClientResponse> {
+        let found = self.read_at(path, level, dfs_shard::read::deleted);
+        found.await.map(ClientResponse::Deleted)
+    }
+
+    /// Runs a query on the shard that owns its path.
+    async fn read_at<T: Send + 'static>(
+        &self,
+        path: DfsPath,
+        level: ReadLevel,
+        query: fn(&dyn KeyspaceRead, &DfsPath) -> Result<T>,
+    ) -> Result<T> {
         let shard = self.replicas.shard_of(&path)?;
-        let read = move |view: &dyn KeyspaceRead| dfs_shard::read::deleted(view, &path);
-        Ok(ClientResponse::Deleted(
-            shard.read_names(level, read).await?,
-        ))
+        let read = move |view: &dyn KeyspaceRead| query(view, &path);
+        shard.read_names(level, read).await
     }
 
     /// Returns the result of one of this user's requests. Another user's session looks like an
@@ -166,9 +122,7 @@ impl Meta {
             move |view: &StoreView| dfs_shard::read::session_slot(view, session, SessionSlot(slot));
         let shard = self.replicas.shard(shard)?;
         let row = shard.read(ReadLevel::Linearizable, read).await?;
-        let row = row.filter(|row| row.user == caller.user && row.seq == OpSeq(seq));
-        Ok(ClientResponse::OpStatus(
-            row.map(|row| codec::encode(&row.results).into()),
-        ))
+        let row = row.filter(|row| row.user == caller.uid && row.seq == OpSeq(seq));
+        Ok(ClientResponse::OpStatus(row.map(|row| row.results)))
     }
 }

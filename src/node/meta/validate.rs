@@ -2,35 +2,38 @@
 //! proposes the request; changes no state.
 
 use crate::caller::Caller;
+use crate::cluster::component::Cluster;
 use crate::meta::component::Meta;
 use crate::replica::handle::Group;
-use dfs_core::error::{Error, Result};
-use dfs_core::limits::{BATCH_BYTES_MAX, SESSION_SLOTS_MAX};
-use dfs_core::types::{DfsPath, ReadLevel};
-use dfs_shard::ops::move_mount::is_dir;
-use dfs_shard::schema::command::{Request, ops_max};
-use dfs_shard::schema::op::Op;
-use dfs_shard::{ATOMIC_BATCH_SINCE, PARENT_DIRS_MAX, read};
+use dfs_core::codec;
+use dfs_core::error::{Code, Error, Invalid, Reason, Result};
+use dfs_core::limits::{BATCH_BYTES_MAX, REQUEST_EXTENTS_MAX, SESSION_SLOTS_MAX};
+use dfs_core::types::DfsPath;
+use dfs_proto::{Mutation, Op, Proof};
+use dfs_shard::{PARENT_DIRS_MAX, read};
+use dfs_store::KeyspaceRead;
 use std::collections::HashSet;
 
-/// Cost of creating one directory, in chunk references.
-const REFERENCES_PER_DIR: u64 = 8;
+/// Cost of creating one directory, counted in extents.
+const EXTENTS_PER_DIR: u64 = 8;
+/// Encoded size of a mutation: a full batch of content, and as much again for its names.
+const MUTATION_BYTES_MAX: usize = 2 * BATCH_BYTES_MAX;
 
 impl Meta {
-    /// Returns the cost, in chunk references, of the missing ancestor directories that a request
+    /// Returns the cost, counted in extents, of the missing ancestor directories that a request
     /// may have to create.
     ///
     /// # Errors
     /// `usage` above the limit for one request.
     pub(super) async fn weight_of_parents(&self, shard: &Group, ops: &[Op]) -> Result<u64> {
         if let Some(dirs) = count_missing_ancestors(recursive_mkdirs(ops), |_| Ok(false))? {
-            return Ok(dirs * REFERENCES_PER_DIR);
+            return Ok(dirs * EXTENTS_PER_DIR);
         }
         let paths: Vec<DfsPath> = recursive_mkdirs(ops).cloned().collect();
         let machine = shard.machine.clone();
         let count = move || {
             let view = machine.view()?;
-            count_missing_ancestors(paths.iter(), |path| is_dir(&view, &DfsPath::parse(path)?))
+            count_missing_ancestors(paths.iter(), |path| exists(&view, path))
         };
         let dirs = self.env.run_blocking(count).await;
         let dirs = dirs.map_err(|error| shard.handle_read_error(error))?;
@@ -40,7 +43,15 @@ impl Meta {
             );
             Error::usage(why).hint("create fewer directories in one request")
         })?;
-        Ok(dirs * REFERENCES_PER_DIR)
+        Ok(dirs * EXTENTS_PER_DIR)
+    }
+}
+
+/// Returns whether this shard has an entry at a path.
+fn exists(view: &dyn KeyspaceRead, path: &str) -> Result<bool> {
+    match read::stat(view, &DfsPath::parse(path)?) {
+        Err(error) if error.code == Code::Corrupt => Err(error),
+        found => Ok(found.is_ok()),
     }
 }
 
@@ -84,63 +95,62 @@ fn count_missing_ancestors<'p>(
     Ok(Some(dirs))
 }
 
-/// Rejects operations that a node of an older version could not decode from its log.
-///
-/// # Errors
-/// `failed` while the cluster has such nodes.
-pub(super) async fn ensure_supported(shard: &Group, request: &Request) -> Result<()> {
-    let is_new = |op: &Op| matches!(op, Op::AtomicBatch { .. } | Op::Check { .. });
-    if !request.ops.iter().any(is_new) {
-        return Ok(());
-    }
-    let header = shard.read(ReadLevel::Stale, |view| read::header(view));
-    match header.await?.state_machine < ATOMIC_BATCH_SINCE {
-        true => Err(
-            Error::failed("not all nodes of the cluster support batches yet")
-                .hint("run the same version of dfs on all nodes"),
-        ),
-        false => Ok(()),
-    }
-}
-
 /// Returns whether an operation adds data. All other operations must work on a full disk.
 pub(super) fn needs_space(op: &Op) -> bool {
-    matches!(
-        op,
-        Op::Mkdir { .. } | Op::Put { .. } | Op::Reserve { .. } | Op::Stage { .. } | Op::Copy { .. }
-    )
+    matches!(op, Op::Mkdir { .. } | Op::Reserve { .. } | Op::Stage { .. })
+        // A write that only commits an upload has its data stored already.
+        || matches!(op, Op::Write(write) if write.body.data().iter().all(|it| it.staged.is_none()))
 }
 
-/// Checks a request's limits and permissions before any work is done for it.
-pub(super) fn validate_request(caller: &Caller, request: &Request, bytes: usize) -> Result<()> {
-    let reject = |why: String| Err(Error::usage(why));
-    let limit = ops_max(&request.ops);
-    if request.ops.is_empty() || request.ops.len() > limit {
-        return reject(format!("a request must have 1 to {limit} operations"));
+/// Checks a mutation's limits before any work is done for it.
+///
+/// # Errors
+/// `usage`.
+pub(super) fn validate_mutation(mutation: &Mutation) -> Result<()> {
+    if !(1..=Mutation::ops_max(mutation.atomic)).contains(&mutation.ops.len()) {
+        return Err(Reason::Invalid(Invalid::OpCount).into());
     }
-    if bytes > 2 * BATCH_BYTES_MAX {
-        let limit = 2 * BATCH_BYTES_MAX;
-        return reject(format!(
-            "a request may have at most {limit} bytes, not {bytes}"
-        ));
+    if mutation.slot.0 >= SESSION_SLOTS_MAX {
+        return Err(Reason::Invalid(Invalid::Slot).into());
     }
-    if request.slot.0 >= SESSION_SLOTS_MAX {
-        return reject(format!("a session has only {SESSION_SLOTS_MAX} slots"));
+    let bytes = codec::encoded_len(mutation);
+    if bytes > MUTATION_BYTES_MAX {
+        return Err(Error::usage(format!(
+            "a request may have at most {MUTATION_BYTES_MAX} bytes, not {bytes}"
+        )));
     }
-    let has = |which: fn(&Op) -> bool| request.ops.iter().any(which);
-    if has(|op| matches!(op, Op::PutChunk { .. })) {
-        return reject("a client cannot create a file from a chunk hash alone".into());
+    Ok(())
+}
+
+/// Counts the extents of a request. Call it after embedded content was cut into chunks: no replica
+/// could decode a log entry with too many.
+///
+/// # Errors
+/// `usage` above the limit for one request.
+pub(super) fn count_extents(ops: &[Op]) -> Result<u64> {
+    let extents: usize = ops.iter().map(|op| op.extents().len()).sum();
+    if extents > REQUEST_EXTENTS_MAX {
+        return Err(Error::usage(format!(
+            "a request may have at most {REQUEST_EXTENTS_MAX} extents, not {extents}"
+        )));
     }
-    if has(Op::is_leader_only) {
-        return reject(
-            "only a shard's leader can propose cross-shard transaction operations".into(),
-        );
-    }
-    if has(|op| matches!(op, Op::Settings(_))) {
-        caller.ensure_admin("change settings")?;
-    }
-    if has(|op| matches!(op, Op::SetAttrs { owner: Some(_), .. })) {
-        caller.ensure_admin("give files to another owner")?;
+    Ok(extents as u64)
+}
+
+/// Checks that the caller has a proof for each range of a chunk that the operations name.
+///
+/// # Errors
+/// `Reason::BadProof`, `Reason::TicketExpired`; `busy` if a proof's key has not arrived yet.
+pub(super) fn verify_proofs(
+    cluster: &Cluster,
+    caller: &Caller,
+    ops: &[Op],
+    proofs: &[Proof],
+) -> Result<()> {
+    let (mut proofs, mut signer) = (proofs.iter(), None);
+    for range in ops.iter().flat_map(Op::chunks) {
+        let signer = signer.get_or_insert_with(|| cluster.signer(caller.uid));
+        signer.verify_range(proofs.next().ok_or(Reason::BadProof)?, range)?;
     }
     Ok(())
 }
@@ -153,7 +163,7 @@ mod tests {
     fn mkdir_p(at: &str) -> Op {
         Op::Mkdir {
             path: path(at),
-            mode: 0o755,
+            attrs: Default::default(),
             parents: true,
         }
     }

@@ -2,37 +2,109 @@
 //! the path.
 
 use crate::caller::Caller;
+use crate::chunk::confirm::referenced_chunks;
 use crate::meta::component::Meta;
-use crate::meta::tickets::ticket_expiry;
-use crate::meta::validate::{ensure_supported, needs_space, validate_request};
+use crate::meta::embedded::cut_embedded;
+use crate::meta::validate::{count_extents, needs_space, validate_mutation, verify_proofs};
 use crate::replica::clock::Leadership;
 use crate::replica::handle::Group;
-use crate::txn::rename_mount::wait_until_counted;
 use dfs_core::codec;
 use dfs_core::error::{Code, Error, Result};
-use dfs_core::types::{Ack, Epoch, GroupId, SessionId, ShardTime, UploadId};
-use dfs_proto::{ClientResponse, TicketRight};
-use dfs_shard::schema::command::{Request, is_busy_rejection};
-use dfs_shard::schema::op::{Op, OpResult};
+use dfs_core::types::{Ack, ChunkHash, Epoch, GroupId, SessionId, ShardTime, UploadId};
+use dfs_proto::{ClientResponse, Mutation, Op, OpResult, Proof};
+use dfs_shard::schema::command::Request;
+use dfs_shard::schema::cross_shard::CrossShard;
+use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
+
 /// A mutation that must wait for another shard is retried after about this delay, then twice this
 /// delay, and so on. After the last retry the client is told to try again.
 const BUSY_RETRY_DELAY_MS: u64 = 2;
 const BUSY_RETRIES_MAX: u32 = 8;
 
+/// The result of each operation of a request, and the shard time.
+type Applied = (Vec<OpResult>, ShardTime);
+
+/// A request on its way to the log, with what the leader has found out about it.
+struct Attempt {
+    request: Request,
+    /// The leadership in which the attempt started.
+    leadership: Leadership,
+    /// The ring epoch under which its embedded content was stored, if it has any as chunks.
+    stored_under: Option<Epoch>,
+    /// The chunks that the client named, with their lengths.
+    to_confirm: BTreeMap<ChunkHash, u64>,
+    /// The work of applying it beyond that of its operations, counted in extents.
+    weight: u64,
+}
+
 impl Meta {
-    /// Executes an encoded mutation, retrying briefly while it must wait for another shard.
+    /// Executes a mutation. `proofs` has one proof for each range of a chunk that it names.
     pub(crate) async fn mutate(
         &self,
         caller: &Caller,
-        shard: u64,
-        encoded: &[u8],
+        shard: GroupId,
+        mut mutation: Mutation,
+        proofs: &[Proof],
         ack: Ack,
     ) -> Result<ClientResponse> {
+        let shard = self.replicas.shard(shard)?;
+        ensure_leader(&shard)?;
+        validate_mutation(&mutation)?;
+        mutation.session = user_scoped_session(caller, mutation.session);
+        let request = Request {
+            mutation,
+            user: caller.principal(),
+            pinned_at: None,
+            cross_shard: CrossShard::default(),
+        };
+        let ops = &request.mutation.ops;
+        let (results, time) = match verify_proofs(&self.cluster, caller, ops, proofs) {
+            Ok(()) => self.execute(caller, &shard, &request, ack).await?,
+            Err(error) => cached_reply_or(&shard, &request, error).await?,
+        };
+        let reserved = ops.iter().zip(&results);
+        let tickets = reserved
+            .filter_map(|(op, result)| upload_of(op).filter(|_| result.is_ok()))
+            .map(|upload| self.cluster.signer(caller.uid).sign(upload))
+            .collect::<Result<_>>()
+            .map_err(Error::unknown_outcome)?;
+        Ok(ClientResponse::Mutated {
+            results,
+            time,
+            tickets,
+        })
+    }
+
+    /// Executes a request, retrying briefly while it must wait for another shard.
+    async fn execute(
+        &self,
+        caller: &Caller,
+        shard: &Arc<Group>,
+        request: &Request,
+        ack: Ack,
+    ) -> Result<Applied> {
+        if request.mutation.ops.iter().any(needs_space) {
+            self.replicas.ensure_leader_has_space(&shard.raft)?;
+        }
+        caller
+            .check_session_slot_limit(&self.env, shard, &request.mutation)
+            .await?;
         let mut tries = 0;
         loop {
-            match self.try_mutate(caller, shard, encoded, ack).await? {
-                Ok(response) => return Ok(response),
+            let attempt = match self.start_attempt(shard, request.clone(), ack).await {
+                Ok(attempt) => attempt,
+                Err(error) => return cached_reply_or(shard, request, error).await,
+            };
+            let finished = match self.finish_attempt(shard, attempt, ack).await {
+                Err(error) if error.code == Code::NotStored => {
+                    return cached_reply_or(shard, request, error).await;
+                }
+                finished => finished?,
+            };
+            match finished {
+                Ok(applied) => return Ok(applied),
                 Err(error) if tries == BUSY_RETRIES_MAX => return Err(error),
                 // The other shard will decide soon. Jitter spreads out requests that compete for
                 // one name.
@@ -41,144 +113,122 @@ impl Meta {
                     let pause = BUSY_RETRY_DELAY_MS * 1_000 * u64::from(tries);
                     let pause = pause / 2 + self.env.rng.u64() % pause;
                     tokio::time::sleep(Duration::from_micros(pause)).await;
+                    ensure_leader(shard)?;
                 }
             }
         }
     }
 
-    /// Makes one attempt at a mutation. The inner error means that the request must wait for
-    /// another shard and nothing was executed.
-    async fn try_mutate(
+    /// Weighs a request, and stores the embedded content that becomes chunks.
+    async fn start_attempt(
         &self,
-        caller: &Caller,
-        shard: u64,
-        encoded: &[u8],
+        shard: &Group,
+        mut request: Request,
         ack: Ack,
-    ) -> Result<Result<ClientResponse>> {
-        let shard = self.replicas.shard(GroupId(shard))?;
-        ensure_leader(&shard)?;
-        let mut request: Request = codec::decode(encoded)
-            .map_err(|e| Error::usage(format!("cannot decode the mutation ({})", e.message)))?;
-        validate_request(caller, &request, encoded.len())?;
-        ensure_supported(&shard, &request).await?;
-        if request.ops.iter().any(needs_space) {
-            self.replicas.ensure_leader_has_space(&shard.raft)?;
+    ) -> Result<Attempt> {
+        let ops = &mut request.mutation.ops;
+        let parents = self.weight_of_parents(shard, ops).await?;
+        let leadership = shard.proposer.leadership();
+        let to_confirm = referenced_chunks(ops)?;
+        let embedded = cut_embedded(shard, ops)?;
+        let weight = parents + count_extents(ops)?;
+        let mut stored_under = None;
+        if !embedded.is_empty() {
+            stored_under = Some(self.cluster.view().newest_epoch());
+            request.pinned_at = Some(shard.proposer.time());
+            self.store_embedded(embedded, ack).await?;
         }
-        request.session = user_scoped_session(caller, request.session);
-        request.user = caller.user.clone();
-        request.group = caller.group.clone();
-        caller
-            .check_session_slot_limit(&self.env, &shard, &request)
-            .await?;
-        let parents = self.weight_of_parents(&shard, &request.ops).await?;
-        let weight = parents
-            + self
-                .coordinator
-                .count_copied_chunks(&shard, &request.ops)
-                .await?;
-        let started_under = (
-            shard.proposer.leadership(),
-            self.cluster.view().newest_epoch(),
-        );
-        let stored_at = self
-            .chunks
-            .store_embedded_contents(&shard, &mut request, ack)
-            .await?;
-        let preparation = match self
-            .coordinator
-            .prepare_cross_shard(&shard, &mut request)
-            .await
-        {
-            Err(error) if error.code == Code::Busy => {
-                return Ok(Err(wait_until_counted(&shard, error).await));
-            }
+        Ok(Attempt {
+            request,
+            leadership,
+            stored_under,
+            to_confirm,
+            weight,
+        })
+    }
+
+    /// Prepares the other shards that a request involves, and proposes it. The inner error means
+    /// that the request must wait for another shard and nothing was executed.
+    async fn finish_attempt(
+        &self,
+        shard: &Arc<Group>,
+        mut attempt: Attempt,
+        ack: Ack,
+    ) -> Result<Result<Applied>> {
+        let request = &mut attempt.request;
+        let preparation = match self.coordinator.prepare_cross_shard(shard, request).await {
+            Err(error) if error.code == Code::Busy => return Ok(Err(error)),
             preparation => preparation?,
         };
         let (prepared, since) = preparation.unzip();
-        // Use the earliest time: every confirmation must still be valid when the request is
-        // applied.
-        request.pinned_at = stored_at.into_iter().chain(since).min();
-        let uploads: Vec<_> = request.ops.iter().map(upload_of).collect();
-        let bytes = match stored_at.is_some() || request.is_atomic_batch() {
-            true => codec::encode(&request).len(),
-            false => encoded.len(),
-        };
+        pin_since(request, since);
         // Count the load only here, because a request that waits for another shard is retried many
         // times.
-        let operations = request.ops.len() as u64;
-        (shard.load).record(operations, |at| request.ops[at as usize].path()?.parent());
-        let proposed = self.propose_mutation(&shard, started_under, request, (bytes, weight), ack);
-        let proposed = proposed.await;
+        let ops = &request.mutation.ops;
+        (shard.load).record(ops.len() as u64, |at| ops[at as usize].path()?.parent());
+        let proposed = self.propose_mutation(shard, attempt, ack).await;
         if let Some(prepared) = prepared {
             self.coordinator
-                .finish_cross_shard(&shard, prepared, &proposed)
+                .finish_cross_shard(shard, prepared, &proposed)
                 .await?;
         }
-        let (outcomes, time) = proposed?;
-        // A request that was applied too long after its chunks were confirmed was not executed.
-        if let Some(Err(error)) = outcomes.iter().find(|outcome| is_busy_rejection(outcome)) {
-            return Ok(Err(error.clone()));
-        }
-        let expires = ticket_expiry(&shard, time);
-        let tickets = uploads
-            .into_iter()
-            .zip(&outcomes)
-            .filter_map(|(upload, outcome)| upload.filter(|_| outcome.is_ok()))
-            .map(|upload| {
-                self.cluster
-                    .tickets()
-                    .issue(TicketRight::Write { upload }, &caller.user, expires)
-            })
-            .collect::<Result<_>>()
-            .map_err(Error::unknown_outcome)?;
-        Ok(Ok(ClientResponse::Mutated {
-            outcomes: codec::encode(&outcomes).into(),
-            time,
-            tickets,
-        }))
+        let (results, time) = proposed?;
+        let mut rejections = results.iter().filter_map(|result| result.err());
+        Ok(match rejections.find(|it| it.reason.code() == Code::Busy) {
+            Some(busy) => Err(busy.reason.into()),
+            None => Ok((results, time)),
+        })
     }
 
     /// Confirms the chunks that a request references, proposes the request, and waits until it is
-    /// applied. The leadership and the epoch are those under which the request started.
+    /// applied.
     ///
     /// The commit guard is held only here, never while waiting for another shard. Otherwise a
     /// ring change would wait for that shard too, and block every request that references chunks.
-    /// So if the ring has changed since the embedded contents were stored, they must be stored
-    /// again.
+    /// So if the ring has changed since the embedded content was stored, it must be stored again.
     ///
     /// The chunks of a file in a cross-shard rename need no guard: they are not confirmed, and this
     /// shard keeps referencing them until the destination has done so for a while. Chunks of batch
     /// operations that are prepared in other shards count as referenced there.
     ///
     /// # Errors
-    /// As `confirm_referenced_chunks` and `Proposer::propose`; `busy` if the ring has changed.
-    async fn propose_mutation(
-        &self,
-        shard: &Group,
-        (leadership, epoch): (Leadership, Epoch),
-        mut request: Request,
-        (bytes, weight): (usize, u64),
-        ack: Ack,
-    ) -> Result<(Vec<OpResult>, ShardTime)> {
+    /// As `Chunks::confirm_for_request` and `Proposer::propose`; `busy` if the ring has changed.
+    async fn propose_mutation(&self, shard: &Group, attempt: Attempt, ack: Ack) -> Result<Applied> {
+        let Attempt {
+            mut request,
+            leadership,
+            stored_under,
+            to_confirm,
+            weight,
+        } = attempt;
         let mut _commit_guard = None;
-        if request.ops.iter().any(names_chunks) {
+        if stored_under.is_some() || !to_confirm.is_empty() {
             _commit_guard = Some(self.chunks.commit_guard().await);
-            let is_embedded = |op: &Op| matches!(op, Op::PutChunk { .. });
-            if request.ops.iter().any(is_embedded) && self.cluster.view().newest_epoch() != epoch {
+            if stored_under.is_some_and(|epoch| epoch != self.cluster.view().newest_epoch()) {
                 let error = Error::new(Code::Busy, "the ring has just changed");
                 return Err(error.hint("try again"));
             }
-            let confirmed_at = self
-                .chunks
-                .confirm_referenced_chunks(shard, &request, ack)
-                .await?;
-            request.pinned_at = request.pinned_at.into_iter().chain(confirmed_at).min();
+            let confirmed = self.chunks.confirm_for_request(shard, to_confirm, ack);
+            let since = confirmed.await?;
+            pin_since(&mut request, since);
         }
-        shard
-            .proposer
-            .propose(leadership, request, bytes, weight)
-            .await
+        let bytes = codec::encoded_len(&request);
+        let proposer = &shard.proposer;
+        proposer.propose(leadership, request, bytes, weight).await
     }
+}
+
+/// Returns the cached reply of a request that could not be proposed, or else the reason. A retry
+/// needs neither proofs nor chunks, because it creates no references.
+async fn cached_reply_or(shard: &Group, request: &Request, error: Error) -> Result<Applied> {
+    let cached = shard.cached_reply(request).await?;
+    Ok((cached.ok_or(error)?, shard.applied_time()))
+}
+
+/// Records that the request relies on something that was confirmed at this time. The earliest time
+/// counts: every confirmation must still be valid when the request is applied.
+fn pin_since(request: &mut Request, since: Option<ShardTime>) {
+    request.pinned_at = request.pinned_at.into_iter().chain(since).min();
 }
 
 /// Checks leadership. Call it before any node-local check, such as for a full disk, can reject a
@@ -198,22 +248,12 @@ pub(crate) fn ensure_leader(shard: &Group) -> Result<()> {
 /// hash, so two users could otherwise collide, by accident or on purpose.
 pub(super) fn user_scoped_session(caller: &Caller, session: SessionId) -> SessionId {
     let mut hasher = blake3::Hasher::new();
-    hasher.update(b"dfs session 1");
-    hasher.update(&(caller.user.len() as u64).to_le_bytes());
-    hasher.update(caller.user.as_bytes());
+    hasher.update(b"dfs session 2");
+    hasher.update(&caller.uid.0.to_le_bytes());
     hasher.update(&session.0);
     let mut own = [0; 16];
     own.copy_from_slice(&hasher.finalize().as_bytes()[..16]);
     SessionId(own)
-}
-
-/// Returns whether an operation names chunks itself. Other operations only take over their source's
-/// references.
-fn names_chunks(op: &Op) -> bool {
-    matches!(
-        op,
-        Op::Stage { .. } | Op::Commit { .. } | Op::PutChunk { .. }
-    )
 }
 
 /// Returns the upload that an operation starts.

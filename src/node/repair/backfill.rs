@@ -260,31 +260,15 @@ impl Repair {
                 .list_assigned_colocated(group, self.local.id, from, limit, epoch)
                 .await;
         }
-        let request = call::ListAssignedColocated {
+        let request = call::ListAssigned {
             group,
             from,
             limit,
             epoch,
         };
-        match self
-            .cluster
+        self.cluster
             .call_leader(group, request, QUERY_TIMEOUT)
             .await
-        {
-            // The leader runs an older version that does not support this request.
-            Err(error) if error.code == Code::Usage => {
-                let request = call::ListAssigned {
-                    group,
-                    from,
-                    limit,
-                    epoch,
-                };
-                self.cluster
-                    .call_leader(group, request, QUERY_TIMEOUT)
-                    .await
-            }
-            result => result,
-        }
     }
 
     /// Returns those of these chunks that are not stored locally.

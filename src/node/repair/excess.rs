@@ -45,10 +45,9 @@ impl Repair {
                 .await?;
             let last = page.last().filter(|_| page.len() >= PAGE_CHUNKS);
             from = last.and_then(|(hash, _)| chunks::next_hash(*hash));
-            let excess: Vec<(ChunkHash, Option<u64>)> = page
+            let excess: Vec<(ChunkHash, u64)> = page
                 .into_iter()
                 .filter(|(hash, _)| !view.acting_set(hash).contains(&self.local.id))
-                .map(|(hash, len)| (hash, Some(len)))
                 .collect();
             scan.excess += excess.len() as u64;
             if !excess.is_empty() {
@@ -67,7 +66,7 @@ impl Repair {
     /// how many were kept because of recent use.
     async fn delete_excess_page(
         &self,
-        excess: Vec<(ChunkHash, Option<u64>)>,
+        excess: Vec<(ChunkHash, u64)>,
         as_of: Duration,
         topology: &ScanTopology,
     ) -> Result<(u64, u64)> {

@@ -3,14 +3,19 @@
 //!
 //! A **GC cycle** scans all stored chunks in hash order, one page at a time. It takes the chunks
 //! that neither arrived nor were pinned within the grace period, asks the shards with a
-//! linearizable read which of them are referenced, and deletes the rest. Staged, current, old and
-//! deleted contents all count as references until their records are purged.
+//! linearizable read which of them are referenced, and deletes the rest. Every page references its
+//! chunks, whether it belongs to a current, old or deleted version or to an upload, or is released
+//! and kept only for readers. Removed and merged shards are asked until they are destroyed.
 //!
 //! # Why no commit loses a chunk
-//! Only a `Stage`, `Commit` or `PutChunk` that names an unreferenced chunk can create a reference
-//! to it. (Copies, restored versions and undeleted files take over their source's references within
-//! one log entry.) Before the shard's leader proposes such an operation, it has the acting set
-//! confirm the chunk, or store it if it is embedded. The confirmation counts as an arrival at that
+//! A reference arises in three ways. An edit carries extents over from the pages that it replaces,
+//! within one log entry. A cross-shard rename or a merge copies pages, and the source keeps its own
+//! for longer than a query of all shards may take. Or a request names the chunk in `Op::chunks`.
+//! Copies and restored versions do the last, and rely on nothing but their own confirmation: their
+//! source may be gone by then.
+//!
+//! Before the shard's leader proposes such a request, it has the acting set confirm the chunk, or
+//! store it if it is embedded. The confirmation counts as an arrival at that
 //! moment, `A`. The entry carries the shard time `H` from just before the confirmation request. The
 //! state machine rejects the entry without executing it if the entry's own shard time is more than
 //! `CHUNK_PIN_MS` after `H`.
@@ -30,14 +35,14 @@
 //! in its own task.
 //!
 //! The grace period must therefore exceed `CHUNK_PIN_MS`. It is much longer to protect uploads,
-//! whose chunks arrive long before a `Stage` or `Commit` names them.
+//! whose chunks arrive some time before a request names them.
 //!
 //! # Timing
 //! All times are the node's monotonic time, and process start counts as an arrival of every chunk.
-//! The grace period is the `grace` setting for deleted files, at most 24 hours; `dfs gc --now` asks
-//! for none. It is at least one minute, and at least one hour while any shard has an unfinished
-//! upload, because a manifest page may take that long to fill. After `--now`, another cycle runs
-//! when each of these two minimums has passed, to collect the chunks that were too recent.
+//! The grace period is the release delay, which is also the lifetime of the proof that a writer got
+//! for the chunk; `dfs gc --now` asks for one minute. It is one hour while any shard has an
+//! unfinished upload. Further cycles follow `--now`, to collect the chunks that were too recent or
+//! whose released pages had not been dropped yet.
 //!
 //! Each incarnation of the node starts scanning at a random hash, so all chunks are eventually
 //! collected even if the node restarts often.
@@ -49,12 +54,12 @@ use crate::peers::ensure_result_count;
 use crate::repair::component::Repair;
 use crate::worker::{Errors, Worker};
 use dfs_core::error::{Code, Error, Result};
-use dfs_core::limits::{GRACE_MS_DEFAULT, HAVE_HASHES_MAX, REQUEST_TIMEOUT};
+use dfs_core::limits::{HAVE_HASHES_MAX, RELEASE_DELAY_MIN_MS, RELEASE_DELAY_MS, REQUEST_TIMEOUT};
 use dfs_core::types::{ChunkHash, GroupId};
 use dfs_env::Clock;
 use dfs_proto::call;
 use dfs_shard::schema::command::CHUNK_PIN_MS;
-use dfs_shard::txn::participant::EXPORT_RETENTION_MS;
+use dfs_shard::schema::txn_record::EXPORT_RETENTION_MS;
 use dfs_store::chunks::{self, ChunkStore};
 use futures::future::{BoxFuture, try_join_all};
 use futures::stream::{self, FuturesUnordered, StreamExt};
@@ -62,11 +67,20 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The longest grace period, regardless of the setting for deleted files.
-const GRACE_MAX: Duration = Duration::from_millis(GRACE_MS_DEFAULT);
-/// The shortest grace period, with and without unfinished uploads.
-const GRACE_MIN_UPLOADS: Duration = Duration::from_secs(3_600);
-const GRACE_MIN: Duration = Duration::from_secs(60);
+/// The grace period: normally, after `dfs gc --now`, and in both cases while an upload is
+/// unfinished.
+const GRACE: Duration = Duration::from_millis(RELEASE_DELAY_MS);
+const GRACE_MIN: Duration = Duration::from_millis(RELEASE_DELAY_MIN_MS);
+const GRACE_UPLOADS: Duration = Duration::from_secs(3_600);
+/// When cycles follow `dfs gc --now`: just after the shards have dropped their released pages;
+/// after removed shards are destroyed; once more for slow purges; and when the grace period of
+/// uploads has passed.
+const FOLLOW_UPS: [Duration; 4] = [
+    GRACE_MIN.saturating_add(Duration::from_secs(5)),
+    Duration::from_millis(EXPORT_RETENTION_MS + 15_000),
+    GRACE_MIN.saturating_mul(5),
+    GRACE_UPLOADS,
+];
 const _: () = assert!(GRACE_MIN.as_millis() as u64 > 2 * CHUNK_PIN_MS);
 /// Chunks per query to a shard. A query is sent as four requests that share one log entry.
 const PAGE_CHUNKS: usize = 4 * HAVE_HASHES_MAX;
@@ -84,10 +98,12 @@ const FIRST_HASH: ChunkHash = ChunkHash([0; 32]);
 /// Concurrent deletions. Deletions of packed chunks share their syncs.
 const DELETE_CONCURRENCY: usize = 64;
 /// Interval at which the worker checks whether a cycle is due.
-const POLL_INTERVAL: Duration = Duration::from_secs(10);
-/// Bounds for the interval between cycles, which is a quarter of the grace period.
-const INTERVAL_MIN: Duration = Duration::from_secs(60);
-const INTERVAL_MAX: Duration = Duration::from_secs(3_600);
+const POLL_INTERVAL: Duration = Duration::from_secs(5);
+/// Shortest pause between two cycles. Each cycle wakes all quiesced shards.
+const PAUSE_MIN: Duration = GRACE;
+/// Bounds for the pause after an interrupted cycle.
+const RESUME_AFTER_MIN: Duration = Duration::from_secs(60);
+const RESUME_AFTER_MAX: Duration = Duration::from_secs(3_600);
 /// The pause after a cycle is this multiple of its duration, at most a day, because a cycle may
 /// query every shard for every chunk.
 const PAUSE_FACTOR: u32 = 8;
@@ -96,21 +112,19 @@ const PAUSE_MAX: Duration = Duration::from_secs(24 * 3_600);
 /// Selects the grace period of a GC cycle.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum GcMode {
-    /// Keep chunks for as long as deleted files can be restored.
-    Normal { grace_ms: u64 },
+    Normal,
     /// Use the minimum grace period.
     Immediate,
 }
 
 impl GcMode {
     fn grace(self) -> Grace {
-        let wanted = match self {
-            GcMode::Immediate => Duration::ZERO,
-            GcMode::Normal { grace_ms } => Duration::from_millis(grace_ms).min(GRACE_MAX),
-        };
         Grace {
-            no_uploads: wanted.max(GRACE_MIN),
-            with_uploads: wanted.max(GRACE_MIN_UPLOADS),
+            no_uploads: match self {
+                GcMode::Normal => GRACE,
+                GcMode::Immediate => GRACE_MIN,
+            },
+            with_uploads: GRACE_UPLOADS,
         }
     }
 }
@@ -343,15 +357,12 @@ fn log_cycle(mode: GcMode, result: &Result<GcStats>) {
 }
 
 /// Returns the pause after a cycle of the given duration.
-fn pause_after_cycle(took: Duration, interrupted: bool, grace: Grace) -> Duration {
+fn pause_after_cycle(took: Duration, interrupted: bool) -> Duration {
     let pause = took.saturating_mul(PAUSE_FACTOR);
     match interrupted {
         // An interrupted cycle resumes sooner.
-        true => pause.clamp(INTERVAL_MIN, INTERVAL_MAX),
-        false => pause.clamp(
-            (grace.no_uploads / 4).clamp(INTERVAL_MIN, INTERVAL_MAX),
-            PAUSE_MAX,
-        ),
+        true => pause.clamp(RESUME_AFTER_MIN, RESUME_AFTER_MAX),
+        false => pause.clamp(PAUSE_MIN, PAUSE_MAX),
     }
 }
 
@@ -398,11 +409,9 @@ impl Worker for GcWorker {
         let again = repair.gc.take_due(now);
         let mode = match again {
             true => GcMode::Immediate,
-            false => GcMode::Normal {
-                grace_ms: repair.cluster.settings().grace_ms,
-            },
+            false => GcMode::Normal,
         };
-        let pause = pause_after_cycle(self.took, self.interrupted, mode.grace());
+        let pause = pause_after_cycle(self.took, self.interrupted);
         if !again && now.saturating_sub(self.ended) < pause {
             return;
         }
@@ -450,7 +459,7 @@ impl Repair {
     /// recent.
     pub(crate) async fn run_gc_now(self: &Arc<Self>) -> Result<()> {
         let now = self.env.clock.now();
-        *self.gc.follow_ups.lock() = vec![now + GRACE_MIN, now + GRACE_MIN_UPLOADS];
+        *self.gc.follow_ups.lock() = FOLLOW_UPS.map(|after| now + after).into();
         self.run_gc_cycle(GcMode::Immediate).await.map(|_| ())
     }
 

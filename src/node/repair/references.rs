@@ -44,7 +44,7 @@ impl Repair {
     }
 
     /// Lists the referenced chunks that belong on a node in the given epoch.
-    pub(crate) async fn list_assigned_chunks(
+    async fn list_assigned_chunks(
         &self,
         group: GroupId,
         requester: NodeId,

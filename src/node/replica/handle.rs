@@ -14,11 +14,12 @@ use dfs_core::codec;
 use dfs_core::error::{Code, Error, Result};
 use dfs_core::types::{GroupId, LogIndex, NodeId, ReadLevel, ReplicaId, ShardTime};
 use dfs_env::Env;
+use dfs_proto::OpResult;
 use dfs_raft::{GroupOptions, PeerTransport, RaftGroup};
 use dfs_root::{RootCommand, RootEntry, RootOutput, RootReply};
 use dfs_shard::schema::command::Request;
 use dfs_shard::schema::keys;
-use dfs_shard::schema::steps::TxnStep;
+use dfs_shard::schema::steps::{Decision, TxnStep};
 use dfs_shard::state::intents::WithoutIntents;
 use dfs_store::KeyspaceRead;
 use dfs_store::meta::{MetaStore, ReadView};
@@ -212,17 +213,6 @@ impl Group {
         Ok(())
     }
 
-    /// Returns the shard time known to this node: the applied time or, on the leader, the running
-    /// clock.
-    pub fn known_time(&self) -> ShardTime {
-        let applied = self.applied_time();
-        match self.raft.is_leader() {
-            // A new leader may not have initialized its clock yet.
-            true => applied.max(self.proposer.time()),
-            false => applied,
-        }
-    }
-
     /// Returns the shard time in the local state. It is about the same on all nodes, and lags the
     /// leader's clock while the shard is idle.
     pub fn applied_time(&self) -> ShardTime {
@@ -232,7 +222,11 @@ impl Group {
     /// Returns the weight, in operations, of a step that commits a cross-shard transaction. Small
     /// transactions and other steps weigh 0.
     pub fn commit_weight(&self, step: &TxnStep) -> Result<usize> {
-        let TxnStep::Finish { txn, commit: true } = step else {
+        let TxnStep::Finish {
+            txn,
+            decision: Decision::Commit { .. },
+        } = step
+        else {
             return Ok(0);
         };
         let row = self.machine.view()?.get(&keys::transaction(*txn))?;
@@ -315,10 +309,20 @@ impl Group {
         self.import_lock.read().await
     }
 
-    /// Returns whether the shard has a cached reply for a request, using a linearizable read.
-    pub async fn has_cached_reply(&self, request: &Request) -> Result<bool> {
+    /// Returns the results that the shard has cached for exactly this request, using a linearizable
+    /// read.
+    pub async fn cached_reply(&self, request: &Request) -> Result<Option<Vec<OpResult>>> {
         let request = request.clone();
-        let read = move |view: &ReadView| dfs_shard::has_final_reply(view, &request);
+        let read = move |view: &ReadView| {
+            let (sent, user) = (&request.mutation, request.user.uid);
+            let is_final = dfs_shard::has_final_reply(view, &request)?;
+            let row = dfs_shard::read::session_slot(view, sent.session, sent.slot)?;
+            let row = row.filter(|row| {
+                (row.user, row.seq, row.digest) == (user, sent.seq, sent.digest)
+                    && row.results.len() == sent.ops.len()
+            });
+            Ok(row.filter(|_| is_final).map(|row| row.results))
+        };
         self.read(ReadLevel::Linearizable, read).await
     }
 

@@ -9,11 +9,11 @@ use dfs_core::error::{Code, Error, Result};
 use dfs_core::limits::{ENTRY_BYTES_MAX, ENTRY_ITEMS_MAX, PROPOSALS_QUEUED_MAX};
 use dfs_core::types::{Revision, ShardTime};
 use dfs_env::Env;
+use dfs_proto::{OpResult, Rejection};
 use dfs_raft::RaftGroup;
 use dfs_shard::schema::command::{
     ApplyOutput, Command, MaintenanceProgress, MaintenanceTask, Proposal, Request,
 };
-use dfs_shard::schema::op::OpResult;
 use dfs_shard::schema::steps::{TxnOutput, TxnStep};
 use dfs_store::meta::MetaStore;
 use std::sync::Arc;
@@ -23,12 +23,9 @@ use tokio::sync::{mpsc, oneshot};
 
 /// Maximum bytes of requests in one entry; the remainder is left for the entry's own fields.
 const BATCH_BYTES_MAX: usize = ENTRY_BYTES_MAX - (64 << 10);
-/// Allowance per request beyond its size as the client encoded it: the node fills in names, and
-/// numbers may grow.
-const REQUEST_EXTRA_BYTES: usize = 64;
-/// This many chunk references created by a copy count as one operation, so that the records of a
-/// full entry fit in memory many times over.
-const CHUNKS_PER_ITEM: usize = 64;
+/// This many extents count as one operation, so that the records of a full entry fit in memory many
+/// times over.
+const EXTENTS_PER_ITEM: usize = 64;
 /// This many payload bytes of a transaction step count as one operation, for the same reason.
 const STEP_BYTES_PER_ITEM: usize = 4_096;
 /// How often a busy node yields before closing an entry, so that requests which have arrived but
@@ -38,10 +35,9 @@ const YIELDS: usize = 2;
 /// Maximum bytes of queued requests; further requests get `busy`.
 const QUEUED_BYTES_MAX: usize = 64 << 20;
 
-/// Returns the weight of `ops` operations whose copies reference `copied` chunks.
-pub(crate) fn weight_of(ops: usize, copied: u64) -> usize {
-    let copies = usize::try_from(copied).unwrap_or(usize::MAX) / CHUNKS_PER_ITEM;
-    ops.saturating_add(copies)
+/// Returns the weight, in operations, of `ops` operations that name `extents` extents.
+pub(crate) fn weight_of(ops: usize, extents: u64) -> usize {
+    ops.saturating_add(usize::try_from(extents).unwrap_or(usize::MAX) / EXTENTS_PER_ITEM)
 }
 
 /// The result of one request: the result of each operation, and the shard time.
@@ -58,6 +54,7 @@ enum Work {
     },
     Maintenance {
         task: MaintenanceTask,
+        bytes: usize,
         reply_tx: oneshot::Sender<Result<MaintenanceProgress>>,
     },
     Step {
@@ -70,7 +67,7 @@ enum Work {
 }
 
 /// The result or rejection of a transaction step.
-pub type TxnStepResult = Result<TxnOutput>;
+pub type TxnStepResult = Result<TxnOutput, Rejection>;
 
 /// The proposal queue of one shard.
 pub struct Proposer {
@@ -128,9 +125,9 @@ impl Proposer {
         self.time.now(self.leadership()).unwrap_or(ShardTime(0))
     }
 
-    /// Proposes a request and waits until it is applied. `copied` is the number of chunks that its
-    /// copies reference. The request is proposed only within the given leadership, in which it was
-    /// prepared.
+    /// Proposes a request and waits until it is applied. `bytes` is its encoded size, and `extents`
+    /// the number that it names. The request is proposed only within the given leadership, in which
+    /// it was prepared.
     ///
     /// # Errors
     /// `busy` or `redirect` if it was definitely not proposed; an error with `may_have_happened` if
@@ -140,9 +137,8 @@ impl Proposer {
         leadership: Leadership,
         request: Request,
         bytes: usize,
-        copied: u64,
+        extents: u64,
     ) -> RequestResult {
-        let bytes = bytes + request.user.len() + request.group.len() + REQUEST_EXTRA_BYTES;
         if bytes > BATCH_BYTES_MAX {
             return Err(Error::usage(format!(
                 "a request of {bytes} bytes is too large"
@@ -150,7 +146,7 @@ impl Proposer {
         }
         let (reply_tx, receive) = oneshot::channel();
         self.enqueue(Work::Request {
-            items: weight_of(request.ops.len(), copied),
+            items: weight_of(request.mutation.ops.len(), extents),
             request,
             leadership,
             bytes,
@@ -172,7 +168,11 @@ impl Proposer {
     /// Proposes one bounded maintenance task.
     pub async fn propose_maintenance(&self, task: MaintenanceTask) -> Result<MaintenanceProgress> {
         let (reply_tx, receive) = oneshot::channel();
-        self.enqueue(Work::Maintenance { task, reply_tx })?;
+        self.enqueue(Work::Maintenance {
+            bytes: codec::encoded_len(&task),
+            task,
+            reply_tx,
+        })?;
         receive.await.unwrap_or_else(|_| Err(stopping()))
     }
 
@@ -275,20 +275,17 @@ async fn batch_loop(
         if batch.waiters.is_empty() {
             continue;
         }
-        let (raft, wall) = (raft.clone(), env.clock.wall());
+        let (raft, wall) = (raft.clone(), env.clock.wall().into());
         let proposal = Proposal {
             // The time stands still until this leadership's clock has been started.
             time: (time.now(leadership)).unwrap_or_else(|| machine.applied_time()),
             wall,
             requests: batch.requests,
             tasks: batch.maintenance,
+            steps: batch.steps,
         };
         let stamped = proposal.time;
-        let command = match batch.steps.is_empty() {
-            true => Command::Propose(proposal),
-            false => Command::ProposeSteps(proposal, batch.steps),
-        };
-        let command = codec::encode(&command).into();
+        let command = codec::encode(&Command::Propose(proposal)).into();
         let mut proposing =
             Box::pin(async move { raft.propose_in_term(leadership.term, command).await });
         // Poll once here, so that entries reach the log in queue order and timestamp order. Chunk
@@ -346,8 +343,11 @@ impl ProposalBatch {
     fn size(work: &Work) -> (usize, usize) {
         match work {
             Work::Request { items, bytes, .. } => (*items, *bytes),
-            // A maintenance task writes as much as many operations do.
-            Work::Maintenance { .. } => (ENTRY_ITEMS_MAX / 4, 0),
+            Work::Maintenance { task, bytes, .. } => match task {
+                MaintenanceTask::Pin { .. } => (1, *bytes),
+                // Any other task may write as much as many operations do.
+                _ => (ENTRY_ITEMS_MAX / 4, *bytes),
+            },
             // A few records, plus the step's payload.
             Work::Step { bytes, items, .. } => (4 + items + bytes / STEP_BYTES_PER_ITEM, *bytes),
         }
@@ -388,7 +388,7 @@ impl ProposalBatch {
                 self.requests.push(request);
                 self.waiters.requests.push(reply_tx);
             }
-            Work::Maintenance { task, reply_tx } => {
+            Work::Maintenance { task, reply_tx, .. } => {
                 self.maintenance.push(task);
                 self.waiters.maintenance.push(reply_tx);
             }

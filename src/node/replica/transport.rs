@@ -232,7 +232,11 @@ async fn send(
     match replies {
         Ok(replies) => {
             for (channel, reply) in senders.into_iter().zip(replies) {
-                let missing = || Error::unavailable(format!("no such replica on node {node}"));
+                let missing = || {
+                    Error::unavailable(format!(
+                        "the replica on node {node} is missing, or did not respond in time"
+                    ))
+                };
                 // The receiver may have given up.
                 let _ = channel.send(reply.ok_or_else(missing));
             }

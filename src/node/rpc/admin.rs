@@ -5,13 +5,14 @@
 use crate::auth::join::role_of;
 use crate::caller::Caller;
 use crate::cluster::view::ClusterState;
+use crate::meta::sweep::purge_deletions;
 use crate::meta::write::ensure_leader;
 use crate::node::Node;
 use crate::placement::decommission::{Decommission, weight_changed_message};
 use crate::replica::handle::RootGroup;
 use dfs_core::error::{Error, Result};
 use dfs_core::limits::COPIES;
-use dfs_core::types::{DfsPath, GroupId, NodeId, ReadLevel};
+use dfs_core::types::{DfsPath, Extent, GroupId, NodeId, ReadLevel};
 use dfs_identity::JoinToken;
 use dfs_proto::call::{self, PeerCall};
 use dfs_proto::{
@@ -57,7 +58,11 @@ impl Node {
             }
             AdminRequest::Weight { node, weight } => {
                 self.cluster
-                    .root_command(RootCommand::SetWeight { node, weight })
+                    .root_command(RootCommand::SetWeight {
+                        node,
+                        weight,
+                        view_version: None,
+                    })
                     .await?;
                 Ok(AdminResponse::Done(weight_changed_message(node, weight)))
             }
@@ -71,13 +76,13 @@ impl Node {
             AdminRequest::Repair => self.collect_repair_status().await,
             AdminRequest::Users => self.list_users().await.map(AdminResponse::Users),
             AdminRequest::SplitShard(path) => {
-                let shard = self.coordinator.split_shard(path, &caller.user).await?;
+                let shard = self.coordinator.split_shard(path, caller.uid).await?;
                 Ok(AdminResponse::SplitOff(shard))
             }
             AdminRequest::MergeShard(path) => {
                 let shard = self
                     .coordinator
-                    .merge_shard(path.clone(), &caller.user)
+                    .merge_shard(path.clone(), caller.uid)
                     .await?;
                 Ok(AdminResponse::Done(format!(
                     "merged shard {shard} ({path}) into its parent shard"
@@ -100,6 +105,7 @@ impl Node {
                     false => Ok(AdminResponse::Moving),
                 }
             }
+            AdminRequest::AddUser(user) => self.auth.add_user(user).await,
             AdminRequest::RemoveUser(name) => {
                 self.cluster
                     .root_command(RootCommand::RemoveUser(name.clone()))
@@ -184,28 +190,29 @@ impl Node {
         })
     }
 
-    /// Returns the locations of the chunks in a file's first manifest page.
+    /// Returns the locations of the chunks in a file's first page.
     async fn locate_file_chunks(&self, path: DfsPath) -> Result<Vec<LocatedChunk>> {
         let shard = self.replicas.shard_of(&path)?;
-        let read = move |view: &StoreView| dfs_shard::read::resolve(view, &path, None, 0, None);
+        let read = move |view: &StoreView| dfs_shard::read::resolve(view, &path, None);
         let found = shard.read(ReadLevel::Linearizable, read).await?;
         let view = self.cluster.view();
-        let mut located = Vec::with_capacity(found.chunks.len());
-        for chunk in found.chunks {
-            let owners = view.acting_set(&chunk.hash);
+        let mut located = Vec::with_capacity(found.extents.len());
+        for range in found.extents.iter().filter_map(Extent::chunk) {
+            let hash = range.chunk.hash;
+            let owners = view.acting_set(&hash);
             let mut present = Vec::new();
             for node in &owners {
                 let held = self
                     .chunks
-                    .confirm_on(*node, vec![chunk.hash], ChunkCheck::Present)
+                    .confirm_on(*node, vec![hash], ChunkCheck::Present)
                     .await;
                 if held.is_ok_and(|held| held.first().copied().flatten().is_some()) {
                     present.push(*node);
                 }
             }
             located.push(LocatedChunk {
-                hash: chunk.hash,
-                len: chunk.len,
+                hash,
+                len: range.chunk_len,
                 owners,
                 present,
             });
@@ -276,24 +283,17 @@ impl Node {
     /// Implements [`Node::list_users`] on the root leader.
     pub(super) async fn list_users_as_leader(&self, root: &RootGroup) -> Result<Vec<UserInfo>> {
         root.raft.read_barrier().await?;
-        let users = root.read(|view| dfs_root::users(view))?.into_iter();
-        let views = users.map(|user| UserInfo {
-            name: user.name,
-            group: user.group,
-            admin: user.admin,
-            certificates: user.certificates,
-            revoked: user.revoked,
-        });
-        Ok(views.collect())
+        root.read(|view| dfs_root::user_infos(view))
     }
 
-    /// Purges due deletions. With `now`, also purges those that could still be restored and, if
-    /// called for the shard of `/`, deletes unreferenced chunks.
+    /// Purges due deletions. With `now`, also purges those that could still be restored and
+    /// shortens the release delay. For the shard of `/` it then deletes unreferenced chunks, at
+    /// once and again when that delay has passed.
     pub(crate) async fn gc(&self, shard: GroupId, now: bool) -> Result<ClientResponse> {
         let shard = self.replicas.shard(shard)?;
         ensure_leader(&shard)?;
         shard.raft.read_barrier().await?;
-        crate::meta::maintenance::purge_deletions(&self.env, &shard, now).await?;
+        purge_deletions(&self.env, &shard, now).await?;
         // The client calls this for every shard, and one GC cycle covers all shards.
         if now && shard.id == GroupId::FIRST {
             self.repair.run_gc_on_all_nodes().await?;

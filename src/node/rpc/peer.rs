@@ -5,9 +5,9 @@ use crate::node::Node;
 use crate::peers::reply_frame;
 use dfs_core::codec;
 use dfs_core::error::{Error, Result};
-use dfs_core::types::{NodeId, Subject};
+use dfs_core::types::{NodeId, ReadLevel, Subject};
 use dfs_net::Stream;
-use dfs_proto::call::{ReferencePage, References};
+use dfs_proto::call::{PinVersion, ReferencePage, References};
 use dfs_proto::{NodeHeartbeat, PeerRequest, PeerResponse};
 use std::sync::Arc;
 
@@ -69,13 +69,9 @@ impl Node {
         call: PeerRequest,
     ) -> Result<PeerResponse> {
         match call {
-            PeerRequest::Handshake {
-                incarnation,
-                address,
-            } => Ok(self
-                .cluster
-                .peers()
-                .handle_handshake(from, incarnation, &address)),
+            PeerRequest::Handshake(request) => Ok(PeerResponse::Handshake(
+                self.cluster.peers().handle_handshake(from, &request),
+            )),
             PeerRequest::Raft(messages) => Ok(PeerResponse::Raft(
                 self.replicas.handle_raft_batch(messages).await,
             )),
@@ -134,18 +130,6 @@ impl Node {
                 limit,
                 epoch,
             } => {
-                let ReferencePage { chunks, next, .. } = self
-                    .repair
-                    .list_assigned_chunks(group, from, first, limit, epoch)
-                    .await?;
-                Ok(PeerResponse::Assigned { chunks, next })
-            }
-            PeerRequest::ListAssignedColocated {
-                group,
-                from: first,
-                limit,
-                epoch,
-            } => {
                 let ReferencePage {
                     chunks,
                     next,
@@ -154,11 +138,38 @@ impl Node {
                     .repair
                     .list_assigned_colocated(group, from, first, limit, epoch)
                     .await?;
-                Ok(PeerResponse::AssignedColocated {
+                Ok(PeerResponse::Assigned {
                     chunks,
                     next,
                     colocated,
                 })
+            }
+            PeerRequest::FindRecord { origin, key } => {
+                let found = self.meta.read_record(origin, key, ReadLevel::Linearizable);
+                found.await.map(PeerResponse::FoundRecord)
+            }
+            PeerRequest::FindDir { origin, dir } => {
+                let found = self.meta.read_dir_path(origin, dir);
+                found.await.map(PeerResponse::FoundDir)
+            }
+            PeerRequest::PinVersion {
+                origin,
+                inode,
+                version,
+                pin,
+                user,
+                release,
+            } => {
+                let pin = PinVersion {
+                    origin,
+                    inode,
+                    version,
+                    pin,
+                    user,
+                    release,
+                };
+                let pinned = self.meta.pin_in_shard(pin);
+                pinned.await.map(PeerResponse::PinnedVersion)
             }
             PeerRequest::CaKek => Ok(PeerResponse::CaKek(self.auth.ca_kek_for_peer(from)?)),
             PeerRequest::Join(request) => Ok(PeerResponse::Join(
@@ -229,19 +240,18 @@ impl Node {
                 self.repair.read_log_entries(group, from, to).await
             }
             PeerRequest::SplitShard { group, path, user } => {
-                let shard = self.coordinator.split_as_leader(group, path, &user).await?;
+                let shard = self.coordinator.split_as_leader(group, path, user).await?;
                 Ok(PeerResponse::SplitOff(shard))
             }
             PeerRequest::MergeShard { group, path, user } => {
-                let shard = self.coordinator.merge_as_leader(group, path, &user).await?;
+                let shard = self.coordinator.merge_as_leader(group, path, user).await?;
                 Ok(PeerResponse::Merged(shard))
             }
-            PeerRequest::MergePiece { group, txn, from } => {
-                let piece = self
-                    .coordinator
-                    .read_merge_piece(group, txn, codec::decode(&from)?)
-                    .await?;
-                Ok(PeerResponse::MergePiece(codec::encode(&piece).into()))
+            PeerRequest::TxnQuery { group, query } => {
+                let response = self.coordinator.serve_query(group, codec::decode(&query)?);
+                Ok(PeerResponse::TxnQuery(
+                    codec::encode(&response.await?).into(),
+                ))
             }
             PeerRequest::ChildShards(group) => {
                 let (there, left) = self.cluster.child_shards_as_leader(group).await?;
@@ -266,7 +276,10 @@ impl Node {
                 self.replicas.handle_coalesced_heartbeat(from, &groups)
             }
             PeerRequest::TxnStep { group, step } => {
-                let stepped = self.coordinator.execute_txn_step(group, &step).await?;
+                let stepped = self
+                    .coordinator
+                    .execute_txn_step(group, codec::decode(&step)?)
+                    .await?;
                 Ok(PeerResponse::TxnStep(codec::encode(&stepped).into()))
             }
             PeerRequest::TransferLeadership { group, to } => {

@@ -1,129 +1,184 @@
-//! Embedded content: sent inside its request and stored as a chunk.
+//! Embedded content: sent inside its request, and stored inline or as chunks.
 
-use crate::tests::support::script_client::{Client, send};
-use crate::tests::{CLUSTER, TestProcess, ann, run, sample, settings, test_credentials};
+use crate::tests::support::ops::{embedded, reserve, write};
+use crate::tests::support::user::User;
+use crate::tests::{
+    CHUNK_BYTES, CLUSTER, INLINE_BYTES, TestProcess, run, sample, test_credentials,
+};
 use bytes::Bytes;
 use dfs_core::codec;
-use dfs_core::error::{Code, Result};
-use dfs_core::limits::EMBEDDED_BYTES_MAX;
+use dfs_core::error::{Code, Reason, Result};
+use dfs_core::limits::REQUEST_EXTENTS_MAX;
 use dfs_core::types::{
-    Ack, ChunkHash, Content, DfsPath, GroupId, NodeId, Precondition, ReadLevel, Subject,
+    Ack, ChunkHash, Content, Extent, GroupId, NodeId, Policy, Precondition, Subject,
 };
 use dfs_env::sim::SimDisk;
 use dfs_identity::Validity;
 use dfs_net::{Endpoint, EndpointOptions, Incoming, ServerParts, ServerTls, Service, Stream};
-use dfs_proto::{ClientResponse, EntryInfo, NodeInfo, PeerRequest, PeerResponse, RingMember};
-use dfs_shard::schema::command::Request;
-use dfs_shard::schema::op::{ChunkRef, Op, Removal};
+use dfs_proto::{Body, Data, Edit, Effect, NodeInfo, Op, PeerRequest, PeerResponse, RingMember};
+use dfs_shard::testing::{mkdir, path};
 use futures::future::BoxFuture;
 use std::sync::Arc;
 use std::time::Duration;
 
-fn put(hash: ChunkHash, data: &Bytes) -> Op {
-    Op::Put {
-        path: DfsPath::parse("/f").unwrap(),
-        precondition: Precondition::Absent,
-        mode: 0o644,
-        hash,
-        data: data.clone(),
+fn set_sizes(at: &str, inline_bytes: u64, chunk_bytes: u64) -> Op {
+    Op::SetPolicy {
+        path: path(at),
+        set: Box::new(Policy {
+            inline_bytes: Some(inline_bytes),
+            chunk_bytes: Some(chunk_bytes),
+            ..Policy::default()
+        }),
+        reset: false,
     }
 }
 
-fn request(client: &mut Client, op: Op) -> Request {
-    client.request(3, &[op])
-}
-
-async fn entry(process: &TestProcess) -> Option<dfs_proto::FileInfo> {
-    let path = DfsPath::parse("/f").unwrap();
-    match process.node.meta.stat(path, ReadLevel::Linearizable).await {
-        Ok(ClientResponse::Stat(EntryInfo::File(file))) => Some(file),
-        Ok(other) => panic!("{other:?}"),
-        Err(error) => {
-            assert_eq!(error.code, Code::NotFound, "{error}");
-            None
-        }
-    }
+fn append(at: &str, data: Bytes) -> Op {
+    write(
+        at,
+        Precondition::Any,
+        Body::Edit(vec![Edit::Append(data.into())]),
+    )
 }
 
 #[test]
-fn content_over_the_inline_limit_is_stored_as_a_chunk() {
+fn content_over_the_inline_limit_is_cut_into_chunks() {
     run(async {
-        let process = TestProcess::start(&SimDisk::new(1)).await.unwrap();
-        let mut client = Client::default();
-        for (len, chunked) in [(4_096, false), (4_097, true)] {
-            let data = sample(len, len as usize);
-            let hash = ChunkHash::of(&data);
-            let sent = request(&mut client, put(hash, &data));
-            let first = send(&process, &sent).await.unwrap();
-            assert_eq!(send(&process, &sent).await.unwrap(), first, "exactly once");
-            let file = entry(&process).await.unwrap();
-            assert_eq!((file.attrs.size, file.attrs.hash), (len, hash));
-            let is_chunked = matches!(file.attrs.content, Content::Chunks { pages: 1, .. });
-            assert_eq!(is_chunked, chunked, "{:?}", file.attrs.content);
-            let held = process
-                .node
-                .storage
-                .chunk_store()
-                .confirm(hash)
-                .await
-                .unwrap();
-            assert_eq!(held, chunked.then_some(len));
-            let gone = dfs_shard::testing::remove("/f", Removal::File);
-            send(&process, &request(&mut client, gone)).await.unwrap();
+        let mut ann = User::start(1).await;
+        for (len, chunks) in [
+            (INLINE_BYTES, 0),
+            (INLINE_BYTES + 1, 2),
+            (3 * CHUNK_BYTES, 3),
+        ] {
+            let (at, data) = (format!("/{len}"), sample(len as u64, len));
+            ann.change(embedded(&at, &data)).await;
+            let opened = ann.open(&at).await;
+            assert_eq!(opened.file.chunks(), chunks, "{len} bytes");
+            assert_eq!(opened.file.hash(), Some(ChunkHash::of(&data)));
+            assert_eq!(ann.bytes_of(&opened.first).await.unwrap(), data);
         }
-        process.assert_no_failures();
-        process.stop();
+        ann.stop();
     });
 }
 
 #[test]
-fn corrupt_or_oversized_content_or_a_bare_hash_creates_no_file() {
+fn an_append_becomes_a_chunk_once_the_file_outgrows_the_inline_limit() {
     run(async {
-        let process = TestProcess::start(&SimDisk::new(1)).await.unwrap();
-        let mut client = Client::default();
-        let data = sample(1, settings().inline_bytes as usize + 1);
-        let wrong = put(ChunkHash::of(b"other"), &data);
-        let error = send(&process, &request(&mut client, wrong))
-            .await
-            .unwrap_err();
-        assert_eq!(error.code, Code::Corrupt, "{error}");
-
-        // One of the two puts would create an unreadable file.
-        let (other, hash) = (sample(2, data.len() + 1), ChunkHash::of(&data));
-        let twice = client.request(3, &[put(hash, &other), put(hash, &data)]);
-        let error = send(&process, &twice).await.unwrap_err();
-        assert_eq!(error.code, Code::Corrupt, "{error}");
-
-        let large = sample(1, EMBEDDED_BYTES_MAX as usize + 1);
-        let too_large = put(ChunkHash::of(&large), &large);
-        let sent = request(&mut client, too_large);
-        let outcome = send(&process, &sent).await.unwrap().remove(0);
-        assert_eq!(outcome.unwrap_err().code, Code::Usage);
-
-        // A client names an existing chunk of another user.
-        let hash = ChunkHash::of(&data);
-        crate::tests::support::script_client::put_chunk(&process, &data)
-            .await
-            .unwrap();
-        let named = Op::PutChunk {
-            path: DfsPath::parse("/f").unwrap(),
-            precondition: Precondition::Absent,
-            mode: 0o644,
-            chunk: ChunkRef {
-                hash,
-                len: data.len() as u32,
-            },
-        };
-        let sent = codec::encode(&request(&mut client, named));
-        let result = process
-            .node
-            .meta
-            .mutate(&ann(), GroupId::FIRST.0, &sent, Ack::One)
+        let mut ann = User::start(1).await;
+        let data = sample(1, INLINE_BYTES + 1);
+        ann.change(append("/f", data.slice(..100))).await;
+        ann.change(append("/f", data.slice(100..INLINE_BYTES)))
             .await;
-        assert_eq!(result.unwrap_err().code, Code::Usage);
-        assert!(entry(&process).await.is_none());
-        process.assert_no_failures();
-        process.stop();
+        assert!(matches!(
+            ann.open("/f").await.file.content,
+            Content::Inline(_)
+        ));
+        ann.change(append("/f", data.slice(INLINE_BYTES..))).await;
+        let opened = ann.open("/f").await;
+        assert_eq!(opened.file.chunks(), 1);
+        assert_eq!(ann.bytes_of(&opened.first).await.unwrap(), data);
+        ann.stop();
+    });
+}
+
+#[test]
+fn a_retry_gets_its_first_result_even_if_it_is_cut_differently() {
+    run(async {
+        let mut ann = User::start(1).await;
+        let mut request = ann.next_request(vec![embedded("/f", &sample(1, 1_000))]);
+        request.slot.0 += 1;
+        let first = ann.mutate(&request, &[]).await.unwrap();
+        ann.change(set_sizes("/", 0, 8_192)).await;
+        assert_eq!(ann.mutate(&request, &[]).await.unwrap(), first);
+        assert!(first[0].is_ok(), "{first:?}");
+        ann.stop();
+    });
+}
+
+#[test]
+fn a_node_without_the_first_shard_follows_the_policy_of_the_root_directory() {
+    run(async {
+        let mut ann = User::start(1).await;
+        ann.change(mkdir("/a")).await;
+        ann.split("/a").await;
+        ann.change(set_sizes("/", 100, 8_192)).await;
+        // The child has applied the change once it serves requests again.
+        ann.change(mkdir("/a/b")).await;
+        let first = ann.process.shard().raft.status().replica;
+        let replicas = &ann.process.node.replicas;
+        replicas.remove(GroupId::FIRST, first).await.unwrap();
+        assert!(replicas.local_shard(GroupId::FIRST).is_none());
+        for (at, len, chunks) in [("/a/b/0", 100, 0), ("/a/b/1", 101, 1), ("/a/b/2", 8_193, 2)] {
+            let effect = ann.change(embedded(at, &sample(1, len))).await.effect;
+            let (size, new_version) = (len as u64, true);
+            assert_eq!(
+                effect,
+                Effect::Written {
+                    size,
+                    chunks,
+                    new_version
+                }
+            );
+        }
+        let effect = ann.change(reserve(1, "/a/large")).await.effect;
+        assert!(
+            matches!(
+                effect,
+                Effect::Reserved {
+                    chunk_bytes: 8_192,
+                    ..
+                }
+            ),
+            "{effect:?}"
+        );
+        ann.stop();
+    });
+}
+
+#[test]
+fn content_with_a_wrong_hash_creates_no_file() {
+    run(async {
+        let mut ann = User::start(1).await;
+        ann.change(set_sizes("/", 100, CHUNK_BYTES as u64)).await;
+        for len in [100, 101, CHUNK_BYTES + 1] {
+            let body = Body::Replace {
+                data: sample(1, len).into(),
+                hash: Some(ChunkHash::of(b"other")),
+            };
+            let rejected = ann
+                .try_change(write("/f", Precondition::Absent, body))
+                .await;
+            assert!(
+                rejected.unwrap_err().is(Reason::HashMismatch),
+                "{len} bytes"
+            );
+        }
+        assert_eq!(ann.try_open("/f").await.unwrap_err().code, Code::NotFound);
+        ann.stop();
+    });
+}
+
+/// No replica could decode the log entry.
+#[test]
+fn a_request_with_too_many_extents_after_cutting_is_not_proposed() {
+    run(async {
+        let mut ann = User::start(1).await;
+        let mut extents = vec![Extent::Hole(1); REQUEST_EXTENTS_MAX - 1];
+        extents.push(Extent::Inline(sample(1, 2 * CHUNK_BYTES)));
+        let data = Data {
+            staged: None,
+            extents,
+        };
+        let op = write(
+            "/f",
+            Precondition::Absent,
+            Body::Replace { data, hash: None },
+        );
+        let rejected = ann.try_change(op).await.unwrap_err();
+        assert_eq!(rejected.code, Code::Usage, "{rejected}");
+        assert!(!rejected.may_have_happened);
+        ann.change(mkdir("/d")).await;
+        ann.stop();
     });
 }
 
@@ -144,10 +199,7 @@ async fn accept_chunk(mut stream: Stream) -> Result<()> {
         return Ok(());
     };
     let response = match codec::decode(&call)? {
-        PeerRequest::Handshake { .. } => PeerResponse::Handshake {
-            incarnation: Default::default(),
-            requester_incarnation: Default::default(),
-        },
+        PeerRequest::Handshake(_) => PeerResponse::Handshake(Default::default()),
         PeerRequest::PutChunk { len, .. } => {
             let mut left = len as usize;
             while left > 0 {
@@ -217,7 +269,7 @@ async fn a_slow_or_full_leader_disk_does_not_block_embedded_writes() {
         .set_sync_latency(Duration::from_secs(60));
     for (salt, is_full) in [(1, false), (2, true)] {
         process.node.storage.set_low_on_space(is_full);
-        let data = sample(salt, settings().inline_bytes as usize + 1);
+        let data = sample(salt, INLINE_BYTES + 1);
         let placed = process
             .node
             .chunks

@@ -1,7 +1,7 @@
 //! Counting the copies of a chunk does not pin it.
 
 use crate::tests::support::script_client::{Client, send};
-use crate::tests::{TestProcess, run, settings};
+use crate::tests::{CHUNK_BYTES, INLINE_BYTES, TestProcess, run};
 use dfs_core::types::{ChunkHash, DfsPath, Precondition};
 use dfs_env::sim::SimDisk;
 use dfs_proto::ChunkCheck;
@@ -16,8 +16,8 @@ const MINUTE: Duration = Duration::from_secs(60);
 fn fsck_does_not_pin_the_chunks_that_it_counts() {
     run(async {
         let process = TestProcess::start(&SimDisk::new(52)).await.unwrap();
-        let text = "x".repeat(settings().inline_bytes as usize + 1);
-        let hash = ChunkHash::of(text.as_bytes());
+        let text = "x".repeat(2 * INLINE_BYTES);
+        let hash = ChunkHash::of(&text.as_bytes()[..CHUNK_BYTES]);
         let request = Client::default().request(3, &[put("/f", &text, Precondition::Absent)]);
         let done = send(&process, &request).await.unwrap();
         assert!(done[0].is_ok(), "{done:?}");
@@ -39,7 +39,7 @@ fn fsck_does_not_pin_the_chunks_that_it_counts() {
             .chunks
             .confirm_locally(vec![hash], ChunkCheck::Present)
             .await;
-        assert_eq!(pinned.unwrap(), [Some(text.len() as u64)]);
+        assert_eq!(pinned.unwrap(), [Some(CHUNK_BYTES as u64)]);
         assert!(!is_old());
         process.assert_no_failures();
         process.stop();

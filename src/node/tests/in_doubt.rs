@@ -1,13 +1,12 @@
 //! Reads of names that are locked by an in-doubt cross-shard transaction.
 
-use crate::tests::{TestProcess, run};
+use crate::tests::{TestProcess, ann, run};
 use dfs_core::error::Code;
-use dfs_core::types::{GroupId, ReadLevel, Replacement};
+use dfs_core::types::{GroupId, ReadLevel};
 use dfs_env::sim::SimDisk;
 use dfs_shard::read;
-use dfs_shard::schema::payload::ExportedTree;
 use dfs_shard::schema::steps::{Prepare, TxnStep};
-use dfs_shard::testing::path;
+use dfs_shard::testing::{mkdir, path};
 use dfs_store::KeyspaceRead;
 use futures::future::join_all;
 use tokio::time::Instant;
@@ -20,15 +19,14 @@ fn many_blocked_readers_delay_an_import_no_longer_than_one() {
     run(async {
         let process = TestProcess::start(&SimDisk::new(7)).await.unwrap();
         let shard = &process.shard();
-        let to = path("/x");
         let prepare = TxnStep::Prepare(Box::new(Prepare {
             // This coordinator never commits or aborts.
             coordinator: GroupId(9),
-            user: "ann".into(),
-            group: "staff".into(),
-            payload: ExportedTree::empty_dir(to.name().unwrap()),
-            to,
-            replace: Replacement::Never,
+            user: ann().principal(),
+            atomic: true,
+            pinned_at: None,
+            ops: vec![(mkdir("/x"), None)],
+            not_empty: Default::default(),
         }));
         shard
             .proposer

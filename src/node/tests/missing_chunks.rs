@@ -2,17 +2,16 @@
 //! them.
 
 use crate::repair::backfill;
+use crate::tests::support::ops::{extents_of, replace};
 use crate::tests::support::script_client::{Client, put_chunk, send};
 use crate::tests::{TestProcess, ann, run, sample};
 use crate::worker::Runner;
 use dfs_core::error::Code;
-use dfs_core::types::{Ack, ChunkHash, DfsPath, Inode, NodeId, Precondition, ShardTime, UploadId};
+use dfs_core::types::{Ack, ChunkHash, ChunkRange, NodeId};
 use dfs_env::sim::SimDisk;
-use dfs_proto::{ClientResponse, LocationCursor, LocationDelta, NodeInfo, RingMember, TicketRight};
-use dfs_shard::schema::op::{ChunkRef, Op};
+use dfs_proto::{ClientResponse, LocationCursor, LocationDelta, NodeInfo, RingMember};
 use std::time::Duration;
 
-const UPLOAD: UploadId = UploadId([4; 16]);
 const LEN: usize = 4_000;
 const DEAD: NodeId = NodeId(2);
 
@@ -20,41 +19,16 @@ const DEAD: NodeId = NodeId(2);
 fn a_commit_is_not_executed_before_its_chunks_are_stored() {
     run(async {
         let process = TestProcess::start(&SimDisk::new(1)).await.unwrap();
-        let mut client = Client::default();
-        let reserve = Op::Reserve {
-            path: DfsPath::parse("/f").unwrap(),
-            upload: UPLOAD,
-            precondition: Precondition::Absent,
-            mode: 0o644,
-        };
-        let reserved = send(&process, &client.request(3, &[reserve]))
-            .await
-            .unwrap();
-        let parent: Inode = reserved[0].as_ref().unwrap().parent;
         let data = sample(7, LEN);
-        let hash = ChunkHash::of(&data);
-        let commit = client.request(
-            3,
-            &[Op::Commit {
-                parent,
-                upload: UPLOAD,
-                size: LEN as u64,
-                hash,
-                tail: vec![ChunkRef {
-                    hash,
-                    len: LEN as u32,
-                }],
-            }],
-        );
+        let write = replace("/f", extents_of(std::slice::from_ref(&data)));
+        let commit = Client::default().request(3, &[write]);
         let rejected = send(&process, &commit).await.unwrap_err();
         assert_eq!(rejected.code, Code::NotStored, "{rejected}");
         assert!(!rejected.may_have_happened);
-        assert_eq!(stored(&process, "ann", hash).await.unwrap(), [false]);
+        assert!(!is_confirmed(&process, &data).await);
 
         put_chunk(&process, &data).await.unwrap();
-        assert_eq!(stored(&process, "ann", hash).await.unwrap(), [true]);
-        let other = stored(&process, "bob", hash).await.unwrap_err();
-        assert_eq!(other.code, Code::Denied, "{other}");
+        assert!(is_confirmed(&process, &data).await);
         let done = send(&process, &commit).await.unwrap();
         assert!(done[0].is_ok(), "{done:?}");
         process.assert_no_failures();
@@ -62,25 +36,15 @@ fn a_commit_is_not_executed_before_its_chunks_are_stored() {
     });
 }
 
-/// Checks, as ann with a ticket issued to `user`, whether the chunk is stored.
-async fn stored(
-    process: &TestProcess,
-    user: &str,
-    hash: ChunkHash,
-) -> dfs_core::error::Result<Vec<bool>> {
-    let right = TicketRight::Write { upload: UPLOAD };
-    let ticket = process
-        .node
-        .cluster
-        .tickets()
-        .issue(right, user, ShardTime(u64::MAX));
-    let (caller, ticket) = (ann(), ticket.unwrap());
-    let pending = process
-        .node
+async fn is_confirmed(process: &TestProcess, data: &[u8]) -> bool {
+    let (node, caller) = (&process.node, ann());
+    let range = ChunkRange::entire(ChunkHash::of(data), data.len() as u32);
+    let proof = node.cluster.signer(caller.uid).sign(range).unwrap();
+    let confirmed = node
         .chunks
-        .check_stored(&caller, &ticket, vec![hash], Ack::Quorum);
-    match pending.await? {
-        ClientResponse::Pinned(there) => Ok(there),
+        .confirm_proofs(&caller, vec![proof], Ack::Quorum);
+    match confirmed.await.unwrap() {
+        ClientResponse::Proofs(proofs) => proofs[0].is_some(),
         other => panic!("{other:?}"),
     }
 }

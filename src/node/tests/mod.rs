@@ -2,16 +2,18 @@
 //! metadata store, chunk store, groups and request handlers run on a disk that loses power, fails
 //! and fills up. One `TestProcess` is one run of the process.
 
-mod copy_limits;
+mod accounts;
 mod depth_limit;
 mod disk;
 mod embedded;
 mod fsck_pins;
 mod in_doubt;
 mod join;
+mod leadership;
 mod maintenance;
 mod missing_chunks;
 mod peers;
+mod proofs;
 mod raft_snapshot;
 mod renewals;
 mod replicas;
@@ -19,8 +21,8 @@ mod scrub;
 mod split;
 mod stale_reads;
 mod startup;
-mod support;
-mod time;
+pub(crate) mod support;
+mod tickets;
 mod view;
 
 use crate::auth::identity::Identity;
@@ -33,13 +35,14 @@ use crate::replica::handle::{Group, RootGroup};
 use bytes::Bytes;
 use dfs_core::error::{Error, Result};
 use dfs_core::limits::SESSION_HORIZON_MS;
-use dfs_core::types::{ClusterId, Credentials, GroupId, NodeId, Subject, WallTime};
+use dfs_core::types::{
+    ClusterId, Credentials, Gid, GroupId, NodeId, Policy, Subject, Uid, WallTime,
+};
 use dfs_env::sim::{self, SimDisk, SimHandles};
 use dfs_env::{Env, OpenMode};
 use dfs_identity::{Authority, KeyEncryptionKey, Validity};
 use dfs_raft::GroupOptions;
 use dfs_root::CaRecord;
-use dfs_shard::schema::op::Settings;
 use dfs_store::chunks::ChunkOptions;
 use dfs_store::meta::FlushOptions;
 use dfs_store::wal::WalOptions;
@@ -52,8 +55,10 @@ use tokio::runtime::Handle;
 /// The node's data directory.
 const DIR: &str = "/node";
 const SEGMENT_BYTES: u64 = 16 << 10;
-/// The shard's chunk size, and so the size of every full chunk in these tests.
+/// The chunk size of `/`, and so the size of every full chunk in these tests.
 const CHUNK_BYTES: usize = 4_096;
+/// Files up to this size are stored in the metadata.
+const INLINE_BYTES: usize = 4_096;
 
 const CLUSTER: ClusterId = ClusterId([3; 16]);
 /// A single-voter group elects itself after one election timeout.
@@ -157,14 +162,15 @@ fn options(fatal: &Fatal, handles: &SimHandles, accept_lost_tail: bool) -> CoreO
     }
 }
 
-fn settings() -> Settings {
-    Settings {
-        inline_bytes: 4_096,
-        chunk_bytes: CHUNK_BYTES as u64,
-        keep_versions: 3,
-        keep_for_ms: 30 * SESSION_HORIZON_MS,
-        grace_ms: SESSION_HORIZON_MS,
-        upload_ttl_ms: SESSION_HORIZON_MS,
+fn policy() -> Policy {
+    Policy {
+        inline_bytes: Some(INLINE_BYTES as u64),
+        chunk_bytes: Some(CHUNK_BYTES as u64),
+        keep_versions: Some(3),
+        keep_for_ms: Some(0),
+        trash_ms: Some(SESSION_HORIZON_MS),
+        upload_ttl_ms: Some(SESSION_HORIZON_MS),
+        ..Policy::default()
     }
 }
 
@@ -186,7 +192,7 @@ impl Stores {
         let bootstrap = first.then(|| FirstNodeParams {
             cluster: CLUSTER,
             node: NodeId(1),
-            settings: settings(),
+            policy: policy(),
             ca: test_credentials().2.clone(),
             zone: String::new(),
             rack: String::new(),
@@ -298,12 +304,22 @@ impl TestProcess {
     }
 }
 
+/// Returns the user of most tests, who is an administrator.
 fn ann() -> Caller {
     Caller {
         user: "ann".into(),
-        group: "staff".into(),
-        admin: true,
-        account: None,
+        uid: Uid(1_000),
+        gid: Gid(100),
+        ..Caller::first_admin()
+    }
+}
+
+fn bob() -> Caller {
+    Caller {
+        user: "bob".into(),
+        uid: Uid(1_001),
+        admin: false,
+        ..ann()
     }
 }
 

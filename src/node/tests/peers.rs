@@ -74,10 +74,9 @@ async fn respond(peers: &Peers, incoming: Incoming) -> Result<()> {
         return Ok(());
     };
     let response = match codec::decode(&frame)? {
-        PeerRequest::Handshake {
-            incarnation,
-            address,
-        } => peers.handle_handshake(from, incarnation, &address),
+        PeerRequest::Handshake(request) => {
+            PeerResponse::Handshake(peers.handle_handshake(from, &request))
+        }
         PeerRequest::Raft(messages) if messages.iter().any(|one| one.bytes == NO_RESPONSE) => {
             std::future::pending().await
         }

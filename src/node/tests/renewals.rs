@@ -32,7 +32,7 @@ fn a_user_can_renew_until_removed() {
             secret,
             role: Role::User {
                 name: "bob".into(),
-                group: "staff".into(),
+                group: Some("staff".into()),
                 admin: false,
             },
             ttl_ms: 60_000,

@@ -3,22 +3,17 @@
 //! working.
 
 use crate::replica::new_shard::SplitReplicaWorker;
-use crate::tests::support::script_client::put_chunk;
-use crate::tests::{LEADER_TIMEOUT, TestProcess, ann, run, sample, while_powered};
+use crate::tests::support::ops::{mutation, rename};
+use crate::tests::support::script_client::{put_chunk, send_to};
+use crate::tests::{CHUNK_BYTES, LEADER_TIMEOUT, TestProcess, ann, run, sample, while_powered};
 use crate::worker::Runner;
-use dfs_core::codec;
 use dfs_core::error::{Code, Error, Result};
-use dfs_core::types::{
-    Ack, ChunkHash, GroupId, OpSeq, Precondition, ReadLevel, Replacement, SessionId, SessionSlot,
-    ShardTime,
-};
+use dfs_core::types::{ChunkHash, GroupId, Precondition, ReadLevel};
 use dfs_env::sim::SimDisk;
-use dfs_proto::ClientResponse;
+use dfs_proto::{ClientResponse, Op, Removal};
 use dfs_shard::check::check;
 use dfs_shard::read;
-use dfs_shard::schema::command::Request;
-use dfs_shard::schema::op::{Op, OpResult, Removal};
-use dfs_shard::testing::{mkdir, path, put, remove};
+use dfs_shard::testing::{mkdir, mkdir_all, path, put, remove};
 use std::time::Duration;
 
 const SEED: u64 = 41;
@@ -39,46 +34,17 @@ impl SplitClient {
     /// Sends one operation to the shard that owns its parent directory.
     async fn submit(&mut self, process: &TestProcess, name: &str, op: Op) -> Result<()> {
         self.seq += 1;
-        let request = Request {
-            session: SessionId([7; 16]),
-            slot: SessionSlot(0),
-            seq: OpSeq(self.seq),
-            first_contact: ShardTime(0),
-            user: "ann".into(),
-            group: "staff".into(),
-            pinned_at: None,
-            ops: vec![op],
-        };
-        let request = codec::encode(&request);
+        let request = mutation(self.seq, vec![op]);
         let above = path(name).parent().unwrap();
-        loop {
-            let shard = process.node.replicas.shard_of(&above)?.id;
-            let response = process
-                .node
-                .meta
-                .mutate(&ann(), shard.0, &request, Ack::All)
-                .await;
-            let outcomes = match response {
-                Ok(ClientResponse::Mutated { outcomes, .. }) => {
-                    codec::decode::<Vec<OpResult>>(&outcomes)?
-                }
-                Ok(other) => panic!("{other:?}"),
-                Err(error) if error.code.is_retryable() => {
-                    tokio::time::sleep(Duration::from_millis(5)).await;
-                    continue;
-                }
-                Err(error) => return Err(error),
-            };
-            for outcome in outcomes {
-                // A request from before the crash may already have been applied.
-                outcome.map(drop).or_else(|error| match error.code {
-                    Code::Exists => Ok(()),
-                    _ => Err(error),
-                })?;
+        let shard = process.node.replicas.shard_of(&above)?.id;
+        match send_to(process, shard, &request).await?.remove(0) {
+            // A request from before the crash may already have been applied.
+            Err(rejection) if rejection.reason.code() != Code::Exists => {
+                return Err(rejection.reason.into());
             }
-            self.names.push(name.to_owned());
-            return Ok(());
+            _ => self.names.push(name.to_owned()),
         }
+        Ok(())
     }
 
     async fn put(&mut self, process: &TestProcess, name: &str) -> Result<()> {
@@ -109,7 +75,11 @@ impl SplitClient {
 }
 
 async fn split(process: &TestProcess, dir: &str) -> Result<()> {
-    let split = process.node.coordinator.split_shard(path(dir), "ann").await;
+    let split = process
+        .node
+        .coordinator
+        .split_shard(path(dir), ann().uid)
+        .await;
     split.map(drop).or_else(|error| match error.code {
         Code::Exists => Ok(()),
         _ => Err(error),
@@ -266,8 +236,8 @@ fn backfill_scans_the_references_of_colocated_shards_once() {
             client.submit(&process, dir, mkdir(dir)).await.unwrap();
             split(&process, dir).await.unwrap();
         }
-        // Larger than the inline limit, so it becomes a chunk.
-        let large = put("/a/f", &"x".repeat(5_000), Precondition::Absent);
+        // Larger than the inline limit, so it becomes two equal chunks.
+        let large = put("/a/f", &"x".repeat(2 * CHUNK_BYTES), Precondition::Absent);
         client.submit(&process, "/a/f", large).await.unwrap();
         let repairs = Runner::default().run(crate::repair::backfill::BackfillWorker::new(
             process.node.repair.clone(),
@@ -325,16 +295,12 @@ fn a_shard_with_many_deletions_merges_only_after_they_are_purged() {
         // Wait until the new shard is reconciled.
         tokio::time::sleep(Duration::from_secs(10)).await;
         for number in 0..21 {
-            let dirs = Op::Mkdir {
-                path: path(&format!("/a/t/{number}{}", "/d".repeat(99))),
-                mode: 0o755,
-                parents: true,
-            };
+            let dirs = mkdir_all(&format!("/a/t/{number}{}", "/d".repeat(99)));
             client.submit(&process, "/a/t", dirs).await.unwrap();
         }
         let removed = remove("/a/t", Removal::Tree);
         client.submit(&process, "/a/t", removed).await.unwrap();
-        let merge = || process.node.coordinator.merge_shard(path("/a"), "ann");
+        let merge = || process.node.coordinator.merge_shard(path("/a"), ann().uid);
         let rejected = merge().await.unwrap_err();
         assert_eq!(rejected.code, Code::Conflict, "{rejected}");
         assert!(!rejected.may_have_happened);
@@ -367,11 +333,7 @@ fn a_failed_split_for_a_rename_is_not_a_permanent_rejection() {
         // Wait until the new shards are reconciled.
         tokio::time::sleep(Duration::from_secs(10)).await;
         process.root().raft.shutdown().await.unwrap();
-        let moved = Op::Rename {
-            from: path("/a/d"),
-            to: path("/t/d"),
-            replace: Replacement::Never,
-        };
+        let moved = rename("/a/d", "/t/d");
         let pending = tokio::time::timeout(GC_AGE, client.submit(&process, "/a/d", moved));
         let error = pending.await.unwrap().unwrap_err();
         assert_eq!(error.code, Code::Unavailable, "{error}");

@@ -22,6 +22,7 @@ fn root_group_changes_reach_the_view_without_a_heartbeat() {
             let command = RootCommand::SetWeight {
                 node: NodeId(1),
                 weight,
+                view_version: None,
             };
             root.propose(command).await.unwrap();
             let known = async {

@@ -3,14 +3,16 @@
 
 use super::*;
 use crate::chunk::confirm::referenced_chunks;
+use crate::tests::support::ops::{extents_of, replace, reserve};
 use bytes::Bytes;
-use dfs_core::types::{Precondition, ShardTime, UploadId};
+use dfs_core::error::Reason;
+use dfs_core::types::{Inode, Name, ShardTime, UploadId};
 use dfs_env::sim::{self, Fault, FaultError, OpKind, SimDisk, SimHandles};
+use dfs_proto::{EntryRef, Op, Removal, UploadRef, is_rejected};
 use dfs_shard::read;
-use dfs_shard::schema::command::{MaintenanceTask, is_busy_rejection};
+use dfs_shard::schema::command::MaintenanceTask;
 use dfs_shard::schema::keys;
-use dfs_shard::schema::op::{ChunkRef, Op, Removal, Settings};
-use dfs_shard::testing::{TestShard, path, remove};
+use dfs_shard::testing::{TestShard, remove};
 use parking_lot::Mutex;
 use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -27,7 +29,7 @@ const SHORT_GRACE: Grace = Grace {
     with_uploads: Duration::from_millis(2 * CHUNK_PIN_MS / SHARD_CLOCK_SPEEDUP),
 };
 /// Distinct contents that all writers share, so that the same chunks are deleted and rewritten.
-const CONTENTS: u64 = 6;
+const CONTENTS: u64 = 20;
 
 /// The parts of a node that GC involves: chunk store, pins and a shard.
 struct Fixture {
@@ -50,7 +52,7 @@ impl Fixture {
             clock: env.clock.clone(),
             chunks,
             pins: Pins::new(env.clock.clone()),
-            shard: Mutex::new(TestShard::new(Settings::default())),
+            shard: Mutex::new(TestShard::default()),
             random: AtomicU64::new(seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1),
             handles,
         })
@@ -110,34 +112,25 @@ impl Fixture {
         writer.finish().await.unwrap();
     }
 
-    /// Reserves a name. Returns the ids that its commit needs.
-    fn reserve(&self, number: u64) -> (dfs_core::types::Inode, UploadId) {
-        let upload = UploadId(u128::from(number).to_le_bytes());
-        let done = self.shard.lock().op(Op::Reserve {
-            path: path(&format!("/f{number}")),
-            upload,
-            precondition: Precondition::Absent,
-            mode: 0o644,
-        });
-        (done.parent, upload)
+    fn reserve(&self) -> UploadRef {
+        self.shard.lock().op(reserve(1, "/upload"));
+        let name = Name::parse("upload").unwrap();
+        UploadRef {
+            entry: EntryRef {
+                dir: Inode::ROOT,
+                name,
+            },
+            id: UploadId([1; 16]),
+        }
     }
 
     /// Commits a file as a node would. Returns false if the commit was rejected.
     async fn commit(&self, number: u64, bytes: &Bytes) -> bool {
-        let (parent, upload) = self.reserve(number);
         let hash = ChunkHash::of(bytes);
-        let size = bytes.len() as u64;
-        let tail = vec![ChunkRef {
-            hash,
-            len: size as u32,
-        }];
-        let op = Op::Commit {
-            parent,
-            upload,
-            size,
-            hash,
-            tail,
-        };
+        let op = replace(
+            &format!("/f{number}"),
+            extents_of(std::slice::from_ref(bytes)),
+        );
         self.pause().await;
         let wanted = referenced_chunks(std::slice::from_ref(&op)).unwrap();
         // Like the leader: take the time, confirm the chunk, and propose some time later.
@@ -150,11 +143,7 @@ impl Fixture {
         shard.time = self.shard_now().0;
         let mut request = shard.request(vec![op]);
         request.pinned_at = Some(since);
-        if stored && !is_busy_rejection(&shard.send(request)[0]) {
-            return true;
-        }
-        shard.op(Op::Abort { parent, upload });
-        false
+        stored && !is_rejected(&shard.send(request)[0], Reason::ConfirmationExpired)
     }
 
     /// Returns the shard time, which runs fast enough for pauses to exceed `CHUNK_PIN_MS`.
@@ -168,6 +157,8 @@ impl Fixture {
         let mut shard = self.shard.lock();
         let _ = shard.try_op(remove(&format!("/f{number}"), Removal::File));
         shard.purge_all();
+        shard.run_task(MaintenanceTask::ReleaseEarly);
+        drop_released(&mut shard);
     }
 
     fn is_referenced(&self, hash: &ChunkHash) -> bool {
@@ -219,8 +210,15 @@ impl ReferenceSource for Fixture {
     }
 }
 
+/// Drops the released pages whose delay has passed.
+fn drop_released(shard: &mut TestShard) {
+    let due = read::released_due(&shard.keyspace, None, ShardTime(shard.time), 100);
+    let (rows, records) = (due.unwrap().found, 1_000);
+    shard.run_task(MaintenanceTask::DropReleased { rows, records });
+}
+
 fn bytes_of(content: u64) -> Bytes {
-    Bytes::from(vec![content as u8; 20_000 + content as usize])
+    Bytes::from(vec![content as u8; 2_000 + content as usize])
 }
 
 /// Commits files, some without resending their chunk. Returns the numbers committed and rejected.
@@ -284,11 +282,8 @@ async fn only_unreferenced_chunks_are_deleted_after_the_grace_period() {
         fixture.put_chunk(bytes).await;
         assert!(fixture.commit(number, bytes).await);
     }
-    let (day, now) = (
-        GcMode::Normal { grace_ms: u64::MAX }.grace(),
-        GcMode::Immediate.grace(),
-    );
-    tokio::time::sleep(GRACE_MAX).await;
+    let (normal, now) = (GcMode::Normal.grace(), GcMode::Immediate.grace());
+    tokio::time::sleep(GRACE_UPLOADS).await;
     fixture.put_chunk(&gone).await;
     assert_eq!(
         fixture.gc(NO_GRACE).await.removed,
@@ -302,21 +297,21 @@ async fn only_unreferenced_chunks_are_deleted_after_the_grace_period() {
         "deleted files keep their chunks until they are purged"
     );
     fixture.shard.lock().purge_all();
+    let removed = fixture.gc(NO_GRACE).await.removed;
+    assert_eq!(removed, 0, "released pages keep their chunks");
+    fixture.shard.lock().time += RELEASE_DELAY_MS;
+    drop_released(&mut fixture.shard.lock());
     assert_eq!(
-        fixture.gc(day).await.removed,
+        fixture.gc(normal).await.removed,
         0,
         "the chunk has just arrived"
     );
     assert_eq!(fixture.gc(now).await.removed, 0);
-    tokio::time::sleep(GRACE_MIN).await;
-    let (_, upload) = fixture.reserve(7);
+    tokio::time::sleep(GRACE_MIN * 2).await;
+    let upload = fixture.reserve();
     assert_eq!(fixture.gc(now).await.removed, 0, "an upload is unfinished");
-    tokio::time::sleep(GRACE_MIN_UPLOADS - GRACE_MIN * 2).await;
-    let parent = dfs_shard::read::header(&fixture.shard.lock().keyspace)
-        .unwrap()
-        .root;
-    fixture.shard.lock().op(Op::Abort { parent, upload });
-    assert_eq!(fixture.gc(day).await.removed, 0);
+    fixture.shard.lock().op(Op::Abort(upload));
+    assert_eq!(fixture.gc(normal).await.removed, 0);
     let stats = fixture.gc(now).await;
     assert_eq!(
         (stats.scanned, stats.removed, stats.bytes),
@@ -354,7 +349,7 @@ async fn a_gc_cycle_wraps_around_from_any_start_position() {
     tokio::time::sleep(GRACE_MIN * 2).await;
     for first in [hashes[3], ChunkHash([0xff; 32]), FIRST_HASH] {
         let mut from = first;
-        let young = GcMode::Normal { grace_ms: u64::MAX }.grace();
+        let young = GcMode::Normal.grace();
         let stats = fixture.gc_from(&mut from, young).await.unwrap();
         assert_eq!((stats.scanned, stats.removed, from), (CONTENTS, 0, first));
     }
@@ -362,39 +357,20 @@ async fn a_gc_cycle_wraps_around_from_any_start_position() {
     assert_eq!((stats.scanned, stats.removed), (CONTENTS, CONTENTS));
 }
 
-#[test]
-fn the_grace_period_is_the_deleted_file_setting_within_bounds() {
-    let minutes = |count: u64| Duration::from_secs(60 * count);
-    let grace = |grace_ms| {
-        let grace = GcMode::Normal { grace_ms }.grace();
-        (grace.no_uploads, grace.with_uploads)
-    };
-    assert_eq!(grace(0), (minutes(1), minutes(60)));
-    assert_eq!(grace(30 * 60_000), (minutes(30), minutes(60)));
-    assert_eq!(grace(u64::MAX), (minutes(24 * 60), minutes(24 * 60)));
-    assert_eq!(
-        GcMode::Immediate.grace(),
-        GcMode::Normal { grace_ms: 0 }.grace()
-    );
-}
-
 /// A cycle queries all shards for all chunks. With many of both, GC would otherwise run constantly.
 #[test]
 fn the_pause_after_a_gc_cycle_is_much_longer_than_the_cycle() {
     let minutes = |count: u64| Duration::from_secs(60 * count);
-    let (day, short) = (GcMode::Normal { grace_ms: u64::MAX }, GcMode::Immediate);
-    for (took, interrupted, mode, pause_minutes) in [
-        (0, false, short, 1),
-        (0, false, day, 60),
-        (5, false, day, 60),
-        (5, false, short, 40),
-        (60, false, day, 8 * 60),
-        (600, false, day, 24 * 60),
-        (0, true, day, 1),
-        (2, true, day, 16),
-        (600, true, day, 60),
+    for (took, interrupted, pause_minutes) in [
+        (0, false, 15),
+        (5, false, 40),
+        (60, false, 8 * 60),
+        (600, false, 24 * 60),
+        (0, true, 1),
+        (2, true, 16),
+        (600, true, 60),
     ] {
-        let pause = pause_after_cycle(minutes(took), interrupted, mode.grace());
+        let pause = pause_after_cycle(minutes(took), interrupted);
         assert_eq!(
             pause,
             minutes(pause_minutes),
@@ -408,13 +384,14 @@ async fn an_aborted_upload_leaves_no_chunks() {
     let fixture = Fixture::new(3).await;
     let bytes = bytes_of(2);
     fixture.put_chunk(&bytes).await;
-    let (parent, upload) = fixture.reserve(1);
-    let op = Op::Abort { parent, upload };
-    fixture.shard.lock().op(op);
-    fixture
-        .shard
-        .lock()
-        .run_task(MaintenanceTask::ExpireUploads { uploads: 10 });
+    let upload = fixture.reserve();
+    fixture.shard.lock().op(Op::Stage {
+        upload: upload.clone(),
+        offset: 0,
+        extents: extents_of(&[bytes]),
+    });
+    fixture.shard.lock().op(Op::Abort(upload));
+    drop_released(&mut fixture.shard.lock());
     tokio::time::sleep(GRACE_MIN * 2).await;
     assert_eq!(fixture.gc(GcMode::Immediate.grace()).await.removed, 1);
     assert_eq!(fixture.chunks.totals(), (0, 0));

@@ -12,8 +12,7 @@ use dfs_core::types::{ChunkHash, GroupId, LogIndex, NodeId, Precondition, Replic
 use dfs_env::Disk;
 use dfs_env::kv::ModelEngine;
 use dfs_env::sim::{Fault, FaultError, OpKind, SimDisk};
-use dfs_proto::{ChunkCheck, PeerRequest, PeerResponse, RaftMessage};
-use dfs_shard::schema::op::{Op, Removal};
+use dfs_proto::{ChunkCheck, Op, PeerRequest, PeerResponse, RaftMessage, Removal};
 use dfs_shard::testing::{mkdir, put, remove};
 use dfs_store::reserve::LOW_SPACE_BYTES;
 use dfs_store::wal::{LogEntry, LogPosition};
@@ -110,7 +109,8 @@ fn nothing_is_acknowledged_after_a_sync_of_a_chunk_failed() {
 
 async fn submit(process: &TestProcess, client: &mut Client, op: Op) -> Result<()> {
     let request = client.request(0, &[op]);
-    send(process, &request).await?.remove(0).map(drop)
+    let result = send(process, &request).await?.remove(0);
+    result.map(drop).map_err(|it| it.reason.into())
 }
 
 /// Limits the disk so that `free` bytes remain.

@@ -6,7 +6,7 @@ use crate::tests::{DIR, Stores, TestProcess, options, run};
 use dfs_core::error::{Code, Error};
 use dfs_core::types::{GroupId, Precondition};
 use dfs_env::sim::{self, SimDisk};
-use dfs_shard::schema::op::Op;
+use dfs_proto::Op;
 use dfs_shard::testing::put;
 use dfs_store::wal::Wal;
 use std::path::{Path, PathBuf};

@@ -1,12 +1,13 @@
 //! The client script of the crash tests: every kind of operation, with forced flushes, log
 //! compactions and pack compactions in between.
 
-use crate::tests::{CHUNK_BYTES, sample, settings};
+use crate::tests::support::ops::{extents_of, rename, reserve, write};
+use crate::tests::{CHUNK_BYTES, sample};
 use bytes::Bytes;
-use dfs_core::limits::MANIFEST_PAGE_REFS;
-use dfs_core::types::{ChunkHash, FileVersion, Inode, Precondition, Replacement, UploadId};
-use dfs_shard::schema::op::{ChunkRef, Op, Removal, Settings};
-use dfs_shard::testing::{mkdir, path, put, remove, version};
+use dfs_core::limits::PAGE_EXTENTS_MAX;
+use dfs_core::types::{ETag, Extent, FileVersion, Inode, Name, Policy, Precondition, UploadId};
+use dfs_proto::{AttrChanges, Body, Data, Edit, EntryRef, Op, Removal, Staged, UploadRef};
+use dfs_shard::testing::{mkdir, path, put, remove};
 
 /// One step of the script. The next starts once this one is fully acknowledged.
 pub enum Step {
@@ -22,13 +23,21 @@ pub enum Step {
     Flush,
     /// Purges the log as far as allowed, while changes are still unflushed.
     Compact,
-    /// Runs maintenance: purges due deletions (all if `true`), and expires uploads, versions,
-    /// session slots and change rows.
+    /// Runs maintenance: purges due deletions (all if `true`), and drops released pages, session
+    /// slots and change rows.
     Maintenance(bool),
 }
 
 /// Placeholder that the client replaces with the directory in which the upload was reserved.
 pub const RESERVED: Inode = Inode(0);
+
+/// Returns a precondition to which the client adds the id of the file.
+fn version(number: u64) -> Precondition {
+    Precondition::Matches(ETag {
+        version: FileVersion(number),
+        ..ETag::default()
+    })
+}
 
 fn one(op: Op) -> Step {
     Step::Requests {
@@ -37,48 +46,42 @@ fn one(op: Op) -> Step {
     }
 }
 
-fn upload(number: u8) -> UploadId {
-    UploadId([number; 16])
+fn upload(number: u8, name: &str) -> UploadRef {
+    let name = Name::parse(name).unwrap();
+    UploadRef {
+        entry: EntryRef {
+            dir: RESERVED,
+            name,
+        },
+        id: UploadId([number; 16]),
+    }
 }
 
-fn reserve(number: u8, at: &str, precondition: Precondition) -> Step {
-    one(Op::Reserve {
-        path: path(at),
-        upload: upload(number),
-        precondition,
-        mode: 0o640,
-    })
-}
-
-fn refs(chunks: &[Bytes]) -> Vec<ChunkRef> {
-    let one = |bytes: &Bytes| ChunkRef {
-        hash: ChunkHash::of(bytes),
-        len: bytes.len() as u32,
+/// Writes an upload of `staged` full chunks, followed by `tail`.
+fn commit(
+    number: u8,
+    (at, precondition): (&str, Precondition),
+    staged: usize,
+    tail: &[Bytes],
+) -> Step {
+    let data = Data {
+        staged: Some(Staged {
+            upload: UploadId([number; 16]),
+            size: (staged * CHUNK_BYTES) as u64,
+            hole_bytes: 0,
+        }),
+        extents: extents_of(tail),
     };
-    chunks.iter().map(one).collect()
+    one(write(at, precondition, Body::Replace { data, hash: None }))
 }
 
-fn commit(number: u8, pages: usize, tail: &[Bytes]) -> Step {
-    let full = pages * MANIFEST_PAGE_REFS * CHUNK_BYTES;
-    let mut hasher = blake3::Hasher::new();
-    for bytes in tail {
-        hasher.update(bytes);
-    }
-    one(Op::Commit {
-        parent: RESERVED,
-        upload: upload(number),
-        size: (full + tail.iter().map(Bytes::len).sum::<usize>()) as u64,
-        hash: ChunkHash(*hasher.finalize().as_bytes()),
-        tail: refs(tail),
-    })
-}
-
-fn rename(from: &str, to: &str) -> Op {
-    Op::Rename {
-        from: path(from),
-        to: path(to),
-        replace: Replacement::Never,
-    }
+/// Writes chunks that another file has, as a copy or a restored version does.
+fn copy(to: &str, precondition: Precondition, chunks: &[Bytes]) -> Step {
+    let data = Data {
+        staged: None,
+        extents: extents_of(chunks),
+    };
+    one(write(to, precondition, Body::Replace { data, hash: None }))
 }
 
 fn long(salt: char) -> String {
@@ -114,25 +117,31 @@ pub fn script() -> Vec<Step> {
     let [c0, c1, c2] = full;
     let (t0, t1) = (sample(4, 900), sample(5, 1_500));
     let junk: Vec<Bytes> = (10..17).map(|salt| sample(salt, 1_000)).collect();
-    let page = refs(&vec![c0.clone(); MANIFEST_PAGE_REFS]);
-    let mut steps = tree(&c0, &c1, &t0);
+    let first = [c0.clone(), c1.clone(), t0.clone()];
+    let staged = PAGE_EXTENTS_MAX + 1;
+    let append = Data {
+        staged: None,
+        extents: vec![Extent::Hole(10), Extent::Inline(sample(6, 100))],
+    };
+    let mut steps = tree(&first);
     steps.extend([
-        reserve(2, "/c/huge", Precondition::Absent),
+        one(reserve(2, "/c/huge")),
         one(Op::Stage {
-            parent: RESERVED,
-            upload: upload(2),
-            page: 0,
-            chunks: page,
+            upload: upload(2, "huge"),
+            offset: 0,
+            extents: extents_of(&vec![c0; staged]),
         }),
-        commit(2, 1, &[c1.clone(), t0.clone()]),
+        commit(2, ("/c/huge", Precondition::Absent), staged, &[c1, t0]),
         Step::Flush,
         Step::Chunks([&[c2.clone(), t1.clone()], &junk[..]].concat()),
-        reserve(3, "/a/big", version(1)),
-        commit(3, 0, &[c2, t1]),
-        one(Op::Restore {
-            path: path("/a/big"),
-            version: FileVersion(1),
-        }),
+        one(reserve(3, "/a/big")),
+        commit(3, ("/a/big", version(1)), 0, &[c2, t1]),
+        copy("/a/big", version(2), &first),
+        one(write(
+            "/c/huge",
+            Precondition::Any,
+            Body::Edit(vec![Edit::Append(append)]),
+        )),
         Step::Drop(junk),
     ]);
     steps.extend(deletions());
@@ -140,66 +149,61 @@ pub fn script() -> Vec<Step> {
 }
 
 /// Creates directories, small files with versions, and a chunked file.
-fn tree(c0: &Bytes, c1: &Bytes, t0: &Bytes) -> Vec<Step> {
-    let tail = [c0.clone(), c1.clone(), t0.clone()];
+fn tree(chunks: &[Bytes]) -> Vec<Step> {
     vec![
         Step::Requests {
             requests: vec![(0, vec![mkdir("/a"), mkdir("/a/b"), mkdir("/c")])],
             flush: false,
         },
         burst("/a", "f", false),
-        Step::Chunks(tail.to_vec()),
-        reserve(1, "/a/big", Precondition::Absent),
-        commit(1, 0, &tail),
+        Step::Chunks(chunks.to_vec()),
+        one(reserve(1, "/a/big")),
+        commit(1, ("/a/big", Precondition::Absent), 0, chunks),
         Step::Flush,
         one(put("/a/f1", "second", version(1))),
         one(put("/a/f1", "third", version(2))),
         // This put is rejected; rejections are cached like other results.
         one(put("/a/f1", "not this", version(1))),
         one(rename("/a/f2", "/c/g2")),
+        // One of these puts finds its name taken.
         burst("/c", "g", true),
-        one(Op::Copy {
-            from: path("/a/big"),
-            version: None,
-            to: path("/c/copy"),
-            precondition: Precondition::Absent,
-        }),
+        copy("/c/copy", Precondition::Absent, chunks),
     ]
 }
 
 /// Deletes, restores, purges and recreates entries.
 fn deletions() -> Vec<Step> {
-    let no_retention = Settings {
-        grace_ms: 0,
-        keep_versions: 1,
-        ..settings()
+    let no_retention = Op::SetPolicy {
+        path: path("/"),
+        set: Box::new(Policy {
+            trash_ms: Some(0),
+            keep_versions: Some(1),
+            ..Policy::default()
+        }),
+        reset: false,
     };
     vec![
         one(Op::SetAttrs {
             path: path("/a/f3"),
-            mode: Some(0o600),
-            owner: None,
-            group: None,
+            precondition: Precondition::Any,
+            attrs: AttrChanges::mode(0o600),
         }),
         one(remove("/a/b", Removal::EmptyDir)),
         one(Op::Undelete { path: path("/a/b") }),
         one(rename("/a", "/d")),
         burst("/d/b", "h", false),
         Step::Compact,
-        one(put("/d/f3", "again", version(1))),
+        one(put("/d/f3", "again", Precondition::Supersede)),
         Step::Flush,
-        one(Op::Settings(no_retention)),
+        one(no_retention),
         one(remove("/c", Removal::Tree)),
         Step::Maintenance(false),
         one(remove("/d/f4", Removal::File)),
         one(mkdir("/c")),
         Step::Maintenance(true),
         burst("/c", "i", true),
-        reserve(4, "/d/x", Precondition::Absent),
-        one(Op::Abort {
-            parent: RESERVED,
-            upload: upload(4),
-        }),
+        one(reserve(4, "/d/x")),
+        one(Op::Abort(upload(4, "x"))),
         Step::Flush,
         burst("/d", "j", false),
         one(rename("/d/j1", "/c/j1")),

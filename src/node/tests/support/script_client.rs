@@ -1,19 +1,20 @@
 //! Runs a script against a node and tracks what the client knows: which requests were acknowledged
 //! and which are in doubt. After a crash it resumes on a new `TestProcess` with the same requests.
 
-use crate::tests::support::script::{RESERVED, Step};
-use crate::tests::support::tree_dump::{TreeDump, next_ids};
-use crate::tests::{TestProcess, ann};
+use crate::meta::sweep::{Expiring, Sweep};
+use crate::tests::support::ops::mutation;
+use crate::tests::support::script::{RESERVED, Step, script};
+use crate::tests::support::tree_dump::{TreeDump, next_id};
+use crate::tests::{TestProcess, ann, run};
 use bytes::Bytes;
-use dfs_core::codec;
-use dfs_core::error::Result;
+use dfs_core::error::{Reason, Result};
 use dfs_core::types::{
-    Ack, ChunkHash, ContentId, GroupId, Inode, LogIndex, OpSeq, Precondition, Revision, SessionId,
-    SessionSlot, ShardTime, UploadId,
+    Ack, ChunkHash, DfsPath, FileId, GroupId, Inode, LogIndex, Precondition, Revision, SessionSlot,
+    UploadId,
 };
-use dfs_proto::ClientResponse;
-use dfs_shard::schema::command::{MaintenanceTask, Request};
-use dfs_shard::schema::op::{Op, OpResult};
+use dfs_env::sim::SimDisk;
+use dfs_proto::{ClientResponse, Effect, Mutation, Op, OpResult, Proof, Target};
+use dfs_shard::schema::command::MaintenanceTask;
 use dfs_shard::state::subtree::next_keys;
 use futures::stream::{FuturesUnordered, StreamExt};
 use std::collections::BTreeMap;
@@ -29,29 +30,44 @@ pub struct Client {
     pub done: usize,
     /// Skips chunks that the node already has, as real clients do.
     pub skips_stored_chunks: bool,
+    /// Why operations were rejected, in order.
+    pub rejections: Vec<Reason>,
     seqs: BTreeMap<u16, u64>,
     /// The requests of the current step, and the results received so far.
-    sent: BTreeMap<u16, Request>,
+    sent: BTreeMap<u16, Mutation>,
     results: BTreeMap<u16, Vec<OpResult>>,
     /// The last acknowledged request of each session slot.
-    last: BTreeMap<u16, (Request, Vec<OpResult>)>,
+    last: BTreeMap<u16, (Mutation, Vec<OpResult>)>,
     /// The directory in which each upload was reserved.
     reserved: BTreeMap<UploadId, Inode>,
-    /// The inodes returned for newly created entries.
-    created: BTreeMap<Inode, Allocation>,
-    /// The next inode number and content id at the last check.
-    next: Option<(Inode, ContentId)>,
+    /// The ids returned for newly created entries.
+    created: BTreeMap<FileId, Allocation>,
+    /// The file that was last created at each path.
+    files: BTreeMap<DfsPath, FileId>,
+    /// The shard's next id at the last check.
+    next: Option<u64>,
 }
 
-pub async fn send(process: &TestProcess, request: &Request) -> Result<Vec<OpResult>> {
+/// Sends a request to the shard of `/`, with proofs for all chunks that it names.
+pub async fn send(process: &TestProcess, request: &Mutation) -> Result<Vec<OpResult>> {
+    send_to(process, GroupId::FIRST, request).await
+}
+
+pub async fn send_to(
+    process: &TestProcess,
+    shard: GroupId,
+    request: &Mutation,
+) -> Result<Vec<OpResult>> {
+    let (node, caller) = (&process.node, ann());
+    let signer = node.cluster.signer(caller.uid);
+    let ranges = request.ops.iter().flat_map(Op::chunks);
+    let proofs: Vec<Proof> = ranges.map(|range| signer.sign(*range).unwrap()).collect();
     loop {
-        let response = process
-            .node
+        let response = node
             .meta
-            .mutate(&ann(), GroupId::FIRST.0, &codec::encode(request), Ack::All)
-            .await;
-        match response {
-            Ok(ClientResponse::Mutated { outcomes, .. }) => return codec::decode(&outcomes),
+            .mutate(&caller, shard, request.clone(), &proofs, Ack::All);
+        match response.await {
+            Ok(ClientResponse::Mutated { results, .. }) => return Ok(results),
             Ok(other) => panic!("{other:?}"),
             Err(error) if error.code.is_retryable() => {
                 tokio::time::sleep(Duration::from_millis(1)).await;
@@ -148,34 +164,34 @@ impl Client {
     }
 
     /// Builds a request with a new sequence number.
-    pub fn request(&mut self, slot: u16, ops: &[Op]) -> Request {
+    pub fn request(&mut self, slot: u16, ops: &[Op]) -> Mutation {
         let seq = self.seqs.entry(slot).or_default();
         *seq += 1;
         let mut ops = ops.to_vec();
         for op in &mut ops {
-            if let Op::Stage { parent, upload, .. }
-            | Op::Commit { parent, upload, .. }
-            | Op::Abort { parent, upload } = op
-                && *parent == RESERVED
-            {
-                *parent = self.reserved[upload];
+            match op {
+                Op::Stage { upload, .. } | Op::Abort(upload) if upload.entry.dir == RESERVED => {
+                    upload.entry.dir = self.reserved[&upload.id];
+                }
+                Op::Write(write) => {
+                    if let Target::Path(path) = &write.target
+                        && let Precondition::Matches(etag) = &mut write.precondition
+                    {
+                        etag.id = self.files[path];
+                    }
+                }
+                _ => {}
             }
         }
-        Request {
-            session: SessionId([7; 16]),
+        Mutation {
             slot: SessionSlot(slot),
-            seq: OpSeq(*seq),
-            first_contact: ShardTime(0),
-            user: "ann".into(),
-            group: "staff".into(),
-            pinned_at: None,
-            ops,
+            ..mutation(*seq, ops)
         }
     }
 
     /// Sends all unacknowledged requests of the step concurrently.
     async fn send_pending(&mut self, process: &TestProcess) -> Result<()> {
-        let open: Vec<Request> = self
+        let open: Vec<Mutation> = self
             .sent
             .iter()
             .filter(|(slot, _)| !self.results.contains_key(slot))
@@ -199,49 +215,38 @@ impl Client {
     }
 
     /// Records a response, and asserts that no new inode number was allocated before.
-    fn record(&mut self, request: Request, outcomes: Vec<OpResult>) {
+    fn record(&mut self, request: Mutation, outcomes: Vec<OpResult>) {
         for (number, (op, outcome)) in request.ops.iter().zip(&outcomes).enumerate() {
+            self.rejections.extend(outcome.err().map(|it| it.reason));
             let Ok(done) = outcome else { continue };
             let creates = match op {
                 Op::Mkdir { .. } => true,
-                Op::Put { precondition, .. } | Op::Copy { precondition, .. } => {
-                    *precondition == Precondition::Absent
-                }
-                Op::Reserve {
-                    upload,
-                    precondition,
-                    ..
-                } => {
-                    self.reserved.insert(*upload, done.parent);
-                    *precondition == Precondition::Absent
-                }
+                Op::Write(write) => write.precondition == Precondition::Absent,
                 _ => false,
             };
-            let allocation = (self.done, request.slot.0, number);
-            if creates && let Some(before) = self.created.insert(done.inode, allocation) {
-                assert_eq!(
-                    before, allocation,
-                    "inode {} was allocated twice",
-                    done.inode
-                );
+            if let (Op::Reserve { upload, .. }, Effect::Reserved { dir, .. }) = (op, done.effect) {
+                self.reserved.insert(*upload, dir);
+            }
+            if creates {
+                let (id, allocation) = (done.etag.id, (self.done, request.slot.0, number));
+                self.files.insert(op.path().unwrap().clone(), id);
+                let before = self.created.insert(id, allocation).unwrap_or(allocation);
+                assert_eq!(before, allocation, "id {id} was allocated twice");
             }
         }
         self.results.insert(request.slot.0, outcomes.clone());
         self.last.insert(request.slot.0, (request, outcomes));
     }
 
-    /// Asserts that the next inode number and content id have not decreased.
+    /// Asserts that the next id has not decreased.
     pub fn assert_ids_monotonic(&mut self, process: &TestProcess) {
         let view = process.shard().machine.view();
         // The power may have been cut after the last response.
-        let Ok(now) = view.and_then(|view| next_ids(&view)) else {
+        let Ok(now) = view.and_then(|view| next_id(&view)) else {
             return;
         };
         if let Some(before) = self.next {
-            assert!(
-                now.0 >= before.0 && now.1 >= before.1,
-                "{before:?} went back to {now:?}"
-            );
+            assert!(now >= before, "{before:?} went back to {now:?}");
         }
         self.next = Some(now);
     }
@@ -270,12 +275,10 @@ async fn run_maintenance(process: &TestProcess, now: bool) -> Result<()> {
     let view = process.shard().machine.view()?;
     let old = Revision(dfs_shard::read::header(&view)?.revision.0 / 2);
     drop(view);
+    let (env, shard) = (&process.node.env, process.shard());
+    let mut released = Sweep::new(Expiring::Released);
+    released.resume(env, &shard, Duration::MAX).await?;
     for task in [
-        MaintenanceTask::ExpireUploads { uploads: 10 },
-        MaintenanceTask::ExpireVersions {
-            after: Inode(0),
-            rows: 100,
-        },
         MaintenanceTask::ExpireSessionSlots { slots: 10 },
         MaintenanceTask::TrimChanges { upto: old, rows: 5 },
     ] {
@@ -289,4 +292,26 @@ async fn run_maintenance(process: &TestProcess, now: bool) -> Result<()> {
         .await?
     {}
     Ok(())
+}
+
+/// A step that is rejected by mistake would silently take its case out of all crash tests.
+#[test]
+fn the_script_has_only_its_two_intended_rejections() {
+    run(async {
+        let process = TestProcess::start(&SimDisk::new(1)).await.unwrap();
+        let (mut client, steps) = (Client::default(), script());
+        client
+            .play(&process, &steps, steps.len(), |_| {})
+            .await
+            .unwrap();
+        let rejections = &client.rejections[..];
+        assert!(
+            matches!(
+                rejections,
+                [Reason::VersionMismatch { .. }, Reason::FileExists { .. }]
+            ),
+            "{rejections:?}"
+        );
+        process.stop();
+    });
 }

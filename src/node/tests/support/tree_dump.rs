@@ -3,15 +3,13 @@
 
 use crate::tests::TestProcess;
 use dfs_core::error::Result;
-use dfs_core::types::{
-    ChunkHash, Content, ContentId, DfsPath, FileAttrs, GroupId, Inode, Revision,
-};
+use dfs_core::types::{ChunkHash, Content, DfsPath, Extent, FileInfo, GroupId, Pages, Revision};
 use dfs_proto::EntryInfo;
 use dfs_shard::read::{self, ListQuery, Listing};
 use dfs_store::KeyspaceRead;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The tree with all file versions, without times, recursive stats and content ids.
+/// The tree with all file versions, without times, recursive stats and ids.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct TreeDump {
     pub entries: BTreeMap<String, String>,
@@ -29,14 +27,11 @@ impl TreeDump {
             let text = match read::stat(view, &path).unwrap() {
                 EntryInfo::Dir(dir) => {
                     todo.extend(names(view, &path));
-                    format!("dir {:o} {}", dir.mode, dir.owner)
+                    format!("dir {:o} {}", dir.attrs.mode, dir.attrs.uid)
                 }
                 EntryInfo::File(_) => {
                     let versions = read::versions(view, &path).unwrap();
-                    let all: Vec<String> = versions
-                        .iter()
-                        .map(|version| describe(&version.attrs))
-                        .collect();
+                    let all: Vec<String> = versions.iter().map(describe).collect();
                     all.join("; ")
                 }
                 EntryInfo::Bare { .. } => unreachable!("attributes were requested"),
@@ -77,27 +72,20 @@ fn names(view: &dyn KeyspaceRead, path: &DfsPath) -> Vec<DfsPath> {
     }
 }
 
-fn describe(attrs: &FileAttrs) -> String {
-    let content = match attrs.content {
-        Content::Empty => "empty".to_owned(),
-        Content::Inline { .. } => "inline".to_owned(),
-        Content::Chunks { pages, .. } => format!("{pages} pages"),
+fn describe(file: &FileInfo) -> String {
+    let content = match &file.content {
+        Content::Paged(pages) => format!("{} chunks", pages.chunks()),
+        Content::Inline(_) => "inline".to_owned(),
+        other => format!("{other:?}"),
     };
-    let FileAttrs {
-        version,
-        size,
-        hash,
-        mode,
-        owner,
-        ..
-    } = attrs;
-    format!("v{version} {size} {hash} {mode:o} {owner} {content}")
+    let (version, size, hash) = (file.version, file.size, file.hash());
+    let (mode, uid) = (file.attrs.mode, file.attrs.uid);
+    format!("v{version} {size} {hash:?} {mode:o} {uid} {content}")
 }
 
-/// Returns the next inode number and content id to be allocated. They must never decrease.
-pub fn next_ids(view: &dyn KeyspaceRead) -> Result<(Inode, ContentId)> {
-    let header = read::header(view)?;
-    Ok((header.next_inode, header.next_content))
+/// Returns the next id to be allocated. It must never decrease.
+pub fn next_id(view: &dyn KeyspaceRead) -> Result<u64> {
+    Ok(read::header(view)?.ids.next)
 }
 
 /// Asserts that every version of every file is fully readable. Verifies the hashes of all chunks
@@ -135,28 +123,31 @@ fn referenced_chunks(view: &dyn KeyspaceRead, what: &str) -> BTreeSet<(ChunkHash
             todo.extend(names(view, &path));
             continue;
         }
-        for version in read::versions(view, &path).unwrap() {
-            let attrs = version.attrs;
-            let pages = match attrs.content {
-                Content::Chunks { pages, .. } => pages,
-                Content::Inline { .. } | Content::Empty => 1,
-            };
-            let mut size = 0;
-            for page in 0..pages {
-                let found = read::resolve(view, &path, Some(attrs.version), page, None).unwrap();
-                if let Some(inline) = found.inline {
-                    assert_eq!(ChunkHash::of(&inline), attrs.hash, "{what}: {path}");
-                    size += inline.len() as u64;
-                }
-                size += found
-                    .chunks
-                    .iter()
-                    .map(|chunk| u64::from(chunk.len))
-                    .sum::<u64>();
-                referenced.extend(found.chunks.iter().map(|chunk| (chunk.hash, chunk.len)));
+        for file in read::versions(view, &path).unwrap() {
+            let extents = all_extents(view, &path, &file);
+            if let (Content::Inline(_), [Extent::Inline(data)]) = (&file.content, &extents[..]) {
+                assert_eq!(Some(ChunkHash::of(data)), file.hash(), "{what}: {path}");
             }
-            assert_eq!(size, attrs.size, "{what}: {path}");
+            let size: u64 = extents.iter().map(Extent::bytes).sum();
+            assert_eq!(size, file.size, "{what}: {path}");
+            let chunks = extents.iter().filter_map(Extent::chunk);
+            referenced.extend(chunks.map(|range| (range.chunk.hash, range.chunk_len)));
         }
     }
     referenced
+}
+
+fn all_extents(view: &dyn KeyspaceRead, path: &DfsPath, file: &FileInfo) -> Vec<Extent> {
+    let Content::Paged(Pages::Index { id, .. }) = file.content else {
+        return read::resolve(view, path, Some(file.version))
+            .unwrap()
+            .extents;
+    };
+    let pages = read::page_index(view, id)
+        .unwrap()
+        .unwrap()
+        .pages
+        .into_iter();
+    let extents = pages.flat_map(|page| read::page_extents(view, page.id).unwrap().unwrap());
+    extents.collect()
 }

@@ -1,0 +1,208 @@
+//! Handlers for reading the content of files.
+//!
+//! Only `Resolve` depends on names. It returns a ticket that names the version's pages by id, and
+//! pages never change, so a read goes on whatever happens to the file. Any node serves the requests
+//! that carry a ticket, by asking the shards of its [`origin`](super::origin).
+
+use crate::caller::Caller;
+use crate::cluster::tickets::Signer;
+use crate::meta::component::Meta;
+use crate::meta::locate::addresses_of;
+use bytes::Bytes;
+use dfs_core::error::{Code, Error, Reason, Result};
+use dfs_core::limits::PAGE_BYTES_MAX;
+use dfs_core::types::{Content, DfsPath, Extent, FileVersion, Pages, PinId, ReadLevel};
+use dfs_proto::{
+    ClientResponse, ExtentPage, LocatedExtent, ReadTicket, Resolved, VersionRef, call,
+};
+use dfs_shard::read::{self, ResolvedContent};
+use dfs_shard::schema::keys;
+use dfs_shard::schema::records::{Page, PageIndex, decode};
+use dfs_store::KeyspaceRead;
+use serde::de::DeserializeOwned;
+
+/// Approximate size in a response of a file's attributes, and of a located extent without its
+/// inline bytes.
+const FILE_BYTES: usize = 256;
+const EXTENT_BYTES: usize = 96;
+
+/// A path with the version to open; `None`: the current one.
+type Wanted = (DfsPath, Option<FileVersion>);
+
+impl Meta {
+    /// Opens one or more of the first of these files. The shard of the first path serves them all.
+    pub(crate) async fn resolve(
+        &self,
+        caller: &Caller,
+        files: Vec<Wanted>,
+        level: ReadLevel,
+    ) -> Result<ClientResponse> {
+        let Some((first, _)) = files.first() else {
+            return Ok(ClientResponse::Resolved(Vec::new()));
+        };
+        let shard = self.replicas.shard_of(first)?;
+        (shard.load).record(files.len() as u64, |at| files[at as usize].0.parent());
+        let read = move |view: &dyn KeyspaceRead| resolve_first(view, &files);
+        let found = shard.read_names(level, read).await?;
+        let signer = self.cluster.signer(caller.uid);
+        let mut opened = Vec::with_capacity(found.len());
+        for content in found {
+            opened.push(match content {
+                Ok(content) => Ok(Resolved {
+                    first: self.locate_extents(&signer, 0, content.extents)?,
+                    ticket: content.stored.map(|at| signer.sign(at)).transpose()?,
+                    file: content.file,
+                    xattrs: content.xattrs,
+                }),
+                Err(error) => Err(error),
+            });
+        }
+        Ok(ClientResponse::Resolved(opened))
+    }
+
+    /// Returns the page of a version that contains an offset.
+    ///
+    /// # Errors
+    /// `Reason::VersionExpired` if the page has been dropped; `usage` for an offset beyond the end.
+    pub(crate) async fn extents(
+        &self,
+        caller: &Caller,
+        ticket: &ReadTicket,
+        offset: u64,
+    ) -> Result<ClientResponse> {
+        self.cluster.signer(caller.uid).verify(ticket)?;
+        let version = &ticket.right;
+        // The index and the page are looked up separately: after a split, a released index stays
+        // in the parent while the pages that a newer version shares go to the child.
+        let pages = match version.pages {
+            Pages::One(page) => vec![page],
+            Pages::Index { id, .. } => {
+                let index: PageIndex = self.content_record(version, keys::blob(id)).await?;
+                index.pages
+            }
+        };
+        let beyond = || Error::usage(format!("offset {offset} is beyond the end of the file"));
+        let (start, page) = read::page_at(&pages, offset).ok_or_else(beyond)?;
+        let page: Page = self.content_record(version, keys::page(page.id)).await?;
+        let extents = page.extents.into_iter().map(|(extent, _)| extent);
+        let signer = self.cluster.signer(caller.uid);
+        let located = self.locate_extents(&signer, start, extents)?;
+        Ok(ClientResponse::Extents(located))
+    }
+
+    /// Creates, extends or releases a reader's pin on a version.
+    ///
+    /// # Errors
+    /// `Reason::TooManyPins`; `unavailable` within seconds if a shard has no quorum.
+    pub(crate) async fn pin(
+        &self,
+        caller: &Caller,
+        ticket: &ReadTicket,
+        pin: PinId,
+        release: bool,
+    ) -> Result<ClientResponse> {
+        let signer = self.cluster.signer(caller.uid);
+        match release {
+            true => signer.authenticate(ticket)?,
+            false => signer.verify(ticket)?,
+        }
+        self.pin_everywhere(call::PinVersion {
+            origin: ticket.right.origin,
+            inode: ticket.right.inode,
+            version: ticket.right.version,
+            pin,
+            user: caller.uid,
+            release,
+        })
+        .await?;
+        Ok(ClientResponse::Pinned)
+    }
+
+    /// Exchanges one of the caller's tickets, which may have expired, for a fresh one.
+    pub(crate) fn renew_ticket(
+        &self,
+        caller: &Caller,
+        ticket: &ReadTicket,
+    ) -> Result<ClientResponse> {
+        let signer = self.cluster.signer(caller.uid);
+        signer.authenticate(ticket)?;
+        signer.sign(ticket.right).map(ClientResponse::ReadTicket)
+    }
+
+    /// Returns a page or the page index of a version.
+    async fn content_record<T: DeserializeOwned>(
+        &self,
+        version: &VersionRef,
+        key: Bytes,
+    ) -> Result<T> {
+        let found = self.find_immutable_record(version.origin, key).await?;
+        decode(&found.ok_or(Reason::VersionExpired)?)
+    }
+
+    /// Adds a proof and the owners to each extent that refers to a chunk. `offset` is where the
+    /// first extent starts in the file.
+    fn locate_extents(
+        &self,
+        signer: &Signer,
+        offset: u64,
+        extents: impl IntoIterator<Item = Extent>,
+    ) -> Result<ExtentPage> {
+        let view = self.cluster.view();
+        let (mut located, mut all_owners) = (Vec::new(), Vec::new());
+        for extent in extents {
+            located.push(match extent {
+                Extent::Hole(bytes) => LocatedExtent::Hole(bytes),
+                Extent::Inline(data) => LocatedExtent::Inline(data),
+                Extent::Chunk(range) => {
+                    let owners = view.read_candidates(&range.chunk.hash);
+                    all_owners.extend(&owners);
+                    let proof = signer.sign(range)?;
+                    LocatedExtent::Chunk { proof, owners }
+                }
+            });
+        }
+        Ok(ExtentPage {
+            offset,
+            extents: located,
+            nodes: addresses_of(&view, all_owners.iter()),
+        })
+    }
+}
+
+/// Resolves files in order, until the response is large or a name must wait for another shard.
+///
+/// # Errors
+/// `corrupt`; `busy` or `redirect` if that is the result for the first file.
+fn resolve_first(
+    view: &dyn KeyspaceRead,
+    files: &[Wanted],
+) -> Result<Vec<Result<ResolvedContent>>> {
+    let (mut found, mut bytes) = (Vec::new(), 0);
+    for (path, version) in files {
+        let content = match read::resolve(view, path, *version) {
+            Err(error) if error.code == Code::Corrupt => return Err(error),
+            Err(error) if error.code.is_retryable() && found.is_empty() => return Err(error),
+            Err(error) if error.code == Code::Busy => break,
+            content => content,
+        };
+        bytes += FILE_BYTES + content.as_ref().map_or(path.as_str().len(), content_bytes);
+        found.push(content);
+        if bytes >= PAGE_BYTES_MAX {
+            break;
+        }
+    }
+    Ok(found)
+}
+
+/// Returns about how many bytes a file's extents and extended attributes take in a response.
+fn content_bytes(content: &ResolvedContent) -> usize {
+    let extents = content.extents.iter().map(|extent| match extent {
+        Extent::Inline(data) => data.len(),
+        Extent::Hole(_) | Extent::Chunk(_) => EXTENT_BYTES,
+    });
+    let special = match content.file.content {
+        Content::Special(_) => content.file.size as usize,
+        _ => 0,
+    };
+    extents.sum::<usize>() + special + content.xattrs.bytes()
+}

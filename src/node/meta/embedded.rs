@@ -1,0 +1,221 @@
+//! Turns the content that is embedded in a request into chunks, unless its file is small enough to
+//! stay in the metadata. The shard's leader calls this before it proposes the request.
+//!
+//! The decision is only about where bytes are best kept, so it is made on the leader's applied
+//! state without a barrier. The state machine accepts either form. Two attempts of one request may
+//! even differ, because the shard recognises a retry by the client's digest.
+
+use crate::meta::component::Meta;
+use crate::replica::handle::Group;
+use bytes::Bytes;
+use dfs_core::error::{Code, Error, Reason, Result};
+use dfs_core::limits::EMBEDDED_BYTES_MAX;
+use dfs_core::types::{Ack, ChunkHash, ChunkRange, DfsPath, Extent, Settings};
+use dfs_proto::{Body, Data, Edit, EntryInfo, Op, Target, Write};
+use dfs_shard::read;
+use dfs_shard::schema::keys;
+use dfs_shard::schema::records::{Entry, decode};
+use dfs_store::KeyspaceRead;
+use futures::stream::{self, StreamExt, TryStreamExt};
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+/// Chunks of one request that are stored concurrently.
+const WRITE_CONCURRENCY: usize = 16;
+/// Timeout for all chunks of one request. The client retries.
+const STORE_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The chunks that were cut from a request's embedded content.
+pub(super) type EmbeddedChunks = BTreeMap<ChunkHash, Bytes>;
+
+impl Meta {
+    /// Stores chunks on as many nodes as `ack` requires.
+    ///
+    /// # Errors
+    /// `unavailable` if too few nodes store one of them in time; `no_space`.
+    pub(super) async fn store_embedded(&self, chunks: EmbeddedChunks, ack: Ack) -> Result<()> {
+        let stored = stream::iter(chunks)
+            .map(|(hash, data)| self.chunks.replicate(hash, data, ack))
+            .buffer_unordered(WRITE_CONCURRENCY)
+            .try_collect::<()>();
+        let stored = tokio::time::timeout(STORE_TIMEOUT, stored).await;
+        stored.unwrap_or_else(|_| {
+            let why = format!("the content was not stored within {STORE_TIMEOUT:.1?}");
+            Err(Error::unavailable(why).hint("try again"))
+        })
+    }
+}
+
+/// Replaces the embedded content that does not belong in the metadata with references to chunks.
+/// Returns those chunks, which the caller must store.
+///
+/// # Errors
+/// `Reason::HashMismatch` if such a content does not have the hash that its writer claims.
+pub(super) fn cut_embedded(shard: &Group, ops: &mut [Op]) -> Result<EmbeddedChunks> {
+    let has_embedded = |op: &Op| op.extents().into_iter().any(is_inline);
+    let mut ops = ops.iter_mut().filter(|op| has_embedded(op)).peekable();
+    if ops.peek().is_none() {
+        return Ok(EmbeddedChunks::new());
+    }
+    let view = shard.machine.view()?;
+    let mut cutter = Cutter {
+        view: &view,
+        last_dir: None,
+        chunks: EmbeddedChunks::new(),
+    };
+    ops.try_for_each(|op| cutter.cut_op(op)).map_err(|error| {
+        match error.is(Reason::HashMismatch) {
+            true => error,
+            false => shard.handle_read_error(error),
+        }
+    })?;
+    Ok(cutter.chunks)
+}
+
+/// Cuts the embedded content of one request.
+struct Cutter<'v> {
+    view: &'v dyn KeyspaceRead,
+    /// The directory of the previous write with its settings. Most requests have only one.
+    last_dir: Option<(DfsPath, Settings)>,
+    chunks: EmbeddedChunks,
+}
+
+impl Cutter<'_> {
+    fn cut_op(&mut self, op: &mut Op) -> Result<()> {
+        match op {
+            Op::Write(write) => self.cut_write(write),
+            // The size of the file is not known yet, but small files need no upload.
+            Op::Stage {
+                upload, extents, ..
+            } => {
+                let settings = read::settings_in(self.view, upload.entry.dir)?;
+                self.cut(extents, &settings);
+                Ok(())
+            }
+            _ => Ok(()),
+        }
+    }
+
+    fn cut_write(&mut self, write: &mut Write) -> Result<()> {
+        let settings = self.settings_of(&write.target)?;
+        let size = match &write.body {
+            Body::Replace { data, .. } => size_of_data(data),
+            Body::Edit(edits) => edits.iter().fold(self.size_of(&write.target)?, size_after),
+            Body::Special(_) => 0,
+        };
+        if size <= settings.inline_bytes {
+            return Ok(());
+        }
+        match &mut write.body {
+            Body::Replace { data, hash } => {
+                let content = whole_content(data);
+                self.cut(&mut data.extents, &settings);
+                // The state machine compares the hash of a single chunk, but cannot see the bytes.
+                let actual = content.map(|content| match &data.extents[..] {
+                    [Extent::Chunk(only)] => only.chunk.hash,
+                    _ => ChunkHash::of(&content),
+                });
+                if hash
+                    .zip(actual)
+                    .is_some_and(|(claim, actual)| claim != actual)
+                {
+                    return Err(match &write.target {
+                        Target::Path(path) => Reason::HashMismatch.at(path),
+                        Target::Entry(_) => Reason::HashMismatch.into(),
+                    });
+                }
+            }
+            Body::Edit(edits) => {
+                for edit in edits {
+                    if let Edit::Write { data, .. } | Edit::Append(data) = edit {
+                        self.cut(&mut data.extents, &settings);
+                    }
+                }
+            }
+            Body::Special(_) => {}
+        }
+        Ok(())
+    }
+
+    /// Replaces each run of inline extents with chunks.
+    fn cut(&mut self, extents: &mut Vec<Extent>, settings: &Settings) {
+        // A chunk is forwarded in one piece, so it must stay small whatever the policy.
+        let chunk_bytes = settings.chunk_bytes.min(EMBEDDED_BYTES_MAX) as usize;
+        let original = std::mem::take(extents);
+        for run in original.chunk_by(|one, next| is_inline(one) && is_inline(next)) {
+            let Some(mut rest) = joined(run) else {
+                extents.extend_from_slice(run);
+                continue;
+            };
+            while !rest.is_empty() {
+                let chunk = rest.split_to(chunk_bytes.min(rest.len()));
+                let hash = ChunkHash::of(&chunk);
+                extents.push(Extent::Chunk(ChunkRange::entire(hash, chunk.len() as u32)));
+                self.chunks.insert(hash, chunk);
+            }
+        }
+    }
+
+    fn settings_of(&mut self, target: &Target) -> Result<Settings> {
+        let dir = match target {
+            Target::Path(path) => path.parent().unwrap_or_else(DfsPath::root),
+            Target::Entry(entry) => return read::settings_in(self.view, entry.dir),
+        };
+        let settings = match &self.last_dir {
+            Some((last, settings)) if *last == dir => *settings,
+            _ => read::settings_at(self.view, &dir)?,
+        };
+        self.last_dir = Some((dir, settings));
+        Ok(settings)
+    }
+
+    /// Returns the current size of a file; 0 if this shard cannot tell.
+    fn size_of(&self, target: &Target) -> Result<u64> {
+        Ok(match target {
+            Target::Path(path) => match read::stat(self.view, path) {
+                Ok(EntryInfo::File(file)) => file.size,
+                Err(error) if error.code == Code::Corrupt => return Err(error),
+                Ok(_) | Err(_) => 0,
+            },
+            Target::Entry(entry) => match self.view.get(&keys::entry(entry.dir, &entry.name))? {
+                Some(row) => decode::<Entry>(&row)?.file().map_or(0, |file| file.size),
+                None => 0,
+            },
+        })
+    }
+}
+
+fn is_inline(extent: &Extent) -> bool {
+    matches!(extent, Extent::Inline(_))
+}
+
+/// Returns the bytes of these extents, if all are inline.
+fn joined(extents: &[Extent]) -> Option<Bytes> {
+    let parts = extents.iter().map(|extent| match extent {
+        Extent::Inline(data) => Some(data.clone()),
+        Extent::Hole(_) | Extent::Chunk(_) => None,
+    });
+    match &parts.collect::<Option<Vec<Bytes>>>()?[..] {
+        [only] => Some(only.clone()),
+        parts => Some(parts.concat().into()),
+    }
+}
+
+/// Returns the bytes of the data, if all of them are embedded.
+fn whole_content(data: &Data) -> Option<Bytes> {
+    joined(&data.extents).filter(|_| data.staged.is_none_or(|staged| staged.size == 0))
+}
+
+fn size_of_data(data: &Data) -> u64 {
+    let staged = data.staged.map_or(0, |staged| staged.size);
+    let extents = data.extents.iter().map(Extent::bytes);
+    extents.fold(staged, u64::saturating_add)
+}
+
+fn size_after(size: u64, edit: &Edit) -> u64 {
+    match edit {
+        Edit::Write { offset, data } => size.max(offset.saturating_add(size_of_data(data))),
+        Edit::Append(data) => size.saturating_add(size_of_data(data)),
+        Edit::Truncate(size) => *size,
+    }
+}

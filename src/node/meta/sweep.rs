@@ -1,0 +1,149 @@
+//! Scans one table of a shard for rows that are due, and proposes the tasks that drop them. Called
+//! by maintenance and by `dfs gc`. It reads without a barrier, which is safe because the state
+//! machine checks each row again.
+
+use crate::replica::handle::Group;
+use bytes::Bytes;
+use dfs_core::error::Result;
+use dfs_core::limits::PURGE_BATCH_DEFAULT;
+use dfs_core::types::{ReadLevel, ShardTime};
+use dfs_env::Env;
+use dfs_shard::read;
+use dfs_shard::schema::command::MaintenanceTask;
+use dfs_shard::schema::keys;
+use dfs_store::meta::ReadView;
+use std::time::Duration;
+
+/// Rows scanned under one read view.
+pub(super) const ROWS_PER_VIEW: usize = 8_192;
+
+/// A kind of row that is dropped when its time has come.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Expiring {
+    /// With `now`, also those that could still be undeleted.
+    Deletions {
+        now: bool,
+    },
+    Uploads,
+    Pins,
+    Released,
+}
+
+impl Expiring {
+    /// Returns the task that drops these rows, or starts to.
+    fn task(self, rows: Vec<Bytes>) -> MaintenanceTask {
+        let records = PURGE_BATCH_DEFAULT as u32;
+        match self {
+            Expiring::Deletions { now } => MaintenanceTask::Purge { rows, records, now },
+            Expiring::Uploads => MaintenanceTask::DropUploads(rows),
+            Expiring::Pins => MaintenanceTask::DropPins(rows),
+            Expiring::Released => MaintenanceTask::DropReleased { rows, records },
+        }
+    }
+
+    fn find_due(self, view: &ReadView, from: Option<Bytes>, time: ShardTime) -> Result<read::Due> {
+        let limit = ROWS_PER_VIEW;
+        match self {
+            Expiring::Deletions { now } => read::deletions_due(view, from, time, now, limit),
+            Expiring::Uploads => read::uploads_due(view, from, time, limit),
+            Expiring::Pins => read::pins_due(view, from, time, limit),
+            Expiring::Released => read::released_due(view, from, time, limit),
+        }
+    }
+}
+
+/// One scan of a table. It may span several time slices.
+pub(crate) struct Sweep {
+    rows: Expiring,
+    /// Key at which the scan resumes.
+    from: Option<Bytes>,
+    /// Earliest due time among the rows that it has skipped.
+    pub next_due: Option<ShardTime>,
+    /// Time spent searching, as opposed to dropping.
+    pub scan_time: Duration,
+}
+
+impl Sweep {
+    pub(crate) fn new(rows: Expiring) -> Sweep {
+        Sweep {
+            rows,
+            from: None,
+            next_due: None,
+            scan_time: Duration::ZERO,
+        }
+    }
+
+    /// Drops the due rows. Returns false if it reached the deadline first. Each call makes some
+    /// progress.
+    ///
+    /// # Errors
+    /// The error of a failed batch. The scan can be resumed or restarted at any time.
+    pub(crate) async fn resume(
+        &mut self,
+        env: &Env,
+        shard: &Group,
+        deadline: Duration,
+    ) -> Result<bool> {
+        loop {
+            let (rows, from, time) = (self.rows, self.from.clone(), shard.proposer.time());
+            let began = env.clock.now();
+            let due = read_stale(shard, move |view| rows.find_due(view, from, time)).await?;
+            self.scan_time += env.clock.now().saturating_sub(began);
+            self.next_due = self.next_due.into_iter().chain(due.next_due).min();
+            // Each row costs at least one record, so one entry could not finish more rows.
+            for batch in due.found.chunks(PURGE_BATCH_DEFAULT) {
+                if propose_until_done(env, shard, deadline, rows.task(batch.to_vec())).await? {
+                    self.from = batch.last().map(|last| keys::successor(last));
+                }
+                if env.clock.now() >= deadline {
+                    return Ok(false);
+                }
+            }
+            self.from = due.next;
+            if self.from.is_none() || env.clock.now() >= deadline {
+                return Ok(self.from.is_none());
+            }
+        }
+    }
+}
+
+/// Purges all due deletions of a shard. With `now`, purges the others too, and shortens the delay
+/// of all content that has been released.
+///
+/// # Errors
+/// The error of a failed batch. The purge can be restarted at any time.
+pub(crate) async fn purge_deletions(env: &Env, shard: &Group, now: bool) -> Result<()> {
+    let mut sweep = Sweep::new(Expiring::Deletions { now });
+    sweep.resume(env, shard, Duration::MAX).await?;
+    if now {
+        let task = MaintenanceTask::ReleaseEarly;
+        shard.proposer.propose_maintenance(task).await?;
+    }
+    Ok(())
+}
+
+/// Proposes a maintenance task until its work is done, at a third of full speed to leave capacity
+/// for user requests. Proposes it at least once. Returns false if it reached the deadline first.
+pub(super) async fn propose_until_done(
+    env: &Env,
+    shard: &Group,
+    deadline: Duration,
+    task: MaintenanceTask,
+) -> Result<bool> {
+    loop {
+        let started = env.clock.now();
+        let done = shard.proposer.propose_maintenance(task.clone()).await?;
+        tokio::time::sleep(2 * env.clock.now().saturating_sub(started)).await;
+        if !done.more || env.clock.now() >= deadline {
+            return Ok(!done.more);
+        }
+    }
+}
+
+/// Reads the locally applied state without a read barrier.
+pub(super) async fn read_stale<T: Send + 'static>(
+    shard: &Group,
+    read: impl FnOnce(&ReadView) -> Result<T> + Send + 'static,
+) -> Result<T> {
+    shard.read(ReadLevel::Stale, read).await
+}

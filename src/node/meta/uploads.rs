@@ -1,0 +1,51 @@
+//! Handlers for the requests that precede sending chunks: renews the ticket of an upload, and tells
+//! a user which chunks need not be sent.
+
+use crate::caller::Caller;
+use crate::meta::component::Meta;
+use dfs_core::error::{Reason, Result};
+use dfs_core::types::{ChunkId, ChunkRange, GroupId, ReadLevel};
+use dfs_proto::{ClientResponse, UploadRef};
+use dfs_shard::read;
+use dfs_store::KeyspaceRead;
+use dfs_store::meta::ReadView;
+
+impl Meta {
+    /// Issues a new write ticket for one of the caller's uploads.
+    pub(crate) async fn upload_ticket(
+        &self,
+        caller: &Caller,
+        shard: GroupId,
+        upload: UploadRef,
+    ) -> Result<ClientResponse> {
+        let (shard, id) = (self.replicas.shard(shard)?, upload.id);
+        let read = move |view: &dyn KeyspaceRead| read::upload(view, &upload);
+        let found = shard.read_names(ReadLevel::Linearizable, read).await?;
+        if found.user != caller.uid {
+            // Another user's upload looks like a missing one.
+            return Err(Reason::NoSuchUpload.into());
+        }
+        let ticket = self.cluster.signer(caller.uid).sign(id)?;
+        Ok(ClientResponse::WriteTicket(ticket))
+    }
+
+    /// Returns proofs only for the chunks that the user has already stored, so that a hash alone
+    /// grants no access.
+    pub(crate) async fn known_chunks(
+        &self,
+        caller: &Caller,
+        shard: GroupId,
+        chunks: Vec<ChunkId>,
+    ) -> Result<ClientResponse> {
+        let (shard, user) = (self.replicas.shard(shard)?, caller.uid);
+        let queried = chunks.clone();
+        let read = move |view: &ReadView| read::known_chunks(view, user, &queried);
+        let lengths = shard.read(ReadLevel::Linearizable, read).await?;
+        let signer = self.cluster.signer(user);
+        let proofs = chunks.into_iter().zip(lengths).map(|(chunk, len)| {
+            let range = len.map(|len| ChunkRange::entire(chunk, len));
+            range.map(|range| signer.sign(range)).transpose()
+        });
+        Ok(ClientResponse::Proofs(proofs.collect::<Result<_>>()?))
+    }
+}

@@ -1,0 +1,235 @@
+//! A chunk's hash alone grants nothing: reading a chunk or referring to it needs a proof.
+
+use crate::rpc::client::NodeService;
+use crate::tests::support::ops::{embedded, extents_of, replace};
+use crate::tests::support::script_client::put_chunk;
+use crate::tests::support::user::User;
+use crate::tests::{CHUNK_BYTES, CLUSTER, TestProcess, bob, run, sample, test_credentials};
+use bytes::Bytes;
+use dfs_core::codec;
+use dfs_core::error::{Code, Reason};
+use dfs_core::limits::GROUP_BYTES;
+use dfs_core::types::{Ack, ChunkHash, ChunkRange, Extent, GroupId, Subject, Uid, UploadId};
+use dfs_env::sim::SimDisk;
+use dfs_identity::Validity;
+use dfs_net::{
+    ALPN_CLIENT, ClientTls, Connection, Endpoint, EndpointOptions, ServerParts, ServerTls,
+};
+use dfs_proto::{ClientRequest, ClientResponse, LocatedExtent, Proof};
+use dfs_shard::testing::mkdir;
+use std::sync::Arc;
+use std::time::Duration;
+
+fn entire(bytes: &Bytes) -> ChunkRange {
+    ChunkRange::entire(ChunkHash::of(bytes), bytes.len() as u32)
+}
+
+fn prove(process: &TestProcess, user: Uid, range: ChunkRange) -> Proof {
+    process.node.cluster.signer(user).sign(range).unwrap()
+}
+
+#[test]
+fn a_write_needs_a_valid_proof_for_each_range() {
+    run(async {
+        let mut ann = User::start(1).await;
+        let chunks = [sample(1, 100), sample(2, 200)];
+        for chunk in &chunks {
+            put_chunk(&ann.process, chunk).await.unwrap();
+        }
+        let (user, second) = (ann.caller.uid, entire(&chunks[1]));
+        let expired = prove(&ann.process, user, second);
+        ann.process
+            .node
+            .cluster
+            .peers()
+            .clock()
+            .advance_to(expired.expires);
+        let first = prove(&ann.process, user, entire(&chunks[0]));
+        let narrow = prove(&ann.process, user, ChunkRange { len: 100, ..second });
+        let foreign = prove(&ann.process, bob().uid, second);
+        let forged = Proof {
+            right: second,
+            ..first
+        };
+        let write = replace("/f", extents_of(&chunks));
+        for (proofs, reason) in [
+            (vec![first], Reason::BadProof),
+            (vec![first, first], Reason::BadProof),
+            (vec![first, forged], Reason::BadProof),
+            (vec![first, narrow], Reason::BadProof),
+            (vec![first, foreign], Reason::BadProof),
+            (vec![first, expired], Reason::TicketExpired),
+        ] {
+            let rejected = ann
+                .try_change_with(write.clone(), &proofs)
+                .await
+                .unwrap_err();
+            assert!(rejected.is(reason), "{rejected}");
+        }
+        assert_eq!(ann.try_open("/f").await.unwrap_err().code, Code::NotFound);
+        let proofs = [first, prove(&ann.process, user, second)];
+        ann.try_change_with(write, &proofs).await.unwrap();
+        ann.stop();
+    });
+}
+
+#[test]
+fn a_retry_needs_no_proofs_but_only_gets_the_cached_reply() {
+    run(async {
+        let mut ann = User::start(2).await;
+        let chunk = sample(1, 100);
+        put_chunk(&ann.process, &chunk).await.unwrap();
+        let write = |at| replace(at, vec![Extent::Chunk(entire(&chunk))]);
+        let request = ann.next_request(vec![write("/f")]);
+        let proof = prove(&ann.process, ann.caller.uid, entire(&chunk));
+        let first = ann.mutate(&request, &[proof]).await.unwrap();
+        assert_eq!(ann.mutate(&request, &[]).await.unwrap(), first);
+
+        // The client chooses the digest, so it can pass a write off as a retry.
+        let mut request = ann.next_request(vec![mkdir("/d")]);
+        let first = ann.mutate(&request, &[]).await.unwrap();
+        request.ops = vec![write("/stolen")];
+        assert_eq!(ann.mutate(&request, &[]).await.unwrap(), first);
+        assert_eq!(
+            ann.try_open("/stolen").await.unwrap_err().code,
+            Code::NotFound
+        );
+        ann.stop();
+    });
+}
+
+#[test]
+fn a_user_gets_proofs_by_reading_a_file_or_for_chunks_of_their_own() {
+    run(async {
+        let mut user = User::start(3).await;
+        let content = sample(1, 2 * CHUNK_BYTES);
+        user.change(embedded("/f", &content)).await;
+        let chunk = entire(&content.slice(..CHUNK_BYTES));
+        let known = async |user: &User| {
+            let request = ClientRequest::Known(vec![chunk.chunk, ChunkHash([1; 32]).into()]);
+            match user.call_shard(GroupId::FIRST, request).await.unwrap() {
+                ClientResponse::Proofs(proofs) => proofs,
+                other => panic!("{other:?}"),
+            }
+        };
+        let own = known(&user).await;
+        assert_eq!((own[0].unwrap().right, own[1]), (chunk, None));
+
+        user.caller = bob();
+        assert_eq!(known(&user).await, [None, None]);
+        let confirm = |proof| ClientRequest::Confirm {
+            proofs: vec![proof],
+            ack: Ack::All,
+        };
+        let foreign = user.call(confirm(own[0].unwrap())).await.unwrap_err();
+        assert!(foreign.is(Reason::BadProof), "{foreign}");
+        let LocatedExtent::Chunk { proof, .. } = user.open("/f").await.first.extents[0] else {
+            panic!("not a chunk");
+        };
+        let copy = replace("/copy", vec![Extent::Chunk(chunk)]);
+        user.try_change_with(copy, &[proof]).await.unwrap();
+
+        user.process
+            .node
+            .cluster
+            .peers()
+            .clock()
+            .advance_to(proof.expires);
+        let expired = user.call(confirm(proof)).await.unwrap();
+        assert_eq!(expired, ClientResponse::Proofs(vec![None]));
+        user.stop();
+    });
+}
+
+/// Serves the node on loopback, and connects to it as the first administrator.
+async fn connect(process: &TestProcess) -> (Connection, [Endpoint; 2]) {
+    let (env, (own, kek, ca)) = (&process.node.env, test_credentials());
+    // The certificates become valid later than the simulated clock starts.
+    process.handles.clock.skew_wall(365 * 24 * 3_600_000);
+    let authority = kek.open(CLUSTER, &ca.encrypted).unwrap();
+    let admin = Subject::user("admin", "admin", true).unwrap();
+    let validity = Validity::days(env.clock.wall(), 30);
+    let user = authority
+        .issue(&*env.rng, &admin, 2, validity, &[])
+        .unwrap();
+    let service = Arc::new(NodeService(process.node.clone()));
+    let parts = ServerParts::new(ServerTls::new(own).unwrap(), service);
+    let listen = "127.0.0.1:0".parse().unwrap();
+    let bind = |parts| Endpoint::bind_with_options(env, listen, parts, EndpointOptions::small());
+    let (server, client) = (bind(Some(parts)).await.unwrap(), bind(None).await.unwrap());
+    let (tls, timeout) = (ClientTls::new(&user).unwrap(), Duration::from_secs(10));
+    let connection = client
+        .connect(server.local_addr(), ALPN_CLIENT, &tls, timeout)
+        .await;
+    (connection.unwrap(), [server, client])
+}
+
+async fn exchange(connection: &Connection, request: ClientRequest, bytes: Bytes) -> ClientResponse {
+    let mut stream = connection.open().await.unwrap();
+    stream.send_frame(&codec::encode(&request)).await.unwrap();
+    // A node that rejects the request need not read the bytes.
+    let _ = stream.send_bytes(bytes).await;
+    codec::decode(&stream.recv_frame().await.unwrap().unwrap()).unwrap()
+}
+
+/// Runs in real time, because the connection does.
+#[tokio::test]
+async fn only_sending_all_bytes_of_a_chunk_gives_the_right_to_read_it() {
+    let process = TestProcess::start(&SimDisk::new(4)).await.unwrap();
+    let (connection, _endpoints) = connect(&process).await;
+    let bytes = sample(1, GROUP_BYTES as usize / 2);
+    let range = entire(&bytes);
+    put_chunk(&process, &bytes).await.unwrap();
+    let put = async |user, bytes| {
+        let ticket = process.node.cluster.signer(user).sign(UploadId([1; 16]));
+        let (ticket, chunk, len, ack) = (ticket.unwrap(), range.chunk, range.len, Ack::All);
+        exchange(
+            &connection,
+            ClientRequest::PutChunk {
+                ticket,
+                chunk,
+                len,
+                ack,
+            },
+            bytes,
+        )
+        .await
+    };
+    let get = |proof, range| {
+        exchange(
+            &connection,
+            ClientRequest::GetChunk { proof, range },
+            Bytes::new(),
+        )
+    };
+    let code = |response| match response {
+        ClientResponse::Failed(error) => error.code,
+        other => panic!("{other:?}"),
+    };
+    assert_eq!(
+        code(put(Uid(0), sample(2, bytes.len())).await),
+        Code::Corrupt
+    );
+    assert_eq!(code(put(bob().uid, bytes.clone()).await), Code::Denied);
+    let ClientResponse::PutChunk { proof, .. } = put(Uid(0), bytes).await else {
+        panic!("not stored");
+    };
+    let (len, outboard) = (range.len, Bytes::new());
+    assert_eq!(
+        get(proof, range).await,
+        ClientResponse::Chunk { len, outboard }
+    );
+    let part = ChunkRange { len: 10, ..range };
+    assert_eq!(
+        code(get(proof, part).await),
+        Code::Usage,
+        "not an entire group"
+    );
+    for proof in [
+        prove(&process, bob().uid, range),
+        prove(&process, Uid(0), part),
+    ] {
+        assert_eq!(code(get(proof, range).await), Code::Denied);
+    }
+    process.stop();
+}

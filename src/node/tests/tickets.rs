@@ -1,0 +1,337 @@
+//! Reads and uploads that go on by id, whatever happens to the name.
+
+use crate::tests::support::ops::{embedded, extents_of, purge, rename, replace, reserve, write};
+use crate::tests::support::script_client::put_chunk;
+use crate::tests::support::user::{User, eventually};
+use crate::tests::{INLINE_BYTES, bob, run, sample};
+use bytes::Bytes;
+use dfs_core::error::{Code, Reason, Result};
+use dfs_core::limits::{BATCH_ITEMS_MAX, PAGE_BYTES_MAX, PAGE_EXTENTS_MAX, PIN_TTL_MS};
+use dfs_core::types::{Extent, Name, PinId, Precondition, ReadLevel, UploadId};
+use dfs_proto::{
+    Body, ClientRequest, ClientResponse, Edit, Effect, EntryRef, ReadTicket, Removal, UploadRef,
+};
+use dfs_shard::testing::{mkdir, mkdir_all, path, remove};
+use std::time::Duration;
+use tokio::time::{Instant, sleep};
+
+/// Longer than everything that `gc --now` sets in motion for an unpinned version.
+const AFTER_GC: Duration = Duration::from_secs(130);
+const FILE: &str = "/a/d/f";
+
+/// A read of a file of two pages.
+struct Read {
+    ticket: ReadTicket,
+    content: Bytes,
+}
+
+impl Read {
+    /// Creates the file and opens it. Each of its pages has a chunk of its own.
+    async fn start(ann: &mut User) -> Read {
+        let (first, last) = (sample(1, 100), sample(2, 200));
+        for chunk in [&first, &last] {
+            put_chunk(&ann.process, chunk).await.unwrap();
+        }
+        let mut chunks = vec![first; PAGE_EXTENTS_MAX];
+        chunks.push(last);
+        ann.change(replace(FILE, extents_of(&chunks))).await;
+        Read {
+            ticket: ann.open(FILE).await.ticket.unwrap(),
+            content: chunks.concat().into(),
+        }
+    }
+
+    async fn try_pin(&self, ann: &User, release: bool) -> Result<ClientResponse> {
+        let (ticket, pin) = (self.ticket, PinId([1; 16]));
+        ann.call(ClientRequest::Pin {
+            ticket,
+            pin,
+            release,
+        })
+        .await
+    }
+
+    async fn finish(&self, ann: &User) -> Result<()> {
+        let mut read = Vec::new();
+        while read.len() < self.content.len() {
+            let (ticket, offset) = (self.ticket, read.len() as u64);
+            let response = ann.call(ClientRequest::Extents { ticket, offset }).await?;
+            let ClientResponse::Extents(page) = response else {
+                panic!("{response:?}");
+            };
+            assert_eq!(page.offset, offset);
+            read.extend_from_slice(&ann.bytes_of(&page).await?);
+        }
+        assert!(read == self.content);
+        Ok(())
+    }
+
+    /// Asserts that the version is reported as expired, and its chunks are deleted, within this many
+    /// seconds.
+    async fn assert_expires(&self, ann: &User, seconds: u64) {
+        let store = ann.process.node.storage.chunk_store();
+        eventually(seconds, async || store.totals().0 == 0).await;
+        let expired = self.finish(ann).await.unwrap_err();
+        assert!(expired.is(Reason::VersionExpired), "{expired}");
+    }
+}
+
+/// Starts a node on which `/a` and `/b` are shards.
+async fn start(seed: u64) -> User {
+    let mut ann = User::start(seed).await;
+    for dir in ["/a/d", "/b"] {
+        ann.change(mkdir_all(dir)).await;
+    }
+    for dir in ["/a", "/b"] {
+        ann.split(dir).await;
+    }
+    ann
+}
+
+/// Runs `disturb` during a pinned read, which must then survive `gc --now`. Afterwards the space
+/// must come back.
+fn assert_pin_holds(seed: u64, disturb: impl AsyncFnOnce(&mut User)) {
+    run(async {
+        let mut ann = start(seed).await;
+        let read = Read::start(&mut ann).await;
+        read.try_pin(&ann, false).await.unwrap();
+        disturb(&mut ann).await;
+        read.finish(&ann).await.unwrap();
+        ann.gc_now().await;
+        sleep(AFTER_GC).await;
+        read.finish(&ann).await.unwrap();
+        read.try_pin(&ann, true).await.unwrap();
+        ann.gc_now().await;
+        read.assert_expires(&ann, 320).await;
+        ann.stop();
+    });
+}
+
+#[test]
+fn a_pinned_read_survives_overwrites() {
+    assert_pin_holds(1, async |ann| {
+        for salt in 0..5 {
+            ann.change(embedded(FILE, &sample(salt, 10))).await;
+        }
+    });
+}
+
+#[test]
+fn a_pinned_read_survives_a_rename_across_shards() {
+    assert_pin_holds(2, async |ann| {
+        ann.change(rename(FILE, "/b/f")).await;
+        ann.change(purge("/b/f")).await;
+        // The source shard keeps the file as it was for a while.
+        sleep(Duration::from_millis(
+            dfs_shard::schema::txn_record::EXPORT_RETENTION_MS + 2_000,
+        ))
+        .await;
+    });
+}
+
+#[test]
+fn a_pinned_read_survives_a_split() {
+    assert_pin_holds(3, async |ann| {
+        ann.split("/a/d").await;
+        ann.change(purge(FILE)).await;
+    });
+}
+
+#[test]
+fn a_pinned_read_survives_a_merge() {
+    assert_pin_holds(4, async |ann| {
+        ann.merge("/a").await;
+        ann.change(purge(FILE)).await;
+    });
+}
+
+#[test]
+fn a_pinned_read_survives_the_removal_of_its_shard() {
+    assert_pin_holds(5, async |ann| {
+        ann.change(remove("/a", Removal::Tree)).await;
+    });
+}
+
+/// The released index stays in the first shard, while the pages that newer versions share move on.
+#[test]
+fn a_read_follows_its_pages_through_several_splits() {
+    run(async {
+        let mut ann = start(6).await;
+        let read = Read::start(&mut ann).await;
+        for _ in 0..4 {
+            let edit = Edit::Append(sample(3, 10).into());
+            ann.change(write(FILE, Precondition::Any, Body::Edit(vec![edit])))
+                .await;
+        }
+        ann.change(mkdir("/a/d/e")).await;
+        ann.change(rename(FILE, "/a/d/e/f")).await;
+        ann.split("/a/d").await;
+        ann.split("/a/d/e").await;
+        read.try_pin(&ann, false).await.unwrap();
+        ann.change(purge("/a/d/e/f")).await;
+        ann.gc_now().await;
+        sleep(AFTER_GC).await;
+        read.finish(&ann).await.unwrap();
+        ann.stop();
+    });
+}
+
+#[test]
+fn an_unpinned_read_expires_and_the_space_returns_a_minute_after_gc() {
+    run(async {
+        let mut ann = start(7).await;
+        let read = Read::start(&mut ann).await;
+        ann.change(remove(FILE, Removal::File)).await;
+        ann.gc_now().await;
+        sleep(Duration::from_secs(50)).await;
+        read.finish(&ann).await.unwrap();
+        read.assert_expires(&ann, 25).await;
+        ann.stop();
+    });
+}
+
+#[test]
+fn a_pin_that_is_not_renewed_expires() {
+    run(async {
+        let mut ann = start(8).await;
+        let read = Read::start(&mut ann).await;
+        read.try_pin(&ann, false).await.unwrap();
+        ann.change(purge(FILE)).await;
+        let shard = ann.process.node.replicas.shard_of(&path(FILE)).unwrap();
+        let later = shard.proposer.time().plus_ms(PIN_TTL_MS);
+        shard
+            .proposer
+            .start_clock(shard.proposer.leadership(), later);
+        ann.gc_now().await;
+        read.assert_expires(&ann, 100).await;
+        let header = || dfs_shard::read::header(&shard.machine.view().unwrap()).unwrap();
+        eventually(60, async || header().pins == 0).await;
+        ann.stop();
+    });
+}
+
+#[test]
+fn without_a_leader_a_pin_fails_soon_and_the_read_goes_on() {
+    run(async {
+        let mut ann = start(9).await;
+        let read = Read::start(&mut ann).await;
+        let shard = ann.process.node.replicas.shard_of(&path(FILE)).unwrap();
+        for raft in [&shard.raft, &ann.process.root().raft] {
+            raft.shutdown().await.unwrap();
+        }
+        let began = Instant::now();
+        let rejected = read.try_pin(&ann, false).await.unwrap_err();
+        assert_eq!(rejected.code, Code::Unavailable, "{rejected}");
+        assert!(began.elapsed() < Duration::from_secs(7));
+        read.finish(&ann).await.unwrap();
+        ann.process.stop();
+    });
+}
+
+#[test]
+fn a_ticket_serves_only_its_user_and_is_renewed_after_it_has_expired() {
+    run(async {
+        let mut ann = start(10).await;
+        let mut read = Read::start(&mut ann).await;
+        let renew = ClientRequest::RenewTicket(read.ticket);
+        let owner = std::mem::replace(&mut ann.caller, bob());
+        let results = [
+            read.finish(&ann).await,
+            read.try_pin(&ann, false).await.map(drop),
+            read.try_pin(&ann, true).await.map(drop),
+            ann.call(renew.clone()).await.map(drop),
+        ];
+        assert!(
+            results
+                .map(Result::unwrap_err)
+                .iter()
+                .all(|it| it.is(Reason::BadProof))
+        );
+        ann.caller = owner;
+
+        ann.process
+            .node
+            .cluster
+            .peers()
+            .clock()
+            .advance_to(read.ticket.expires);
+        assert!(
+            read.finish(&ann)
+                .await
+                .unwrap_err()
+                .is(Reason::TicketExpired)
+        );
+        match ann.call(renew).await.unwrap() {
+            ClientResponse::ReadTicket(ticket) => read.ticket = ticket,
+            other => panic!("{other:?}"),
+        }
+        read.finish(&ann).await.unwrap();
+        ann.stop();
+    });
+}
+
+#[test]
+fn the_directory_of_an_upload_is_found_after_splits_and_renames() {
+    run(async {
+        let mut ann = start(11).await;
+        let Effect::Reserved { dir, origin, .. } = ann.change(reserve(1, FILE)).await.effect else {
+            panic!("not reserved");
+        };
+        ann.change(rename("/a/d", "/b/e")).await;
+        let find = ClientRequest::FindDir { origin, dir };
+        let found = ann.call(find.clone()).await.unwrap();
+        let (shard, path) = (ann.shard_of(&path("/b/e")), path("/b/e"));
+        assert_eq!(found, ClientResponse::Dir { shard, path });
+
+        let name = Name::parse("f").unwrap();
+        let (entry, id) = (EntryRef { dir, name }, UploadId([1; 16]));
+        let renew = ClientRequest::UploadTicket(UploadRef { entry, id });
+        let moved = ann.call_shard(origin.shard, renew.clone()).await;
+        assert_eq!(moved.unwrap_err().code, Code::Redirect);
+        ann.call_shard(shard, renew.clone()).await.unwrap();
+        let owner = std::mem::replace(&mut ann.caller, bob());
+        let foreign = ann.call_shard(shard, renew).await.unwrap_err();
+        assert!(foreign.is(Reason::NoSuchUpload), "{foreign}");
+        ann.caller = owner;
+
+        ann.change(remove("/b", Removal::Tree)).await;
+        let removed = async || {
+            ann.call(find.clone())
+                .await
+                .is_err_and(|it| it.is(Reason::DirRemoved))
+        };
+        assert!(removed().await);
+        ann.stop();
+    });
+}
+
+#[test]
+fn resolving_many_files_stops_when_the_response_is_large() {
+    run(async {
+        let mut ann = start(12).await;
+        let content = sample(1, INLINE_BYTES);
+        ann.change(replace(FILE, vec![Extent::Inline(content)]))
+            .await;
+        let mut files = vec![(path(FILE), None); BATCH_ITEMS_MAX];
+        (files[1].0, files[2].0) = (path("/a/missing"), path("/b/f"));
+        let level = ReadLevel::Linearizable;
+        let response = ann
+            .call(ClientRequest::Resolve { files, level })
+            .await
+            .unwrap();
+        let bytes = dfs_core::codec::encoded_len(&response);
+        assert!(
+            (PAGE_BYTES_MAX / 2..PAGE_BYTES_MAX * 5 / 4).contains(&bytes),
+            "{bytes}"
+        );
+        let ClientResponse::Resolved(files) = response else {
+            panic!("not resolved");
+        };
+        let codes = [0, 1, 2, 3].map(|at| files[at].as_ref().err().map(|error| error.code));
+        assert_eq!(
+            codes,
+            [None, Some(Code::NotFound), Some(Code::Redirect), None]
+        );
+        ann.stop();
+    });
+}
