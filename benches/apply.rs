@@ -5,12 +5,13 @@
 
 use criterion::{BatchSize, Criterion, Throughput, criterion_group, criterion_main};
 use dfs_core::types::{
-    ChunkHash, DfsPath, GroupId, Keyspace, LogIndex, OpSeq, Precondition, ReplicaId, SessionId,
-    SessionSlot, ShardTime, WallTime,
+    ChunkHash, DfsPath, Extensions, GroupId, Keyspace, LogIndex, OpSeq, Policy, Precondition,
+    ReplicaId, SessionId, SessionSlot, ShardTime, WallTime,
 };
 use dfs_env::kv::{KvEngine, LmdbEngine, META_MAP_BYTES};
-use dfs_shard::schema::command::{Command, Proposal, Request};
-use dfs_shard::schema::op::{Op, Settings};
+use dfs_proto::{AttrChanges, Body, Mutation, Op, Target, Write};
+use dfs_shard::schema::command::{Command, Principal, Proposal, Request};
+use dfs_shard::schema::cross_shard::CrossShard;
 use dfs_shard::{WriteBatch, apply, bootstrap};
 use dfs_store::meta::{
     FlushOptions, MetaStore, ReplicaApplyState, ReplicaKeyspaces, ReplicaRecord,
@@ -43,7 +44,7 @@ impl Node {
             keyspaces: ReplicaKeyspaces::single(Keyspace(2)),
             applied: node.next(),
         };
-        let records = bootstrap(GROUP, "root", "root", Settings::default(), WallTime(1));
+        let records = bootstrap(GROUP, Policy::default(), WallTime(1).into());
         node.store.add_replica(record, records);
         node
     }
@@ -77,50 +78,57 @@ fn path(text: String) -> DfsPath {
     DfsPath::parse(&text).unwrap()
 }
 
-/// Builds one log entry of `requests` requests, each with the operations that `ops` returns.
+/// Builds one log entry of `requests` requests, each with the operations that `ops` returns. A
+/// request with several operations is an atomic batch.
 fn entry(number: u64, requests: u64, ops: impl Fn(u64) -> Vec<Op>) -> Command {
-    let request = |request: u64| Request {
-        session: SessionId([1; 16]),
-        slot: SessionSlot(u16::try_from(request).unwrap()),
-        seq: OpSeq(number),
-        first_contact: ShardTime(1),
-        user: "ann".into(),
-        group: "staff".into(),
-        pinned_at: None,
-        ops: ops(number * requests + request),
+    let request = |request: u64| {
+        let ops = ops(number * requests + request);
+        Request {
+            mutation: Mutation {
+                session: SessionId([1; 16]),
+                slot: SessionSlot(u16::try_from(request).unwrap()),
+                seq: OpSeq(number),
+                first_contact: ShardTime(1),
+                digest: number,
+                atomic: ops.len() > 1,
+                ops,
+                extensions: Extensions::default(),
+            },
+            user: Principal::default(),
+            pinned_at: None,
+            cross_shard: CrossShard::default(),
+        }
     };
     Command::Propose(Proposal {
         time: ShardTime(number),
-        wall: WallTime(1_000),
+        wall: WallTime(1_000).into(),
         requests: (0..requests).map(request).collect(),
-        tasks: Vec::new(),
+        ..Proposal::default()
     })
 }
 
 fn put(number: u64) -> Vec<Op> {
     let data = bytes::Bytes::from(vec![7; 1_024]);
-    vec![Op::Put {
-        path: path(format!("/file-{number}")),
+    vec![Op::Write(Box::new(Write {
+        target: Target::Path(path(format!("/file-{number}"))),
         precondition: Precondition::Absent,
-        mode: 0o644,
-        hash: ChunkHash::of(&data),
-        data,
-    }]
+        attrs: AttrChanges::default(),
+        body: Body::Replace {
+            hash: Some(ChunkHash::of(&data)),
+            data: data.into(),
+        },
+        skip_if_equal: false,
+    }))]
 }
 
-/// Builds an atomic batch of 1,000 `Mkdir` operations, as `dfs batch` sends it.
+/// Builds 1,000 `Mkdir` operations.
 fn mkdirs(_: u64) -> Vec<Op> {
-    let marker = Op::AtomicBatch {
-        uploads: Vec::new(),
-    };
     let mkdir = |number: u64| Op::Mkdir {
         path: path(format!("/directory-{number}")),
-        mode: 0o755,
         parents: false,
+        attrs: AttrChanges::default(),
     };
-    std::iter::once(marker)
-        .chain((0..1_000).map(mkdir))
-        .collect()
+    (0..1_000).map(mkdir).collect()
 }
 
 fn benches(criterion: &mut Criterion) {

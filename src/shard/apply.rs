@@ -5,23 +5,21 @@
 //! the replica must stop and drop the write batch, because it cannot know what the other replicas
 //! did.
 
-use crate::gc::{expire, purge};
+use crate::gc::{expire, purge, released};
+use crate::ops::pins;
 use crate::schema::command::{
     ApplyOutput, Command, MaintenanceProgress, MaintenanceTask, Proposal,
 };
-use crate::schema::features::STATE_MACHINE_VERSION;
-use crate::schema::op::{OpOutput, undeleted_name};
+use crate::schema::records::STATE_MACHINE_VERSION;
 use crate::schema::reject::StepResult;
-use crate::schema::steps::{Split, TxnStep};
 use crate::sessions;
-use crate::state::caller::Caller;
 use crate::state::changelog;
-use crate::state::mounts::is_split;
 use crate::state::write_batch::WriteBatch;
-use crate::txn::{merge, participant, split};
+use crate::txn::{self, merge, split};
 use dfs_core::codec;
 use dfs_core::error::{Error, Result};
-use dfs_core::types::{DfsPath, GroupId, ShardTime, TxnId, WallTime};
+use dfs_core::types::ShardTime;
+use dfs_proto::OpOutput;
 
 /// Decodes one log entry's command and applies it to the write batch.
 ///
@@ -39,8 +37,7 @@ pub fn apply_bytes(batch: &mut WriteBatch<'_>, command: &[u8]) -> Result<ApplyOu
 /// Applies one command to the write batch; see [`apply_bytes`].
 pub fn apply(batch: &mut WriteBatch<'_>, command: &Command) -> Result<ApplyOutput> {
     match command {
-        Command::Propose(proposal) => propose(batch, proposal, &[]),
-        Command::ProposeSteps(proposal, steps) => propose(batch, proposal, steps),
+        Command::Propose(proposal) => propose(batch, proposal),
         Command::StateMachine(version) => {
             if *version > STATE_MACHINE_VERSION {
                 return Err(Error::failed(format!(
@@ -53,111 +50,84 @@ pub fn apply(batch: &mut WriteBatch<'_>, command: &Command) -> Result<ApplyOutpu
             header.state_machine = header.state_machine.max(*version);
             Ok(ApplyOutput::default())
         }
-        Command::Split(split) => run_split(batch, split, &[]),
-        Command::SplitWithChildren(split, frozen) => run_split(batch, split, frozen),
-        Command::Merge(merge) => change_boundary(
-            batch,
-            (merge.time, merge.wall, &merge.user),
-            &merge.path,
-            |batch, caller| merge::merge(batch, caller, merge),
-        ),
+        Command::Split(split) => {
+            change_boundary(batch, split.time, |batch| split::split(batch, split))
+        }
+        Command::Merge(merge) => {
+            change_boundary(batch, merge.time, |batch| merge::merge(batch, merge))
+        }
     }
-}
-
-fn run_split(
-    batch: &mut WriteBatch<'_>,
-    split: &Split,
-    frozen: &[(GroupId, TxnId)],
-) -> Result<ApplyOutput> {
-    change_boundary(
-        batch,
-        (split.time, split.wall, &split.user),
-        &split.path,
-        |batch, caller| split::split(batch, caller, &split.path, &split.new, frozen),
-    )
 }
 
 /// Applies a split or merge. These commands belong to no session, so no reply is cached.
 fn change_boundary(
     batch: &mut WriteBatch<'_>,
-    (time, wall, user): (ShardTime, WallTime, &str),
-    path: &DfsPath,
-    change: impl FnOnce(&mut WriteBatch<'_>, &Caller<'_>) -> StepResult<OpOutput>,
+    time: ShardTime,
+    change: impl FnOnce(&mut WriteBatch<'_>) -> StepResult<OpOutput>,
 ) -> Result<ApplyOutput> {
-    let header = batch.header_mut();
-    header.time = header.time.max(time);
-    let caller = Caller {
-        user,
-        group: "",
-        wall,
-    };
-    let result = batch.attempt(|batch| change(batch, &caller))?;
+    advance_time(batch, time);
     Ok(ApplyOutput {
-        requests: vec![vec![result.map_err(|error| error.at(path))]],
+        requests: vec![vec![batch.attempt(change)?]],
         ..ApplyOutput::default()
     })
 }
 
-fn propose(
-    batch: &mut WriteBatch<'_>,
-    proposal: &Proposal,
-    steps: &[TxnStep],
-) -> Result<ApplyOutput> {
-    batch.begin_entry();
-    let header = batch.header_mut();
-    header.time = header.time.max(proposal.time);
+fn propose(batch: &mut WriteBatch<'_>, proposal: &Proposal) -> Result<ApplyOutput> {
+    advance_time(batch, proposal.time);
     let mut applied = ApplyOutput::default();
-    let ops = proposal.requests.iter().flat_map(|request| &request.ops);
-    batch.expect_undeletes(ops.filter_map(undeleted_name));
     for request in &proposal.requests {
-        applied
-            .requests
-            .push(sessions::apply_request(batch, request, proposal.wall)?);
+        let results = sessions::apply_request(batch, request, proposal.wall)?;
+        applied.requests.push(results);
     }
     for task in &proposal.tasks {
         applied.tasks.push(run_maintenance(batch, task)?);
     }
-    for step in steps {
-        let output = participant::apply_step(batch, step, proposal.wall)?;
+    for step in &proposal.steps {
+        let output = txn::apply_step(batch, step, proposal.wall)?;
         applied.steps.push(output);
     }
     Ok(applied)
+}
+
+fn advance_time(batch: &mut WriteBatch<'_>, time: ShardTime) {
+    let header = batch.header_mut();
+    header.time = header.time.max(time);
 }
 
 fn run_maintenance(
     batch: &mut WriteBatch<'_>,
     task: &MaintenanceTask,
 ) -> Result<MaintenanceProgress> {
+    use MaintenanceTask as Task;
     match task {
-        // These tasks scan tables that hold other shards' records on some replicas.
-        MaintenanceTask::Purge { .. }
-        | MaintenanceTask::ExpireUploads { .. }
-        | MaintenanceTask::ExpireVersions { .. }
-            if is_split(batch)? =>
-        {
+        Task::Purge { rows, records, now } => purge::purge(batch, rows, *records, *now),
+        Task::DropUploads(rows) => expire::drop_uploads(batch, rows),
+        Task::DropVersions(files) => expire::drop_versions(batch, files),
+        Task::DropReleased { rows, records } => released::drop_released(batch, rows, *records),
+        Task::ReleaseEarly => released::release_early(batch),
+        Task::Pin {
+            inode,
+            version,
+            pin,
+            user,
+            release,
+        } => pins::pin(batch, *inode, *version, *pin, *user, *release),
+        Task::DropPins(rows) => pins::drop_pins(batch, rows),
+        Task::ExpireSessionSlots { slots } => sessions::expire(batch, *slots),
+        Task::TrimChanges { upto, rows } => changelog::trim(batch, *upto, *rows),
+        Task::AddIds(range) => {
+            batch.add_ids(*range);
             Ok(MaintenanceProgress::default())
         }
-        MaintenanceTask::Purge { records, now } => purge::purge(batch, *records, *now),
-        MaintenanceTask::ExpireUploads { uploads } => expire::expire_uploads(batch, *uploads),
-        MaintenanceTask::ExpireSessionSlots { slots } => sessions::expire(batch, *slots),
-        MaintenanceTask::TrimChanges { upto, rows } => changelog::trim(batch, *upto, *rows),
-        MaintenanceTask::ExpireVersions { after, rows } => {
-            expire::expire_versions(batch, *after, *rows)
-        }
-        MaintenanceTask::PurgeRows { rows, records, now } => {
-            purge::purge_rows(batch, rows, *records, *now)
-        }
-        MaintenanceTask::DropUploads(rows) => expire::drop_uploads(batch, rows),
-        MaintenanceTask::DropVersions(files) => expire::drop_versions(batch, files),
-        MaintenanceTask::Reconcile {
+        Task::Reconcile {
             content_checksum,
             deletions,
         } => split::reconcile(batch, *content_checksum, *deletions),
-        MaintenanceTask::ReconcileChild {
+        Task::ReconcileChild {
             shard,
             content_checksum,
             deletions,
         } => split::reconcile_child(batch, *shard, *content_checksum, *deletions),
-        MaintenanceTask::ForgetChild(shard) => split::forget_child(batch, *shard),
+        Task::ForgetChild(shard) => split::forget_child(batch, *shard),
     }
 }

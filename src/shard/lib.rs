@@ -23,16 +23,21 @@
 //!
 //! # Records
 //! [`schema::keys`] lists all tables. Entries are keyed by (parent inode, name), so a listing is
-//! one range scan and a rename is one delete and one insert. A directory's attributes, recursive
-//! stats and subtree checksum are in its own record. Its entry holds only its inode and, for a
-//! mount point, the shard.
+//! one range scan and a rename is one delete and one insert. A file's entry holds its current
+//! version. A directory's attributes, policy, recursive stats and subtree checksum are in a record
+//! of its own. Content is a list of extents in immutable pages, which consecutive versions share.
 //!
-//! # One walk per change
-//! Every change resolves its path from the shard's root and then walks once from the changed
-//! directory up to the root. That walk maintains recursive stats and checksums, and checks
-//! that no ancestor is deleted. A path below a deleted ancestor does not exist, because the
-//! ancestor's entry is gone. An upload refers to its directory by inode, which the same upward walk
-//! validates.
+//! # Identity
+//! Records are stored under an `Inode`, which changes when an entry moves to another shard. Users
+//! see only the `FileId`, which never changes and is never reused. A precondition names a `FileId`
+//! together with a version, so it cannot match another file that has taken the name.
+//!
+//! # Down and up
+//! Every change walks down from the shard's root to its directory. That walk checks for intents and
+//! collects the policy in effect; the policies above the root are in the shard's parent link. An
+//! upload names its directory by inode, and gets the same walk. The change then walks up to the
+//! root, which maintains recursive stats and checksums. A path below a removed directory does not
+//! exist, because that directory's entry is gone.
 //!
 //! The [`check`] module recomputes all stats and checksums from the records.
 //!
@@ -43,9 +48,9 @@
 //!
 //! # Exactly-once execution
 //! A request is identified by (session, slot, sequence), and a slot has one request in flight. The
-//! slot's row caches the last sequence, a digest of the request, and its results, including
-//! rejections. A retry gets the cached reply, an older request is rejected, and no request is
-//! executed twice.
+//! slot's row caches the last sequence, the client's digest of the request, and its results,
+//! including rejections. A retry gets the cached reply, an older request is rejected, and no
+//! request is executed twice.
 //!
 //! The row also stores the user, whom the node takes from the certificate. Another user's request
 //! neither reads nor replaces the row. Only a redirected request is evaluated again on a later
@@ -58,13 +63,15 @@
 //! # Shard time
 //! Shard time is a millisecond counter in the replicated state. A command carries the last value
 //! plus the time that its leader's monotonic clock has counted since, and the state machine keeps
-//! the maximum. All expiry uses shard time. Wall clock time is only written to `created` and
-//! `modified`.
+//! the maximum. All expiry uses shard time. Wall clock time is only written to the times of entries
+//! and change rows.
 //!
 //! # Rejections and errors
-//! A rejection (name taken, version mismatch) is a result that is cached and returned. An error of
-//! `apply` itself (a corrupt record, an unknown command or version) is not a result. It stops the
-//! replica, which cannot know what the other replicas will do.
+//! A rejection (name taken, version mismatch) is a result that is cached and returned. It is a
+//! `Reason` without text; the client words it. A rejection that asks for a retry rolls back the
+//! entire request and is not cached. An error of `apply` itself (a corrupt record, an unknown
+//! command or version) is not a result. It stops the replica, which cannot know what the other
+//! replicas will do.
 
 mod apply;
 pub mod check;
@@ -82,9 +89,7 @@ pub mod transfer;
 pub mod txn;
 
 pub use apply::{apply, apply_bytes};
-pub use ops::files::{copy_cost, too_many_copies};
-pub use schema::features::{ATOMIC_BATCH_SINCE, STATE_MACHINE_VERSION};
-pub use schema::replies::{is_redirect, was_redirected};
+pub use schema::records::STATE_MACHINE_VERSION;
 pub use sessions::has_final_reply;
 pub use state::bootstrap::bootstrap;
 pub use state::write_batch::WriteBatch;

@@ -1,16 +1,25 @@
 //! Test helpers: an in-memory keyspace, and a shard that tests drive with operations.
 
-use crate::schema::command::{ApplyOutput, Command, MaintenanceTask, Proposal, Request};
-use crate::schema::op::{Op, OpOutput, OpResult, Removal, Settings};
+use crate::schema::command::{
+    ApplyOutput, Command, MaintenanceProgress, MaintenanceTask, Principal, Proposal, Request,
+};
+use crate::schema::cross_shard::CrossShard;
+use crate::schema::keys;
+use crate::schema::records::{Header, encode};
 use crate::state::bootstrap::bootstrap;
-use crate::state::subtree::SubtreeIter;
+use crate::state::pages;
+use crate::state::subtree::{self, SubtreeIter};
 use crate::state::write_batch::WriteBatch;
 use crate::{apply, check, read};
 use bytes::Bytes;
-use dfs_core::error::{Code, Error, Result};
+use dfs_core::codec;
+use dfs_core::error::{Reason, Result};
 use dfs_core::types::{
-    ChunkHash, DfsPath, FileVersion, GroupId, OpSeq, Precondition, SessionId, SessionSlot,
-    ShardTime, WallTime,
+    Attrs, ChunkHash, DfsPath, ETag, Extensions, Extent, FileInfo, Gid, GroupId, Inode, OpSeq,
+    Policy, Precondition, Replacement, SessionId, SessionSlot, ShardTime, Timestamp, Uid, WallTime,
+};
+use dfs_proto::{
+    AttrChanges, Body, DirInfo, EntryInfo, Mutation, Op, OpOutput, OpResult, Removal, Target, Write,
 };
 use dfs_store::{Change, KeyspaceRead, VisitRecord};
 use std::collections::BTreeMap;
@@ -52,30 +61,30 @@ impl MemKeyspace {
 #[derive(Clone)]
 pub struct TestShard {
     pub keyspace: MemKeyspace,
+    /// The shard time of the next command, in milliseconds.
     pub time: u64,
+    /// The sequence number of the last request.
     pub seq: u64,
+    /// The user of the next request. Each user has one session.
+    pub user: Principal,
 }
 
-/// Parses a path that is known to be valid.
-pub fn path(text: &str) -> DfsPath {
-    DfsPath::parse(text).unwrap()
+impl Default for TestShard {
+    fn default() -> TestShard {
+        TestShard::new(Policy::default())
+    }
 }
 
 impl TestShard {
-    /// Creates the shard of `/` with an empty root.
-    pub fn new(settings: Settings) -> TestShard {
+    /// Creates the shard of `/` with an empty root that has this policy. The user is [`ann`].
+    pub fn new(policy: Policy) -> TestShard {
         let mut keyspace = MemKeyspace::default();
-        keyspace.write(bootstrap(
-            GroupId::FIRST,
-            "root",
-            "root",
-            settings,
-            WallTime(1),
-        ));
+        keyspace.write(bootstrap(GroupId::FIRST, policy, WallTime(1).into()));
         TestShard {
             keyspace,
             time: 1,
             seq: 0,
+            user: ann(),
         }
     }
 
@@ -93,62 +102,62 @@ impl TestShard {
         applied
     }
 
-    /// Asserts that the consistency check finds no problem.
+    /// Asserts that the consistency check finds no problem, and that the subtree iterator returns
+    /// every tree record once.
     pub fn check(&self) {
         let report = check::check(&self.keyspace).unwrap();
         assert_eq!(report.problems, Vec::<String>::new());
-        assert_eq!(
-            self.reachable_records(),
-            self.tree_records(),
-            "the subtree iterator returns every tree record"
-        );
+        let mut iter = SubtreeIter::new(self.header().root);
+        let mut found: Vec<_> = std::iter::from_fn(|| iter.next(&self.keyspace).unwrap()).collect();
+        found.sort();
+        let mut stored = self.keyspace.0.clone();
+        stored.retain(|key, _| subtree::TABLES.contains(&key[0]));
+        assert_eq!(found, Vec::from_iter(stored), "the reachable records");
     }
 
-    /// Returns the tree records that are reachable from the root.
-    fn reachable_records(&self) -> BTreeMap<Bytes, Bytes> {
-        let root = read::header(&self.keyspace).unwrap().root;
-        let mut iter = SubtreeIter::new(root);
-        let all: Vec<_> = std::iter::from_fn(|| iter.next(&self.keyspace).unwrap()).collect();
-        let (records, found) = (all.len(), BTreeMap::from_iter(all));
-        assert_eq!(found.len(), records, "each record once");
-        found
-    }
-
-    fn tree_records(&self) -> BTreeMap<Bytes, Bytes> {
-        use crate::schema::keys;
-        let all = keys::ENTRIES..=keys::DELETED;
-        let all = self
-            .keyspace
-            .0
-            .iter()
-            .filter(|(key, _)| all.contains(&key[0]));
-        all.map(|(key, value)| (key.clone(), value.clone()))
-            .collect()
+    /// Returns the wall clock time of the next command.
+    pub fn wall(&self) -> Timestamp {
+        WallTime(1_000 + self.time as i64).into()
     }
 
     /// Builds a proposal at the shard's current time.
     pub fn proposal(&self, requests: Vec<Request>, tasks: Vec<MaintenanceTask>) -> Command {
         Command::Propose(Proposal {
             time: ShardTime(self.time),
-            wall: WallTime(1_000 + self.time as i64),
+            wall: self.wall(),
             requests,
             tasks,
+            steps: Vec::new(),
         })
     }
 
     /// Builds the client's next request.
     pub fn request(&mut self, ops: Vec<Op>) -> Request {
         self.seq += 1;
+        let mut session = SessionId([7; 16]);
+        session.0[12..].copy_from_slice(&self.user.uid.0.to_be_bytes());
         Request {
-            session: SessionId([7; 16]),
-            slot: SessionSlot(0),
-            seq: OpSeq(self.seq),
-            first_contact: ShardTime(0),
-            user: "ann".into(),
-            group: "staff".into(),
+            mutation: Mutation {
+                session,
+                slot: SessionSlot(0),
+                seq: OpSeq(self.seq),
+                first_contact: ShardTime(0),
+                digest: codec::with_encoded(&ops, xxhash_rust::xxh3::xxh3_64),
+                atomic: false,
+                ops,
+                extensions: Extensions::default(),
+            },
+            user: self.user.clone(),
             pinned_at: None,
-            ops,
+            cross_shard: CrossShard::default(),
         }
+    }
+
+    /// Builds the client's next request as an atomic batch.
+    pub fn atomic(&mut self, ops: Vec<Op>) -> Request {
+        let mut request = self.request(ops);
+        request.mutation.atomic = true;
+        request
     }
 
     /// Applies one request and returns its results.
@@ -164,119 +173,199 @@ impl TestShard {
     }
 
     /// Applies one operation that must succeed.
+    #[track_caller]
     pub fn op(&mut self, op: Op) -> OpOutput {
         self.try_op(op).unwrap()
     }
 
-    /// Returns an operation's rejection, and asserts that only the session slot changed.
-    pub fn rejected(&mut self, op: Op) -> Error {
+    /// Returns why an operation is rejected, and asserts that only the session slot changed.
+    #[track_caller]
+    pub fn rejected(&mut self, op: Op) -> Reason {
         let before = self.visible();
-        let error = self.try_op(op).unwrap_err();
-        assert_eq!(
-            self.visible(),
-            before,
-            "a rejected operation changed records"
-        );
-        assert!(!error.message.is_empty());
-        error
+        let rejection = self.try_op(op).unwrap_err();
+        assert_eq!(self.visible(), before, "a rejection changed records");
+        rejection.reason
     }
 
-    /// Like [`rejected`](Self::rejected), and asserts the error code.
-    pub fn rejected_with(&mut self, op: Op, code: Code) -> Error {
-        let error = self.rejected(op);
-        assert_eq!(error.code, code, "{error}");
-        error
+    /// Like [`rejected`](Self::rejected), and asserts the reason.
+    #[track_caller]
+    pub fn rejected_with(&mut self, op: Op, reason: Reason) {
+        assert_eq!(self.rejected(op), reason);
     }
 
     /// Returns all records except the header and the session slots, and the header without its time
     /// and slot count.
-    pub fn visible(&self) -> (BTreeMap<Bytes, Bytes>, crate::schema::records::Header) {
-        use crate::schema::keys;
+    pub fn visible(&self) -> (BTreeMap<Bytes, Bytes>, Header) {
+        let hidden = [
+            keys::HEADER,
+            keys::SESSION_SLOTS,
+            keys::SESSION_SLOTS_BY_AGE,
+        ];
         let mut records = self.keyspace.0.clone();
-        records.retain(|key, _| {
-            !matches!(
-                key[0],
-                keys::HEADER | keys::SESSION_SLOTS | keys::SESSION_SLOTS_BY_AGE
-            )
-        });
-        let mut header = read::header(&self.keyspace).unwrap();
-        header.time = ShardTime(0);
-        header.session_slots = 0;
+        records.retain(|key, _| !hidden.contains(&key[0]));
+        let mut header = self.header();
+        (header.time, header.session_slots) = (ShardTime(0), 0);
         (records, header)
     }
 
+    /// Returns the shard's header.
+    pub fn header(&self) -> Header {
+        read::header(&self.keyspace).unwrap()
+    }
+
+    /// Changes the header without a command.
+    pub fn edit_header(&mut self, edit: impl FnOnce(&mut Header)) {
+        let mut header = self.header();
+        edit(&mut header);
+        self.keyspace.0.insert(keys::header(), encode(&header));
+    }
+
+    /// Returns the keys of a table.
+    pub fn keys(&self, table: u8) -> Vec<Bytes> {
+        let all = self.keyspace.0.keys();
+        all.filter(|key| key[0] == table).cloned().collect()
+    }
+
     /// Applies one maintenance task.
-    pub fn run_task(
-        &mut self,
-        task: MaintenanceTask,
-    ) -> crate::schema::command::MaintenanceProgress {
+    pub fn run_task(&mut self, task: MaintenanceTask) -> MaintenanceProgress {
         let command = self.proposal(Vec::new(), vec![task]);
         self.command(&command).tasks[0]
     }
 
+    /// Purges all deletions, whatever their due time.
+    pub fn purge_all(&mut self) {
+        let purge = |shard: &TestShard| MaintenanceTask::Purge {
+            rows: shard.keys(keys::DELETED),
+            records: 100,
+            now: true,
+        };
+        while self.run_task(purge(self)).more {}
+        assert_eq!(self.header().deletions, 0);
+    }
+
     /// Creates a directory.
+    #[track_caller]
     pub fn mkdir(&mut self, at: &str) -> OpOutput {
         self.op(mkdir(at))
     }
 
     /// Writes an inline file.
+    #[track_caller]
     pub fn put(&mut self, at: &str, text: &str, precondition: Precondition) -> OpOutput {
         self.op(put(at, text, precondition))
     }
 
     /// Returns the content of an inline file.
     pub fn text(&self, at: &str) -> String {
-        let resolved = read::resolve(&self.keyspace, &path(at), None, 0, None).unwrap();
-        String::from_utf8(resolved.inline.unwrap().to_vec()).unwrap()
+        let resolved = read::resolve(&self.keyspace, &path(at), None).unwrap();
+        let bytes = resolved.extents.iter().flat_map(|extent| match extent {
+            Extent::Inline(bytes) => bytes.to_vec(),
+            other => panic!("{at} has the extent {other:?}"),
+        });
+        String::from_utf8(bytes.collect()).unwrap()
+    }
+
+    /// Returns the attributes of a file or directory.
+    pub fn stat(&self, at: &str) -> EntryInfo {
+        read::stat(&self.keyspace, &path(at)).unwrap()
+    }
+
+    /// Returns the current version of a file.
+    pub fn file(&self, at: &str) -> FileInfo {
+        match self.stat(at) {
+            EntryInfo::File(file) => file,
+            other => panic!("{at} is not a file: {other:?}"),
+        }
+    }
+
+    /// Returns the attributes of a directory.
+    pub fn dir(&self, at: &str) -> DirInfo {
+        match self.stat(at) {
+            EntryInfo::Dir(dir) => dir,
+            other => panic!("{at} is not a directory: {other:?}"),
+        }
+    }
+
+    /// Returns the ETag of a file.
+    pub fn etag(&self, at: &str) -> ETag {
+        self.file(at).etag()
+    }
+
+    /// Returns the number under which an entry is stored.
+    pub fn inode(&self, at: &str) -> Inode {
+        inode_of(&self.keyspace, &path(at))
     }
 
     /// Returns the names in a directory.
     pub fn names(&self, at: &str) -> Vec<String> {
-        let query = read::ListQuery {
-            after: None,
-            limit: 0,
-            attrs: false,
-            known: None,
-        };
-        match read::list(&self.keyspace, &path(at), &query).unwrap() {
+        match read::list(&self.keyspace, &path(at), &read::ListQuery::default()).unwrap() {
             read::Listing::Page { entries, .. } => {
                 entries.iter().map(|(name, _)| name.to_string()).collect()
             }
-            read::Listing::NotModified => unreachable!("no version was given"),
+            read::Listing::NotModified => unreachable!("no tag was given"),
         }
     }
+}
 
-    /// Purges all deletions, whatever their due time.
-    pub fn purge_all(&mut self) {
-        while self
-            .run_task(MaintenanceTask::Purge {
-                records: 100,
-                now: true,
-            })
-            .more
-        {}
-        assert_eq!(read::header(&self.keyspace).unwrap().deletions, 0);
+/// Returns an ordinary user: uid 1000, in the groups 1000 and 50.
+pub fn ann() -> Principal {
+    Principal {
+        uid: Uid(1_000),
+        gid: Gid(1_000),
+        groups: vec![Gid(50)],
+        admin: false,
     }
+}
+
+/// Returns the first administrator.
+pub fn admin() -> Principal {
+    Principal {
+        admin: true,
+        ..Principal::default()
+    }
+}
+
+/// Parses a path that is known to be valid.
+pub fn path(text: &str) -> DfsPath {
+    DfsPath::parse(text).unwrap()
 }
 
 /// Builds an `Op::Mkdir`.
 pub fn mkdir(at: &str) -> Op {
     Op::Mkdir {
         path: path(at),
-        mode: 0o755,
         parents: false,
+        attrs: AttrChanges::default(),
     }
 }
 
-/// Builds an `Op::Put`.
-pub fn put(at: &str, text: &str, precondition: Precondition) -> Op {
-    Op::Put {
+/// Builds an `Op::Mkdir` that also creates missing ancestors.
+pub fn mkdir_all(at: &str) -> Op {
+    Op::Mkdir {
         path: path(at),
-        precondition,
-        mode: 0o644,
-        hash: ChunkHash::of(text.as_bytes()),
-        data: Bytes::copy_from_slice(text.as_bytes()),
+        parents: true,
+        attrs: AttrChanges::default(),
     }
+}
+
+/// Builds an `Op::Write` that replaces a file's content with embedded text.
+pub fn put(at: &str, text: &str, precondition: Precondition) -> Op {
+    let body = Body::Replace {
+        data: Bytes::copy_from_slice(text.as_bytes()).into(),
+        hash: Some(ChunkHash::of(text.as_bytes())),
+    };
+    write(at, body, precondition)
+}
+
+/// Builds an `Op::Write` without attribute changes.
+pub fn write(at: &str, body: Body, precondition: Precondition) -> Op {
+    Op::Write(Box::new(Write {
+        target: Target::Path(path(at)),
+        precondition,
+        attrs: AttrChanges::default(),
+        body,
+        skip_if_equal: false,
+    }))
 }
 
 /// Builds an `Op::Remove` without a precondition.
@@ -285,10 +374,103 @@ pub fn remove(at: &str, what: Removal) -> Op {
         path: path(at),
         what,
         precondition: Precondition::Any,
+        purge: false,
     }
 }
 
-/// Returns the precondition that a file is at this version.
-pub fn version(number: u64) -> Precondition {
-    Precondition::Version(FileVersion(number))
+/// Builds an `Op::Rename`.
+pub fn rename(from: &str, to: &str, replace: Replacement) -> Op {
+    let (from, to) = (path(from), path(to));
+    Op::Rename { from, to, replace }
+}
+
+/// Builds an `Op::Undelete`.
+pub fn undelete(at: &str) -> Op {
+    Op::Undelete { path: path(at) }
+}
+
+/// Builds an `Op::SetAttrs` without a precondition.
+pub fn set_attrs(at: &str, attrs: AttrChanges) -> Op {
+    Op::SetAttrs {
+        path: path(at),
+        precondition: Precondition::Any,
+        attrs,
+    }
+}
+
+/// Builds an `Op::SetPolicy` that leaves the other fields as they are.
+pub fn set_policy(at: &str, set: Policy) -> Op {
+    Op::SetPolicy {
+        path: path(at),
+        set: Box::new(set),
+        reset: false,
+    }
+}
+
+/// Describes all that users can see at and below a path, in a tree that consists of these shards:
+/// all versions with their extents and attributes, policies and the trash. Paths are relative to
+/// `at`. Ids, times and directory versions are included only if `exact` is set.
+pub fn describe(shards: &[&dyn KeyspaceRead], at: &str, exact: bool) -> Vec<String> {
+    let (mut lines, mut todo) = (Vec::new(), vec![path(at)]);
+    while let Some(next) = todo.pop() {
+        let shown = &next.as_str()[at.trim_end_matches('/').len()..];
+        let attrs = |attrs: &Attrs| {
+            let exact = exact.then_some((attrs.id, attrs.created, attrs.ctime, attrs.mtime));
+            format!(
+                "{shown}: {:o} {} {exact:?} {:?}",
+                attrs.mode, attrs.uid, attrs.extensions
+            )
+        };
+        let is_owner = |view: &&dyn KeyspaceRead| {
+            let found = read::lookup(*view, &next);
+            found.is_ok_and(|found| !matches!(found, read::LookupResult::Mount { .. }))
+        };
+        let owners: Vec<_> = shards.iter().copied().filter(is_owner).collect();
+        let [view] = owners[..] else {
+            panic!("{} shards have {next}", owners.len());
+        };
+        let EntryInfo::Dir(dir) = read::stat(view, &next).unwrap() else {
+            for file in read::versions(view, &next).unwrap() {
+                let found = read::resolve(view, &next, Some(file.version)).unwrap();
+                let list = file
+                    .content
+                    .pages()
+                    .map(|it| pages::list(view, it).unwrap());
+                let all = list
+                    .iter()
+                    .flatten()
+                    .map(|it| pages::get(view, it.id).unwrap());
+                let all = codec::encode(&(found.extents, all.collect::<Vec<_>>(), found.xattrs));
+                let (attrs, content) = (attrs(&file.attrs), ChunkHash::of(&all));
+                lines.push(format!(
+                    "{attrs} {:?} {} {content}",
+                    file.kind(),
+                    file.version
+                ));
+            }
+            continue;
+        };
+        let (version, xattrs) = (exact.then_some(dir.version), read::xattrs(view, &next));
+        let keep = read::settings_at(view, &next).unwrap().keep_versions;
+        lines.push(format!(
+            "{} {version:?} {xattrs:?} keeps {keep}",
+            attrs(&dir.attrs)
+        ));
+        let trash = read::deleted(view, &next).unwrap().into_iter();
+        lines.extend(trash.map(|row| format!("{shown}: had {} {:?}", row.name, row.kind)));
+        let entries = keys::rows_of(keys::ENTRIES, inode_of(view, &next));
+        let mut visit = |key: &[u8], _: &[u8]| {
+            todo.push(next.join(&keys::name_of(key)?)?);
+            Ok(true)
+        };
+        (view.scan(&entries, keys::after(&entries).as_deref(), &mut visit)).unwrap();
+    }
+    lines
+}
+
+fn inode_of(view: &dyn KeyspaceRead, at: &DfsPath) -> Inode {
+    use read::LookupResult::{Dir, File, Mount};
+    let (Dir { inode, .. } | File { inode, .. } | Mount { inode, .. }) =
+        read::lookup(view, at).unwrap();
+    inode
 }

@@ -30,6 +30,8 @@ pub enum Reason {
     IsRoot,
     /// The name `.snap`.
     ReservedName,
+    /// `ENAMETOOLONG`: renames above a directory have made its path too long.
+    PathTooLong,
     /// A directory would end up below itself.
     BelowItself,
     /// A directory that was addressed by its inode has been removed.
@@ -73,6 +75,8 @@ pub enum Reason {
     OnlyAdminGivesAway,
     OnlyAdminCreatesDevices,
     OnlyAdminSetsPrivilegedXattrs,
+    OnlyOwnerSetsPolicy,
+    OnlyOwnerSetsSetId,
     OtherUsersUpload,
     OtherUsersSession,
 
@@ -82,6 +86,8 @@ pub enum Reason {
     /// Another operation of the same atomic batch was rejected.
     NotExecuted,
     TooManyDirs,
+    /// The request's writes would rewrite too many extents for one step.
+    TooManyExtents,
     /// The slot has seen a later request.
     StaleSequence { last: OpSeq },
     /// The operation id was used for another request.
@@ -108,6 +114,22 @@ pub enum Reason {
     TxnInDoubt,
     AlreadyShardRoot,
     NotShardRoot,
+    /// The next four say why a shard cannot be merged.
+    HasChildShards,
+    HasUploads,
+    /// It has more entries than `max`, counting its trash.
+    TooLargeToMerge { max: u64 },
+    /// It has recently evicted session slots.
+    HasEvictedSlots,
+    /// An entry would be more than `DEPTH_MAX` directories deep.
+    TooDeep,
+    /// A tree is too large to find out how deep it is.
+    DepthUnknown,
+    /// An atomic batch spans more than `ATOMIC_BATCH_SHARDS_MAX` shards.
+    TooManyShards { shards: u32 },
+    /// An operation depends on an earlier one of its request across a shard boundary that cannot be
+    /// removed.
+    DependsAcrossShards,
     TooManyPins,
 
     // --- nodes ---
@@ -115,6 +137,10 @@ pub enum Reason {
     NodeRemoved,
     /// The node that was asked depends on this shard, and cannot reach it.
     ShardUnreachable { shard: GroupId },
+    /// The node at an address has a certificate of another cluster.
+    OtherCluster,
+    /// The node at an address speaks another version of the protocol.
+    OtherProtocol,
 }
 
 /// How a request is malformed.
@@ -158,11 +184,17 @@ impl Reason {
             | R::VersionExpired
             | R::UploadIncomplete
             | R::NotExecuted
+            | R::HasChildShards
+            | R::HasUploads
+            | R::TooLargeToMerge { .. }
+            | R::HasEvictedSlots
+            | R::DependsAcrossShards
             | R::StaleSequence { .. } => Code::Conflict,
             R::FileExists { .. } | R::DirExists | R::AlreadyShardRoot => Code::Exists,
             R::NotEmpty { .. } => Code::NotEmpty,
             R::IsRoot
             | R::ReservedName
+            | R::PathTooLong
             | R::BelowItself
             | R::PreconditionRequired
             | R::UnalignedEdit
@@ -170,6 +202,10 @@ impl Reason {
             | R::XattrsTooLarge { .. }
             | R::Invalid(_)
             | R::TooManyDirs
+            | R::TooDeep
+            | R::DepthUnknown
+            | R::TooManyShards { .. }
+            | R::TooManyExtents
             | R::OpIdReused => Code::Usage,
             R::HashMismatch => Code::Corrupt,
             R::BadProof
@@ -177,10 +213,13 @@ impl Reason {
             | R::OnlyAdminGivesAway
             | R::OnlyAdminCreatesDevices
             | R::OnlyAdminSetsPrivilegedXattrs
+            | R::OnlyOwnerSetsPolicy
+            | R::OnlyOwnerSetsSetId
             | R::OtherUsersUpload
             | R::OtherUsersSession
+            | R::OtherCluster
             | R::NodeRemoved => Code::Denied,
-            R::SessionExpired | R::ShardUnreachable { .. } => Code::Unavailable,
+            R::SessionExpired | R::ShardUnreachable { .. } | R::OtherProtocol => Code::Unavailable,
             R::WrongShard => Code::Redirect,
             R::NameLocked
             | R::ShardFrozen

@@ -2,7 +2,7 @@
 
 use crate::error::reason::{Invalid, Reason};
 use crate::error::report::Error;
-use crate::limits::{LINK_TARGET_BYTES_MAX, XATTR_NAME_BYTES_MAX, XATTRS_BYTES_MAX};
+use crate::limits::{ATOMIC_BATCH_SHARDS_MAX, DEPTH_MAX, LINK_TARGET_BYTES_MAX, XATTR_NAME_BYTES_MAX, XATTRS_BYTES_MAX};
 
 impl Reason {
     /// Returns the error for this reason about a remote path.
@@ -65,6 +65,7 @@ fn message(reason: Reason, path: Option<&str>) -> String {
         }
         R::IsRoot => "the root cannot be removed, renamed or replaced",
         R::ReservedName => "the name `.snap` is reserved for snapshots",
+        R::PathTooLong => "a rename has made the path too long",
         R::BelowItself => "a directory cannot be moved below itself",
         R::DirRemoved => "the directory was removed",
         R::NothingToUndelete => "nothing of that name is in the trash",
@@ -103,11 +104,18 @@ fn message(reason: Reason, path: Option<&str>) -> String {
         R::OnlyAdminSetsPrivilegedXattrs => {
             "only an administrator may change `security.*` and `trusted.*` attributes"
         }
+        R::OnlyOwnerSetsPolicy => {
+            "only its owner or an administrator may change the policy of a directory"
+        }
+        R::OnlyOwnerSetsSetId => {
+            "only an administrator may make a file run as another user or group"
+        }
         R::OtherUsersUpload => "the upload belongs to another user",
         R::OtherUsersSession => "the session belongs to another user",
         R::Invalid(what) => return format!("bad request ({})", invalid(what)),
         R::NotExecuted => "not executed, because another operation of the batch was rejected",
         R::TooManyDirs => "the request would create too many directories",
+        R::TooManyExtents => "the request would rewrite too many extents",
         R::StaleSequence { last } => {
             return format!("an older request of this session (the last one was number {last})");
         }
@@ -125,7 +133,24 @@ fn message(reason: Reason, path: Option<&str>) -> String {
         R::TxnInDoubt => "a cross-shard transaction is still in progress",
         R::AlreadyShardRoot => "a shard begins here already",
         R::NotShardRoot => "no shard begins here",
+        R::HasChildShards => "other shards are mounted in it or in its trash",
+        R::HasUploads => "an upload is in progress in it",
+        R::TooLargeToMerge { max } => {
+            return format!("the shard is too large to be merged (over {max} entries with its trash)");
+        }
+        R::HasEvictedSlots => "the shard had so many recent sessions that it has evicted some",
+        R::TooDeep => return format!("its subtree would be more than {DEPTH_MAX} directories deep"),
+        R::DepthUnknown => "its subtree is too large to check the resulting depth",
+        R::TooManyShards { shards } => {
+            return format!("{shards} shards in one batch (at most {ATOMIC_BATCH_SHARDS_MAX})");
+        }
+        R::DependsAcrossShards => {
+            "operations of the batch depend on each other across the boundary of this shard, which \
+             cannot be merged"
+        }
         R::TooManyPins => "too many versions are being read in this shard",
+        R::OtherCluster => "the node belongs to another cluster",
+        R::OtherProtocol => "the node uses another version of the protocol",
         R::NodeRemoved => "this node was removed from the cluster",
         R::ShardUnreachable { shard } => return format!("shard {shard} cannot be reached"),
     };
@@ -182,10 +207,20 @@ fn hint(reason: Reason) -> Option<String> {
         }
         R::OtherUsersSession => "start a new session",
         R::TooManyDirs => "create fewer directories in one request",
+        R::TooManyExtents => "change fewer large files in one request",
         R::OpIdReused => "use a new id for a new operation",
         R::SessionExpired => "check whether it took effect before you repeat it with a new id",
         R::AlreadyShardRoot => "name a directory in it",
+        R::HasChildShards => "merge those first",
+        R::HasUploads => "try again when the upload has finished",
+        R::TooLargeToMerge { .. } => "leave it as it is: a shard costs little",
+        R::HasEvictedSlots => "try again in two hours",
+        R::TooDeep => "use a flatter tree; removed entries count as long as they can be undeleted",
+        R::DepthUnknown => "move it in parts, or to a path that is no deeper than its current one",
+        R::TooManyShards { .. } => "split it into several batches, or merge shards",
+        R::DependsAcrossShards => "put those operations in separate batches",
         R::NotShardRoot => "`dfs shard ls` shows where shards begin",
+        R::NodeRemoved => "to use the machine again, join with an empty directory and a new token",
         _ => return None,
     };
     Some(text.to_owned())

@@ -141,7 +141,7 @@ impl FileId {
 }
 
 impl DirVersion {
-    /// Returns the version of a new directory: a number below 2^48 that is scattered by its id.
+    /// Returns the version of a new directory: a hash of its id, below 2^48.
     ///
     /// A version identifies a directory's state only together with its [`FileId`]. Starting far
     /// apart also protects a script that compares the versions of one path and ignores the id.

@@ -40,6 +40,16 @@ impl Policy {
         }
     }
 
+    /// Returns whether every field that is set is in range and supported by this build.
+    pub fn is_valid(&self) -> bool {
+        let settings = self.settings();
+        settings.keep_versions.max(settings.versions_max) <= limits::VERSIONS_MAX
+            && (limits::CHUNK_BYTES_MIN..=limits::CHUNK_BYTES_MAX).contains(&settings.chunk_bytes)
+            && settings.inline_bytes <= limits::INLINE_BYTES_MAX
+            && settings.upload_ttl_ms > 0
+            && (self.redundancy, self.chunking, self.compression) == (None, None, None)
+    }
+
     /// Returns the settings that result if no ancestor sets the remaining fields.
     pub fn settings(&self) -> Settings {
         Settings {

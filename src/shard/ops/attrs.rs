@@ -1,193 +1,142 @@
-//! Pure: sets the attributes of files and directories, and the shard's settings.
+//! Pure: sets the attributes of files and directories, and the policies of directories. A change
+//! that leaves everything as it is takes no revision.
 
-use crate::schema::op::{OpOutput, Settings, op_output};
-use crate::schema::records::{Change, Entry};
-use crate::schema::reject::{OpError, StepResult, no_such_entry, reject_with_hint, wrong_shard};
-use crate::state::caller::{Caller, check_mode, check_user_name};
-use crate::state::changelog;
-use crate::state::checksum::{self, Touch};
-use crate::state::dir_delta::DirDelta;
+use crate::schema::records::{Change, DirRecord, Entry};
+use crate::schema::reject::{StepResult, reject};
+use crate::state::caller::Caller;
 use crate::state::resolve::{self, EntryLocation, StoredEntry};
 use crate::state::write_batch::WriteBatch;
-use dfs_core::error::{Code, Error};
-use dfs_core::limits::{CHUNK_BYTES_MAX, INLINE_BYTES_MAX, KIB};
-use dfs_core::types::{DfsPath, FileAttrs, FileVersion, Inode, Revision};
+use crate::state::{attrs, blobs, changelog, entries, mounts, precondition, versions};
+use dfs_core::error::{Invalid, Reason};
+use dfs_core::types::{DfsPath, Inode, Kind, Policy, Precondition};
+use dfs_proto::{AttrChanges, Effect, OpOutput};
 
-/// Upper limit for `keep_versions`, because a commit reads all version rows of its file.
-const KEEP_VERSIONS_MAX: u32 = 1_000;
-/// Smallest allowed chunk size. Below it the references would be larger than the data.
-const CHUNK_BYTES_MIN: u64 = 4 * KIB;
-
-/// The attributes to set; `None` leaves one unchanged.
-struct AttrUpdate<'a> {
-    mode: Option<u16>,
-    owner: Option<&'a str>,
-    group: Option<&'a str>,
-}
-
-impl AttrUpdate<'_> {
-    /// Sets the attributes that differ. Returns false if none did.
-    fn apply_to(&self, mode: &mut u16, owner: &mut String, group: &mut String) -> bool {
-        let mut changed = false;
-        if let Some(new) = self.mode.filter(|new| new != mode) {
-            *mode = new;
-            changed = true;
-        }
-        for (field, new) in [(owner, self.owner), (group, self.group)] {
-            if let Some(new) = new.filter(|new| *new != field.as_str()) {
-                *field = new.to_owned();
-                changed = true;
-            }
-        }
-        changed
-    }
-}
-
-/// Applies `Op::SetAttrs`. Takes no revision if all attributes already have these values.
-pub(crate) fn set(
+/// Applies `Op::SetAttrs`.
+pub(crate) fn set_attrs(
     batch: &mut WriteBatch<'_>,
     caller: &Caller<'_>,
     path: &DfsPath,
-    mode: Option<u16>,
-    owner: Option<&str>,
-    group: Option<&str>,
+    precondition: Precondition,
+    changes: &AttrChanges,
 ) -> StepResult<OpOutput> {
-    if let Some(mode) = mode {
-        check_mode(mode)?;
-    }
-    for name in [owner, group].into_iter().flatten() {
-        check_user_name(name)?;
-    }
-    let update = AttrUpdate { mode, owner, group };
-    if resolve::is_own_root(batch, path)? {
-        let root = batch.header().root;
-        return set_dir(batch, caller, None, root, &update);
-    }
-    let Some(location) = resolve::locate(batch, path)? else {
-        return wrong_shard();
-    };
-    let Some(found) = resolve::find(batch, location.parent, &location.name)? else {
-        return no_such_entry();
-    };
-    match found.entry.clone() {
-        Entry::File { inode, attrs, .. } => {
-            set_file(batch, caller, &location, &found, inode, attrs, &update)
+    let (location, found) = find_subject(batch, path, precondition)?;
+    let is_changed = match (&found.entry, &location) {
+        (Entry::File { .. }, Some(location)) => {
+            change_file(batch, caller, location, &found, changes)?
         }
-        Entry::Dir { inode, .. } => set_dir(batch, caller, Some(&location), inode, &update),
-        Entry::Mount { .. } => wrong_shard(),
-    }
+        (dir, _) => {
+            let mut record = batch.dir(dir.inode())?.clone();
+            attrs::apply(batch, caller, &mut record.attrs, Kind::Dir, changes)?;
+            change_dir(batch, caller, location, dir.inode(), record)?
+        }
+    };
+    Ok(found.entry.output(effect(is_changed)))
 }
 
-fn set_file(
+/// Applies `Op::SetPolicy`.
+pub(crate) fn set_policy(
+    batch: &mut WriteBatch<'_>,
+    caller: &Caller<'_>,
+    path: &DfsPath,
+    set: &Policy,
+    reset: bool,
+) -> StepResult<OpOutput> {
+    if !set.is_valid() {
+        return reject(Reason::Invalid(Invalid::Policy));
+    }
+    let (location, found) = find_subject(batch, path, Precondition::Any)?;
+    let Entry::Dir { inode, .. } = found.entry else {
+        let kind = found.entry.kind();
+        return reject(Reason::NotDir { kind });
+    };
+    let mut record = batch.dir(inode)?.clone();
+    // A policy decides how long other users' history is kept.
+    if !caller.user.admin && caller.user.uid != record.attrs.uid {
+        return reject(Reason::OnlyOwnerSetsPolicy);
+    }
+    record.policy = match reset {
+        true => *set,
+        false => set.or(&record.policy),
+    };
+    let is_changed = change_dir(batch, caller, location, inode, record)?;
+    Ok(found.entry.output(effect(is_changed)))
+}
+
+/// Changes the attributes of the current version of the file `found`. Returns whether any is
+/// different now.
+pub(crate) fn change_file(
     batch: &mut WriteBatch<'_>,
     caller: &Caller<'_>,
     location: &EntryLocation,
     found: &StoredEntry,
-    inode: Inode,
-    mut attrs: FileAttrs,
-    update: &AttrUpdate<'_>,
-) -> StepResult<OpOutput> {
-    let version = attrs.version;
-    if !update.apply_to(&mut attrs.mode, &mut attrs.owner, &mut attrs.group) {
-        return Ok(op_output(Revision(0), inode, version, location.parent));
+    changes: &AttrChanges,
+) -> StepResult<bool> {
+    let mut entry = found.entry.clone();
+    let (Entry::File { inode, file, .. }, Some(before)) = (&mut entry, found.entry.file()) else {
+        return reject(Reason::IsDir);
+    };
+    if !attrs::apply(batch, caller, &mut file.attrs, before.kind(), changes)? {
+        return Ok(false);
     }
-    let revision = batch.next_revision();
-    let entry = Entry::File {
-        inode,
-        mod_revision: revision,
-        attrs,
-    };
-    let entry_hash = resolve::set_entry(batch, location, Some(found), Some(&entry));
-    let touched = checksum::touch(batch, location.parent, caller.wall, Touch::Attributes)?;
-    checksum::propagate(
-        batch,
-        location.parent,
-        DirDelta::checksum(entry_hash.wrapping_add(touched)),
-    )?;
-    let change = Change::Attributes {
-        name: Some(location.name.clone()),
-        inode,
-    };
-    changelog::record(batch, caller, change, &location.chain);
-    Ok(op_output(revision, inode, version, location.parent))
+    file.attr_changes += 1;
+    versions::drop_replaced_xattrs(batch, *inode, before, &file.attrs)?;
+    let id = file.attrs.id;
+    let stamp = changelog::record(batch, caller, id, location.path(), Change::Attributes);
+    entries::set(batch, stamp, location, Some(found), Some(&entry))?;
+    Ok(true)
 }
 
-/// `location` is `None` for the shard's root, whose change row names the root itself as its
-/// directory.
-fn set_dir(
+/// Stores a directory's record if it differs from the current one, and returns whether it does.
+fn change_dir(
     batch: &mut WriteBatch<'_>,
     caller: &Caller<'_>,
-    location: Option<&EntryLocation>,
+    location: Option<EntryLocation>,
     inode: Inode,
-    update: &AttrUpdate<'_>,
-) -> StepResult<OpOutput> {
-    let mut record = batch.dir(inode)?.clone();
-    let parent = record.parent;
-    if !update.apply_to(&mut record.mode, &mut record.owner, &mut record.group) {
-        return Ok(op_output(Revision(0), inode, FileVersion(0), parent));
+    mut record: DirRecord,
+) -> StepResult<bool> {
+    let before = batch.dir(inode)?;
+    if *before == record {
+        return Ok(false);
     }
-    let revision = batch.next_revision();
-    record.mod_revision = revision;
-    let hash_delta = batch.set_dir(inode, Some(record))?;
-    checksum::propagate(batch, inode, DirDelta::checksum(hash_delta))?;
-    let ancestors = match location {
-        Some(location) => {
-            let touched = checksum::touch(batch, location.parent, caller.wall, Touch::Attributes)?;
-            checksum::propagate(batch, location.parent, DirDelta::checksum(touched))?;
-            location.chain.to_vec()
+    let old_xattrs = before.attrs.xattrs;
+    if before.inherited() != record.inherited() {
+        mounts::before_dir_change(batch, inode)?;
+    }
+    if let Some(blob) = old_xattrs.filter(|_| old_xattrs != record.attrs.xattrs) {
+        blobs::remove(batch, blob)?;
+    }
+    record.attrs.ctime = caller.wall;
+    let path = location.map_or(String::new(), |location| location.path());
+    let stamp = changelog::record(batch, caller, record.attrs.id, path, Change::Attributes);
+    entries::update_dir(batch, stamp, inode, record)?;
+    Ok(true)
+}
+
+/// Finds a file or directory whose attributes this shard stores. The shard's root has no location.
+/// A mount point is redirected, because its attributes are in the child shard.
+fn find_subject(
+    batch: &mut WriteBatch<'_>,
+    path: &DfsPath,
+    precondition: Precondition,
+) -> StepResult<(Option<EntryLocation>, StoredEntry)> {
+    let (location, found) = match resolve::is_own_root(batch, path)? {
+        true => (None, Some(StoredEntry::of(resolve::root_entry(batch)?))),
+        false => {
+            let location = resolve::locate(batch, path)?.ok_or(Reason::WrongShard)?;
+            let found = resolve::find(batch, location.parent, &location.name)?;
+            (Some(location), found)
         }
-        None => vec![inode],
     };
-    let change = Change::Attributes {
-        name: location.map(|location| location.name.clone()),
-        inode,
-    };
-    changelog::record(batch, caller, change, &ancestors);
-    Ok(op_output(revision, inode, FileVersion(0), parent))
+    let found = precondition::check_existing(precondition, found)?;
+    match found.entry {
+        Entry::Mount { .. } => reject(Reason::WrongShard),
+        _ => Ok((location, found)),
+    }
 }
 
-/// Sets the shard's settings. The tree does not change, so no revision is taken.
-pub(crate) fn settings(batch: &mut WriteBatch<'_>, settings: &Settings) -> StepResult<OpOutput> {
-    let bad = |why: String| {
-        Err(OpError::Rejected(Error::new(
-            Code::Usage,
-            format!("bad settings ({why})"),
-        )))
-    };
-    if settings.inline_bytes > INLINE_BYTES_MAX {
-        return bad(format!("inline_bytes is at most {INLINE_BYTES_MAX}"));
-    }
-    if !(CHUNK_BYTES_MIN..=CHUNK_BYTES_MAX).contains(&settings.chunk_bytes) {
-        return bad(format!(
-            "chunk_bytes is {CHUNK_BYTES_MIN} to {CHUNK_BYTES_MAX}"
-        ));
-    }
-    if settings.keep_versions > KEEP_VERSIONS_MAX {
-        return reject_with_hint(
-            Code::Usage,
-            format!("bad settings (keep_versions is at most {KEEP_VERSIONS_MAX})"),
-            "copy versions that must be kept longer to other files",
-        );
-    }
-    batch.header_mut().settings = settings.clone();
-    let root = batch.header().root;
-    Ok(op_output(Revision(0), root, FileVersion(0), root))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn update_sets_only_attributes_that_differ() {
-        let (mut mode, mut owner, mut group) = (0o644, "a".to_owned(), "g".to_owned());
-        let update = |mode, owner| AttrUpdate {
-            mode,
-            owner,
-            group: None,
-        };
-        assert!(!update(Some(0o644), Some("a")).apply_to(&mut mode, &mut owner, &mut group));
-        assert!(update(None, Some("b")).apply_to(&mut mode, &mut owner, &mut group));
-        assert_eq!((mode, owner.as_str(), group.as_str()), (0o644, "b", "g"));
+fn effect(is_changed: bool) -> Effect {
+    match is_changed {
+        true => Effect::Changed,
+        false => Effect::Unchanged,
     }
 }

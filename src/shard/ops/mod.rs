@@ -1,20 +1,23 @@
-//! The namespace operations. `dispatch` maps each [`Op`](crate::schema::op::Op) to a function in
+//! The namespace operations. `dispatch` maps each [`Op`](dfs_proto::Op) to a function in
 //! one of the other files.
 //!
 //! - `dirs`: creates directories.
-//! - `files`: puts, copies, restores and checks files.
-//! - `uploads`: reserves, stages, commits and aborts uploads.
-//! - `attrs`: sets attributes and the shard's settings.
+//! - `write`: creates files and their versions.
+//! - `uploads`: reserves, stages and aborts uploads.
+//! - `pins`: keeps dropped versions for their readers.
+//! - `attrs`: sets attributes and policies.
+//! - `check`: checks a precondition.
 //! - `remove`: removes and undeletes entries.
-//! - `rename`: renames within the shard.
-//! - `move_out`, [`move_mount`]: commit the rename of an entry or a mount point to another shard.
+//! - `rename`: renames and exchanges entries within the shard.
+//! - `move_across`: runs a request with what other shards have prepared; renames between shards.
 
 pub(crate) mod attrs;
+pub(crate) mod check;
 pub(crate) mod dirs;
 pub(crate) mod dispatch;
-pub(crate) mod files;
-pub mod move_mount;
-pub(crate) mod move_out;
+pub(crate) mod move_across;
+pub(crate) mod pins;
 pub(crate) mod remove;
 pub(crate) mod rename;
 pub(crate) mod uploads;
+pub(crate) mod write;

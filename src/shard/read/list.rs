@@ -5,21 +5,26 @@ use crate::read::records::{dir_record, header};
 use crate::schema::keys;
 use crate::schema::records::{Deleted, Entry, decode};
 use crate::schema::reject::corrupt_record;
-use crate::state::intents::ensure_no_intent_in;
-use dfs_core::error::Result;
+use crate::state::intents::first_locked_name;
+use dfs_core::error::{Reason, Result};
 use dfs_core::limits::{PAGE_BYTES_MAX, PAGE_ENTRIES_MAX};
-use dfs_core::types::{DfsPath, DirVersion, Kind, Name};
-use dfs_proto::{DeletedInfo, EntryInfo, FileInfo};
+use dfs_core::types::{DfsPath, DirTag, Name};
+use dfs_proto::{DeletedInfo, EntryInfo};
 use dfs_store::KeyspaceRead;
-use std::collections::VecDeque;
+use std::collections::BTreeMap;
+
+/// Upper estimates of the bytes that a listed directory has beyond those of its entry, and of those
+/// of an entry without attributes.
+const DIR_INFO_BYTES: usize = 128;
+const BARE_INFO_BYTES: usize = 12;
 
 /// A page of a listing.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Listing {
-    /// The directory still has the version that the caller knows.
+    /// The directory still has the tag that the caller knows.
     NotModified,
     Page {
-        dir: DirVersion,
+        dir: DirTag,
         entries: Vec<(Name, EntryInfo)>,
         /// More entries follow the last one.
         more: bool,
@@ -27,7 +32,7 @@ pub enum Listing {
 }
 
 /// The parameters of a listing.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub struct ListQuery<'a> {
     /// Start after this name.
     pub after: Option<&'a Name>,
@@ -35,70 +40,71 @@ pub struct ListQuery<'a> {
     pub limit: usize,
     /// Include the attributes of each entry.
     pub attrs: bool,
-    /// Return [`Listing::NotModified`] if the directory has this version. Ignored with `attrs`,
-    /// because a directory's version does not cover changes inside its subdirectories, which their
-    /// attributes show.
-    pub known: Option<DirVersion>,
+    /// Return [`Listing::NotModified`] if the directory has this tag. With `attrs`, this applies
+    /// only to a directory without subdirectories: their times and totals change with their
+    /// contents, which the tag does not cover.
+    pub known: Option<DirTag>,
 }
 
 /// Returns one page of a directory's entries in name order, bounded by `limit` and
 /// `PAGE_BYTES_MAX`. Errors as [`lookup`](crate::read::lookup), `conflict` for a file, `busy` while
-/// a name in the directory has an intent.
+/// a name that would be on the page has an intent.
 pub fn list(view: &dyn KeyspaceRead, path: &DfsPath, query: &ListQuery<'_>) -> Result<Listing> {
     let (inode, record) = dir_at(view, path)?;
-    ensure_no_intent_in(view, inode, None)?;
-    if !query.attrs && query.known == Some(record.version) {
+    let dir = DirTag {
+        id: record.attrs.id,
+        version: record.version,
+    };
+    let tag_suffices = !query.attrs || (record.stats.dirs, record.stats.mounts) == (0, 0);
+    // The answer stands for all pages, so no name at all may be locked.
+    if tag_suffices && query.known == Some(dir) && first_locked_name(view, inode, None)?.is_none() {
         return Ok(Listing::NotModified);
     }
     let limit = match query.limit {
         0 => PAGE_ENTRIES_MAX,
         limit => limit.min(PAGE_ENTRIES_MAX),
     };
-    let prefix = keys::entries_of(inode);
+    let prefix = keys::rows_of(keys::ENTRIES, inode);
     let from = match query.after {
-        Some(name) => [&keys::entry(inode, name)[..], &[0]].concat(),
-        None => prefix.to_vec(),
+        Some(name) => keys::successor(&keys::entry(inode, name)),
+        None => prefix.clone(),
     };
     let mut page: Vec<(Name, Entry)> = Vec::new();
-    let mut bytes = 0;
-    let mut more = false;
+    let (mut bytes, mut more) = (0, false);
     view.scan(&from, keys::after(&prefix).as_deref(), &mut |key, value| {
-        if page.len() == limit || bytes >= PAGE_BYTES_MAX {
-            more = true;
-            return Ok(false);
+        more = page.len() == limit || bytes >= PAGE_BYTES_MAX;
+        if !more {
+            let entry = decode(value)?;
+            bytes += key.len();
+            bytes += match entry {
+                Entry::File { .. } if query.attrs => value.len(),
+                Entry::Dir { .. } if query.attrs => value.len() + DIR_INFO_BYTES,
+                _ => BARE_INFO_BYTES,
+            };
+            page.push((keys::name_of(key)?, entry));
         }
-        let name =
-            keys::entry_name(key).ok_or_else(|| corrupt_record("an entry's key has no name"))?;
-        bytes += key.len() + if query.attrs { value.len() + 64 } else { 12 };
-        page.push((name, decode(value)?));
-        Ok(true)
+        Ok(!more)
     })?;
+    let last = page.last().filter(|_| more).map(|(name, _)| name);
+    let locked = first_locked_name(view, inode, query.after)?;
+    if locked.is_some_and(|locked| last.is_none_or(|last| locked <= *last)) {
+        return Err(Reason::NameLocked.at(path));
+    }
     let entries = page
         .into_iter()
         .map(|(name, entry)| Ok((name, entry_info(view, entry, query.attrs)?)))
         .collect::<Result<_>>()?;
-    Ok(Listing::Page {
-        dir: record.version,
-        entries,
-        more,
-    })
+    Ok(Listing::Page { dir, entries, more })
 }
 
+/// A mount point is always bare. Only the child shard has its attributes, so they cannot be stale.
 fn entry_info(view: &dyn KeyspaceRead, entry: Entry, with_attrs: bool) -> Result<EntryInfo> {
     Ok(match entry {
-        Entry::File { inode, attrs, .. } if with_attrs => {
-            EntryInfo::File(FileInfo { inode, attrs })
-        }
-        Entry::Dir { inode, .. } if with_attrs => {
-            EntryInfo::Dir(dir_info(inode, dir_record(view, inode)?))
-        }
-        Entry::File { inode, .. } => EntryInfo::Bare {
-            inode,
-            kind: Kind::File,
-        },
-        Entry::Dir { inode, .. } | Entry::Mount { inode, .. } => EntryInfo::Bare {
-            inode,
-            kind: Kind::Dir,
+        Entry::File { file, .. } if with_attrs => EntryInfo::File(file),
+        Entry::Dir { inode, .. } if with_attrs => dir_info(dir_record(view, inode)?),
+        entry => EntryInfo::Bare {
+            id: entry.id(),
+            kind: entry.kind(),
         },
     })
 }
@@ -108,25 +114,25 @@ fn entry_info(view: &dyn KeyspaceRead, entry: Entry, with_attrs: bool) -> Result
 pub fn deleted(view: &dyn KeyspaceRead, path: &DfsPath) -> Result<Vec<DeletedInfo>> {
     let (inode, _) = dir_at(view, path)?;
     let time = header(view)?.time;
-    let prefix = keys::deleted_of(inode);
-    let mut rows = VecDeque::new();
-    view.scan(&prefix, keys::after(&prefix).as_deref(), &mut |_, value| {
-        let row: Deleted = decode(value)?;
+    let prefix = keys::rows_of(keys::DELETED, inode);
+    let mut by_age = BTreeMap::new();
+    view.scan(&prefix, keys::after(&prefix).as_deref(), &mut |key, raw| {
+        let row: Deleted = decode(raw)?;
         if row.due > time && !row.is_hidden() {
-            if rows.len() == PAGE_ENTRIES_MAX {
-                rows.pop_front();
-            }
-            rows.push_back(DeletedInfo {
-                name: row.name,
-                kind: match row.entry {
-                    Entry::File { .. } => Kind::File,
-                    Entry::Dir { .. } | Entry::Mount { .. } => Kind::Dir,
-                },
+            let inverted = key.last_chunk().copied().map(u64::from_be_bytes);
+            let inverted = inverted.ok_or_else(|| corrupt_record("a key is too short"))?;
+            let info = DeletedInfo {
+                name: keys::name_of(key)?,
+                kind: row.entry.kind(),
                 at: row.at,
                 left_ms: row.due.since(time),
-            });
+            };
+            by_age.insert((row.at, !inverted, info.name.clone()), info);
+            if by_age.len() > PAGE_ENTRIES_MAX {
+                by_age.pop_first();
+            }
         }
         Ok(true)
     })?;
-    Ok(rows.into())
+    Ok(by_age.into_values().collect())
 }

@@ -5,8 +5,10 @@
 //!
 //! - `records`: the header and other single records.
 //! - `paths`: path lookup and `stat`.
+//! - `policy`: the policies and settings that apply to a path.
 //! - `list`: directory listings.
-//! - `content`: file versions, their contents and chunk references.
+//! - `content`: file versions, their contents and extended attributes.
+//! - `references`: the chunks that the shard refers to.
 //! - `due`, `changes`: find work for maintenance tasks.
 //! - `split_point`: chooses where to split a large shard.
 
@@ -15,21 +17,25 @@ mod content;
 mod due;
 mod list;
 mod paths;
+mod policy;
 mod records;
+mod references;
 mod split_point;
 
 pub use changes::changes_due;
 pub use content::{
-    ReferencePage, ResolvedContent, are_referenced, referenced_by_user, references, resolve,
-    version_at, versions,
+    ResolvedContent, has_live_pins, page_at, page_extents, page_index, resolve, splits_after,
+    upload, versions, xattrs,
 };
-pub use due::{Due, VersionsWalk, deletions_due, uploads_due};
+pub use due::{Due, VersionsWalk, deletions_due, pins_due, released_due, uploads_due};
 pub use list::{ListQuery, Listing, deleted, list};
-pub use paths::{LookupResult, lookup, stat};
+pub use paths::{LookupResult, dir_path, lookup, stat};
+pub use policy::{policies, settings_at, settings_in};
 pub(crate) use records::dir_record;
 pub use records::{
-    child_shards, deletions, header, parent_link, session_slot, shards_to_destroy, stats, upload,
+    child_shards, deletions, header, parent_link, session_slot, shards_to_destroy, stats,
 };
+pub use references::{ReferencePage, are_referenced, known_chunks, references};
 pub use split_point::{nearest_half, split_point};
 
 pub use crate::state::intents::is_removed;

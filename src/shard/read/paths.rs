@@ -1,14 +1,14 @@
-//! Pure: resolves a path to a file, directory or mount point.
+//! Pure: resolves a path to a file, directory or mount point, and a directory to its path.
 
 use crate::read::records::{dir_record, header, prefix};
 use crate::schema::keys;
 use crate::schema::records::{DirRecord, Entry, decode};
-use crate::state::intents::{ensure_no_intent_in, has_path};
-use crate::state::resolve::strip_shard_prefix;
-use crate::state::write_batch::has_intents;
-use dfs_core::error::{Code, Error, IS_DIRECTORY, NO_SUCH_ENTRY, Result};
-use dfs_core::types::{DfsPath, FileAttrs, GroupId, Inode, Name};
-use dfs_proto::{DirInfo, EntryInfo, FileInfo};
+use crate::state::intents::has_path;
+use crate::state::resolve::{self, strip_shard_prefix};
+use crate::state::write_batch::{WriteBatch, has_intents};
+use dfs_core::error::{Reason, Result};
+use dfs_core::types::{DfsPath, FileId, FileInfo, GroupId, Inode};
+use dfs_proto::{DirInfo, EntryInfo};
 use dfs_store::KeyspaceRead;
 
 /// The entry that a path resolves to.
@@ -22,11 +22,14 @@ pub enum LookupResult {
         inode: Inode,
         /// Its parent directory.
         parent: Inode,
-        attrs: FileAttrs,
+        /// Number of its superseded versions that are kept.
+        old_versions: u32,
+        file: FileInfo,
     },
     /// The root of another shard.
     Mount {
         inode: Inode,
+        id: FileId,
         shard: GroupId,
     },
 }
@@ -37,116 +40,107 @@ pub enum LookupResult {
 /// `not_found`; `conflict` if a file is used as a directory; `redirect` below a mount point or
 /// outside the shard; `busy` while a component has an intent or the shard is frozen.
 pub fn lookup(view: &dyn KeyspaceRead, path: &DfsPath) -> Result<LookupResult> {
-    let root = header(view)?.root;
+    walk(view, path, |_| {})
+}
+
+/// Like [`lookup`], and passes each of the shard's directories on the path to `visit`, from its
+/// root down.
+pub(super) fn walk(
+    view: &dyn KeyspaceRead,
+    path: &DfsPath,
+    mut visit: impl FnMut(Inode),
+) -> Result<LookupResult> {
     let intents = has_intents(view)?;
-    if intents && !has_path(view)? {
-        return Err(wrong_shard(path));
-    }
     let prefix = prefix(view)?;
-    let Some(rest) = strip_shard_prefix(path.as_str(), &prefix) else {
-        return Err(wrong_shard(path));
-    };
-    let mut at = root;
-    let mut names = rest.split('/').filter(|name| !name.is_empty()).peekable();
-    while let Some(name) = names.next() {
-        let entry = Name::parse(name)?;
-        if intents {
-            ensure_no_intent_in(view, at, Some(&entry))?;
+    if intents && !has_path(view)? || strip_shard_prefix(path.as_str(), &prefix).is_none() {
+        return Err(Reason::WrongShard.at(path));
+    }
+    let mut at = header(view)?.root;
+    visit(at);
+    let names = path.names().zip(1..).skip(prefix.matches('/').count());
+    let mut names = names.peekable();
+    while let Some((name, depth)) = names.next() {
+        if intents && view.get(&keys::intent(at, &name))?.is_some() {
+            return Err(Reason::NameLocked.at(path));
         }
-        let bytes = view
-            .get(&keys::entry(at, &entry))?
-            .ok_or_else(|| Error::not_found(NO_SUCH_ENTRY).at(path))?;
-        match decode(&bytes)? {
-            Entry::Dir { inode, .. } => {
-                at = inode;
-                if names.peek().is_none() {
-                    let record = dir_record(view, inode)?;
-                    return Ok(LookupResult::Dir { inode, record });
-                }
-            }
-            Entry::File { inode, attrs, .. } if names.peek().is_none() => {
+        let bytes = view.get(&keys::entry(at, &name))?;
+        let is_last = names.peek().is_none();
+        match decode(&bytes.ok_or_else(|| Reason::NoSuchEntry.at(path))?)? {
+            Entry::Dir { inode, .. } => at = inode,
+            Entry::File {
+                inode,
+                old_versions,
+                file,
+            } if is_last => {
                 return Ok(LookupResult::File {
                     inode,
                     parent: at,
-                    attrs,
+                    old_versions,
+                    file,
                 });
             }
-            Entry::Mount { inode, shard, .. } if names.peek().is_none() => {
-                return Ok(LookupResult::Mount { inode, shard });
+            Entry::Mount { inode, id, shard } if is_last => {
+                return Ok(LookupResult::Mount { inode, id, shard });
             }
-            Entry::File { .. } => {
-                return Err(Error::new(
-                    Code::Conflict,
-                    format!("`{name}` in the path is a file (not a directory)"),
-                )
-                .at(path));
+            Entry::File { file, .. } => {
+                let kind = file.kind();
+                return Err(Reason::AncestorNotDir { depth, kind }.at(path));
             }
-            Entry::Mount { .. } => return Err(wrong_shard(path)),
+            Entry::Mount { .. } => return Err(Reason::WrongShard.at(path)),
         }
+        visit(at);
     }
-    Ok(LookupResult::Dir {
-        inode: root,
-        record: dir_record(view, root)?,
-    })
-}
-
-fn wrong_shard(path: &DfsPath) -> Error {
-    Error::new(
-        Code::Redirect,
-        "this part of the tree belongs to another shard",
-    )
-    .at(path)
-}
-
-pub(super) fn dir_info(inode: Inode, record: DirRecord) -> DirInfo {
-    DirInfo {
-        inode,
-        version: record.version,
-        owner: record.owner,
-        group: record.group,
-        mode: record.mode,
-        created: record.created,
-        modified: record.modified,
-        stats: record.stats,
-    }
+    let record = dir_record(view, at)?;
+    Ok(LookupResult::Dir { inode: at, record })
 }
 
 /// Returns the attributes of the entry at a path. Errors as [`lookup`].
 pub fn stat(view: &dyn KeyspaceRead, path: &DfsPath) -> Result<EntryInfo> {
     match lookup(view, path)? {
-        LookupResult::Dir { inode, record } => Ok(EntryInfo::Dir(dir_info(inode, record))),
-        LookupResult::File { inode, attrs, .. } => Ok(EntryInfo::File(FileInfo { inode, attrs })),
-        LookupResult::Mount { .. } => Err(wrong_shard(path)),
+        LookupResult::Dir { record, .. } => Ok(dir_info(record)),
+        LookupResult::File { file, .. } => Ok(EntryInfo::File(file)),
+        LookupResult::Mount { .. } => Err(Reason::WrongShard.at(path)),
     }
+}
+
+/// Returns the path of a directory. Returns `None` if it belongs to another shard or was removed,
+/// alone or with this shard.
+///
+/// # Errors
+/// `busy` while the shard is frozen; `usage` if renames have made the path too long; `corrupt` for
+/// a corrupt record.
+pub fn dir_path(view: &dyn KeyspaceRead, dir: Inode) -> Result<Option<DfsPath>> {
+    let mut batch = WriteBatch::new(view)?;
+    if !resolve::is_own(&mut batch, dir)? || !has_path(view)? {
+        return Ok(None);
+    }
+    let prefix = batch.prefix()?;
+    let dir = resolve::live_dir(&mut batch, dir)?;
+    dir.map(|dir| DfsPath::parse(&format!("{prefix}/{}", dir.path)))
+        .transpose()
+}
+
+pub(super) fn dir_info(record: DirRecord) -> EntryInfo {
+    EntryInfo::Dir(DirInfo {
+        attrs: record.attrs,
+        version: record.version,
+        stats: record.stats,
+    })
 }
 
 /// Returns a directory's inode and record. Errors as [`lookup`], `conflict` for a file.
 pub(super) fn dir_at(view: &dyn KeyspaceRead, path: &DfsPath) -> Result<(Inode, DirRecord)> {
     match lookup(view, path)? {
         LookupResult::Dir { inode, record } => Ok((inode, record)),
-        LookupResult::File { .. } => {
-            Err(Error::new(Code::Conflict, "it is a file (not a directory)").at(path))
-        }
-        LookupResult::Mount { .. } => Err(wrong_shard(path)),
+        LookupResult::File { file, .. } => Err(Reason::NotDir { kind: file.kind() }.at(path)),
+        LookupResult::Mount { .. } => Err(Reason::WrongShard.at(path)),
     }
 }
 
-/// Returns a file's inode, parent and current attributes. Errors as [`lookup`], `conflict` for a
-/// directory.
-pub(super) fn file_at(
-    view: &dyn KeyspaceRead,
-    path: &DfsPath,
-) -> Result<(Inode, Inode, FileAttrs)> {
+/// Returns a file's inode and current version. Errors as [`lookup`], `conflict` for a directory.
+pub(super) fn file_at(view: &dyn KeyspaceRead, path: &DfsPath) -> Result<(Inode, FileInfo)> {
     match lookup(view, path)? {
-        LookupResult::File {
-            inode,
-            parent,
-            attrs,
-        } => Ok((inode, parent, attrs)),
-        LookupResult::Dir { .. } => {
-            let why = format!("{IS_DIRECTORY} (not a file)");
-            Err(Error::new(Code::Conflict, why).at(path))
-        }
-        LookupResult::Mount { .. } => Err(wrong_shard(path)),
+        LookupResult::File { inode, file, .. } => Ok((inode, file)),
+        LookupResult::Dir { .. } | LookupResult::Mount { .. } => Err(Reason::IsDir.at(path)),
     }
 }

@@ -1,13 +1,11 @@
 //! Pure: reads single records and the shard's small tables.
 
-use crate::schema::records::{DirRecord, Header, ParentLink, SessionSlotRow, Upload, decode};
+use crate::schema::keys;
+use crate::schema::records::{DirRecord, Header, ParentLink, SessionSlotRow, decode};
 use crate::schema::reject::corrupt_record;
-use crate::schema::{keys, replies};
 use crate::state::mounts::is_reconciled;
 use dfs_core::error::Result;
-use dfs_core::types::{
-    GroupId, Inode, RecursiveStats, SessionId, SessionSlot, ShardTime, UploadId,
-};
+use dfs_core::types::{GroupId, Inode, RecursiveStats, SessionId, SessionSlot, ShardTime};
 use dfs_store::KeyspaceRead;
 
 /// Reads the shard's header.
@@ -70,9 +68,7 @@ pub fn shards_to_destroy(view: &dyn KeyspaceRead) -> Result<Vec<(GroupId, ShardT
         let group = group.ok_or_else(|| {
             corrupt_record("a key of the table of shards to destroy is too short")
         })?;
-        if group != GroupId(0) {
-            found.push((group, decode(row)?));
-        }
+        found.push((group, decode(row)?));
         Ok(true)
     })?;
     Ok(found)
@@ -111,18 +107,5 @@ pub fn session_slot(
     slot: SessionSlot,
 ) -> Result<Option<SessionSlotRow>> {
     let row = view.get(&keys::session_slot(session, slot))?;
-    let row: Option<SessionSlotRow> = row.map(|bytes| decode(&bytes)).transpose()?;
-    Ok(row.map(|row| SessionSlotRow {
-        results: replies::expand_reply(row.results),
-        ..row
-    }))
-}
-
-/// Returns an upload's reservation unless it has expired.
-pub fn upload(view: &dyn KeyspaceRead, parent: Inode, upload: UploadId) -> Result<Option<Upload>> {
-    let Some(bytes) = view.get(&keys::upload(parent, upload))? else {
-        return Ok(None);
-    };
-    let row: Upload = decode(&bytes)?;
-    Ok((row.expires > header(view)?.time).then_some(row))
+    row.map(|bytes| decode(&bytes)).transpose()
 }

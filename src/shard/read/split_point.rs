@@ -3,7 +3,6 @@
 use crate::read::records::{dir_record, header, prefix};
 use crate::schema::keys;
 use crate::schema::records::{Entry, decode};
-use crate::schema::reject::corrupt_record;
 use dfs_core::error::Result;
 use dfs_core::types::{DfsPath, Inode};
 use dfs_store::KeyspaceRead;
@@ -67,18 +66,14 @@ fn dirs_in(
     (path, dir): &(DfsPath, Inode),
     left: &mut usize,
 ) -> Result<Vec<((DfsPath, Inode), u64)>> {
-    let prefix = keys::entries_of(*dir);
+    let prefix = keys::rows_of(keys::ENTRIES, *dir);
     let mut found = Vec::new();
     view.scan(
         &prefix,
         keys::after(&prefix).as_deref(),
         &mut |key, value| {
             if let Entry::Dir { inode, .. } = decode(value)? {
-                let name = keys::entry_name(key);
-                found.push((
-                    name.ok_or_else(|| corrupt_record("an entry's key has no name"))?,
-                    inode,
-                ));
+                found.push((keys::name_of(key)?, inode));
             }
             *left = left.saturating_sub(1);
             Ok(*left > 0)

@@ -3,11 +3,11 @@
 
 use dfs_core::error::Result;
 use dfs_core::types::{
-    Attrs, BlobId, ClusterIncarnation, DirOrigin, DirVersion, Extensions, Extent, FileId, FileInfo,
+    Attrs, BlobId, ClusterIncarnation, DirOrigin, DirVersion, ETag, Extensions, Extent, FileId, FileInfo,
     FileVersion, Gid, GroupId, Inode, Kind, Name, NameRange, OpSeq, PageId, PageRef, Pages, Policy,
     Quota, RecursiveStats, Revision, ShardTime, Timestamp, TxnId, Uid,
 };
-use dfs_proto::OpResult;
+use dfs_proto::{Effect, OpOutput, OpResult};
 use serde::{Deserialize, Serialize};
 
 /// The highest state machine version that this build implements.
@@ -165,6 +165,16 @@ impl Entry {
         self.file().map_or(Kind::Dir, FileInfo::kind)
     }
 
+    /// Returns the output of an operation that has had this effect on the entry.
+    pub fn output(&self, effect: Effect) -> OpOutput {
+        let dir = ETag {
+            id: self.id(),
+            ..ETag::default()
+        };
+        let etag = self.file().map_or(dir, FileInfo::etag);
+        OpOutput { etag, effect }
+    }
+
     /// Returns the current version, unless the entry is a directory.
     pub fn file(&self) -> Option<&FileInfo> {
         match self {
@@ -219,14 +229,16 @@ pub struct Newest {
 
 /// A version that is no longer the current one.
 ///
-/// Consecutive versions share the pages and blobs that did not change, and a version that has
-/// stopped using one never passes it on. So a record is unused once neither neighbour of a dropped
-/// version names it.
+/// Consecutive versions share the pages and extended attributes that did not change; see
+/// `state::versions`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OldVersion {
     pub file: FileInfo,
     /// When it was superseded.
     pub superseded: ShardTime,
+    /// It was replaced by a writer who had not seen it (`Precondition::Supersede`). Retention keeps
+    /// it for as long as it is the newest old version.
+    pub unseen: bool,
 }
 
 /// 1 to `PAGE_EXTENTS_MAX` extents, with at most `INLINE_BYTES_MAX` of inline bytes. A page belongs
@@ -348,7 +360,8 @@ pub enum Change {
         /// The entry that the target name referred to before.
         replaced: Option<FileId>,
     },
-    /// The entry has swapped names with another one.
+    /// The entry has swapped names with another one. If that was in another shard, `with` is an
+    /// absolute path, and each of the two shards has such a row.
     Exchanged { with: String, other: FileId },
     Attributes,
     /// The directory became a shard, in which a watcher continues at this revision.

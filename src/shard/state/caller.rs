@@ -1,38 +1,28 @@
-//! Pure: the user on whose behalf an operation runs, and validation of owners and modes.
+//! Pure: the user on whose behalf an operation runs.
 
-use crate::schema::reject::{StepResult, reject};
-use dfs_core::error::Code;
-use dfs_core::limits::USER_NAME_BYTES_MAX;
-use dfs_core::types::WallTime;
+use crate::schema::command::Principal;
+use dfs_core::types::{Timestamp, TxnId};
 
-/// The user who sent an operation, and the proposer's wall clock time.
+/// Who makes a change, and when.
+#[derive(Clone, Copy, Debug)]
 pub(crate) struct Caller<'a> {
-    pub user: &'a str,
-    pub group: &'a str,
-    pub wall: WallTime,
+    pub user: &'a Principal,
+    /// The proposer's wall clock time.
+    pub wall: Timestamp,
+    /// The cross-shard transaction that the change is part of, for its change row.
+    pub txn: Option<TxnId>,
 }
 
-/// Rejects a mode with bits other than the 12 permission bits.
-pub(crate) fn check_mode(mode: u16) -> StepResult<()> {
-    if mode > 0o7777 {
-        return reject(
-            Code::Usage,
-            format!("bad mode {mode:o} (only the 12 permission bits may be set)"),
-        );
+impl<'a> Caller<'a> {
+    /// Returns the caller of a change within one shard.
+    pub fn new(user: &'a Principal, wall: Timestamp) -> Caller<'a> {
+        let txn = None;
+        Caller { user, wall, txn }
     }
-    Ok(())
-}
 
-/// Rejects a user or group name that cannot be stored in a record.
-pub(crate) fn check_user_name(name: &str) -> StepResult<()> {
-    if name.is_empty() || name.len() > USER_NAME_BYTES_MAX || name.contains(['\0', '/', ':']) {
-        return reject(
-            Code::Usage,
-            format!(
-                "bad user or group name (1 to {USER_NAME_BYTES_MAX} bytes without `/`, `:` and \
-                 NUL)"
-            ),
-        );
+    /// Returns the same caller, for a change that is part of a transaction.
+    pub fn in_txn(&self, txn: TxnId) -> Caller<'a> {
+        let txn = Some(txn);
+        Caller { txn, ..*self }
     }
-    Ok(())
 }

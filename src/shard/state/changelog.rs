@@ -7,27 +7,41 @@ use crate::schema::reject::corrupt_record;
 use crate::state::caller::Caller;
 use crate::state::write_batch::WriteBatch;
 use dfs_core::error::Result;
-use dfs_core::types::{Inode, Revision};
+use dfs_core::types::{FileId, Revision, Timestamp};
 
-/// Writes the change row of the newest revision. `ancestors` runs from the changed entry's
-/// directory up to the shard's root.
+/// A change that has its row in the changelog. The functions that change the tree require one, so
+/// that no change can be hidden from watchers.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Stamp {
+    pub revision: Revision,
+    pub wall: Timestamp,
+}
+
+/// Allocates the next revision and writes its row. `path` is that of the entry below the shard's
+/// root, as [`EntryLocation::path`](crate::state::resolve::EntryLocation::path) returns it.
 pub(crate) fn record(
     batch: &mut WriteBatch<'_>,
     caller: &Caller<'_>,
+    id: FileId,
+    path: String,
     change: Change,
-    ancestors: &[Inode],
-) {
-    let row = encode(&ChangeRow {
-        time: batch.header().time,
-        wall: caller.wall,
-        user: caller.user.to_owned(),
-        change,
-        ancestors: ancestors.to_vec(),
-    });
+) -> Stamp {
+    let wall = caller.wall;
     let header = batch.header_mut();
+    let row = encode(&ChangeRow {
+        time: header.time,
+        wall,
+        user: caller.user.uid,
+        id,
+        path,
+        change,
+        txn: caller.txn,
+    });
+    let revision = header.revision.next();
+    header.revision = revision;
     header.changes_bytes = header.changes_bytes.wrapping_add(row.len() as u64);
-    let key = keys::change(header.revision);
-    batch.put(key, row);
+    batch.put(keys::change(revision), row);
+    Stamp { revision, wall }
 }
 
 /// Applies `MaintenanceTask::TrimChanges`: drops at most `rows` of the oldest change rows, up to
@@ -54,6 +68,5 @@ pub(crate) fn trim(
     Ok(MaintenanceProgress {
         dropped,
         more: batch.header().changes_trimmed < upto,
-        next: Inode(0),
     })
 }

@@ -2,19 +2,19 @@
 //! checksum and propagates deltas up the tree.
 
 use crate::schema::keys;
-use crate::schema::records::DirRecord;
+use crate::schema::records::{DirRecord, Entry, Newest};
 use dfs_core::codec;
-use dfs_core::types::Inode;
+use dfs_core::types::{Inode, Kind, RecursiveStats};
 use dfs_store::record::record_hash;
 
-/// The change to the recursive stats and subtree checksum of a directory and its ancestors.
+/// The change to the fields of a directory and its ancestors that describe their subtrees.
 /// Arithmetic wraps: a negative value is its two's complement.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct DirDelta {
-    pub entries: u64,
-    pub bytes: u64,
-    pub mounts: u64,
+    pub stats: RecursiveStats,
     pub checksum: u64,
+    /// The bounds are raised to this. The default raises nothing.
+    pub newest: Newest,
 }
 
 impl DirDelta {
@@ -26,43 +26,79 @@ impl DirDelta {
         }
     }
 
-    /// Returns the delta that undoes this one.
+    /// Returns what a directory and everything below it add to its parent, without the hash of its
+    /// entry.
+    pub fn of_dir(record: &DirRecord) -> DirDelta {
+        let own = RecursiveStats {
+            entries: 1,
+            dirs: 1,
+            owner_sum: RecursiveStats::owner_hash(record.attrs.uid),
+            ..RecursiveStats::default()
+        };
+        DirDelta {
+            stats: record.stats.zip(own, u64::wrapping_add),
+            checksum: record.checksum,
+            newest: record.newest,
+        }
+    }
+
+    /// Returns what a file or a mount point adds to its directory, without the hash of its entry.
+    pub fn of_leaf(entry: &Entry) -> DirDelta {
+        let mut delta = DirDelta::default();
+        delta.stats.entries = 1;
+        match entry.file() {
+            Some(file) => {
+                delta.newest.mtime = file.attrs.mtime.max(delta.newest.mtime);
+                if file.kind() == Kind::File {
+                    (delta.stats.files, delta.stats.bytes) = (1, file.size);
+                }
+            }
+            None => delta.stats.mounts = 1,
+        }
+        delta
+    }
+
+    /// Returns the delta that subtracts these stats and this checksum. Bounds are never lowered.
     pub fn negated(self) -> DirDelta {
         DirDelta {
-            entries: self.entries.wrapping_neg(),
-            bytes: self.bytes.wrapping_neg(),
-            mounts: self.mounts.wrapping_neg(),
+            stats: RecursiveStats::default().zip(self.stats, u64::wrapping_sub),
             checksum: self.checksum.wrapping_neg(),
+            newest: Newest::default(),
         }
     }
 
     /// Returns the sum of two deltas.
     pub fn plus(self, other: DirDelta) -> DirDelta {
         DirDelta {
-            entries: self.entries.wrapping_add(other.entries),
-            bytes: self.bytes.wrapping_add(other.bytes),
-            mounts: self.mounts.wrapping_add(other.mounts),
+            stats: self.stats.zip(other.stats, u64::wrapping_add),
             checksum: self.checksum.wrapping_add(other.checksum),
+            newest: newest_of(self.newest, other.newest),
         }
     }
 
     /// Applies the delta to one directory's record.
-    pub fn add_to(self, record: &mut DirRecord) {
-        let stats = &mut record.stats;
-        stats.entries = stats.entries.wrapping_add(self.entries);
-        stats.bytes = stats.bytes.wrapping_add(self.bytes);
-        stats.mounts = stats.mounts.wrapping_add(self.mounts);
+    pub fn add_to(&self, record: &mut DirRecord) {
+        record.stats = record.stats.zip(self.stats, u64::wrapping_add);
         record.checksum = record.checksum.wrapping_add(self.checksum);
+        record.newest = newest_of(record.newest, self.newest);
     }
 }
 
-/// Returns the hash of a directory record with its stats and checksum zeroed.
+/// Returns the bounds that cover both arguments.
+pub(crate) fn newest_of(one: Newest, other: Newest) -> Newest {
+    Newest {
+        revision: one.revision.max(other.revision),
+        mtime: one.mtime.max(other.mtime),
+    }
+}
+
+/// Returns the hash of a directory record, with the fields that describe its subtree zeroed.
 pub(crate) fn attrs_hash(inode: Inode, record: &mut DirRecord) -> u64 {
     let stats = std::mem::take(&mut record.stats);
+    let newest = std::mem::take(&mut record.newest);
     let checksum = std::mem::take(&mut record.checksum);
     let key = keys::dir(inode);
     let hash = codec::with_encoded(record, |bytes| record_hash(&key, bytes));
-    record.stats = stats;
-    record.checksum = checksum;
+    (record.stats, record.newest, record.checksum) = (stats, newest, checksum);
     hash
 }

@@ -4,24 +4,15 @@
 //! intent blocks the entire shard, or marks it as removed. A blocked request is rejected with
 //! `busy`, and the client retries it.
 
-use crate::schema::features::ATOMIC_BATCH_SINCE;
 use crate::schema::keys;
 use crate::schema::records::decode;
-use crate::schema::reject::{OpError, StepResult, corrupt_record, wrong_shard};
+use crate::schema::reject::{StepResult, corrupt_record, reject};
 use crate::schema::txn_record::Transaction;
 use crate::state::write_batch::WriteBatch;
 use bytes::Bytes;
-use dfs_core::error::{Code, Error, Result};
+use dfs_core::error::{Reason, Result};
 use dfs_core::types::{Inode, Name, TxnId};
 use dfs_store::{KeyspaceRead, VisitRecord};
-
-/// Returns the rejection for a name with an intent. Nothing was executed.
-fn name_locked() -> Error {
-    Error::new(
-        Code::Busy,
-        "the name is locked by a cross-shard transaction",
-    )
-}
 
 /// Rejects a name that has an intent.
 pub(crate) fn ensure_no_intent(
@@ -30,59 +21,38 @@ pub(crate) fn ensure_no_intent(
     name: &Name,
 ) -> StepResult<()> {
     match batch.has_intents() && batch.get(&keys::intent(parent, name))?.is_some() {
-        true => Err(OpError::Rejected(name_locked())),
+        true => reject(Reason::NameLocked),
         false => Ok(()),
     }
-}
-
-/// Rejects if a name or any of its ancestors has an intent. For callers that know the directory by
-/// inode; `resolve::locate` does the same for a path.
-pub(crate) fn ensure_no_intent_on_path(
-    batch: &mut WriteBatch<'_>,
-    chain: &[Inode],
-    name: &Name,
-) -> StepResult<()> {
-    // Earlier state machine versions did not check, and all replicas must behave the same.
-    if !batch.has_intents() || batch.header().state_machine < ATOMIC_BATCH_SINCE {
-        return Ok(());
-    }
-    ensure_no_intent(batch, chain[0], name)?;
-    for (dir, parent) in chain.iter().zip(&chain[1..]) {
-        if let Some(name) = batch.dir(*dir)?.name.clone() {
-            ensure_no_intent(batch, *parent, &name)?;
-        }
-    }
-    Ok(())
 }
 
 /// Rejects a directory that has an intent anywhere below it.
 pub(crate) fn ensure_no_intent_below(batch: &mut WriteBatch<'_>, dir: Inode) -> StepResult<()> {
     match batch.has_intents() && batch.intent_dirs()?.contains(&dir) {
-        true => Err(OpError::Rejected(name_locked())),
+        true => reject(Reason::NameLocked),
         false => Ok(()),
     }
 }
 
-/// Checks for a read that no name in a directory has an intent, or only that `name` has none.
+/// Returns the first name of a directory that has an intent and sorts after `after`.
 ///
 /// # Errors
-/// `busy` if there is an intent, so the reader must wait; `corrupt` for a corrupt record.
-pub fn ensure_no_intent_in(view: &dyn KeyspaceRead, dir: Inode, name: Option<&Name>) -> Result<()> {
-    let mut is_locked = false;
-    match name {
-        Some(name) => is_locked = view.get(&keys::intent(dir, name))?.is_some(),
-        None => {
-            let prefix = keys::intents_of(dir);
-            view.scan(&prefix, keys::after(&prefix).as_deref(), &mut |_, _| {
-                is_locked = true;
-                Ok(false)
-            })?;
-        }
-    }
-    match is_locked {
-        true => Err(name_locked()),
-        false => Ok(()),
-    }
+/// `corrupt` for a corrupt record.
+pub fn first_locked_name(
+    view: &dyn KeyspaceRead,
+    dir: Inode,
+    after: Option<&Name>,
+) -> Result<Option<Name>> {
+    let prefix = keys::rows_of(keys::INTENTS, dir);
+    let from = after.map_or(prefix.clone(), |name| {
+        keys::successor(&keys::intent(dir, name))
+    });
+    let mut first = None;
+    view.scan(&from, keys::after(&prefix).as_deref(), &mut |key, _| {
+        first = Some(keys::name_of(key)?);
+        Ok(false)
+    })?;
+    Ok(first)
 }
 
 /// A read view that hides intents, for stale reads. It shows the state before all undecided
@@ -136,18 +106,10 @@ pub(crate) fn mount_state(batch: &WriteBatch<'_>) -> Result<MountState> {
     }
 }
 
-/// Returns the rejection that a frozen shard gives.
-pub(crate) fn shard_frozen() -> Error {
-    Error::new(
-        Code::Busy,
-        "a directory above this shard is being changed at the moment",
-    )
-}
-
 /// Rejects any operation while the shard is frozen.
 pub(crate) fn ensure_not_frozen(batch: &WriteBatch<'_>) -> StepResult<()> {
     match mount_state(batch)? {
-        MountState::Frozen => Err(OpError::Rejected(shard_frozen())),
+        MountState::Frozen => reject(Reason::ShardFrozen),
         MountState::Mounted | MountState::Unmounted => Ok(()),
     }
 }
@@ -156,7 +118,7 @@ pub(crate) fn ensure_not_frozen(batch: &WriteBatch<'_>) -> StepResult<()> {
 pub(crate) fn ensure_mounted(batch: &WriteBatch<'_>) -> StepResult<()> {
     ensure_not_frozen(batch)?;
     match mount_state(batch)? {
-        MountState::Unmounted => wrong_shard(),
+        MountState::Unmounted => reject(Reason::WrongShard),
         MountState::Mounted | MountState::Frozen => Ok(()),
     }
 }
@@ -168,7 +130,7 @@ pub(crate) fn ensure_mounted(batch: &WriteBatch<'_>) -> StepResult<()> {
 pub(crate) fn has_path(view: &dyn KeyspaceRead) -> Result<bool> {
     match decode_mount_state(view.get(&keys::freeze_intent())?)? {
         MountState::Mounted => Ok(true),
-        MountState::Frozen => Err(shard_frozen()),
+        MountState::Frozen => Err(Reason::ShardFrozen.into()),
         MountState::Unmounted => Ok(false),
     }
 }
@@ -187,8 +149,8 @@ pub fn is_removed(view: &dyn KeyspaceRead) -> Result<bool> {
         txn => view.get(&keys::transaction(txn))?,
     };
     match frozen.map(|row| decode(&row)).transpose()? {
-        Some(Transaction::Frozen(frozen)) => Ok(frozen.was_removed),
-        _ => Err(corrupt_record(
+        Some(holder) => Ok(Transaction::was_removed(&holder)),
+        None => Err(corrupt_record(
             "a shard is frozen but has no freeze transaction",
         )),
     }

@@ -1,29 +1,58 @@
-//! Pure: resolves paths to records inside a write batch, and walks from a directory up to the root.
+//! Pure: resolves paths and directory inodes inside a write batch.
+//!
+//! Every walk checks each name for an intent, and collects the policy in effect.
 
 use crate::schema::keys;
-use crate::schema::records::{Entry, decode, encode};
-use crate::schema::reject::{
-    OpError, StepResult, WALK_MAX, corrupt_record, is_a_directory, reject, reject_with_hint,
-    unreachable_dir, wrong_shard,
-};
-use crate::state::checksum;
+use crate::schema::records::{Entry, ParentLink, decode, encode};
+use crate::schema::reject::{StepResult, WALK_MAX, corrupt_record, reject, unreachable_dir};
 use crate::state::intents::ensure_no_intent;
-use crate::state::write_batch::WriteBatch;
+use crate::state::write_batch::{ResolvedDir, WriteBatch};
 use bytes::Bytes;
-use dfs_core::error::{Code, Result};
-use dfs_core::types::{DfsPath, Inode, Name};
+use dfs_core::error::{Reason, Result};
+use dfs_core::limits::PATH_BYTES_MAX;
+use dfs_core::types::{DfsPath, Inode, Name, Policy, Settings};
+use dfs_proto::EntryRef;
 use std::sync::Arc;
 
 /// The name reserved for directory snapshots.
 const SNAPSHOTS: &str = ".snap";
 
-/// A name in an existing directory.
+/// A name in a directory that has a path.
 #[derive(Clone, Debug)]
 pub(crate) struct EntryLocation {
     pub parent: Inode,
     pub name: Name,
-    /// `parent` and all its ancestors, up to the shard's root.
-    pub chain: Arc<[Inode]>,
+    dir: Arc<ResolvedDir>,
+}
+
+impl EntryLocation {
+    /// Returns the location of a name in a directory, without checking for an intent.
+    pub fn new(dir: Arc<ResolvedDir>, name: Name) -> EntryLocation {
+        let parent = dir.inode;
+        EntryLocation { parent, name, dir }
+    }
+
+    /// Returns the path below the shard's root, without a leading `/`.
+    pub fn path(&self) -> String {
+        match self.dir.path.as_str() {
+            "" => self.name.to_string(),
+            dir => [dir, "/", self.name.as_str()].concat(),
+        }
+    }
+
+    /// Returns the settings in effect in the directory that holds the name.
+    pub fn settings(&self) -> Settings {
+        self.dir.policy.settings()
+    }
+
+    /// Continues the walk into `inode`, the directory at this location.
+    pub fn enter(&self, batch: &mut WriteBatch<'_>, inode: Inode) -> Result<Arc<ResolvedDir>> {
+        Ok(Arc::new(ResolvedDir {
+            inode,
+            path: self.path(),
+            policy: batch.dir(inode)?.policy.or(&self.dir.policy),
+        }))
+    }
 }
 
 /// A decoded entry with its stored bytes.
@@ -33,38 +62,29 @@ pub(crate) struct StoredEntry {
     pub entry: Entry,
 }
 
+impl StoredEntry {
+    /// Returns an entry with the bytes that storing it would write.
+    pub fn of(entry: Entry) -> StoredEntry {
+        let raw = encode(&entry);
+        StoredEntry { raw, entry }
+    }
+}
+
 /// Looks up `name` in `parent`.
 pub(crate) fn find(
     batch: &WriteBatch<'_>,
     parent: Inode,
     name: &Name,
 ) -> Result<Option<StoredEntry>> {
-    match batch.get(&keys::entry(parent, name))? {
-        None => Ok(None),
-        Some(raw) => Ok(Some(StoredEntry {
-            entry: decode(&raw)?,
-            raw,
-        })),
-    }
-}
-
-/// Sets or removes an entry. Returns the change of its directory's checksum.
-pub(crate) fn set_entry(
-    batch: &mut WriteBatch<'_>,
-    location: &EntryLocation,
-    old: Option<&StoredEntry>,
-    new: Option<&Entry>,
-) -> u64 {
-    checksum::replace(
-        batch,
-        keys::entry(location.parent, &location.name),
-        old.map(|found| &found.raw),
-        new.map(encode),
-    )
+    let Some(raw) = batch.get(&keys::entry(parent, name))? else {
+        return Ok(None);
+    };
+    let entry = decode(&raw)?;
+    Ok(Some(StoredEntry { raw, entry }))
 }
 
 /// Resolves the location of a path's last component; `None` for `/`. The parent must exist. A child
-/// shard's root is an entry of the parent shard. Rejects with `busy` while the name has an intent.
+/// shard's root is an entry of the parent shard. Rejects with `busy` while a name has an intent.
 pub(crate) fn locate(
     batch: &mut WriteBatch<'_>,
     path: &DfsPath,
@@ -73,18 +93,121 @@ pub(crate) fn locate(
         return Ok(None);
     };
     let dir_len = path.as_str().len() - name.as_str().len() - 1;
-    let chain = resolve_dir(batch, &path.as_str()[..dir_len])?;
-    ensure_no_intent(batch, chain[0], &name)?;
-    Ok(Some(EntryLocation {
-        parent: chain[0],
-        name,
-        chain,
+    let parent = &path.as_str()[..dir_len];
+    let dir = match batch.cached_path(parent) {
+        Some(dir) => dir,
+        None => {
+            let dir = walk_to_parent(batch, path, |_, _, depth| {
+                reject(Reason::NoSuchAncestor { depth })
+            })?;
+            batch.cache_path(parent, &dir);
+            dir
+        }
+    };
+    ensure_no_intent(batch, dir.inode, &name)?;
+    Ok(Some(EntryLocation::new(dir, name)))
+}
+
+/// Like [`locate`], for a name that is to be created. Rejects `/` and `.snap`.
+pub(crate) fn target(batch: &mut WriteBatch<'_>, path: &DfsPath) -> StepResult<EntryLocation> {
+    let location = locate(batch, path)?.ok_or(Reason::IsDir)?;
+    check_name(&location.name)?;
+    Ok(location)
+}
+
+/// Like [`target`], for a directory that is named by its inode. Rejects with `WrongShard` if the
+/// shard does not have that directory, and with `DirRemoved` if it is in the trash.
+pub(crate) fn target_entry(
+    batch: &mut WriteBatch<'_>,
+    entry: &EntryRef,
+) -> StepResult<EntryLocation> {
+    if !is_own(batch, entry.dir)? {
+        return reject(Reason::WrongShard);
+    }
+    let steps = steps_to(batch, entry.dir)?.map_err(|_| Reason::DirRemoved)?;
+    let mut dir = root_dir(batch)?;
+    for (name, inode) in steps {
+        ensure_no_intent(batch, dir.inode, &name)?;
+        dir = EntryLocation::new(dir, name).enter(batch, inode)?;
+    }
+    ensure_no_intent(batch, dir.inode, &entry.name)?;
+    check_name(&entry.name)?;
+    let location = EntryLocation::new(dir, entry.name.clone());
+    // The path goes into a change row, and here no request bounds it.
+    match batch.prefix()?.len() + location.path().len() < PATH_BYTES_MAX {
+        true => Ok(location),
+        false => reject(Reason::PathTooLong),
+    }
+}
+
+/// Resolves one of the shard's own directories, ignoring intents. Returns `None` if it or an
+/// ancestor was removed.
+pub(crate) fn live_dir(batch: &mut WriteBatch<'_>, dir: Inode) -> Result<Option<Arc<ResolvedDir>>> {
+    let Ok(steps) = steps_to(batch, dir)? else {
+        return Ok(None);
+    };
+    let mut dir = root_dir(batch)?;
+    for (name, inode) in steps {
+        dir = EntryLocation::new(dir, name).enter(batch, inode)?;
+    }
+    Ok(Some(dir))
+}
+
+/// Walks to the directory that holds the last component of a path other than `/`. For an ancestor
+/// that does not exist, `missing` gets its location and depth, and either creates it or rejects.
+pub(crate) fn walk_to_parent(
+    batch: &mut WriteBatch<'_>,
+    path: &DfsPath,
+    mut missing: impl FnMut(&mut WriteBatch<'_>, &EntryLocation, u16) -> StepResult<Inode>,
+) -> StepResult<Arc<ResolvedDir>> {
+    let prefix = batch.prefix()?;
+    if strip_shard_prefix(path.as_str(), &prefix).is_none_or(str::is_empty) {
+        return reject(Reason::WrongShard);
+    }
+    let mut ancestors = path.names();
+    ancestors.next_back();
+    let mut dir = root_dir(batch)?;
+    for (name, depth) in ancestors.zip(1..).skip(prefix.matches('/').count()) {
+        ensure_no_intent(batch, dir.inode, &name)?;
+        let location = EntryLocation::new(dir, name);
+        let inode = match find(batch, location.parent, &location.name)?.map(|found| found.entry) {
+            Some(Entry::Dir { inode, .. }) => inode,
+            Some(Entry::Mount { .. }) => return reject(Reason::WrongShard),
+            Some(Entry::File { file, .. }) => {
+                let kind = file.kind();
+                return reject(Reason::AncestorNotDir { depth, kind });
+            }
+            None => missing(batch, &location, depth)?,
+        };
+        dir = location.enter(batch, inode)?;
+    }
+    Ok(dir)
+}
+
+/// Resolves the shard's root, whose ancestors' policies are in the parent link.
+pub(crate) fn root_dir(batch: &mut WriteBatch<'_>) -> Result<Arc<ResolvedDir>> {
+    let inode = batch.header().root;
+    let inherited = inherited_policy(batch.parent_link()?.as_ref());
+    Ok(Arc::new(ResolvedDir {
+        inode,
+        path: String::new(),
+        policy: batch.dir(inode)?.policy.or(&inherited),
     }))
 }
 
-/// Redirects a path that is above this shard's root.
-pub(crate) fn outside_shard<T>() -> StepResult<T> {
-    wrong_shard()
+/// Returns the policy that a shard's root inherits from its ancestors.
+pub(crate) fn inherited_policy(link: Option<&ParentLink>) -> Policy {
+    let steps = link.iter().flat_map(|link| &link.dirs);
+    steps.fold(Policy::default(), |above, step| {
+        step.within.policy.or(&above)
+    })
+}
+
+/// Returns an entry that refers to the shard's root, which has none in this shard.
+pub(crate) fn root_entry(batch: &mut WriteBatch<'_>) -> Result<Entry> {
+    let inode = batch.header().root;
+    let id = batch.dir(inode)?.attrs.id;
+    Ok(Entry::Dir { inode, id })
 }
 
 /// Returns the rest of a path after the shard's prefix, or `None` if the path is not at or below
@@ -122,93 +245,41 @@ pub(crate) fn is_own(batch: &mut WriteBatch<'_>, dir: Inode) -> Result<bool> {
     Err(unreachable_dir(dir))
 }
 
-/// Like [`locate`], for a name that is to be created. Rejects `/` and `.snap`.
-pub(crate) fn target(batch: &mut WriteBatch<'_>, path: &DfsPath) -> StepResult<EntryLocation> {
-    match locate(batch, path)? {
-        None => is_a_directory(),
-        Some(location) => {
-            check_name(&location.name)?;
-            Ok(location)
+/// Returns the nearest directory at or above one of the shard's own that is in the trash. Recursive
+/// stats stop there.
+pub(crate) fn removed_ancestor(batch: &mut WriteBatch<'_>, dir: Inode) -> Result<Option<Inode>> {
+    Ok(steps_to(batch, dir)?.err())
+}
+
+/// The names and inodes on the way from the shard's root (exclusive) down to a directory.
+pub(crate) type Steps = Vec<(Name, Inode)>;
+
+/// Returns the way to one of the shard's own directories, or else the nearest directory on it that
+/// its parent's entry no longer refers to.
+pub(crate) fn steps_to(batch: &mut WriteBatch<'_>, dir: Inode) -> Result<Result<Steps, Inode>> {
+    let root = batch.header().root;
+    let (mut steps, mut at) = (Vec::new(), dir);
+    while at != root {
+        let record = batch.dir(at)?;
+        let (parent, name) = (record.parent, record.name.clone());
+        let name = name.ok_or_else(|| corrupt_record(format!("directory {at} has no name")))?;
+        match find(batch, parent, &name)?.map(|found| found.entry) {
+            Some(Entry::Dir { inode, .. }) if inode == at => steps.push((name, at)),
+            _ => return Ok(Err(at)),
         }
+        if steps.len() > WALK_MAX {
+            return Err(unreachable_dir(dir));
+        }
+        at = parent;
     }
+    steps.reverse();
+    Ok(Ok(steps))
 }
 
 /// Rejects reserved names.
 pub(crate) fn check_name(name: &Name) -> StepResult<()> {
-    if name.as_str() == SNAPSHOTS {
-        return reject_with_hint(
-            Code::Usage,
-            "the name `.snap` is reserved for snapshots",
-            "use another name",
-        );
+    match name.as_str() {
+        SNAPSHOTS => reject(Reason::ReservedName),
+        _ => Ok(()),
     }
-    Ok(())
-}
-
-/// Resolves a directory path (no trailing slash; `""` is `/`) to the inodes from it up to the root.
-fn resolve_dir(batch: &mut WriteBatch<'_>, path: &str) -> StepResult<Arc<[Inode]>> {
-    if let Some(chain) = batch.cached_path(path) {
-        return Ok(chain);
-    }
-    let mut chain = vec![batch.header().root];
-    let prefix = batch.prefix()?;
-    let Some(rest) = strip_shard_prefix(path, &prefix) else {
-        return wrong_shard();
-    };
-    let mut end = prefix.len();
-    for part in rest.split('/').skip(1) {
-        end += part.len() + 1;
-        let name = Name::parse(part).map_err(OpError::Rejected)?;
-        let at = *chain.last().expect("the chain begins with the root");
-        ensure_no_intent(batch, at, &name)?;
-        match find(batch, at, &name)?.map(|found| found.entry) {
-            Some(Entry::Dir { inode, .. }) => chain.push(inode),
-            Some(Entry::Mount { .. }) => return wrong_shard(),
-            Some(Entry::File { .. }) => {
-                return reject(
-                    Code::Conflict,
-                    format!("{} is a file (not a directory)", &path[..end]),
-                );
-            }
-            None => {
-                return reject_with_hint(
-                    Code::NotFound,
-                    format!("the directory {} does not exist", &path[..end]),
-                    "make it first (`dfs mkdir -p`)",
-                );
-            }
-        }
-    }
-    chain.reverse();
-    let chain: Arc<[Inode]> = chain.into();
-    batch.cache_path(path, &chain);
-    Ok(chain)
-}
-
-/// Returns the inodes from a directory up to the root, or `None` if it or an ancestor was removed.
-/// Each step checks that the parent's entry still refers to the directory.
-pub(crate) fn live_chain(batch: &mut WriteBatch<'_>, dir: Inode) -> Result<Option<Arc<[Inode]>>> {
-    let root = batch.header().root;
-    let mut chain = vec![dir];
-    let mut at = dir;
-    while at != root {
-        let Some(record) = batch.find_dir(at)? else {
-            return Ok(None);
-        };
-        let parent = record.parent;
-        let name = record
-            .name
-            .clone()
-            .ok_or_else(|| corrupt_record(format!("directory {at} has no name")))?;
-        match find(batch, parent, &name)?.map(|found| found.entry) {
-            Some(Entry::Dir { inode, .. }) if inode == at => {}
-            _ => return Ok(None),
-        }
-        if chain.len() > WALK_MAX {
-            return Err(unreachable_dir(dir));
-        }
-        chain.push(parent);
-        at = parent;
-    }
-    Ok(Some(chain.into()))
 }

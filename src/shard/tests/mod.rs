@@ -1,16 +1,17 @@
 //! Tests the namespace through its commands: one file per feature, random histories against a
 //! model, and golden bytes of the stored formats.
 
-mod atomic_batch;
+mod attrs;
+mod content_support;
 mod corruption;
-mod cross_shard_rename;
 mod files;
 mod golden;
+mod listings;
 mod maintenance;
-mod merge;
 mod model;
-mod move_mount;
 mod namespace;
+mod pages;
+mod readers;
 mod sessions;
-mod split;
+mod shards;
 mod uploads;

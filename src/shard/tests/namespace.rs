@@ -1,93 +1,114 @@
-//! Tests directories, removal, rename, attributes and listings.
+//! Tests directories, removal, rename, preconditions and id allocation.
 
-use crate::apply;
-use crate::read::{self, ListQuery, Listing};
-use crate::schema::op::{Op, Removal, Settings};
-use crate::state::write_batch::WriteBatch;
-use crate::testing::{MemKeyspace, TestShard, mkdir, path, put, remove, version};
-use bytes::Bytes;
-use dfs_core::error::{Code, Result};
-use dfs_core::types::{DirVersion, Inode, Name, Precondition, Replacement, Revision};
-use dfs_store::{KeyspaceRead, VisitRecord};
-use std::cell::Cell;
+use crate::read;
+use crate::schema::command::MaintenanceTask;
+use crate::schema::keys;
+use crate::schema::records::{Change, ChangeRow, IdRange, decode};
+use crate::testing::{TestShard, mkdir, mkdir_all, path, put, remove, rename, undelete};
+use dfs_core::error::{Invalid, Reason};
+use dfs_core::types::{
+    FileId, Inode, Kind, Name, Precondition, Replacement, Revision, Settings, Timestamp,
+};
+use dfs_proto::{AttrChanges, Effect, EntryRef, Op, Rejection, Removal, Target};
 
-fn shard() -> TestShard {
-    TestShard::new(Settings::default())
-}
-
-fn rename(from: &str, to: &str, replace: Replacement) -> Op {
-    Op::Rename {
-        from: path(from),
-        to: path(to),
-        replace,
+/// Returns a shard with these entries. A path that ends in `/` is a directory; a file holds its own
+/// path.
+pub(super) fn shard_with(entries: &[&str]) -> TestShard {
+    let mut shard = TestShard::default();
+    for at in entries {
+        match at.ends_with('/') {
+            true => shard.op(mkdir_all(at)),
+            false => shard.put(at, at, Precondition::Absent),
+        };
     }
+    shard
 }
 
-fn mkdir_p(at: &str) -> Op {
-    Op::Mkdir {
+fn remove_if(at: &str, precondition: Precondition) -> Op {
+    Op::Remove {
         path: path(at),
-        mode: 0o700,
-        parents: true,
+        what: Removal::Tree,
+        precondition,
+        purge: false,
     }
+}
+
+fn check(at: &str, precondition: Precondition) -> Op {
+    let path = path(at);
+    Op::Check { path, precondition }
+}
+
+fn last_change(shard: &TestShard) -> ChangeRow {
+    decode(&shard.keyspace.0[&keys::change(shard.header().revision)]).unwrap()
 }
 
 #[test]
-fn mkdir_error_names_the_missing_parent_and_gives_a_hint() {
-    let mut shard = shard();
-    shard.mkdir("/a");
-    let error = shard.rejected_with(mkdir("/a/b/c"), Code::NotFound);
-    assert!(error.message.contains("/a/b "), "{error}");
-    assert!(error.hint.unwrap().contains("-p"));
-    assert_eq!(error.path.as_deref(), Some("/a/b/c"));
-    shard.rejected_with(mkdir("/a"), Code::Exists);
-    shard.rejected_with(mkdir("/"), Code::Exists);
+fn mkdir_names_the_ancestor_that_is_in_the_way() {
+    let mut shard = shard_with(&["/a/", "/a/f"]);
+    shard.rejected_with(mkdir("/a/b/c/d"), Reason::NoSuchAncestor { depth: 2 });
+    let (depth, kind) = (2, Kind::File);
+    shard.rejected_with(mkdir("/a/f/g"), Reason::AncestorNotDir { depth, kind });
+    shard.rejected_with(
+        mkdir_all("/a/f/g/h"),
+        Reason::AncestorNotDir { depth, kind },
+    );
+    let current = shard.etag("/a/f");
+    shard.rejected_with(mkdir_all("/a/f"), Reason::FileExists { current });
+    shard.rejected_with(mkdir("/a"), Reason::DirExists);
+    shard.rejected_with(mkdir("/"), Reason::DirExists);
 }
 
 #[test]
 fn mkdir_with_parents_creates_only_missing_directories() {
-    let mut shard = shard();
-    let made = shard.op(mkdir_p("/a/b/c"));
-    assert_eq!(made.revision, Revision(3));
-    let again = shard.op(mkdir_p("/a/b/c"));
-    assert_eq!((again.revision, again.inode), (Revision(0), made.inode));
-    assert_eq!(shard.op(mkdir_p("/")).revision, Revision(0));
-    shard.put("/a/f", "x", Precondition::Absent);
-    let error = shard.rejected_with(mkdir_p("/a/f/g/h"), Code::Conflict);
-    assert!(error.message.contains("not a directory"));
-    shard.rejected_with(mkdir("/a/f/g"), Code::Conflict);
+    let mut shard = TestShard::default();
+    let private = |at| Op::Mkdir {
+        path: path(at),
+        parents: true,
+        attrs: AttrChanges::mode(0o700),
+    };
+    let made = shard.op(private("/a/b/c"));
+    let again = shard.op(private("/a/b/c"));
+    assert_eq!(
+        (made.effect, again.effect),
+        (Effect::Changed, Effect::Unchanged)
+    );
+    assert_eq!(again.etag, made.etag);
+    assert_eq!(shard.op(private("/a")).effect, Effect::Unchanged);
+    assert_eq!(shard.op(private("/")).etag.id, FileId::ROOT);
+    assert_eq!(shard.header().revision, Revision(3));
+    let modes = ["/a", "/a/b", "/a/b/c"].map(|at| shard.dir(at).attrs.mode);
+    assert_eq!(modes, [0o755, 0o755, 0o700]);
 }
 
 #[test]
 fn snapshot_directory_name_is_reserved() {
-    let mut shard = shard();
-    shard.mkdir("/a");
-    shard.rejected_with(mkdir("/a/.snap"), Code::Usage);
-    // Directories created before the rejection are rolled back.
-    shard.rejected_with(mkdir_p("/new/dir/.snap/b"), Code::Usage);
-    assert_eq!(shard.names("/"), ["a"]);
-    shard.rejected_with(put("/.snap", "x", Precondition::Absent), Code::Usage);
-    shard.rejected_with(rename("/a", "/.snap", Replacement::Never), Code::Usage);
+    let mut shard = shard_with(&["/a/"]);
+    for op in [
+        mkdir("/a/.snap"),
+        // Directories created before the rejection are rolled back.
+        mkdir_all("/new/dir/.snap/b"),
+        put("/.snap", "x", Precondition::Absent),
+        rename("/a", "/.snap", Replacement::Never),
+    ] {
+        shard.rejected_with(op, Reason::ReservedName);
+    }
 }
 
 #[test]
 fn removals_respect_kinds() {
-    let mut shard = shard();
-    shard.mkdir("/d");
-    shard.mkdir("/d/e");
-    shard.put("/f", "x", Precondition::Absent);
-    shard.rejected_with(remove("/d", Removal::File), Code::Conflict);
-    shard.rejected_with(remove("/f", Removal::EmptyDir), Code::Conflict);
-    shard.rejected_with(remove("/d", Removal::EmptyDir), Code::NotEmpty);
-    shard.rejected_with(remove("/d", Removal::FileOrEmptyDir), Code::NotEmpty);
-    shard.rejected_with(remove("/", Removal::Tree), Code::Usage);
-    shard.rejected_with(remove("/g", Removal::Tree), Code::NotFound);
-    let stale = Op::Remove {
-        path: path("/f"),
-        what: Removal::File,
-        precondition: version(2),
-    };
-    let error = shard.rejected_with(stale, Code::Conflict);
-    assert_eq!(error.current_version, Some(1));
+    let mut shard = shard_with(&["/d/e/", "/f"]);
+    let (not_dir, not_empty) = (
+        Reason::NotDir { kind: Kind::File },
+        Reason::NotEmpty { entries: 1 },
+    );
+    shard.rejected_with(remove("/d", Removal::File), Reason::IsDir);
+    shard.rejected_with(remove("/f", Removal::EmptyDir), not_dir);
+    shard.rejected_with(remove("/d", Removal::EmptyDir), not_empty);
+    shard.rejected_with(remove("/d", Removal::FileOrEmptyDir), not_empty);
+    shard.rejected_with(remove("/", Removal::Tree), Reason::IsRoot);
+    shard.rejected_with(remove("/g", Removal::Tree), Reason::NoSuchEntry);
+    let invalid = Reason::Invalid(Invalid::Precondition);
+    shard.rejected_with(remove_if("/f", Precondition::Absent), invalid);
     shard.op(remove("/d/e", Removal::FileOrEmptyDir));
     shard.op(remove("/d", Removal::EmptyDir));
     shard.op(remove("/f", Removal::FileOrEmptyDir));
@@ -96,19 +117,10 @@ fn removals_respect_kinds() {
 
 #[test]
 fn a_removed_tree_is_gone_at_once_and_its_name_is_free() {
-    let mut shard = shard();
-    for at in ["/a", "/a/b", "/a/b/c"] {
-        shard.mkdir(at);
-    }
-    shard.put("/a/b/f", "12345", Precondition::Absent);
-    let root = || path("/");
+    let mut shard = shard_with(&["/a/b/c/", "/a/b/f"]);
     shard.op(remove("/a", Removal::Tree));
-    let read::LookupResult::Dir { record, .. } = read::lookup(&shard.keyspace, &root()).unwrap()
-    else {
-        panic!("the root is a directory")
-    };
-    assert_eq!((record.stats.entries, record.stats.bytes), (0, 0));
-    shard.rejected_with(mkdir("/a/b/x"), Code::NotFound);
+    assert_eq!(shard.dir("/").stats, Default::default());
+    shard.rejected_with(mkdir("/a/b/x"), Reason::NoSuchAncestor { depth: 1 });
     shard.mkdir("/a");
     assert!(shard.names("/a").is_empty());
     shard.purge_all();
@@ -116,74 +128,53 @@ fn a_removed_tree_is_gone_at_once_and_its_name_is_free() {
 }
 
 #[test]
-fn removed_tree_is_undeleted_intact_within_the_grace_period() {
-    let mut shard = shard();
-    shard.mkdir("/a");
-    shard.put("/a/f", "one", Precondition::Absent);
+fn removed_tree_is_undeleted_intact_within_the_trash_time() {
+    let mut shard = shard_with(&["/a/", "/a/f"]);
+    let etag = shard.etag("/a/f");
     shard.op(remove("/a", Removal::Tree));
     shard.mkdir("/a");
-    shard.rejected_with(Op::Undelete { path: path("/a") }, Code::Exists);
+    shard.rejected_with(undelete("/a"), Reason::DirExists);
     shard.op(remove("/a", Removal::EmptyDir));
     // The newest deletion of a name is undeleted first, then the one before it.
-    shard.op(Op::Undelete { path: path("/a") });
+    shard.op(undelete("/a"));
     assert!(shard.names("/a").is_empty());
     shard.op(rename("/a", "/later", Replacement::Never));
-    shard.op(Op::Undelete { path: path("/a") });
-    assert_eq!(shard.text("/a/f"), "one");
+    shard.op(undelete("/a"));
+    assert_eq!(shard.etag("/a/f"), etag);
     shard.op(remove("/a", Removal::Tree));
-    assert_eq!(read::deleted(&shard.keyspace, &path("/")).unwrap().len(), 1);
-    shard.time += Settings::default().grace_ms;
-    shard.rejected_with(Op::Undelete { path: path("/a") }, Code::NotFound);
-    assert!(
-        read::deleted(&shard.keyspace, &path("/"))
-            .unwrap()
-            .is_empty()
-    );
+    assert_eq!(trash(&shard), ["a"]);
+    shard.time += Settings::default().trash_ms;
+    shard.rejected_with(undelete("/a"), Reason::NothingToUndelete);
+    assert!(trash(&shard).is_empty());
 }
 
-/// A keyspace that counts the records visited by scans.
-struct Counted<'a>(&'a MemKeyspace, Cell<usize>);
-
-impl KeyspaceRead for Counted<'_> {
-    fn get(&self, key: &[u8]) -> Result<Option<Bytes>> {
-        self.0.get(key)
-    }
-
-    fn scan(&self, from: &[u8], to: Option<&[u8]>, visit: &mut VisitRecord<'_>) -> Result<()> {
-        self.0.scan(from, to, &mut |key, value| {
-            self.1.set(self.1.get() + 1);
-            visit(key, value)
-        })
-    }
+fn trash(shard: &TestShard) -> Vec<String> {
+    let rows = read::deleted(&shard.keyspace, &path("/")).unwrap();
+    rows.iter().map(|row| row.name.to_string()).collect()
 }
 
 #[test]
-fn deletions_are_scanned_once_for_all_undeletes_of_a_request() {
-    let mut shard = shard();
-    let names: Vec<String> = (0..100).map(|at| format!("/f{at}")).collect();
-    let mut build =
-        |op: &dyn Fn(&str) -> Op| shard.request(names.iter().map(|at| op(at)).collect());
-    let requests = [
-        build(&|at| put(at, at, Precondition::Absent)),
-        build(&|at| remove(at, Removal::File)),
-        build(&|at| Op::Undelete { path: path(at) }),
-    ];
-    let [put, removal, back] = requests;
-    shard.send(put);
-    shard.send(removal);
-    let counted = Counted(&shard.keyspace, Cell::new(0));
-    let mut batch = WriteBatch::new(&counted).unwrap();
-    let applied = apply(&mut batch, &shard.proposal(vec![back], Vec::new())).unwrap();
-    assert!(applied.requests[0].iter().all(Result::is_ok));
-    let scanned = counted.1.get();
-    assert!(scanned < 2 * names.len(), "{scanned} records");
+fn trash_is_listed_oldest_first_without_purged_entries() {
+    let mut shard = shard_with(&["/a", "/b", "/c", "/secret"]);
+    for at in ["/b", "/c", "/a"] {
+        shard.op(remove(at, Removal::File));
+    }
+    let purged = shard.op(Op::Remove {
+        path: path("/secret"),
+        what: Removal::File,
+        precondition: Precondition::Any,
+        purge: true,
+    });
+    assert_eq!(purged.effect, Effect::Removed { trash_ms: 0 });
+    assert_eq!(trash(&shard), ["b", "c", "a"]);
+    shard.rejected_with(undelete("/secret"), Reason::NothingToUndelete);
 }
 
 /// One request behaves like several: an entry that is removed again becomes the newest deletion.
 #[test]
 fn undelete_within_a_request_restores_the_latest_removal() {
     let remove = || remove("/a", Removal::File);
-    let back = || Op::Undelete { path: path("/a") };
+    let back = || undelete("/a");
     let text = |text| put("/a", text, Precondition::Absent);
     let away = |to| rename("/a", to, Replacement::Never);
     let ops = vec![
@@ -205,13 +196,13 @@ fn undelete_within_a_request_restores_the_latest_removal() {
         away("/one"),
         back(),
     ];
-    let (mut at_once, mut one_by_one) = (shard(), shard());
+    let (mut at_once, mut one_by_one) = (TestShard::default(), TestShard::default());
     let request = at_once.request(ops.clone());
     let mut results = at_once.send(request);
     let each: Vec<_> = ops.into_iter().map(|op| one_by_one.try_op(op)).collect();
     assert_eq!(results, each);
     let nothing_left = results.pop().unwrap().unwrap_err();
-    assert_eq!(nothing_left.code, Code::NotFound);
+    assert_eq!(nothing_left.reason, Reason::NothingToUndelete);
     assert!(results.iter().all(Result::is_ok), "{results:?}");
     for name in ["one", "two", "three"] {
         assert_eq!(at_once.text(&format!("/{name}")), name);
@@ -220,165 +211,230 @@ fn undelete_within_a_request_restores_the_latest_removal() {
 
 #[test]
 fn rename_moves_trees_and_rejects_cycles() {
-    let mut shard = shard();
-    for at in ["/a", "/a/b", "/c"] {
-        shard.mkdir(at);
-    }
-    shard.put("/a/b/f", "text", Precondition::Absent);
-    shard.rejected_with(rename("/a", "/a/b/a", Replacement::Never), Code::Usage);
-    shard.rejected_with(rename("/", "/c/r", Replacement::Never), Code::Usage);
-    shard.rejected_with(rename("/x", "/y", Replacement::Never), Code::NotFound);
-    shard.rejected_with(rename("/a", "/x/y", Replacement::Never), Code::NotFound);
-    shard.rejected_with(rename("/a/b", "/a", Replacement::Posix), Code::NotEmpty);
-    shard.op(rename("/a/b", "/c/d", Replacement::Never));
-    assert_eq!(shard.text("/c/d/f"), "text");
-    shard.rejected_with(mkdir("/a/b/x"), Code::NotFound);
-    let done = shard.op(rename("/c", "/c", Replacement::Never));
-    assert_eq!(done.revision, Revision(0));
+    let mut shard = shard_with(&["/a/b/", "/c/", "/a/b/f"]);
+    let never = |from, to| rename(from, to, Replacement::Never);
+    shard.rejected_with(never("/a", "/a/b/a"), Reason::BelowItself);
+    shard.rejected_with(never("/", "/c/r"), Reason::IsRoot);
+    shard.rejected_with(never("/c", "/"), Reason::IsRoot);
+    shard.rejected_with(never("/x", "/y"), Reason::NoSuchEntry);
+    shard.rejected_with(never("/a", "/x/y"), Reason::NoSuchAncestor { depth: 1 });
+    let onto_parent = rename("/a/b", "/a", Replacement::Posix);
+    shard.rejected_with(onto_parent, Reason::NotEmpty { entries: 2 });
+    let (dir, file) = (shard.dir("/a/b"), shard.file("/a/b/f"));
+    shard.op(never("/a/b", "/c/d"));
+    assert_eq!((shard.dir("/c/d"), shard.file("/c/d/f")), (dir, file));
+    let row = last_change(&shard);
+    let (from, replaced) = ("a/b".into(), None);
+    assert_eq!(
+        (&*row.path, row.change),
+        ("c/d", Change::Renamed { from, replaced })
+    );
+    shard.rejected_with(mkdir("/a/b/x"), Reason::NoSuchAncestor { depth: 2 });
+    assert_eq!(shard.op(never("/c", "/c")).effect, Effect::Unchanged);
 }
 
 #[test]
 fn rename_replaces_like_posix_only_on_request() {
-    let mut shard = shard();
-    for at in ["/d", "/e", "/full", "/full/x"] {
-        shard.mkdir(at);
-    }
-    shard.put("/f", "new", Precondition::Absent);
-    shard.put("/g", "old", Precondition::Absent);
-    let error = shard.rejected_with(rename("/f", "/g", Replacement::Never), Code::Exists);
-    assert_eq!(error.current_version, Some(1));
-    assert_eq!(error.path.as_deref(), Some("/g"));
-    shard.rejected_with(rename("/f", "/d", Replacement::Posix), Code::Conflict);
-    shard.rejected_with(rename("/d", "/f", Replacement::Posix), Code::Conflict);
-    shard.rejected_with(rename("/d", "/full", Replacement::Posix), Code::NotEmpty);
-    shard.op(rename("/f", "/g", Replacement::Posix));
-    shard.op(rename("/d", "/e", Replacement::Posix));
-    assert_eq!(shard.text("/g"), "new");
+    let mut shard = shard_with(&["/d/", "/e/", "/full/x/", "/f", "/g"]);
+    let rejection = Rejection {
+        reason: Reason::FileExists {
+            current: shard.etag("/g"),
+        },
+        at_target: true,
+    };
+    assert_eq!(
+        shard.try_op(rename("/f", "/g", Replacement::Never)),
+        Err(rejection)
+    );
+    let posix = |from, to| rename(from, to, Replacement::Posix);
+    shard.rejected_with(posix("/f", "/d"), Reason::IsDir);
+    shard.rejected_with(posix("/d", "/f"), Reason::NotDir { kind: Kind::File });
+    shard.rejected_with(posix("/d", "/full"), Reason::NotEmpty { entries: 1 });
+    shard.op(posix("/f", "/g"));
+    shard.op(posix("/d", "/e"));
+    assert_eq!(shard.text("/g"), "/f");
     // A replaced entry counts as removed and can be undeleted.
-    shard.op(remove("/g", Removal::File));
-    shard.op(Op::Undelete { path: path("/g") });
-    shard.op(rename("/g", "/h", Replacement::Never));
-    shard.op(Op::Undelete { path: path("/g") });
-    assert_eq!(shard.text("/g"), "old");
+    shard.op(posix("/g", "/h"));
+    shard.op(undelete("/g"));
+    assert_eq!(shard.text("/g"), "/g");
 }
 
 #[test]
-fn attributes_change_in_place() {
-    let mut shard = shard();
-    shard.mkdir("/d");
-    shard.put("/d/f", "x", Precondition::Absent);
-    let set = |at: &str, mode, owner: Option<&str>| Op::SetAttrs {
-        path: path(at),
-        mode,
-        owner: owner.map(str::to_owned),
-        group: None,
-    };
-    shard.op(set("/d/f", Some(0o600), Some("bob")));
-    shard.op(set("/d", Some(0o711), None));
-    shard.op(set("/", Some(0o777), None));
-    assert_eq!(shard.op(set("/d", Some(0o711), None)).revision, Revision(0));
-    shard.rejected_with(set("/d", Some(0o10000), None), Code::Usage);
-    shard.rejected_with(set("/d", None, Some("a:b")), Code::Usage);
-    let dfs_proto::EntryInfo::File(file) = read::stat(&shard.keyspace, &path("/d/f")).unwrap()
-    else {
-        panic!("a file")
-    };
-    assert_eq!((file.attrs.mode, file.attrs.owner.as_str()), (0o600, "bob"));
-    assert_eq!(file.attrs.version.0, 1);
+fn rename_replaces_only_the_version_that_its_caller_has_seen() {
+    let mut shard = shard_with(&["/new", "/f"]);
+    let seen = shard.etag("/f");
+    let current = shard.put("/f", "later", Precondition::Matches(seen)).etag;
+    let replacing = |to, etag| rename("/new", to, Replacement::Matching(etag));
+    shard.rejected_with(replacing("/f", seen), Reason::VersionMismatch { current });
+    shard.rejected_with(replacing("/none", seen), Reason::ExpectedFileGone);
+    shard.op(replacing("/f", current));
+    assert_eq!(shard.text("/f"), "/new");
 }
 
-fn page(shard: &TestShard, query: &ListQuery<'_>) -> (DirVersion, Vec<String>, bool) {
-    match read::list(&shard.keyspace, &path("/d"), query).unwrap() {
-        Listing::Page { dir, entries, more } => (
-            dir,
-            entries.iter().map(|(name, _)| name.to_string()).collect(),
-            more,
-        ),
-        Listing::NotModified => panic!("it was modified"),
+#[test]
+fn exchange_swaps_entries_of_any_kinds() {
+    let mut shard = shard_with(&["/a/tree/", "/a/tree/x", "/b/c/", "/b/c/file"]);
+    let exchange = |from, to| rename(from, to, Replacement::Exchange);
+    shard.rejected_with(exchange("/a", "/a/tree/x"), Reason::BelowItself);
+    shard.rejected_with(exchange("/a/tree/x", "/a"), Reason::BelowItself);
+    shard.rejected_with(exchange("/a", "/none"), Reason::NoSuchEntry);
+    let (tree, file) = (shard.dir("/a/tree"), shard.file("/b/c/file"));
+    shard.op(exchange("/a/tree", "/b/c/file"));
+    let (with, other) = ("a/tree".into(), file.attrs.id);
+    assert_eq!(
+        last_change(&shard).change,
+        Change::Exchanged { with, other }
+    );
+    assert_eq!(
+        (shard.dir("/b/c/file"), shard.file("/a/tree")),
+        (tree, file)
+    );
+    // Later operations of the same request see the new paths.
+    let request = shard.request(vec![mkdir("/a/1"), exchange("/a", "/b"), mkdir("/a/2")]);
+    shard.send(request);
+    assert_eq!(
+        [shard.names("/a"), shard.names("/b")],
+        [["2", "c"], ["1", "tree"]]
+    );
+    assert_eq!(shard.header().deletions, 0);
+}
+
+/// Both files are at version 1, so a version number alone would match.
+#[test]
+fn condition_never_matches_another_file_at_the_same_path() {
+    let recreate = vec![
+        remove("/f", Removal::File),
+        put("/f", "b", Precondition::Absent),
+    ];
+    let rename_over = vec![rename("/g", "/f", Replacement::Posix)];
+    let exchange = vec![rename("/g", "/f", Replacement::Exchange)];
+    for replace in [recreate, rename_over, exchange] {
+        let mut shard = shard_with(&["/f", "/g", "/h"]);
+        let seen = shard.etag("/f");
+        let request = shard.atomic(replace);
+        shard.send(request);
+        let current = shard.etag("/f");
+        assert_eq!(current.version, seen.version);
+        let (matches, is) = (Precondition::Matches(seen), Precondition::Is(seen.id));
+        let chmod = Op::SetAttrs {
+            path: path("/f"),
+            precondition: matches,
+            attrs: AttrChanges::mode(0),
+        };
+        for op in [
+            put("/f", "c", matches),
+            remove_if("/f", matches),
+            remove_if("/f", is),
+            check("/f", matches),
+            rename("/h", "/f", Replacement::Matching(seen)),
+            chmod,
+        ] {
+            shard.rejected_with(op, Reason::Replaced { current });
+        }
     }
 }
 
 #[test]
-fn listings_are_sorted_paged_and_validated() {
-    let mut shard = shard();
+fn directory_is_removed_only_if_it_is_the_expected_one() {
+    let mut shard = shard_with(&["/d/", "/f"]);
+    let seen = Precondition::Is(shard.stat("/d").id());
+    let file = Precondition::Matches(shard.etag("/f"));
+    shard.rejected_with(remove_if("/d", file), Reason::IsDir);
+    shard.op(rename("/d", "/e", Replacement::Never));
     shard.mkdir("/d");
-    for name in ["c", "a", "b"] {
-        shard.put(&format!("/d/{name}"), name, Precondition::Absent);
+    shard.rejected_with(remove_if("/d", seen), Reason::DirReplaced);
+    shard.op(remove_if("/e", seen));
+}
+
+#[test]
+fn check_tests_a_name_without_changing_anything() {
+    let mut shard = shard_with(&["/f"]);
+    let before = shard.visible();
+    assert_eq!(
+        shard.op(check("/f", Precondition::Any)).etag,
+        shard.etag("/f")
+    );
+    shard.op(check("/", Precondition::Any));
+    shard.op(check("/none", Precondition::Absent));
+    shard.rejected_with(check("/none", Precondition::Any), Reason::NoSuchEntry);
+    shard.rejected_with(check("/", Precondition::Absent), Reason::DirExists);
+    assert_eq!(shard.visible(), before);
+}
+
+#[test]
+fn directory_times_follow_its_names_but_not_the_contents_of_its_files() {
+    let mut shard = shard_with(&["/d/", "/d/f"]);
+    let times = |shard: &TestShard| {
+        let attrs = shard.dir("/d").attrs;
+        [attrs.mtime, attrs.ctime]
+    };
+    let created: [Timestamp; 2] = times(&shard);
+    shard.time += 5;
+    shard.put("/d/f", "x", Precondition::Matches(shard.etag("/d/f")));
+    assert_eq!(times(&shard), created);
+    shard.op(remove("/d/f", Removal::File));
+    assert_eq!(times(&shard), [shard.wall(); 2]);
+}
+
+#[test]
+fn directory_is_found_by_its_inode_until_it_is_removed() {
+    let mut shard = shard_with(&["/a/b/"]);
+    let dir = shard.inode("/a/b");
+    let path_of = |shard: &TestShard, dir| read::dir_path(&shard.keyspace, dir).unwrap();
+    assert_eq!(path_of(&shard, Inode::ROOT), Some(path("/")));
+    assert_eq!(path_of(&shard, Inode(999)), None);
+    shard.op(rename("/a", "/c", Replacement::Never));
+    assert_eq!(path_of(&shard, dir), Some(path("/c/b")));
+    shard.op(remove("/c", Removal::Tree));
+    shard.op(mkdir_all("/c/b"));
+    assert_eq!(path_of(&shard, dir), None);
+}
+
+#[test]
+fn name_is_not_created_by_inode_at_a_path_that_is_too_long() {
+    let half = format!("/{}", "x".repeat(255)).repeat(8);
+    let mut shard = shard_with(&[&format!("/a{half}/"), &format!("{half}/")]);
+    let (dir, name) = (shard.inode(&format!("/a{half}")), Name::parse("f").unwrap());
+    let mut op = put("/f", "x", Precondition::Supersede);
+    if let Op::Write(write) = &mut op {
+        write.target = Target::Entry(EntryRef { dir, name });
     }
-    let after = Name::parse("a").unwrap();
-    let mut query = ListQuery {
-        after: None,
-        limit: 2,
-        attrs: true,
-        known: None,
-    };
-    let (dir, names, more) = page(&shard, &query);
-    assert_eq!((names, more), (vec!["a".into(), "b".to_owned()], true));
-    query.after = Some(&after);
-    let (_, names, more) = page(&shard, &query);
-    assert_eq!((names, more), (vec!["b".into(), "c".to_owned()], false));
-    query.attrs = false;
-    query.known = Some(dir);
-    assert_eq!(
-        read::list(&shard.keyspace, &path("/d"), &query).unwrap(),
-        Listing::NotModified
-    );
-    shard.op(remove("/d/b", Removal::File));
-    let (later, names, _) = page(&shard, &query);
-    assert!(later > dir);
-    assert_eq!(names, ["c"]);
-    assert_eq!(
-        read::list(&shard.keyspace, &path("/d/a"), &query)
-            .unwrap_err()
-            .code,
-        Code::Conflict
-    );
+    shard.op(op.clone());
+    shard.op(rename("/a", &format!("{half}/a"), Replacement::Never));
+    shard.rejected_with(op, Reason::PathTooLong);
 }
 
 #[test]
-fn successive_directories_at_one_path_never_share_a_version() {
-    let mut shard = shard();
-    let query = ListQuery {
-        after: None,
-        limit: 1,
-        attrs: false,
-        known: None,
-    };
-    let mut seen = Vec::new();
-    let mut check_version = |shard: &TestShard| {
-        let (version, ..) = page(shard, &query);
-        assert!(!seen.contains(&version), "{version} again after {seen:?}");
-        seen.push(version);
-    };
-    shard.mkdir("/d");
-    check_version(&shard);
-    shard.put("/d/f", "x", Precondition::Absent);
-    check_version(&shard);
-    shard.op(remove("/d", Removal::Tree));
-    shard.mkdir("/d");
-    check_version(&shard);
-    shard.put("/d/f", "y", Precondition::Absent);
-    check_version(&shard);
-    // The same holds for a directory that is created elsewhere and moved here.
-    shard.op(remove("/d", Removal::Tree));
-    shard.mkdir("/e");
-    shard.op(rename("/e", "/d", Replacement::Never));
-    check_version(&shard);
-}
-
-#[test]
-fn first_shard_has_an_ample_inode_range() {
-    let header = read::header(&shard().keyspace).unwrap();
-    assert!(header.end_inode >= Inode(1 << 40));
+fn shard_continues_in_its_next_range_of_ids() {
+    let mut shard = TestShard::default();
+    assert!(shard.header().ids.end >= 1 << 40);
+    shard.edit_header(|header| header.ids.end = 3);
+    // The rejection is not cached, so the same request succeeds later.
+    let request = shard.request(vec![mkdir("/a"), mkdir("/b")]);
+    assert_eq!(
+        shard.send(request.clone()),
+        [Err(Reason::OutOfIds.into()); 2]
+    );
+    let (first, second) = (IdRange { next: 10, end: 12 }, IdRange { next: 20, end: 22 });
+    shard.run_task(MaintenanceTask::AddIds(first));
+    shard.run_task(MaintenanceTask::AddIds(second));
+    let results = shard.send(request).into_iter();
+    let ids: Vec<u64> = results.map(|result| result.unwrap().etag.id.0).collect();
+    assert_eq!(ids, [2, 10]);
+    // A late duplicate must not hand out the same ids again.
+    shard.run_task(MaintenanceTask::AddIds(first));
+    shard.rejected_with(mkdir_all("/x/y"), Reason::OutOfIds);
+    shard.run_task(MaintenanceTask::AddIds(second));
+    assert_eq!(shard.op(mkdir_all("/x/y")).etag.id, FileId(20));
 }
 
 #[test]
 fn lost_record_is_detected_by_the_check() {
-    let mut shard = shard();
+    let mut shard = TestShard::default();
     shard.mkdir("/d");
     shard.put("/d/f", "x", Precondition::Absent);
     for key in shard.keyspace.0.keys().cloned().collect::<Vec<_>>() {
-        if key[0] == crate::schema::keys::HEADER {
+        if key[0] == keys::HEADER {
             continue;
         }
         let mut corrupted = shard.keyspace.clone();
@@ -392,23 +448,8 @@ fn lost_record_is_detected_by_the_check() {
 }
 
 #[test]
-fn exhausted_inode_range_is_rejected_with_no_space() {
-    use crate::schema::{keys, records};
-    let mut shard = shard();
-    let mut header = read::header(&shard.keyspace).unwrap();
-    header.end_inode = Inode(3);
-    shard
-        .keyspace
-        .0
-        .insert(keys::header(), records::encode(&header));
-    shard.rejected_with(mkdir_p("/x/y"), Code::NoSpace);
-    shard.mkdir("/a");
-    shard.rejected_with(mkdir("/b"), Code::NoSpace);
-}
-
-#[test]
 fn split_point_is_the_directory_closest_to_half() {
-    let mut shard = shard();
+    let mut shard = TestShard::default();
     let split_point = |shard: &TestShard| {
         let found = read::split_point(&shard.keyspace, u64::MAX).unwrap();
         found.map(|path| path.to_string())
@@ -416,8 +457,8 @@ fn split_point_is_the_directory_closest_to_half() {
     assert_eq!(split_point(&shard), None);
     shard.put("/file", "x", Precondition::Absent);
     assert_eq!(split_point(&shard), None, "a file cannot be a shard");
-    shard.op(mkdir_p("/home/ann/photos"));
-    shard.op(mkdir_p("/home/ben"));
+    shard.op(mkdir_all("/home/ann/photos"));
+    shard.op(mkdir_all("/home/ben"));
     for number in 0..40 {
         shard.put(
             &format!("/home/ann/photos/{number}"),
@@ -430,9 +471,9 @@ fn split_point_is_the_directory_closest_to_half() {
     // /home/ben.
     assert_eq!(split_point(&shard).as_deref(), Some("/home/ann"));
     shard.mkdir("/small");
-    for number in 0..900 {
-        shard.put(&format!("/f{number}"), "x", Precondition::Absent);
-    }
+    let files = (0..900).map(|number| put(&format!("/f{number}"), "x", Precondition::Absent));
+    let request = shard.atomic(files.collect());
+    shard.send(request);
     assert_eq!(split_point(&shard), None, "all directories are too small");
     let found = read::split_point(&shard.keyspace, 500).unwrap().unwrap();
     assert_eq!(

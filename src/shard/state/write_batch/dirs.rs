@@ -1,32 +1,23 @@
 //! Pure: caches a write batch's directory records in decoded form until the batch is finished.
 
 use crate::schema::keys;
-use crate::schema::records::{DirRecord, decode};
+use crate::schema::records::{DirRecord, Newest, decode};
 use crate::schema::reject::{WALK_MAX, corrupt_record, unreachable_dir};
 use crate::state::dir_delta::{DirDelta, attrs_hash};
-use crate::state::write_batch::{CachedDir, Undo, WriteBatch};
+use crate::state::write_batch::cached::{CachedDir, DirUndo, Walk};
+use crate::state::write_batch::{Undo, WriteBatch};
 use dfs_core::error::{Error, Result};
-use dfs_core::types::{DirVersion, Inode, WallTime};
+use dfs_core::types::{Inode, RecursiveStats, Timestamp};
+use std::collections::hash_map::Entry::{Occupied, Vacant};
 
 impl WriteBatch<'_> {
     fn cached(&mut self, inode: Inode) -> Result<&mut CachedDir> {
-        use std::collections::hash_map::Entry::{Occupied, Vacant};
         match self.dirs.entry(inode) {
             Occupied(entry) => Ok(entry.into_mut()),
             Vacant(entry) => {
-                let mut record: Option<DirRecord> = self
-                    .view
-                    .get(&keys::dir(inode))?
-                    .map(|bytes| decode(&bytes))
-                    .transpose()?;
-                let hash = record
-                    .as_mut()
-                    .map_or(0, |record| attrs_hash(inode, record));
-                Ok(entry.insert(CachedDir {
-                    record,
-                    attrs_hash: hash,
-                    dirty: false,
-                }))
+                let bytes = self.view.get(&keys::dir(inode))?;
+                let record = bytes.map(|bytes| decode(&bytes)).transpose()?;
+                Ok(entry.insert(CachedDir::new(inode, record, false)))
             }
         }
     }
@@ -44,56 +35,45 @@ impl WriteBatch<'_> {
     /// Replaces a directory's record; `None` removes it. Returns the change of its attribute hash,
     /// which the caller must add to the checksums from this directory upward.
     pub(crate) fn set_dir(&mut self, inode: Inode, record: Option<DirRecord>) -> Result<u64> {
-        let mut new = CachedDir {
-            record,
-            attrs_hash: 0,
-            dirty: true,
-        };
-        if let Some(record) = new.record.as_mut() {
-            new.attrs_hash = attrs_hash(inode, record);
-        }
+        let new = CachedDir::new(inode, record, true);
         let hash = new.attrs_hash;
         let before = std::mem::replace(self.cached(inode)?, new);
         let delta = hash.wrapping_sub(before.attrs_hash);
-        if self.records_undo {
-            self.undo.push(Undo::Dir(inode, Box::new(before)));
-        }
+        self.push_undo(Undo::Dir(DirUndo::Replaced(inode, Box::new(before))));
         Ok(delta)
     }
 
-    /// Sets a directory's version and modification time. Returns the same as
-    /// [`set_dir`](Self::set_dir).
-    pub(crate) fn touch_dir(
-        &mut self,
-        inode: Inode,
-        version: DirVersion,
-        modified: WallTime,
-    ) -> Result<u64> {
+    /// Raises a directory's version, and sets its mtime and ctime if `modified` is given. Returns
+    /// the same as [`set_dir`](Self::set_dir).
+    pub(crate) fn touch_dir(&mut self, inode: Inode, modified: Option<Timestamp>) -> Result<u64> {
         let dir = self.cached(inode)?;
         let record = dir.record.as_mut().ok_or_else(|| missing_dir(inode))?;
-        let undo = Undo::Touched {
+        let undo = DirUndo::Touched {
             inode,
-            version: std::mem::replace(&mut record.version, version),
-            modified: std::mem::replace(&mut record.modified, modified),
+            version: record.version,
+            mtime: record.attrs.mtime,
+            ctime: record.attrs.ctime,
             attrs_hash: dir.attrs_hash,
         };
+        record.version = record.version.next();
+        if let Some(now) = modified {
+            (record.attrs.mtime, record.attrs.ctime) = (now, now);
+        }
         let hash = attrs_hash(inode, record);
         let delta = hash.wrapping_sub(dir.attrs_hash);
-        dir.attrs_hash = hash;
-        dir.dirty = true;
-        if self.records_undo {
-            self.undo.push(undo);
-        }
+        (dir.attrs_hash, dir.dirty) = (hash, true);
+        self.push_undo(Undo::Dir(undo));
         Ok(delta)
     }
 
-    /// Adds a delta to one directory's recursive stats and checksum.
-    pub(crate) fn apply_delta(&mut self, inode: Inode, dir_delta: DirDelta) -> Result<()> {
-        self.add(inode, dir_delta)?;
-        if self.records_undo {
-            self.undo.push(Undo::Delta(inode, dir_delta));
-        }
-        Ok(())
+    /// Adds a delta to one directory only.
+    pub(crate) fn apply_delta(&mut self, inode: Inode, delta: DirDelta) -> Result<()> {
+        let walk = Walk {
+            from: inode,
+            to: inode,
+            stats_until: None,
+        };
+        self.add(walk, delta)
     }
 
     /// Adds a delta to a directory and all its ancestors, up to the shard's root. The stats stop
@@ -101,45 +81,90 @@ impl WriteBatch<'_> {
     pub(crate) fn apply_delta_up(
         &mut self,
         dir: Inode,
-        dir_delta: DirDelta,
+        delta: DirDelta,
         stats_until: Option<Inode>,
     ) -> Result<()> {
-        self.add_up(dir, dir_delta, stats_until)?;
-        if self.records_undo {
-            // One undo record for the entire walk, because a request may have thousands of walks.
-            self.undo.push(Undo::DeltaUp(dir, dir_delta, stats_until));
-        }
+        let walk = Walk {
+            from: dir,
+            to: self.header.root,
+            stats_until,
+        };
+        self.add(walk, delta)
+    }
+
+    fn add(&mut self, walk: Walk, delta: DirDelta) -> Result<()> {
+        let mut newest: Vec<(Inode, Newest)> = Vec::new();
+        self.walk(walk, delta, |inode, record| {
+            if newest.last().is_none_or(|last| last.1 != record.newest) {
+                newest.push((inode, record.newest));
+            }
+        })?;
+        self.push_undo(Undo::Dir(DirUndo::Walked {
+            walk,
+            delta,
+            newest,
+        }));
         Ok(())
     }
 
-    /// Adds a delta to a directory without an undo record, and returns its parent.
-    pub(super) fn add(&mut self, inode: Inode, dir_delta: DirDelta) -> Result<Inode> {
-        let cached = self.cached(inode)?;
-        let record = cached.record.as_mut().ok_or_else(|| missing_dir(inode))?;
-        dir_delta.add_to(record);
-        cached.dirty = true;
-        Ok(record.parent)
-    }
-
-    pub(super) fn add_up(
+    /// Adds a delta to each directory of a walk, after passing that directory to `visit`.
+    fn walk(
         &mut self,
-        dir: Inode,
-        mut dir_delta: DirDelta,
-        stats_until: Option<Inode>,
+        walk: Walk,
+        mut delta: DirDelta,
+        mut visit: impl FnMut(Inode, &mut DirRecord),
     ) -> Result<()> {
-        let root = self.header.root;
-        let mut at = dir;
+        let mut at = walk.from;
         for _ in 0..WALK_MAX {
-            let parent = self.add(at, dir_delta)?;
-            if at == root {
+            let dir = self.cached(at)?;
+            let record = dir.record.as_mut().ok_or_else(|| missing_dir(at))?;
+            visit(at, record);
+            delta.add_to(record);
+            dir.dirty = true;
+            if at == walk.to {
                 return Ok(());
             }
-            if stats_until == Some(at) {
-                dir_delta = DirDelta::checksum(dir_delta.checksum);
+            if walk.stats_until == Some(at) {
+                delta.stats = RecursiveStats::default();
             }
-            at = parent;
+            at = record.parent;
         }
-        Err(unreachable_dir(dir))
+        Err(unreachable_dir(walk.from))
+    }
+
+    /// Undoes a change. All later changes must be undone already, so that each directory has the
+    /// ancestors that it had then.
+    pub(super) fn undo_dir(&mut self, undo: DirUndo) -> Result<()> {
+        match undo {
+            DirUndo::Replaced(inode, before) => drop(self.dirs.insert(inode, *before)),
+            DirUndo::Touched {
+                inode,
+                version,
+                mtime,
+                ctime,
+                attrs_hash,
+            } => {
+                let dir = self.cached(inode)?;
+                let record = dir.record.as_mut().ok_or_else(|| missing_dir(inode))?;
+                (record.attrs.mtime, record.attrs.ctime) = (mtime, ctime);
+                (record.version, dir.attrs_hash) = (version, attrs_hash);
+            }
+            DirUndo::Walked {
+                walk,
+                delta,
+                newest,
+            } => {
+                let mut runs = newest.into_iter().peekable();
+                let mut before = Newest::default();
+                self.walk(walk, delta.negated(), |inode, record| {
+                    before = runs
+                        .next_if(|run| run.0 == inode)
+                        .map_or(before, |run| run.1);
+                    record.newest = before;
+                })?;
+            }
+        }
+        Ok(())
     }
 }
 

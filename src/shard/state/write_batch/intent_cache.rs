@@ -22,7 +22,7 @@ impl WriteBatch<'_> {
         let table = keys::table(keys::INTENTS);
         let mut parents = BTreeSet::new();
         self.scan(&table, keys::after(&table).as_deref(), &mut |key, _| {
-            parents.insert(keys::intent_parent(key)?);
+            parents.insert(keys::inode_of(key)?);
             Ok(true)
         })?;
         // The freeze intent belongs to no directory.

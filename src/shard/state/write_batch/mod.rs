@@ -9,26 +9,28 @@
 //! 1. A rejected operation leaves the write batch unchanged.
 //! 2. The resulting records do not depend on how commands are grouped into write batches.
 //!
-//! The other files add caches to it (`dirs`, `paths`, `intent_cache`, `deletions` with its
-//! `deletion_index`) and bound the work of a request (`work_limits`).
+//! The other files add caches to it (`cached`, `dirs`, `paths`, `intent_cache`), allocate ids
+//! (`ids`) and bound the work of a request (`work_limits`).
 
-mod deletion_index;
-mod deletions;
+mod cached;
 mod dirs;
+mod ids;
 mod intent_cache;
 mod paths;
 pub(crate) mod work_limits;
 
-use crate::schema::features::STATE_MACHINE_VERSION;
+pub(crate) use cached::ResolvedDir;
+
 use crate::schema::keys;
 use crate::schema::payload::SplitOff;
-use crate::schema::records::{DirRecord, Header, decode, encode};
-use crate::schema::reject::{OpError, StepResult, corrupt_record, reject_with_hint};
-use crate::state::dir_delta::DirDelta;
+use crate::schema::records::{Header, STATE_MACHINE_VERSION, decode, encode};
+use crate::schema::reject::{OpError, StepResult, corrupt_record};
+use crate::state::remount_log::RemountLog;
 use bytes::Bytes;
-use deletion_index::DeletionIndex;
-use dfs_core::error::{Code, Error, Result};
-use dfs_core::types::{ContentId, DirVersion, Inode, Revision, WallTime};
+use cached::{CachedDir, DirUndo};
+use dfs_core::error::{Error, Result};
+use dfs_core::types::Inode;
+use dfs_proto::Rejection;
 use dfs_store::{Change, KeyspaceRead, VisitRecord};
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::ops::Bound;
@@ -43,23 +45,24 @@ pub struct WriteBatch<'v> {
     dirs: HashMap<Inode, CachedDir>,
     /// Path of the shard's root; empty for `/`. `None`: not read yet.
     prefix: Option<Arc<str>>,
-    /// Cache from a directory's path to the inodes from it up to the root. Cleared when a directory
-    /// is removed or moved.
-    paths: HashMap<Box<str>, Arc<[Inode]>>,
+    /// The directories that were resolved, by absolute path; the path of `/` is empty.
+    paths: HashMap<Box<str>, Arc<ResolvedDir>>,
     undo: Vec<Undo>,
-    /// An operation is running, so changes are added to `undo`.
-    records_undo: bool,
-    /// Several operations are running that can only be rolled back as a unit.
-    in_attempt_all: bool,
+    /// Number of nested attempts that are running. Changes are added to `undo` unless it is 0.
+    attempts: u32,
     /// The shard may have intents.
     intents: bool,
     /// Cache of the directories that contain intents, and their ancestors. These directories cannot
     /// move while an intent is below them.
     intent_dirs: Option<Arc<BTreeSet<Inode>>>,
-    deletions: DeletionIndex,
-    work: WorkCounters,
+    /// Directories that the current request has created.
+    dirs_created: u64,
+    /// Stored extents that the current request has read in order to rewrite or compare them.
+    extents_opened: usize,
     /// The shard's path has changed.
     remounted: bool,
+    /// The child shards that the current request has affected.
+    pub(crate) remount_log: RemountLog,
     /// Shards that were split off.
     split_off: Vec<SplitOff>,
     /// Total bytes ever staged.
@@ -69,46 +72,7 @@ pub struct WriteBatch<'v> {
 /// An undo record for one staged change.
 enum Undo {
     Staged(Bytes, Option<Option<Bytes>>),
-    /// Boxed, because a batch may hold thousands of undo records and this variant is rare.
-    Dir(Inode, Box<CachedDir>),
-    Touched {
-        inode: Inode,
-        version: DirVersion,
-        modified: WallTime,
-        attrs_hash: u64,
-    },
-    Delta(Inode, DirDelta),
-    /// A delta for a directory and all its ancestors, with the arguments of
-    /// `WriteBatch::apply_delta_up`.
-    DeltaUp(Inode, DirDelta, Option<Inode>),
-}
-
-/// A directory record as of the staged changes.
-#[derive(Clone, Debug)]
-struct CachedDir {
-    /// `None`: the directory does not exist.
-    record: Option<DirRecord>,
-    /// The record's attribute hash (`attrs_hash`).
-    attrs_hash: u64,
-    dirty: bool,
-}
-
-/// Counters of the work done so far.
-#[derive(Default)]
-struct WorkCounters {
-    /// Total cost of the request's copies, as `copy_cost` counts it.
-    copied: u64,
-    /// Directories that the request has created.
-    dirs_created: u64,
-    /// Records that operations of the log entry have dropped.
-    dropped: u64,
-}
-
-impl WorkCounters {
-    /// Resets the per-request counters.
-    fn begin_request(&mut self) {
-        (self.copied, self.dirs_created) = (0, 0);
-    }
+    Dir(DirUndo),
 }
 
 impl<'v> WriteBatch<'v> {
@@ -133,8 +97,8 @@ impl<'v> WriteBatch<'v> {
         Ok(WriteBatch {
             intents: has_intents(view)?,
             intent_dirs: None,
-            deletions: DeletionIndex::default(),
-            work: WorkCounters::default(),
+            dirs_created: 0,
+            extents_opened: 0,
             view,
             header_before: header.clone(),
             header,
@@ -143,9 +107,9 @@ impl<'v> WriteBatch<'v> {
             prefix: None,
             paths: HashMap::new(),
             undo: Vec::new(),
-            records_undo: false,
-            in_attempt_all: false,
+            attempts: 0,
             remounted: false,
+            remount_log: RemountLog::default(),
             split_off: Vec::new(),
             bytes: 0,
         })
@@ -193,29 +157,17 @@ impl<'v> WriteBatch<'v> {
         self.staged.into_iter().collect()
     }
 
-    /// Runs one operation and rolls it back if it is rejected (invariant 1).
+    /// Runs one operation and rolls it back if it is rejected (invariant 1). Attempts may be nested.
     pub(crate) fn attempt<T>(
         &mut self,
         run: impl FnOnce(&mut Self) -> StepResult<T>,
-    ) -> Result<Result<T, Error>> {
-        if !self.in_attempt_all {
-            self.undo.clear();
-            self.work.begin_request();
-        }
-        self.records_undo = true;
-        let (from, header) = (self.undo.len(), self.header.clone());
-        let copied = self.work.copied;
-        let result = run(self);
-        self.records_undo = false;
-        match result {
+    ) -> Result<Result<T, Rejection>> {
+        let run = |batch: &mut Self| match run(batch) {
             Ok(value) => Ok(Ok(value)),
-            Err(OpError::Rejected(error)) => {
-                self.roll_back(from, header)?;
-                self.work.copied = copied;
-                Ok(Err(error))
-            }
+            Err(OpError::Rejected(rejection)) => Ok(Err(rejection)),
             Err(OpError::Corrupt(error)) => Err(error),
-        }
+        };
+        self.keep_if(run, Result::is_ok)
     }
 
     /// Runs several operations and rolls all of them back if `run` returns `None`.
@@ -223,64 +175,51 @@ impl<'v> WriteBatch<'v> {
         &mut self,
         run: impl FnOnce(&mut Self) -> Result<Option<T>>,
     ) -> Result<Option<T>> {
-        self.undo.clear();
-        self.work.begin_request();
-        self.in_attempt_all = true;
-        let header = self.header.clone();
-        let result = run(self);
-        self.in_attempt_all = false;
-        if let Ok(None) = &result {
-            self.roll_back(0, header)?;
+        self.keep_if(run, Option::is_some)
+    }
+
+    /// Runs `run` and rolls its changes back unless `keep` accepts its result. The outermost call
+    /// counts as one request.
+    pub(crate) fn keep_if<T>(
+        &mut self,
+        run: impl FnOnce(&mut Self) -> Result<T>,
+        keep: impl FnOnce(&T) -> bool,
+    ) -> Result<T> {
+        if self.attempts == 0 {
+            self.undo.clear();
+            (self.dirs_created, self.extents_opened) = (0, 0);
         }
-        result
+        let (from, header) = (self.undo.len(), self.header.clone());
+        self.attempts += 1;
+        let result = run(self);
+        self.attempts -= 1;
+        let result = result?;
+        if !keep(&result) {
+            self.header = header;
+            self.roll_back(from)?;
+        }
+        Ok(result)
+    }
+
+    fn push_undo(&mut self, undo: Undo) {
+        if self.attempts > 0 {
+            self.undo.push(undo);
+        }
     }
 
     /// Rolls back to the point at which the undo log had `from` records.
-    fn roll_back(&mut self, from: usize, header: Header) -> Result<()> {
-        self.header = header;
+    fn roll_back(&mut self, from: usize) -> Result<()> {
         if self.undo.len() > from {
             self.paths.clear();
-            self.intent_dirs = None;
-        }
-        let is_deletion =
-            |undo: &Undo| matches!(undo, Undo::Staged(key, _) if key[0] == keys::DELETED);
-        if self.undo.iter().skip(from).any(is_deletion) {
-            self.deletions.invalidate();
+            (self.prefix, self.intent_dirs) = (None, None);
         }
         while self.undo.len() > from
             && let Some(undo) = self.undo.pop()
         {
             match undo {
-                Undo::Staged(key, Some(before)) => {
-                    self.staged.insert(key, before);
-                }
-                Undo::Staged(key, None) => {
-                    self.staged.remove(&key);
-                }
-                Undo::Dir(inode, before) => {
-                    self.dirs.insert(inode, *before);
-                }
-                Undo::Touched {
-                    inode,
-                    version,
-                    modified,
-                    attrs_hash,
-                } => {
-                    if let Some(dir) = self.dirs.get_mut(&inode)
-                        && let Some(record) = dir.record.as_mut()
-                    {
-                        (record.version, record.modified) = (version, modified);
-                        dir.attrs_hash = attrs_hash;
-                    }
-                }
-                Undo::Delta(inode, delta) => {
-                    self.add(inode, delta.negated())?;
-                }
-                // All later changes are already undone, so the ancestor chain is the same as it was
-                // then.
-                Undo::DeltaUp(dir, delta, stats_until) => {
-                    self.add_up(dir, delta.negated(), stats_until)?;
-                }
+                Undo::Staged(key, Some(before)) => drop(self.staged.insert(key, before)),
+                Undo::Staged(key, None) => drop(self.staged.remove(&key)),
+                Undo::Dir(undo) => self.undo_dir(undo)?,
             }
         }
         Ok(())
@@ -309,16 +248,12 @@ impl<'v> WriteBatch<'v> {
 
     fn stage(&mut self, key: Bytes, value: Option<Bytes>) {
         debug_assert!(!matches!(key[0], keys::HEADER | keys::DIRS));
-        match (key[0], &value) {
-            (keys::INTENTS, _) => self.intent_dirs = None,
-            (keys::DELETED, Some(row)) => self.deletions.on_write(&key, row),
-            _ => {}
+        if key[0] == keys::INTENTS {
+            self.intent_dirs = None;
         }
         self.bytes += key.len() + value.as_ref().map_or(0, Bytes::len);
         let before = self.staged.insert(key.clone(), value);
-        if self.records_undo {
-            self.undo.push(Undo::Staged(key, before));
-        }
+        self.push_undo(Undo::Staged(key, before));
     }
 
     /// Visits records with `from <= key < to`, staged ones included, in key order.
@@ -383,40 +318,21 @@ impl<'v> WriteBatch<'v> {
         )?;
         Ok(found)
     }
+}
 
-    // --- id allocation ---
-
-    /// Allocates the next revision. Every revision has exactly one change row.
-    pub(crate) fn next_revision(&mut self) -> Revision {
-        self.header.revision = self.header.revision.next();
-        self.header.revision
+/// Shows the staged changes to code that also serves reads. Does not cover the header and the
+/// directory records.
+impl KeyspaceRead for WriteBatch<'_> {
+    fn get(&self, key: &[u8]) -> Result<Option<Bytes>> {
+        WriteBatch::get(self, key)
     }
 
-    /// Allocates one inode.
-    pub(crate) fn next_inode(&mut self) -> StepResult<Inode> {
-        self.next_inodes(1)
+    fn scan(&self, from: &[u8], to: Option<&[u8]>, visit: &mut VisitRecord<'_>) -> Result<()> {
+        WriteBatch::scan(self, from, to, visit)
     }
 
-    /// Allocates `count` consecutive inodes and returns the first.
-    pub(crate) fn next_inodes(&mut self, count: usize) -> StepResult<Inode> {
-        let inode = self.header.next_inode;
-        let left = self.header.end_inode.0.saturating_sub(inode.0);
-        if left < count as u64 {
-            return reject_with_hint(
-                Code::NoSpace,
-                "the shard has no inode numbers left",
-                "split a directory off with `dfs shard split`: a new shard gets its own numbers",
-            );
-        }
-        self.header.next_inode = Inode(inode.0 + count as u64);
-        Ok(inode)
-    }
-
-    /// Allocates a content id.
-    pub(crate) fn next_content(&mut self) -> ContentId {
-        let content = self.header.next_content;
-        self.header.next_content = content.next();
-        content
+    fn is_exclusive(&self) -> bool {
+        self.view.is_exclusive()
     }
 }
 
@@ -437,12 +353,14 @@ pub(crate) fn has_intents(view: &dyn KeyspaceRead) -> Result<bool> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::schema::op::{Op, Settings};
-    use crate::schema::records::DirRecord;
+    use crate::schema::records::{DirRecord, Newest};
     use crate::schema::reject::reject;
-    use crate::testing::{MemKeyspace, TestShard, path};
+    use crate::state::checksum::{propagate, propagate_until};
+    use crate::state::dir_delta::DirDelta;
+    use crate::testing::{MemKeyspace, TestShard, mkdir_all};
+    use dfs_core::error::Reason;
+    use dfs_core::types::{Revision, Timestamp, WallTime};
     use proptest::prelude::*;
-    use std::cell::Cell;
 
     type Edit = (u8, Option<u8>);
 
@@ -464,6 +382,16 @@ mod tests {
         batch.collect(&prefix, &prefix, usize::MAX).unwrap()
     }
 
+    fn delta(number: u64) -> DirDelta {
+        let mut delta = DirDelta::checksum(number);
+        delta.stats.bytes = number;
+        delta.newest = Newest {
+            revision: Revision(u64::MAX),
+            mtime: WallTime(i64::MAX).into(),
+        };
+        delta
+    }
+
     fn any_edits() -> impl Strategy<Value = Vec<Edit>> {
         prop::collection::vec((0u8..12, any::<Option<u8>>()), 0..16)
     }
@@ -471,15 +399,14 @@ mod tests {
     /// A request may have thousands of operations in a deep directory.
     #[test]
     fn propagating_a_delta_needs_one_undo_record() {
-        let mut shard = TestShard::new(Settings::default());
-        let made = shard.op(Op::Mkdir {
-            path: path(&"/d".repeat(200)),
-            mode: 0o755,
-            parents: true,
-        });
+        let mut shard = TestShard::default();
+        let deepest = Inode(shard.op(mkdir_all(&"/d".repeat(200))).etag.id.0);
+        // The ancestors now have three different bounds.
+        shard.mkdir("/d/d/d/x");
+        shard.mkdir("/d/y");
         let mut batch = WriteBatch::new(&shard.keyspace).unwrap();
         let all = |batch: &mut WriteBatch<'_>| -> Vec<DirRecord> {
-            let (mut at, mut all) = (made.inode, Vec::new());
+            let (mut at, mut all) = (deepest, Vec::new());
             loop {
                 let record = batch.dir(at).unwrap().clone();
                 let above = record.parent;
@@ -493,55 +420,13 @@ mod tests {
         let before = all(&mut batch);
         assert_eq!(before.len(), 201);
         let result = batch.attempt::<()>(|batch| {
-            let delta = DirDelta {
-                entries: 1,
-                checksum: 7,
-                ..DirDelta::default()
-            };
             let until = Some(before[3].parent);
-            crate::state::checksum::propagate_until(batch, made.inode, delta, until)?;
+            propagate_until(batch, deepest, delta(7), until)?;
             assert_eq!(batch.undo.len(), 1);
-            reject(Code::Failed, "no")
+            reject(Reason::NoSuchEntry)
         });
         assert!(result.unwrap().is_err());
         assert_eq!(all(&mut batch), before);
-    }
-
-    /// A keyspace that counts scans of the deletion table.
-    struct ScanCounter<'s>(&'s MemKeyspace, Cell<usize>);
-
-    impl KeyspaceRead for ScanCounter<'_> {
-        fn get(&self, key: &[u8]) -> Result<Option<Bytes>> {
-            self.0.get(key)
-        }
-
-        fn scan(&self, from: &[u8], to: Option<&[u8]>, visit: &mut VisitRecord<'_>) -> Result<()> {
-            let scans = usize::from(from[0] == keys::DELETED);
-            self.1.set(self.1.get() + scans);
-            self.0.scan(from, to, visit)
-        }
-    }
-
-    /// A directory may have a million deletions, and a request hundreds of rejections.
-    #[test]
-    fn deletions_are_scanned_again_only_after_one_is_rolled_back() {
-        let shard = TestShard::new(Settings::default());
-        let view = ScanCounter(&shard.keyspace, Cell::new(0));
-        let mut batch = WriteBatch::new(&view).unwrap();
-        let name = path("/none").name().unwrap();
-        let mut scans_after = |rejected: Bytes| {
-            let result = batch.attempt::<()>(|batch| {
-                batch.put(rejected, Bytes::new());
-                reject(Code::Failed, "no")
-            });
-            assert!(result.unwrap().is_err());
-            let found = batch.newest_deletion(Inode::ROOT, &name).unwrap();
-            assert!(found.is_none());
-            view.1.get()
-        };
-        assert_eq!(scans_after(key(1)), 1);
-        assert_eq!(scans_after(key(2)), 1);
-        assert_eq!(scans_after(keys::deleted(Inode::ROOT, Revision(9))), 2);
     }
 
     proptest! {
@@ -550,7 +435,7 @@ mod tests {
             stored in any_edits(), staged in any_edits(), from in 0u8..14, to in 0u8..14,
             limit in 1usize..6,
         ) {
-            let mut keyspace = TestShard::new(Settings::default()).keyspace;
+            let mut keyspace = TestShard::default().keyspace;
             for (number, value) in &stored {
                 keyspace.write(vec![(key(*number), value.map(|value| vec![value].into()))]);
             }
@@ -586,23 +471,22 @@ mod tests {
         fn rejection_rolls_back_all_changes_invariant_1(
             kept in any_edits(), rolled_back in any_edits(), bytes: u64,
         ) {
-            let keyspace = TestShard::new(Settings::default()).keyspace;
+            let keyspace = TestShard::default().keyspace;
             let mut batch = WriteBatch::new(&keyspace).unwrap();
             write(&mut batch, &kept);
             let before = (all(&batch), batch.header().clone(), batch.dir(Inode::ROOT)?.clone());
             let result = batch.attempt::<()>(|batch| {
                 write(batch, &rolled_back);
-                batch.next_revision();
                 batch.next_inode()?;
-                let delta = DirDelta { bytes, checksum: bytes, ..DirDelta::default() };
-                crate::state::checksum::propagate(batch, Inode::ROOT, delta)?;
+                propagate(batch, Inode::ROOT, delta(bytes))?;
+                batch.touch_dir(Inode::ROOT, Some(Timestamp::MIN))?;
                 let mut record = batch.dir(Inode::ROOT)?.clone();
-                record.mode = 0;
+                record.attrs.mode = 0;
                 batch.set_dir(Inode::ROOT, Some(record.clone()))?;
                 batch.set_dir(Inode(77), Some(record))?;
-                batch.touch_dir(Inode::ROOT, DirVersion(bytes), WallTime(9))?;
-                crate::state::checksum::propagate(batch, Inode::ROOT, delta)?;
-                reject(Code::Failed, "no")
+                batch.touch_dir(Inode::ROOT, None)?;
+                propagate(batch, Inode::ROOT, delta(bytes))?;
+                reject(Reason::NoSuchEntry)
             });
             prop_assert!(result?.is_err());
             let after = (all(&batch), batch.header().clone(), batch.dir(Inode::ROOT)?.clone());

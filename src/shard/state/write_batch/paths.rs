@@ -3,8 +3,8 @@
 use crate::schema::keys;
 use crate::schema::records::{ParentLink, decode};
 use crate::state::write_batch::WriteBatch;
+use crate::state::write_batch::cached::ResolvedDir;
 use dfs_core::error::Result;
-use dfs_core::types::Inode;
 use std::sync::Arc;
 
 impl WriteBatch<'_> {
@@ -37,17 +37,18 @@ impl WriteBatch<'_> {
         Ok(prefix)
     }
 
-    /// Returns the cached inodes from a directory up to the root.
-    pub(crate) fn cached_path(&self, path: &str) -> Option<Arc<[Inode]>> {
+    /// Returns the directory at an absolute path, if it is cached.
+    pub(crate) fn cached_path(&self, path: &str) -> Option<Arc<ResolvedDir>> {
         self.paths.get(path).cloned()
     }
 
-    /// Caches the inodes from a directory up to the root.
-    pub(crate) fn cache_path(&mut self, path: &str, chain: &Arc<[Inode]>) {
-        self.paths.insert(path.into(), Arc::clone(chain));
+    /// Caches the directory at an absolute path.
+    pub(crate) fn cache_path(&mut self, path: &str, dir: &Arc<ResolvedDir>) {
+        self.paths.insert(path.into(), Arc::clone(dir));
     }
 
-    /// Clears the path cache. Must be called when a directory is removed or moved.
+    /// Clears the path cache. Must be called when a directory is removed or moved, or its policy
+    /// changes.
     pub(crate) fn clear_path_cache(&mut self) {
         self.paths.clear();
     }

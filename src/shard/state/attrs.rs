@@ -1,0 +1,123 @@
+//! Pure: the attributes of new entries, and the rules for changing attributes.
+
+use crate::schema::command::Principal;
+use crate::schema::reject::{StepResult, reject};
+use crate::state::blobs;
+use crate::state::caller::Caller;
+use crate::state::write_batch::WriteBatch;
+use dfs_core::error::{Invalid, Reason};
+use dfs_core::types::{
+    AccessTime, Attrs, Extensions, FileId, Gid, Kind, MODE_BITS, SET_ID_BITS, Xattrs,
+};
+use dfs_proto::{AttrChanges, XattrChange};
+
+const SET_UID: u16 = 0o4000;
+const SET_GID: u16 = 0o2000;
+
+/// Returns the attributes of an entry that the caller creates now.
+pub(crate) fn new(caller: &Caller<'_>, id: FileId, mode: u16) -> Attrs {
+    Attrs {
+        id,
+        uid: caller.user.uid,
+        gid: caller.user.gid,
+        mode,
+        created: caller.wall,
+        ctime: caller.wall,
+        mtime: caller.wall,
+        xattrs: None,
+        extensions: Extensions::default(),
+    }
+}
+
+/// Validates and applies changes to the attributes of an entry of this kind. Returns whether any
+/// attribute is different now, in which case the ctime is set too.
+///
+/// Changed extended attributes get a new blob. The old one is left to the caller, because an older
+/// version may share it.
+pub(crate) fn apply(
+    batch: &mut WriteBatch<'_>,
+    caller: &Caller<'_>,
+    attrs: &mut Attrs,
+    kind: Kind,
+    changes: &AttrChanges,
+) -> StepResult<bool> {
+    if (changes.mode.clear | changes.mode.set) & !MODE_BITS != 0 {
+        return reject(Reason::Invalid(Invalid::Mode));
+    }
+    let before = attrs.clone();
+    if change_owner(caller.user, attrs, changes)? && kind == Kind::File {
+        attrs.mode &= !SET_ID_BITS;
+    }
+    let mode = changes.mode.apply(attrs.mode);
+    if kind == Kind::File && mode & !attrs.mode & forbidden_bits(caller.user, attrs) != 0 {
+        return reject(Reason::OnlyOwnerSetsSetId);
+    }
+    attrs.mode = mode;
+    attrs.mtime = changes.mtime.unwrap_or(attrs.mtime);
+    if let Some(atime) = changes.atime {
+        attrs.extensions.set(&AccessTime(atime));
+    }
+    if let Some(change) = &changes.xattrs {
+        let old = blobs::xattrs(batch, attrs.xattrs)?;
+        let new = changed_xattrs(&old, change)?;
+        if new != old {
+            validate_xattrs(caller.user, &old, &new)?;
+            attrs.xattrs = blobs::put_xattrs(batch, &new)?;
+        }
+    }
+    let is_changed = *attrs != before;
+    if is_changed {
+        attrs.ctime = caller.wall;
+    }
+    Ok(is_changed)
+}
+
+/// Sets the owner and the group. Returns whether either is different now. As in chown(2), a user
+/// who is no administrator may only choose among their own groups.
+fn change_owner(user: &Principal, attrs: &mut Attrs, changes: &AttrChanges) -> StepResult<bool> {
+    let uid = changes.uid.filter(|uid| *uid != attrs.uid);
+    let gid = changes.gid.filter(|gid| *gid != attrs.gid);
+    let is_own_gid = gid.is_none_or(|gid| is_member(user, gid));
+    if !(user.admin || uid.is_none() && is_own_gid) {
+        return reject(Reason::OnlyAdminGivesAway);
+    }
+    (attrs.uid, attrs.gid) = (uid.unwrap_or(attrs.uid), gid.unwrap_or(attrs.gid));
+    Ok(uid.is_some() || gid.is_some())
+}
+
+/// Returns the set-id bits that would make a file run as a user or group other than the caller's.
+/// Setting them amounts to giving the file away.
+fn forbidden_bits(user: &Principal, attrs: &Attrs) -> u16 {
+    let unless = |is_own: bool, bit: u16| if user.admin || is_own { 0 } else { bit };
+    unless(attrs.uid == user.uid, SET_UID) | unless(is_member(user, attrs.gid), SET_GID)
+}
+
+fn is_member(user: &Principal, group: Gid) -> bool {
+    group == user.gid || user.groups.contains(&group)
+}
+
+fn changed_xattrs(old: &Xattrs, change: &XattrChange) -> StepResult<Xattrs> {
+    let mut new = old.clone();
+    match change {
+        XattrChange::Replace(all) => new.clone_from(all),
+        XattrChange::Set { name, value } => drop(new.0.insert(name.clone(), value.clone())),
+        XattrChange::Remove(name) => drop(new.0.remove(name).ok_or(Reason::NoSuchXattr)?),
+    }
+    Ok(new)
+}
+
+fn validate_xattrs(user: &Principal, old: &Xattrs, new: &Xattrs) -> StepResult<()> {
+    if !new.0.keys().all(|name| Xattrs::is_valid_name(name)) {
+        return reject(Reason::Invalid(Invalid::XattrName));
+    }
+    if !new.is_within_limit() {
+        let bytes = new.bytes() as u64;
+        return reject(Reason::XattrsTooLarge { bytes });
+    }
+    let names = old.0.keys().chain(new.0.keys());
+    let mut privileged = names.filter(|name| Xattrs::is_privileged(name));
+    if !user.admin && privileged.any(|name| old.0.get(name) != new.0.get(name)) {
+        return reject(Reason::OnlyAdminSetsPrivilegedXattrs);
+    }
+    Ok(())
+}

@@ -1,0 +1,155 @@
+//! Pure: changes the entries and records of directories. Each function leaves all versions, times,
+//! recursive stats and checksums correct, so an operation is just a sequence of these calls.
+
+use crate::schema::keys;
+use crate::schema::records::{DirRecord, Entry, Newest, encode};
+use crate::state::caller::Caller;
+use crate::state::changelog::Stamp;
+use crate::state::dir_delta::{DirDelta, newest_of};
+use crate::state::resolve::{EntryLocation, StoredEntry};
+use crate::state::write_batch::WriteBatch;
+use crate::state::{attrs, checksum};
+use dfs_core::error::Result;
+use dfs_core::types::{
+    DirOrigin, DirVersion, FileId, Inode, Name, Policy, Quota, RecursiveStats, Timestamp,
+};
+
+/// Creates, replaces or removes the entry at a location. `old` is the entry that is there now.
+///
+/// The subtree of `old` leaves the stats and checksums, and that of `new` enters them. So a
+/// directory that leaves must be set elsewhere or put in the trash, and one that enters must not
+/// count anywhere else. As in POSIX, the times of the containing directory change only if the name
+/// now refers to something else.
+pub(crate) fn set(
+    batch: &mut WriteBatch<'_>,
+    stamp: Stamp,
+    location: &EntryLocation,
+    old: Option<&StoredEntry>,
+    new: Option<&Entry>,
+) -> Result<()> {
+    let (dir, name) = (location.parent, &location.name);
+    let old_raw = old.map(|old| &old.raw);
+    let hash = checksum::replace(batch, keys::entry(dir, name), old_raw, new.map(encode));
+    let mut delta = DirDelta::checksum(hash);
+    if let Some(old) = old {
+        delta = delta.plus(subtree(batch, &old.entry)?.negated());
+        if matches!(old.entry, Entry::Dir { .. }) {
+            batch.clear_path_cache();
+        }
+    }
+    if let Some(new) = new {
+        reparent(batch, new, dir, name)?;
+        delta = delta.plus(subtree(batch, new)?);
+    }
+    let is_same = old.map(|old| old.entry.id()) == new.map(Entry::id);
+    let modified = (!is_same).then_some(stamp.wall);
+    let touched = DirDelta {
+        newest: newest(stamp, modified.unwrap_or_default()),
+        ..DirDelta::checksum(batch.touch_dir(dir, modified)?)
+    };
+    checksum::propagate(batch, dir, delta.plus(touched))
+}
+
+/// Returns the record of a directory that the caller creates now, with mode 0755 and no parent.
+pub(crate) fn new_dir(caller: &Caller<'_>, inode: Inode) -> DirRecord {
+    let id = FileId(inode.0);
+    DirRecord {
+        parent: inode,
+        name: None,
+        attrs: attrs::new(caller, id, 0o755),
+        origin: DirOrigin::Plain,
+        policy: Policy::default(),
+        quota: Quota::default(),
+        version: DirVersion::first(id),
+        stats: RecursiveStats::default(),
+        newest: Newest::default(),
+        checksum: 0,
+    }
+}
+
+/// Stores the record of a directory that has no entry yet, and sets the fields that describe its
+/// subtree to those of an empty one.
+pub(crate) fn create_dir(
+    batch: &mut WriteBatch<'_>,
+    stamp: Stamp,
+    inode: Inode,
+    mut record: DirRecord,
+) -> Result<()> {
+    record.newest = newest(stamp, record.attrs.mtime);
+    (record.stats, record.checksum) = (RecursiveStats::default(), 0);
+    let hash = batch.set_dir(inode, Some(record))?;
+    batch.apply_delta(inode, DirDelta::checksum(hash))
+}
+
+/// Replaces the record of a directory that has a path, after its attributes or policy were changed.
+/// Raises its version, and that of its parent, whose listing shows those attributes.
+pub(crate) fn update_dir(
+    batch: &mut WriteBatch<'_>,
+    stamp: Stamp,
+    inode: Inode,
+    mut record: DirRecord,
+) -> Result<()> {
+    let before = batch.dir(inode)?;
+    let (left, had_policy) = (DirDelta::of_dir(before), before.policy);
+    if record.policy != had_policy {
+        batch.clear_path_cache();
+    }
+    let parent = record.parent;
+    record.version = record.version.next();
+    record.newest = newest_of(record.newest, newest(stamp, record.attrs.mtime));
+    let hash = batch.set_dir(inode, Some(record))?;
+    batch.apply_delta(inode, DirDelta::checksum(hash))?;
+    if inode == batch.header().root {
+        return Ok(());
+    }
+    let delta = DirDelta::of_dir(batch.dir(inode)?).plus(left.negated());
+    let touched = DirDelta::checksum(batch.touch_dir(parent, None)?);
+    checksum::propagate(batch, parent, delta.plus(touched))
+}
+
+/// Raises a directory's version and nothing else, so that cached listings become invalid.
+pub(crate) fn invalidate_listing(batch: &mut WriteBatch<'_>, dir: Inode) -> Result<()> {
+    let hash = batch.touch_dir(dir, None)?;
+    checksum::propagate(batch, dir, DirDelta::checksum(hash))
+}
+
+/// Returns what an entry and everything below it add to its directory, without the hash of the
+/// entry itself.
+pub(crate) fn subtree(batch: &mut WriteBatch<'_>, entry: &Entry) -> Result<DirDelta> {
+    Ok(match entry {
+        Entry::Dir { inode, .. } => DirDelta::of_dir(batch.dir(*inode)?),
+        Entry::File { .. } | Entry::Mount { .. } => DirDelta::of_leaf(entry),
+    })
+}
+
+/// If the entry is a directory, makes its record name this parent and name. The directory must not
+/// count in any other.
+pub(super) fn reparent(
+    batch: &mut WriteBatch<'_>,
+    entry: &Entry,
+    parent: Inode,
+    name: &Name,
+) -> Result<()> {
+    let Entry::Dir { inode, .. } = *entry else {
+        return Ok(());
+    };
+    let record = batch.dir(inode)?;
+    if (record.parent, record.name.as_ref()) == (parent, Some(name)) {
+        return Ok(());
+    }
+    let moved = DirRecord {
+        parent,
+        name: Some(name.clone()),
+        ..record.clone()
+    };
+    let hash = batch.set_dir(inode, Some(moved))?;
+    batch.apply_delta(inode, DirDelta::checksum(hash))
+}
+
+/// Returns bounds that cover a change. They are never below the default, which raises nothing.
+fn newest(stamp: Stamp, mtime: Timestamp) -> Newest {
+    Newest {
+        revision: stamp.revision,
+        mtime: mtime.max(Timestamp::default()),
+    }
+}

@@ -1,0 +1,52 @@
+//! Pure: checks the preconditions of operations. A condition on a version always compares the
+//! file's identity too, so it never matches another file that has taken the name.
+
+use crate::schema::records::Entry;
+use crate::schema::reject::{StepResult, reject};
+use crate::state::resolve::StoredEntry;
+use dfs_core::error::{Invalid, Reason};
+use dfs_core::types::Precondition;
+
+/// Rejects unless the precondition holds for what a name refers to; `None`: the name is free. `Any`
+/// and `Supersede` always hold.
+pub(crate) fn check(precondition: Precondition, entry: Option<&Entry>) -> StepResult<()> {
+    use Precondition as P;
+    let Some(entry) = entry else {
+        return match precondition {
+            P::Absent | P::Any | P::Supersede => Ok(()),
+            P::Matches(_) | P::Is(_) | P::MatchesS3(_) => reject(Reason::ExpectedFileGone),
+        };
+    };
+    let Some(file) = entry.file() else {
+        return match precondition {
+            P::Any | P::Supersede => Ok(()),
+            P::Is(id) if id == entry.id() => Ok(()),
+            P::Is(_) => reject(Reason::DirReplaced),
+            P::Absent => reject(Reason::DirExists),
+            P::Matches(_) | P::MatchesS3(_) => reject(Reason::IsDir),
+        };
+    };
+    let current = file.etag();
+    match precondition {
+        P::Any | P::Supersede => Ok(()),
+        P::Absent => reject(Reason::FileExists { current }),
+        P::Is(id) if id == current.id => Ok(()),
+        P::Matches(etag) if etag == current => Ok(()),
+        P::MatchesS3(checksum) if file.attrs.extensions.get() == Some(checksum) => Ok(()),
+        P::Matches(etag) if etag.id == current.id => reject(Reason::VersionMismatch { current }),
+        P::MatchesS3(_) => reject(Reason::VersionMismatch { current }),
+        P::Is(_) | P::Matches(_) => reject(Reason::Replaced { current }),
+    }
+}
+
+/// Like [`check`], for an operation that needs an entry. Returns that entry.
+pub(crate) fn check_existing(
+    precondition: Precondition,
+    found: Option<StoredEntry>,
+) -> StepResult<StoredEntry> {
+    if matches!(precondition, Precondition::Absent | Precondition::Supersede) {
+        return reject(Reason::Invalid(Invalid::Precondition));
+    }
+    check(precondition, found.as_ref().map(|found| &found.entry))?;
+    Ok(found.ok_or(Reason::NoSuchEntry)?)
+}

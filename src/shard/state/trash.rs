@@ -1,0 +1,86 @@
+//! Pure: the rows of removed entries. A removed subtree leaves the recursive stats at once, but
+//! stays in the checksums until it is purged.
+
+use crate::schema::keys;
+use crate::schema::records::{Deleted, Entry, decode, encode};
+use crate::state::dir_delta::DirDelta;
+use crate::state::resolve::EntryLocation;
+use crate::state::write_batch::WriteBatch;
+use crate::state::{checksum, entries};
+use bytes::Bytes;
+use dfs_core::error::Result;
+use dfs_core::types::{Inode, Name, Uid};
+
+/// A decoded deletion with its key and stored bytes.
+#[derive(Clone, Debug)]
+pub(crate) struct StoredDeletion {
+    pub key: Bytes,
+    pub raw: Bytes,
+    pub row: Deleted,
+}
+
+/// Puts an entry that a user has just removed from a location in the trash, for `keep_ms`.
+pub(crate) fn discard(
+    batch: &mut WriteBatch<'_>,
+    location: &EntryLocation,
+    entry: Entry,
+    user: Uid,
+    keep_ms: u64,
+) -> Result<()> {
+    let at = batch.header().time;
+    let row = Deleted {
+        entry,
+        at,
+        due: at.plus_ms(keep_ms),
+        user: Some(user),
+    };
+    insert(batch, location.parent, &location.name, &row).map(drop)
+}
+
+/// Adds a row as the newest deletion of a name, and returns its key. The row's subtree must not
+/// count in any directory.
+pub(crate) fn insert(
+    batch: &mut WriteBatch<'_>,
+    dir: Inode,
+    name: &Name,
+    row: &Deleted,
+) -> Result<Bytes> {
+    let header = batch.header_mut();
+    let key = keys::deleted(dir, name, header.next_deletion);
+    header.next_deletion += 1;
+    header.deletions = header.deletions.wrapping_add(1);
+    entries::reparent(batch, &row.entry, dir, name)?;
+    let below = entries::subtree(batch, &row.entry)?.checksum;
+    let hash = checksum::replace(batch, key.clone(), None, Some(encode(row)));
+    checksum::propagate(batch, dir, DirDelta::checksum(hash.wrapping_add(below)))?;
+    Ok(key)
+}
+
+/// Removes a row. Its subtree then counts in no directory, and the caller must give it an entry.
+pub(crate) fn take(batch: &mut WriteBatch<'_>, found: &StoredDeletion) -> Result<()> {
+    let header = batch.header_mut();
+    header.deletions = header.deletions.wrapping_sub(1);
+    let below = entries::subtree(batch, &found.row.entry)?.checksum;
+    let hash = checksum::replace(batch, found.key.clone(), Some(&found.raw), None);
+    let delta = DirDelta::checksum(hash.wrapping_sub(below));
+    checksum::propagate(batch, keys::inode_of(&found.key)?, delta)
+}
+
+/// Returns the newest deletion of a name that can still be undeleted.
+pub(crate) fn newest(
+    batch: &WriteBatch<'_>,
+    dir: Inode,
+    name: &Name,
+) -> Result<Option<StoredDeletion>> {
+    let (prefix, now) = (keys::deletions_of(dir, name), batch.header().time);
+    let mut found = None;
+    batch.scan(&prefix, keys::after(&prefix).as_deref(), &mut |key, raw| {
+        let row: Deleted = decode(raw)?;
+        if row.due > now && !row.is_hidden() {
+            let (key, raw) = (Bytes::copy_from_slice(key), Bytes::copy_from_slice(raw));
+            found = Some(StoredDeletion { key, raw, row });
+        }
+        Ok(found.is_none())
+    })?;
+    Ok(found)
+}

@@ -1,0 +1,65 @@
+//! Pure: what a write batch caches about directories, and how changes to it are undone.
+
+use crate::schema::records::{DirRecord, Newest};
+use crate::state::dir_delta::{DirDelta, attrs_hash};
+use dfs_core::types::{DirVersion, Inode, Policy, Timestamp};
+
+/// A directory of this shard that has a path, with what the walk to it has found.
+#[derive(Debug)]
+pub(crate) struct ResolvedDir {
+    pub inode: Inode,
+    /// Its path below the shard's root, without a leading `/`; empty for that root.
+    pub path: String,
+    /// Its own policy, completed by those of all its ancestors up to `/`.
+    pub policy: Policy,
+}
+
+/// A directory record as of the staged changes.
+#[derive(Clone, Debug)]
+pub(super) struct CachedDir {
+    /// `None`: the directory does not exist.
+    pub record: Option<DirRecord>,
+    /// See [`attrs_hash`].
+    pub attrs_hash: u64,
+    pub dirty: bool,
+}
+
+impl CachedDir {
+    pub fn new(inode: Inode, mut record: Option<DirRecord>, dirty: bool) -> CachedDir {
+        CachedDir {
+            attrs_hash: record.as_mut().map_or(0, |dir| attrs_hash(inode, dir)),
+            record,
+            dirty,
+        }
+    }
+}
+
+/// An undo record for one change of directory records.
+pub(super) enum DirUndo {
+    /// Boxed, because a batch may hold thousands of undo records and this variant is rare.
+    Replaced(Inode, Box<CachedDir>),
+    Touched {
+        inode: Inode,
+        version: DirVersion,
+        mtime: Timestamp,
+        ctime: Timestamp,
+        attrs_hash: u64,
+    },
+    /// One record for an entire walk, because a request may have thousands of deep ones.
+    Walked {
+        walk: Walk,
+        delta: DirDelta,
+        /// The earlier bounds, which cannot be computed from the delta. Each holds from its
+        /// directory up to the next one listed.
+        newest: Vec<(Inode, Newest)>,
+    },
+}
+
+/// The directories that a delta is added to: `from` and its ancestors up to `to`.
+#[derive(Clone, Copy)]
+pub(super) struct Walk {
+    pub from: Inode,
+    pub to: Inode,
+    /// The last directory whose stats change.
+    pub stats_until: Option<Inode>,
+}

@@ -1,0 +1,296 @@
+//! The log entries, and the records of cross-shard transactions.
+
+use super::records::{IDS, dir, link, page, slot_row};
+use super::values::{PAGE, extensions, file, name, time};
+use super::{golden, golden_variants};
+use crate::schema::command::{Command, MaintenanceTask, Principal, Proposal, Request};
+use crate::schema::cross_shard::{CrossShard, Incoming, Move, Participant, Remount, Role, Staging};
+use crate::schema::payload::{
+    Deletion, ExportedDir, ExportedVersion, Link, Piece, Record, SessionSlots,
+};
+use crate::schema::records::{IdRange, PageIndex};
+use crate::schema::steps::{Decision, Freeze, Merge, NewShard, Prepare, Split, Stage, TxnStep};
+use crate::schema::txn_record::{Committed, Frozen, Prepared, RequestId, Transaction};
+use crate::testing::{path, undelete};
+use bytes::Bytes;
+use dfs_core::error::Reason;
+use dfs_core::types::{
+    BlobId, FileId, FileVersion, Gid, GroupId, Inode, NodeId, OpSeq, PageId, PinId, ReplicaId,
+    Revision, SessionId, SessionSlot, ShardTime, TxnId, Uid,
+};
+use dfs_proto::Mutation;
+
+const PARTICIPANT: Participant = Participant {
+    shard: GroupId(1),
+    txn: TxnId(2),
+    fence: 3,
+};
+const COMMIT: Decision = Decision::Commit {
+    id: TxnId(4),
+    fence: 5,
+};
+
+fn user() -> Principal {
+    Principal {
+        uid: Uid(2),
+        gid: Gid(3),
+        groups: vec![Gid(4)],
+        admin: true,
+    }
+}
+
+fn half() -> Move {
+    Move {
+        is_target: true,
+        outgoing: Some(2),
+        incoming: Some(Incoming::Staged(Staging(3))),
+        rejection: Some(Reason::IsDir.into()),
+    }
+}
+
+fn remount() -> Remount {
+    Remount {
+        shard: GroupId(2),
+        from: Some(link()),
+        to: None,
+        require_empty: true,
+    }
+}
+
+fn request() -> Request {
+    Request {
+        mutation: Mutation {
+            session: SessionId([1; 16]),
+            slot: SessionSlot(2),
+            seq: OpSeq(3),
+            first_contact: ShardTime(4),
+            digest: 5,
+            atomic: true,
+            ops: vec![undelete("/a")],
+            extensions: extensions(),
+        },
+        user: user(),
+        pinned_at: Some(ShardTime(6)),
+        cross_shard: CrossShard {
+            roles: [(7, Role::Move(half()))].into(),
+            participants: vec![PARTICIPANT],
+            remounts: 8,
+            not_empty: [(GroupId(9), 10)].into(),
+        },
+    }
+}
+
+#[test]
+fn command_encoding_is_stable() {
+    let (time, wall, user) = (ShardTime(1), time(2), Uid(3));
+    let proposal = Proposal {
+        time,
+        wall,
+        requests: vec![request()],
+        tasks: vec![MaintenanceTask::ReleaseEarly],
+        steps: vec![TxnStep::Forget(TxnId(3))],
+    };
+    let new = NewShard {
+        group: GroupId(4),
+        voters: vec![(ReplicaId(5), NodeId(6))],
+        ids: IDS,
+    };
+    let split = Split {
+        time,
+        wall,
+        user,
+        path: path("/a"),
+        new,
+        frozen: vec![PARTICIPANT],
+        remounts: 7,
+    };
+    let merge = Merge {
+        time,
+        wall,
+        user,
+        path: path("/a"),
+        child: PARTICIPANT,
+        staging: Staging(4),
+        last: Revision(5),
+    };
+    let commands = vec![
+        Command::Propose(proposal),
+        Command::StateMachine(1),
+        Command::Split(split),
+        Command::Merge(merge),
+    ];
+    golden_variants("commands", commands);
+}
+
+#[test]
+fn maintenance_task_encoding_is_stable() {
+    use MaintenanceTask as Task;
+    let rows = || vec![Bytes::from("key")];
+    let (content_checksum, deletions) = (1, 2);
+    let tasks = vec![
+        Task::Purge {
+            rows: rows(),
+            records: 2,
+            now: true,
+        },
+        Task::DropUploads(rows()),
+        Task::DropVersions(vec![(Inode(1), name("n"))]),
+        Task::DropReleased {
+            rows: rows(),
+            records: 2,
+        },
+        Task::ReleaseEarly,
+        Task::Pin {
+            inode: Inode(1),
+            version: FileVersion(2),
+            pin: PinId([3; 16]),
+            user: Uid(4),
+            release: true,
+        },
+        Task::DropPins(rows()),
+        Task::ExpireSessionSlots { slots: 1 },
+        Task::TrimChanges {
+            upto: Revision(1),
+            rows: 2,
+        },
+        Task::AddIds(IDS),
+        Task::Reconcile {
+            content_checksum,
+            deletions,
+        },
+        Task::ReconcileChild {
+            shard: GroupId(3),
+            content_checksum,
+            deletions,
+        },
+        Task::ForgetChild(GroupId(1)),
+    ];
+    golden_variants("tasks", tasks);
+}
+
+#[test]
+fn step_encoding_is_stable() {
+    let piece = Piece {
+        time: ShardTime(4),
+        records: vec![Record::Page(PageId(5), page())],
+    };
+    let stage = Stage {
+        staging: Some(Staging(1)),
+        known: [(2, 3)].into(),
+        piece,
+    };
+    let slots = SessionSlots {
+        time: ShardTime(1),
+        horizon: ShardTime(2),
+        slots: vec![(SessionId([3; 16]), SessionSlot(4), slot_row())],
+    };
+    let prepare = Prepare {
+        coordinator: GroupId(1),
+        user: user(),
+        atomic: false,
+        pinned_at: Some(ShardTime(2)),
+        ops: vec![(undelete("/a"), Some(half()))],
+        not_empty: [(GroupId(3), 4)].into(),
+    };
+    let freeze = Freeze {
+        coordinator: GroupId(3),
+        user: Uid(4),
+        remount: remount(),
+    };
+    let steps = vec![
+        TxnStep::Stage(Box::new(stage)),
+        TxnStep::Discard(Staging(1)),
+        TxnStep::AdoptSlots(Box::new(slots)),
+        TxnStep::Prepare(Box::new(prepare)),
+        TxnStep::Freeze(Box::new(freeze)),
+        TxnStep::Finish {
+            txn: TxnId(2),
+            decision: COMMIT,
+        },
+        TxnStep::Resolve(TxnId(3)),
+        TxnStep::Forget(TxnId(4)),
+    ];
+    golden_variants("steps", steps);
+    golden_variants("decisions", vec![Decision::Abort, COMMIT]);
+    golden_variants(
+        "roles",
+        vec![Role::Remote(Err(Reason::IsDir.into())), Role::Move(half())],
+    );
+    let mount = Incoming::Mount {
+        inode: Inode(2),
+        id: FileId(3),
+        shard: GroupId(4),
+    };
+    golden_variants("incoming", vec![Incoming::Staged(Staging(1)), mount]);
+    golden("remount-digest", &Remount::digest(&[remount()]));
+}
+
+#[test]
+fn exported_record_encoding_is_stable() {
+    let deletion = Deletion {
+        sequence: 2,
+        at: ShardTime(3),
+        due: ShardTime(4),
+        user: Uid(5),
+    };
+    let link = || Link {
+        dir: Some(Inode(1)),
+        name: name("n"),
+        deletion: Some(deletion),
+    };
+    let dir = ExportedDir {
+        link: link(),
+        inode: Inode(6),
+        record: dir(),
+        xattrs: Some("blob".into()),
+    };
+    let version = ExportedVersion {
+        link: link(),
+        inode: Inode(6),
+        file: file(),
+        old: Some((ShardTime(7), true)),
+        blobs: vec![(BlobId(8), "blob".into())],
+        index: Some(PageIndex { pages: vec![PAGE] }),
+    };
+    let records = vec![
+        Record::Dir(Box::new(dir)),
+        Record::Page(PageId(1), page()),
+        Record::Version(Box::new(version)),
+    ];
+    golden_variants("exported-records", records);
+}
+
+#[test]
+fn transaction_encoding_is_stable() {
+    let (shard, at) = (GroupId(1), ShardTime(2));
+    let prepared = Prepared {
+        coordinator: shard,
+        user: user(),
+        time: at,
+        wall: time(3),
+        ids: IdRange { next: 4, end: 5 },
+        next_ids: Some(IDS),
+        names: vec![(Inode(6), name("n"))],
+        locks_root: true,
+        ops: vec![(undelete("/a"), Some(half()))],
+    };
+    let frozen = Frozen {
+        coordinator: shard,
+        user: Uid(2),
+        to: Some(link()),
+        was_removed: true,
+    };
+    let committed = Committed {
+        participant: shard,
+        decision: COMMIT,
+        request: Some(RequestId(SessionId([6; 16]), SessionSlot(7), OpSeq(8))),
+    };
+    let records = vec![
+        Transaction::Prepared(prepared),
+        Transaction::Frozen(frozen),
+        Transaction::Committed(committed),
+        Transaction::Aborted { at },
+        Transaction::MountExported { shard, at },
+    ];
+    golden_variants("transactions", records);
+}

@@ -1,0 +1,294 @@
+//! The operations in the log, and the results in session slots.
+
+use super::golden_variants;
+use super::values::{ETAG, POLICY, S3_CHECKSUM, extents, name, time, xattrs};
+use crate::testing::path;
+use dfs_core::error::{Invalid, Reason};
+use dfs_core::types::{
+    ChunkHash, FileId, FileVersion, Gid, GroupId, Inode, Kind, OpSeq, Precondition, Replacement,
+    Revision, Special, Uid, UploadId,
+};
+use dfs_proto::{
+    AttrChanges, Body, Data, Edit, Effect, EntryRef, ModeChange, Op, OpOutput, OpResult, Origin,
+    Rejection, Removal, Staged, Target, UploadRef, Write, XattrChange,
+};
+
+fn changes() -> AttrChanges {
+    AttrChanges {
+        mode: ModeChange { clear: 1, set: 2 },
+        uid: Some(Uid(3)),
+        gid: Some(Gid(4)),
+        mtime: Some(time(5)),
+        atime: Some(time(6)),
+        xattrs: Some(Box::new(XattrChange::Remove("a".into()))),
+    }
+}
+
+fn entry() -> EntryRef {
+    EntryRef {
+        dir: Inode(1),
+        name: name("n"),
+    }
+}
+
+#[test]
+fn operation_encoding_is_stable() {
+    let (at, precondition) = (|| path("/a"), Precondition::Matches(ETAG));
+    let upload = UploadRef {
+        entry: entry(),
+        id: UploadId([2; 16]),
+    };
+    let write = Write {
+        target: Target::Path(at()),
+        precondition,
+        attrs: changes(),
+        body: Body::Special(Special::Fifo),
+        skip_if_equal: true,
+    };
+    let ops = vec![
+        Op::Mkdir {
+            path: at(),
+            parents: true,
+            attrs: changes(),
+        },
+        Op::Write(Box::new(write)),
+        Op::Reserve {
+            path: at(),
+            upload: upload.id,
+            precondition,
+        },
+        Op::Stage {
+            upload: upload.clone(),
+            offset: 3,
+            extents: extents(),
+        },
+        Op::Abort(upload),
+        Op::Remove {
+            path: at(),
+            what: Removal::Tree,
+            precondition,
+            purge: true,
+        },
+        Op::Rename {
+            from: at(),
+            to: path("/b"),
+            replace: Replacement::Posix,
+        },
+        Op::SetAttrs {
+            path: at(),
+            precondition,
+            attrs: changes(),
+        },
+        Op::SetPolicy {
+            path: at(),
+            set: Box::new(POLICY),
+            reset: true,
+        },
+        Op::Undelete { path: at() },
+        Op::Check {
+            path: at(),
+            precondition,
+        },
+    ];
+    golden_variants("ops", ops);
+}
+
+#[test]
+fn argument_encoding_is_stable() {
+    use Precondition::{Absent, Any, Is, Matches, MatchesS3, Supersede};
+    use Removal::{EmptyDir, File, FileOrEmptyDir, Tree};
+    use Replacement::{Exchange, Matching, Never, Posix};
+    let conditions = vec![
+        Absent,
+        Matches(ETAG),
+        Is(FileId(4)),
+        Any,
+        Supersede,
+        MatchesS3(S3_CHECKSUM),
+    ];
+    golden_variants("preconditions", conditions);
+    golden_variants("removals", vec![File, FileOrEmptyDir, EmptyDir, Tree]);
+    golden_variants("replacements", vec![Never, Posix, Matching(ETAG), Exchange]);
+    golden_variants(
+        "targets",
+        vec![Target::Path(path("/a")), Target::Entry(entry())],
+    );
+    let set = XattrChange::Set {
+        name: "a".into(),
+        value: "b".into(),
+    };
+    golden_variants(
+        "xattr-changes",
+        vec![
+            XattrChange::Replace(xattrs()),
+            set,
+            XattrChange::Remove("c".into()),
+        ],
+    );
+    let data = || Data {
+        staged: Some(Staged {
+            upload: UploadId([1; 16]),
+            size: 2,
+            hole_bytes: 3,
+        }),
+        extents: extents(),
+    };
+    let edits = vec![
+        Edit::Write {
+            offset: 4,
+            data: data(),
+        },
+        Edit::Append(data()),
+        Edit::Truncate(5),
+    ];
+    golden_variants("edits", edits);
+    let bodies = vec![
+        Body::Replace {
+            data: data(),
+            hash: Some(ChunkHash([6; 32])),
+        },
+        Body::Edit(vec![Edit::Truncate(7)]),
+        Body::Special(Special::Socket),
+    ];
+    golden_variants("bodies", bodies);
+}
+
+#[test]
+fn result_encoding_is_stable() {
+    let origin = Origin {
+        shard: GroupId(4),
+        revision: Revision(5),
+    };
+    let effects = vec![
+        Effect::Unchanged,
+        Effect::Changed,
+        Effect::Written {
+            size: 2,
+            chunks: 3,
+            new_version: true,
+        },
+        Effect::Reserved {
+            dir: Inode(3),
+            origin,
+            chunk_bytes: 6,
+        },
+        Effect::Removed { trash_ms: 7 },
+    ];
+    golden_variants("effects", effects);
+    let results: Vec<OpResult> = vec![
+        Ok(OpOutput {
+            etag: ETAG,
+            effect: Effect::Changed,
+        }),
+        Err(Rejection {
+            reason: Reason::IsDir,
+            at_target: true,
+        }),
+    ];
+    golden_variants("results", results);
+}
+
+#[test]
+fn reason_encoding_is_stable() {
+    use Invalid as I;
+    let invalid = vec![
+        I::Slot,
+        I::Sequence,
+        I::OpCount,
+        I::Mode,
+        I::Extent,
+        I::LinkTarget,
+        I::XattrName,
+        I::Precondition,
+        I::Policy,
+        I::Payload,
+    ];
+    golden_variants("invalid", invalid);
+    golden_variants(
+        "reasons",
+        [reasons_of_operations(), reasons_of_requests()].concat(),
+    );
+}
+
+fn reasons_of_operations() -> Vec<Reason> {
+    vec![
+        Reason::NoSuchEntry,
+        Reason::NoSuchAncestor { depth: 1 },
+        Reason::AncestorNotDir {
+            depth: 1,
+            kind: Kind::Fifo,
+        },
+        Reason::NotDir { kind: Kind::Fifo },
+        Reason::IsDir,
+        Reason::NotRegularFile { kind: Kind::Fifo },
+        Reason::FileExists { current: ETAG },
+        Reason::DirExists,
+        Reason::NotEmpty { entries: 2 },
+        Reason::IsRoot,
+        Reason::ReservedName,
+        Reason::PathTooLong,
+        Reason::BelowItself,
+        Reason::DirRemoved,
+        Reason::NothingToUndelete,
+        Reason::VersionMismatch { current: ETAG },
+        Reason::Replaced { current: ETAG },
+        Reason::DirReplaced,
+        Reason::ExpectedFileGone,
+        Reason::PreconditionRequired,
+        Reason::NoSuchVersion {
+            current: FileVersion(4),
+        },
+        Reason::VersionExpired,
+        Reason::NoSuchUpload,
+        Reason::UploadIncomplete,
+        Reason::HashMismatch,
+        Reason::UnalignedEdit,
+        Reason::FileTooLarge,
+        Reason::XattrsTooLarge { bytes: 2 },
+        Reason::NoSuchXattr,
+        Reason::BadProof,
+        Reason::TicketExpired,
+    ]
+}
+
+fn reasons_of_requests() -> Vec<Reason> {
+    vec![
+        Reason::OnlyAdminGivesAway,
+        Reason::OnlyAdminCreatesDevices,
+        Reason::OnlyAdminSetsPrivilegedXattrs,
+        Reason::OnlyOwnerSetsPolicy,
+        Reason::OnlyOwnerSetsSetId,
+        Reason::OtherUsersUpload,
+        Reason::OtherUsersSession,
+        Reason::Invalid(Invalid::Mode),
+        Reason::NotExecuted,
+        Reason::TooManyDirs,
+        Reason::TooManyExtents,
+        Reason::StaleSequence { last: OpSeq(5) },
+        Reason::OpIdReused,
+        Reason::SessionExpired,
+        Reason::WrongShard,
+        Reason::NameLocked,
+        Reason::ShardFrozen,
+        Reason::PreparationOutdated,
+        Reason::ConfirmationExpired,
+        Reason::OutOfIds,
+        Reason::Unreconciled,
+        Reason::TxnInDoubt,
+        Reason::AlreadyShardRoot,
+        Reason::NotShardRoot,
+        Reason::HasChildShards,
+        Reason::HasUploads,
+        Reason::TooLargeToMerge { max: 2 },
+        Reason::HasEvictedSlots,
+        Reason::TooDeep,
+        Reason::DepthUnknown,
+        Reason::TooManyShards { shards: 3 },
+        Reason::DependsAcrossShards,
+        Reason::TooManyPins,
+        Reason::NodeRemoved,
+        Reason::ShardUnreachable { shard: GroupId(6) },
+        Reason::OtherCluster,
+        Reason::OtherProtocol,
+    ]
+}

@@ -1,0 +1,392 @@
+//! The model: a tree of plain values, and what each operation does to it.
+
+use dfs_core::error::Code;
+use dfs_core::types::{
+    DfsPath, ETag, Extent, FileId, Name, Precondition, Replacement, Special, Xattrs,
+};
+use dfs_proto::{AttrChanges, Body, Data, Edit, Op, Removal, Target, Write, XattrChange};
+use std::collections::BTreeMap;
+
+/// The trash time of `/`.
+pub const TRASH_MS: u64 = 50_000;
+/// What stands for the two bytes of a chunk in the model. An edit cannot separate them.
+pub const CHUNK: &[u8; 2] = b"<>";
+
+pub type Expected<T = ()> = Result<T, Code>;
+
+#[derive(Clone, Debug)]
+pub struct Node {
+    /// `None` until the shard has shown which id it chose.
+    pub id: Option<FileId>,
+    pub mode: u16,
+    pub xattrs: Xattrs,
+    pub item: Item,
+}
+
+#[derive(Clone, Debug)]
+pub enum Item {
+    /// Every version, including those past retention.
+    File(Vec<Version>),
+    Dir(Dir),
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Version {
+    Regular(Vec<u8>),
+    Special(Special),
+}
+
+#[derive(Clone, Debug, Default)]
+pub struct Dir {
+    pub entries: BTreeMap<Name, Node>,
+    /// Oldest first.
+    pub trash: Vec<Removed>,
+    pub trash_ms: Option<u64>,
+}
+
+#[derive(Clone, Debug)]
+pub struct Removed {
+    pub name: Name,
+    pub due: u64,
+    pub node: Node,
+}
+
+impl Node {
+    fn new(item: Item, mode: u16) -> Node {
+        Node {
+            id: None,
+            mode,
+            xattrs: Xattrs::default(),
+            item,
+        }
+    }
+
+    fn new_dir() -> Node {
+        Node::new(Item::Dir(Dir::default()), 0o755)
+    }
+
+    fn dir(&mut self) -> Expected<&mut Dir> {
+        match &mut self.item {
+            Item::Dir(dir) => Ok(dir),
+            Item::File(_) => Err(Code::Conflict),
+        }
+    }
+
+    fn change(&mut self, changes: &AttrChanges) -> Expected {
+        self.mode = changes.mode.apply(self.mode);
+        let all = &mut self.xattrs;
+        match changes.xattrs.as_deref().cloned() {
+            None => {}
+            Some(XattrChange::Replace(new)) => *all = new,
+            Some(XattrChange::Set { name, value }) => drop(all.0.insert(name, value)),
+            Some(XattrChange::Remove(name)) => drop(all.0.remove(&name).ok_or(Code::NotFound)?),
+        }
+        Ok(())
+    }
+
+    /// Empties the trash of every directory at or below this one.
+    pub fn purge(&mut self) {
+        if let Item::Dir(dir) = &mut self.item {
+            dir.trash.clear();
+            dir.entries.values_mut().for_each(Node::purge);
+        }
+    }
+}
+
+#[derive(Clone, Debug)]
+pub struct Model {
+    pub root: Node,
+    pub time: u64,
+}
+
+/// A name in a directory, with the trash time in effect there.
+struct Place<'a> {
+    dir: &'a mut Dir,
+    name: Name,
+    trash_ms: u64,
+}
+
+impl Place<'_> {
+    fn node(&mut self) -> Option<&mut Node> {
+        self.dir.entries.get_mut(&self.name)
+    }
+
+    fn discard(&mut self, now: u64) {
+        let (name, due) = (self.name.clone(), now + self.trash_ms);
+        let node = self.dir.entries.remove(&name);
+        self.dir
+            .trash
+            .extend(node.map(|node| Removed { name, due, node }));
+    }
+}
+
+impl Model {
+    pub fn new() -> Model {
+        let root = Node::new_dir();
+        Model { root, time: 0 }
+    }
+
+    /// Applies an operation, or leaves the model unchanged.
+    pub fn apply(&mut self, op: &Op) -> Expected {
+        let mut changed = self.clone();
+        changed.run(op)?;
+        *self = changed;
+        Ok(())
+    }
+
+    fn run(&mut self, op: &Op) -> Expected {
+        match op {
+            Op::Mkdir {
+                path,
+                parents,
+                attrs,
+            } => self.mkdir(path, *parents, attrs),
+            Op::Write(write) => self.write(write),
+            Op::Reserve {
+                path, precondition, ..
+            } => writable(self.place(path)?.node(), *precondition),
+            Op::Stage { .. } | Op::Abort(_) => Ok(()),
+            Op::Remove {
+                path,
+                what,
+                precondition,
+                purge,
+            } => self.remove(path, *what, *precondition, *purge),
+            Op::Rename { from, to, replace } => self.rename(from, to, *replace),
+            Op::SetAttrs {
+                path,
+                precondition,
+                attrs,
+            } => existing(self.place(path)?.node(), *precondition)?.change(attrs),
+            Op::SetPolicy { path, set, reset } => {
+                let mut place = self.place(path)?;
+                let dir = place.node().ok_or(Code::NotFound)?.dir()?;
+                dir.trash_ms = set.trash_ms.or(dir.trash_ms.filter(|_| !reset));
+                Ok(())
+            }
+            Op::Undelete { path } => self.undelete(path),
+            Op::Check {
+                precondition: Precondition::Supersede,
+                ..
+            } => Err(Code::Usage),
+            Op::Check { path, precondition } => match (self.place(path)?.node(), precondition) {
+                (None, Precondition::Any) => Err(Code::NotFound),
+                (node, _) => holds(node.as_deref(), *precondition),
+            },
+        }
+    }
+
+    fn place(&mut self, at: &DfsPath) -> Expected<Place<'_>> {
+        let mut names: Vec<Name> = at.names().collect();
+        let name = names.pop().expect("histories never name the root");
+        let (mut dir, mut trash_ms) = (self.root.dir()?, TRASH_MS);
+        for name in names {
+            dir = dir.entries.get_mut(&name).ok_or(Code::NotFound)?.dir()?;
+            trash_ms = dir.trash_ms.unwrap_or(trash_ms);
+        }
+        Ok(Place {
+            dir,
+            name,
+            trash_ms,
+        })
+    }
+
+    fn mkdir(&mut self, at: &DfsPath, parents: bool, attrs: &AttrChanges) -> Expected {
+        if parents {
+            let mut dir = self.root.dir()?;
+            for name in at.names().take(at.depth() - 1) {
+                dir = dir
+                    .entries
+                    .entry(name)
+                    .or_insert_with(Node::new_dir)
+                    .dir()?;
+            }
+        }
+        let mut place = self.place(at)?;
+        match place.node().map(|node| node.dir().is_ok()) {
+            Some(true) if parents => Ok(()),
+            Some(_) => Err(Code::Exists),
+            None => place
+                .dir
+                .entries
+                .entry(place.name)
+                .or_insert(Node::new_dir())
+                .change(attrs),
+        }
+    }
+
+    fn write(&mut self, write: &Write) -> Expected {
+        let Target::Path(at) = &write.target else {
+            panic!("the model knows no inodes");
+        };
+        let mut place = self.place(at)?;
+        let is_append = |edit: &Edit| matches!(edit, Edit::Append(_));
+        if matches!(write.precondition, Precondition::Any | Precondition::Is(_))
+            && !matches!(&write.body, Body::Edit(edits) if edits.iter().all(is_append))
+        {
+            return Err(Code::Usage);
+        }
+        writable(place.node(), write.precondition)?;
+        let empty = Node::new(Item::File(Vec::new()), 0);
+        let node = place.dir.entries.entry(place.name).or_insert(empty);
+        let Item::File(versions) = &mut node.item else {
+            unreachable!("a directory is not writable");
+        };
+        let new = match (&write.body, versions.last()) {
+            (Body::Special(special), _) => Version::Special(special.clone()),
+            (Body::Replace { data, .. }, _) => Version::Regular(bytes_of(&data.extents)),
+            (Body::Edit(_), Some(Version::Special(_))) => return Err(Code::Conflict),
+            (Body::Edit(edits), Some(Version::Regular(bytes))) => edited(bytes.clone(), edits)?,
+            (Body::Edit(edits), None) => edited(Vec::new(), edits)?,
+        };
+        let default_mode = |version: &Version| match version {
+            Version::Special(_) => 0o777,
+            Version::Regular(_) => 0o644,
+        };
+        if versions.last().map(default_mode) != Some(default_mode(&new)) {
+            node.mode = default_mode(&new);
+        }
+        if !(write.skip_if_equal && versions.last() == Some(&new)) {
+            versions.push(new);
+        }
+        node.change(&write.attrs)
+    }
+
+    fn remove(
+        &mut self,
+        at: &DfsPath,
+        what: Removal,
+        precondition: Precondition,
+        purge: bool,
+    ) -> Expected {
+        let now = self.time;
+        let mut place = self.place(at)?;
+        match (&existing(place.node(), precondition)?.item, what) {
+            (Item::File(_), Removal::EmptyDir) | (Item::Dir(_), Removal::File) => {
+                return Err(Code::Conflict);
+            }
+            (Item::Dir(dir), _) if what != Removal::Tree && !dir.entries.is_empty() => {
+                return Err(Code::NotEmpty);
+            }
+            _ => {}
+        }
+        if purge {
+            place.trash_ms = 0;
+        }
+        place.discard(now);
+        Ok(())
+    }
+
+    fn rename(&mut self, from: &DfsPath, to: &DfsPath, replace: Replacement) -> Expected {
+        let is_exchange = replace == Replacement::Exchange;
+        if from != to && (to.is_at_or_below(from) || is_exchange && from.is_at_or_below(to)) {
+            return Err(Code::Usage);
+        }
+        let (moved, now) = (self.place(from)?.node().cloned(), self.time);
+        let moved = moved.ok_or(Code::NotFound)?;
+        let mut target = self.place(to)?;
+        let other = target.node().cloned();
+        match replace {
+            Replacement::Matching(etag) => holds(other.as_ref(), Precondition::Matches(etag))?,
+            Replacement::Never if from != to => holds(other.as_ref(), Precondition::Absent)?,
+            Replacement::Exchange if other.is_none() => return Err(Code::NotFound),
+            _ => {}
+        }
+        if from == to {
+            return Ok(());
+        }
+        if let Some(other) = other.as_ref().filter(|_| !is_exchange) {
+            match (&moved.item, &other.item) {
+                (Item::Dir(_), Item::Dir(dir)) if !dir.entries.is_empty() => {
+                    return Err(Code::NotEmpty);
+                }
+                (Item::Dir(_), Item::Dir(_)) | (Item::File(_), Item::File(_)) => {
+                    target.discard(now)
+                }
+                _ => return Err(Code::Conflict),
+            }
+        }
+        target.dir.entries.insert(target.name, moved);
+        let source = self.place(from)?;
+        match other.filter(|_| is_exchange) {
+            Some(other) => source.dir.entries.insert(source.name, other),
+            None => source.dir.entries.remove(&source.name),
+        };
+        Ok(())
+    }
+
+    fn undelete(&mut self, at: &DfsPath) -> Expected {
+        let now = self.time;
+        let Place { dir, name, .. } = self.place(at)?;
+        holds(dir.entries.get(&name), Precondition::Absent)?;
+        let is_candidate = |row: &Removed| row.name == name && row.due > now;
+        let newest = dir.trash.iter().rposition(is_candidate);
+        let row = dir.trash.remove(newest.ok_or(Code::NotFound)?);
+        dir.entries.insert(name, row.node);
+        Ok(())
+    }
+}
+
+fn holds(node: Option<&Node>, precondition: Precondition) -> Expected {
+    let is_version = |node: &Node, etag: ETag| matches!(&node.item, Item::File(versions) if versions.len() as u64 == etag.version.0);
+    match (precondition, node) {
+        (Precondition::Any | Precondition::Supersede, _) | (Precondition::Absent, None) => Ok(()),
+        (Precondition::Absent, Some(_)) => Err(Code::Exists),
+        (_, None) => Err(Code::NotFound),
+        (Precondition::Is(id), Some(node)) if node.id == Some(id) => Ok(()),
+        (Precondition::Matches(etag), Some(node))
+            if node.id == Some(etag.id) && is_version(node, etag) =>
+        {
+            Ok(())
+        }
+        _ => Err(Code::Conflict),
+    }
+}
+
+fn existing(node: Option<&mut Node>, precondition: Precondition) -> Expected<&mut Node> {
+    if matches!(precondition, Precondition::Absent | Precondition::Supersede) {
+        return Err(Code::Usage);
+    }
+    holds(node.as_deref(), precondition)?;
+    node.ok_or(Code::NotFound)
+}
+
+fn writable(node: Option<&mut Node>, precondition: Precondition) -> Expected {
+    match node.as_deref() {
+        Some(Node {
+            item: Item::Dir(_), ..
+        }) => Err(Code::Conflict),
+        node => holds(node, precondition),
+    }
+}
+
+/// Returns the bytes that stand for extents in the model.
+pub fn bytes_of(extents: &[Extent]) -> Vec<u8> {
+    let bytes = extents.iter().flat_map(|extent| match extent {
+        Extent::Hole(bytes) => vec![0; *bytes as usize],
+        Extent::Chunk(_) => CHUNK.to_vec(),
+        Extent::Inline(bytes) => bytes.to_vec(),
+    });
+    bytes.collect()
+}
+
+fn edited(mut bytes: Vec<u8>, edits: &[Edit]) -> Expected<Version> {
+    let cut = |bytes: &[u8], at: usize| match bytes.get(at) {
+        Some(byte) if *byte == CHUNK[1] => Err(Code::Usage),
+        _ => Ok(at),
+    };
+    let of = |data: &Data| bytes_of(&data.extents);
+    for edit in edits {
+        match edit {
+            Edit::Append(data) => bytes.extend(of(data)),
+            Edit::Truncate(size) => bytes.resize(cut(&bytes, *size as usize)?, 0),
+            Edit::Write { offset, data } => {
+                let start = cut(&bytes, *offset as usize)?;
+                let end = cut(&bytes, start + of(data).len())?;
+                bytes.resize(bytes.len().max(end), 0);
+                bytes[start..end].copy_from_slice(&of(data));
+            }
+        }
+    }
+    Ok(Version::Regular(bytes))
+}
