@@ -73,8 +73,8 @@ fn a_condition_never_matches_a_file_that_its_writer_has_not_seen() {
         sh.put(path, "theirs");
     };
     sh.ok("mkdir /c");
-    let ways: [(&str, &dyn Fn(&str)); 3] = [
-        ("/a", &recreate),
+    let ways = [
+        ("/a", &recreate as &dyn Fn(&str)),
         ("/b", &rename_over),
         ("/c/f", &replace_parent),
     ];
@@ -340,7 +340,7 @@ fn modes_and_owners_change_recursively_without_following_links() {
     assert_eq!(sh.field("/t/data", "owner"), "ann");
     sh.ok("chown ann /outside");
     assert_eq!(sh.ok("find / --owner ann --type f").lines().count(), 3);
-    sh.error("chown nobody-at-all /t", 3);
+    sh.error("chown unknown /t", 3);
     sh.error("chmod -R u+x /none", 3);
     sh.ok("fsck");
 }

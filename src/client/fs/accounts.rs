@@ -8,8 +8,8 @@ use dfs_core::types::{Gid, Uid};
 use dfs_proto::{Accounts, ClientRequest, ClientResponse};
 use std::borrow::Cow;
 
-/// A cache of the names of users and groups. It starts with the caller's own, which cost no request,
-/// and fetches all others at most once. A long-lived program takes a new one now and then.
+/// A cache of the names of users and groups. It starts with the caller's own, which cost no
+/// request, and fetches all others at most once. A long-lived program takes a new one now and then.
 #[derive(Clone, Debug)]
 pub struct AccountNames {
     accounts: Accounts,

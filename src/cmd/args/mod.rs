@@ -1,7 +1,9 @@
-//! Arguments that several verbs share, and how they are interpreted: flags (`globals`, `transfer`), conditions
-//! (`etag`), symbolic modes (`mode`), users and groups (`owner`), sources
-//! and targets (`operands`, `sources`, `targets`), the conditions of `find` (`filter`, `glob`), and
-//! the errors for arguments that do not parse (`usage`).
+//! Arguments that several verbs share, and how they are interpreted:
+//! - flags: `globals`, `transfer`, `etag`;
+//! - sources and targets: `operands`, `sources`, `targets`;
+//! - attributes: `mode`, `owner`;
+//! - the conditions of `find`, and patterns: `filter`, `glob`;
+//! - the errors for arguments that do not parse: `usage`.
 
 pub(crate) mod etag;
 pub(crate) mod filter;

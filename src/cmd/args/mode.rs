@@ -1,5 +1,5 @@
-//! Pure: the modes of `chmod`: an octal number, or clauses such as `u+x,go-w` as POSIX defines them.
-//! Copying one class to another (`g=u`) is not supported.
+//! Pure: the modes of `chmod`: an octal number, or clauses such as `u+x,go-w` as POSIX defines
+//! them. Copying one class to another (`g=u`) is not supported.
 
 use dfs_core::config::units::parse_mode;
 use dfs_core::error::{Error, Result};

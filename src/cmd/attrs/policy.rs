@@ -5,6 +5,7 @@ use crate::output::error::Outcome;
 use crate::output::policy::{PolicyJson, effective_settings, render_policy};
 use crate::support::context::Context;
 use crate::support::items::show_changed;
+use clap::builder::RangedI64ValueParser;
 use clap::{Subcommand, value_parser};
 use dfs_core::config::units::{exact_size, parse_duration, parse_size};
 use dfs_core::error::{Error, Result};
@@ -29,7 +30,8 @@ dfs policy get /docs";
 /// Set and show the retention and chunk size of directories
 ///
 /// Each setting comes from the nearest directory on the path that sets it. The policy of / holds
-/// the defaults of the cluster.
+/// the defaults of the cluster. Only the owner of a directory or an administrator may change its
+/// policy.
 #[derive(clap::Args)]
 pub struct Args {
     #[command(subcommand)]
@@ -70,13 +72,13 @@ enum PolicyVerb {
 #[derive(clap::Args)]
 struct Fields {
     /// Keep this many old versions of each file, whatever their age
-    #[arg(long, value_name = "N", value_parser = value_parser!(u32).range(..=i64::from(VERSIONS_MAX)))]
+    #[arg(long, value_name = "N", value_parser = version_count())]
     keep_versions: Option<u32>,
     /// Keep further old versions for this long after they were replaced
     #[arg(long, value_name = "DUR", value_parser = parse_ms)]
     keep_for: Option<u64>,
     /// Never keep more than this many old versions of a file (at most 1,000)
-    #[arg(long, value_name = "N", value_parser = value_parser!(u32).range(..=i64::from(VERSIONS_MAX)))]
+    #[arg(long, value_name = "N", value_parser = version_count())]
     max_versions: Option<u32>,
     /// Let removed entries be undeleted for this long; 0s erases them at once
     #[arg(long, value_name = "DUR", value_parser = parse_ms)]
@@ -88,7 +90,7 @@ struct Fields {
     #[arg(long, value_name = "SIZE", value_parser = parse_inline_size)]
     inline_size: Option<u64>,
     /// Keep the chunks of an interrupted upload for this long
-    #[arg(long, value_name = "DUR", value_parser = parse_ms)]
+    #[arg(long, value_name = "DUR", value_parser = parse_upload_ttl)]
     upload_ttl: Option<u64>,
 }
 
@@ -138,8 +140,19 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
     }
 }
 
+fn version_count() -> RangedI64ValueParser<u32> {
+    value_parser!(u32).range(0..=i64::from(VERSIONS_MAX))
+}
+
 fn parse_ms(text: &str) -> Result<u64> {
     Ok(u64::try_from(parse_duration(text)?.as_millis()).unwrap_or(u64::MAX))
+}
+
+fn parse_upload_ttl(text: &str) -> Result<u64> {
+    match parse_ms(text)? {
+        0 => Err(Error::usage("the duration must be positive")),
+        ms => Ok(ms),
+    }
 }
 
 fn parse_chunk_size(text: &str) -> Result<u64> {

@@ -31,11 +31,11 @@ enum OpVerb {
     /// a different id.
     ///
     /// Some commands take several requests: recursive ones, put and cp of several files, and
-    /// commands with more than 512 paths. For these, exit status 0
-    /// means that the command completed without a failure. Exit status 10 means only that
-    /// it started: it is still running, was interrupted, or partly failed. Run it again with the
-    /// same --op-id to resume; completed work is not repeated. You can look up its items as ID.0,
-    /// ID.1, …, and each request by the op_id that --json or -v prints.
+    /// commands with more than 512 paths. For these, exit status 0 means that the command completed
+    /// without a failure. Exit status 10 means only that it started: it is still running, was
+    /// interrupted, or partly failed. Run it again with the same --op-id to resume; completed work
+    /// is not repeated. You can look up its items as ID.0, ID.1, …, and each request by the op_id
+    /// that --json or -v prints.
     #[command(after_help = EXAMPLES)]
     Status {
         /// The id that was passed to --op-id or printed by -v

@@ -148,10 +148,10 @@ mod tests {
     fn a_directory_prints_as_the_expected_text() {
         assert_eq!(
             text(&dir()),
-            "    path: /a\n    kind: directory, inode 2\ncontains: 3 entries, 1024 bytes (1.0KiB)\n \
-             version: 9\n   owner: ann:staff (5:6)\n    mode: 0755 (drwxr-xr-x)\n created: \
-             2023-11-14T22:13:20.000Z\nmodified: 2023-11-14T22:13:21.234Z\n changed: \
-             2023-11-14T22:13:22.000Z\n"
+            "    path: /a\n    kind: directory, inode 2\ncontains: 3 entries, 1024 bytes \
+             (1.0KiB)\n version: 9\n   owner: ann:staff (5:6)\n    mode: 0755 \
+             (drwxr-xr-x)\n created: 2023-11-14T22:13:20.000Z\nmodified: \
+             2023-11-14T22:13:21.234Z\n changed: 2023-11-14T22:13:22.000Z\n"
         );
     }
 

@@ -119,7 +119,7 @@ mod tests {
         let mut renderer = TreeRenderer::new(names(), json, false);
         let visit = |path: &str, kind, last| {
             let path = DfsPath::parse(path).unwrap();
-            Step::Entry(Visit {
+            Step::Entry(Box::new(Visit {
                 name: path.name().unwrap_or(Name::parse("x").unwrap()),
                 depth: path.depth(),
                 info: EntryInfo::Bare {
@@ -128,7 +128,7 @@ mod tests {
                 },
                 last,
                 path,
-            })
+            }))
         };
         let steps = [
             visit("/a", Kind::Dir, false),

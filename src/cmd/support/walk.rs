@@ -52,7 +52,7 @@ impl Lister for ClientLister {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Step {
     /// An entry. If it is a directory, its children come next.
-    Entry(Visit),
+    Entry(Box<Visit>),
     /// The innermost open directory has no more entries.
     Leave,
 }
@@ -127,13 +127,13 @@ impl<L: Lister> Walk<L> {
         if info.kind() == Kind::Dir {
             self.pending = Some(path.clone());
         }
-        Ok(Some(Step::Entry(Visit {
+        Ok(Some(Step::Entry(Box::new(Visit {
             path,
             name,
             info,
             depth,
             last,
-        })))
+        }))))
     }
 
     /// Reads the next page if the buffer of the current directory is empty.
