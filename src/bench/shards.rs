@@ -268,7 +268,7 @@ impl Bench {
                     let ops: Vec<BatchOp> = (0..BATCH).map(create).collect::<Result<_>>()?;
                     let options = PutOptions::default();
                     let done = bench.client.atomic_batch(&ops, &options, &NoProgress).await;
-                    done.map(drop).map_err(|rejected| rejected.error)
+                    done.map(drop).map_err(|rejected| *rejected.error)
                 })
             };
             let limits = PhaseLimits {
