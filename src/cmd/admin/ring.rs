@@ -33,7 +33,7 @@ enum Verb {
     /// Show each node's share of all chunks
     #[command(after_help = SHOW_EXAMPLES)]
     Show,
-    /// Show which nodes hold a file's chunks (first manifest page only)
+    /// Show which nodes hold a file's chunks (first page of extents only)
     #[command(after_help = LOCATE_EXAMPLES)]
     Locate {
         /// Remote file

@@ -8,7 +8,7 @@ use dfs_core::types::Uid;
 use dfs_proto::{AdminRequest, AdminResponse, NewUser, UserInfo};
 
 const ADD_EXAMPLES: &str = "\
-# Add ann with the uid that her files have on other machines, and let her log in
+# Add ann with the uid that she has on other machines, and let her log in
 dfs user add ann --uid 1000 --group staff --group dev
 dfs token create --user ann";
 
