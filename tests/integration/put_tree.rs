@@ -206,10 +206,10 @@ fn links_are_followed_and_entries_excluded_on_request() {
 #[test]
 fn holes_are_neither_read_nor_stored() {
     let node = Node::start();
-    let (image, data) = (File::create(node.path("image")).unwrap(), bytes(1, MIB));
-    image.set_len(100 << 30).unwrap();
-    image.write_all_at(&data, 50 << 30).unwrap();
-    let put = node.dfs(&["--json", "put", "image", "/image"]).json();
+    let (sparse, data) = (File::create(node.path("sparse")).unwrap(), bytes(1, MIB));
+    sparse.set_len(100 << 30).unwrap();
+    sparse.write_all_at(&data, 50 << 30).unwrap();
+    let put = node.dfs(&["--json", "put", "sparse", "/sparse"]).json();
     assert_eq!(
         (&put["size"], &put["hash"]),
         (&json!(100u64 << 30), &Value::Null)
@@ -217,7 +217,8 @@ fn holes_are_neither_read_nor_stored() {
     assert_eq!(put["sent_bytes"], MIB);
     let start: u64 = (50 << 30) - 5;
     let range = format!("{start}-{}", start + MIB as u64 + 9);
-    node.dfs(&["get", "--range", &range, "/image", "part"]).ok();
+    node.dfs(&["get", "--range", &range, "/sparse", "part"])
+        .ok();
     assert!(std::fs::read(node.path("part")).unwrap() == [&[0; 5], &data[..], &[0; 5]].concat());
 }
 
@@ -268,7 +269,7 @@ fn a_piped_put_follows_its_directory_through_renames_and_splits() {
         &["shard", "split", "/other/c/dir"],
         &["mv", "/other", "/last"],
     ];
-    // The pipe holds less than one part, so the upload has begun when a write returns.
+    // The pipe holds less than one part, so the upload has started when a write returns.
     for (part, change) in data.chunks(2 * MIB).zip(changes) {
         pipe.write_all(part).unwrap();
         node.dfs(change).ok();

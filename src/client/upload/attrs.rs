@@ -69,7 +69,7 @@ impl Fidelity {
         };
         match self.archive {
             true => self.add_xattrs(&mut copied, local.read()?),
-            false => copied.not_kept.xattrs = u64::from(local.list(&mut []).is_ok_and(|n| n > 0)),
+            false => copied.not_kept.xattrs = u64::from(local.exist()),
         }
         Ok(copied)
     }
@@ -147,14 +147,18 @@ struct LocalXattrs<'a> {
 }
 
 impl LocalXattrs<'_> {
-    /// Writes the names, each followed by NUL, and returns their length. With an empty buffer, only
-    /// returns the length.
+    /// Returns whether the entry has any, or may have some that cannot be listed.
+    fn exist(&self) -> bool {
+        // No name fits in one byte, so any name gives an error.
+        !matches!(self.list(&mut [0]), Ok(0) | Err(Errno::NOTSUP))
+    }
+
+    /// Writes the names, each followed by NUL, and returns their length.
     fn list(&self, names: &mut [u8]) -> rustix::io::Result<usize> {
-        let listed = match self.is_link {
+        match self.is_link {
             true => rustix::fs::llistxattr(self.path, names),
             false => rustix::fs::listxattr(self.path, names),
-        };
-        listed.or_else(|e| if e == Errno::NOTSUP { Ok(0) } else { Err(e) })
+        }
     }
 
     fn get(&self, name: &str, value: &mut [u8]) -> rustix::io::Result<usize> {
@@ -167,7 +171,7 @@ impl LocalXattrs<'_> {
     fn read(&self) -> Result<Xattrs> {
         let failed = |e: Errno| Error::io("read its extended attributes", self.path, &e.into());
         let mut xattrs = Xattrs::default();
-        if self.list(&mut []).map_err(failed)? == 0 {
+        if !self.exist() {
             return Ok(xattrs);
         }
         // Linux has the same limit for the list and for each value.

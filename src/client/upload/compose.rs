@@ -87,7 +87,7 @@ impl<'a> Composer<'a> {
 
     /// Adds one extent; a chunk with its proof. Fails like [`add`](Self::add).
     pub(crate) async fn push(&mut self, extent: Extent, proof: Option<Proof>) -> Result<()> {
-        if !self.pending.has_room_for(&extent) {
+        if !self.pending.can_take(&extent) {
             Box::pin(self.stage()).await?;
         }
         self.summary.size += extent.bytes();
@@ -151,7 +151,7 @@ impl<'a> Composer<'a> {
 }
 
 impl Pending {
-    fn has_room_for(&self, extent: &Extent) -> bool {
+    fn can_take(&self, extent: &Extent) -> bool {
         let inline_bytes = match extent {
             Extent::Inline(bytes) => bytes.len() as u64,
             Extent::Hole(_) | Extent::Chunk(_) => 0,

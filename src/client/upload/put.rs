@@ -189,7 +189,10 @@ impl<'a> Writer<'a> {
         last_chunk: LastChunk,
     ) -> Result<PendingWrite<'a>> {
         let core = &self.client.core;
-        if let Some(bytes) = source.read_if_small(&core.env, core.embedded_bytes_max).await? {
+        if let Some(bytes) = source
+            .read_if_small(&core.env, core.embedded_bytes_max)
+            .await?
+        {
             self.window.throttle(bytes.len() as u64).await;
             self.progress.advance(bytes.len() as u64);
             return Ok(PendingWrite::embedded(target.clone(), precondition, bytes));

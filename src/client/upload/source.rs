@@ -70,7 +70,11 @@ impl<'a> Source<'a> {
     }
 
     /// Returns the entire content if it has no holes and at most `bytes_max` bytes.
-    pub(super) async fn read_if_small(&mut self, env: &Env, bytes_max: u64) -> Result<Option<Bytes>> {
+    pub(super) async fn read_if_small(
+        &mut self,
+        env: &Env,
+        bytes_max: u64,
+    ) -> Result<Option<Bytes>> {
         if self.size() > Some(bytes_max) || self.has_holes() {
             return Ok(None);
         }
@@ -269,7 +273,13 @@ mod tests {
     async fn pipe_is_cut_into_full_chunks_and_a_remainder() {
         let data = bytes(500_000, 1);
         let mut source = Source::pipe(&data[..], false);
-        assert_eq!(source.read_if_small(&env(), dfs_core::limits::EMBEDDED_BYTES_MAX).await.unwrap(), None);
+        assert_eq!(
+            source
+                .read_if_small(&env(), dfs_core::limits::EMBEDDED_BYTES_MAX)
+                .await
+                .unwrap(),
+            None
+        );
         let (full, rest) = (200_000, (400_000, 100_000, true));
         let expected = [(0, full, false), (200_000, full, false), rest];
         assert_eq!(parts(&mut source, 200_000).await, expected);

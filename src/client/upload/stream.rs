@@ -141,7 +141,7 @@ impl<'a> Transfer<'_, 'a> {
         stored.try_buffered(ahead).boxed()
     }
 
-    /// Takes the next part at or after `offset`, once there is room for it.
+    /// Takes the next part at or after `offset`, once the window admits it.
     async fn admit(
         &self,
         source: &mut Source<'_>,

@@ -148,8 +148,8 @@ fn rejection_error(rejection: BatchError, line_numbers: &[usize]) -> Error {
     } = rejection;
     let number = |at: u32| line_numbers.get(at as usize).copied().unwrap_or(0);
     let mut error = match index {
-        Some(at) => at_line(number(at), error),
-        None => error,
+        Some(at) => at_line(number(at), *error),
+        None => *error,
     };
     if let Some(other) = conflicts_with {
         error.message = format!("{}; see line {}", error.message, number(other));
@@ -180,7 +180,7 @@ mod tests {
         let rejection = BatchError {
             index: Some(1),
             conflicts_with: Some(0),
-            error: Error::usage("twice").at("/a"),
+            error: Error::usage("twice").at("/a").into(),
         };
         assert_eq!(
             rejection_error(rejection, &[3, 7]).to_string(),

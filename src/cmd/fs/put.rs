@@ -21,7 +21,7 @@ const EXAMPLES: &str = "\
 # Upload a file into the directory /docs, which is created if it is missing
 dfs put report.pdf /docs/
 
-# Upload a tree as /projects/site, with owners and extended attributes, but without .git
+# Upload a tree with its owners and extended attributes, but without .git
 dfs put -r -a -p --exclude .git site /projects/site
 
 # Replace a file only if it is still the version that `dfs stat` showed

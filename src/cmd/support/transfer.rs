@@ -296,9 +296,11 @@ mod tests {
         let report = GetReport {
             path: DfsPath::parse("/a").unwrap(),
             local: Some("out/a".into()),
-            version: FileVersion(3),
+            etag: dfs_core::types::ETag::parse("3-9").unwrap(),
+            special: None,
+            not_kept: NotKept::default(),
             size: 100,
-            hash: ChunkHash([1; 32]),
+            hash: Some(ChunkHash([1; 32])),
             chunks: 2,
             fetched_bytes: 60,
             kept_bytes: 40,
@@ -306,7 +308,8 @@ mod tests {
         assert_eq!(
             serde_json::to_string(&get_json(&report)).unwrap(),
             format!(
-                "{{\"path\":\"/a\",\"local\":\"out/a\",\"version\":3,\"size\":100,\
+                "{{\"path\":\"/a\",\"local\":\"out/a\",\"kind\":\"file\",\"version\":3,\
+                 \"etag\":\"3-9\",\"size\":100,\
                  \"hash\":\"{}\",\"chunks\":2,\"fetched_bytes\":60,\"kept_bytes\":40}}",
                 "01".repeat(32)
             )

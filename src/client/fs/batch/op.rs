@@ -67,7 +67,7 @@ pub struct BatchError {
     /// Index of the operation that it conflicts with, if any.
     pub conflicts_with: Option<u32>,
     /// The reason for the rejection or failure.
-    pub error: Error,
+    pub error: Box<Error>,
 }
 
 impl BatchError {
@@ -76,7 +76,7 @@ impl BatchError {
         BatchError {
             index: Some(index as u32),
             conflicts_with: None,
-            error,
+            error: Box::new(error),
         }
     }
 
@@ -93,7 +93,7 @@ impl From<Error> for BatchError {
         BatchError {
             index: None,
             conflicts_with: None,
-            error,
+            error: Box::new(error),
         }
     }
 }
