@@ -135,15 +135,18 @@ impl Context {
     /// `denied`, with a hint, if there is no identity; the errors of [`Client::connect`].
     pub async fn connect(&self) -> Outcome<Client> {
         let (identity, path) = load_identity(self.config.client.identity.as_deref())?;
-        let mut endpoints = self.config.client.cluster.clone();
-        if endpoints.is_empty() {
-            endpoints = identity.addresses.clone();
-        }
+        let named = &self.config.client.cluster;
+        let endpoints = match named.is_empty() {
+            true => identity.addresses.clone(),
+            false => named.clone(),
+        };
         let tls = ClientTls::new(&identity.credentials)?;
         let mut options = ConnectOptions::new(endpoints, tls);
         options.timeout = self.timeout();
         options.state_dir = state_dir(&env_var);
-        options.cluster = Some(identity.cluster()?);
+        // Named nodes replace the cached ones too. Falling back to those would run the command on
+        // the identity's cluster when the user has named another.
+        options.cluster = named.is_empty().then_some(identity.cluster()?);
         options.in_flight = self.in_flight.clone();
         let client = Client::connect(self.env.clone(), options).await?;
         self.renewal.start(&self.env, &client, identity, path)?;

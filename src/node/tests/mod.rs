@@ -3,6 +3,7 @@
 //! and fills up. One `TestProcess` is one run of the process.
 
 mod accounts;
+mod cross_shard;
 mod depth_limit;
 mod disk;
 mod embedded;
