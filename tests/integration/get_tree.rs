@@ -211,11 +211,14 @@ fn links_are_followed_within_the_cluster_and_loops_are_reported() {
 fn holes_stay_holes_and_read_as_zeros() {
     const MIDDLE: u64 = 50 << 30;
     let node = Node::start();
-    let (image, data) = (File::create(node.path("image")).unwrap(), bytes(1, 1 << 20));
-    image.set_len(2 * MIDDLE).unwrap();
-    image.write_all_at(&data, MIDDLE).unwrap();
-    node.dfs(&["put", "image", "/image"]).ok();
-    let report = summary(&node, &["/image", "copy"]);
+    let (sparse, data) = (
+        File::create(node.path("sparse")).unwrap(),
+        bytes(1, 1 << 20),
+    );
+    sparse.set_len(2 * MIDDLE).unwrap();
+    sparse.write_all_at(&data, MIDDLE).unwrap();
+    node.dfs(&["put", "sparse", "/sparse"]).ok();
+    let report = summary(&node, &["/sparse", "copy"]);
     assert!(report["fetched_bytes"].as_u64().unwrap() <= 32 << 20);
     let (copy, mut read) = (File::open(node.path("copy")).unwrap(), vec![1; data.len()]);
     copy.read_exact_at(&mut read, MIDDLE).unwrap();
@@ -223,7 +226,7 @@ fn holes_stay_holes_and_read_as_zeros() {
     assert!(read == data && meta.len() == 2 * MIDDLE && meta.blocks() * 512 <= 32 << 20);
 
     let range = format!("{}-{}", MIDDLE - 1_000_000, MIDDLE + 9);
-    let mut cat = node.command(&["cat", "--range", &range, "/image"]);
+    let mut cat = node.command(&["cat", "--range", &range, "/sparse"]);
     assert!(cat.output().unwrap().stdout == [&vec![0; 1_000_000], &data[..10]].concat());
 }
 

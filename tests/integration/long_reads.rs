@@ -71,7 +71,7 @@ fn a_read_finishes_whatever_happens_to_the_name() {
 }
 
 #[test]
-fn a_read_outlasts_the_collection_of_newer_versions() {
+fn a_read_outlasts_retention_and_garbage_collection() {
     let (node, data) = start();
     node.dfs(&["put", "big", "/f"]).ok();
     let cat = StalledCat::start(&node, "/f");
@@ -79,14 +79,18 @@ fn a_read_outlasts_the_collection_of_newer_versions() {
         node.write("small", &bytes(seed, CHUNK_BYTES));
         node.dfs(&["put", "--overwrite", "small", "/f"]).ok();
     }
+    // Once this chunk is gone, so would be those of the read, if it had no pin.
+    node.write("control", &bytes(99, CHUNK_BYTES));
+    node.dfs(&["put", "control", "/control"]).ok();
+    node.dfs(&["rm", "--purge", "/control"]).ok();
     let reaches = |what: &str, holds: fn(usize) -> bool| {
         until(COLLECTED_WITHIN, what, || {
             node.dfs(&["gc", "--now"]).ok();
             holds(stored_chunks(&node))
         });
     };
-    reaches("all chunks are counted", |chunks| chunks == CHUNKS + 11);
-    reaches("unread versions are collected", |n| n <= CHUNKS + 2);
+    reaches("all chunks are counted", |chunks| chunks == CHUNKS + 12);
+    reaches("the control is collected", |chunks| chunks < CHUNKS + 12);
     cat.finishes_with(&data);
     reaches("the released version is collected", |chunks| chunks <= 2);
 }

@@ -165,6 +165,7 @@ fn withdrawn_terms_are_not_used() {
         "src",
         "tests",
         "benches",
+        "examples",
         "scripts",
         "docs",
         "packaging",

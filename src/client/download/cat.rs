@@ -63,6 +63,7 @@ impl Client {
         let written = match version.inline_content().await? {
             Some(content) => {
                 let content = content.slice(bytes.start as usize..bytes.end as usize);
+                options.window().throttle(report.size).await;
                 progress.advance(report.size);
                 output.write(content).await.map(|()| report.size)
             }

@@ -7,10 +7,10 @@
 use crate::download::fetch::Fetcher;
 use crate::download::file_hash::{UnorderedFileHasher, check_file_hash};
 use crate::download::piece::{ChunkSource, Piece, Source};
-use crate::download::sink::{FileSink, Region, subtree_hasher};
+use crate::download::sink::{FileSink, Region};
 use crate::local::PartFile;
 use crate::transfer::progress::Progress;
-use crate::transfer::tree_hash::is_subtree_size;
+use crate::transfer::tree_hash::{is_subtree_size, subtree_hasher};
 use crate::transfer::window::Window;
 use crate::version::OpenVersion;
 use blake3::hazmat::{ChainingValue, HasherExt};

@@ -30,9 +30,8 @@ const ROUNDS_MAX: u32 = 32;
 const PARTWISE_AFTER_FAILURES: u32 = 2;
 /// Size of a part that a node verifies completely before it responds.
 const VERIFIED_PART_BYTES: u64 = 512 << 10;
-/// New proofs for one range, without progress in between. One may be issued just before its ticket
-/// expires.
-const PROOFS_MAX: u32 = 3;
+/// New proofs for one request. The first may be issued just before its ticket expires.
+const NEW_PROOFS_MAX: u32 = 2;
 /// Corrupt or missing responses after which an owner is skipped. More than one, because the fault
 /// may be in the network path.
 const STRIKES_MAX: u32 = 2;
@@ -51,7 +50,7 @@ const READERS_MAX: usize = 64;
 #[derive(Clone, Copy)]
 pub(crate) struct Fetcher<'a> {
     pub(crate) client: &'a Client,
-    /// The version that has the ranges, and renews their proofs. `None`: they are not yet committed.
+    /// The version that has the ranges, and renews their proofs. `None`: they are uncommitted.
     pub(crate) version: Option<&'a OpenVersion>,
     /// Limits the bandwidth. The caller acquires the memory.
     pub(crate) window: &'a Window,
@@ -70,8 +69,6 @@ struct ChunkFetch<'a, S> {
     strikes: BTreeMap<NodeId, u32>,
     /// Failed attempts, excluding `busy` responses.
     failures: u32,
-    /// Proofs that were rejected since the last progress.
-    rejected_proofs: u32,
     /// This round received more bytes than any earlier one.
     advanced: bool,
     /// An owner lacked the chunk, so it may have moved.
@@ -110,7 +107,6 @@ impl Fetcher<'_> {
             reported: 0,
             strikes: BTreeMap::new(),
             failures: 0,
-            rejected_proofs: 0,
             advanced: false,
             missed: false,
         };
@@ -128,11 +124,6 @@ impl<S: Sink> ChunkFetch<'_, S> {
                 Ok(()) => {
                     busy_wait.succeeded();
                     return Ok(());
-                }
-                Err(error) if error.code == Code::Denied && self.rejected_proofs < PROOFS_MAX => {
-                    self.rejected_proofs += 1;
-                    self.refresh_proof().await?;
-                    continue;
                 }
                 Err(error) if is_transient(&error) || is_bad_copy(&error) => error,
                 Err(error) => return Err(error),
@@ -268,14 +259,7 @@ impl<S: Sink> ChunkFetch<'_, S> {
             };
             self.fetcher.window.throttle(part.len.into()).await;
             self.sink.begin(part);
-            let outboard = match self.receive(&conn, part, stall_timeout).await {
-                // Under a bandwidth limit, a range may take longer than a proof lasts.
-                Err(error) if error.code == Code::Denied && done > 0 => {
-                    self.refresh_proof().await?;
-                    self.receive(&conn, part, stall_timeout).await?
-                }
-                outboard => outboard?,
-            };
+            let outboard = self.request(&conn, part, stall_timeout).await?;
             if !self.sink.verify(&core.env, outboard).await? {
                 return Err(Error::corrupt(format!(
                     "chunk {} from {} does not match its hash",
@@ -297,6 +281,23 @@ impl<S: Sink> ChunkFetch<'_, S> {
         let limits = [verified, limited].into_iter().flatten();
         let bytes = limits.fold(self.source.range.len.into(), u64::min);
         bytes.next_multiple_of(GROUP_BYTES) as u32
+    }
+
+    /// Like [`ChunkFetch::receive`], with a new proof if the node rejects this one. A proof may
+    /// expire while its range waits for the consumer or the bandwidth limit.
+    async fn request(
+        &mut self,
+        conn: &NodeConnection,
+        part: ChunkRange,
+        stall_timeout: Duration,
+    ) -> Result<Bytes> {
+        for _ in 0..NEW_PROOFS_MAX {
+            match self.receive(conn, part, stall_timeout).await {
+                Err(error) if error.code == Code::Denied => self.refresh_proof().await?,
+                received => return received,
+            }
+        }
+        self.receive(conn, part, stall_timeout).await
     }
 
     /// Receives one part of the range into the sink, and returns its outboard.
@@ -346,7 +347,7 @@ impl<S: Sink> ChunkFetch<'_, S> {
     /// received are not progress.
     fn record_received(&mut self, now: u64) {
         if now > self.reported {
-            (self.advanced, self.rejected_proofs) = (true, 0);
+            self.advanced = true;
             (self.on_progress)(now - self.reported);
             self.reported = now;
         }

@@ -132,7 +132,7 @@ impl OpenVersion {
         Ok(Some(content.into()))
     }
 
-    /// Returns how many pieces to fetch concurrently, judging by their average size.
+    /// Returns how many pieces to fetch concurrently, given their average size.
     pub(super) fn concurrency(&self, window: &Window) -> usize {
         let stored_bytes = self.file.size.saturating_sub(self.file.hole_bytes());
         window.chunk_concurrency(stored_bytes.div_ceil(self.file.chunks().max(1)))

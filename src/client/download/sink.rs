@@ -2,6 +2,7 @@
 //! stored.
 
 use crate::local::SerialWriter;
+use crate::transfer::tree_hash::subtree_hasher;
 use blake3::Hasher;
 use blake3::hazmat::{ChainingValue, HasherExt};
 use bytes::{Bytes, BytesMut};
@@ -229,11 +230,4 @@ impl Region {
         let position = position.clamp(self.wanted.start, self.wanted.end);
         self.offset + (position - self.wanted.start) as u64
     }
-}
-
-/// Returns a hasher for the subtree at this offset of a BLAKE3 tree.
-pub(super) fn subtree_hasher(offset: u64) -> Hasher {
-    let mut hasher = Hasher::new();
-    hasher.set_input_offset(offset);
-    hasher
 }

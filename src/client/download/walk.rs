@@ -17,8 +17,8 @@ use std::sync::Arc;
 const BATCH_FILES_MAX: usize = 64;
 const BATCH_BYTES_MAX: u64 = MIB;
 
-/// A local directory. The walk and each of its batches hold a reference, and the last one to let go
-/// of it sets its attributes.
+/// A local directory. The walk and each of its batches hold a reference, and the last one to release
+/// it sets its attributes.
 pub(super) struct TreeDir {
     pub(super) dir: Arc<Dir>,
     /// `None`: the directory existed and keeps its own.

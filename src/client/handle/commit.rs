@@ -1,7 +1,7 @@
 //! Turns the content of a handle into a version.
 //!
 //! Changes that fit in one request are sent as edits, so a commit costs what it changes. Otherwise
-//! the entire content is composed anew, which names the unchanged chunks but does not move them.
+//! the entire content is composed again, which names the unchanged chunks but does not move them.
 
 use crate::download::piece::{Piece, Source};
 use crate::handle::dirty::{Dirty, Span};

@@ -183,7 +183,7 @@ impl FileHandle {
         release(self.base, self.spool).await;
     }
 
-    /// Makes room in memory for these bytes, and loads the groups that their ends would cut.
+    /// Spills unless these bytes fit in memory, and loads the groups that their ends would cut.
     async fn prepare_change(&mut self, bytes: Range<u64>) -> Result<()> {
         let prepared = async {
             let needed = self.dirty.memory_bytes() + (bytes.end - bytes.start);

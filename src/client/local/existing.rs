@@ -13,7 +13,7 @@ impl Entry {
     /// If this is a copy of `file`, gives it the attributes and returns what it could not get.
     ///
     /// A copy has the file's type, size, modification time and content, and no other name. A
-    /// regular file without a hash is judged by the others alone, as rsync does, unless `strict` is
+    /// regular file without a hash is compared by the others alone, as rsync does, unless `strict` is
     /// set: then it has no copies.
     pub(crate) fn keep_copy(
         &self,

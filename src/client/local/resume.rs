@@ -160,8 +160,8 @@ impl ContentIdentity {
     pub(super) fn sample(version: u64) -> ContentIdentity {
         ContentIdentity {
             cluster: ClusterId([1; 16]),
-            path: DfsPath::parse("/a").unwrap(),
-            etag: ETag::parse(&format!("{version}-5")).unwrap(),
+            path: DfsPath::parse("/a").expect("a valid path"),
+            etag: ETag::parse(&format!("{version}-5")).expect("a valid ETag"),
         }
     }
 }
