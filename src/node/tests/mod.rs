@@ -3,12 +3,9 @@
 //! and fills up. One `TestProcess` is one run of the process.
 
 mod accounts;
-mod cross_shard;
-mod depth_limit;
 mod disk;
 mod embedded;
 mod fsck_pins;
-mod in_doubt;
 mod join;
 mod leadership;
 mod maintenance;
@@ -19,7 +16,7 @@ mod raft_snapshot;
 mod renewals;
 mod replicas;
 mod scrub;
-mod split;
+mod shards;
 mod stale_reads;
 mod startup;
 pub(crate) mod support;
@@ -28,7 +25,8 @@ mod view;
 
 use crate::auth::identity::Identity;
 use crate::boot::assemble::{Core, CoreOptions, FirstNodeParams, KvEngines};
-use crate::boot::config::{NodeConfig, WorkLimits};
+use crate::boot::config::NodeConfig;
+use crate::work_limits::WorkLimits;
 use crate::caller::Caller;
 use crate::node::Node;
 use crate::placement::component::SplitThresholds;

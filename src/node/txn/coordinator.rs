@@ -5,6 +5,7 @@ use crate::cluster::component::Cluster;
 use crate::replica::handle::Group;
 use crate::replica::manager::Replicas;
 use crate::txn::depth_limiter::DepthCheckLimiter;
+use crate::work_limits::WorkLimits;
 use dfs_core::error::Result;
 use dfs_core::types::{GroupId, TxnId};
 use dfs_env::Env;
@@ -25,8 +26,7 @@ pub(crate) struct Coordinator {
     pub(super) replicas: Arc<Replicas>,
     pub(super) cluster: Arc<Cluster>,
     pub(super) chunks: Arc<Chunks>,
-    /// Limit on the names that a merge copies.
-    pub(super) merged_names_max: usize,
+    pub(crate) limits: WorkLimits,
     /// Cross-shard transactions that this node is coordinating.
     pub(super) coordinating: ActiveTxns,
     /// Transactions of shards led by this node that are in doubt, waiting for another shard.
@@ -44,14 +44,14 @@ impl Coordinator {
         replicas: Arc<Replicas>,
         cluster: Arc<Cluster>,
         chunks: Arc<Chunks>,
-        merged_names_max: usize,
+        limits: WorkLimits,
     ) -> Arc<Coordinator> {
         Arc::new(Coordinator {
             env,
             replicas,
             cluster,
             chunks,
-            merged_names_max,
+            limits,
             coordinating: ActiveTxns::default(),
             in_doubt: Mutex::default(),
             split_notify: Notify::new(),

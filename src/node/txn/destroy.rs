@@ -9,6 +9,8 @@
 //!    in at least one shard.
 //! 3. Its pages are kept like released ones: for the release delay, and while a reader has a pin in
 //!    it or in one of its descendants.
+//! 4. The first shard adopts its session slots beforehand, so that a repeated request still finds
+//!    its reply. A shard that has evicted slots is kept until their marks expire.
 
 use crate::replica::handle::Group;
 use crate::txn::coordinator::Coordinator;
@@ -18,6 +20,7 @@ use dfs_core::types::{GroupId, ReadLevel, ShardTime};
 use dfs_root::{RootCommand, RootOutput};
 use dfs_shard::read;
 use dfs_shard::schema::command::MaintenanceTask;
+use dfs_shard::schema::steps::TxnStep;
 use dfs_shard::schema::txn_record::EXPORT_RETENTION_MS;
 use dfs_shard::state::mounts::is_child_reconciled;
 use dfs_shard::txn::query::{Query, Response};
@@ -78,7 +81,7 @@ impl Coordinator {
         Ok(self.cluster.root_command(command).await? == RootOutput::Destroyed(true))
     }
 
-    /// Destroys a shard with all its descendants (rule 1). Returns false if one has a pin.
+    /// Destroys a shard with all its descendants (rule 1). Returns false if one must be kept.
     async fn destroy_shard_tree(&self, shard: GroupId) -> Result<bool> {
         if self.is_shard_destroyed(shard).await? {
             return Ok(true);
@@ -91,8 +94,33 @@ impl Coordinator {
             all.extend(self.cluster.child_shards_of(child).await?.0);
             visited += 1;
         }
+        for shard in &all {
+            if !self.hand_over_slots(*shard).await? {
+                return Ok(false);
+            }
+        }
         let destroy = RootCommand::DestroyShards(all);
         self.cluster.root_command(destroy).await.map(|_| true)
+    }
+
+    /// Has the first shard adopt the session slots of a removed one (rule 4). Returns false if that
+    /// is not possible yet.
+    async fn hand_over_slots(&self, shard: GroupId) -> Result<bool> {
+        let mut from = None;
+        loop {
+            let response = self.send_query(shard, Query::LastSlots { from }).await?;
+            let Ok(Response::LastSlots { slots, next }) = response else {
+                return Ok(false);
+            };
+            let adopt = TxnStep::AdoptSlots(Box::new(slots));
+            if self.send_txn_step(GroupId::FIRST, adopt).await?.is_err() {
+                return Ok(false);
+            }
+            from = next;
+            if from.is_none() {
+                return Ok(true);
+            }
+        }
     }
 }
 

@@ -7,10 +7,9 @@ use crate::replica::handle::Group;
 use crate::txn::coordinator::{ActiveTxnGuard, Coordinator, FORGET_INTERVAL, forget_txn};
 use dfs_core::error::{Error, Result};
 use dfs_core::types::{GroupId, ReadLevel, ShardTime, TxnId};
-use dfs_proto::{Mutation, OpResult};
+use dfs_proto::{Mutation, OpResult, RequestId};
 use dfs_shard::schema::cross_shard::{Participant, Remount, Staging};
 use dfs_shard::schema::steps::{Decision, TxnStep};
-use dfs_shard::schema::txn_record::RequestId;
 use dfs_shard::state::transactions::commits;
 use futures::{StreamExt, stream};
 use std::collections::BTreeSet;
@@ -39,7 +38,8 @@ pub(super) struct Waiting {
 pub(super) struct StagedTree {
     pub shard: GroupId,
     pub staging: Staging,
-    /// The index of the operation that certainly consumes it if it succeeds.
+    /// The index of the operation that consumes it by succeeding. Otherwise it is discarded, which
+    /// does nothing to a tree that is in use.
     pub used_by: Option<usize>,
 }
 

@@ -3,7 +3,7 @@
 use crate::replica::handle::Group;
 use crate::txn::coordinator::Coordinator;
 use crate::txn::finish::{PreparedTxns, Waiting, join_bounded};
-use crate::txn::plan::{Obstacle, Plan};
+use crate::txn::plan::Obstacle;
 use crate::txn::step::{must_retry, unexpected_response};
 use dfs_core::error::{Error, Reason, Result};
 use dfs_core::types::{DfsPath, GroupId, Uid};
@@ -22,23 +22,16 @@ const FREEZE_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl Coordinator {
     /// Freezes these shards and their descendants, one level at a time, and adds them to
-    /// `prepared`. None of them may execute an operation of `plan`.
+    /// `prepared`.
     pub(super) async fn freeze_trees(
         self: &Arc<Self>,
         shard: &Group,
         user: Uid,
         mut level: Vec<Remount>,
-        plan: Option<&Plan>,
         prepared: &mut PreparedTxns,
     ) -> Result<(), Obstacle> {
         while !level.is_empty() {
             level.iter().try_for_each(ensure_valid_path)?;
-            if let Some(plan) = plan {
-                let executing = plan.shards(shard.id);
-                if let Some(both) = level.iter().find(|one| executing.contains(&one.shard)) {
-                    return Err(plan.entangled(both.from.as_ref()));
-                }
-            }
             let freezes = level.drain(..).map(|remount| async move {
                 (remount.shard, self.freeze(shard.id, user, remount).await)
             });

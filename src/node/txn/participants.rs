@@ -149,7 +149,7 @@ impl Coordinator {
             _commit_guard = Some(self.chunks.try_commit_guard().ok_or_else(busy)?);
             let confirmed = self
                 .chunks
-                .confirm_for_request(shard, None, chunks, Ack::default());
+                .confirm_for_request(shard, chunks, Ack::default());
             prepare.pinned_at = confirmed.await?;
         }
         let step = TxnStep::Prepare(prepare);

@@ -57,6 +57,9 @@ pub(super) struct Plan {
     /// The operations that run entirely in one shard other than the coordinator, by index.
     pub remote: BTreeMap<usize, GroupId>,
     pub renames: Vec<CrossRename>,
+    /// The shards that execute operations, with the paths of their roots. Those of an ordinary
+    /// request are listed only if it has a cross-shard rename.
+    roots: BTreeMap<GroupId, DfsPath>,
 }
 
 impl Plan {
@@ -72,11 +75,14 @@ impl Plan {
         let mut plan = Plan::default();
         for (index, op) in mutation.ops.iter().enumerate() {
             let dir = mutation.atomic.then(|| routing_dir(op)).flatten();
-            let source = dir.map_or(coordinator, |dir| shard_of(&dir));
+            let source = dir.as_ref().map_or(coordinator, &mut shard_of);
             if index == 0 && source != coordinator {
                 break;
             }
-            match cross_rename(index, op, source, &mut shard_of) {
+            if let Some(dir) = dir {
+                plan.add_root(source, &dir, &mut shard_of);
+            }
+            match plan.cross_rename(index, op, source, &mut shard_of) {
                 Some(rename) => plan.renames.push(rename),
                 None if source != coordinator => drop(plan.remote.insert(index, source)),
                 None => {}
@@ -85,26 +91,61 @@ impl Plan {
         plan
     }
 
+    /// Notes that a shard executes an operation in a directory, and returns the shard's root.
+    fn add_root(
+        &mut self,
+        shard: GroupId,
+        dir: &DfsPath,
+        shard_of: &mut impl FnMut(&DfsPath) -> GroupId,
+    ) -> DfsPath {
+        let root = self.roots.entry(shard).or_insert_with(|| {
+            let within = ancestry(dir).take_while(|above| shard_of(above) == shard);
+            within.last().unwrap_or_else(|| dir.clone())
+        });
+        root.clone()
+    }
+
+    fn cross_rename(
+        &mut self,
+        index: usize,
+        op: &Op,
+        source: GroupId,
+        shard_of: &mut impl FnMut(&DfsPath) -> GroupId,
+    ) -> Option<CrossRename> {
+        let Op::Rename { from, to, replace } = op else {
+            return None;
+        };
+        let (from_dir, to_dir) = (from.parent()?, to.parent()?);
+        let target = shard_of(&to_dir);
+        // The source rejects these by their paths alone.
+        let contains_other =
+            to.is_at_or_below(from) || *replace == Replacement::Exchange && from.is_at_or_below(to);
+        if target == source || contains_other || shard_of(&from_dir) != source {
+            return None;
+        }
+        let source_root = self.add_root(source, &from_dir, shard_of);
+        let target_root = self.add_root(target, &to_dir, shard_of);
+        Some(CrossRename {
+            index,
+            from: from.clone(),
+            to: to.clone(),
+            replace: *replace,
+            source,
+            target,
+            boundary: std::cmp::max_by_key(source_root, target_root, DfsPath::depth),
+        })
+    }
+
     /// Returns whether the coordinator executes all operations alone.
     pub fn is_local(&self) -> bool {
         self.remote.is_empty() && self.renames.is_empty()
     }
 
-    /// Returns the shards that execute operations.
-    pub fn shards(&self, coordinator: GroupId) -> BTreeSet<GroupId> {
-        let sides = self.renames.iter().flat_map(|it| [it.source, it.target]);
-        let others = self.remote.values().copied().chain(sides);
-        others.chain([coordinator]).collect()
-    }
-
     /// Rejects a batch that spans too many shards.
-    pub fn ensure_within_limit(&self, coordinator: GroupId, mutation: &Mutation) -> Result<()> {
-        let shards = self.shards(coordinator).len();
-        match mutation.atomic && shards > ATOMIC_BATCH_SHARDS_MAX {
-            true => Err(Reason::TooManyShards {
-                shards: shards as u32,
-            }
-            .into()),
+    pub fn ensure_within_limit(&self, mutation: &Mutation) -> Result<()> {
+        let shards = self.roots.len() as u32;
+        match mutation.atomic && shards as usize > ATOMIC_BATCH_SHARDS_MAX {
+            true => Err(Reason::TooManyShards { shards }.into()),
             false => Ok(()),
         }
     }
@@ -136,12 +177,24 @@ impl Plan {
         Ok(())
     }
 
-    /// Returns the obstacle that a shard is if the request both remounts it and has an operation in
-    /// it. `link` is where it is mounted now.
-    pub fn entangled(&self, link: Option<&ParentLink>) -> Obstacle {
-        let Some(root) = link.and_then(root_path) else {
-            return Obstacle::Failed(Reason::DependsAcrossShards.into());
-        };
+    /// Fails if a shard that executes operations is remounted by another operation.
+    pub fn ensure_not_remounted(&self, remounts: &[Remount]) -> Result<(), Obstacle> {
+        let remounted = remounts
+            .iter()
+            .filter_map(|it| root_path(it.from.as_ref()?));
+        let remounted: BTreeSet<DfsPath> = remounted.collect();
+        let is_remounted = |root: &&DfsPath| ancestry(root).any(|up| remounted.contains(&up));
+        // Only a shard without children can be merged.
+        let deepest = self
+            .roots
+            .values()
+            .filter(is_remounted)
+            .max_by_key(|it| it.depth());
+        deepest.map_or(Ok(()), |root| Err(self.boundary_at(root.clone())))
+    }
+
+    /// Returns the obstacle for a request that both remounts the shard at `root` and enters it.
+    fn boundary_at(&self, root: DfsPath) -> Obstacle {
         // Merging a directory that moves to another shard is futile: it would be split off again.
         let mut renames = self.renames.iter();
         let moving = renames.find(|it| it.outgoing().any(|path| root.is_at_or_below(path)));
@@ -174,7 +227,11 @@ impl Plan {
             root.is_some_and(|root| paths.iter().any(|path| enters(path, &root)))
         };
         Err(match remounts.iter().find(is_on_path) {
-            Some(remount) => self.entangled(remount.from.as_ref()),
+            Some(remount) => match remount.from.as_ref().and_then(root_path) {
+                Some(root) => self.boundary_at(root),
+                // The batch undeletes the shard, and a removed shard cannot be merged.
+                None => Obstacle::Failed(Reason::DependsAcrossShards.into()),
+            },
             None => Obstacle::Failed(Reason::PreparationOutdated.into()),
         })
     }
@@ -203,38 +260,6 @@ fn routing_dir(op: &Op) -> Option<DfsPath> {
         (Op::SetAttrs { .. } | Op::SetPolicy { .. }, _) | (_, None) => Some(path.clone()),
         (_, parent) => parent,
     }
-}
-
-fn cross_rename(
-    index: usize,
-    op: &Op,
-    source: GroupId,
-    shard_of: &mut impl FnMut(&DfsPath) -> GroupId,
-) -> Option<CrossRename> {
-    let Op::Rename { from, to, replace } = op else {
-        return None;
-    };
-    let dirs = [from.parent()?, to.parent()?];
-    let target = shard_of(&dirs[1]);
-    // The source rejects these by their paths alone.
-    let is_nested =
-        to.is_at_or_below(from) || *replace == Replacement::Exchange && from.is_at_or_below(to);
-    if target == source || is_nested {
-        return None;
-    }
-    let roots = dirs.iter().filter_map(|dir| {
-        let shard = shard_of(dir);
-        ancestry(dir).take_while(|up| shard_of(up) == shard).last()
-    });
-    Some(CrossRename {
-        index,
-        from: from.clone(),
-        to: to.clone(),
-        replace: *replace,
-        source,
-        target,
-        boundary: roots.max_by_key(DfsPath::depth)?,
-    })
 }
 
 /// Returns a path and all its ancestors.

@@ -81,7 +81,7 @@ impl Coordinator {
         }
         let mut router = self.cluster.path_router();
         let plan = Plan::new(shard.id, mutation, |dir| router.shard_for(dir));
-        plan.ensure_within_limit(shard.id, mutation)?;
+        plan.ensure_within_limit(mutation)?;
         plan.ensure_independent(&mutation.ops)?;
 
         let parts = self.transfer_all(shard, request, &plan, prepared).await?;
@@ -91,21 +91,23 @@ impl Coordinator {
         request.cross_shard.roles = responses.roles();
         let (trial, is_committed) = try_locally(shard, request).await?;
         let reported = responses.remounts().chain(trial.remounts.iter().cloned());
-        let remounts = combine(reported);
+        let mut remounts = combine(reported);
 
         let ops = &request.mutation.ops;
+        // A single rename remounts its source only to replace it, which fails since it is not empty.
+        if ops.len() > 1 {
+            plan.ensure_not_remounted(&remounts)?;
+        }
         for (index, result) in responses.results().chain(cause_of_abort(&trial)) {
             plan.ensure_final(&ops[index], result, &remounts)?;
         }
+        request.cross_shard.remounts = Remount::digest(&trial.remounts);
         if trial.is_aborted || request.mutation.atomic && responses.has_rejection() {
             request.cross_shard.remounts = Remount::NOT_FROZEN;
-        } else {
-            request.cross_shard.remounts = Remount::digest(&trial.remounts);
-            // A single operation cannot run in a shard that it remounts.
-            let plan = (ops.len() > 1).then_some(&plan);
-            self.freeze_trees(shard, user, remounts, plan, prepared)
-                .await?;
+            // An earlier operation is the cause if it has removed a shard that is not empty.
+            remounts.retain(|remount| remount.require_empty);
         }
+        self.freeze_trees(shard, user, remounts, prepared).await?;
         request.cross_shard.participants = prepared.participants();
         let is_local = plan.is_local() && request.cross_shard == CrossShard::default();
         Ok((is_committed || !is_local).then_some(since))
@@ -124,9 +126,9 @@ impl Coordinator {
     async fn remove_boundary(self: &Arc<Self>, path: DfsPath, user: Uid) -> Error {
         match self.merge_shard(path.clone(), user).await {
             Err(error) if matches!(error.code, Code::Conflict | Code::Usage) => {
-                let mut refusal = Reason::DependsAcrossShards.at(path);
-                refusal.message = format!("{} ({})", refusal.message, error.message);
-                refusal
+                let mut rejection = Reason::DependsAcrossShards.at(path);
+                rejection.message = format!("{} ({})", rejection.message, error.message);
+                rejection
             }
             // Whatever the outcome of the merge, the request has not been executed.
             Err(error) if error.code == Code::Unavailable => Error {

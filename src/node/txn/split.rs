@@ -139,7 +139,7 @@ impl Coordinator {
         let remounts = shard.read(ReadLevel::Stale, query).await?;
         let leadership = shard.proposer.leadership();
         let (digest, mut prepared) = (Remount::digest(&remounts), PreparedTxns::default());
-        let frozen = self.freeze_trees(&shard, user, remounts, None, &mut prepared);
+        let frozen = self.freeze_trees(&shard, user, remounts, &mut prepared);
         let frozen = frozen.await.map_err(|obstacle| match obstacle {
             Obstacle::Failed(error) => error,
             Obstacle::NotEmpty(_) | Obstacle::Boundary(_) => Reason::PreparationOutdated.into(),
@@ -214,10 +214,10 @@ impl Coordinator {
             RootOutput::Shard { group, voters, ids } => Ok(NewShard {
                 group,
                 voters,
-                ids: IdRange {
+                ids: self.limits.usable_ids(IdRange {
                     next: ids.start,
                     end: ids.end,
-                },
+                }),
             }),
             _ => Err(Error::failed("unexpected reply to a shard id allocation")),
         }

@@ -66,7 +66,7 @@ impl Coordinator {
     }
 
     /// Has a group's leader serve a query.
-    pub(super) async fn send_query(&self, group: GroupId, query: Query) -> Result<QueryResult> {
+    pub(crate) async fn send_query(&self, group: GroupId, query: Query) -> Result<QueryResult> {
         let sent = async {
             if self.leads(group) {
                 return self.serve_query(group, query).await;
@@ -100,8 +100,8 @@ impl Coordinator {
             Query::Export { .. } => ReadLevel::Stale,
             _ => ReadLevel::Linearizable,
         };
-        let now = shard.proposer.time();
-        let read = move |view: &ReadView| respond(view, query, now);
+        let (now, piece_bytes) = (shard.proposer.time(), self.limits.piece_bytes);
+        let read = move |view: &ReadView| respond(view, query, now, piece_bytes);
         shard.read(level, read).await
     }
 
@@ -127,7 +127,7 @@ impl Coordinator {
             TxnStep::Stage(ref stage) => {
                 weight_of(stage.piece.records.len(), stage.piece.weight() as u64)
             }
-            TxnStep::AdoptSlots(ref adopted) => adopted.slots.len(),
+            TxnStep::AdoptSlots(ref adopted) => adopted.slots.len() + adopted.former_children.len(),
             _ => shard.commit_weight(&step)?,
         };
         let bytes = codec::encoded_len(&step);

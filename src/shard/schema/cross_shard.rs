@@ -99,8 +99,8 @@ pub struct Remount {
 }
 
 impl Remount {
-    /// Stands for the digest if the leader expects a rejection and has frozen no shard. It matches
-    /// no remounts, so the request cannot commit.
+    /// Stands for the digest if the leader expects a rejection and has not frozen all shards. It
+    /// matches no remounts, so the request cannot commit.
     pub const NOT_FROZEN: u64 = u64::MAX;
 
     /// Returns a hash by which a shard recognises the remounts that its leader has planned; 0 for

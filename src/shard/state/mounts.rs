@@ -9,13 +9,14 @@
 use crate::schema::cross_shard::Remount;
 use crate::schema::keys;
 use crate::schema::payload::ChildMount;
-use crate::schema::records::{ChildShard, Entry, ParentLink, PathStep, decode, encode};
+use crate::schema::records::{ChildShard, Entry, FormerChild, ParentLink, PathStep, decode, encode};
 use crate::schema::reject::{StepResult, WALK_MAX, corrupt_record, reject, unreachable_dir};
 use crate::state::intents::ensure_no_intent_below;
 use crate::state::resolve;
 use crate::state::write_batch::WriteBatch;
 use bytes::Bytes;
 use dfs_core::error::{Reason, Result};
+use dfs_core::limits::SESSION_HORIZON_MS;
 use dfs_core::types::{GroupId, Inode, Name};
 use dfs_store::KeyspaceRead;
 
@@ -49,11 +50,49 @@ pub(crate) fn require_empty(batch: &mut WriteBatch<'_>, shard: GroupId) -> StepR
 }
 
 fn note_link(batch: &mut WriteBatch<'_>, shard: GroupId) -> Result<()> {
-    if !batch.remount_log.before.contains_key(&shard) {
-        let link = link_of(batch, shard)?;
-        batch.remount_log.before.insert(shard, link);
+    let link = link_of(batch, shard)?;
+    if let Some(link) = &link {
+        let (prefix, until) = (link.prefix(), batch.header().time);
+        let former = FormerChild {
+            shard,
+            prefix,
+            until,
+        };
+        add_former_child(batch, &former)?;
+    }
+    batch.remount_log.before.entry(shard).or_insert(link);
+    Ok(())
+}
+
+/// Records where a child shard was mounted, so that [`lookup`](crate::txn::lookup) still finds its
+/// replies. Drops more expired rows than it adds.
+pub(crate) fn add_former_child(batch: &mut WriteBatch<'_>, former: &FormerChild) -> Result<()> {
+    let (table, now) = (keys::table(keys::FORMER_CHILDREN), batch.header().time);
+    for (key, row) in batch.collect(&table, &table, 2)? {
+        if now.since(decode::<FormerChild>(&row)?.until) > SESSION_HORIZON_MS {
+            batch.delete(key);
+        }
+    }
+    let hour = former.until.0 / SESSION_HORIZON_MS;
+    let key = keys::former_child(hour, former.shard, &former.prefix);
+    let known = batch.get(&key)?.map(|row| decode::<FormerChild>(&row));
+    if (known.transpose()?).is_none_or(|known| known.until < former.until) {
+        batch.put(key, encode(former));
     }
     Ok(())
+}
+
+/// Returns the mounted child shards with their present paths.
+pub(crate) fn mounted_children(batch: &mut WriteBatch<'_>) -> Result<Vec<FormerChild>> {
+    let (mut children, until) = (Vec::new(), batch.header().time);
+    for (shard, _) in child_rows(batch)? {
+        children.extend(link_of(batch, shard)?.map(|link| FormerChild {
+            shard,
+            prefix: link.prefix(),
+            until,
+        }));
+    }
+    Ok(children)
 }
 
 /// Returns the changes that the current request has made to the links of child shards, in the order
@@ -62,10 +101,12 @@ pub(crate) fn remounts(batch: &mut WriteBatch<'_>) -> Result<Vec<Remount>> {
     let mut changed = Vec::new();
     for (shard, from) in batch.remount_log.before.clone() {
         let to = link_of(batch, shard)?;
-        if from != to {
+        // A shard that was removed and undeleted again must still have been empty.
+        let require_empty = batch.remount_log.assumed_empty.contains(&shard);
+        if from != to || require_empty {
             changed.push(Remount {
                 shard,
-                require_empty: batch.remount_log.assumed_empty.contains(&shard),
+                require_empty,
                 from,
                 to,
             });

@@ -5,10 +5,11 @@ use crate::schema::keys;
 use crate::schema::records::{decode, encode};
 use crate::schema::reject::{StepResult, WALK_MAX, corrupt_record, reject, unreachable_dir};
 use crate::schema::steps::Decision;
-use crate::schema::txn_record::{Committed, RequestId, Transaction};
+use crate::schema::txn_record::{Committed, Transaction};
 use crate::state::write_batch::WriteBatch;
 use dfs_core::error::{Reason, Result};
 use dfs_core::types::{ChunkHash, GroupId, Inode, Name, TxnId};
+use dfs_proto::RequestId;
 use dfs_store::KeyspaceRead;
 use std::collections::BTreeMap;
 

@@ -12,7 +12,7 @@ use crate::state::{blobs, pages, versions};
 use bytes::Bytes;
 use dfs_core::codec;
 use dfs_core::error::{Reason, Result};
-use dfs_core::limits::{MOVED_BYTES_MAX, MOVED_NAMES_MAX, REQUEST_EXTENTS_MAX};
+use dfs_core::limits::{MOVED_NAMES_MAX, REQUEST_EXTENTS_MAX};
 use dfs_core::types::{Content, FileInfo, FileVersion, Inode, Name, PageId, PageRef, Pages};
 use dfs_store::KeyspaceRead;
 use serde::{Deserialize, Serialize};
@@ -31,13 +31,15 @@ pub struct Cursor {
     names: u64,
 }
 
-/// Bounds on an entire tree.
+/// Bounds on an entire tree, and on its pieces.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct TreeLimits {
     /// Entries, including its top and those in the trash.
     pub names: u64,
     /// Levels below its top.
     pub height: usize,
+    /// Bytes after which a piece ends; not 0.
+    pub piece_bytes: usize,
 }
 
 /// Exports the piece at `cursor` of the tree whose top is `entry`. Also returns the cursor of the
@@ -97,7 +99,7 @@ struct Exporter<'v> {
 
 impl Exporter<'_> {
     fn is_full(&self) -> bool {
-        self.bytes >= MOVED_BYTES_MAX
+        self.bytes >= self.limits.piece_bytes
             || self.extents >= REQUEST_EXTENTS_MAX
             || self.cursor.names - self.names_before >= MOVED_NAMES_MAX as u64
     }

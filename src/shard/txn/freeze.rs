@@ -27,7 +27,7 @@ use crate::state::caller::Caller;
 use crate::state::changelog;
 use crate::state::dir_delta::DirDelta;
 use crate::state::intents::{MountState, REMOVED_TXN, ensure_no_intent_below, mount_state};
-use crate::state::mounts::children_under;
+use crate::state::mounts::{add_former_child, children_under, mounted_children};
 use crate::state::transactions::commits;
 use crate::state::write_batch::WriteBatch;
 use dfs_core::error::{Reason, Result};
@@ -96,6 +96,9 @@ pub(super) fn finish(
     let Some(txn) = commit_id else {
         return Ok(());
     };
+    for child in mounted_children(batch)? {
+        add_former_child(batch, &child)?;
+    }
     let root = batch.header().root;
     let record = batch.dir(root)?.clone();
     let user = Principal {

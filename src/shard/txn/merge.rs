@@ -24,7 +24,7 @@ use crate::schema::cross_shard::Remount;
 use crate::schema::keys;
 use crate::schema::payload::{Piece, SessionSlots};
 use crate::schema::records::{Change, Entry, SessionSlotRow, decode, encode};
-use crate::schema::reject::{StepResult, corrupt_record, reject};
+use crate::schema::reject::{StepResult, reject};
 use crate::schema::steps::{Merge, Principal};
 use crate::sessions::merge_replies;
 use crate::state::caller::Caller;
@@ -34,9 +34,8 @@ use crate::state::write_batch::WriteBatch;
 use crate::state::{changelog, entries, evicted, mounts, transactions};
 use crate::transfer::export::{self, Cursor, TreeLimits};
 use crate::transfer::staging;
-use bytes::Bytes;
 use dfs_core::error::{Reason, Result};
-use dfs_core::limits::{DEPTH_MAX, MOVED_BYTES_MAX, MOVED_NAMES_MAX};
+use dfs_core::limits::DEPTH_MAX;
 use dfs_core::types::{DfsPath, GroupId, TxnId};
 use dfs_proto::{Effect, OpOutput};
 use dfs_store::KeyspaceRead;
@@ -84,7 +83,7 @@ pub fn has_children(view: &dyn KeyspaceRead) -> Result<bool> {
     Ok(read::child_shards(view)?.iter().any(is_live))
 }
 
-fn ensure_frozen_by(view: &dyn KeyspaceRead, txn: TxnId) -> StepResult<()> {
+pub(super) fn ensure_frozen_by(view: &dyn KeyspaceRead, txn: TxnId) -> StepResult<()> {
     let intent = view.get(&keys::freeze_intent())?;
     match intent.map(|row| decode::<TxnId>(&row)).transpose()? == Some(txn) {
         true => Ok(()),
@@ -99,6 +98,7 @@ pub(super) fn export_tree(
     txn: TxnId,
     cursor: Cursor,
     names_max: u64,
+    piece_bytes: usize,
 ) -> StepResult<(Piece, Option<Cursor>)> {
     ensure_frozen_by(view, txn)?;
     let header = read::header(view)?;
@@ -114,39 +114,9 @@ pub(super) fn export_tree(
     let limits = TreeLimits {
         names: names_max,
         height: DEPTH_MAX.saturating_sub(depth),
+        piece_bytes,
     };
     export::piece(view, (name, &Entry::Dir { inode, id }), cursor, limits)
-}
-
-/// Exports the session slots of a shard that is frozen by `txn`, from a key on. Also returns the key
-/// to resume at.
-pub(super) fn export_slots(
-    view: &dyn KeyspaceRead,
-    txn: TxnId,
-    from: Option<Bytes>,
-) -> StepResult<(SessionSlots, Option<Bytes>)> {
-    ensure_frozen_by(view, txn)?;
-    let table = keys::table(keys::SESSION_SLOTS);
-    let end = keys::after(&table);
-    let (mut slots, mut bytes, mut next) = (Vec::new(), 0, None);
-    view.scan(&from.unwrap_or(table), end.as_deref(), &mut |key, row| {
-        if slots.len() == MOVED_NAMES_MAX || bytes > MOVED_BYTES_MAX {
-            next = Some(Bytes::copy_from_slice(key));
-            return Ok(false);
-        }
-        bytes += row.len();
-        let (session, slot) = keys::session_slot_of(key)
-            .ok_or_else(|| corrupt_record("the key of a session slot is too short"))?;
-        slots.push((session, slot, decode(row)?));
-        Ok(true)
-    })?;
-    let header = read::header(view)?;
-    let slots = SessionSlots {
-        time: header.time,
-        horizon: evicted::horizon_of(view, &header)?,
-        slots,
-    };
-    Ok((slots, next))
 }
 
 /// Returns those of a child's session slots that add something to the parent's.
@@ -172,6 +142,7 @@ pub(crate) fn merge(batch: &mut WriteBatch<'_>, request: &Merge) -> StepResult<O
     if shard != request.child.shard || merged.id() != found.entry.id() {
         return reject(Reason::PreparationOutdated);
     }
+    mounts::before_change(batch, &found.entry)?;
     transactions::commit(batch, &[request.child], None)?;
     let user = Principal {
         uid: request.user,

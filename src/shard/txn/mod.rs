@@ -28,11 +28,13 @@
 //!    chunk references in at least one. The same holds for a mount point and its shard.
 //!
 //! [`split`] and [`merge`] create and remove shard boundaries, [`query`] serves the reads of a
-//! coordinator, and [`depth`] enforces the depth limit before a rename.
+//! coordinator, and [`depth`] enforces the depth limit before a rename. [`lookup`] finds the
+//! replies to earlier requests, wherever their shards are by now.
 
 mod decision;
 pub mod depth;
 mod freeze;
+pub mod lookup;
 pub mod merge;
 mod prepare;
 pub mod query;

@@ -7,10 +7,12 @@ use crate::schema::cross_shard::Incoming;
 use crate::schema::payload::{Piece, SessionSlots};
 use crate::schema::records::Entry;
 use crate::schema::reject::{OpError, StepResult, reject};
+use crate::state::evicted;
 use crate::state::intents::{ensure_mounted, ensure_no_intent_below};
 use crate::state::mounts::is_child_reconciled;
 use crate::state::write_batch::WriteBatch;
 use crate::transfer::export::{self, Cursor, TreeLimits};
+use crate::txn::lookup::{self, Found, Lookup};
 use crate::txn::merge;
 use bytes::Bytes;
 use dfs_core::error::{Reason, Result};
@@ -46,6 +48,10 @@ pub enum Query {
     MergeSlots { txn: TxnId, from: Option<Bytes> },
     /// Whether a reader has a pin in the shard.
     HasPins,
+    /// Like `MergeSlots`, of a removed shard that is about to be destroyed.
+    LastSlots { from: Option<Bytes> },
+    /// The replies to earlier requests.
+    Lookup(Lookup),
 }
 
 /// The response to the [`Query`] of the same name.
@@ -64,6 +70,11 @@ pub enum Response {
         next: Option<Bytes>,
     },
     HasPins(bool),
+    LastSlots {
+        slots: SessionSlots,
+        next: Option<Bytes>,
+    },
+    Lookup(Found),
 }
 
 /// An entry that is about to leave its shard, as read from one state.
@@ -87,7 +98,7 @@ pub enum Exported {
     OnlyAsShard,
 }
 
-/// Serves a query at shard time `now`.
+/// Serves a query at shard time `now`. A piece of a tree ends after `piece_bytes`.
 ///
 /// # Errors
 /// `corrupt` for a corrupt record.
@@ -95,9 +106,12 @@ pub fn respond(
     view: &dyn KeyspaceRead,
     query: Query,
     now: ShardTime,
+    piece_bytes: usize,
 ) -> Result<Result<Response, Rejection>> {
     WriteBatch::new(view)?.attempt(|batch| match query {
-        Query::Export { path, resume } => export(batch, &path, resume).map(Response::Export),
+        Query::Export { path, resume } => {
+            export(view, batch, &path, resume, piece_bytes).map(Response::Export)
+        }
         Query::Accepts { kind, to, replace } => {
             ensure_mounted(batch)?;
             validate_target(batch, kind, &to, replace).map(|_| Response::Accepts)
@@ -107,22 +121,32 @@ pub fn respond(
             cursor,
             names_max,
         } => {
-            let (piece, next) = merge::export_tree(view, txn, cursor, names_max)?;
+            let (piece, next) = merge::export_tree(view, txn, cursor, names_max, piece_bytes)?;
             let last = batch.header().revision;
             Ok(Response::MergeTree { piece, next, last })
         }
         Query::MergeSlots { txn, from } => {
-            let (slots, next) = merge::export_slots(view, txn, from)?;
+            merge::ensure_frozen_by(view, txn)?;
+            let (slots, next) = lookup::export_slots(view, from)?;
             Ok(Response::MergeSlots { slots, next })
         }
         Query::HasPins => Ok(Response::HasPins(read::has_live_pins(view, now)?)),
+        // No other shard could tell which slots this one has evicted.
+        Query::LastSlots { .. } if evicted::has_marks(view, now)? => reject(Reason::HasEvictedSlots),
+        Query::LastSlots { from } => {
+            let (slots, next) = lookup::export_slots(view, from)?;
+            Ok(Response::LastSlots { slots, next })
+        }
+        Query::Lookup(wanted) => Ok(Response::Lookup(lookup::look_up(batch, &wanted, now)?)),
     })
 }
 
 fn export(
+    view: &dyn KeyspaceRead,
     batch: &mut WriteBatch<'_>,
     path: &DfsPath,
     resume: Option<(u64, Cursor)>,
+    piece_bytes: usize,
 ) -> StepResult<Export> {
     ensure_mounted(batch)?;
     let (location, found) = resolve_source(batch, path)?;
@@ -142,8 +166,9 @@ fn export(
             let limits = TreeLimits {
                 names: MOVED_NAMES_MAX as u64,
                 height: usize::MAX,
+                piece_bytes,
             };
-            match export::piece(batch, (location.name, &found.entry), cursor, limits) {
+            match export::piece(view, (location.name, &found.entry), cursor, limits) {
                 Err(OpError::Rejected(_)) => Exported::OnlyAsShard,
                 piece => piece.map(|(piece, next)| Exported::Piece(piece, next))?,
             }

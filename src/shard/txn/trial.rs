@@ -84,7 +84,8 @@ pub fn remounted_paths(op: &Op) -> Vec<&DfsPath> {
         | Op::Reserve { .. }
         | Op::Stage { .. }
         | Op::Abort(_)
-        | Op::Check { .. } => Vec::new(),
+        | Op::Check { .. }
+        | Op::Skip => Vec::new(),
     }
 }
 

@@ -1,0 +1,6 @@
+//! A node with several shards.
+
+mod cross_shard;
+mod depth_limit;
+mod in_doubt;
+mod split;

@@ -1,0 +1,460 @@
+//! Runs the cross-shard protocols on a [`ShardSet`], so that a test can act between their steps.
+//! Where a node would retry or merge shards, this gives up with a rejection.
+
+use crate::schema::command::{Command, Request};
+use crate::schema::cross_shard::{Incoming, Move, Participant, Remount, Role};
+use crate::schema::payload::Piece;
+use crate::schema::records::{IdRange, ParentLink};
+use crate::schema::steps::{Decision, Freeze, Merge, NewShard, Prepare, Split, TxnOutput, TxnStep};
+use crate::testing::{mkdir_all, path};
+use crate::tests::content_support::reserve;
+use crate::tests::shards::shard_set::ShardSet;
+use crate::transfer::export::Cursor;
+use crate::transfer::renumber::Renumbering;
+use crate::txn::query::{Exported, Query, Response, respond};
+use crate::txn::{merge, split, trial};
+use dfs_core::error::{Code, Reason};
+use dfs_core::limits::MOVED_BYTES_MAX;
+use dfs_core::types::{DfsPath, GroupId, NodeId, Precondition, Replacement, ReplicaId, UploadId};
+use dfs_proto::{Effect, EntryRef, Op, OpOutput, OpResult, Rejection, UploadRef};
+use std::collections::BTreeMap;
+
+type Outcome<T> = Result<T, Rejection>;
+
+/// The operations of each shard by index, with its halves of renames.
+type Parts = BTreeMap<GroupId, Vec<(usize, Option<Move>)>>;
+
+/// A request whose participants are prepared.
+pub struct Pending {
+    pub coordinator: GroupId,
+    pub request: Request,
+    /// The steps that have prepared them.
+    pub steps: Vec<(GroupId, TxnStep)>,
+}
+
+/// Returns the directory whose shard executes an operation.
+fn dir_of(op: &Op) -> DfsPath {
+    let at = op.path().unwrap();
+    match op {
+        Op::SetAttrs { .. } | Op::SetPolicy { .. } => at.clone(),
+        _ => at.parent().unwrap_or_else(DfsPath::root),
+    }
+}
+
+impl ShardSet {
+    /// Returns a tree with these directories, of which `shards` are split off in this order.
+    pub fn with(dirs: &[&str], shards: &[&str]) -> ShardSet {
+        let mut set = ShardSet::new();
+        for dir in dirs.iter().chain(shards) {
+            set.op(mkdir_all(dir));
+        }
+        for root in shards {
+            set.split(root).unwrap();
+        }
+        set
+    }
+
+    /// Returns the shard that has the entries of a directory.
+    pub fn at(&self, dir: &str) -> GroupId {
+        self.owner(&path(dir))
+    }
+
+    /// Runs an operation, in however many shards.
+    pub fn try_op(&mut self, op: Op) -> OpResult {
+        let pending = self.prepare(vec![op], false)?;
+        self.complete(&pending).remove(0)
+    }
+
+    #[track_caller]
+    pub fn op(&mut self, op: Op) -> OpOutput {
+        self.try_op(op).unwrap()
+    }
+
+    pub fn start_upload(&mut self, at: &str) -> UploadRef {
+        let Effect::Reserved { dir, .. } = self.op(reserve(at, 1, Precondition::Any)).effect else {
+            panic!("not reserved");
+        };
+        let (name, id) = (path(at).name().unwrap(), UploadId([1; 16]));
+        let entry = EntryRef { dir, name };
+        UploadRef { entry, id }
+    }
+
+    /// Proposes a prepared request, and sends the decision to its participants.
+    pub fn complete(&mut self, pending: &Pending) -> Vec<OpResult> {
+        let results = self.send(pending.coordinator, &pending.request);
+        self.finish(pending);
+        results
+    }
+
+    /// Has the participants of a request learn the decision, and apply it. Each step arrives twice.
+    pub fn finish(&mut self, pending: &Pending) {
+        self.resolve(
+            pending.coordinator,
+            &pending.request.cross_shard.participants,
+        );
+    }
+
+    fn resolve(&mut self, coordinator: GroupId, participants: &[Participant]) {
+        for &Participant { shard, txn, .. } in participants {
+            let Ok(TxnOutput::Resolved(decision)) = self.step(coordinator, TxnStep::Resolve(txn))
+            else {
+                panic!("a decision is never rejected");
+            };
+            for _ in 0..2 {
+                self.step(shard, TxnStep::Finish { txn, decision }).unwrap();
+                self.step(coordinator, TxnStep::Forget(txn)).unwrap();
+            }
+        }
+    }
+
+    /// Runs all steps before the commit.
+    pub fn prepare(&mut self, ops: Vec<Op>, atomic: bool) -> Outcome<Pending> {
+        let mut pending = Pending {
+            coordinator: self.owner(&dir_of(&ops[0])),
+            request: self.client.request(ops),
+            steps: Vec::new(),
+        };
+        pending.request.mutation.atomic = atomic;
+        loop {
+            let known = pending.request.cross_shard.not_empty.len();
+            let Err(why) = self.try_prepare(&mut pending) else {
+                return Ok(pending);
+            };
+            let prepared = &mut pending.request.cross_shard;
+            for Participant { shard, txn, .. } in prepared.participants.drain(..) {
+                let decision = Decision::Abort;
+                self.step(shard, TxnStep::Finish { txn, decision }).unwrap();
+            }
+            if prepared.not_empty.len() == known {
+                return Err(why);
+            }
+            (prepared.roles, pending.steps) = Default::default();
+        }
+    }
+
+    fn try_prepare(&mut self, pending: &mut Pending) -> Outcome<()> {
+        let mut parts = self.transfer(&pending.request.mutation.ops)?;
+        let own = parts.remove(&pending.coordinator).into_iter().flatten();
+        let own = own.filter_map(|(at, half)| Some((at as u32, Role::Move(half?))));
+        pending.request.cross_shard.roles = own.collect();
+        let mut remounts = Vec::new();
+        for (shard, part) in parts {
+            remounts.extend(self.prepare_part(pending, shard, part)?);
+        }
+        let trial = trial::of_request(&self.state(pending.coordinator), &pending.request).unwrap();
+        let (ops, prepared) = (
+            &pending.request.mutation.ops,
+            &mut pending.request.cross_shard,
+        );
+        prepared.remounts = Remount::digest(&trial.remounts);
+        let mut combined: BTreeMap<GroupId, Remount> = BTreeMap::new();
+        for remount in remounts.into_iter().chain(trial.remounts) {
+            let known = combined.entry(remount.shard).or_insert(remount.clone());
+            known.from = known.from.take().or(remount.from);
+            known.to = known.to.take().or(remount.to);
+            known.require_empty |= remount.require_empty;
+        }
+        for root in combined.values().filter_map(|it| it.from.as_ref()) {
+            let root = path(&root.prefix());
+            let is_inside = |op: &Op| match op {
+                Op::Rename { to, .. } if *to != root && to.is_at_or_below(&root) => true,
+                _ => dir_of(op).is_at_or_below(&root),
+            };
+            if ops.len() > 1 && ops.iter().any(is_inside) {
+                return Err(Reason::PreparationOutdated.into());
+            }
+        }
+        if trial.is_aborted {
+            prepared.remounts = Remount::NOT_FROZEN;
+            combined.retain(|_, remount| remount.require_empty);
+        }
+        for remount in combined.into_values() {
+            let shard = remount.shard;
+            let frozen = self.freeze(pending.coordinator, remount, &mut prepared.participants);
+            if let Err(Reason::NotEmpty { entries }) = frozen.map_err(|why| why.reason) {
+                prepared.not_empty.insert(shard, entries);
+            }
+            frozen?;
+        }
+        Ok(())
+    }
+
+    fn transfer(&mut self, ops: &[Op]) -> Outcome<Parts> {
+        let mut parts = Parts::new();
+        for (at, op) in ops.iter().enumerate() {
+            let source = self.owner(&dir_of(op));
+            let mut add = |shard, half| parts.entry(shard).or_default().push((at, half));
+            let Op::Rename { from, to, replace } = op else {
+                add(source, None);
+                continue;
+            };
+            let (target, swaps) = (
+                self.owner(&to.parent().unwrap()),
+                *replace == Replacement::Exchange,
+            );
+            let is_local =
+                source == target || to.is_at_or_below(from) || swaps && from.is_at_or_below(to);
+            let sent = if is_local {
+                None
+            } else {
+                self.copy(source, from, target)?
+            };
+            if sent.is_none() {
+                add(source, None);
+                continue;
+            }
+            let back = if swaps {
+                self.copy(target, to, source)?
+            } else {
+                None
+            };
+            for (shard, out, arriving) in [(source, sent, back), (target, back, sent)] {
+                let half = Move {
+                    is_target: shard == target,
+                    outgoing: out.map(|(fingerprint, _)| fingerprint),
+                    incoming: arriving.map(|(_, incoming)| incoming),
+                    rejection: None,
+                };
+                add(shard, Some(half));
+            }
+        }
+        Ok(parts)
+    }
+
+    pub fn query(&self, shard: GroupId, query: Query) -> Outcome<Response> {
+        respond(&self.state(shard), query, self.now(), MOVED_BYTES_MAX).unwrap()
+    }
+
+    /// Stages a piece, and checks the state between two pieces.
+    pub fn stage(&mut self, shard: GroupId, ids: &mut Renumbering, piece: Piece) -> Outcome<()> {
+        let step = TxnStep::Stage(Box::new(ids.stage(piece)));
+        let TxnOutput::Staged { staging, ids: new } = self.step(shard, step)? else {
+            panic!("not staged");
+        };
+        ids.record(staging, new);
+        self.check();
+        Ok(())
+    }
+
+    /// Copies an entry to another shard, and returns its fingerprint and what that shard receives.
+    fn copy(
+        &mut self,
+        owner: GroupId,
+        at: &DfsPath,
+        to: GroupId,
+    ) -> Outcome<Option<(u64, Incoming)>> {
+        let (mut ids, mut resume) = (Renumbering::default(), None);
+        loop {
+            let query = Query::Export {
+                path: at.clone(),
+                resume: resume.take(),
+            };
+            let export = match self.query(owner, query) {
+                Ok(Response::Export(export)) => export,
+                Err(why) if why.reason.code() == Code::Busy => return Err(why),
+                _ => return Ok(None),
+            };
+            match export.content {
+                Exported::Mount(incoming) => return Ok(Some((export.fingerprint, incoming))),
+                Exported::OnlyAsShard => drop(self.split(at.as_str())?),
+                Exported::Piece(piece, next) => {
+                    self.stage(to, &mut ids, piece)?;
+                    resume = next.map(|cursor| (export.fingerprint, cursor));
+                    if resume.is_none() {
+                        let staged = Incoming::Staged(ids.staging().unwrap());
+                        return Ok(Some((export.fingerprint, staged)));
+                    }
+                }
+            }
+        }
+    }
+
+    fn prepare_part(
+        &mut self,
+        pending: &mut Pending,
+        shard: GroupId,
+        part: Vec<(usize, Option<Move>)>,
+    ) -> Outcome<Vec<Remount>> {
+        let Request {
+            mutation,
+            user,
+            cross_shard,
+            ..
+        } = &mut pending.request;
+        let ops = part
+            .iter()
+            .map(|(at, half)| (mutation.ops[*at].clone(), half.clone()));
+        let step = TxnStep::Prepare(Box::new(Prepare {
+            coordinator: pending.coordinator,
+            user: user.clone(),
+            atomic: mutation.atomic,
+            pinned_at: None,
+            ops: ops.collect(),
+            not_empty: cross_shard.not_empty.clone(),
+        }));
+        let TxnOutput::Prepared {
+            participant,
+            results,
+            remounts,
+        } = self.step(shard, step.clone())?
+        else {
+            panic!("not prepared");
+        };
+        cross_shard.participants.extend(participant);
+        pending.steps.extend(participant.map(|_| (shard, step)));
+        let results = results
+            .into_iter()
+            .chain(std::iter::repeat(Err(Reason::NotExecuted.into())));
+        for ((at, _), result) in part.iter().zip(results) {
+            if result.is_err_and(|why| why.reason.code().is_retryable()) {
+                return Err(Reason::PreparationOutdated.into());
+            }
+            match cross_shard
+                .roles
+                .entry(*at as u32)
+                .or_insert(Role::Remote(result))
+            {
+                Role::Move(half) => half.rejection = result.err(),
+                Role::Remote(known) => *known = known.and(result),
+            }
+        }
+        Ok(remounts)
+    }
+
+    /// Freezes a shard and its descendants, and adds them to `frozen`.
+    fn freeze(
+        &mut self,
+        coordinator: GroupId,
+        remount: Remount,
+        frozen: &mut Vec<Participant>,
+    ) -> Outcome<()> {
+        let user = self.client.user.uid;
+        let step = TxnStep::Freeze(Box::new(Freeze {
+            coordinator,
+            user,
+            remount: remount.clone(),
+        }));
+        let TxnOutput::Frozen {
+            participant,
+            children,
+        } = self.step(remount.shard, step)?
+        else {
+            panic!("not frozen");
+        };
+        frozen.push(participant);
+        for child in children {
+            let below = |link: &ParentLink| ParentLink {
+                parent: remount.shard,
+                dirs: [&link.dirs[..], &child.steps].concat(),
+            };
+            let (from, to) = (
+                remount.from.as_ref().map(below),
+                remount.to.as_ref().map(below),
+            );
+            let (shard, require_empty) = (child.shard, false);
+            self.freeze(
+                coordinator,
+                Remount {
+                    shard,
+                    from,
+                    to,
+                    require_empty,
+                },
+                frozen,
+            )?;
+        }
+        Ok(())
+    }
+
+    /// Splits a directory off, and reconciles the new shard.
+    pub fn split(&mut self, at: &str) -> Outcome<GroupId> {
+        let new = self.split_with(at, |_| {})?;
+        self.reconcile(new);
+        Ok(new)
+    }
+
+    /// Splits a directory off, after `edit` has seen the command.
+    pub fn split_with(&mut self, at: &str, edit: impl FnOnce(&mut Split)) -> Outcome<GroupId> {
+        let parent = self.owner(&path(at).parent().unwrap());
+        let group = self.ids().last().unwrap().next();
+        let remounts = split::plan(&self.state(parent), &path(at), group).unwrap_or_default();
+        let (next, end) = (group.0 << 41, (group.0 << 41) + (1 << 24));
+        let mut command = Split {
+            time: self.now(),
+            wall: self.client.wall(),
+            user: self.client.user.uid,
+            path: path(at),
+            new: NewShard {
+                group,
+                voters: vec![(ReplicaId(9), NodeId(1))],
+                ids: IdRange { next, end },
+            },
+            frozen: Vec::new(),
+            remounts: Remount::digest(&remounts),
+        };
+        let mut remounts = remounts.into_iter();
+        let all_frozen = remounts.try_for_each(|one| self.freeze(parent, one, &mut command.frozen));
+        let frozen = command.frozen.clone();
+        edit(&mut command);
+        let result =
+            all_frozen.and_then(|()| self.apply(parent, &Command::Split(command)).requests[0][0]);
+        self.resolve(parent, &frozen);
+        result.map(|_| group)
+    }
+
+    pub fn merge(&mut self, at: &str) -> Outcome<()> {
+        self.merge_with(at, |_| Ok(()))
+    }
+
+    /// Merges a shard into its parent. `before_commit` runs once all is staged, and may give up.
+    pub fn merge_with(
+        &mut self,
+        at: &str,
+        before_commit: impl FnOnce(&mut ShardSet) -> Outcome<()>,
+    ) -> Outcome<()> {
+        let parent = self.owner(&path(at).parent().unwrap());
+        let remount = merge::plan(&self.state(parent), &path(at));
+        let (remount, mut frozen) = (remount.map_err(|why| why.reason.unwrap())?, Vec::new());
+        let merged = self.freeze(parent, remount, &mut frozen).and_then(|()| {
+            let command = self.copy_child(parent, at, frozen[0])?;
+            before_commit(self)?;
+            self.apply(parent, &Command::Merge(command)).requests[0][0].map(drop)
+        });
+        self.resolve(parent, &frozen);
+        merged
+    }
+
+    fn copy_child(&mut self, parent: GroupId, at: &str, child: Participant) -> Outcome<Merge> {
+        let (mut ids, mut cursor, txn) = (Renumbering::default(), Cursor::default(), child.txn);
+        let last = loop {
+            let query = Query::MergeTree {
+                txn,
+                cursor,
+                names_max: 10_000,
+            };
+            let Response::MergeTree { piece, next, last } = self.query(child.shard, query)? else {
+                panic!("not a piece");
+            };
+            self.stage(parent, &mut ids, piece)?;
+            match next {
+                Some(next) => cursor = next,
+                None => break last,
+            }
+        };
+        let slots = self.query(child.shard, Query::MergeSlots { txn, from: None })?;
+        let Response::MergeSlots { slots, next: None } = slots else {
+            panic!("not all slots");
+        };
+        let slots = merge::new_slots(&self.state(parent), slots).unwrap();
+        self.step(parent, TxnStep::AdoptSlots(Box::new(slots)))?;
+        Ok(Merge {
+            time: self.now(),
+            wall: self.client.wall(),
+            user: self.client.user.uid,
+            path: path(at),
+            child,
+            staging: ids.staging().unwrap(),
+            last,
+        })
+    }
+}

@@ -1,0 +1,14 @@
+//! Tests of several shards.
+//!
+//! - `shard_set`: shards whose replicas differ in whether they share a keyspace.
+//! - `coordinator`: runs the protocols in steps, as a node does.
+//! - `comparison`: random histories, against one shard that has the entire tree.
+
+mod atomic_batch;
+mod comparison;
+mod coordinator;
+mod merge;
+mod remount;
+mod rename;
+mod shard_set;
+mod split;

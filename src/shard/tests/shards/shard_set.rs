@@ -1,0 +1,298 @@
+//! A set of shards with two replicas each. The first replicas of all shards share one keyspace, as
+//! after splits on one node. Each second replica has its own, as after a Raft snapshot.
+
+use crate::schema::command::{ApplyOutput, Command, MaintenanceTask, Proposal, Request};
+use crate::schema::keys;
+use crate::schema::payload::SplitOff;
+use crate::schema::records::{ChangeRow, Header, decode, encode};
+use crate::schema::steps::{TxnOutput, TxnStep};
+use crate::state::intents::WithoutIntents;
+use crate::state::subtree::SubtreeIter;
+use crate::testing::{MemKeyspace, TestShard, describe, path};
+use crate::txn::split::inherited_counters;
+use crate::{WriteBatch, apply, check, read};
+use bytes::Bytes;
+use dfs_core::error::Result;
+use dfs_core::types::{DfsPath, GroupId, Policy, ShardTime};
+use dfs_proto::{Op, OpResult, Rejection};
+use dfs_store::meta::TREE_TABLES;
+use dfs_store::{Change, KeyspaceRead, VisitRecord};
+use std::collections::BTreeMap;
+
+pub const FIRST: GroupId = GroupId::FIRST;
+
+/// A replica whose tree is in the shared keyspace.
+pub struct SharedView<'a> {
+    own: &'a MemKeyspace,
+    tree: &'a MemKeyspace,
+}
+
+impl SharedView<'_> {
+    fn of(&self, key: &[u8]) -> &MemKeyspace {
+        match TREE_TABLES.contains(&key[0]) {
+            true => self.tree,
+            false => self.own,
+        }
+    }
+}
+
+impl KeyspaceRead for SharedView<'_> {
+    fn get(&self, key: &[u8]) -> Result<Option<Bytes>> {
+        self.of(key).get(key)
+    }
+
+    /// Scans within one table only.
+    fn scan(&self, from: &[u8], to: Option<&[u8]>, visit: &mut VisitRecord<'_>) -> Result<()> {
+        self.of(from).scan(from, to, visit)
+    }
+
+    fn is_exclusive(&self) -> bool {
+        false
+    }
+}
+
+#[derive(Default)]
+struct Replicas {
+    /// The first replica's records outside the tree tables.
+    own: MemKeyspace,
+    /// All records of the second replica.
+    alone: MemKeyspace,
+}
+
+pub struct ShardSet {
+    /// The tree tables of all first replicas.
+    pub tree: MemKeyspace,
+    shards: BTreeMap<GroupId, Replicas>,
+    /// Builds requests, and has the time of all shards.
+    pub client: TestShard,
+}
+
+/// Returns the policy of `/`.
+pub fn policy() -> Policy {
+    Policy {
+        keep_versions: Some(2),
+        keep_for_ms: Some(0),
+        ..Policy::default()
+    }
+}
+
+impl ShardSet {
+    /// Returns the first shard, with an empty root.
+    pub fn new() -> ShardSet {
+        let mut set = ShardSet {
+            tree: MemKeyspace::default(),
+            shards: BTreeMap::new(),
+            client: TestShard::new(policy()),
+        };
+        let records = set.client.keyspace.0.clone().into_iter();
+        set.add(FIRST, records.map(|(key, row)| (key, Some(row))).collect());
+        set
+    }
+
+    fn add(&mut self, shard: GroupId, records: Vec<Change>) {
+        self.shards.insert(shard, Replicas::default());
+        self.write_shared(shard, records);
+        self.install_raft_snapshot(shard);
+    }
+
+    pub fn ids(&self) -> Vec<GroupId> {
+        self.shards.keys().copied().collect()
+    }
+
+    /// Returns the state of a shard's first replica.
+    pub fn state(&self, shard: GroupId) -> SharedView<'_> {
+        let (own, tree) = (&self.shards[&shard].own, &self.tree);
+        SharedView { own, tree }
+    }
+
+    /// Returns the shard that has the entries of a directory.
+    pub fn owner(&self, dir: &DfsPath) -> GroupId {
+        let depth = |shard: GroupId| {
+            let view = self.state(shard);
+            let link = read::parent_link(&view).unwrap();
+            let root = link.map_or(DfsPath::root(), |link| path(&link.prefix()));
+            (!read::is_removed(&view).unwrap() && dir.is_at_or_below(&root)).then(|| root.depth())
+        };
+        self.ids().into_iter().max_by_key(|it| depth(*it)).unwrap()
+    }
+
+    fn write_shared(&mut self, shard: GroupId, changes: Vec<Change>) {
+        let changes = changes.into_iter();
+        let (tree, own) = changes.partition(|(key, _)| TREE_TABLES.contains(&key[0]));
+        self.tree.write(tree);
+        self.shards.get_mut(&shard).unwrap().own.write(own);
+    }
+
+    /// Returns the records of a shard's first replica: its own tables and its subtree.
+    pub fn records(&self, shard: GroupId) -> MemKeyspace {
+        let view = self.state(shard);
+        let mut subtree = SubtreeIter::new(read::header(&view).unwrap().root);
+        let tree = std::iter::from_fn(|| subtree.next(&view).unwrap());
+        MemKeyspace(tree.chain(view.own.0.clone()).collect())
+    }
+
+    fn install_raft_snapshot(&mut self, shard: GroupId) {
+        self.shards.get_mut(&shard).unwrap().alone = self.records(shard);
+    }
+
+    /// Applies a command on both replicas of a shard, and asserts that they agree.
+    pub fn apply(&mut self, shard: GroupId, command: &Command) -> ApplyOutput {
+        let run = |view: &dyn KeyspaceRead| {
+            let mut batch = WriteBatch::new(view).unwrap();
+            let output = apply(&mut batch, command).unwrap();
+            (output, batch.take_split_off(), batch.finish())
+        };
+        let (output, new, changes) = run(&self.state(shard));
+        let (other_output, other_new, other_changes) = run(&self.shards[&shard].alone);
+        assert_eq!((&output, &new), (&other_output, &other_new));
+        self.write_shared(shard, changes);
+        self.shards
+            .get_mut(&shard)
+            .unwrap()
+            .alone
+            .write(other_changes);
+        for SplitOff { group, records, .. } in new {
+            self.add(group, records);
+            self.install_raft_snapshot(shard);
+        }
+        output
+    }
+
+    /// Asserts that all replicas are consistent, and that those of a shard have the same records.
+    pub fn check(&self) {
+        for (shard, replicas) in &self.shards {
+            assert!(self.records(*shard) == replicas.alone, "shard {shard}");
+            for view in [&self.state(*shard) as &dyn KeyspaceRead, &replicas.alone] {
+                assert_eq!(
+                    check::check(view).unwrap().problems,
+                    [""; 0],
+                    "shard {shard}"
+                );
+            }
+        }
+    }
+
+    /// See [`describe`].
+    pub fn describe(&self, at: &str, exact: bool) -> Vec<String> {
+        let views = self.shards.values();
+        let views: Vec<_> = views.map(|it| &it.alone as &dyn KeyspaceRead).collect();
+        describe(&views, at, exact)
+    }
+
+    /// Looks a path up in a shard, like a stale read.
+    pub fn has(&self, shard: GroupId, at: &str) -> bool {
+        read::lookup(&WithoutIntents(&self.state(shard)), &path(at)).is_ok()
+    }
+
+    pub fn last_change(&self, shard: GroupId) -> ChangeRow {
+        let view = self.state(shard);
+        let key = keys::change(read::header(&view).unwrap().revision);
+        decode(&view.get(&key).unwrap().unwrap()).unwrap()
+    }
+
+    /// Changes the header of both replicas of a shard.
+    pub fn edit_header(&mut self, shard: GroupId, edit: impl FnOnce(&mut Header)) {
+        let mut header = read::header(&self.state(shard)).unwrap();
+        edit(&mut header);
+        self.write_shared(shard, vec![(keys::header(), Some(encode(&header)))]);
+        self.install_raft_snapshot(shard);
+    }
+
+    pub fn now(&self) -> ShardTime {
+        ShardTime(self.client.time)
+    }
+
+    pub fn proposal(&self) -> Proposal {
+        Proposal {
+            time: self.now(),
+            wall: self.client.wall(),
+            ..Proposal::default()
+        }
+    }
+
+    /// Applies a request as it is.
+    pub fn send(&mut self, shard: GroupId, request: &Request) -> Vec<OpResult> {
+        let command = self.client.proposal(vec![request.clone()], Vec::new());
+        self.apply(shard, &command).requests.remove(0)
+    }
+
+    /// Applies an operation in one shard, without preparing any other.
+    pub fn op_in(&mut self, shard: GroupId, op: Op) -> OpResult {
+        let request = self.client.request(vec![op]);
+        self.send(shard, &request).remove(0)
+    }
+
+    pub fn step(&mut self, shard: GroupId, step: TxnStep) -> Result<TxnOutput, Rejection> {
+        let steps = vec![step];
+        let command = Command::Propose(Proposal {
+            steps,
+            ..self.proposal()
+        });
+        self.apply(shard, &command).steps.remove(0)
+    }
+
+    /// Applies a maintenance task, and returns whether it has more to do.
+    pub fn run_task(&mut self, shard: GroupId, task: MaintenanceTask) -> bool {
+        let command = self.client.proposal(Vec::new(), vec![task]);
+        self.apply(shard, &command).tasks[0].more
+    }
+
+    /// Reconciles a new shard and its parent. Each task arrives twice.
+    pub fn reconcile(&mut self, shard: GroupId) {
+        let counted = inherited_counters(&self.state(shard)).unwrap();
+        assert_eq!(inherited_counters(&self.shards[&shard].alone), Ok(counted));
+        let parent = read::parent_link(&self.state(shard))
+            .unwrap()
+            .unwrap()
+            .parent;
+        let (content_checksum, deletions) = counted;
+        for _ in 0..2 {
+            let subtract = MaintenanceTask::ReconcileChild {
+                shard,
+                content_checksum,
+                deletions,
+            };
+            self.run_task(parent, subtract);
+            self.run_task(
+                shard,
+                MaintenanceTask::Reconcile {
+                    content_checksum,
+                    deletions,
+                },
+            );
+        }
+    }
+
+    /// Runs the maintenance tasks that the first replica of each shard would propose as its leader.
+    pub fn run_maintenance(&mut self, now: bool) {
+        let time = self.now();
+        for shard in self.ids() {
+            let view = self.state(shard);
+            let (mut walk, mut files) = (read::VersionsWalk::new(), Vec::new());
+            while let Some(found) = walk.next(&view, time, 3).unwrap() {
+                files.extend(found);
+            }
+            let all = usize::MAX;
+            let rows = read::deletions_due(&view, None, time, now, all)
+                .unwrap()
+                .found;
+            let uploads = read::uploads_due(&view, None, time, all).unwrap().found;
+            let released = read::released_due(&view, None, time, all).unwrap().found;
+            for task in [
+                MaintenanceTask::Purge {
+                    rows,
+                    records: 3,
+                    now,
+                },
+                MaintenanceTask::DropUploads(uploads),
+                MaintenanceTask::DropVersions(files),
+                MaintenanceTask::DropReleased {
+                    rows: released,
+                    records: 10_000,
+                },
+            ] {
+                while self.run_task(shard, task.clone()) {}
+            }
+        }
+    }
+}
