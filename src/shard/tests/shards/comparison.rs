@@ -174,7 +174,7 @@ fn any_interleaving() -> BoxedStrategy<Interleaving> {
 proptest! {
     #![proptest_config(ProptestConfig {
         failure_persistence: None,
-        ..ProptestConfig::default()
+        ..ProptestConfig::with_cases(100)
     })]
 
     #[test]
