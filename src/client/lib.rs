@@ -40,6 +40,7 @@
 //! | module | contents |
 //! |---|---|
 //! | `handle/` | [`FileHandle`]: positional reads and writes, with read-ahead and a cache |
+//! | `sync/` | [`Client::sync`]: compares two trees, and copies only what differs |
 //! | `upload/`, `download/` | `put_*`; `get_*` and `cat`: parallel, verified and resumable |
 //! | `fs/`, `admin` | namespace reads and changes; cluster status and administration |
 //! | `version/`, `local/` | an open, pinned file version; safe writes below a local directory |
@@ -86,6 +87,7 @@ mod options;
 mod report;
 mod rpc;
 mod state;
+mod sync;
 #[cfg(test)]
 mod testing;
 #[cfg(test)]
@@ -107,6 +109,7 @@ pub use local::remove_part_files;
 pub use options::{ConnectOptions, ListOptions, OpIds};
 pub use report::{ChangeReport, Listing, OpState, Page};
 pub use rpc::mutate::op_status_hint;
+pub use sync::{Direction, SyncChange, SyncOptions, SyncProgress, SyncReport};
 pub use transfer::exclude::Excludes;
 pub use transfer::progress::{NoProgress, Progress};
 pub use transfer::report::{GetReport, NotKept, PutReport, TreeReport};

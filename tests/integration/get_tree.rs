@@ -8,11 +8,11 @@ use std::fs::{File, Permissions};
 use std::os::unix::fs::{FileExt, MetadataExt, PermissionsExt, symlink};
 use std::path::{Path, PathBuf};
 
-fn set_mode(path: &Path, mode: u32) {
+pub fn set_mode(path: &Path, mode: u32) {
     std::fs::set_permissions(path, Permissions::from_mode(mode)).unwrap();
 }
 
-fn set_mtime(path: &Path, tv_sec: i64) {
+pub fn set_mtime(path: &Path, tv_sec: i64) {
     let time = Timespec {
         tv_sec,
         tv_nsec: 123_456_789,
@@ -25,7 +25,7 @@ fn set_mtime(path: &Path, tv_sec: i64) {
 }
 
 /// Describes `root` and everything below it, without following links.
-fn describe(root: &Path) -> BTreeMap<PathBuf, String> {
+pub fn describe(root: &Path) -> BTreeMap<PathBuf, String> {
     let (mut all, mut pending) = (BTreeMap::new(), vec![root.to_owned()]);
     while let Some(path) = pending.pop() {
         let meta = path.symlink_metadata().unwrap();
@@ -49,7 +49,7 @@ fn describe(root: &Path) -> BTreeMap<PathBuf, String> {
 }
 
 /// Makes a tree `src` of all that a plain get keeps.
-fn source_tree(node: &Node) -> PathBuf {
+pub fn source_tree(node: &Node) -> PathBuf {
     let src = node.path("src");
     node.write("src/closed/small", b"small");
     node.write("src/closed/large", &bytes(1, 1_500_000));
@@ -118,6 +118,16 @@ fn only_archive_mode_keeps_everything_and_the_rest_is_counted() {
     let lost = &summary(&node, &["-ra", "/src", "all"])["not_kept"];
     assert!(lost.as_object().unwrap().values().all(|count| count == 0));
     assert_eq!(describe(&node.path("all")), describe(&src));
+
+    // Forced, it also removes the attributes that the source does not have.
+    if tagged == 2 {
+        node.dfs(&["xattr", "rm", "/src/program", "user.tag"]).ok();
+        summary(&node, &["-raf", "/src", "all"]);
+        let left = rustix::fs::getxattr(node.path("all/program"), "user.tag", &mut [0; 8]);
+        assert_eq!(left, Err(rustix::io::Errno::NODATA));
+        node.dfs(&["xattr", "set", "/src/program", "user.tag", "v"])
+            .ok();
+    }
 
     let lost = &summary(&node, &["-r", "/src", "plain"])["not_kept"];
     assert_eq!(lost["special_files"], 1);

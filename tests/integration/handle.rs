@@ -4,7 +4,7 @@ use crate::support::{Node, bytes};
 use dfs_client::types::DfsPath;
 use dfs_client::{Client, ClientTls, Code, ConnectOptions, HandleOptions, Identity, real_env};
 
-async fn connect(node: &Node) -> Client {
+pub async fn connect(node: &Node) -> Client {
     let identity = Identity::load(&node.path("data/admin.dfs")).unwrap();
     let tls = ClientTls::new(&identity.credentials).unwrap();
     let options = ConnectOptions::new(vec![node.address.clone()], tls);

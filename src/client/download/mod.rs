@@ -34,11 +34,11 @@ mod get;
 mod links;
 mod options;
 pub(crate) mod piece;
-mod place;
+pub(crate) mod place;
 mod sink;
 #[cfg(test)]
 mod tests;
-mod tree;
+pub(crate) mod tree;
 mod walk;
 
 pub use options::GetOptions;

@@ -15,7 +15,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 /// What all files of one download share.
-pub(super) struct Download<'a> {
+pub(crate) struct Download<'a> {
     pub(super) client: &'a Client,
     pub(super) options: &'a GetOptions,
     pub(super) progress: &'a dyn Progress,
@@ -65,7 +65,7 @@ struct Placement {
 }
 
 impl<'a> Download<'a> {
-    pub(super) fn new(
+    pub(crate) fn new(
         client: &'a Client,
         options: &'a GetOptions,
         progress: &'a dyn Progress,
@@ -86,8 +86,9 @@ impl<'a> Download<'a> {
     }
 
     /// Selects the attributes that the options ask for.
-    pub(super) fn attributes(&self, attrs: &Attrs, xattrs: Xattrs) -> Attributes {
+    pub(crate) fn attributes(&self, attrs: &Attrs, xattrs: Xattrs) -> Attributes {
         match self.options.archive {
+            true if self.options.force => Attributes::all(attrs, xattrs).replacing_xattrs(),
             true => Attributes::all(attrs, xattrs),
             false => Attributes::basic(attrs, self.client.with_hello(|hello| hello.user.0)),
         }

@@ -6,12 +6,12 @@ use crate::download::options::GetOptions;
 use crate::download::place::{Download, PagedWrite, Plan};
 use crate::download::walk::{Step, TreeDir, Walk};
 use crate::error::is_transient;
-use crate::local::{Dir, Entry};
+use crate::local::Entry;
 use crate::transfer::progress::Progress;
 use crate::transfer::report::{GetReport, TreeReport};
 use crate::version::OpenVersion;
 use dfs_core::error::{Code, Error, Result};
-use dfs_core::types::{DfsPath, Kind, Name};
+use dfs_core::types::{DfsPath, Kind};
 use futures::future::{BoxFuture, try_join_all};
 use futures::{FutureExt, StreamExt, TryStreamExt, stream};
 use parking_lot::Mutex;
@@ -19,8 +19,9 @@ use std::path::Path;
 use std::sync::Arc;
 use tokio::sync::Semaphore;
 
-struct TreeGet<'a> {
-    download: Download<'a>,
+/// Downloads the files of one command, and counts them.
+pub(crate) struct TreeGet<'a> {
+    pub(crate) download: Download<'a>,
     /// One permit for each file whose extents may be fetched concurrently.
     jobs: Semaphore,
     report: Mutex<TreeReport>,
@@ -57,20 +58,29 @@ impl Client {
         };
         let (local, jobs) = (local.to_owned(), options.jobs.max(1));
         let target = self.core.env.run_blocking(move || Entry::at(&local));
-        let tree = TreeGet {
-            download: Download::new(self, options, progress).keeping_copies(),
-            jobs: Semaphore::new(jobs),
-            report: Mutex::default(),
-        };
+        let tree = TreeGet::new(Download::new(self, options, progress).keeping_copies());
         let walk = Walk::start(&tree.download, root, target.await?).await?;
         let steps = stream::unfold(walk, |mut walk| async { Some((walk.next().await?, walk)) });
         let done = steps.map(|step| tree.process(step)).buffer_unordered(jobs);
         done.boxed().try_collect::<()>().await?;
-        Ok(tree.report.into_inner())
+        Ok(tree.take_report())
     }
 }
 
-impl TreeGet<'_> {
+impl<'a> TreeGet<'a> {
+    pub(crate) fn new(download: Download<'a>) -> TreeGet<'a> {
+        TreeGet {
+            jobs: Semaphore::new(download.options.jobs.max(1)),
+            download,
+            report: Mutex::default(),
+        }
+    }
+
+    /// Returns what has been counted since the last call.
+    pub(crate) fn take_report(&self) -> TreeReport {
+        std::mem::take(&mut self.report.lock())
+    }
+
     /// An error aborts the whole tree. Boxed, because the compiler cannot otherwise prove that the
     /// stream is `Send`.
     fn process(&self, step: Step) -> BoxFuture<'_, Result<()>> {
@@ -79,7 +89,9 @@ impl TreeGet<'_> {
                 Step::Failed(error) => self.fail(error),
                 Step::Listed(dir) => self.release(dir).await,
                 Step::Batch(dir, files) => {
-                    self.get_batch(&dir.dir, files).await?;
+                    let place = |(path, name)| (path, dir.dir.entry(&name));
+                    self.get_batch(files.into_iter().map(place).collect())
+                        .await?;
                     self.release(dir).await
                 }
             }
@@ -87,12 +99,13 @@ impl TreeGet<'_> {
         .boxed()
     }
 
-    async fn get_batch(&self, dir: &Arc<Dir>, files: Vec<(DfsPath, Name)>) -> Result<()> {
-        let (paths, names): (Vec<_>, Vec<_>) = files.into_iter().unzip();
+    /// Downloads remote files to local entries, and reports those that fail.
+    pub(crate) async fn get_batch(&self, files: Vec<(DfsPath, Entry)>) -> Result<()> {
+        let (paths, targets): (Vec<_>, Vec<_>) = files.into_iter().unzip();
         let (mut local, mut paged) = (Vec::new(), Vec::new());
-        for (version, name) in self.open_all(paths).await?.into_iter().zip(names) {
+        for (version, target) in self.open_all(paths).await?.into_iter().zip(targets) {
             let planned = match version {
-                Ok(version) => self.download.plan(version, dir.entry(&name)).await,
+                Ok(version) => self.download.plan(version, target).await,
                 Err(error) => Err(error),
             };
             match planned {

@@ -11,6 +11,9 @@ use rustix::io::{self, Errno};
 use std::fs::File;
 use std::os::fd::AsRawFd;
 
+/// A local entry's own security label, which cannot be removed.
+pub(crate) const SELINUX_LABEL: &str = "security.selinux";
+
 /// The attributes to give to a local entry.
 #[derive(Clone, Debug)]
 pub(crate) struct Attributes {
@@ -19,6 +22,8 @@ pub(crate) struct Attributes {
     /// `None` also drops the set-id bits, which must not pass to another owner.
     owner: Option<(Uid, Gid)>,
     xattrs: Xattrs,
+    /// The entry loses its other extended attributes.
+    removes_other_xattrs: bool,
     /// What the entry has in the cluster, but was not asked for.
     left_out: NotKept,
 }
@@ -45,6 +50,7 @@ impl Attributes {
             mtime: attrs.mtime,
             owner: Some((attrs.uid, attrs.gid)),
             xattrs,
+            removes_other_xattrs: false,
             left_out: NotKept::default(),
         }
     }
@@ -63,6 +69,15 @@ impl Attributes {
         }
     }
 
+    /// Makes the entry lose the extended attributes that it has from before, or has inherited from
+    /// its directory. No effect unless [`all`](Attributes::all) are selected.
+    pub(crate) fn replacing_xattrs(self) -> Attributes {
+        Attributes {
+            removes_other_xattrs: self.owner.is_some(),
+            ..self
+        }
+    }
+
     /// Sets the owner first, since that clears set-id bits and capabilities, and the mode after the
     /// extended attributes, which need write permission. Keeps the set-id bits in `inherited`.
     pub(super) fn apply(&self, inode: Inode<'_>, inherited: u16) -> io::Result<NotKept> {
@@ -72,12 +87,7 @@ impl Attributes {
             None => false,
         };
         not_kept.owners += u64::from(self.owner.is_some() && !has_owner);
-        let mut lacks_xattrs = false;
-        // `user.*` before `system.*`, because an ACL may remove the write permission.
-        for (name, value) in self.xattrs.0.iter().rev() {
-            lacks_xattrs |= inode.set_xattr(name, value).is_err();
-        }
-        not_kept.xattrs += u64::from(lacks_xattrs);
+        not_kept.xattrs += u64::from(!self.apply_xattrs(inode)?);
         let mode = match has_owner {
             true => self.mode,
             false => self.mode & !SET_ID_BITS | inherited & SET_ID_BITS,
@@ -86,6 +96,31 @@ impl Attributes {
         inode.set_mode(Mode::from(u32::from(mode)))?;
         inode.set_mtime(self.mtime)?;
         Ok(not_kept)
+    }
+
+    /// Returns whether the entry has the right extended attributes now. May change its mode.
+    fn apply_xattrs(&self, inode: Inode<'_>) -> io::Result<bool> {
+        let present = match self.removes_other_xattrs {
+            true => inode.xattr_names()?,
+            false => String::new(),
+        };
+        let is_other = |name: &&str| !self.xattrs.0.contains_key(*name) && *name != SELINUX_LABEL;
+        let others: Vec<_> = present.split_terminator('\0').filter(is_other).collect();
+        if others.is_empty() && self.xattrs.0.is_empty() {
+            return Ok(true);
+        }
+        // An existing entry may be read-only.
+        inode.set_mode(Mode::from(u32::from(self.mode & !SET_ID_BITS)) | Mode::WUSR)?;
+        let mut is_complete = true;
+        for name in others {
+            // The system may give a file attributes that nobody can remove.
+            is_complete &= inode.remove_xattr(name).is_ok() || !name.starts_with("user.");
+        }
+        // `user.*` before `system.*`, because an ACL may remove the write permission.
+        for (name, value) in self.xattrs.0.iter().rev() {
+            is_complete &= inode.set_xattr(name, value).is_ok();
+        }
+        Ok(is_complete)
     }
 }
 
@@ -129,6 +164,28 @@ impl Inode<'_> {
         match self {
             Inode::Open(file) => fs::fsetxattr(file, name, value, flags),
             Inode::Special { file, .. } => fs::setxattr(proc_path(file), name, value, flags),
+        }
+    }
+
+    /// Returns the names of the extended attributes, each followed by NUL.
+    fn xattr_names(self) -> io::Result<String> {
+        let list = |names: &mut [u8]| match self {
+            Inode::Open(file) => fs::flistxattr(file, names),
+            Inode::Special { file, .. } => fs::listxattr(proc_path(file), names),
+        };
+        // An empty buffer asks for the length.
+        let mut names = match list(&mut []) {
+            Ok(0) | Err(Errno::NOTSUP) => return Ok(String::new()),
+            len => vec![0; len?],
+        };
+        let len = list(&mut names)?;
+        Ok(String::from_utf8_lossy(&names[..len]).into_owned())
+    }
+
+    fn remove_xattr(self, name: &str) -> io::Result<()> {
+        match self {
+            Inode::Open(file) => fs::fremovexattr(file, name),
+            Inode::Special { file, .. } => fs::removexattr(proc_path(file), name),
         }
     }
 
@@ -177,6 +234,7 @@ impl Attributes {
             mtime: Timestamp::new(-86_400, 5).expect("less than a second"),
             owner: None,
             xattrs: Xattrs::default(),
+            removes_other_xattrs: false,
             left_out: NotKept::default(),
         }
     }
@@ -205,6 +263,30 @@ mod tests {
             assert_eq!((not_kept.owners, not_kept.set_id_bits), lost);
             let found = file.metadata().unwrap();
             assert_eq!((found.mode() & 0o7777, found.mtime()), (mode, -86_400));
+        }
+    }
+
+    #[test]
+    fn other_extended_attributes_go_only_if_all_are_replaced() {
+        let file = tempfile::tempfile().unwrap();
+        if fs::fsetxattr(&file, "user.old", b"1", XattrFlags::empty()).is_err() {
+            return; // The file system has none.
+        }
+        let (inode, own) = (Inode::Open(&file), file.metadata().unwrap());
+        // Read-only, which stops everyone but root from changing them.
+        let mut all = Attributes::sample(0o444);
+        all.owner = Some((Uid(own.uid()), Gid(own.gid())));
+        all.xattrs.0.insert("user.new".into(), "1".into());
+        let cases = [
+            (Attributes::sample(0o444).replacing_xattrs(), (true, false)),
+            (all.clone(), (true, true)),
+            (all.replacing_xattrs(), (false, true)),
+        ];
+        for (attributes, expected) in cases {
+            assert_eq!(attributes.apply(inode, 0).unwrap().xattrs, 0);
+            let names = inode.xattr_names().unwrap();
+            let has = |name: &str| names.contains(name);
+            assert_eq!((has("user.old"), has("user.new")), expected);
         }
     }
 

@@ -2,7 +2,7 @@
 
 use crate::local::cleanup::{Change, Cleanup};
 use crate::local::error::{exists, local_io_error, no_directory, other_kind};
-use dfs_core::error::{Error, Result};
+use dfs_core::error::{Code, Error, Result};
 use dfs_core::limits::NAME_BYTES_MAX;
 use dfs_core::types::{MODE_BITS, Name, SET_ID_BITS};
 use parking_lot::Mutex;
@@ -19,7 +19,7 @@ pub(super) const STATE_SUFFIX: &[u8] = b".state";
 /// Length of the tag in the name of a part file: a dot and 16 hex digits.
 const TAG_BYTES: usize = 17;
 /// The permission bits that the owner needs to create entries in a directory.
-const OWNER_RWX: u32 = 0o700;
+pub(super) const OWNER_RWX: u32 = 0o700;
 
 /// An open local directory.
 pub(crate) struct Dir {
@@ -36,6 +36,39 @@ pub(crate) struct Entry {
     pub(super) dir: Arc<Dir>,
     /// One component.
     pub(super) name: OsString,
+    /// The file that [`Entry::inspect`] has found here. It may be replaced without `force`, but not
+    /// once it has changed.
+    pub(super) expected: Option<Fingerprint>,
+}
+
+/// What tells one state of a local file from another.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) struct Fingerprint {
+    /// Device and inode.
+    identity: (u64, u64),
+    size: i64,
+    /// Seconds and nanoseconds.
+    mtime: (i64, u64),
+    /// Reveals a write that has restored the modification time. `None` for a file with several
+    /// names, since removing one of the others changes it too.
+    ctime: Option<(i64, u64)>,
+}
+
+impl Fingerprint {
+    pub(super) fn of(stat: &Stat) -> Fingerprint {
+        Fingerprint {
+            identity: (stat.st_dev, stat.st_ino),
+            size: stat.st_size,
+            mtime: (stat.st_mtime, stat.st_mtime_nsec),
+            ctime: (stat.st_nlink == 1).then_some((stat.st_ctime, stat.st_ctime_nsec)),
+        }
+    }
+
+    fn matches(self, stat: &Stat) -> bool {
+        let now = Fingerprint::of(stat);
+        let ctime = self.ctime.and(now.ctime);
+        self == Fingerprint { ctime, ..now }
+    }
 }
 
 /// The result of [`Entry::make_dir`].
@@ -56,23 +89,35 @@ impl Dir {
     }
 
     pub(crate) fn entry(self: &Arc<Dir>, name: &Name) -> Entry {
-        let (dir, name) = (self.clone(), name.as_str().into());
-        Entry { dir, name }
+        Entry::new(self.clone(), name.as_str().into())
     }
 
     /// Makes a read-only directory writable until it is finished or dropped.
-    fn unlock(&self, mode: u32) -> rustix::io::Result<()> {
+    pub(super) fn unlock(&self, mode: u32) -> rustix::io::Result<()> {
+        let mut read_only = self.read_only.lock();
+        if read_only.is_some() {
+            return Ok(());
+        }
         let (change, file) = (Change::begin(), self.file.clone());
         fs::fchmod(&file, Mode::from(mode | OWNER_RWX))?;
         let cleanup = change.undone_by(move || {
             let _ = fs::fchmod(&file, Mode::from(mode));
         });
-        *self.read_only.lock() = Some(cleanup);
+        *read_only = Some(cleanup);
         Ok(())
     }
 }
 
 impl Entry {
+    pub(super) fn new(dir: Arc<Dir>, name: OsString) -> Entry {
+        let expected = None;
+        Entry {
+            dir,
+            name,
+            expected,
+        }
+    }
+
     /// Returns the entry that the user means by `path`. Links are followed in all components but
     /// the last.
     ///
@@ -85,10 +130,10 @@ impl Entry {
         };
         let flags = OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC;
         match fs::open(Path::new(".").join(parent), flags, Mode::empty()) {
-            Ok(dir) => Ok(Entry {
-                dir: Dir::new(dir.into(), parent.to_owned()),
-                name: name.to_owned(),
-            }),
+            Ok(dir) => Ok(Entry::new(
+                Dir::new(dir.into(), parent.to_owned()),
+                name.to_owned(),
+            )),
             Err(Errno::NOENT) => Err(no_directory(path)),
             Err(e) => Err(local_io_error("open its directory", path, e)),
         }
@@ -100,6 +145,29 @@ impl Entry {
             true => self.dir.path.clone(),
             false => self.dir.path.join(&self.name),
         }
+    }
+
+    pub(crate) fn name(&self) -> &OsStr {
+        &self.name
+    }
+
+    /// Checks that the file is still as it was inspected.
+    ///
+    /// # Errors
+    /// `conflict` if it was changed, replaced or removed.
+    pub(crate) fn ensure_unchanged(&self) -> Result<Stat> {
+        let is_same = |stat: &Stat| self.expected.is_some_and(|seen| seen.matches(stat));
+        self.stat()?
+            .filter(is_same)
+            .ok_or_else(|| self.changed_error())
+    }
+
+    pub(super) fn changed_error(&self) -> Error {
+        Error::new(
+            Code::Conflict,
+            "it changed during the sync, and was left alone",
+        )
+        .at(self.path().display())
     }
 
     /// Returns `None` if the name is free.
@@ -143,6 +211,9 @@ impl Entry {
     /// # Errors
     /// `conflict` if this is a directory; `exists` if it is anything else and `force` is not set.
     pub(crate) fn ensure_replaceable(&self, force: bool) -> Result<()> {
+        if self.expected.is_some() {
+            return self.ensure_unchanged().map(drop);
+        }
         match self.stat()?.as_ref().map(file_type) {
             Some(FileType::Directory) => Err(other_kind(&self.path(), "is a local directory")),
             Some(_) if !force => Err(exists(&self.path())),
@@ -184,7 +255,8 @@ impl Entry {
         Ok(MadeDir { dir, is_adopted })
     }
 
-    fn open_dir(&self) -> Result<Arc<Dir>> {
+    /// Opens the directory that exists here, without changing it.
+    pub(crate) fn open_dir(&self) -> Result<Arc<Dir>> {
         match self.open(OFlags::RDONLY | OFlags::DIRECTORY) {
             Ok(file) => Ok(Dir::new(file, self.path())),
             Err(Errno::NOTDIR | Errno::LOOP) => {
@@ -213,19 +285,20 @@ impl Entry {
 
     /// Returns the entry of the same directory whose name consists of these parts.
     pub(super) fn sibling(&self, parts: &[&[u8]]) -> Entry {
-        Entry {
-            dir: self.dir.clone(),
-            name: OsString::from_vec(parts.concat()),
-        }
+        Entry::new(self.dir.clone(), OsString::from_vec(parts.concat()))
     }
 
     /// Renames this entry to another of the same directory.
     ///
     /// # Errors
-    /// `exists` if the target exists and `force` is not set.
+    /// `exists` if the target exists and `force` is not set; `conflict` if it was inspected and has
+    /// changed since.
     pub(super) fn rename_to(&self, target: &Entry, force: bool) -> Result<()> {
         let (dir, from, to) = (&self.dir.file, &self.name, &target.name);
-        let renamed = match force {
+        if target.expected.is_some() {
+            target.ensure_unchanged()?;
+        }
+        let renamed = match force || target.expected.is_some() {
             true => fs::renameat(dir, from, dir, to),
             false => match fs::renameat_with(dir, from, dir, to, RenameFlags::NOREPLACE) {
                 // The file system lacks `RENAME_NOREPLACE`. link(2) also fails if the name exists.
@@ -275,7 +348,6 @@ pub(super) fn is_sole(stat: &Stat, expected: FileType) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use dfs_core::error::Code;
     use std::os::unix::fs::{MetadataExt, symlink};
 
     #[test]

@@ -16,6 +16,7 @@
 //! - `special`: symbolic links and special files
 //! - `attributes`: mode, time, owner and extended attributes
 //! - `existing`: recognises what an earlier download wrote
+//! - `listing`: what a directory holds, and changes that are conditional on it
 //! - `cleanup`: what must be undone however the process ends
 
 mod attributes;
@@ -23,14 +24,16 @@ mod cleanup;
 mod entry;
 mod error;
 mod existing;
+mod listing;
 mod part_file;
 mod resume;
 mod special;
 mod writer;
 
-pub(crate) use attributes::Attributes;
+pub(crate) use attributes::{Attributes, SELINUX_LABEL};
 pub use cleanup::remove_part_files;
 pub(crate) use entry::{Dir, Entry};
+pub(crate) use listing::Found;
 pub(crate) use part_file::PartFile;
 pub(crate) use resume::{ContentIdentity, is_part_file};
 pub(crate) use writer::SerialWriter;

@@ -41,7 +41,7 @@ impl Entry {
         Ok(Some(not_kept))
     }
 
-    /// Sets the attributes of a link or special file of this type.
+    /// Sets the attributes of a file of this type, without opening it.
     pub(super) fn set_special_attributes(
         &self,
         file_type: FileType,

@@ -20,7 +20,7 @@ use dfs_core::error::Result;
 use dfs_core::limits::EMBEDDED_BYTES_MAX;
 use dfs_core::types::{Ack, ChunkHash, ClusterId, DfsPath, GroupId, NodeId, Policy, ReadLevel};
 use dfs_env::{Env, sim};
-use dfs_proto::OpResult;
+use dfs_proto::StoredReply;
 use dfs_shard::testing::TestShard;
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
@@ -115,7 +115,7 @@ pub(crate) struct SecondShard {
     /// The shard has no quorum and applies no changes.
     pub(crate) no_quorum: bool,
     /// The stored replies of both shards.
-    pub(crate) replies: HashMap<(GroupId, OpId), Vec<OpResult>>,
+    pub(crate) replies: HashMap<(GroupId, OpId), StoredReply>,
 }
 
 pub(crate) struct State {
@@ -421,6 +421,8 @@ fn client_futures_are_send(
     assert_send(client.put_reader(reader, path, &put, &NoProgress));
     assert_send(client.put_tree(local, path, &put, &NoProgress));
     assert_send(client.put_entries(Vec::new(), &put, &NoProgress));
+    let (direction, sync) = (crate::Direction::Push, crate::SyncOptions::default());
+    assert_send(client.sync((local, path), direction, &sync, &NoProgress));
     assert_send(client.copy(path, None, path, &put));
     assert_send(client.copy_tree(path, path, &put, &NoProgress));
     assert_send(client.concat(&[], path, &put));

@@ -139,6 +139,12 @@ pub(crate) fn mtime_of(meta: &Metadata) -> Timestamp {
     Timestamp::new(meta.mtime(), meta.mtime_nsec() as u32).unwrap_or_default()
 }
 
+/// Returns the extended attributes of a local entry, without following a link.
+pub(crate) fn local_xattrs(path: &Path) -> Result<Xattrs> {
+    let is_link = true;
+    LocalXattrs { path, is_link }.read()
+}
+
 /// The extended attributes of a local entry.
 struct LocalXattrs<'a> {
     path: &'a Path,

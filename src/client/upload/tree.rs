@@ -97,8 +97,15 @@ impl Client {
     ) -> Result<TreeReport> {
         let writer = Writer::new(self, options, progress);
         expect(entries.iter().map(|(entry, _)| entry), &writer);
+        writer.put_entries(entries).await
+    }
+}
+
+impl Writer<'_> {
+    /// Like [`Client::put_entries`], within this writer's window and bandwidth limit.
+    pub(crate) async fn put_entries(&self, entries: Vec<Item>) -> Result<TreeReport> {
+        let put = TreePut::new(TreeWriter::new(self));
         let batches = in_batches(entries, |_| 0).into_iter().map(Ok);
-        let put = TreePut::new(TreeWriter::new(&writer));
         put.run(stream::iter(batches).boxed()).await
     }
 }

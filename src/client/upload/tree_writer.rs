@@ -5,29 +5,30 @@
 //! last, and one operation per directory is held until then.
 //!
 //! # Operation ids
-//! With an automatic id, many files share a request. Under a supplied id each file is a step of its
-//! own, so that the id means the same file however the tree has changed. A run without a supplied
+//! With an automatic id, many files share a request. Under a supplied id each file and directory
+//! is a step of its own, so that the id means the same entry however the tree has changed. A
+//! repeated run looks up their replies, with one request per batch. A run without a supplied
 //! id only records its start, under `PutOptions::root_op`. A run that finds this record accepts the
 //! files that the same user has already written, if they equal their sources.
 
 use crate::error::is_transient;
 use crate::options::OpIds;
-use crate::report::OpState;
-use crate::rpc::change::Change;
+use crate::rpc::change::{Change, digest_of};
 use crate::state::opid::OpId;
 use crate::transfer::report::{NotKept, PutReport, TreeReport};
 use crate::transfer::small_files::in_batches;
 use crate::upload::attrs::CopiedAttrs;
 use crate::upload::commit::{ContentSummary, PendingWrite};
 use crate::upload::options::Overwrite;
+use crate::upload::replay::EarlierReply;
 use crate::upload::target::WriteTarget;
 use crate::upload::writer::Writer;
 use dfs_core::error::{Code, Error, Reason, Result};
-use dfs_core::types::{Content, DfsPath, FileInfo, GroupId, Kind, Precondition, ReadLevel};
+use dfs_core::types::{Content, DfsPath, FileInfo, Kind, Precondition, ReadLevel};
 use dfs_proto::{AttrChanges, Body, Effect, EntryInfo, Op, OpOutput};
 use futures::{FutureExt, StreamExt, TryStreamExt, stream};
 use parking_lot::Mutex;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// Directories that may fail, and have their contents skipped, before the whole tree fails.
 const FAILED_DIRS_MAX: usize = 10_000;
@@ -83,11 +84,9 @@ impl<'a> TreeWriter<'a> {
             OpIds::Automatic => &options.root_op,
             given => given,
         };
-        let step = format!("{root}#begun");
-        if let OpIds::Given(id) = ids {
-            let state = client.op_state(GroupId::FIRST, OpId::for_step(id, &step)?);
-            tree.is_resuming = state.await? != OpState::Unknown;
-        }
+        let step = format!("begin {root}");
+        let marker = [(step.as_str(), &DfsPath::root())];
+        tree.is_resuming = client.earlier_replies(ids, &marker).await?[0].is_some();
         if !tree.is_resuming {
             client.record_step_marker(ids, &step).await?;
         }
@@ -102,7 +101,8 @@ impl<'a> TreeWriter<'a> {
             parents: false,
             attrs: dir.attrs.changes.clone(),
         };
-        let results = self.send_unnamed(dirs.iter().map(mkdir).collect()).await?;
+        let ops = dirs.iter().map(mkdir).collect();
+        let results = self.send_dir_ops("mkdir", ops).await?;
         for (dir, result) in dirs.into_iter().zip(results) {
             match result {
                 Ok(done) => {
@@ -167,7 +167,26 @@ impl<'a> TreeWriter<'a> {
     pub(crate) fn target(&self, path: &DfsPath) -> WriteTarget {
         WriteTarget {
             is_in_tree: true,
+            is_first_run: self.is_first_run(),
             ..self.writer.replacing(path, CopiedAttrs::default())
+        }
+    }
+
+    fn is_first_run(&self) -> bool {
+        self.root.is_some() && !self.is_resuming
+    }
+
+    /// Returns the reply that an earlier run has got for each of these steps.
+    async fn earlier_replies(
+        &self,
+        steps: &[(&str, &DfsPath)],
+    ) -> Result<Vec<Option<EarlierReply>>> {
+        let Writer {
+            client, options, ..
+        } = self.writer;
+        match self.is_first_run() {
+            true => Ok(steps.iter().map(|_| None).collect()),
+            false => client.earlier_replies(&options.op, steps).await,
         }
     }
 
@@ -194,8 +213,17 @@ impl<'a> TreeWriter<'a> {
             .collect();
         let mut written = self.written_earlier(&paths).await?.into_iter();
         let (mut batched, mut single) = (Vec::new(), Vec::new());
-        for write in writes {
+        let steps = writes.iter().map(|it| (it.target.step(), &it.target.path));
+        let replies = self.earlier_replies(&Vec::from_iter(steps)).await?;
+        for (write, reply) in writes.into_iter().zip(replies) {
             let earlier = written.next().flatten();
+            if let Some(reply) = reply {
+                let (target, hash) = (&write.target, write.summary.hash);
+                let done = self.writer.replay(target, reply, write.digest, hash);
+                self.record(kind_of(&write), done.map_err(|error| error.at(&target.path)))?;
+                write.abort().await;
+                continue;
+            }
             if let Some(file) = earlier.filter(|file| has_content(file, &write))
                 && self.accept(&write.target, &file, write.summary)?
             {
@@ -325,23 +353,63 @@ impl<'a> TreeWriter<'a> {
     /// Sets the remaining attributes of the directories.
     pub(crate) async fn finish(&self) -> Result<TreeReport> {
         let ops = std::mem::take(&mut *self.last_ops.lock());
-        for result in self.send_unnamed(ops).await? {
+        // A later run may add the entries that have failed, and must then set the times again.
+        let is_complete = self.report.lock().failed == 0;
+        let results = match is_complete {
+            true => self.send_dir_ops("finish", ops).await?,
+            false => self.writer.send_unnamed(ops).await?,
+        };
+        for result in results {
             result.map(drop).or_else(|error| self.fail(error))?;
         }
         Ok(self.report.lock().clone())
     }
 
-    /// Sends operations on directories under automatic ids. Repeating them does no harm, and another
+    /// Sends operations on directories, parents first. Under a supplied id each is a step, which is
+    /// named by `verb` and its path.
+    async fn send_dir_ops(&self, verb: &str, ops: Vec<Op>) -> Result<Vec<Result<OpOutput>>> {
+        let (client, ids) = (self.writer.client, &self.writer.options.op);
+        if *ids == OpIds::Automatic {
+            return self.writer.send_unnamed(ops).await;
+        }
+        let paths: Vec<&DfsPath> = ops.iter().filter_map(Op::path).collect();
+        let names: Vec<String> = paths.iter().map(|at| format!("{verb} {at}")).collect();
+        let steps = names.iter().map(String::as_str).zip(paths.iter().copied());
+        let replies = self.earlier_replies(&Vec::from_iter(steps)).await?;
+        let (mut results, mut by_depth) = (BTreeMap::new(), BTreeMap::<_, Vec<_>>::new());
+        for (index, (op, reply)) in ops.iter().zip(replies).enumerate() {
+            let digest = digest_of(&names[index]);
+            if let Some(reply) = reply {
+                let result = reply.result(digest)?;
+                results.insert(index, result.map_err(|why| why.to_error(op, None)));
+                continue;
+            }
+            let change = Change {
+                is_new: true,
+                digest: Some(digest),
+                ..Change::new(vec![op.clone()]).under(ids, &names[index])
+            };
+            let send = async move { Ok((index, client.send(&change).await?.results.remove(0))) };
+            let level = by_depth.entry(paths[index].depth()).or_default();
+            level.push(send.boxed());
+        }
+        for level in by_depth.into_values() {
+            let sent = stream::iter(level).buffer_unordered(SINGLE_COMMITS_MAX);
+            let sent: Result<Vec<_>> = sent.boxed().try_collect().await;
+            results.extend(sent?);
+        }
+        Ok(results.into_values().collect())
+    }
+}
+
+impl Writer<'_> {
+    /// Sends operations without content under automatic ids. Repeating them does no harm, and another
     /// run may form other batches.
-    async fn send_unnamed(&self, ops: Vec<Op>) -> Result<Vec<Result<OpOutput>>> {
+    pub(crate) async fn send_unnamed(&self, ops: Vec<Op>) -> Result<Vec<Result<OpOutput>>> {
         let cost = |op: &Op| dfs_core::codec::with_encoded(op, |bytes| bytes.len() as u64);
         let mut results = Vec::with_capacity(ops.len());
         for batch in in_batches(ops, cost) {
-            let reports = self
-                .writer
-                .client
-                .change_many(batch, &OpIds::Automatic)
-                .await?;
+            let reports = self.client.change_many(batch, &OpIds::Automatic).await?;
             results.extend(reports.into_iter().map(|report| Ok(report?.done)));
         }
         Ok(results)

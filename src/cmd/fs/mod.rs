@@ -18,6 +18,7 @@ pub(crate) mod restore;
 pub(crate) mod rm;
 pub(crate) mod rmdir;
 pub(crate) mod stat;
+pub(crate) mod sync;
 pub(crate) mod tree;
 pub(crate) mod undelete;
 pub(crate) mod versions;

@@ -4,7 +4,7 @@
 use crate::output::error::{Failure, print_note, report};
 use crate::support::context::Context;
 use crate::support::transfer;
-use dfs_client::{GetReport, Progress, PutReport};
+use dfs_client::{GetReport, Progress, PutReport, SyncChange, SyncProgress};
 use dfs_core::error::Error;
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 use parking_lot::Mutex;
@@ -19,6 +19,8 @@ pub struct Bar<'a> {
     files_done: AtomicU64,
     /// Print each file of a tree when it completes.
     show_each_file: bool,
+    /// Print each change of a sync when it starts.
+    show_changes: bool,
     /// The first failed write to standard output, returned by `finish`.
     output_failure: Mutex<Option<Failure>>,
 }
@@ -42,7 +44,16 @@ impl<'a> Bar<'a> {
             files: AtomicU64::new(0),
             files_done: AtomicU64::new(0),
             show_each_file,
+            show_changes: false,
             output_failure: Mutex::new(None),
+        }
+    }
+
+    /// Sets whether the changes of a sync are printed.
+    pub fn showing_changes(self, show_changes: bool) -> Self {
+        Bar {
+            show_changes,
+            ..self
         }
     }
 
@@ -103,6 +114,17 @@ impl Progress for Bar<'_> {
     fn note(&self, text: &str) {
         if self.cx.verbose() {
             self.bar.suspend(|| print_note(text));
+        }
+    }
+}
+
+impl SyncProgress for Bar<'_> {
+    fn planned(&self, change: SyncChange, path: &str) {
+        let show = || transfer::show_change(self.cx, change, path);
+        if self.show_changes
+            && let Err(failure) = self.bar.suspend(show)
+        {
+            self.output_failure.lock().get_or_insert(failure);
         }
     }
 }

@@ -4,7 +4,7 @@
 use crate::output::error::{Failure, Outcome};
 use crate::output::text::{Count, Escaped};
 use crate::support::context::Context;
-use dfs_client::{GetReport, NotKept, PutReport, TreeReport};
+use dfs_client::{GetReport, NotKept, PutReport, SyncChange, SyncReport, TreeReport};
 use dfs_core::config::units::human_size;
 use dfs_core::error::Code;
 use dfs_core::types::{DfsPath, FileId, FileVersion, Kind, Special};
@@ -186,6 +186,50 @@ pub fn show_tree(cx: &Context, target: &str, tree: &TreeReport) -> Outcome {
     );
     cx.out.line(format_args!(
         "{target}: {files}, {dirs}{others}, {size}, transferred {moved}{reused}{lost}{failed}"
+    ))
+}
+
+/// Prints one change of a sync.
+pub fn show_change(cx: &Context, change: SyncChange, path: &str) -> Outcome {
+    if cx.json() {
+        return cx
+            .out
+            .json(&serde_json::json!({ "change": change, "path": path }));
+    }
+    let verb = match change {
+        SyncChange::Copy => "copy",
+        SyncChange::Mkdir => "mkdir",
+        SyncChange::Update => "update",
+        SyncChange::Delete => "delete",
+    };
+    let path = Escaped::new(path, cx.out.terminal);
+    cx.out.line(format_args!("{verb:6} {path}"))
+}
+
+/// Prints the summary of a sync.
+pub fn show_sync(cx: &Context, target: &str, sync: &SyncReport, dry_run: bool) -> Outcome {
+    if cx.json() {
+        return cx.out.json(sync);
+    }
+    if cx.quiet() {
+        return Ok(());
+    }
+    let others = [
+        Count(sync.created_dirs, "new directory", "new directories"),
+        Count(sync.updated, "updated", "updated"),
+        Count(sync.deleted, "deleted", "deleted"),
+        Count(sync.conflicts, "conflict", "conflicts"),
+    ];
+    let others: String = nonzero(others).map(|count| format!(", {count}")).collect();
+    let sent = match dry_run {
+        true => " (dry run)".to_owned(),
+        false => format!(", transferred {}", human_size(sync.sent_bytes)),
+    };
+    let target = Escaped::new(target, cx.out.terminal);
+    let (copied, unchanged) = (sync.copied, sync.unchanged);
+    let (lost, failed) = (Lost(sync.not_kept), Failed(sync.failed));
+    cx.out.line(format_args!(
+        "{target}: {copied} copied, {unchanged} unchanged{others}{sent}{lost}{failed}"
     ))
 }
 

@@ -1,0 +1,254 @@
+//! Inspects a batch of names in one directory, decides about each, and acts.
+
+use crate::local::is_part_file;
+use crate::sync::compare::{Action, Paired, Rules};
+use crate::sync::item::{Item, is_dir};
+use crate::sync::options::Direction;
+use crate::sync::report::SyncChange;
+use crate::sync::run::{Directory, Run, Scope, Task, Work, occupy};
+use crate::transfer::exclude::Excludes;
+use crate::transfer::progress::NoProgress;
+use crate::transfer::small_files::in_batches;
+use dfs_core::error::{Error, Result};
+use dfs_core::types::{ChunkHash, DfsPath, Kind, Name};
+use dfs_proto::EntryInfo;
+use futures::future::join_all;
+use std::ffi::OsStr;
+use std::os::unix::ffi::OsStrExt;
+use std::pin::Pin;
+use std::task::{Context, Poll};
+use tokio::io::AsyncWrite;
+
+/// Requests for extended attributes that one batch has in flight.
+const XATTR_READS_MAX: usize = 16;
+
+impl Run<'_> {
+    pub(super) async fn compare(
+        &self,
+        scope: &Scope,
+        names: Vec<Paired<EntryInfo>>,
+    ) -> Result<Vec<Task>> {
+        let dir = scope.as_ref().expect("names come from a directory");
+        let item = |name: Paired<EntryInfo>| (name.is_local, item_in(dir, name));
+        let items: Vec<_> = names.into_iter().map(item).collect();
+        let (options, direction) = (self.options.clone(), self.direction);
+        let inspect_all = move || {
+            let inspect = |(is_local, mut item): (bool, Item)| {
+                if !is_included(&mut item, is_local, direction, &options.excludes)? {
+                    return Ok(None);
+                }
+                if options.archive {
+                    item.read_local_xattrs()?;
+                }
+                Ok(Some(item))
+            };
+            items.into_iter().map(inspect).collect::<Vec<Result<_>>>()
+        };
+        let mut included = Vec::new();
+        for inspected in self.client.core.env.run_blocking(inspect_all).await {
+            match inspected {
+                Ok(Some(item)) => included.push(item),
+                Ok(None) => occupy(scope),
+                Err(error) => self.fail(scope, error)?,
+            }
+        }
+        let included = self.complete(scope, included).await?;
+        self.decide(scope, included).await
+    }
+
+    /// Fetches what the listing lacks, and returns the items for which that worked.
+    async fn complete(&self, scope: &Scope, mut items: Vec<Item>) -> Result<Vec<Item>> {
+        let archive = self.options.archive;
+        let is_incomplete = |item: &mut Item| item.is_incomplete(archive);
+        let mut incomplete: Vec<Item> = items.extract_if(.., is_incomplete).collect();
+        while !incomplete.is_empty() {
+            let mut some = incomplete.split_off(incomplete.len().saturating_sub(XATTR_READS_MAX));
+            let mut reads = Vec::new();
+            for item in &mut some {
+                reads.push(item.complete(self.client, archive));
+            }
+            let results = join_all(reads).await;
+            for (item, result) in some.into_iter().zip(results) {
+                match result {
+                    Ok(()) => items.push(item),
+                    Err(error) => self.fail(scope, error)?,
+                }
+            }
+        }
+        Ok(items)
+    }
+
+    /// Decides about items of which both sides are known, and acts.
+    pub(super) async fn decide(&self, scope: &Scope, items: Vec<Item>) -> Result<Vec<Task>> {
+        let rules = self.rules_in(scope);
+        let decide = |item: Item| {
+            let (source, target) = item.states(self.direction);
+            (rules.decide(source, target), item)
+        };
+        self.act(scope, items.into_iter().map(decide).collect())
+            .await
+    }
+
+    /// Makes the changes that take one request for all items, and returns tasks for the others.
+    async fn act(&self, scope: &Scope, actions: Vec<(Action, Item)>) -> Result<Vec<Task>> {
+        let [mut copy, mut verify, mut update, mut remove] = [const { Vec::new() }; 4];
+        let mut dirs = Vec::new();
+        for (action, item) in actions {
+            match action {
+                Action::Skip => self.tally.report.lock().unchanged += 1,
+                Action::Keep => occupy(scope),
+                Action::LeaveOut => self.tally.report.lock().not_kept.special_files += 1,
+                Action::Copy => copy.push(item),
+                Action::Verify => verify.push(item),
+                Action::SetAttrs => update.push(item),
+                Action::Remove => remove.push(item),
+                Action::Enter => dirs.push(Work::Enter(Box::new(item))),
+            }
+        }
+        self.remove(scope, &remove).await?;
+        if self.begin(scope, SyncChange::Update, &update).await {
+            for updated in self.target.set_attrs(update).await? {
+                match updated {
+                    Ok(not_kept) => self.count(SyncChange::Update, not_kept),
+                    Err(error) => self.fail(scope, error)?,
+                }
+            }
+        }
+        let bytes = |item: &Item| item.bytes(self.direction);
+        if !copy.is_empty() {
+            let total = copy.iter().map(bytes).fold(0, u64::saturating_add);
+            self.tally.progress.expect(copy.len() as u64, total);
+        }
+        let copies = in_batches(copy, bytes).into_iter().map(Work::Copy);
+        let checks = in_batches(verify, bytes).into_iter().map(Work::Verify);
+        let all = copies.chain(checks).chain(dirs);
+        Ok(all.map(|work| work.within(scope)).collect())
+    }
+
+    pub(super) async fn copy(&self, scope: &Scope, items: Vec<Item>) -> Result<()> {
+        if self.begin(scope, SyncChange::Copy, &items).await {
+            let copied = self.target.copy(items).await?;
+            self.tally.report.lock().add_copies(&copied);
+        }
+        Ok(())
+    }
+
+    /// Compares the contents of regular files, and acts.
+    pub(super) async fn verify(&self, scope: &Scope, items: Vec<Item>) -> Result<Vec<Task>> {
+        let hash_all = move || {
+            let hash = |item: Item| (item.entry().hash().ok(), item);
+            items.into_iter().map(hash).collect::<Vec<_>>()
+        };
+        let mut actions = Vec::new();
+        for (local, item) in self.client.core.env.run_blocking(hash_all).await {
+            // A copy repairs a target that cannot be read, and reports such a source.
+            let is_equal = local.is_some() && local == self.remote_hash(&item).await;
+            let action = match item.states(self.direction) {
+                (Some(source), Some(target)) if is_equal => {
+                    self.rules_in(scope).for_equal_content(source, target)
+                }
+                _ => Action::Copy,
+            };
+            actions.push((action, item));
+        }
+        self.act(scope, actions).await
+    }
+
+    /// Returns the hash of the version that was listed, if need be by downloading it. `None` if it
+    /// cannot be read.
+    async fn remote_hash(&self, item: &Item) -> Option<ChunkHash> {
+        let (Some(EntryInfo::File(file)), Ok(path)) = (&item.info, &item.path) else {
+            return None;
+        };
+        if file.hash().is_some() {
+            return file.hash();
+        }
+        let _turn = self.hashing.lock().await;
+        let (mut hasher, options) = (HashWriter::default(), self.options.for_get());
+        let read = self.client.cat(path, &mut hasher, &options, &NoProgress);
+        let is_listed_version = read.await.ok()?.etag == file.etag();
+        is_listed_version.then(|| ChunkHash(*hasher.0.finalize().as_bytes()))
+    }
+
+    fn rules_in(&self, scope: &Scope) -> Rules {
+        scope.as_ref().map_or(self.rules, |dir| dir.rules)
+    }
+}
+
+fn item_in(dir: &Directory, Paired { name, remote, .. }: Paired<EntryInfo>) -> Item {
+    let relative = match dir.item.relative.as_str() {
+        "." => name.to_string_lossy().into_owned(),
+        parent => format!("{parent}/{}", name.display()),
+    };
+    let path = dir.item.path.as_ref().map_err(Error::clone);
+    let path = path.and_then(|dir| remote_path(dir, &name));
+    let entry = dir.local.as_ref().map(|local| local.child(name));
+    Item::new(relative, entry, path, remote)
+}
+
+/// Returns the path that a local name gets in the remote directory `dir`.
+pub(super) fn remote_path(dir: &DfsPath, name: &OsStr) -> Result<DfsPath> {
+    let name = name.to_str().ok_or_else(|| {
+        Error::usage("the name is not UTF-8").hint("rename it, or leave it out with --exclude")
+    })?;
+    dir.join(&Name::parse(name)?)
+}
+
+/// Inspects the local side, if the listing had it. Returns false for what must be neither copied
+/// nor removed: what is excluded on either side, and the part files of downloads. Blocking.
+fn is_included(
+    item: &mut Item,
+    is_local: bool,
+    direction: Direction,
+    excludes: &Excludes,
+) -> Result<bool> {
+    if excludes.matches(&item.relative, false) {
+        return Ok(false);
+    }
+    if is_local {
+        item.inspect()?;
+    }
+    let is_remote_dir = item.info.as_ref().map(EntryInfo::kind) == Some(Kind::Dir);
+    if (is_remote_dir || is_dir(item.local.as_ref())) && excludes.matches(&item.relative, true) {
+        return Ok(false);
+    }
+    if !is_local {
+        return Ok(true);
+    }
+    let local = || item.entry().path();
+    let is_hidden = item.entry().name().as_bytes().starts_with(b".");
+    match (direction, &item.local, &item.path) {
+        _ if is_hidden && is_part_file(&local()) => Ok(false),
+        (Direction::Push, None, _) => {
+            Err(Error::not_found("it vanished during the sync").at(local().display()))
+        }
+        (Direction::Push, _, Err(error)) => Err(Error {
+            path: Some(local().display().to_string()),
+            ..error.clone()
+        }),
+        _ => Ok(true),
+    }
+}
+
+/// Hashes what is written to it.
+#[derive(Default)]
+struct HashWriter(blake3::Hasher);
+
+impl AsyncWrite for HashWriter {
+    fn poll_write(
+        mut self: Pin<&mut Self>,
+        _: &mut Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<std::io::Result<usize>> {
+        self.0.update(bytes);
+        Poll::Ready(Ok(bytes.len()))
+    }
+
+    fn poll_flush(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<std::io::Result<()>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn poll_shutdown(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<std::io::Result<()>> {
+        Poll::Ready(Ok(()))
+    }
+}

@@ -1,0 +1,155 @@
+//! One name, and what both sides have under it.
+
+use crate::client::Client;
+use crate::local::{Entry, Found};
+use crate::sync::compare::State;
+use crate::sync::options::Direction;
+use crate::upload::attrs::local_xattrs;
+use dfs_core::error::{Reason, Result};
+use dfs_core::types::{Content, DfsPath, Kind, Precondition, ReadLevel, Xattrs};
+use dfs_proto::EntryInfo;
+
+pub(super) struct Item {
+    /// The path below the root, for patterns and messages; `.` for the root.
+    pub(super) relative: String,
+    /// `None` if its local directory does not exist.
+    pub(super) entry: Option<Entry>,
+    /// An error if the cluster cannot have this name.
+    pub(super) path: Result<DfsPath>,
+    /// What the remote listing has.
+    pub(super) info: Option<EntryInfo>,
+    pub(super) local: Option<State>,
+    pub(super) remote: Option<State>,
+}
+
+impl Item {
+    /// Returns an item of which the local side is still to be inspected.
+    pub(super) fn new(
+        relative: String,
+        entry: Option<Entry>,
+        path: Result<DfsPath>,
+        info: Option<EntryInfo>,
+    ) -> Item {
+        Item {
+            relative,
+            entry,
+            path,
+            local: None,
+            remote: info.as_ref().and_then(remote_state),
+            info,
+        }
+    }
+
+    /// Returns the source and the target.
+    pub(super) fn states(&self, direction: Direction) -> (Option<&State>, Option<&State>) {
+        direction.order(self.local.as_ref(), self.remote.as_ref())
+    }
+
+    /// Returns the local name of an item that has a local side or is about to get one.
+    pub(super) fn entry(&self) -> &Entry {
+        let entry = self.entry.as_ref();
+        entry.expect("a directory is opened or created before its entries are touched")
+    }
+
+    /// Returns the condition that the remote side is still as listed.
+    pub(super) fn precondition(&self) -> Precondition {
+        match &self.info {
+            Some(EntryInfo::File(file)) => Precondition::Matches(file.etag()),
+            Some(dir) => Precondition::Is(dir.id()),
+            None => Precondition::Absent,
+        }
+    }
+
+    /// Returns the size of the source if it is a regular file, and otherwise 0.
+    pub(super) fn bytes(&self, direction: Direction) -> u64 {
+        let file = (self.states(direction).0).filter(|source| source.kind == Kind::File);
+        file.map_or(0, |file| file.size)
+    }
+
+    /// Reads the local side. Blocking.
+    pub(super) fn inspect(&mut self) -> Result<()> {
+        let found = self.entry.as_mut().map(Entry::inspect).transpose()?;
+        self.local = found.flatten().map(local_state);
+        Ok(())
+    }
+
+    /// Reads the local extended attributes, if there is something to compare them with. Blocking.
+    pub(super) fn read_local_xattrs(&mut self) -> Result<()> {
+        if let (Some(local), Some(entry), Some(_)) = (&mut self.local, &self.entry, &self.info) {
+            local.xattrs = local_xattrs(&entry.path())?;
+        }
+        Ok(())
+    }
+
+    /// Returns whether the listing lacks something that [`complete`](Self::complete) fetches.
+    pub(super) fn is_incomplete(&self, archive: bool) -> bool {
+        self.info.as_ref().is_some_and(|info| match info.attrs() {
+            // The download of a new file brings its extended attributes.
+            Some(_) if self.local.is_none() && info.kind() != Kind::Dir => false,
+            Some(attrs) => archive && attrs.xattrs.is_some(),
+            None => true,
+        })
+    }
+
+    /// Fetches the attributes of a directory whose shard did not respond to the listing, and with
+    /// `archive` the extended attributes.
+    pub(super) async fn complete(&mut self, client: &Client, archive: bool) -> Result<()> {
+        let (path, level) = (self.path.clone()?, ReadLevel::Linearizable);
+        if self.remote.is_none() {
+            let info = client.stat(&path, level).await?;
+            self.remote = Some(remote_state(&info).ok_or_else(|| Reason::DirReplaced.at(&path))?);
+            self.info = Some(info);
+        }
+        if self.is_incomplete(archive)
+            && let Some(remote) = &mut self.remote
+        {
+            remote.xattrs = client.xattrs(&path, level).await?;
+        }
+        Ok(())
+    }
+}
+
+pub(super) fn is_dir(state: Option<&State>) -> bool {
+    state.is_some_and(|state| state.kind == Kind::Dir)
+}
+
+fn local_state(found: Found) -> State {
+    State {
+        kind: found.kind,
+        size: if found.kind == Kind::File {
+            found.size
+        } else {
+            0
+        },
+        special: found.special,
+        mtime: found.mtime,
+        mode: found.mode,
+        owner: found.owner,
+        xattrs: Xattrs::default(),
+        has_hash: true,
+        has_other_names: found.has_other_names,
+    }
+}
+
+/// Returns `None` for an entry without attributes.
+fn remote_state(info: &EntryInfo) -> Option<State> {
+    let attrs = info.attrs()?;
+    let (special, size, has_hash) = match info {
+        EntryInfo::File(file) => match &file.content {
+            Content::Special(special) => (Some(special.clone()), 0, false),
+            _ => (None, file.size, file.hash().is_some()),
+        },
+        _ => (None, 0, false),
+    };
+    Some(State {
+        kind: info.kind(),
+        special,
+        size,
+        mtime: attrs.mtime,
+        mode: attrs.mode,
+        owner: (attrs.uid, attrs.gid),
+        xattrs: Xattrs::default(),
+        has_hash,
+        has_other_names: false,
+    })
+}

@@ -1,0 +1,76 @@
+//! Reads the two listings of a directory side by side.
+
+use crate::client::Client;
+use crate::fs::list::Pages;
+use crate::options::ListOptions;
+use crate::sync::compare::{Paired, merge};
+use dfs_core::error::{Reason, Result};
+use dfs_core::limits::BATCH_ITEMS_MAX;
+use dfs_core::types::{DfsPath, FileId, Kind};
+use dfs_proto::EntryInfo;
+use std::collections::VecDeque;
+use std::ffi::OsString;
+
+/// The part of both listings that is still to be compared. The default is empty.
+#[derive(Default)]
+pub(super) struct Listings {
+    /// All remaining local names, sorted.
+    pub(super) local: VecDeque<OsString>,
+    page: VecDeque<(OsString, EntryInfo)>,
+    /// `None` after the last page.
+    remote: Option<RemoteDir>,
+}
+
+struct RemoteDir {
+    path: DfsPath,
+    id: FileId,
+    pages: Pages,
+}
+
+impl Listings {
+    /// Starts with the first page of the remote directory `id`, and without local names.
+    pub(super) async fn of_remote(client: &Client, path: DfsPath, id: FileId) -> Result<Listings> {
+        let options = ListOptions {
+            attrs: true,
+            ..ListOptions::default()
+        };
+        let pages = client.list(&path, options);
+        let mut listings = Listings {
+            remote: Some(RemoteDir { path, id, pages }),
+            ..Listings::default()
+        };
+        listings.fill().await?;
+        Ok(listings)
+    }
+
+    /// Returns the next names, as many as one request can change.
+    ///
+    /// # Errors
+    /// That of the listing; `conflict` if the remote directory was replaced.
+    pub(super) async fn next_batch(&mut self) -> Result<Vec<Paired<EntryInfo>>> {
+        self.fill().await?;
+        let pairs = merge(&mut self.local, &mut self.page, self.remote.is_none());
+        Ok(pairs.take(BATCH_ITEMS_MAX).collect())
+    }
+
+    pub(super) fn has_ended(&self) -> bool {
+        self.local.is_empty() && self.page.is_empty() && self.remote.is_none()
+    }
+
+    /// Fetches the next page if the current one is used up.
+    async fn fill(&mut self) -> Result<()> {
+        let Some(mut remote) = self.remote.take_if(|_| self.page.is_empty()) else {
+            return Ok(());
+        };
+        if let Some(page) = remote.pages.next_page().await? {
+            if page.dir.id != remote.id {
+                return Err(Reason::DirReplaced.at(&remote.path));
+            }
+            let entries = page.entries.into_iter();
+            let entries = entries.filter(|(_, info)| info.kind() != Kind::DeleteMarker);
+            self.page = (entries.map(|(name, info)| (name.as_str().into(), info))).collect();
+            self.remote = page.more.then_some(remote);
+        }
+        Ok(())
+    }
+}

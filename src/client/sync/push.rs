@@ -1,0 +1,151 @@
+//! Changes the remote side, each entry under the condition that it is still as listed.
+
+use crate::sync::item::{Item, is_dir};
+use crate::transfer::local::changed_error;
+use crate::transfer::report::{NotKept, TreeReport};
+use crate::upload::attrs::Fidelity;
+use crate::upload::options::Overwrite;
+use crate::upload::walk::LocalEntry;
+use crate::upload::writer::Writer;
+use dfs_core::error::{Code, Error, Reason, Result};
+use dfs_core::types::{Kind, Precondition, ReadLevel, SET_ID_BITS};
+use dfs_proto::{AttrChanges, EntryInfo, Op, OpOutput, Removal};
+use parking_lot::Mutex;
+use std::collections::HashSet;
+use std::os::unix::fs::MetadataExt;
+
+pub(super) struct Push<'a> {
+    writer: Writer<'a>,
+    /// Device and inode of the files with several names that were copied.
+    linked: Mutex<HashSet<(u64, u64)>>,
+}
+
+impl<'a> Push<'a> {
+    pub(super) fn new(writer: Writer<'a>) -> Push<'a> {
+        let linked = Mutex::default();
+        Push { writer, linked }
+    }
+
+    pub(super) async fn copy(&self, items: Vec<Item>) -> Result<TreeReport> {
+        let read = move || items.iter().map(upload_of).collect::<Vec<_>>();
+        let mut uploads = Vec::new();
+        for upload in self.writer.client.core.env.run_blocking(read).await {
+            match upload {
+                Ok((mut entry, overwrite)) => {
+                    let id = (entry.meta.dev(), entry.meta.ino());
+                    entry.is_hard_link = entry.meta.nlink() > 1 && !self.linked.lock().insert(id);
+                    uploads.push((entry, overwrite));
+                }
+                Err(error) => self.writer.progress.failed(&error),
+            }
+        }
+        self.writer.put_entries(uploads).await
+    }
+
+    pub(super) async fn set_attrs(&self, items: Vec<Item>) -> Result<Vec<Result<NotKept>>> {
+        let (fidelity, archive) = (self.writer.fidelity, self.writer.options.archive);
+        let read = move || {
+            let ops = items.iter().map(|item| set_attrs(item, fidelity, archive));
+            ops.collect::<Vec<_>>()
+        };
+        let (mut ops, mut not_kept, mut results) = (Vec::new(), Vec::new(), Vec::new());
+        for read in self.writer.client.core.env.run_blocking(read).await {
+            match read {
+                Ok((op, lost)) => {
+                    ops.push(op);
+                    not_kept.push(lost);
+                }
+                Err(error) => results.push(Err(error)),
+            }
+        }
+        let sent = self.writer.send_unnamed(ops).await?.into_iter();
+        results.extend(sent.zip(not_kept).map(|(done, lost)| done.map(|_| lost)));
+        Ok(results)
+    }
+
+    pub(super) async fn remove(&self, items: &[Item]) -> Result<Vec<Result<()>>> {
+        let remove = |item: &Item| {
+            Ok(Op::Remove {
+                path: item.path.clone()?,
+                what: match is_dir(item.remote.as_ref()) {
+                    true => Removal::EmptyDir,
+                    false => Removal::File,
+                },
+                precondition: item.precondition(),
+                purge: false,
+            })
+        };
+        let ops = items.iter().map(remove).collect::<Result<_>>()?;
+        let unless_gone = |done: Result<OpOutput>| match done {
+            Err(error) if error.code == Code::NotFound || error.is(Reason::ExpectedFileGone) => {
+                Ok(())
+            }
+            done => done.map(drop),
+        };
+        let sent = self.writer.send_unnamed(ops).await?;
+        Ok(sent.into_iter().map(unless_gone).collect())
+    }
+
+    /// Creates the directory, and makes `item` refer to it. One that another writer has just
+    /// created is used as if it were empty: nothing in it is replaced or removed.
+    pub(super) async fn make_dir(&self, item: &mut Item, mode: u16) -> Result<()> {
+        let (client, path) = (self.writer.client, item.path.clone()?);
+        let mkdir = Op::Mkdir {
+            path: path.clone(),
+            parents: false,
+            attrs: AttrChanges::mode(mode & !SET_ID_BITS),
+        };
+        let id = match client.change(mkdir, &self.writer.options.op).await {
+            Ok(made) => made.done.etag.id,
+            Err(error) if error.is(Reason::DirExists) => {
+                client.stat(&path, ReadLevel::Linearizable).await?.id()
+            }
+            Err(error) => return Err(error),
+        };
+        let kind = Kind::Dir;
+        item.info = Some(EntryInfo::Bare { id, kind });
+        Ok(())
+    }
+}
+
+/// Returns the local side of an item as it is now. Blocking.
+fn local_entry(item: &Item) -> Result<LocalEntry> {
+    let local = item.entry().path();
+    let meta = std::fs::symlink_metadata(&local).map_err(|e| Error::io("stat it", &local, &e))?;
+    if meta.is_dir() != is_dir(item.local.as_ref()) {
+        return Err(changed_error(&local));
+    }
+    Ok(LocalEntry {
+        local,
+        remote: item.path.clone()?,
+        meta,
+        is_hard_link: false,
+    })
+}
+
+fn upload_of(item: &Item) -> Result<(LocalEntry, Overwrite)> {
+    let overwrite = match item.precondition() {
+        Precondition::Matches(etag) => Overwrite::IfMatch(etag),
+        _ => Overwrite::IfAbsent,
+    };
+    Ok((local_entry(item)?, overwrite))
+}
+
+/// Returns the operation that gives the remote side the attributes of the local side. Blocking.
+fn set_attrs(item: &Item, fidelity: Fidelity, archive: bool) -> Result<(Op, NotKept)> {
+    let entry = local_entry(item)?;
+    let mut copied = fidelity.of_local(&entry.local, &entry.meta)?;
+    if !entry.meta.is_dir() {
+        // The time of newer content would hide that content from the next sync.
+        item.entry().ensure_unchanged()?;
+    } else if !archive {
+        // A shared directory keeps its set-group-id bit.
+        copied.changes.mode.clear &= !SET_ID_BITS;
+    }
+    let op = Op::SetAttrs {
+        path: entry.remote,
+        precondition: item.precondition(),
+        attrs: copied.changes,
+    };
+    Ok((op, copied.not_kept))
+}

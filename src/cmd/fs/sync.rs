@@ -1,0 +1,117 @@
+//! `dfs sync`: makes a remote tree like a local one, or the reverse.
+
+use crate::args::operands;
+use crate::args::transfer::RateFlag;
+use crate::output::error::{Failure, Outcome};
+use crate::support::context::Context;
+use crate::support::progress::Bar;
+use crate::support::transfer::show_sync;
+use dfs_client::{Direction, Excludes, SyncOptions};
+use dfs_core::error::{Code, Error, Result};
+use dfs_core::types::DfsPath;
+use std::ffi::{OsStr, OsString};
+use std::os::unix::ffi::OsStrExt;
+use std::path::Path;
+
+const EXAMPLES: &str = "\
+# Upload what has changed in a directory
+dfs sync photos dfs:/photos
+
+# See what an exact mirror would change and remove
+dfs sync --delete --dry-run site dfs:/www/site
+
+# Restore a tree with its owners, as root, comparing every file's content
+dfs sync -a --checksum dfs:/backup/home /home
+
+# Mirror a project without its build output, at no more than 10 MiB per second
+dfs sync --delete --exclude target/ --bwlimit 10MiB . dfs:/src/app";
+
+/// Make a directory or file like another, copying only what differs
+///
+/// Exactly one of SRC and DST is remote, written as `dfs:/PATH`. DST becomes like SRC, with or
+/// without trailing slashes; a single file goes into DST if that is a directory or ends in `/`.
+///
+/// Files of equal size and modification time are skipped. If only attributes differ, they are set
+/// without a new version. Symbolic links, permissions, modification times, empty directories and
+/// holes are kept, and the summary counts what is not. With -v, each change is printed.
+///
+/// An entry that someone else changes during the sync is reported as a conflict and left alone. The
+/// exit status is then 10, as after any failure of a single entry. To complete an interrupted sync,
+/// run it again.
+#[derive(clap::Args)]
+#[command(after_help = EXAMPLES)]
+pub struct Args {
+    /// Also keep owners, set-id bits, extended attributes and special files, where permitted
+    #[arg(short, long)]
+    archive: bool,
+    /// Remove what SRC lacks, unless it is excluded or its directory cannot be listed
+    #[arg(long)]
+    delete: bool,
+    /// Print the changes, but make none
+    #[arg(short = 'n', long)]
+    dry_run: bool,
+    /// Compare the content of files, even if their sizes and times are equal
+    #[arg(short, long)]
+    checksum: bool,
+    /// Neither copy nor remove matching entries; may be repeated. Patterns are as for put
+    #[arg(long, value_name = "GLOB")]
+    exclude: Vec<String>,
+    /// Number of files and directories to work on in parallel
+    #[arg(short, long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=256))]
+    jobs: Option<u16>,
+    #[command(flatten)]
+    rate: RateFlag,
+    /// The source: a local path or dfs:/PATH
+    #[arg(value_name = "SRC")]
+    source: OsString,
+    /// The destination: dfs:/PATH or a local path
+    #[arg(value_name = "DST")]
+    target: OsString,
+}
+
+pub async fn run(args: Args, cx: &Context) -> Outcome {
+    let (direction, local, remote) = match (remote(&args.source)?, remote(&args.target)?) {
+        (None, Some(remote)) => (Direction::Push, &args.source, remote),
+        (Some(remote), None) => (Direction::Pull, &args.target, remote),
+        _ => {
+            let error = Error::usage("exactly one of SRC and DST must be remote");
+            return Err(error.hint("write the remote one as dfs:/PATH").into());
+        }
+    };
+    if local.is_empty() {
+        let error = Error::usage("the local path is empty");
+        return Err(error.hint("use . for the current directory").into());
+    }
+    let options = SyncOptions {
+        archive: args.archive,
+        delete: args.delete,
+        dry_run: args.dry_run,
+        checksum: args.checksum,
+        into_dir: args.target.as_bytes().ends_with(b"/"),
+        excludes: Excludes::parse(&args.exclude)?,
+        window_bytes: cx.window_bytes(),
+        bytes_per_second: args.rate.bwlimit,
+        jobs: args.jobs.map_or(SyncOptions::default().jobs, usize::from),
+    };
+    let (client, paths) = (cx.connect().await?, (Path::new(local), &remote));
+    let shows_changes = cx.verbose() || args.dry_run && !cx.json() && !cx.quiet();
+    let bar = Bar::new(cx, false).showing_changes(shows_changes);
+    let report = client.sync(paths, direction, &options, &bar).await;
+    bar.finish()?;
+    let report = report?;
+    show_sync(cx, &args.target.to_string_lossy(), &report, args.dry_run)?;
+    match report.conflicts + report.failed {
+        0 => Ok(()),
+        _ => Err(Failure::Reported(Code::Partial)),
+    }
+}
+
+/// Returns the path of a remote operand, and `None` for a local one.
+fn remote(typed: &OsStr) -> Result<Option<DfsPath>> {
+    let path = typed
+        .as_bytes()
+        .strip_prefix(b"dfs:")
+        .map(OsStr::from_bytes);
+    let parse = |path| DfsPath::parse(operands::remote_text(path)?);
+    path.map(parse).transpose()
+}

@@ -1,0 +1,331 @@
+//! Tests `dfs sync`. Most tests run in both directions.
+
+use crate::get_tree::{describe, set_mode, set_mtime, source_tree};
+use crate::handle::connect;
+use crate::support::{CommandResult, Node, bytes};
+use dfs_client::types::DfsPath;
+use dfs_client::{Direction, Progress, SyncChange, SyncOptions, SyncProgress};
+use rustix::fs::{CWD, FileType, Mode, XattrFlags};
+use serde_json::Value;
+use std::ffi::OsStr;
+use std::fs;
+use std::os::unix::ffi::OsStrExt;
+use std::os::unix::fs::{FileExt, MetadataExt, symlink};
+
+fn sync(node: &Node, flags: &[&str], source: &str, target: &str) -> CommandResult {
+    node.dfs(&[&["--json", "sync"], flags, &[source, target]].concat())
+}
+
+/// Returns the counts of a summary that are not 0, such as `copied=1 deleted=2`.
+fn counts(summary: &Value) -> String {
+    let names = "copied created_dirs updated deleted conflicts failed".split(' ');
+    let names = names.filter(|name| summary[*name] != 0);
+    let counts: Vec<_> = names
+        .map(|name| format!("{name}={}", summary[name]))
+        .collect();
+    counts.join(" ")
+}
+
+/// Syncs `src` to `/t` and that to `dst`. Checks that each reports `expected`, first in a dry run,
+/// and that a second sync finds nothing to do.
+#[track_caller]
+fn mirror(node: &Node, flags: &[&str], expected: &str) {
+    for (source, target) in [("src", "dfs:/t"), ("dfs:/t", "dst")] {
+        let dry_run = sync(node, &[flags, &["--dry-run"]].concat(), source, target);
+        assert_eq!(counts(&dry_run.json()), expected, "dry run to {target}");
+        let real = sync(node, flags, source, target).json();
+        assert_eq!(counts(&real), expected, "to {target}");
+        let again = sync(node, flags, source, target).json();
+        assert_eq!(counts(&again), "", "again to {target}");
+        assert_eq!(again["sent_bytes"], 0);
+    }
+}
+
+#[track_caller]
+fn assert_mirrored(node: &Node) {
+    assert_eq!(describe(&node.path("src")), describe(&node.path("dst")));
+}
+
+fn etag(node: &Node, path: &str) -> String {
+    let stat = node.dfs(&["--json", "stat", path]).json();
+    stat["etag"].as_str().unwrap().to_owned()
+}
+
+#[test]
+fn only_what_differs_is_changed() {
+    let node = Node::start();
+    let src = source_tree(&node);
+    mirror(&node, &[], "copied=6 created_dirs=3");
+    assert_mirrored(&node);
+
+    let untouched = || {
+        let meta = node.path("dst/closed").metadata().unwrap();
+        let listing = node.dfs(&["--json", "ls", "-l", "/t"]).ok();
+        (meta.ctime(), meta.ctime_nsec(), listing)
+    };
+    let before = untouched();
+    mirror(&node, &["--checksum", "--delete"], "");
+    assert_eq!(untouched(), before);
+
+    let version = etag(&node, "/t/closed/large");
+    set_mtime(&src.join("closed/large"), 5);
+    set_mtime(&src.join("link"), 5);
+    set_mode(&src.join("program"), 0o700);
+    set_mode(&src.join("empty"), 0o700);
+    node.write("src/closed/small", b"other");
+    mirror(&node, &[], "copied=1 updated=4");
+    assert_mirrored(&node);
+    assert_eq!(etag(&node, "/t/closed/large"), version);
+}
+
+#[test]
+fn checksum_finds_what_size_and_time_hide() {
+    let node = Node::start();
+    node.write("src/dense", &bytes(1, 400_000));
+    // A file with holes has no hash in the cluster.
+    let sparse = fs::File::create(node.path("src/sparse")).unwrap();
+    sparse.set_len(8 << 20).unwrap();
+    let write = |byte: u8| {
+        for path in [node.path("src/dense"), node.path("src/sparse")] {
+            let file = fs::File::options().write(true).open(&path).unwrap();
+            file.write_all_at(&[byte], 7).unwrap();
+            set_mtime(&path, 1);
+        }
+    };
+    write(1);
+    mirror(&node, &["--checksum"], "copied=2 created_dirs=1");
+    write(2);
+    mirror(&node, &[], "");
+    mirror(&node, &["--checksum"], "copied=2");
+    assert_mirrored(&node);
+}
+
+#[test]
+fn archive_follows_extended_attributes_and_special_files() {
+    let node = Node::start();
+    let (file, dir) = (node.write("src/d/f", b"f"), node.path("src/d"));
+    rustix::fs::mknodat(CWD, dir.join("fifo"), FileType::Fifo, Mode::from(0o600), 0).unwrap();
+    mirror(&node, &[], "copied=1 created_dirs=2");
+    for path in [&file, &dir] {
+        rustix::fs::setxattr(path, "user.tag", b"red", XattrFlags::empty()).unwrap();
+    }
+    mirror(&node, &["-a"], "copied=1 updated=2");
+    assert_mirrored(&node);
+    rustix::fs::removexattr(&file, "user.tag").unwrap();
+    set_mode(&file, 0o4755);
+    mirror(&node, &["-a"], "updated=1");
+    assert_mirrored(&node);
+}
+
+#[test]
+fn delete_spares_what_is_excluded() {
+    let node = Node::start();
+    for name in ["stays", "goes", "old/deep/f", "mixed/f", "mixed/f.o"] {
+        node.write(&format!("src/{name}"), b"x");
+    }
+    mirror(&node, &[], "copied=5 created_dirs=4");
+    fs::remove_file(node.path("src/goes")).unwrap();
+    fs::remove_dir_all(node.path("src/old")).unwrap();
+    fs::remove_dir_all(node.path("src/mixed")).unwrap();
+    set_mtime(&node.path("src"), 1);
+    mirror(&node, &[], "updated=1");
+    mirror(&node, &["--delete", "--exclude", "*.o"], "deleted=5");
+    assert!(node.path("dst/mixed/f.o").exists());
+    mirror(&node, &["--delete"], "deleted=2");
+    assert_mirrored(&node);
+}
+
+#[test]
+fn kinds_replace_each_other_without_following_links() {
+    let node = Node::start();
+    let (src, outside) = (node.path("src"), node.write("outside/f", b"mine"));
+    for name in ["to-dir", "to-link", "full/f"] {
+        node.write(&format!("src/{name}"), b"x");
+    }
+    fs::create_dir(src.join("empty")).unwrap();
+    symlink(node.path("outside"), src.join("link")).unwrap();
+    set_mtime(&src, 1);
+    mirror(&node, &[], "copied=4 created_dirs=3");
+
+    fs::remove_dir_all(&src).unwrap();
+    for name in ["to-dir/f", "link/f", "full", "empty"] {
+        node.write(&format!("src/{name}"), b"y");
+    }
+    symlink("full", src.join("to-link")).unwrap();
+    set_mtime(&src, 1);
+    for (source, target) in [("src", "dfs:/t"), ("dfs:/t", "dst")] {
+        let blocked = sync(&node, &[], source, target);
+        let summary = counts(&serde_json::from_str(&blocked.stdout).unwrap());
+        assert_eq!(summary, "copied=4 created_dirs=2 deleted=3 conflicts=1");
+        assert!(blocked.fails(10).contains("--delete"));
+        let replaced = sync(&node, &["--delete"], source, target).json();
+        assert_eq!(counts(&replaced), "copied=1 deleted=2");
+    }
+    assert_mirrored(&node);
+    assert_eq!(fs::read(outside).unwrap(), b"mine");
+}
+
+#[test]
+fn a_directory_of_several_pages_is_merged() {
+    let node = Node::start();
+    let count = dfs_client::limits::PAGE_ENTRIES_MAX + 10;
+    for index in 0..count {
+        node.write(&format!("src/{index:05}"), b"");
+    }
+    sync(&node, &[], "src", "dfs:/t").ok();
+    fs::remove_file(node.path("src/00007")).unwrap();
+    node.write(&format!("src/{:05}+", count - 11), b"");
+    let summary = sync(&node, &["--delete"], "src", "dfs:/t").json();
+    assert_eq!(counts(&summary), "copied=1 updated=1 deleted=1");
+    assert_eq!(summary["unchanged"], count - 1);
+}
+
+#[test]
+fn a_single_file_goes_into_a_directory_or_gets_the_name() {
+    let node = Node::start();
+    node.write("f", b"content");
+    for (source, target) in [("f", "dfs:/d/"), ("f", "dfs:/g"), ("dfs:/d/f", "out/")] {
+        let summary = sync(&node, &["--delete"], source, target).json();
+        assert_eq!(counts(&summary), "copied=1");
+        assert_eq!(summary["sent_bytes"], 7);
+    }
+    assert_eq!(sync(&node, &[], "f", "dfs:/d").json()["unchanged"], 1);
+    assert_eq!(sync(&node, &[], "dfs:/g", "out/f").json()["unchanged"], 1);
+    sync(&node, &[], "f", "dfs:/missing/f").fails(3);
+    sync(&node, &["--dry-run"], "dfs:/g", "/dev/null").fails(4);
+}
+
+#[test]
+fn bad_input_changes_nothing_else() {
+    let node = Node::start();
+    node.write("src/f", b"f");
+    mirror(&node, &[], "copied=1 created_dirs=1");
+    let table = [
+        ("src", "dst", 2),
+        ("dfs:/t", "dfs:/u", 2),
+        ("src", "dfs:t", 2),
+        ("missing", "dfs:/t", 3),
+        ("dfs:/missing", "dst", 3),
+        ("src", "dfs:/t/f", 4),
+        ("dfs:/t", "dst/f", 4),
+    ];
+    for (source, target, status) in table {
+        sync(&node, &["--delete"], source, target).fails(status);
+    }
+    mirror(&node, &["--delete"], "");
+
+    for side in ["src", "dst"] {
+        fs::write(node.path(side).join(OsStr::from_bytes(b"\xff")), b"").unwrap();
+    }
+    node.write("src/g", b"g");
+    assert!(
+        sync(&node, &[], "src", "dfs:/t")
+            .fails(10)
+            .contains("UTF-8")
+    );
+    let summary = sync(&node, &["--delete"], "dfs:/t", "dst").json();
+    assert_eq!(counts(&summary), "copied=1 updated=1 deleted=1");
+}
+
+/// Calls a function between the decision about an entry and its change.
+struct Interfere<F>(F);
+
+impl<F: Fn(SyncChange, &str) + Send + Sync> Progress for Interfere<F> {}
+
+impl<F: Fn(SyncChange, &str) + Send + Sync> SyncProgress for Interfere<F> {
+    fn planned(&self, change: SyncChange, path: &str) {
+        self.0(change, path);
+    }
+}
+
+async fn sync_with(node: &Node, direction: Direction, progress: &dyn SyncProgress) -> String {
+    let local = node.path(if direction == Direction::Push {
+        "src"
+    } else {
+        "dst"
+    });
+    let paths = (local.as_path(), &DfsPath::parse("/t").unwrap());
+    let options = SyncOptions {
+        delete: true,
+        ..SyncOptions::default()
+    };
+    let client = connect(node).await;
+    let report = client.sync(paths, direction, &options, progress).await;
+    counts(&serde_json::to_value(report.unwrap()).unwrap())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn what_another_writer_changes_meanwhile_is_left_alone() {
+    for direction in [Direction::Push, Direction::Pull] {
+        let node = Node::start();
+        for name in ["small", "large", "chmod", "removed", "dir/f"] {
+            node.write(&format!("src/{name}"), b"before");
+        }
+        set_mtime(&node.path("src"), 1);
+        mirror(&node, &[], "copied=5 created_dirs=2");
+        for name in ["small", "new", "quiet"] {
+            node.write(&format!("src/{name}"), b"ours");
+        }
+        node.write("src/large", &bytes(1, 600_000));
+        set_mode(&node.path("src/chmod"), 0o600);
+        fs::remove_file(node.path("src/removed")).unwrap();
+        fs::remove_dir_all(node.path("src/dir")).unwrap();
+        set_mtime(&node.path("src"), 1);
+        if direction == Direction::Pull {
+            sync(&node, &["--delete"], "src", "dfs:/t").ok();
+        }
+
+        let theirs = ["small", "large", "chmod", "removed", "new", "dir/late"];
+        let interfere = Interfere(|_, path: &str| {
+            let name = if path == "dir" { "dir/late" } else { path };
+            let put = ["put", "--overwrite", "-", &format!("/t/{name}")];
+            match direction {
+                _ if !theirs.contains(&name) => {}
+                Direction::Push => drop(node.dfs_with(&put, b"theirs").ok()),
+                Direction::Pull => drop(node.write(&format!("dst/{name}"), b"theirs")),
+            }
+        });
+        let summary = sync_with(&node, direction, &interfere).await;
+        assert_eq!(summary, "copied=1 deleted=1 conflicts=6", "{direction:?}");
+        for name in theirs {
+            let content = match direction {
+                Direction::Push => node.dfs(&["cat", &format!("/t/{name}")]).ok(),
+                Direction::Pull => fs::read_to_string(node.path("dst").join(name)).unwrap(),
+            };
+            assert_eq!(content, "theirs", "{direction:?} {name}");
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_source_that_vanishes_fails_alone_and_deletes_nothing() {
+    for direction in [Direction::Push, Direction::Pull] {
+        let node = Node::start();
+        node.write("src/dir/kept", b"x");
+        node.write("src/trigger", b"x");
+        set_mtime(&node.path("src"), 1);
+        mirror(&node, &[], "copied=2 created_dirs=2");
+        node.write("src/file", b"x");
+        node.write("src/other", b"x");
+        fs::remove_file(node.path("src/trigger")).unwrap();
+        set_mtime(&node.path("src"), 1);
+        if direction == Direction::Pull {
+            sync(&node, &["--delete"], "src", "dfs:/t").ok();
+        }
+        // Removals come before copies and subdirectories.
+        let interfere = Interfere(|_, path: &str| match direction {
+            _ if path != "trigger" => {}
+            Direction::Push => {
+                fs::remove_dir_all(node.path("src/dir")).unwrap();
+                fs::remove_file(node.path("src/file")).unwrap();
+            }
+            Direction::Pull => drop(node.dfs(&["rm", "-r", "/t/dir", "/t/file"]).ok()),
+        });
+        let summary = sync_with(&node, direction, &interfere).await;
+        assert_eq!(summary, "copied=1 deleted=1 failed=2", "{direction:?}");
+        match direction {
+            Direction::Push => drop(etag(&node, "/t/dir/kept")),
+            Direction::Pull => assert!(node.path("dst/dir/kept").exists()),
+        }
+    }
+}
