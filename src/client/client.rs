@@ -67,6 +67,14 @@ impl Client {
         Self::connect_over(env, options, sockets).await
     }
 
+    /// Makes a new client upload all content above this size, instead of embedding it in a request.
+    #[cfg(any(test, feature = "testing"))]
+    pub fn with_embedded_bytes_max(mut self, bytes: u64) -> Client {
+        let core = Arc::get_mut(&mut self.core).expect("the client has no clones yet");
+        core.embedded_bytes_max = bytes;
+        self
+    }
+
     async fn connect_over(
         env: Env,
         options: ConnectOptions,

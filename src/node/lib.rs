@@ -60,6 +60,7 @@ pub mod testing;
 mod tests;
 mod txn;
 mod user_limits;
+mod work_limits;
 mod worker;
 
 pub use auth::enroll::enroll;

@@ -4,12 +4,13 @@
 use crate::auth::enroll::enroll_on_endpoint;
 use crate::auth::identity::Identity;
 use crate::boot::assemble::{Core, CoreOptions, FirstNodeParams, KvEngines};
-use crate::boot::config::{NodeConfig, WorkLimits};
+use crate::boot::config::NodeConfig;
 use crate::boot::serve::DeferredService;
 use crate::boot::tasks;
 use crate::node::Node;
 use crate::placement::component::SplitThresholds;
 use crate::replica::manager::RunningReplica;
+use crate::work_limits::WorkLimits;
 use bytes::Bytes;
 use dfs_core::error::{Error, Result};
 use dfs_core::types::{
@@ -23,7 +24,8 @@ use dfs_proto::call::{self, PeerCall};
 use dfs_proto::{JoinKind, NodeAddress};
 use dfs_raft::{GroupOptions, GroupStatus};
 use dfs_root::CaRecord;
-use dfs_shard::read::header;
+use dfs_shard::read::{header, is_removed, parent_link};
+use dfs_shard::schema::records::ParentLink;
 use dfs_shard::state::subtree::SubtreeIter;
 use dfs_store::KeyspaceRead;
 use dfs_store::chunks::ChunkOptions;
@@ -65,6 +67,10 @@ const OFFLINE_AFTER: Duration = Duration::from_secs(6);
 
 /// Idle time after which a shard is merged; also shorter than in production.
 const MERGE_AFTER: Duration = Duration::from_secs(2);
+/// So small that a file with a few versions crosses shards in several pieces.
+const PIECE_BYTES: usize = 1 << 10;
+/// So few that shards run out of ids, but more than twice what one piece needs.
+const IDS_PER_RANGE: u64 = 256;
 
 /// The parameters with which a simulated node starts.
 pub struct StartParams {
@@ -204,7 +210,11 @@ impl Opened {
             join_addresses: Vec::new(),
             offline_after: OFFLINE_AFTER,
             lease_reads: true,
-            limits: WorkLimits::SMALL,
+            limits: WorkLimits {
+                piece_bytes: PIECE_BYTES,
+                ids_per_range: IDS_PER_RANGE,
+                ..WorkLimits::SMALL
+            },
             raft: GroupOptions::small(),
             split_thresholds: SplitThresholds {
                 entries: start.split_entries,
@@ -310,6 +320,18 @@ impl SimNode {
         };
         let groups = self.node.replicas.all().into_iter();
         groups.map(|(_, running)| count(running)).collect()
+    }
+
+    /// Returns where the shards that this node leads are mounted, except for removed ones.
+    pub fn parent_links(&self) -> Result<Vec<(GroupId, ParentLink)>> {
+        let mut links = Vec::new();
+        for shard in self.node.replicas.shards() {
+            let view = shard.machine.view()?;
+            if shard.raft.is_leader() && !is_removed(&view)? {
+                links.extend(parent_link(&view)?.map(|link| (shard.id, link)));
+            }
+        }
+        Ok(links)
     }
 
     /// Returns each group's applied index and a hash of all its records. Replicas with the same

@@ -37,7 +37,7 @@ impl Node {
             replicas.clone(),
             cluster.clone(),
             chunks.clone(),
-            config.limits.merged_names_max,
+            config.limits,
         );
         let repair = Repair::new(
             local.clone(),

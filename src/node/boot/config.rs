@@ -3,7 +3,7 @@
 use crate::auth::identity::Identity;
 use crate::local::{Local, OnExit};
 use crate::placement::component::SplitThresholds;
-use dfs_core::limits::MERGED_ENTRIES_MAX;
+use crate::work_limits::WorkLimits;
 use dfs_core::types::{ClusterId, NodeId};
 use dfs_env::Env;
 use dfs_proto::NodeAddress;
@@ -65,35 +65,6 @@ impl NodeConfig {
                 ..self.raft.timers
             },
             ..self.raft
-        }
-    }
-}
-
-/// Limits on the work of one step. Operators cannot change them; tests use small values.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct WorkLimits {
-    /// Once this many bytes of changes are staged, they are published before more log entries are
-    /// applied. Default: 16 MiB.
-    pub applied_bytes_max: usize,
-    /// Names that a merge may copy. Default: the entry limit for a merge, plus as many deleted
-    /// names, which that limit does not count.
-    pub merged_names_max: usize,
-}
-
-impl WorkLimits {
-    /// Limits that short tests reach.
-    #[cfg(any(test, feature = "testing"))]
-    pub const SMALL: WorkLimits = WorkLimits {
-        applied_bytes_max: 4 << 10,
-        merged_names_max: 2_000,
-    };
-}
-
-impl Default for WorkLimits {
-    fn default() -> Self {
-        WorkLimits {
-            applied_bytes_max: 16 << 20,
-            merged_names_max: 2 * MERGED_ENTRIES_MAX as usize,
         }
     }
 }

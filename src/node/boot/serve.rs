@@ -3,13 +3,14 @@
 
 use crate::auth::identity::Identity as NodeIdentity;
 use crate::boot::advertise::{Advertised, advertised_address, monitor_address};
-use crate::boot::config::{NodeConfig, WorkLimits};
+use crate::boot::config::NodeConfig;
 use crate::boot::data_dir::{Opened, open};
 use crate::boot::tasks;
 use crate::local::OnExit;
 use crate::node::Node;
 use crate::placement::component::SplitThresholds;
 use crate::rpc::client::NodeService;
+use crate::work_limits::WorkLimits;
 use dfs_core::config::ServerSettings;
 use dfs_core::error::{Code, Error, Result};
 use dfs_core::limits::MERGE_AFTER;

@@ -15,7 +15,6 @@ use dfs_core::error::{Error, Result};
 use dfs_core::limits::{GIB, SESSION_HORIZON_MS, SESSION_ROWS_MAX};
 use dfs_core::types::{GroupId, Inode, Name, ShardTime};
 use dfs_env::Env;
-use dfs_root::ID_RANGE_LEN;
 use dfs_shard::STATE_MACHINE_VERSION;
 use dfs_shard::read::{self, VersionsWalk};
 use dfs_shard::schema::command::MaintenanceTask;
@@ -250,13 +249,15 @@ impl ShardMaintenance {
     async fn refill_ids(&mut self, meta: &Meta, shard: &Group, header: &Header) -> Result<()> {
         let left = header.ids.end.saturating_sub(header.ids.next);
         let now = meta.env.clock.now();
-        if header.next_ids.is_some() || left >= ID_RANGE_LEN / 2 || now < self.next_id_request_at {
+        let limits = &meta.coordinator.limits;
+        let has_enough = header.next_ids.is_some() || left >= limits.ids_per_range / 2;
+        if has_enough || now < self.next_id_request_at {
             return Ok(());
         }
         self.next_id_request_at = now + ID_RETRY_INTERVAL;
         let allocated = tokio::time::timeout(ID_REQUEST_TIMEOUT, meta.cluster.allocate_ids()).await;
         let ids = allocated.map_err(|_| Error::unavailable("the root group did not respond"))??;
-        let task = MaintenanceTask::AddIds(ids);
+        let task = MaintenanceTask::AddIds(limits.usable_ids(ids));
         shard.proposer.propose_maintenance(task).await.map(drop)
     }
 
