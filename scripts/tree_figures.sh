@@ -50,6 +50,8 @@ measure_sync() {
     done
     rsync -a "$work/data/tree/" "$work/data/mirror"
     record_seconds sync-first-push_seconds "$dfs" sync -a -q "$work/data/tree" dfs:/tree
+    # rsync leaves the time of a directory alone if it differs by less than a second.
+    "$dfs" sync -a -q dfs:/tree "$work/data/mirror"
     sync
     for _ in $(seq "$rounds"); do
         record_seconds sync-unchanged-rsync_seconds rsync -a "$work/data/tree/" "$work/data/mirror"

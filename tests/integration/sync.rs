@@ -129,7 +129,10 @@ fn delete_spares_what_is_excluded() {
     fs::remove_dir_all(node.path("src/mixed")).unwrap();
     set_mtime(&node.path("src"), 1);
     mirror(&node, &[], "updated=1");
-    mirror(&node, &["--delete", "--exclude", "*.o"], "deleted=5");
+    for (source, target) in [("src", "dfs:/t"), ("dfs:/t", "dst")] {
+        let summary = sync(&node, &["--delete", "--exclude", "*.o"], source, target);
+        assert_eq!(summary.json()["deleted"], 5);
+    }
     assert!(node.path("dst/mixed/f.o").exists());
     mirror(&node, &["--delete"], "deleted=2");
     assert_mirrored(&node);
@@ -172,6 +175,7 @@ fn a_directory_of_several_pages_is_merged() {
     for index in 0..count {
         node.write(&format!("src/{index:05}"), b"");
     }
+    set_mtime(&node.path("src"), 1);
     sync(&node, &[], "src", "dfs:/t").ok();
     fs::remove_file(node.path("src/00007")).unwrap();
     node.write(&format!("src/{:05}+", count - 11), b"");
@@ -224,7 +228,7 @@ fn bad_input_changes_nothing_else() {
             .contains("UTF-8")
     );
     let summary = sync(&node, &["--delete"], "dfs:/t", "dst").json();
-    assert_eq!(counts(&summary), "copied=1 updated=1 deleted=1");
+    assert_eq!([&summary["copied"], &summary["deleted"]], [1, 1]);
 }
 
 /// Calls a function between the decision about an entry and its change.

@@ -5,6 +5,7 @@ use crate::local::entry::{Dir, Entry};
 use crate::local::error::local_io_error;
 use crate::transfer::report::NotKept;
 use dfs_core::error::Result;
+use dfs_core::limits::XATTRS_BYTES_MAX;
 use dfs_core::types::{Attrs, Gid, SET_ID_BITS, Timestamp, Uid, Xattrs};
 use rustix::fs::{self, AtFlags, Mode, Timespec, Timestamps, UTIME_OMIT, XattrFlags};
 use rustix::io::{self, Errno};
@@ -113,7 +114,7 @@ impl Attributes {
         inode.set_mode(Mode::from(u32::from(self.mode & !SET_ID_BITS)) | Mode::WUSR)?;
         let mut is_complete = true;
         for name in others {
-            // The system may give a file attributes that nobody can remove.
+            // The system may give a file attributes that cannot be removed.
             is_complete &= inode.remove_xattr(name).is_ok() || !name.starts_with("user.");
         }
         // `user.*` before `system.*`, because an ACL may remove the write permission.
@@ -173,11 +174,11 @@ impl Inode<'_> {
             Inode::Open(file) => fs::flistxattr(file, names),
             Inode::Special { file, .. } => fs::listxattr(proc_path(file), names),
         };
-        // An empty buffer asks for the length.
-        let mut names = match list(&mut []) {
-            Ok(0) | Err(Errno::NOTSUP) => return Ok(String::new()),
-            len => vec![0; len?],
-        };
+        // No name fits in one byte, so any name gives an error.
+        if matches!(list(&mut [0]), Ok(0) | Err(Errno::NOTSUP)) {
+            return Ok(String::new());
+        }
+        let mut names = vec![0; XATTRS_BYTES_MAX];
         let len = list(&mut names)?;
         Ok(String::from_utf8_lossy(&names[..len]).into_owned())
     }
