@@ -129,5 +129,6 @@ if [ -z "$quick" ]; then
     run_test "$integration_tests" admission::ten_thousand_idle_connections_do_no_harm
     run_test "$integration_tests" lost_chunks::chunks_of_removed_files_go_after_gc_now
     run_test "$integration_tests" shards::removed_shards_end_on_all_nodes
+    run_test "$integration_tests" op_ids::commands_are_not_executed_again_after_their_shard_was_destroyed
 fi
 echo "torture: passed"

@@ -12,8 +12,8 @@ use dfs_core::limits::{ATOMIC_BATCH_OPS_MAX, GROUP_BYTES, REQUEST_EXTENTS_MAX, S
 use dfs_core::outboard::{self, RangeVerifier};
 use dfs_core::types::{
     Ack, ChunkHash, ChunkRange, ClusterId, ClusterIncarnation, DirTag, DirVersion, FileId,
-    FileVersion, Gid, GroupId, Inode, Kind, LogIndex, Mac, NodeId, PinId, Policy, ReadLevel,
-    Revision, ShardIndex, ShardTime,
+    FileVersion, Gid, GroupId, Inode, Kind, LogIndex, Mac, NodeId, OpSeq, PinId, Policy, ReadLevel,
+    Revision, SessionSlot, ShardIndex, ShardTime,
 };
 use dfs_proto::{
     Accounts, AdminRequest, ClientRequest, ClientResponse, Effect, EntryInfo, ExtentPage,
@@ -75,7 +75,7 @@ pub(crate) fn client_request(bytes: &[u8]) {
 /// A peer's errors and rejections are shown to the user, so wording them must not panic.
 pub(crate) fn client_response(bytes: &[u8]) {
     match round_trip::<ClientResponse>(bytes) {
-        Some(ClientResponse::Mutated { results, .. } | ClientResponse::OpStatus(Some(results))) => {
+        Some(ClientResponse::Mutated { results, .. }) => {
             for rejection in results.into_iter().filter_map(Result::err) {
                 let _ = rejection.reason.at(path("/a/b")).to_string();
                 let _ = Error::from(rejection.reason).to_string();
@@ -228,9 +228,8 @@ fn namespace_requests() -> Vec<ClientRequest> {
             dir: Inode(3),
         },
         ClientRequest::OpStatus {
-            session: SESSION,
-            slot: 1,
-            seq: 2,
+            requests: vec![dfs_proto::RequestId(SESSION, SessionSlot(1), OpSeq(2))],
+            scope: dfs_proto::Scope::Paths(vec![path("/a/b")]),
         },
         ClientRequest::Accounts,
     ]
@@ -343,7 +342,13 @@ fn namespace_responses() -> Vec<ClientResponse> {
     vec![
         ClientResponse::Failed(error().unknown_outcome()),
         ClientResponse::Hello(hello()),
-        ClientResponse::OpStatus(Some(results.clone())),
+        ClientResponse::OpStatus(vec![dfs_proto::Recollection {
+            reply: Some(dfs_proto::StoredReply {
+                digest: 1,
+                results: results.clone(),
+            }),
+            has_gaps: false,
+        }]),
         ClientResponse::Mutated {
             results,
             time: ShardTime(9),

@@ -6,6 +6,7 @@ use crate::info::{
     Accounts, DeletedInfo, EntryInfo, ExtentPage, FsckCursor, FsckPart, HelloResponse, NodeAddress,
     Overview, Resolved,
 };
+use crate::lookup::{Recollection, RequestId, Scope};
 use crate::op::{Mutation, UploadRef};
 use crate::reply::{OpResult, Origin};
 use crate::ticket::{Proof, ReadTicket, WriteTicket};
@@ -15,7 +16,7 @@ use dfs_core::error::Error;
 use dfs_core::limits::{BATCH_ITEMS_MAX, HAVE_HASHES_MAX, REQUEST_EXTENTS_MAX, STAT_PATHS_MAX};
 use dfs_core::types::{
     Ack, ChunkHash, ChunkId, ChunkRange, DfsPath, DirTag, FileInfo, FileVersion, GroupId, Inode,
-    Name, NodeId, PinId, Policy, ReadLevel, SessionId, ShardIndex, ShardTime, Xattrs,
+    Name, NodeId, PinId, Policy, ReadLevel, ShardIndex, ShardTime, Xattrs,
 };
 use serde::{Deserialize, Serialize};
 
@@ -136,11 +137,12 @@ pub enum ClientRequest {
     Gc {
         now: bool,
     },
-    /// Returns the result of an earlier request, identified by session, slot and sequence number.
+    /// Returns what is known about earlier requests of this user. Any node serves it, by asking the
+    /// shards that have had a path of `scope` within the session horizon.
     OpStatus {
-        session: SessionId,
-        slot: u16,
-        seq: u64,
+        #[serde(deserialize_with = "codec::at_most::<_, _, BATCH_ITEMS_MAX>")]
+        requests: Vec<RequestId>,
+        scope: Scope,
     },
     /// Returns the node's metrics in Prometheus text format.
     Metrics,
@@ -274,8 +276,8 @@ pub enum ClientResponse {
     Gc {
         left: u64,
     },
-    /// `None`: the shard has no record of the request.
-    OpStatus(Option<Vec<OpResult>>),
+    /// One item per request, in order.
+    OpStatus(Vec<Recollection>),
     Metrics(String),
     /// The owners of each chunk in request order, and the addresses of those nodes.
     Owners {

@@ -26,6 +26,7 @@ mod client;
 mod heartbeat;
 mod info;
 mod join;
+mod lookup;
 mod op;
 mod peer;
 mod reply;
@@ -47,6 +48,7 @@ pub use info::{
     RingHealth, RouteInfo, StatusInfo,
 };
 pub use join::{JoinKind, JoinRequest, JoinResponse, Joined, REQUEST_BYTES_MAX};
+pub use lookup::{Recollection, RequestId, Scope, StoredReply};
 pub use op::{
     AttrChanges, Body, Data, Edit, EntryRef, ModeChange, Mutation, Op, Removal, Staged, Target,
     UploadRef, Write, XattrChange,

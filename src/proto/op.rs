@@ -106,6 +106,9 @@ pub enum Op {
         path: DfsPath,
         precondition: Precondition,
     },
+    /// Holds the place of an operation that is sent to another shard under the same id, or that has
+    /// its result already. Always redirected.
+    Skip,
 }
 
 impl Op {
@@ -125,7 +128,7 @@ impl Op {
                 Target::Path(path) => Some(path),
                 Target::Entry(_) => None,
             },
-            Op::Stage { .. } | Op::Abort(_) => None,
+            Op::Stage { .. } | Op::Abort(_) | Op::Skip => None,
         }
     }
 
@@ -148,7 +151,8 @@ impl Op {
             | Op::SetAttrs { .. }
             | Op::SetPolicy { .. }
             | Op::Undelete { .. }
-            | Op::Check { .. } => Vec::new(),
+            | Op::Check { .. }
+            | Op::Skip => Vec::new(),
         }
     }
 
@@ -233,7 +237,10 @@ impl Body {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Edit {
     /// Overwrites from `offset` on. A gap after the end of the file becomes a hole.
-    Write { offset: u64, data: Data },
+    Write {
+        offset: u64,
+        data: Data,
+    },
     Append(Data),
     /// Cuts the file to this size, or extends it with a hole.
     Truncate(u64),
@@ -318,7 +325,10 @@ impl ModeChange {
 pub enum XattrChange {
     /// Replaces all of them.
     Replace(Xattrs),
-    Set { name: String, value: Bytes },
+    Set {
+        name: String,
+        value: Bytes,
+    },
     /// Rejected if there is no such attribute.
     Remove(String),
 }
@@ -331,4 +341,55 @@ pub enum Removal {
     EmptyDir,
     /// A file, or a directory with everything below it.
     Tree,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_operation_with_data_reports_its_chunks() {
+        let range = |number| ChunkRange::entire(ChunkHash([number; 32]), 9);
+        let data = |number| Data {
+            staged: None,
+            extents: vec![Extent::Hole(1), Extent::Chunk(range(number))],
+        };
+        let entry = EntryRef {
+            dir: Inode::ROOT,
+            name: Name::parse("f").unwrap(),
+        };
+        let write = |body| {
+            Op::Write(Box::new(Write {
+                target: Target::Entry(entry.clone()),
+                precondition: Precondition::Absent,
+                attrs: AttrChanges::default(),
+                body,
+                skip_if_equal: false,
+            }))
+        };
+        let ops = [
+            write(Body::Replace {
+                data: data(0),
+                hash: None,
+            }),
+            write(Body::Edit(vec![
+                Edit::Append(data(1)),
+                Edit::Truncate(0),
+                Edit::Write {
+                    offset: 0,
+                    data: data(2),
+                },
+            ])),
+            Op::Stage {
+                upload: UploadRef {
+                    entry,
+                    id: UploadId([1; 16]),
+                },
+                offset: 0,
+                extents: data(3).extents,
+            },
+        ];
+        let named: Vec<ChunkRange> = ops.iter().flat_map(Op::chunks).copied().collect();
+        assert_eq!(named, [0, 1, 2, 3].map(range));
+    }
 }

@@ -53,7 +53,7 @@
 //! request is executed twice.
 //!
 //! The row also stores the user, whom the node takes from the certificate. Another user's request
-//! neither reads nor replaces the row. Only a redirected request is evaluated again on a later
+//! neither reads nor replaces the row. Only redirected operations are evaluated again on a later
 //! retry, because the other shard may have been merged into this one.
 //!
 //! A request whose slot has no row is executed only if the session first contacted this shard

@@ -8,7 +8,8 @@
 //! 4. Only the user for whom a row was created can read or replace it.
 //! 5. A cached redirect is not final, because the other shard may have been merged into this one. A
 //!    retry that carries a later shard time is evaluated again; a duplicate that was already in
-//!    flight gets the cached reply (`is_redirect_retry`).
+//!    flight gets the cached reply (`is_redirect_retry`). The client skips the operations that it
+//!    sends to other shards, and those that have a result.
 
 use crate::ops::move_across;
 use crate::read;
@@ -18,14 +19,14 @@ use crate::schema::payload::SessionSlots;
 use crate::schema::records::{SessionSlotRow, decode, encode};
 use crate::schema::reject::corrupt_record;
 use crate::state::caller::Caller;
-use crate::state::evicted;
 use crate::state::intents::{MountState, mount_state};
 use crate::state::write_batch::WriteBatch;
+use crate::state::{evicted, mounts};
 use bytes::Bytes;
 use dfs_core::error::{Code, Invalid, Reason, Result};
 use dfs_core::limits::{SESSION_HORIZON_MS, SESSION_ROWS_MAX, SESSION_SLOTS_MAX};
 use dfs_core::types::{OpSeq, SessionId, SessionSlot, ShardTime, Timestamp};
-use dfs_proto::{Mutation, OpResult, Rejection, is_rejected, was_redirected};
+use dfs_proto::{Mutation, Op, OpResult, Rejection, is_rejected, was_redirected};
 use dfs_store::KeyspaceRead;
 
 const MINUTE_MS: u64 = 60_000;
@@ -65,7 +66,7 @@ pub(crate) fn apply_request(
     if let MountState::Frozen = mount_state(batch)? {
         return rejected(Reason::ShardFrozen);
     }
-    let results = match execute(batch, request, wall)? {
+    let mut results = match execute(batch, request, wall)? {
         Ok(results) => results,
         Err(abort) if abort.rejection.reason.code() == Code::Busy => {
             return rejected(abort.rejection.reason);
@@ -81,6 +82,9 @@ pub(crate) fn apply_request(
             results
         }
     };
+    if let Some(last) = last.as_ref().filter(|last| last.seq == mutation.seq) {
+        keep_earlier_results(&mut results, last, mutation);
+    }
     let row = SessionSlotRow {
         seq: mutation.seq,
         digest: mutation.digest,
@@ -90,6 +94,15 @@ pub(crate) fn apply_request(
     };
     store(batch, session, slot, last.as_ref(), &row)?;
     Ok(row.results)
+}
+
+/// Gives the skipped operations of a request that was evaluated again their earlier results.
+fn keep_earlier_results(results: &mut [OpResult], last: &SessionSlotRow, mutation: &Mutation) {
+    for ((result, earlier), op) in results.iter_mut().zip(&last.results).zip(&mutation.ops) {
+        if *op == Op::Skip {
+            *result = *earlier;
+        }
+    }
 }
 
 /// The rejection for which an entire request was rolled back.
@@ -150,14 +163,16 @@ fn may_be_evicted(batch: &WriteBatch<'_>, mutation: &Mutation) -> Result<bool> {
     Ok(first_contact < evicted::horizon(batch)? || evicted::is_marked(batch, &key)?)
 }
 
-/// Returns whether a redirected request is to be evaluated again (rule 5). Applies only to a single
-/// operation or an atomic batch, because another shard may have executed some of several
-/// independent operations.
+/// Returns whether a request is to be evaluated again (rule 5): this shard has redirected all the
+/// operations that it does not skip.
 fn is_redirect_retry(row: &SessionSlotRow, mutation: &Mutation) -> bool {
-    (mutation.ops.len() == 1 || mutation.atomic)
-        && mutation.ops.len() == row.results.len()
+    let is_open =
+        |(op, result): (&Op, &OpResult)| *op == Op::Skip || is_rejected(result, Reason::WrongShard);
+    let is_rest =
+        || mutation.digest == row.digest && mutation.ops.iter().zip(&row.results).all(is_open);
+    mutation.ops.len() == row.results.len()
         && mutation.first_contact > row.last_used
-        && was_redirected(&row.results)
+        && (was_redirected(&row.results) || !mutation.atomic && is_rest())
 }
 
 /// Returns whether the shard has a final reply to this request or to a later one of its slot. Such
@@ -224,9 +239,9 @@ pub(crate) fn merge_replies(
     Some(merged)
 }
 
-/// Adopts the session slots of a child shard that is being merged. Of two rows the newer one wins,
-/// because a slot has one request in flight and the client has received all earlier replies. If
-/// this shard has evicted its own row, the newer one is unknown and the slot stays evicted.
+/// Adopts the session slots of a shard that is being merged or destroyed. Of two rows the newer one
+/// wins, because a slot has one request in flight and the client has received all earlier replies.
+/// If this shard has evicted its own row, the newer one is unknown and the slot stays evicted.
 pub(crate) fn merge_session_slots(batch: &mut WriteBatch<'_>, child: &SessionSlots) -> Result<()> {
     let now = batch.header().time;
     let to_local_time = |at: ShardTime| ShardTime(now.0.saturating_sub(child.time.since(at)));
@@ -254,6 +269,11 @@ pub(crate) fn merge_session_slots(batch: &mut WriteBatch<'_>, child: &SessionSlo
         };
         let row = SessionSlotRow { last_used, ..row };
         store(batch, *session, *slot, last.as_ref(), &row)?;
+    }
+    for former in &child.former_children {
+        let mut former = former.clone();
+        former.until = to_local_time(former.until);
+        mounts::add_former_child(batch, &former)?;
     }
     let header = batch.header_mut();
     if child.horizon > ShardTime(0) {

@@ -16,6 +16,7 @@ mod long_reads;
 mod lost_chunks;
 mod membership;
 mod one_node;
+mod op_ids;
 mod put_tree;
 mod shards;
 mod startup;

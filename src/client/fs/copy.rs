@@ -13,7 +13,7 @@ use crate::upload::replay::Attempt;
 use crate::upload::target::WriteTarget;
 use crate::upload::writer::Writer;
 use crate::version::OpenVersion;
-use dfs_core::error::{Error, Result};
+use dfs_core::error::{Error, Reason, Result};
 use dfs_core::limits::{BATCH_ITEMS_MAX, CONCAT_SOURCES_MAX};
 use dfs_core::types::{Content, DfsPath, FileVersion, Precondition, ReadLevel};
 
@@ -165,6 +165,11 @@ impl<'a> Writer<'a> {
         precondition: Precondition,
         old: &OpenVersion,
     ) -> Result<PendingWrite<'a>> {
+        // Another file may have had the name between the two reads, and be gone by the commit.
+        let current = old.file.etag();
+        if !matches!(precondition, Precondition::Matches(etag) if etag.id == current.id) {
+            return Err(Reason::Replaced { current }.at(&target.path));
+        }
         target.skip_if_equal = precondition == Precondition::Matches(old.file.etag());
         self.prepare_content(target, precondition, old).await
     }
@@ -204,9 +209,34 @@ impl<'a> Writer<'a> {
         };
         let done = match self.attempt(target, Box::pin(write)).await {
             Ok(Attempt::Done(report)) => Ok(report),
-            Ok(Attempt::Repeated(reply)) => self.replay(target, reply, digest, None).await,
+            Ok(Attempt::Repeated(reply)) => self.replay(target, reply, digest, None),
             Err(error) => Err(error),
         };
         done.map_err(|error| error.at(&target.path))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::TestCluster;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_restore_never_takes_a_version_of_another_file() {
+        let client = TestCluster::one().client(None).await;
+        let options = PutOptions::default();
+        let [own, other] = ["/own", "/other"].map(|path| DfsPath::parse(path).unwrap());
+        let put = |path| client.put_bytes("text".into(), path, &options);
+        let etag = put(&own).await.unwrap().etag;
+        put(&other).await.unwrap();
+        let old = client.open_version(&other, None, ReadLevel::Linearizable);
+        let old = old.await.unwrap();
+        let writer = Writer::new(&client, &options, &NoProgress);
+        for precondition in [Precondition::Matches(etag), Precondition::Absent] {
+            let target = writer.replacing(&own, CopiedAttrs::default());
+            let prepared = writer.prepare_restore(target, precondition, &old).await;
+            let current = old.file.etag();
+            assert!(prepared.is_err_and(|error| error.is(Reason::Replaced { current })));
+        }
     }
 }

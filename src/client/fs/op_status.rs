@@ -6,9 +6,9 @@ use crate::options::OpIds;
 use crate::report::OpState;
 use crate::rpc::change::Change;
 use crate::state::opid::{OpId, START_STEP};
-use dfs_core::error::{Code, Result};
-use dfs_core::types::{DfsPath, GroupId, Precondition, ReadLevel};
-use dfs_proto::{Effect, Op};
+use dfs_core::error::Result;
+use dfs_core::types::{DfsPath, GroupId, Precondition};
+use dfs_proto::{Op, Scope};
 
 impl Client {
     /// Records the start of a multi-request command under its id. Each request of such a command
@@ -44,46 +44,36 @@ impl Client {
         sent.into_single().map(drop)
     }
 
-    /// Looks up the result of an earlier request on all known shards. `id` is `SESSION-SLOT-SEQ` or
-    /// the text that was supplied as `--op-id`.
+    /// Looks up the result of an earlier request on all shards, including removed ones. `id` is
+    /// `SESSION-SLOT-SEQ` or the text that was supplied as `--op-id`.
     ///
     /// # Errors
     /// `unavailable` if a shard does not respond within the client's timeout.
     pub async fn op_status(&self, id: &str) -> Result<OpState> {
-        let overall = self.find_op(OpId::from_user(id)).await?;
-        if OpId::parse(id).is_some() {
-            return Ok(overall);
-        }
-        let started = self.find_op(OpId::given(id, START_STEP)).await?;
-        Ok(match (started, overall) {
-            (OpState::Unknown, overall) => overall,
-            (_, OpState::Unknown) => OpState::Started,
-            // The stored result is only that of the end marker.
-            (_, _) => OpState::Applied(Vec::new()),
-        })
+        self.state_of(id, Scope::Trees(vec![DfsPath::root()])).await
     }
 
-    /// Returns true if the entry at `path` is the one that the first operation of `step` created,
-    /// or renamed, under a caller-supplied id. Always false for other kinds of id.
+    /// Like [`op_status`](Client::op_status), for a command that changes these paths or entries in
+    /// them. Asks only the shards on the way there, and none unless the id was supplied.
     ///
     /// # Errors
-    /// `unavailable` if a shard does not respond within the client's timeout; `usage` for a step or
-    /// a numbered part of an id of the form `SESSION-SLOT-SEQ`.
-    pub async fn was_created_by(&self, path: &DfsPath, ids: &OpIds, step: &str) -> Result<bool> {
-        let OpIds::Given(id) = ids else {
-            return Ok(false);
-        };
-        // Query all shards: the reply to a cross-shard rename is stored in the source shard.
-        let OpState::Applied(results) = self.find_op(OpId::for_step(id, step)?).await? else {
-            return Ok(false);
-        };
-        let Some(Ok(done)) = results.first() else {
-            return Ok(false);
-        };
-        match self.stat(path, ReadLevel::Linearizable).await {
-            Ok(entry) => Ok(done.effect != Effect::Unchanged && entry.id() == done.etag.id),
-            Err(error) if error.code == Code::NotFound => Ok(false),
-            Err(error) => Err(error),
+    /// As for [`op_status`](Client::op_status).
+    pub async fn op_status_at(&self, ids: &OpIds, paths: &[DfsPath]) -> Result<OpState> {
+        match ids {
+            OpIds::Given(id) => self.state_of(id, Scope::Paths(paths.to_vec())).await,
+            OpIds::Automatic | OpIds::Generated(_) => Ok(OpState::Unknown),
         }
+    }
+
+    async fn state_of(&self, id: &str, scope: Scope) -> Result<OpState> {
+        let ids = [OpId::from_user(id), OpId::given(id, START_STEP)];
+        let mut known = self.look_up(&ids, scope).await?.into_iter();
+        let mut next_reply = || known.next().and_then(|known| known.reply);
+        Ok(match (next_reply(), next_reply()) {
+            (None, None) => OpState::Unknown,
+            (Some(only), None) => OpState::Applied(only.results),
+            (None, Some(_start)) => OpState::Started,
+            (Some(_end), Some(_start)) => OpState::Applied(Vec::new()),
+        })
     }
 }

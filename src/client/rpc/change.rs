@@ -24,6 +24,8 @@ pub(crate) struct Change {
     pub(crate) ids: OpIds,
     /// Distinguishes the requests of a command that share `ids`. Empty for its only request.
     pub(crate) step: String,
+    /// The caller knows that a supplied id has no reply yet, which saves the first lookup.
+    pub(crate) is_new: bool,
     /// The [`digest_of`] what the user asked for, if the operations can differ between two runs of
     /// the command. `None`: that of the operations.
     pub(crate) digest: Option<u64>,
@@ -70,6 +72,18 @@ impl Change {
                 part.proofs.extend(own);
             }
         }
+        part
+    }
+
+    /// Returns the same request under the same id, but with only the operations at these ascending
+    /// indices. The others are skipped.
+    pub(super) fn restrict(&self, indices: &[usize]) -> Change {
+        let mut part = self.select(indices).under(&self.ids, &self.step);
+        let own = std::mem::replace(&mut part.ops, vec![Op::Skip; self.ops.len()]);
+        for (index, op) in indices.iter().zip(own) {
+            part.ops[*index] = op;
+        }
+        part.digest = Some(self.digest());
         part
     }
 

@@ -1,13 +1,11 @@
 //! Fans out changes whose paths belong to several shards, or whose route is stale, as one request
-//! per shard. A shard permanently rejects just the operations that it does not own (see "Exactly
+//! per shard. A shard redirects just the operations that it does not own (see "Exactly
 //! once" in the `dfs_shard` documentation), and its routes name the owner.
 //!
-//! With a supplied or generated id, each shard receives all operations and executes its own. A
-//! repeated request is therefore identical for each shard, even if some paths have moved to another
-//! shard meanwhile. A new shard inherits the stored replies of the shard that it was split from.
-//!
-//! A rejection under an id is permanent, even if the shard later comes to own that path. A
-//! generated id has no other sender, so the remaining operations go to such a shard without the id.
+//! With a supplied or generated id, each shard receives the same request, but with the operations
+//! of the others skipped. So an operation is in flight to one shard at a time, and cannot be
+//! executed by a second one that has meanwhile moved onto its path. Under a supplied id, each round
+//! begins with a lookup of the results that an earlier run has got (`stored_reply`).
 //!
 //! With an automatic id, each shard receives only its own operations, on a session slot whose
 //! record the next request overwrites. That is cheap, but each request has a different id. If one
@@ -23,25 +21,16 @@
 //! With an id, each operation has its own result, so the results of the other shards are reported.
 //! Without one, the whole call fails: it is part of a larger task, such as a tree upload, which the
 //! failure ends.
-//!
-//! # Limitation of supplied ids
-//! A shard stores one reply per request. If two shards merge after one has replied and before the
-//! other has, only that reply remains, and the other shard's operations are permanently rejected
-//! under this id. They are not executed and need a new id, as the error says. The client does not
-//! generate one itself: another sender may meanwhile have had them executed under the first id, by
-//! a shard that merges into this one before the second id arrives. They would then be executed
-//! twice.
 
 use crate::client::Client;
 use crate::conn::retry::{Backoff, Retry};
 use crate::error::{unexpected_response, user_error};
 use crate::options::OpIds;
-use crate::report::OpState;
 use crate::rpc::change::{Change, ChangeResponse, is_redirect};
 use crate::state::opid::OpId;
-use dfs_core::error::{Code, Error, Reason, Result};
+use dfs_core::error::{Code, Error, Result};
 use dfs_core::types::{DfsPath, GroupId, SessionId};
-use dfs_proto::{Op, OpOutput, WriteTicket, is_rejected, was_redirected};
+use dfs_proto::{Op, OpOutput, WriteTicket};
 use futures::stream::{self, StreamExt};
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
@@ -55,8 +44,6 @@ type OpsByShard = BTreeMap<GroupId, Vec<usize>>;
 /// The state of a fan-out: the results so far and the operations still to send.
 struct FanOut<'a> {
     change: &'a Change,
-    /// Shards that have responded.
-    responded: BTreeSet<GroupId>,
     results: Vec<Option<Result<OpOutput>>>,
     /// For each operation, the error of its shard if that returned no result.
     failures: Vec<Option<Error>>,
@@ -74,7 +61,6 @@ impl<'a> FanOut<'a> {
         let count = change.ops.len();
         FanOut {
             change,
-            responded: BTreeSet::new(),
             results: vec![None; count],
             failures: vec![None; count],
             ids: vec![None; count],
@@ -84,41 +70,23 @@ impl<'a> FanOut<'a> {
         }
     }
 
-    /// Returns true if the shard receives all operations under their id, rather than its own on a
-    /// session slot.
-    fn sends_all_to(&self, shard: GroupId) -> bool {
-        match self.change.ids {
-            OpIds::Automatic => false,
-            OpIds::Given(_) => true,
-            OpIds::Generated(_) => !self.responded.contains(&shard),
-        }
-    }
-
     /// Returns what to send to a shard that owns the operations at these indices.
-    fn change_for(&self, shard: GroupId, indices: &[usize]) -> Cow<'a, Change> {
-        match self.sends_all_to(shard) {
-            true => Cow::Borrowed(self.change),
-            false => Cow::Owned(self.change.select(indices)),
+    fn change_for(&self, indices: &[usize]) -> Cow<'a, Change> {
+        match self.change.ids {
+            _ if indices.len() == self.results.len() => Cow::Borrowed(self.change),
+            OpIds::Automatic => Cow::Owned(self.change.select(indices)),
+            OpIds::Given(_) | OpIds::Generated(_) => Cow::Owned(self.change.restrict(indices)),
         }
     }
 
-    /// Records the response of a shard that was called for the operations at these indices.
-    fn record_response(&mut self, shard: GroupId, indices: &[usize], sent: ChangeResponse) {
+    /// Records the response for the operations at these indices.
+    fn record_response(&mut self, indices: &[usize], sent: ChangeResponse) {
         self.last_id = sent.ids.last().copied();
         self.tickets.extend(sent.tickets);
-        let covered = match self.sends_all_to(shard) {
-            true => (0..self.results.len()).collect(),
-            false => indices.to_vec(),
-        };
-        self.responded.insert(shard);
-        let is_generated = matches!(self.change.ids, OpIds::Generated(_));
-        for (index, result) in covered.into_iter().zip(sent.results) {
-            // Any success under a generated id comes from this call. An operation whose path has
-            // just moved to this shard was executed too, and must not be sent again.
-            let counts = indices.contains(&index) || (is_generated && result.is_ok());
-            if !counts || self.results[index].is_some() {
-                continue;
-            }
+        let has_all = sent.results.len() == self.results.len();
+        let results = sent.results.into_iter().enumerate();
+        let own = results.filter(|(index, _)| !has_all || indices.binary_search(index).is_ok());
+        for (&index, (_, result)) in indices.iter().zip(own) {
             self.ids[index] = self.last_id;
             if is_redirect(&result) {
                 self.pending.insert(index);
@@ -127,6 +95,11 @@ impl<'a> FanOut<'a> {
                 self.results[index] = Some(result);
             }
         }
+    }
+
+    /// Returns the operations to send in the next round.
+    fn take_pending(&mut self) -> Vec<usize> {
+        Vec::from_iter(std::mem::take(&mut self.pending))
     }
 
     /// Records the failure of the shard that was called for the operations at these indices.
@@ -174,29 +147,24 @@ impl Client {
     /// is unknown at the deadline. Rejections of single operations are in the results.
     pub(crate) async fn send(&self, change: &Change) -> Result<ChangeResponse> {
         change.ensure_op_count()?;
-        let all: Vec<usize> = (0..change.ops.len()).collect();
-        let mut targets = self.route_ops(change, &all);
-        if let OpIds::Given(id) = &change.ids {
-            let id = OpId::for_step(id, &change.step)?;
-            self.route_to_previous_shards(&mut targets, id).await?;
-        }
-        let first = targets[0];
         if change.atomic {
-            return self.send_atomic(first, change).await;
+            return self.send_atomic(change).await;
         }
-        if targets.iter().any(|shard| *shard != first) {
-            return self.fan_out(FanOut::new(change), &all, targets).await;
+        let all: Vec<usize> = (0..change.ops.len()).collect();
+        let targets = self.route_ops(change, &all);
+        let (first, is_supplied) = (targets[0], matches!(change.ids, OpIds::Given(_)));
+        if is_supplied || targets.iter().any(|shard| *shard != first) {
+            return self.fan_out(FanOut::new(change), all).await;
         }
         let sent = self.send_to_shard(first, change).await?;
         if !sent.results.iter().any(is_redirect) {
             return Ok(sent);
         }
         let mut fan_out = FanOut::new(change);
-        fan_out.record_response(first, &all, sent);
+        fan_out.record_response(&all, sent);
         self.refresh_routes(first).await;
-        let left = Vec::from_iter(std::mem::take(&mut fan_out.pending));
-        let targets = self.route_ops(change, &left);
-        self.fan_out(fan_out, &left, targets).await
+        let left = fan_out.take_pending();
+        self.fan_out(fan_out, left).await
     }
 
     /// Generates one id for changes that span several shards. `None`: they already have an id, or a
@@ -210,10 +178,17 @@ impl Client {
         are_several.then(|| OpIds::Generated(SessionId(self.core.env.rng.bytes16()).to_string()))
     }
 
-    /// Sends an atomic change to `shard`, or wherever its first operation belongs by now.
-    async fn send_atomic(&self, mut shard: GroupId, change: &Change) -> Result<ChangeResponse> {
+    /// Sends an atomic change to the shard of its first operation.
+    async fn send_atomic(&self, change: &Change) -> Result<ChangeResponse> {
         let mut retry = Retry::within(self.core.timeout).with_warning();
+        let mut is_new = change.is_new;
         loop {
+            if !std::mem::take(&mut is_new)
+                && let Some(earlier) = self.earlier_response(change).await?
+            {
+                return Ok(earlier);
+            }
+            let shard = self.route_ops(change, &[0])[0];
             let sent = self.send_to_shard(shard, change).await?;
             let cause = sent.cause_of_abort();
             if cause.is_none_or(|(_, error)| error.code != Code::Redirect) {
@@ -226,28 +201,30 @@ impl Client {
                 Backoff::Quick,
             );
             paused.await.map_err(user_error)?;
-            shard = self.route_ops(change, &[0])[0];
         }
     }
 
-    /// Sends the operations at `indices` to their `targets`, and then those that were redirected to
-    /// their owners, until each has a result.
+    /// Sends the operations at `indices` to their owners, and again those that were redirected,
+    /// until each has a result.
     async fn fan_out(
         &self,
         mut fan_out: FanOut<'_>,
-        indices: &[usize],
-        mut targets: Vec<GroupId>,
+        mut indices: Vec<usize>,
     ) -> Result<ChangeResponse> {
-        let mut indices = indices.to_vec();
         let mut retry = Retry::within(self.core.timeout).with_warning();
+        let mut is_new = fan_out.change.is_new;
         loop {
+            if !std::mem::take(&mut is_new) {
+                indices = self.drop_executed(&mut fan_out, indices).await;
+            }
             let mut by_shard = OpsByShard::new();
+            let targets = self.route_ops(fan_out.change, &indices);
             for (shard, index) in targets.into_iter().zip(indices) {
                 by_shard.entry(shard).or_default().push(index);
             }
             let called: Vec<GroupId> = by_shard.keys().copied().collect();
             self.send_round(&mut fan_out, by_shard).await;
-            indices = Vec::from_iter(std::mem::take(&mut fan_out.pending));
+            indices = fan_out.take_pending();
             let Some(first) = indices.first() else {
                 return fan_out.finish();
             };
@@ -262,72 +239,35 @@ impl Client {
                 }
                 return fan_out.finish();
             }
-            targets = self.route_ops(fan_out.change, &indices);
         }
     }
 
-    /// Routes each operation that a shard has already executed under a caller-supplied id to that
-    /// shard again, even if its path now belongs to another.
-    async fn route_to_previous_shards(&self, targets: &mut [GroupId], id: OpId) -> Result<()> {
-        let shards = self.core.pool.routes(|routes| routes.shards());
-        if shards.len() < 2 {
-            return Ok(());
+    /// Records the results that an earlier run has got for the operations at `indices`, and returns
+    /// those that are still to be sent.
+    async fn drop_executed(&self, fan_out: &mut FanOut<'_>, indices: Vec<usize>) -> Vec<usize> {
+        match self.earlier_response(fan_out.change).await {
+            Ok(None) => return indices,
+            Ok(Some(earlier)) => fan_out.record_response(&indices, earlier),
+            Err(error) => fan_out.record_failure(&indices, &error),
         }
-        // Query the current owners first: they were nearly always the owners before, too.
-        let current: BTreeSet<GroupId> = targets.iter().copied().collect();
-        let (first, others): (Vec<_>, Vec<_>) = shards
-            .into_iter()
-            .partition(|shard| current.contains(shard));
-        let mut unresolved = vec![true; targets.len()];
-        for shards in [first, others] {
-            let query = |shard| async move { (shard, self.op_state(shard, id).await) };
-            let mut states = stream::iter(shards)
-                .map(query)
-                .buffer_unordered(CONCURRENT_SHARDS_MAX);
-            while let Some((shard, state)) = states.next().await {
-                let state = state.map_err(|error| {
-                    error.hint("without --op-id, only the shard that owns the path is contacted")
-                })?;
-                let results = match state {
-                    OpState::Applied(results) if !was_redirected(&results) => results,
-                    _ => continue,
-                };
-                if results.len() != targets.len() {
-                    return Err(Reason::OpIdReused.into());
-                }
-                for (index, result) in results.iter().enumerate() {
-                    if !is_rejected(result, Reason::WrongShard) {
-                        (targets[index], unresolved[index]) = (shard, false);
-                    }
-                }
-            }
-            if !unresolved.contains(&true) {
-                break;
-            }
-        }
-        Ok(())
+        fan_out.take_pending()
     }
 
     /// Sends one request to each of these shards.
     async fn send_round(&self, fan_out: &mut FanOut<'_>, mut by_shard: OpsByShard) {
         while !by_shard.is_empty() {
             let mut requests = Vec::new();
-            for (shard, mut indices) in take_ready(&fan_out.change.ops, &mut by_shard) {
-                // Skip operations that another shard has just executed.
-                indices.retain(|index| fan_out.results[*index].is_none());
-                if indices.is_empty() {
-                    continue;
-                }
-                let change = fan_out.change_for(shard, &indices);
+            for (shard, indices) in take_ready(&fan_out.change.ops, &mut by_shard) {
+                let change = fan_out.change_for(&indices);
                 requests.push(async move {
                     let sent = self.send_to_shard(shard, &change).await;
-                    (shard, indices, sent)
+                    (indices, sent)
                 });
             }
             let mut responses = stream::iter(requests).buffer_unordered(CONCURRENT_SHARDS_MAX);
-            while let Some((shard, indices, sent)) = responses.next().await {
+            while let Some((indices, sent)) = responses.next().await {
                 match sent {
-                    Ok(sent) => fan_out.record_response(shard, &indices, sent),
+                    Ok(sent) => fan_out.record_response(&indices, sent),
                     Err(error) => fan_out.record_failure(&indices, &error),
                 }
             }
@@ -354,13 +294,6 @@ impl Client {
 fn no_owner_error(change: &Change, index: usize) -> Error {
     let why = "the nodes disagree on which shard owns the path; it may be moving";
     let error = Error::unavailable(why);
-    let error = match change.ids {
-        OpIds::Given(_) => error.hint(
-            "try again; if it keeps failing, check whether the change was applied, and if not, \
-             send it with another --op-id",
-        ),
-        OpIds::Automatic | OpIds::Generated(_) => error,
-    };
     match change.path_of(&change.ops[index]) {
         Some(path) => error.at(path),
         None => error,

@@ -232,11 +232,21 @@ impl Client {
                 }
                 false => Err(cause),
             };
-            last.map_err(|error| match maybe_executed {
-                true => unknown_outcome_error(request.id, error),
-                false => self.user_error_for_shard(Some(shard), error),
-            })?;
+            last.map_err(|error| self.final_error(request, error, maybe_executed))?;
         }
+    }
+
+    /// Returns the error with which a request is given up. The unknown outcome of a request that
+    /// changes nothing visible, such as a step of an upload, is not that of the user's command.
+    fn final_error(&self, request: Request<'_>, cause: Error, maybe_executed: bool) -> Error {
+        if maybe_executed && pending_change(request).is_some() {
+            return unknown_outcome_error(request.id, cause);
+        }
+        let cause = Error {
+            may_have_happened: false,
+            ..cause
+        };
+        self.user_error_for_shard(Some(request.shard), cause)
     }
 
     /// Leases a session slot. `None`: the shard no longer exists.
@@ -348,7 +358,7 @@ fn pending_change(Request { change, id, .. }: Request<'_>) -> Option<PendingChan
     let is_hidden = |op: &&Op| {
         matches!(
             op,
-            Op::Reserve { .. } | Op::Stage { .. } | Op::Abort(_) | Op::Check { .. }
+            Op::Reserve { .. } | Op::Stage { .. } | Op::Abort(_) | Op::Check { .. } | Op::Skip
         )
     };
     let visible = change.ops.iter().find(|op| !is_hidden(op))?;

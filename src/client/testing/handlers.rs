@@ -6,16 +6,19 @@ use dfs_core::codec;
 use dfs_core::error::{Code, Error, Reason, Result};
 use dfs_core::types::{
     ChunkHash, ChunkId, ChunkRange, ClusterIncarnation, DfsPath, Gid, GroupId, LogIndex, NodeId,
-    ReadLevel, SessionSlot, ShardIndex, ShardTime, Uid,
+    ReadLevel, ShardIndex, ShardTime, Uid,
 };
 use dfs_proto::{
     Accounts, AdminRequest, AdminResponse, ClientRequest, ClientResponse, FsckCursor, FsckPart,
-    HelloResponse, Mutation, NodeAddress, Op, OpResult, Proof, RouteInfo,
+    HelloResponse, Mutation, NodeAddress, Op, OpResult, Proof, Recollection, RequestId, RouteInfo,
+    Scope, StoredReply, is_rejected, was_redirected,
 };
 use dfs_shard::read::{self, ListQuery, Listing};
 use dfs_shard::schema::command::{ApplyOutput, MaintenanceTask, Request};
 use dfs_shard::schema::cross_shard::CrossShard;
 use dfs_shard::testing::TestShard;
+use dfs_shard::txn::lookup::Lookup;
+use dfs_shard::txn::query::{Query, Response, respond};
 use dfs_shard::{WriteBatch, apply};
 
 impl State {
@@ -98,8 +101,6 @@ impl State {
         self.ensure_can_serve(node, &call)?;
         match call {
             ClientRequest::Gc { .. } => self.purge(shard),
-            // The second shard reports no stored replies.
-            ClientRequest::OpStatus { .. } => Ok(ClientResponse::OpStatus(None)),
             read => self.read_other(read),
         }
     }
@@ -199,13 +200,31 @@ impl State {
                 users: vec![(Uid(0), "root".into()), (Uid(1_000), "ann".into())],
                 groups: vec![(Gid(0), "root".into()), (Gid(1_000), "staff".into())],
             }),
-            ClientRequest::OpStatus { session, slot, seq } => {
-                let row = read::session_slot(keyspace, session, SessionSlot(slot))?;
-                let row = row.filter(|row| row.seq.0 == seq);
-                ClientResponse::OpStatus(row.map(|row| row.results))
-            }
+            ClientRequest::OpStatus { requests, scope } => self.op_status(requests, scope)?,
             _ => return Err(Error::failed("unsupported request")),
         })
+    }
+
+    fn op_status(&self, requests: Vec<RequestId>, scope: Scope) -> Result<ClientResponse> {
+        let lookup = Query::Lookup(Lookup {
+            user: self.shard.user.uid,
+            requests: requests.clone(),
+            scope,
+        });
+        let now = ShardTime(self.shard.time);
+        let Ok(Response::Lookup(mut found)) = respond(&self.shard.keyspace, lookup, now, 0)? else {
+            return Err(Error::failed("unsupported request"));
+        };
+        for ((_, id), reply) in self.second.iter().flat_map(|second| &second.replies) {
+            let request = RequestId(id.session, id.slot, id.seq);
+            if let Some(at) = requests.iter().position(|wanted| *wanted == request) {
+                found.recollections[at].add(Recollection {
+                    reply: Some(reply.clone()).filter(|reply| !was_redirected(&reply.results)),
+                    has_gaps: false,
+                });
+            }
+        }
+        Ok(ClientResponse::OpStatus(found.recollections))
     }
 
     /// Redirects requests that this node cannot serve.
@@ -220,6 +239,7 @@ impl State {
             | ClientRequest::FindDir { .. }
             | ClientRequest::Confirm { .. }
             | ClientRequest::Accounts
+            | ClientRequest::OpStatus { .. }
             | ClientRequest::Admin(_) => return Ok(()),
             ClientRequest::Stat { level, .. }
             | ClientRequest::StatMany { level, .. }
@@ -363,21 +383,19 @@ impl State {
             slot: request.slot,
             seq: request.seq,
         };
-        if let Some(results) = second.replies.get(&(shard, id)) {
-            return Ok(results.clone());
-        }
-        let mut results = Vec::new();
-        for op in request.ops {
+        let reply = second.replies.entry((shard, id)).or_insert(StoredReply {
+            digest: request.digest,
+            results: vec![Err(Reason::WrongShard.into()); request.ops.len()],
+        });
+        for (op, result) in request.ops.into_iter().zip(&mut reply.results) {
             let parent = op.path().and_then(DfsPath::parent);
             let is_below = |below: &DfsPath| parent.is_some_and(|at| at.is_at_or_below(below));
             let is_in_second = second.root.as_ref().is_some_and(is_below);
-            results.push(match is_in_second == (shard == SECOND) {
-                true => self.shard.try_op(op),
-                false => Err(Reason::WrongShard.into()),
-            });
+            if is_in_second == (shard == SECOND) && is_rejected(result, Reason::WrongShard) {
+                *result = self.shard.try_op(op);
+            }
         }
-        second.replies.insert((shard, id), results.clone());
-        Ok(results)
+        Ok(reply.results.clone())
     }
 
     fn hello(&self, node: NodeId) -> HelloResponse {

@@ -239,6 +239,20 @@ async fn change_rejected_until_the_deadline_has_a_known_outcome() {
     }
 }
 
+#[tokio::test(start_paused = true)]
+async fn put_that_fails_before_its_commit_has_a_known_outcome() {
+    let node = TestCluster::one().with_uploads();
+    let client = node.client(None).await;
+    node.faults(|faults| faults.lost_replies = u32::MAX);
+    let (data, to) = (vec![7; 3 * CHUNK as usize], path("/d/f"));
+    let put = client
+        .put_bytes(data.into(), &to, &PutOptions::default())
+        .await;
+    let error = put.unwrap_err();
+    assert_eq!(error.code, Code::Unavailable);
+    assert!(!error.may_have_happened, "{error}");
+}
+
 /// Advances shard time by two idle hours, so that the shard expires all session slots.
 fn expire_sessions(cluster: &TestCluster) {
     let mut state = cluster.state();
@@ -250,9 +264,8 @@ fn expire_sessions(cluster: &TestCluster) {
         .run_task(MaintenanceTask::ExpireSessionSlots { slots: 1_000 });
 }
 
-/// Covers the limitation described in the module documentation of the fan-out.
 #[tokio::test(start_paused = true)]
-async fn remainder_of_a_request_needs_a_new_id_after_a_merge() {
+async fn remainder_of_a_request_is_executed_under_its_id_after_a_merge() {
     let node = TestCluster::one();
     for dir in ["/d/x", "/d/a", "/d/a/y"] {
         node.state().shard.mkdir(dir);
@@ -274,13 +287,8 @@ async fn remainder_of_a_request_needs_a_new_id_after_a_merge() {
         let removed = removed.unwrap();
         // A second execution would find nothing to remove.
         assert!(removed[0].is_ok(), "{removed:?}");
-        let error = removed[1].as_ref().unwrap_err();
-        assert_eq!(error.code, Code::Unavailable);
-        let hint = error.hint.as_deref().unwrap_or_default();
-        assert_eq!(hint.contains("another --op-id"), is_merged, "{error}");
+        assert_eq!(removed[1].is_ok(), is_merged, "{removed:?}");
     }
-    let left = client.change(ops[1].clone(), &given("other")).await;
-    left.unwrap();
 }
 
 #[tokio::test(start_paused = true)]

@@ -174,7 +174,6 @@ impl<'a> Writer<'a> {
                 let identity = source.identity(&self.client.core.env).await?;
                 let hash = (!source.has_holes()).then_some(identity);
                 self.replay(target, reply, target.digest(&identity), hash)
-                    .await
             }
         };
         done.map_err(|error| error.at(&target.path))

@@ -7,76 +7,91 @@
 use crate::client::Client;
 use crate::error::is_transient;
 use crate::options::OpIds;
-use crate::report::OpState;
-use crate::rpc::change::Change;
 use crate::state::opid::OpId;
 use crate::transfer::report::PutReport;
 use crate::upload::commit::ContentSummary;
 use crate::upload::target::WriteTarget;
 use crate::upload::writer::Writer;
 use dfs_core::error::{Reason, Result};
-use dfs_core::types::{ChunkHash, DfsPath, Precondition};
-use dfs_proto::{Effect, Op, OpResult};
+use dfs_core::limits::BATCH_ITEMS_MAX;
+use dfs_core::types::{ChunkHash, DfsPath};
+use dfs_proto::{Effect, OpResult, Recollection, Scope, StoredReply};
 
-/// The reply that a shard has stored under a caller-supplied id. It may belong to another request
-/// until [`Client::verify_reply`] has accepted it.
-pub(crate) struct StoredReply {
+/// The reply that was stored under a caller-supplied id. It may belong to another request.
+pub(crate) struct EarlierReply {
     id: OpId,
-    ids: OpIds,
-    step: String,
-    pub(crate) results: Vec<OpResult>,
+    stored: StoredReply,
+}
+
+impl EarlierReply {
+    /// # Errors
+    /// `unavailable` with `may_have_happened` if there may have been a reply that was dropped.
+    fn new(id: OpId, known: Recollection) -> Result<Option<EarlierReply>> {
+        match known.reply {
+            None if known.has_gaps => Err(Reason::SessionExpired.into()),
+            reply => Ok(reply.map(|stored| EarlierReply { id, stored })),
+        }
+    }
+
+    /// Returns the results. Fails with `usage` unless the request had this digest.
+    pub(crate) fn results(self, digest: u64) -> Result<Vec<OpResult>> {
+        match self.stored.digest == digest {
+            true => Ok(self.stored.results),
+            false => Err(Reason::OpIdReused.into()),
+        }
+    }
+
+    /// Like [`results`](Self::results), for a request with one operation.
+    pub(super) fn result(self, digest: u64) -> Result<OpResult> {
+        match self.results(digest)?[..] {
+            [result] => Ok(result),
+            _ => Err(Reason::OpIdReused.into()),
+        }
+    }
 }
 
 /// How a write ended that may have been executed before.
 pub(crate) enum Attempt {
     Done(PutReport),
-    Repeated(StoredReply),
+    Repeated(EarlierReply),
 }
 
 impl Client {
-    /// Returns the reply to an earlier run of this step. Only a caller-supplied id can have one.
-    pub(crate) async fn stored_reply(
+    /// Returns the reply to an earlier run of a command's only request, which was routed by one of
+    /// these paths. Only a caller-supplied id can have one.
+    pub(crate) async fn earlier_reply(
         &self,
         ids: &OpIds,
-        step: &str,
-    ) -> Result<Option<StoredReply>> {
+        paths: impl Iterator<Item = DfsPath>,
+    ) -> Result<Option<EarlierReply>> {
         let OpIds::Given(text) = ids else {
             return Ok(None);
         };
-        let id = OpId::for_step(text, step)?;
-        Ok(match self.find_op(id).await? {
-            OpState::Applied(results) => Some(StoredReply {
-                id,
-                ids: ids.clone(),
-                step: step.to_owned(),
-                results,
-            }),
-            OpState::Started | OpState::Unknown => None,
-        })
+        let id = OpId::for_step(text, "")?;
+        let known = self.look_up_one(id, Scope::Paths(paths.collect())).await?;
+        EarlierReply::new(id, known)
     }
 
-    /// Fails with `usage` unless the reply belongs to a request with this digest. The shard compares
-    /// the digests when it gets another request under the id, for which no-ops on `path` suffice.
-    pub(crate) async fn verify_reply(
+    /// Like [`earlier_reply`](Client::earlier_reply), for steps that each have one path.
+    pub(super) async fn earlier_replies(
         &self,
-        reply: &StoredReply,
-        digest: u64,
-        path: &DfsPath,
-    ) -> Result<()> {
-        let no_op = Op::Check {
-            path: path.clone(),
-            precondition: Precondition::Any,
+        ids: &OpIds,
+        steps: &[(&str, &DfsPath)],
+    ) -> Result<Vec<Option<EarlierReply>>> {
+        let OpIds::Given(text) = ids else {
+            return Ok(steps.iter().map(|_| None).collect());
         };
-        let change = Change {
-            atomic: true,
-            digest: Some(digest),
-            ..Change::new(vec![no_op; reply.results.len()]).under(&reply.ids, &reply.step)
-        };
-        let results = self.send(&change).await?.results;
-        let mut errors = results.into_iter().filter_map(Result::err);
-        errors
-            .find(|error| error.is(Reason::OpIdReused))
-            .map_or(Ok(()), Err)
+        let mut replies = Vec::with_capacity(steps.len());
+        for steps in steps.chunks(BATCH_ITEMS_MAX) {
+            let ids = steps.iter().map(|(step, _)| OpId::for_step(text, step));
+            let ids: Vec<OpId> = ids.collect::<Result<_>>()?;
+            let paths = steps.iter().map(|(_, path)| (*path).clone()).collect();
+            let known = self.look_up(&ids, Scope::Paths(paths)).await?;
+            for (id, known) in ids.into_iter().zip(known) {
+                replies.push(EarlierReply::new(id, known)?);
+            }
+        }
+        Ok(replies)
     }
 }
 
@@ -87,15 +102,21 @@ impl Writer<'_> {
         target: &WriteTarget,
         write: impl Future<Output = Result<PutReport>>,
     ) -> Result<Attempt> {
-        let stored_reply = || Box::pin(self.client.stored_reply(&self.options.op, target.step()));
-        if let Some(reply) = stored_reply().await? {
+        let stored_reply = || async {
+            let step = [(target.step(), &target.path)];
+            let replies = self.client.earlier_replies(&self.options.op, &step);
+            Box::pin(replies).await.map(|mut replies| replies.remove(0))
+        };
+        if !target.is_first_run
+            && let Some(reply) = stored_reply().await?
+        {
             return Ok(Attempt::Repeated(reply));
         }
         match write.await {
             // An earlier run with an unknown outcome may have been executed since the lookup. Its
             // file then causes this failure.
             Err(error) if !is_transient(&error) => match stored_reply().await? {
-                Some(reply) if reply.results.iter().all(Result::is_ok) => {
+                Some(reply) if reply.stored.results.iter().all(Result::is_ok) => {
                     Ok(Attempt::Repeated(reply))
                 }
                 _ => Err(error),
@@ -108,17 +129,14 @@ impl Writer<'_> {
     ///
     /// # Errors
     /// Its rejection; `usage` if the id was used for other content or another target.
-    pub(crate) async fn replay(
+    pub(crate) fn replay(
         &self,
         target: &WriteTarget,
-        reply: StoredReply,
+        reply: EarlierReply,
         digest: u64,
         hash: Option<ChunkHash>,
     ) -> Result<PutReport> {
-        Box::pin(self.client.verify_reply(&reply, digest, &target.path)).await?;
-        let [result] = reply.results[..] else {
-            return Err(Reason::OpIdReused.into());
-        };
+        let (id, result) = (reply.id, reply.result(digest)?);
         let done = result.map_err(|rejection| rejection.reason.at(&target.path))?;
         let mut content = ContentSummary {
             hash,
@@ -127,6 +145,6 @@ impl Writer<'_> {
         if let Effect::Written { size, .. } = done.effect {
             content.reused_bytes = size;
         }
-        self.report(target, (reply.id, done), content)
+        self.report(target, (id, done), content)
     }
 }

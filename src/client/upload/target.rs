@@ -30,6 +30,8 @@ pub(crate) struct WriteTarget {
     pub(crate) from: Option<DfsPath>,
     /// The write is one of many under the command's operation id, and so a step of its own.
     pub(crate) is_in_tree: bool,
+    /// No earlier run of the command has started, so there is no reply to look up.
+    pub(crate) is_first_run: bool,
 }
 
 impl WriteTarget {
@@ -42,6 +44,7 @@ impl WriteTarget {
             skip_if_equal: placement == Placement::Replace(Overwrite::Current),
             from: None,
             is_in_tree: false,
+            is_first_run: false,
         }
     }
 

@@ -220,7 +220,10 @@ impl<'a> TreeWriter<'a> {
             if let Some(reply) = reply {
                 let (target, hash) = (&write.target, write.summary.hash);
                 let done = self.writer.replay(target, reply, write.digest, hash);
-                self.record(kind_of(&write), done.map_err(|error| error.at(&target.path)))?;
+                self.record(
+                    kind_of(&write),
+                    done.map_err(|error| error.at(&target.path)),
+                )?;
                 write.abort().await;
                 continue;
             }

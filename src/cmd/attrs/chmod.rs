@@ -6,9 +6,9 @@ use crate::attrs::set_attrs::{set_all, set_each};
 use crate::output::error::Outcome;
 use crate::support::changes::Sender;
 use crate::support::context::Context;
-use crate::support::expand::expand_all;
+use crate::support::expand::expand_targets;
 use crate::support::items::parse_paths;
-use dfs_core::types::{Kind, ReadLevel};
+use dfs_core::types::Kind;
 use dfs_proto::{AttrChanges, EntryInfo};
 
 const EXAMPLES: &str = "\
@@ -46,7 +46,7 @@ pub struct Args {
 pub async fn run(args: Args, cx: &Context) -> Outcome {
     let paths = parse_paths(&args.paths)?;
     let client = cx.connect().await?;
-    let paths = expand_all(&client, &paths, ReadLevel::Linearizable).await?;
+    let paths = expand_targets(&client, &paths, &args.op.single()).await?;
     let sender = Sender::new(cx, &client, &args.op);
     let attrs = |mode, is_dir| AttrChanges {
         mode: args.mode.change(mode, is_dir),

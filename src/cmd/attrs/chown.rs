@@ -6,9 +6,8 @@ use crate::attrs::set_attrs::{set_all, set_each};
 use crate::output::error::Outcome;
 use crate::support::changes::Sender;
 use crate::support::context::Context;
-use crate::support::expand::expand_all;
+use crate::support::expand::expand_targets;
 use crate::support::items::parse_paths;
-use dfs_core::types::ReadLevel;
 use dfs_proto::AttrChanges;
 
 const EXAMPLES: &str = "\
@@ -51,7 +50,7 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
         gid: group.map(|group| group_id(&names, &group)).transpose()?,
         ..AttrChanges::default()
     };
-    let paths = expand_all(&client, &paths, ReadLevel::Linearizable).await?;
+    let paths = expand_targets(&client, &paths, &args.op.single()).await?;
     let sender = Sender::new(cx, &client, &args.op);
     match args.recursive {
         true => set_each(sender, &client, paths, true, |_| Some(attrs.clone())).await,

@@ -9,7 +9,7 @@ use crate::support::context::Context;
 use crate::support::expand::expand_all;
 use crate::support::items::{Items, parse_paths, with_op_markers};
 use crate::support::progress::Bar;
-use crate::support::remote::{make_dir, probe};
+use crate::support::remote::{make_dir, plan_for, probe, write_or_replay};
 use crate::support::transfer::{show_put, show_tree, tree_outcome};
 use dfs_client::{Client, NotKept, PutOptions};
 use dfs_core::error::{Error, Reason, Result};
@@ -51,7 +51,7 @@ pub struct Args {
 }
 
 pub async fn run(args: Args, cx: &Context) -> Outcome {
-    let (froms, typed) = operands::split(args.paths, "DST")?;
+    let (froms, typed) = operands::split(args.paths.clone(), "DST")?;
     let (froms, to) = (parse_paths(&froms)?, DfsPath::parse(&typed)?);
     let root = match args.recursive {
         true => cx.resumable_op(&args.op),
@@ -65,7 +65,12 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
         archive: args.archive,
         ..PutOptions::default()
     };
-    let (sources, plan) = prepare(&client, &froms, (&typed, &to), args.recursive).await?;
+    let (sources, plan) = prepare(&client, &args, &froms, (&typed, &to)).await?;
+    if let ([from], false) = (&froms[..], sources[0].is_dir) {
+        options.root_op = root.single();
+        let copy = async |path: &DfsPath| copy_file(cx, &client, from, path, &options).await;
+        return write_or_replay(&plan.paths[0], (&to, from.name()), copy).await;
+    }
     let steps = async {
         let mut items = Items::new(count, cx);
         for (index, (from, to)) in froms.iter().zip(&plan.paths).enumerate() {
@@ -77,29 +82,28 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
         }
         items.finish()
     };
-    match count > 1 || sources[0].is_dir {
-        true => with_op_markers(cx, &client, (&root, &args.op), steps).await,
-        false => steps.await,
-    }
+    with_op_markers(cx, &client, (&root, &args.op), steps).await
 }
 
 /// Finds out which sources are trees and where they go, and creates the directory for them.
 async fn prepare(
     client: &Client,
+    args: &Args,
     froms: &[DfsPath],
     (typed, to): (&str, &DfsPath),
-    recursive: bool,
 ) -> Result<(Vec<Source>, Plan<DfsPath>)> {
     let stats = client.stat_many(froms, ReadLevel::Linearizable);
     let (stats, found) = tokio::try_join!(stats, probe(client, to))?;
     let sources = froms.iter().zip(&stats).map(|(from, stat)| Source {
         name: from.name(),
-        is_dir: recursive && stat.as_ref().is_ok_and(|info| info.kind() == Kind::Dir),
+        is_dir: args.recursive && stat.as_ref().is_ok_and(|info| info.kind() == Kind::Dir),
     });
     let sources: Vec<Source> = sources.collect();
-    let plan = targets::remote(Target { typed, found }, to, &sources)?;
+    let plan = |found| targets::remote(Target { typed, found }, to, &sources);
+    let ids = args.op.single();
+    let plan = plan_for(client, &ids, (to, found), plan).await?;
     if plan.make_dir && stats.iter().any(Result::is_ok) {
-        make_dir(client, to, false).await?;
+        make_dir(client, &ids, to, false).await?;
     }
     Ok((sources, plan))
 }

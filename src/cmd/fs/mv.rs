@@ -6,9 +6,9 @@ use crate::args::operands;
 use crate::output::error::{Outcome, replace_hint};
 use crate::support::changes::{Change, Sender};
 use crate::support::context::Context;
-use crate::support::expand::expand_all;
+use crate::support::expand::expand_targets;
 use crate::support::items::parse_paths;
-use dfs_client::Client;
+use dfs_client::{Client, OpState};
 use dfs_core::error::{Code, Error, Reason, Result};
 use dfs_core::types::{DfsPath, Kind, ReadLevel, Replacement};
 use dfs_proto::Op;
@@ -71,7 +71,7 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
         None => Replacement::Never,
     };
     let client = cx.connect().await?;
-    let sources = expand_all(&client, &sources, ReadLevel::Linearizable).await?;
+    let sources = expand_targets(&client, &sources, &args.op.single()).await?;
     let is_exact = args.exchange || args.no_target_directory;
     if is_exact && sources.len() > 1 {
         let error = Error::usage("--exchange and -T take exactly two paths");
@@ -96,14 +96,18 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
 /// Returns whether the sources go into the destination, by the rules of coreutils.
 async fn goes_into(client: &Client, sources: &[DfsPath], typed: &str, op: &OpFlag) -> Result<bool> {
     let to = DfsPath::parse(typed)?;
-    let kind_of = async |path: &DfsPath| {
-        let info = client.stat(path, ReadLevel::Linearizable).await;
-        info.map(|info| info.kind())
-    };
+    let stat = async |path: &DfsPath| client.stat(path, ReadLevel::Linearizable).await;
+    let kind_of = async |path: &DfsPath| stat(path).await.map(|info| info.kind());
     let (is_single, has_slash) = (sources.len() == 1, typed.ends_with('/'));
+    // An earlier run may have made DST what it is now. Its result tells what it took DST for.
+    if let OpState::Applied(results) = client.op_status_at(&op.single(), &sources[..1]).await? {
+        let ([Ok(moved)], Ok(there)) = (&results[..], stat(&to).await) else {
+            return Ok(!is_single || has_slash);
+        };
+        return Ok(there.kind() == Kind::Dir && there.id() != moved.etag.id);
+    }
     match kind_of(&to).await {
-        // An earlier run of this command may have put that directory there.
-        Ok(Kind::Dir) => Ok(!(is_single && client.was_created_by(&to, &op.single(), "").await?)),
+        Ok(Kind::Dir) => Ok(true),
         Err(error) if error.code != Code::NotFound => Err(error),
         _ if is_single && !has_slash => Ok(false),
         Ok(kind) => Err(Reason::NotDir { kind }.at(&to)),
@@ -137,6 +141,8 @@ fn names_in(dir: &DfsPath, sources: &[DfsPath]) -> Result<Vec<DfsPath>> {
 fn hint(error: Error) -> Error {
     match error.reason {
         Some(Reason::DirExists) => error.hint("use --overwrite to replace an empty directory"),
+        Some(Reason::NotDir { .. }) => error.hint("a directory cannot replace it"),
+        Some(Reason::IsDir) => replace_hint(error, "a file cannot replace it"),
         Some(Reason::ExpectedFileGone) => replace_hint(error, "omit --if-match to use a free name"),
         _ => error,
     }

@@ -3,13 +3,13 @@
 use crate::args::globals::OpFlag;
 use crate::args::operands;
 use crate::args::sources::{self, LocalKind, local_kind};
-use crate::args::targets::Target;
+use crate::args::targets::{self, Target};
 use crate::args::transfer::{AckFlag, ConditionFlags, RateFlag, TreeFlags};
 use crate::output::error::{Outcome, replace_hint};
 use crate::support::context::Context;
 use crate::support::items::{Items, with_op_markers};
 use crate::support::progress::Bar;
-use crate::support::remote::{make_dir, probe};
+use crate::support::remote::{make_dir, plan_for, probe, write_or_replay};
 use crate::support::transfer::{show_put, show_tree, tree_outcome};
 use dfs_client::{Client, PutOptions};
 use dfs_core::error::{Error, Reason, Result};
@@ -83,12 +83,16 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
     }
     let client = cx.connect().await?;
     let found = probe(&client, &to).await?;
-    let plan = sources::plan(&locals, Target { typed, found }, &to)?;
+    let plan = |found| sources::plan(&locals, Target { typed, found }, &to);
+    let ids = args.op.single();
+    let plan = plan_for(&client, &ids, (&to, found), plan).await?;
     if let Some(dir) = plan.paths[0]
         .parent()
         .filter(|_| plan.make_dir || args.parents)
     {
-        make_dir(&client, &dir, args.parents).await.map_err(hint)?;
+        make_dir(&client, &ids, &dir, args.parents)
+            .await
+            .map_err(hint)?;
     }
     // The files of a tree share requests, which a fixed id does not allow. A generated id therefore
     // covers only its start.
@@ -96,6 +100,16 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
         true => cx.resumable_op(&args.op),
         false => args.op.clone(),
     };
+    if let [(local, Ok(LocalKind::Content))] = &locals[..] {
+        options.root_op = root.single();
+        let put = async |path: &DfsPath| put_file(cx, &client, local, path, &options).await;
+        // A stream cannot be read twice.
+        let name = targets::local_name(local)
+            .ok()
+            .flatten()
+            .filter(|_| local.is_file());
+        return write_or_replay(&plan.paths[0], (&to, name), put).await;
+    }
     let steps = async {
         let mut items = Items::new(count, cx);
         for (index, ((local, kind), path)) in locals.iter().zip(&plan.paths).enumerate() {
@@ -108,10 +122,7 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
         }
         items.finish()
     };
-    match &locals[..] {
-        [(_, Ok(LocalKind::Content))] => steps.await,
-        _ => with_op_markers(cx, &client, (&root, &args.op), steps).await,
-    }
+    with_op_markers(cx, &client, (&root, &args.op), steps).await
 }
 
 async fn put_file(

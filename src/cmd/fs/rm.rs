@@ -5,10 +5,10 @@ use crate::args::globals::OpFlag;
 use crate::output::error::Outcome;
 use crate::support::changes::{Change, Sender};
 use crate::support::context::Context;
-use crate::support::expand::expand_all;
+use crate::support::expand::expand_targets;
 use crate::support::items::parse_paths;
 use dfs_core::error::{Error, Reason};
-use dfs_core::types::{ETag, Precondition, ReadLevel};
+use dfs_core::types::{ETag, Precondition};
 use dfs_proto::{Op, Removal};
 
 const EXAMPLES: &str = "\
@@ -53,7 +53,7 @@ pub struct Args {
 pub async fn run(args: Args, cx: &Context) -> Outcome {
     let (paths, etag) = (parse_paths(&args.paths)?, args.if_match.etag);
     let client = cx.connect().await?;
-    let paths = expand_all(&client, &paths, ReadLevel::Linearizable).await?;
+    let paths = expand_targets(&client, &paths, &args.op.single()).await?;
     let changes = paths.into_iter().map(|path| {
         Change::at(path, |path| Op::Remove {
             path,

@@ -3,8 +3,9 @@
 //! in a shell, a name that exists exactly as it was typed is never taken for a pattern.
 
 use crate::args::glob::Glob;
-use dfs_client::{Client, ListOptions};
-use dfs_core::error::{Code, Error, Result};
+use dfs_client::{Client, ListOptions, OpIds, OpState};
+use dfs_core::error::{Code, Error, Reason, Result};
+use dfs_core::limits::BATCH_ITEMS_MAX;
 use dfs_core::types::{DfsPath, Kind, Name, ReadLevel};
 
 /// Replaces each pattern by its matches, in name order. A pattern without a match stays as it is,
@@ -27,6 +28,30 @@ pub async fn expand_all(
             true => all.push(path.clone()),
             false => all.extend(matches),
         }
+    }
+    Ok(all)
+}
+
+/// Like [`expand_all`], for a command that changes the matches under these ids.
+///
+/// # Errors
+/// Also `usage` if an earlier run under the same id has matched paths in other shards. The request
+/// for the present matches would not find its reply.
+pub async fn expand_targets(
+    client: &Client,
+    paths: &[DfsPath],
+    ids: &OpIds,
+) -> Result<Vec<DfsPath>> {
+    let all = expand_all(client, paths, ReadLevel::Linearizable).await?;
+    let has_pattern = |path: &DfsPath| path.names().any(|name| pattern(&name).is_some());
+    let mut dirs = paths.iter().filter_map(DfsPath::parent);
+    let first = &all[..all.len().min(BATCH_ITEMS_MAX)];
+    if let OpIds::Given(id) = ids
+        && dirs.any(|dir| has_pattern(&dir))
+        && client.op_status(id).await? != OpState::Unknown
+        && client.op_status_at(ids, first).await? == OpState::Unknown
+    {
+        return Err(Reason::OpIdReused.into());
     }
     Ok(all)
 }

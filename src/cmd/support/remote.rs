@@ -1,10 +1,11 @@
 //! Finds out what exists at a remote path before a command starts. Used by commands whose target
 //! may be a directory.
 
-use crate::args::targets::PathState;
-use dfs_client::{Client, OpIds};
+use crate::args::targets::{PathState, Plan};
+use crate::output::error::{Failure, Outcome};
+use dfs_client::{Client, OpIds, OpState};
 use dfs_core::error::{Code, Reason, Result};
-use dfs_core::types::{DfsPath, ReadLevel};
+use dfs_core::types::{DfsPath, Name, ReadLevel};
 use dfs_proto::EntryInfo;
 
 /// Returns whether `path` is a file, a directory or missing.
@@ -20,11 +21,49 @@ pub async fn probe(client: &Client, path: &DfsPath) -> Result<PathState> {
     }
 }
 
-/// Creates the directory that a command copies into, unless another process just has. With
-/// `parents`, also creates its missing ancestors.
-pub async fn make_dir(client: &Client, path: &DfsPath, parents: bool) -> Result<()> {
+/// Returns the plan for a target in the state `found`. If there is none, but an earlier run under
+/// the same id had one, returns that: the target was a directory then.
+pub async fn plan_for(
+    client: &Client,
+    ids: &OpIds,
+    (to, found): (&DfsPath, PathState),
+    plan: impl Fn(PathState) -> Result<Plan<DfsPath>>,
+) -> Result<Plan<DfsPath>> {
+    match plan(found) {
+        Err(_) if has_run(client, ids, to).await? => plan(PathState::Dir),
+        planned => planned,
+    }
+}
+
+async fn has_run(client: &Client, ids: &OpIds, at: &DfsPath) -> Result<bool> {
+    Ok(client.op_status_at(ids, std::slice::from_ref(at)).await? != OpState::Unknown)
+}
+
+/// Creates the directory that a command copies into, unless another process just has, or an earlier
+/// run under the same id. With `parents`, also creates its missing ancestors.
+pub async fn make_dir(client: &Client, ids: &OpIds, path: &DfsPath, parents: bool) -> Result<()> {
+    if has_run(client, ids, path).await? {
+        return Ok(());
+    }
     match client.mkdir(path, 0o755, parents, &OpIds::Automatic).await {
         Err(error) if error.is(Reason::DirExists) => Ok(()),
         made => made.map(drop),
+    }
+}
+
+/// Writes a command's only file to `path`, which is the target `to` or the file's `name` in it. An
+/// earlier run under the same id may have found the target in another state, and so have written
+/// the other of the two. Its result is reported then.
+pub async fn write_or_replay(
+    path: &DfsPath,
+    (to, name): (&DfsPath, Option<Name>),
+    write: impl AsyncFn(&DfsPath) -> Outcome,
+) -> Outcome {
+    match (write(path).await, name) {
+        (Err(Failure::Error(error)), Some(name)) if error.is(Reason::OpIdReused) => {
+            let other = if path == to { &to.join(&name)? } else { to };
+            write(other).await.map_err(|_| error.into())
+        }
+        (written, _) => written,
     }
 }

@@ -5,6 +5,7 @@
 //! - `validate`: the checks before a mutation; `embedded`: turns its embedded content into chunks.
 //! - `content`: opens file versions, and serves their extents and pins by ticket.
 //! - `origin`: finds records by id, in whichever shard splits have left them.
+//! - `lookup`: finds the replies to earlier requests.
 //! - `uploads`: tickets and proofs for uploads.
 //! - `locate`: the routes to shards and the owners of chunks.
 //! - `maintenance`, `sweep`: the background task that purges and expires records.
@@ -13,6 +14,7 @@ pub(crate) mod component;
 mod content;
 mod embedded;
 mod locate;
+mod lookup;
 pub(crate) mod maintenance;
 mod origin;
 mod read;

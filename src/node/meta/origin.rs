@@ -25,7 +25,7 @@ use std::time::Duration;
 
 /// Time that one shard has to respond; enough for an election. A reader in a minority is delayed
 /// by this much.
-const SHARD_TIMEOUT: Duration = Duration::from_secs(3);
+pub(super) const SHARD_TIMEOUT: Duration = Duration::from_secs(3);
 
 impl Meta {
     /// Returns the value of a page or page index; `None` if it has been dropped.
@@ -160,7 +160,7 @@ impl Meta {
 
     /// Returns true if the root group confirms that a shard is destroyed. The root group is not
     /// asked about a shard whose location it still reports.
-    async fn is_destroyed(&self, shard: GroupId) -> bool {
+    pub(super) async fn is_destroyed(&self, shard: GroupId) -> bool {
         if self.cluster.view().location(shard).is_some() {
             return false;
         }

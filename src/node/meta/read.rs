@@ -1,14 +1,11 @@
 //! Handlers for client requests that read the namespace.
 
-use crate::caller::Caller;
 use crate::meta::component::Meta;
-use crate::meta::write::user_scoped_session;
 use dfs_core::error::{Code, Result};
-use dfs_core::types::{DfsPath, DirTag, GroupId, Name, OpSeq, ReadLevel, SessionId, SessionSlot};
+use dfs_core::types::{DfsPath, DirTag, Name, ReadLevel};
 use dfs_proto::ClientResponse;
 use dfs_shard::read::{ListQuery, Listing};
 use dfs_store::KeyspaceRead;
-use dfs_store::meta::ReadView as StoreView;
 
 impl Meta {
     /// Returns the entry at a path.
@@ -107,22 +104,5 @@ impl Meta {
         let shard = self.replicas.shard_of(&path)?;
         let read = move |view: &dyn KeyspaceRead| query(view, &path);
         shard.read_names(level, read).await
-    }
-
-    /// Returns the result of one of this user's requests. Another user's session looks like an
-    /// unknown one.
-    pub(crate) async fn op_status(
-        &self,
-        caller: &Caller,
-        shard: GroupId,
-        (session, slot, seq): (SessionId, u16, u64),
-    ) -> Result<ClientResponse> {
-        let session = user_scoped_session(caller, session);
-        let read =
-            move |view: &StoreView| dfs_shard::read::session_slot(view, session, SessionSlot(slot));
-        let shard = self.replicas.shard(shard)?;
-        let row = shard.read(ReadLevel::Linearizable, read).await?;
-        let row = row.filter(|row| row.user == caller.uid && row.seq == OpSeq(seq));
-        Ok(ClientResponse::OpStatus(row.map(|row| row.results)))
     }
 }

@@ -208,13 +208,15 @@ impl Node {
             ClientRequest::FindDir { origin, dir } => {
                 Box::pin(self.meta.find_dir(origin, dir)).await
             }
+            ClientRequest::OpStatus { requests, scope } => {
+                Box::pin(self.meta.op_status(caller, requests, scope)).await
+            }
             ClientRequest::Xattrs { path, level } => self.meta.xattrs(path, level).await,
             ClientRequest::Policy { path, level } => self.meta.policy(path, level).await,
             ClientRequest::Accounts => Ok(ClientResponse::Accounts(self.cluster.accounts())),
             ClientRequest::Versions { path, level } => self.meta.versions(path, level).await,
             call @ (ClientRequest::UploadTicket(_)
             | ClientRequest::Known(_)
-            | ClientRequest::OpStatus { .. }
             | ClientRequest::Gc { .. }) => {
                 Box::pin(self.handle_shard_request(caller, GroupId::FIRST, call)).await
             }
@@ -288,11 +290,6 @@ impl Node {
                 self.meta.upload_ticket(caller, shard, upload).await
             }
             ClientRequest::Known(chunks) => self.meta.known_chunks(caller, shard, chunks).await,
-            ClientRequest::OpStatus { session, slot, seq } => {
-                self.meta
-                    .op_status(caller, shard, (session, slot, seq))
-                    .await
-            }
             ClientRequest::Gc { now } => {
                 caller.ensure_admin("clean up the cluster")?;
                 self.gc(shard, now).await

@@ -79,6 +79,7 @@ pub fn check(view: &dyn KeyspaceRead) -> Result<FsckReport> {
     check.changes(&header)?;
     check.pins(&header)?;
     check.splits(&header)?;
+    check.former_children()?;
     check.transactions()?;
     check.header(&header, is_reconciled(view)?);
     if check.problems_omitted > 0 {

@@ -2,7 +2,7 @@
 
 use crate::check::Check;
 use crate::schema::keys;
-use crate::schema::records::{ChangeRow, Header, Pin, SessionSlotRow, encode};
+use crate::schema::records::{ChangeRow, FormerChild, Header, Pin, SessionSlotRow, encode};
 use dfs_core::error::Result;
 use dfs_core::types::{GroupId, Revision, Uid};
 use std::collections::{BTreeMap, BTreeSet};
@@ -89,6 +89,13 @@ impl Check<'_> {
             self.problem(format!("the header counts {counts} pins, there are {pins}"));
         }
         Ok(())
+    }
+
+    pub(super) fn former_children(&mut self) -> Result<()> {
+        self.scan_prefix(&keys::table(keys::FORMER_CHILDREN), |this, _, value| {
+            this.decoded::<FormerChild>("former child", value);
+            Ok(())
+        })
     }
 
     pub(super) fn splits(&mut self, header: &Header) -> Result<()> {

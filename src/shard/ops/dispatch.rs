@@ -2,11 +2,11 @@
 //! rejected.
 
 use crate::ops::{attrs, check, dirs, remove, rename, uploads, write};
-use crate::schema::reject::StepResult;
+use crate::schema::reject::{StepResult, reject};
 use crate::state::caller::Caller;
 use crate::state::intents::ensure_mounted;
 use crate::state::write_batch::WriteBatch;
-use dfs_core::error::Result;
+use dfs_core::error::{Reason, Result};
 use dfs_proto::{Op, OpOutput, OpResult};
 
 /// Runs one operation within this shard.
@@ -49,5 +49,6 @@ fn dispatch(batch: &mut WriteBatch<'_>, caller: &Caller<'_>, op: &Op) -> StepRes
         Op::SetPolicy { path, set, reset } => attrs::set_policy(batch, caller, path, set, *reset),
         Op::Undelete { path } => remove::undelete(batch, caller, path),
         Op::Check { path, precondition } => check::check(batch, path, *precondition),
+        Op::Skip => reject(Reason::WrongShard),
     }
 }

@@ -41,6 +41,7 @@
 //! | 4a | splits | revision u64 | the new shard | stays in the parent |
 //! | 4b | pins | inode u64, version u64, pin id | `Pin` | copied |
 //! | 4b | pins of a user | 0u64, uid u32 | their number | copied |
+//! | 4c | former children | hour u64, group u64, hash of the path u64 | `FormerChild` | stays in the parent |
 
 use crate::schema::reject::corrupt_record;
 use bytes::Bytes;
@@ -73,6 +74,7 @@ pub const UNRECONCILED: u8 = 0x48;
 pub const TO_DESTROY: u8 = 0x49;
 pub const SPLITS: u8 = 0x4a;
 pub const PINS: u8 = 0x4b;
+pub const FORMER_CHILDREN: u8 = 0x4c;
 
 /// Length of a table byte followed by one number.
 const NUMBERED_BYTES: usize = 9;
@@ -125,7 +127,10 @@ pub fn blob(id: BlobId) -> Bytes {
 
 /// Returns the key of an old version of a file.
 pub fn version(inode: Inode, version: FileVersion) -> Bytes {
-    build(VERSIONS, &[&inode.0.to_be_bytes(), &version.0.to_be_bytes()])
+    build(
+        VERSIONS,
+        &[&inode.0.to_be_bytes(), &version.0.to_be_bytes()],
+    )
 }
 
 /// Returns the key of a page of extents.
@@ -136,7 +141,10 @@ pub fn page(id: PageId) -> Bytes {
 /// Returns the key of a page's reference to a chunk.
 pub fn reference(chunk: &ChunkId, page: PageId) -> Bytes {
     let redundancy = [chunk.redundancy.data, chunk.redundancy.parity];
-    build(REFERENCES, &[&chunk.hash.0, &redundancy, &page.0.to_be_bytes()])
+    build(
+        REFERENCES,
+        &[&chunk.hash.0, &redundancy, &page.0.to_be_bytes()],
+    )
 }
 
 /// Returns the prefix of all references to a chunk, at any redundancy.
@@ -230,7 +238,10 @@ pub fn split(revision: Revision) -> Bytes {
 
 /// Returns the key of one reader's pin on a file version.
 pub fn pin(inode: Inode, version: FileVersion, pin: PinId) -> Bytes {
-    build(PINS, &[&inode.0.to_be_bytes(), &version.0.to_be_bytes(), &pin.0])
+    build(
+        PINS,
+        &[&inode.0.to_be_bytes(), &version.0.to_be_bytes(), &pin.0],
+    )
 }
 
 /// Returns the key at which the pins begin, after their counts.
@@ -241,6 +252,13 @@ pub fn first_pin() -> Bytes {
 /// Returns the key of the number of pins that a user holds. No file has inode 0.
 pub fn pin_count(user: Uid) -> Bytes {
     build(PINS, &[&0_u64.to_be_bytes(), &user.0.to_be_bytes()])
+}
+
+/// Returns the key which records that a child shard was mounted at `prefix` in some hour.
+pub fn former_child(hour: u64, shard: GroupId, prefix: &str) -> Bytes {
+    let hash = xxhash_rust::xxh3::xxh3_64(prefix.as_bytes());
+    let numbers = [hour, shard.0, hash].map(u64::to_be_bytes);
+    build(FORMER_CHILDREN, &[numbers.as_flattened()])
 }
 
 /// Returns the first key after all keys with this prefix, or `None` if there is none.

@@ -1,6 +1,6 @@
 //! Pure: the data that one shard hands to another in a cross-shard rename, a merge or a split.
 
-use crate::schema::records::{DirRecord, Page, PageIndex, PathStep, SessionSlotRow};
+use crate::schema::records::{DirRecord, FormerChild, Page, PageIndex, PathStep, SessionSlotRow};
 use bytes::Bytes;
 use dfs_core::types::{
     BlobId, Content, FileInfo, GroupId, Inode, Name, NodeId, PageId, Pages, ReplicaId, SessionId,
@@ -113,7 +113,7 @@ impl ExportedVersion {
     }
 }
 
-/// Session slots of a shard that is being merged.
+/// Session slots and former children of a shard that is being merged or destroyed.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SessionSlots {
     /// The source shard's time at the export. All other times here are relative to it.
@@ -121,6 +121,7 @@ pub struct SessionSlots {
     /// The source shard's [session horizon](crate::schema::records::Header::session_horizon).
     pub horizon: ShardTime,
     pub slots: Vec<(SessionId, SessionSlot, SessionSlotRow)>,
+    pub former_children: Vec<FormerChild>,
 }
 
 /// A child shard that is mounted somewhere below a directory.

@@ -3,9 +3,9 @@
 
 use dfs_core::error::Result;
 use dfs_core::types::{
-    Attrs, BlobId, ClusterIncarnation, DirOrigin, DirVersion, ETag, Extensions, Extent, FileId, FileInfo,
-    FileVersion, Gid, GroupId, Inode, Kind, Name, NameRange, OpSeq, PageId, PageRef, Pages, Policy,
-    Quota, RecursiveStats, Revision, ShardTime, Timestamp, TxnId, Uid,
+    Attrs, BlobId, ClusterIncarnation, DirOrigin, DirVersion, ETag, Extensions, Extent, FileId,
+    FileInfo, FileVersion, Gid, GroupId, Inode, Kind, Name, NameRange, OpSeq, PageId, PageRef,
+    Pages, Policy, Quota, RecursiveStats, Revision, ShardTime, Timestamp, TxnId, Uid,
 };
 use dfs_proto::{Effect, OpOutput, OpResult};
 use serde::{Deserialize, Serialize};
@@ -104,6 +104,16 @@ impl ParentLink {
         let names = self.dirs.iter().map(|step| step.name.as_str());
         names.flat_map(|name| ["/", name]).collect()
     }
+}
+
+/// A path at which a child shard was mounted. It may have executed requests for that path.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FormerChild {
+    pub shard: GroupId,
+    /// The absolute path of its root.
+    pub prefix: String,
+    /// The last time at which it is known to have had that path.
+    pub until: ShardTime,
 }
 
 /// A shard whose mount point is in this one.
@@ -362,12 +372,18 @@ pub enum Change {
     },
     /// The entry has swapped names with another one. If that was in another shard, `with` is an
     /// absolute path, and each of the two shards has such a row.
-    Exchanged { with: String, other: FileId },
+    Exchanged {
+        with: String,
+        other: FileId,
+    },
     Attributes,
     /// The directory became a shard, in which a watcher continues at this revision.
     Split(GroupId),
     /// A child shard was merged into this one after this revision of its own.
-    Merged { shard: GroupId, last: Revision },
+    Merged {
+        shard: GroupId,
+        last: Revision,
+    },
     /// The shard's own path has changed, or it was removed or undeleted.
     Remounted,
 }

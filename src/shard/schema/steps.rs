@@ -72,7 +72,7 @@ pub enum TxnStep {
     Stage(Box<Stage>),
     /// Gives up a staged tree, unless a prepared operation uses it.
     Discard(Staging),
-    /// Adopts session slots of a child shard that is being merged.
+    /// Adopts session slots of a shard that is being merged or destroyed.
     AdoptSlots(Box<SessionSlots>),
     /// Prepares this shard's operations of a request.
     Prepare(Box<Prepare>),

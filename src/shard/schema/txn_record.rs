@@ -4,8 +4,8 @@
 use crate::schema::cross_shard::Move;
 use crate::schema::records::{IdRange, ParentLink};
 use crate::schema::steps::{Decision, Principal};
-use dfs_core::types::{GroupId, Inode, Name, OpSeq, SessionId, SessionSlot, ShardTime, Timestamp, Uid};
-use dfs_proto::{Mutation, Op};
+use dfs_core::types::{GroupId, Inode, Name, ShardTime, Timestamp, Uid};
+use dfs_proto::{Op, RequestId};
 use serde::{Deserialize, Serialize};
 
 /// This shard's record of a cross-shard transaction (two-phase commit).
@@ -60,7 +60,7 @@ pub struct Prepared {
     pub next_ids: Option<IdRange>,
     /// The names that have an intent for this transaction.
     pub names: Vec<(Inode, Name)>,
-    /// It also holds the freeze intent, because it changes the shard's root, which has no name here.
+    /// It also holds the freeze intent, because it names the shard's root, which has no name here.
     pub locks_root: bool,
     pub ops: Vec<(Op, Option<Move>)>,
 }
@@ -86,14 +86,4 @@ pub struct Committed {
     pub decision: Decision,
     /// The request, so that a retry too waits for the participant. `None`: a split or merge.
     pub request: Option<RequestId>,
-}
-
-/// Identifies a client's request.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct RequestId(pub SessionId, pub SessionSlot, pub OpSeq);
-
-impl From<&Mutation> for RequestId {
-    fn from(mutation: &Mutation) -> RequestId {
-        RequestId(mutation.session, mutation.slot, mutation.seq)
-    }
 }

@@ -9,7 +9,9 @@
 use crate::schema::cross_shard::Remount;
 use crate::schema::keys;
 use crate::schema::payload::ChildMount;
-use crate::schema::records::{ChildShard, Entry, FormerChild, ParentLink, PathStep, decode, encode};
+use crate::schema::records::{
+    ChildShard, Entry, FormerChild, ParentLink, PathStep, decode, encode,
+};
 use crate::schema::reject::{StepResult, WALK_MAX, corrupt_record, reject, unreachable_dir};
 use crate::state::intents::ensure_no_intent_below;
 use crate::state::resolve;

@@ -270,6 +270,7 @@ fn evicted_slot_stays_evicted_when_a_merge_brings_an_older_reply() {
         user: removal.user.uid,
     };
     let piece = SessionSlots {
+        former_children: Vec::new(),
         time: ShardTime(shard.time),
         slots: vec![(removal.mutation.session, removal.mutation.slot, older)],
         ..SessionSlots::default()

@@ -112,7 +112,11 @@ pub(super) fn export_slots(
     };
     let (mut rows, mut bytes, mut next) = (0, 0, None);
     for table in [keys::SESSION_SLOTS, keys::FORMER_CHILDREN].map(keys::table) {
-        if next.is_some() || from.as_ref().is_some_and(|from| from.first() > table.first()) {
+        if next.is_some()
+            || from
+                .as_ref()
+                .is_some_and(|from| from.first() > table.first())
+        {
             continue;
         }
         let end = keys::after(&table);

@@ -132,7 +132,9 @@ pub fn respond(
         }
         Query::HasPins => Ok(Response::HasPins(read::has_live_pins(view, now)?)),
         // No other shard could tell which slots this one has evicted.
-        Query::LastSlots { .. } if evicted::has_marks(view, now)? => reject(Reason::HasEvictedSlots),
+        Query::LastSlots { .. } if evicted::has_marks(view, now)? => {
+            reject(Reason::HasEvictedSlots)
+        }
         Query::LastSlots { from } => {
             let (slots, next) = lookup::export_slots(view, from)?;
             Ok(Response::LastSlots { slots, next })

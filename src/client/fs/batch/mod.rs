@@ -299,6 +299,7 @@ impl<'a> Batch<'a> {
                 .flat_map(|write| write.proofs.clone())
                 .collect(),
             atomic: true,
+            is_new: true,
             ack: options.ack,
             digest: Some(self.digest),
             ..Change::new(ops).under(&options.op, "")
@@ -311,15 +312,18 @@ impl<'a> Batch<'a> {
     /// `usage` if the id was used for another request.
     async fn earlier_result(&self) -> Result<Option<Result<Applied, BatchError>>> {
         let (client, ids) = (self.writer.client, &self.writer.options.op);
-        let Some(reply) = client.stored_reply(ids, "").await? else {
+        let first = self.ops[0].path().cloned().unwrap_or_else(DfsPath::root);
+        // The request begins with the check of a source, if it has any.
+        let sources = self.ops.iter().filter_map(source_of).map(|(path, _)| path);
+        let paths = sources.chain([first.clone()]);
+        let Some(reply) = client.earlier_reply(ids, paths).await? else {
             return Ok(None);
         };
-        let first = self.ops[0].path().cloned().unwrap_or_else(DfsPath::root);
-        client.verify_reply(&reply, self.digest, &first).await?;
-        let guards = reply.results.len().checked_sub(self.ops.len());
+        let results = reply.results(self.digest)?;
+        let guards = results.len().checked_sub(self.ops.len());
         let guards = guards.ok_or(Reason::OpIdReused)?;
         let mut outputs = Vec::with_capacity(self.ops.len());
-        for (at, result) in reply.results.iter().enumerate() {
+        for (at, result) in results.iter().enumerate() {
             match (result, at.checked_sub(guards)) {
                 (Ok(output), index) => outputs.extend(index.map(|_| *output)),
                 (Err(rejection), _) if rejection.reason == Reason::NotExecuted => {}

@@ -1,6 +1,6 @@
 //! The log entries, and the records of cross-shard transactions.
 
-use super::records::{IDS, dir, link, page, slot_row};
+use super::records::{IDS, dir, former_child, link, page, slot_row};
 use super::values::{PAGE, extensions, file, name, time};
 use super::{golden, golden_variants};
 use crate::schema::command::{Command, MaintenanceTask, Principal, Proposal, Request};
@@ -10,7 +10,7 @@ use crate::schema::payload::{
 };
 use crate::schema::records::{IdRange, PageIndex};
 use crate::schema::steps::{Decision, Freeze, Merge, NewShard, Prepare, Split, Stage, TxnStep};
-use crate::schema::txn_record::{Committed, Frozen, Prepared, RequestId, Transaction};
+use crate::schema::txn_record::{Committed, Frozen, Prepared, Transaction};
 use crate::testing::{path, undelete};
 use bytes::Bytes;
 use dfs_core::error::Reason;
@@ -18,7 +18,7 @@ use dfs_core::types::{
     BlobId, FileId, FileVersion, Gid, GroupId, Inode, NodeId, OpSeq, PageId, PinId, ReplicaId,
     Revision, SessionId, SessionSlot, ShardTime, TxnId, Uid,
 };
-use dfs_proto::Mutation;
+use dfs_proto::{Mutation, RequestId};
 
 const PARTICIPANT: Participant = Participant {
     shard: GroupId(1),
@@ -183,6 +183,7 @@ fn step_encoding_is_stable() {
         time: ShardTime(1),
         horizon: ShardTime(2),
         slots: vec![(SessionId([3; 16]), SessionSlot(4), slot_row())],
+        former_children: vec![former_child()],
     };
     let prepare = Prepare {
         coordinator: GroupId(1),

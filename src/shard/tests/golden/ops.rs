@@ -89,6 +89,7 @@ fn operation_encoding_is_stable() {
             path: at(),
             precondition,
         },
+        Op::Skip,
     ];
     golden_variants("ops", ops);
 }

@@ -4,8 +4,9 @@ use super::values::{CHUNK, PAGE, POLICY, attrs, extensions, extents, file, name,
 use super::{golden, golden_variants};
 use crate::schema::keys;
 use crate::schema::records::{
-    Change, ChangeRow, ChildShard, Deleted, DirRecord, Entry, Header, IdRange, Newest, OldVersion,
-    Page, PageIndex, ParentLink, PathStep, Pin, Reference, Released, SessionSlotRow, Upload,
+    Change, ChangeRow, ChildShard, Deleted, DirRecord, Entry, FormerChild, Header, IdRange, Newest,
+    OldVersion, Page, PageIndex, ParentLink, PathStep, Pin, Reference, Released, SessionSlotRow,
+    Upload,
 };
 use crate::state::dir_delta::attrs_hash;
 use dfs_core::error::Reason;
@@ -68,6 +69,14 @@ pub fn link() -> ParentLink {
 pub fn page() -> Page {
     let extents = extents().into_iter().zip((7..).map(Uid)).collect();
     Page { extents }
+}
+
+pub fn former_child() -> FormerChild {
+    FormerChild {
+        shard: GroupId(1),
+        prefix: "/a".into(),
+        until: ShardTime(2),
+    }
 }
 
 pub fn slot_row() -> SessionSlotRow {
@@ -141,6 +150,7 @@ fn namespace_encoding_is_stable() {
         reconciled: true,
     };
     golden("child-shard", &child);
+    golden("former-child", &former_child());
     golden("session-slot", &slot_row());
 }
 
@@ -261,6 +271,7 @@ fn key_layout_is_stable() {
         keys::split(Revision(1)),
         keys::pin(inode, version, PinId([3; 16])),
         keys::pin_count(Uid(1)),
+        keys::former_child(1, GroupId(2), "/a"),
     ];
     golden("keys", &keys);
 }

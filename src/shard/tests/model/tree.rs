@@ -146,6 +146,7 @@ impl Model {
                 path, precondition, ..
             } => writable(self.place(path)?.node(), *precondition),
             Op::Stage { .. } | Op::Abort(_) => Ok(()),
+            Op::Skip => unreachable!("no step skips"),
             Op::Remove {
                 path,
                 what,

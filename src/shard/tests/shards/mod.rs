@@ -7,6 +7,7 @@
 mod atomic_batch;
 mod comparison;
 mod coordinator;
+mod lookup;
 mod merge;
 mod remount;
 mod rename;
