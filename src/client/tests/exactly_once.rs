@@ -246,7 +246,7 @@ async fn put_that_fails_before_its_commit_has_a_known_outcome() {
     node.faults(|faults| faults.lost_replies = u32::MAX);
     let (data, to) = (vec![7; 3 * CHUNK as usize], path("/d/f"));
     let put = client
-        .put_bytes(data.into(), &to, &PutOptions::default())
+        .put_bytes(data.into(), to, &PutOptions::default())
         .await;
     let error = put.unwrap_err();
     assert_eq!(error.code, Code::Unavailable);
