@@ -10,9 +10,6 @@
 
 . "$(dirname "$0")/lib.sh"
 
-# The exit status of dfs when a command failed for only some of its files.
-readonly PARTIAL_FAILURE=10
-
 tree=${1:-}
 if [ -z "$tree" ]; then
     . scripts/setup.sh
@@ -31,8 +28,7 @@ checksums() { (cd "$1" && find . -type f | sort | xargs -r -d '\n' b2sum); }
 
 start_node 1
 echo "node ${node_id[1]} is ready at ${node_address[1]}"
-# dfs does not store symbolic links; it reports each one as a failed file.
-run put -r "$tree" /demo || [ $? = "$PARTIAL_FAILURE" ]
+run put -r "$tree" /demo
 run ls -l /demo
 run du -h /demo
 run get -r /demo "$work/download"

@@ -2,57 +2,19 @@
 //! limits, and unsafe membership changes.
 
 use crate::support::cluster::{Cluster, HEALTHY_WITHIN, free_address};
+use crate::support::dialer::{DIAL_TIMEOUT, Dialer, load_credentials};
 use crate::support::{bytes, until};
 use bytes::Bytes;
 use dfs_core::codec;
 use dfs_core::error::{Code, Error};
-use dfs_core::types::{Credentials, DfsPath, ReadLevel};
-use dfs_env::{Env, real};
-use dfs_identity::{Identity, JoinToken, NodeFiles};
-use dfs_net::{ALPN_CLIENT, ALPN_JOIN, ALPN_NODE, ClientTls, Connection, Endpoint, Stream};
+use dfs_core::types::{DfsPath, ReadLevel};
+use dfs_identity::{JoinToken, NodeFiles};
+use dfs_net::{ALPN_CLIENT, ALPN_JOIN, ALPN_NODE, ClientTls, Connection, Stream};
 use dfs_proto::{ClientRequest, ClientResponse, JoinResponse};
 use std::net::SocketAddr;
 use std::path::Path;
 use std::process::Stdio;
 use std::time::{Duration, Instant};
-
-/// Timeout of a connection attempt to a node on loopback.
-const DIAL_TIMEOUT: Duration = Duration::from_secs(10);
-
-/// A client endpoint inside the test process.
-struct Dialer {
-    runtime: tokio::runtime::Runtime,
-    env: Env,
-    endpoint: Endpoint,
-}
-
-impl Dialer {
-    fn new() -> Dialer {
-        let runtime = tokio::runtime::Runtime::new().unwrap();
-        let env = real::env(runtime.handle().clone());
-        let any: SocketAddr = "0.0.0.0:0".parse().unwrap();
-        let endpoint = runtime.block_on(Endpoint::bind(&env, any, None)).unwrap();
-        Dialer {
-            runtime,
-            env,
-            endpoint,
-        }
-    }
-
-    fn dial(&self, to: &str, alpn: &'static [u8], with: &Credentials) -> Result<Connection, Error> {
-        self.dial_as(to, alpn, &ClientTls::new(with).unwrap())
-    }
-
-    fn dial_as(&self, to: &str, alpn: &'static [u8], tls: &ClientTls) -> Result<Connection, Error> {
-        let to = to.parse().unwrap();
-        let dialled = self.endpoint.connect(to, alpn, tls, DIAL_TIMEOUT);
-        self.runtime.block_on(dialled)
-    }
-}
-
-fn load_credentials(file: &Path) -> Credentials {
-    Identity::load(file).unwrap().credentials
-}
 
 /// Asserts that a join with this token fails, and returns the error text. The attempt must leave
 /// nothing that blocks a later join.

@@ -32,7 +32,7 @@ fn with_files() -> Node {
     node.write("tree/f", b"content");
     node.dfs(&["mkdir", "/d"]).ok();
     node.dfs(&["put", "f", "/d/f"]).ok();
-    node.dfs(&["put", "f", "/f"]).ok();
+    node.dfs_with(&["put", "-", "/f"], b"first").ok();
     node.dfs(&["put", "--overwrite", "f", "/f"]).ok();
     node
 }
@@ -41,6 +41,9 @@ fn with_files() -> Node {
 fn bad_names_kinds_versions_and_ranges_are_rejected() {
     let node = with_files();
     node.write("there/f/x", b"in the way");
+    let versions = node.dfs(&["--json", "versions", "/f"]).json();
+    let etag = |at: usize| versions["versions"][at]["etag"].as_str().unwrap();
+    let (current, old) = (etag(0), etag(1));
     let long = format!("/{}", "x".repeat(256));
     let deep = "/d".repeat(256);
     assert_rejected(
@@ -67,9 +70,9 @@ fn bad_names_kinds_versions_and_ranges_are_rejected() {
                 &["mkdir", "/d"],
                 4,
                 "exists",
-                "/d: the directory exists already",
+                "/d: the directory exists already; use `-p`",
             ),
-            (&["mkdir", "/f"], 4, "exists", "/f"),
+            (&["mkdir", "/f"], 4, "exists", "choose another name"),
             (&["put", "f", "/f"], 4, "exists", "use --overwrite"),
             (
                 &["put", "f", "/f/"],
@@ -77,13 +80,13 @@ fn bad_names_kinds_versions_and_ranges_are_rejected() {
                 "conflict",
                 "not a directory (it is a file)",
             ),
+            (&["put", "f", "/f/x"], 4, "conflict", "/f/x: /f is a file"),
             (
-                &["put", "f", "/f/x"],
-                4,
-                "conflict",
-                "`f` in the path is a file",
+                &["put", "f", "tree/f", "/none"],
+                3,
+                "not_found",
+                "no such directory",
             ),
-            (&["put", "f", "/none/"], 3, "not_found", "no such directory"),
             (&["put", "none", "/x"], 3, "not_found", "none: cannot read"),
             (&["put", "tree", "/x"], 2, "usage", "use put -r"),
             (&["put", "f"], 2, "usage", "<REMOTE>"),
@@ -129,46 +132,46 @@ fn bad_names_kinds_versions_and_ranges_are_rejected() {
                 "/none: no such file",
             ),
             (
-                &["put", "--if-version", "1", "f", "/f"],
+                &["put", "--if-match", old, "f", "/f"],
                 4,
                 "conflict",
-                "at version 2",
+                "another version (version 2, ",
             ),
             (
-                &["rm", "--if-version", "1", "/f"],
+                &["rm", "--if-match", old, "/f"],
                 4,
                 "conflict",
-                "at version 2",
+                "another version (version 2, ",
             ),
             (
-                &["rm", "-r", "--if-version", "1", "/f"],
+                &["rm", "-r", "--if-match", old, "/f"],
                 4,
                 "conflict",
-                "at version 2",
+                "another version (version 2, ",
             ),
             (
-                &["rm", "--if-version", "1", "/d"],
+                &["rm", "--if-match", old, "/d"],
                 4,
                 "conflict",
-                "/d: it is a directory (only a file has a version)",
+                "/d: it is a directory (not a file); omit --if-match",
             ),
             (
                 &["cat", "--version", "9", "/f"],
                 3,
                 "not_found",
-                "no version 9",
+                "no such version (the current one is 2;",
             ),
             (
                 &["get", "/f", "--version", "9", "x"],
                 3,
                 "not_found",
-                "no version 9",
+                "no such version (the current one is 2;",
             ),
             (
                 &["restore", "/f", "--version", "9"],
                 3,
                 "not_found",
-                "no version 9",
+                "no such version (the current one is 2;",
             ),
             (
                 &["cat", "--range", "7-9", "/f"],
@@ -189,7 +192,7 @@ fn bad_names_kinds_versions_and_ranges_are_rejected() {
                 "not_found",
                 "unknown operation id",
             ),
-            (&["chmod", "u+x", "/f"], 2, "usage", "not an octal number"),
+            (&["chmod", "999", "/f"], 2, "usage", "bad mode `999`"),
             (&["frob"], 2, "usage", "unrecognized subcommand"),
             (
                 &["lock", "/f"],
@@ -209,9 +212,10 @@ fn bad_names_kinds_versions_and_ranges_are_rejected() {
         ],
     );
     let stale = node
-        .dfs(&["--json", "put", "f", "/f", "--if-version", "1"])
+        .dfs(&["--json", "put", "f", "/f", "--if-match", old])
         .error(4);
     assert_eq!(stale["current_version"], 2);
+    assert_eq!(stale["current_etag"], current);
     assert_eq!(stale["path"], "/f");
     // None of the rejected commands changed anything.
     assert_eq!(node.dfs(&["ls", "-R", "/"]).ok(), "d/\nd/f\nf\n");
@@ -254,7 +258,6 @@ fn unsupported_files_in_a_tree_are_reported_and_the_rest_is_uploaded() {
     for name in ["t/a", "t/deep/b", "t/z"] {
         node.write(name, name.as_bytes());
     }
-    // These cannot be uploaded even by root.
     std::os::unix::fs::symlink("nowhere", node.path("t/deep/dangling")).unwrap();
     let _socket = std::os::unix::net::UnixListener::bind(node.path("t/socket")).unwrap();
     let not_utf8 = std::ffi::OsString::from_vec(b"bad\xff".to_vec());
@@ -262,21 +265,19 @@ fn unsupported_files_in_a_tree_are_reported_and_the_rest_is_uploaded() {
 
     let ran = node.dfs(&["put", "-r", "t", "/t"]);
     let stderr = ran.stderr.clone();
-    assert_eq!((ran.status, stderr.lines().count()), (10, 3), "{stderr}");
-    for named in [
-        "t/deep/dangling: it is a symbolic link",
-        "t/socket: not a file",
-        "not UTF-8",
-    ] {
-        assert!(stderr.contains(named), "{stderr}");
-    }
+    assert_eq!((ran.status, stderr.lines().count()), (10, 1), "{stderr}");
     assert!(
-        ran.stdout.contains("3 files, 2 directories, 14B"),
-        "{}",
-        ran.stdout
+        stderr.contains("t/bad\u{fffd}: the name is not UTF-8"),
+        "{stderr}"
     );
-    assert!(ran.stdout.contains("; 3 failed"), "{}", ran.stdout);
-    assert_eq!(node.dfs(&["ls", "-R", "/t"]).ok(), "a\ndeep/\ndeep/b\nz\n");
+    for part in [
+        "3 files, 2 directories, 1 symbolic link, 14B",
+        "; not kept: 1 special file; 1 failed",
+    ] {
+        assert!(ran.stdout.contains(part), "{}", ran.stdout);
+    }
+    let listed = node.dfs(&["ls", "-R", "/t"]).ok();
+    assert_eq!(listed, "a\ndeep/\ndeep/b\ndeep/dangling\nz\n");
 
     let ran = node.dfs(&["--json", "put", "-r", "t", "/again"]);
     assert_eq!(ran.status, 10);
@@ -285,7 +286,8 @@ fn unsupported_files_in_a_tree_are_reported_and_the_rest_is_uploaded() {
             .map(|l| serde_json::from_str(l).unwrap())
             .collect::<Vec<serde_json::Value>>()
     };
-    assert_eq!(documents(&ran.stdout).len(), 3);
+    // The files, the link and the summary.
+    assert_eq!(documents(&ran.stdout).len(), 5);
     assert!(
         documents(&ran.stderr)
             .iter()
@@ -372,10 +374,10 @@ fn a_node_that_cannot_start_reports_the_cause() {
     assert_eq!(node.stop(), 0);
     let meta = node.path("data/node");
     let text = std::fs::read_to_string(&meta).unwrap();
-    std::fs::write(&meta, text.replace("format = 1", "format = 2")).unwrap();
+    std::fs::write(&meta, text.replace("format = 2", "format = 3")).unwrap();
     let newer = serve(&node, "data", "127.0.0.1:0").fails(1);
     assert!(
-        newer.contains("written by a newer dfs (format 2, this build reads 1)"),
+        newer.contains("written by a newer dfs (format 3, this build reads 2)"),
         "{newer}"
     );
     std::fs::remove_file(&meta).unwrap();

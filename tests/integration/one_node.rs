@@ -23,7 +23,7 @@ fn a_tree_round_trips_through_put_and_get() {
     assert_eq!(listing, "d0/\nd1/\nd2/\nd3/\nd4/\nlarge\n");
     assert_eq!(node.dfs(&["cat", "/stored/large"]).status, 0);
     // Existing files are not overwritten.
-    node.dfs(&["put", "-r", "tree/d0", "/stored"]).fails(4);
+    node.dfs(&["put", "-r", "tree/d0", "/stored/"]).fails(4);
     node.dfs(&["fsck"]).ok();
 
     let status = node.dfs(&["--json", "status", "--workers"]).json();
@@ -63,21 +63,23 @@ fn a_put_never_overwrites_a_version_it_has_not_seen() {
     let node = Node::start();
     node.write("a", b"one");
     node.write("b", b"two");
-    node.dfs(&["put", "a", "/f"]).ok();
+    let first = node.dfs(&["--json", "put", "a", "/f"]).etag();
     let rejected = node.dfs(&["--json", "put", "b", "/f"]).error(4);
     assert_eq!(
         (&rejected["code"], &rejected["current_version"]),
         (&"exists".into(), &1.into())
     );
-    node.dfs(&["put", "--overwrite", "b", "/f"]).ok();
+    let second = node
+        .dfs(&["--json", "put", "--overwrite", "b", "/f"])
+        .etag();
     let stale = node
-        .dfs(&["--json", "put", "--if-version", "1", "a", "/f"])
+        .dfs(&["--json", "put", "--if-match", &first, "a", "/f"])
         .error(4);
     assert_eq!(
         (&stale["code"], &stale["current_version"]),
         (&"conflict".into(), &2.into())
     );
-    node.dfs(&["put", "--if-version", "2", "a", "/f"]).ok();
+    node.dfs(&["put", "--if-match", &second, "a", "/f"]).ok();
     assert_eq!(node.dfs(&["cat", "/f"]).ok(), "one");
 
     let versions = node.dfs(&["--json", "versions", "/f"]).ok();
@@ -188,9 +190,9 @@ fn interrupted_recursive_transfers_resume() {
     interrupted(&["get", "-r", "/put", "out"], &exists);
     node.dfs(&["get", "-r", "/put", "out"]).ok();
     assert!(tree(&node.path("tree")) == tree(&node.path("out")));
-    // The download has completed, so the next one is a new download.
+    // Only a trailing slash copies into the target.
     node.dfs(&["rm", "/put/large"]).ok();
-    node.dfs(&["get", "-r", "/put", "out"]).ok();
+    node.dfs(&["get", "-r", "/put", "out/"]).ok();
     assert_eq!(std::fs::read(node.path("out/put/d/f")).unwrap(), b"content");
 }
 
@@ -217,10 +219,10 @@ fn recursive_put_cp_and_mv_are_idempotent_with_an_op_id() {
             .ok();
         assert_eq!(node.dfs(&["ls", "/moved"]).ok(), "d/\n");
     }
-    // Without the id, or with a different one, the source goes into the existing directory.
+    // Under another id, the command names the same paths, and finds the file there.
     node.dfs(&["put", "-r", "tree", "/put", "--op-id", "four"])
-        .ok();
-    assert_eq!(node.dfs(&["ls", "/put"]).ok(), "d/\ntree/\n");
+        .fails(4);
+    assert_eq!(node.dfs(&["ls", "/put"]).ok(), "d/\n");
     node.dfs(&["fsck"]).ok();
 }
 
@@ -272,7 +274,7 @@ fn a_put_of_files_and_trees_can_be_repeated_with_its_generated_id() {
     node.write("tree/f", b"content");
     node.write("file", b"content");
     node.dfs(&["mkdir", "/to"]).ok();
-    let put = ["--json", "put", "-r", "tree", "file", "/to"];
+    let put = ["--json", "put", "-r", "tree", "file", "/to/"];
     let done = node.dfs(&put).ok();
     let file = done.lines().find(|line| line.contains("\"/to/file\""));
     let file: serde_json::Value = serde_json::from_str(file.unwrap()).unwrap();
@@ -298,11 +300,11 @@ fn op_status_finds_multi_request_commands() {
     node.write("tree/f", b"content");
     node.write("tree/d/g", &bytes(3, 100_000));
     known(&["put", "-r", "tree", "/put"]);
-    known(&["put", "-r", "tree", "tree/d", "/put/d"]);
+    known(&["put", "-r", "tree", "tree/d", "/put/d/"]);
     known(&["put", "tree/f", "tree/d/g", "/"]);
     known(&["cp", "-r", "/put", "/copied"]);
     node.dfs(&["mkdir", "/some", "/others", "/half"]).ok();
-    known(&["cp", "-r", "/put/d", "/put/f", "/some"]);
+    known(&["cp", "-r", "/put/d", "/put/f", "/some/"]);
     known(&["cp", "/f", "/g", "/others"]);
     let many: Vec<String> = (0..600).map(|at| format!("/many{at}")).collect();
     let many: Vec<&str> = many.iter().map(String::as_str).collect();
@@ -334,8 +336,13 @@ fn op_status_finds_multi_request_commands() {
     assert_eq!(status("half").ok(), "done: all requests\n");
 
     // A single request reports its result. A request that never arrived is unknown.
-    node.dfs(&["put", "tree/f", "/one", "--op-id", "one"]).ok();
-    assert_eq!(status("one").ok(), "done: version 1\n");
+    let etag = node
+        .dfs(&["--json", "put", "tree/f", "/one", "--op-id", "one"])
+        .etag();
+    assert_eq!(
+        status("one").ok(),
+        format!("done: version 1, ETag {etag}\n")
+    );
     node.dfs(&["put", "missing", "/none", "--op-id", "none"])
         .fails(3);
     status("none").fails(3);
@@ -521,22 +528,19 @@ fn an_interrupted_get_restores_the_mode_of_a_read_only_directory() {
     std::fs::set_permissions(&tree, std::fs::Permissions::from_mode(0o700)).unwrap();
 }
 
-/// There is no space for the resume state, which an upload that completes does not need.
+/// An upload keeps its progress in the cluster, and needs no local file.
 #[test]
 fn a_put_succeeds_when_the_local_disk_is_full() {
     let node = Node::start();
     node.write("large", &bytes(1, 40 << 20));
-    let put = node.command(&["-v", "put", "large", "/large"]);
-    // Limit files to 16 blocks of 512 bytes, the offset at which the resume state records stored
-    // chunks.
-    let limited = "trap '' XFSZ; ulimit -f 16; exec \"$0\" \"$@\"";
+    let put = node.command(&["put", "large", "/large"]);
+    let limited = "trap '' XFSZ; ulimit -f 0; exec \"$0\" \"$@\"";
     let mut shell = Command::new("sh");
     shell.args(["-c", limited]).arg(put.get_program());
     shell.args(put.get_args()).current_dir(node.home.path());
     let set = put.get_envs().filter_map(|(key, to)| Some((key, to?)));
     let ran = crate::support::command_result(shell.env_clear().envs(set).output().unwrap());
-    let reported = ran.stderr.matches("may not be resumable").count();
-    assert_eq!((ran.status, reported), (0, 1), "{ran:?}");
+    assert_eq!((ran.status, &*ran.stderr), (0, ""));
 }
 
 #[test]

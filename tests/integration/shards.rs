@@ -1,13 +1,14 @@
 //! Tests of shard splits, merges, moves and cross-shard operations, with real processes.
 
+use crate::support::cluster::{Cluster, HEALTHY_WITHIN, command_in};
+use crate::support::{bytes, until};
+use serde_json::json;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 /// A shard can be destroyed two minutes after its removal.
 const DESTROYED_WITHIN: Duration = Duration::from_secs(200);
-use crate::support::cluster::{Cluster, HEALTHY_WITHIN, command_in};
-use crate::support::{bytes, until};
 
 /// Creates files of each storage kind and subdirectories in the local `a`, and uploads them to
 /// `/a`.
@@ -194,7 +195,7 @@ fn a_shard_merges_back_into_its_parent() {
         .ok();
     cluster.dfs(&["rm", "/a/b/f1"]).ok();
     for (at, status, why) in [
-        ("/a", 4, "other shards are mounted below it"),
+        ("/a", 4, "other shards are mounted in it"),
         ("/", 4, "no parent to merge into"),
         ("/a/b/c", 3, "no shard begins here"),
         ("/a/f1", 3, "no shard begins here"),
@@ -415,7 +416,6 @@ fn files_and_small_directories_move_between_shards() {
     cluster.dfs(&["fsck"]).ok();
 }
 
-/// Within a shard a copy shares the chunks. Across shards the contents are transferred.
 #[test]
 fn files_and_trees_are_copied_across_shards() {
     let cluster = Cluster::start(3);
@@ -573,8 +573,8 @@ fn files_uploaded_to_two_shards_report_their_requests_op_ids() {
         cluster.write(file, file.as_bytes());
     }
     let shown = documents(&cluster.dfs(&["--json", "put", "-r", "t", "/"]).ok());
-    assert_eq!(shown.len(), 2);
-    for file in shown {
+    assert_eq!((shown.len(), &shown[2]["files"]), (3, &2.into()));
+    for file in &shown[..2] {
         let (path, id) = (&file["path"], &file["op_id"]);
         let there = cluster.dfs(&["--json", "stat", path.as_str().unwrap()]);
         let status = cluster.dfs(&["--json", "op", "status", id.as_str().unwrap()]);
@@ -585,7 +585,7 @@ fn files_uploaded_to_two_shards_report_their_requests_op_ids() {
     }
 }
 
-/// A merge gives files and directories new inode numbers.
+/// A merge stores files and directories under new keys.
 #[test]
 fn commands_repeated_after_a_merge_are_deduplicated() {
     let cluster = Cluster::start(1);
@@ -633,11 +633,12 @@ fn a_batch_commits_on_all_shards_or_on_none() {
     }
     let large = bytes(3, 1_300_000);
     cluster.write("large", &large);
+    let etag = cluster.dfs(&["--json", "stat", "/c/old"]).etag();
     let lines = [
         r#"{"op":"mkdir","path":"/a/new"}"#,
         r#"{"op":"put","path":"/a/new/f","data":"1"}"#,
         r#"{"op":"put","path":"/b/large","from":"large"}"#,
-        r#"{"op":"put","path":"/c/old","data":"new","if_version":1}"#,
+        &format!(r#"{{"op":"put","path":"/c/old","data":"new","if_match":"{etag}"}}"#),
         r#"{"op":"mv","from":"/a/old","to":"/b/moved"}"#,
         r#"{"op":"rm","path":"/b/old"}"#,
         r#"{"op":"check","path":"/c/none","if_absent":true}"#,
@@ -698,7 +699,7 @@ fn a_batch_over_too_many_shards_is_rejected_unless_already_applied() {
     cluster.dfs(&["shard", "split", &dirs[63]]).ok();
     let stderr = batch("late").fails(2);
     assert!(
-        stderr.contains("line 65: 65 shards in one batch"),
+        stderr.contains("65 shards in one batch") && stderr.contains("split it into several"),
         "{stderr}"
     );
     assert!(!cluster.dfs(&["ls", "-R", "/"]).ok().contains("late"));
@@ -745,18 +746,22 @@ fn no_reader_sees_a_partial_batch_while_nodes_die() {
         cluster.dfs(&["mkdir", at]).ok();
         cluster.dfs(&["shard", "split", at]).ok();
     }
-    let put = |number: u64| {
-        let line = |at: &str| match number {
-            1 => format!(r#"{{"op":"put","path":"{at}/f","data":"1"}}"#),
-            _ => {
-                let old = number - 1;
-                format!(r#"{{"op":"put","path":"{at}/f","data":"{number}","if_version":{old}}}"#)
+    let put = |number: u64, etags: &[serde_json::Value]| {
+        let line = |(at, path): (usize, &str)| {
+            let mut op = json!({"op": "put", "path": path, "data": number.to_string()});
+            if let Some(etag) = etags.get(at) {
+                op["if_match"] = etag.clone();
             }
+            format!("{op}\n")
         };
-        format!("{}\n{}", line("/a"), line("/b"))
+        ["/a/f", "/b/f"]
+            .into_iter()
+            .enumerate()
+            .map(line)
+            .collect::<String>()
     };
-    cluster.write("batch1", put(1).as_bytes());
-    cluster.dfs(&["batch", "batch1"]).ok();
+    cluster.write("batch", put(1, &[]).as_bytes());
+    let mut done = cluster.dfs(&["--json", "batch", "batch"]).ok();
     let (home, stop) = (cluster.path(""), Arc::new(AtomicBool::new(false)));
     let all: Vec<_> = cluster.members.iter().map(|m| m.address.clone()).collect();
     let all = all.join(",");
@@ -787,8 +792,9 @@ fn no_reader_sees_a_partial_batch_while_nodes_die() {
             let mut number = 1;
             while !stop.load(Ordering::Relaxed) {
                 number += 1;
-                std::fs::write(home.join("batch"), put(number)).unwrap();
-                run(&["batch", "batch"]);
+                let etags = Vec::from_iter(documents(&done).iter().map(|op| op["etag"].clone()));
+                std::fs::write(home.join("batch"), put(number, &etags)).unwrap();
+                done = run(&["--json", "batch", "batch"]);
             }
             number
         }
@@ -978,10 +984,10 @@ fn a_large_directory_moves_into_another_shard() {
     cluster.dfs(&["fsck"]).ok();
 }
 
-/// Not every node has a replica of the shard of `/`, so each leader must read the settings from its
+/// Not every node has a replica of the shard of `/`, so each leader must read the policy from its
 /// own shard.
 #[test]
-fn a_leader_without_the_first_shard_uses_the_same_inline_size() {
+fn a_leader_without_the_first_shard_follows_the_policy_of_the_root() {
     let mut cluster = Cluster::start_with(3, &[("DFS_INLINE_SIZE", "64KiB")]);
     cluster.dfs(&["mkdir", "/a"]).ok();
     cluster.dfs(&["shard", "split", "/a"]).ok();
@@ -1018,5 +1024,27 @@ fn a_leader_without_the_first_shard_uses_the_same_inline_size() {
     );
     cluster.write("f", &bytes(1, 20_000));
     cluster.dfs(&["put", "-q", "f", "/a/f"]).ok();
-    assert_eq!(cluster.dfs(&["--json", "fsck"]).json()["chunks"], 0);
+    let chunks = || cluster.dfs(&["--json", "fsck"]).json()["references"].clone();
+    assert_eq!(chunks(), 0);
+
+    // A change of the policy of `/` reaches that leader before it is acknowledged.
+    let policy = "policy set / --inline-size 1KiB --chunk-size 8KiB --max-versions 1";
+    cluster.dfs(&Vec::from_iter(policy.split(' '))).ok();
+    let put = cluster.dfs(&["--json", "put", "f", "/a/embedded"]).json();
+    assert_eq!(chunks(), 3, "{put}");
+    cluster.write("large", &bytes(2, 40 * 8_192));
+    let put = cluster
+        .dfs(&["--json", "put", "large", "/a/uploaded"])
+        .json();
+    assert_eq!(put["chunks"], 40);
+    for text in ["two", "three", "four"] {
+        cluster.write("small", text.as_bytes());
+        cluster.dfs(&["put", "--overwrite", "small", "/a/f"]).ok();
+    }
+    assert_eq!(cluster.dfs(&["versions", "/a/f"]).ok().lines().count(), 2);
+    let shown = cluster.dfs(&["policy", "get", "/a"]).ok();
+    assert!(shown.contains("8KiB"), "{shown}");
+    for index in 0..4 {
+        assert_eq!(cluster.dfs_at(index, &["policy", "get", "/a"]).ok(), shown);
+    }
 }

@@ -129,7 +129,7 @@ fn normalize(line: &str, node: &Node) -> String {
         line = format!("{before}{after}");
     }
     for key in [
-        "revision",
+        "modified_ns",
         "left_ms",
         "disk_total",
         "disk_available",

@@ -2,6 +2,7 @@
 #![allow(dead_code)] // each test file uses its part
 
 pub mod cluster;
+pub mod dialer;
 pub mod host;
 
 use std::io::{BufRead, BufReader};
@@ -56,6 +57,12 @@ impl CommandResult {
     #[track_caller]
     pub fn json(self) -> serde_json::Value {
         serde_json::from_str(&self.ok()).expect("one JSON document")
+    }
+
+    /// Asserts that the command succeeded and returns the ETag in its JSON document.
+    #[track_caller]
+    pub fn etag(self) -> String {
+        self.json()["etag"].as_str().expect("an ETag").to_owned()
     }
 
     /// Asserts that the command failed with this exit status and returns the JSON error from its

@@ -1,9 +1,11 @@
 //! The invariants that the torture test checks after each fault, and through every node at the end.
 
-use crate::client::{CONTENDED_FILES, Files, Shared, content, hash, listed};
+use crate::client::{CONTENDED_FILES, Shared};
+use crate::model::{Files, content, hash, listed};
 use crate::nemesis::Fault;
 use crate::support::cluster::Cluster;
 use crate::support::until;
+use dfs_core::limits::VERSIONS_MAX;
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
@@ -105,7 +107,9 @@ pub fn contended_files(cluster: &Cluster, common: &Shared) {
         }
         let versions = cluster.dfs(&["--json", "versions", &path]).json();
         let versions = versions["versions"].as_array().unwrap().clone();
-        assert_eq!(versions.len(), won.len(), "{path}");
+        // None is old enough to expire, so only their number is limited.
+        let kept = won.len().min(1 + VERSIONS_MAX as usize);
+        assert_eq!(versions.len(), kept, "{path}");
         for version in versions {
             let number = version["version"].as_u64().unwrap();
             let found = version["hash"].as_str().expect("a version has a hash");

@@ -1,10 +1,10 @@
-//! The client workload and its model. Each client has its own directory, whose exact contents it
+//! The client workload. Each client has its own directory, whose exact contents it
 //! tracks. All clients also compete for a few shared files with conditional writes. A client's
 //! directory and its subdirectory may become shards at any time.
 
 use crate::driver::{ClusterTarget, Driver, Outcome};
+use crate::model::{ExpectedFile, Files, SUBDIR_PREFIX, content, listed};
 use crate::rng::SeededRng;
-use crate::support::bytes;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -13,88 +13,16 @@ use std::sync::{Arc, Mutex};
 /// Number of file names in a client's directory, and in its subdirectory. Small, so that each
 /// changes often.
 const NAMES: u64 = 12;
-/// The two names that the subdirectory alternates between.
-pub const SUBDIR_NAMES: [&str; 2] = ["left", "right"];
-/// Model key prefix for files in the subdirectory, whatever its current name is.
-const SUBDIR_PREFIX: &str = "below/";
 /// Number of files that all clients compete for.
 pub const CONTENDED_FILES: u64 = 3;
-/// File sizes: empty, inline, packed, one chunk file, and two chunks of the configured chunk size.
-const SIZES: [usize; 5] = [0, 900, 40_000, 300_000, 1_300_000];
-
-/// The expected state of a file.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct ExpectedFile {
-    pub version: u64,
-    pub seed: u64,
-}
-
-impl ExpectedFile {
-    pub fn content(&self) -> Vec<u8> {
-        content(self.seed)
-    }
-}
-
-pub fn content(seed: u64) -> Vec<u8> {
-    bytes(seed, SIZES[(seed % SIZES.len() as u64) as usize])
-}
+/// Most parts that a file consists of. Limits how large appends make it.
+const PARTS_MAX: usize = 4;
 
 /// The final state of a client.
 pub struct ClientReport {
     pub files: Files,
     /// Number of retries of mutations whose outcome was unknown.
     pub retries: u64,
-}
-
-/// The model of a client's files.
-#[derive(Clone, Default)]
-pub struct Files {
-    /// Files by name. The keys of files in the subdirectory start with [`SUBDIR_PREFIX`].
-    all: BTreeMap<String, ExpectedFile>,
-    /// Index of the subdirectory's current name in [`SUBDIR_NAMES`].
-    subdir_index: usize,
-}
-
-impl Files {
-    pub fn subdir(&self) -> &'static str {
-        SUBDIR_NAMES[self.subdir_index]
-    }
-
-    /// Returns a file's current path, relative to the client's directory.
-    pub fn relative_path(&self, name: &str) -> String {
-        match name.strip_prefix(SUBDIR_PREFIX) {
-            Some(rest) => format!("{}/{rest}", self.subdir()),
-            None => name.to_owned(),
-        }
-    }
-
-    /// Iterates over all files with their relative paths.
-    pub fn iter(&self) -> impl Iterator<Item = (String, &ExpectedFile)> {
-        self.all
-            .iter()
-            .map(|(name, known)| (self.relative_path(name), known))
-    }
-
-    /// Returns the expected listing of the client's directory, or of its subdirectory if
-    /// `in_subdir` is set.
-    pub fn listing(&self, in_subdir: bool) -> BTreeMap<String, (u64, String)> {
-        let shown = |(name, known): (&String, &ExpectedFile)| {
-            let name = match in_subdir {
-                true => name.strip_prefix(SUBDIR_PREFIX)?,
-                false => Some(&**name).filter(|name| !name.starts_with(SUBDIR_PREFIX))?,
-            };
-            Some((name.to_owned(), (known.version, hash(known.seed))))
-        };
-        let mut all: BTreeMap<_, _> = self.all.iter().filter_map(shown).collect();
-        if !in_subdir {
-            all.insert(self.subdir().to_owned(), Default::default());
-        }
-        all
-    }
-}
-
-pub fn hash(seed: u64) -> String {
-    blake3::hash(&content(seed)).to_hex().to_string()
 }
 
 /// State shared by all clients.
@@ -114,6 +42,8 @@ pub struct Client {
     files: Files,
     /// Seed of the most recently generated content.
     seed: u64,
+    /// The ETag of the version that was most recently replaced or removed.
+    stale_etag: Option<String>,
 }
 
 impl Client {
@@ -124,6 +54,7 @@ impl Client {
             shared,
             files: Files::default(),
             seed: number << 40,
+            stale_etag: None,
         }
     }
 
@@ -135,7 +66,7 @@ impl Client {
             .mutate(&["mkdir", "-p", &self.path(SUBDIR_PREFIX)]);
         assert!(matches!(made, Outcome::Done(_)), "{made:?}");
         while !self.shared.stop.load(Ordering::Relaxed) {
-            match self.driver.rng.below(16) {
+            match self.driver.rng.below(20) {
                 0..=2 => self.put_new(),
                 3..=4 => self.overwrite(),
                 5 => self.remove(),
@@ -144,6 +75,9 @@ impl Client {
                 9..=10 => self.batch(),
                 11 => self.list(),
                 12..=13 => self.read(),
+                14..=15 => self.append(),
+                16 => self.exchange(),
+                17 => self.copy(),
                 _ => self.write_contended(),
             }
             self.shared.done.fetch_add(1, Ordering::Relaxed);
@@ -168,7 +102,7 @@ impl Client {
 
     fn any_file(&mut self) -> Option<(String, ExpectedFile)> {
         let files = self.files.all.iter();
-        let files: Vec<_> = files.map(|(n, k)| (n.clone(), *k)).collect();
+        let files: Vec<_> = files.map(|(n, k)| (n.clone(), k.clone())).collect();
         (!files.is_empty()).then(|| self.driver.rng.pick(&files).clone())
     }
 
@@ -191,33 +125,83 @@ impl Client {
         let (name, seed) = (self.any_name(), self.next_content());
         let outcome = self.put(&self.path(&name), &[]);
         match (&outcome, self.files.all.contains_key(&name)) {
-            (Outcome::Done(done), false) => {
-                let known = ExpectedFile { version: 1, seed };
-                self.record_put(&name, done, known);
-            }
+            (Outcome::Done(done), false) => self.record_write(&name, done, vec![seed]),
             (Outcome::Rejected(code), true) if code == "exists" => self.record_rejected(seed),
             _ => self.fail(&format!("put of {name}: {outcome:?}")),
         }
     }
 
-    /// Overwrites a file, conditional on its current version or on a stale one.
+    /// Returns a file's ETag or, at times, a stale one, which may be that of another file with the
+    /// same version number.
+    fn current_or_stale_etag(&mut self, file: &ExpectedFile) -> String {
+        let stale = self.stale_etag.clone();
+        let stale = stale.filter(|_| self.driver.rng.percent(20));
+        stale.unwrap_or_else(|| file.etag.clone())
+    }
+
+    /// Overwrites a file, conditional on its current ETag or on a stale one.
     fn overwrite(&mut self) {
         let Some((name, old)) = self.any_file() else {
             return;
         };
-        let stale = old.version > 1 && self.driver.rng.percent(20);
-        let version = old.version - u64::from(stale);
+        let (etag, seed) = (self.current_or_stale_etag(&old), self.next_content());
+        let outcome = self.put(&self.path(&name), &["--if-match", &etag]);
+        match (&outcome, etag == old.etag) {
+            (Outcome::Done(done), true) => self.record_write(&name, done, vec![seed]),
+            (Outcome::Rejected(code), false) if code == "conflict" => self.record_rejected(seed),
+            _ => self.fail(&format!("put of {name} if {etag} ({old:?}): {outcome:?}")),
+        }
+    }
+
+    /// Appends to a file. No precondition protects it, so only the operation id keeps a retry from
+    /// adding the bytes twice.
+    fn append(&mut self) {
+        let file = self.any_file();
+        let Some((name, old)) = file.filter(|(_, old)| old.parts.len() < PARTS_MAX) else {
+            return;
+        };
         let seed = self.next_content();
-        let outcome = self.put(&self.path(&name), &["--if-version", &version.to_string()]);
-        match (&outcome, stale) {
-            (Outcome::Done(done), false) => {
-                let version = old.version + 1;
-                self.record_put(&name, done, ExpectedFile { version, seed });
+        if content(seed).is_empty() {
+            return;
+        }
+        let local = self.driver.local().display().to_string();
+        match self.driver.mutate(&["append", &local, &self.path(&name)]) {
+            Outcome::Done(done) => {
+                self.record_write(&name, &done, [old.parts, vec![seed]].concat())
             }
-            (Outcome::Rejected(code), true) if code == "conflict" => self.record_rejected(seed),
-            _ => self.fail(&format!(
-                "put of {name} by version {version} ({old:?}): {outcome:?}"
-            )),
+            other => self.fail(&format!("append to {name} ({old:?}): {other:?}")),
+        }
+    }
+
+    /// Copies a file, often into another shard.
+    fn copy(&mut self) {
+        let Some((name, source)) = self.any_file() else {
+            return;
+        };
+        let to = self.any_name();
+        if to == name {
+            return;
+        }
+        let outcome = self
+            .driver
+            .mutate(&["cp", &self.path(&name), &self.path(&to)]);
+        match (&outcome, self.files.all.contains_key(&to)) {
+            (Outcome::Done(done), false) => self.record_write(&to, done, source.parts),
+            (Outcome::Rejected(code), true) if code == "exists" => {}
+            _ => self.fail(&format!("cp of {name} to {to}: {outcome:?}")),
+        }
+    }
+
+    /// Swaps two files. A retry that was applied again would swap them back.
+    fn exchange(&mut self) {
+        let files = self.any_file().zip(self.any_file());
+        let Some(((one, first), (other, second))) = files.filter(|(a, b)| a.0 != b.0) else {
+            return;
+        };
+        let (from, to) = (self.path(&one), self.path(&other));
+        match self.driver.mutate(&["mv", "--exchange", &from, &to]) {
+            Outcome::Done(_) => self.files.all.extend([(one, second), (other, first)]),
+            outcome => self.fail(&format!("exchange of {one} and {other}: {outcome:?}")),
         }
     }
 
@@ -225,9 +209,15 @@ impl Client {
         let Some((name, old)) = self.any_file() else {
             return;
         };
-        match self.driver.mutate(&["rm", &self.path(&name)]) {
-            Outcome::Done(_) => drop(self.files.all.remove(&name)),
-            other => self.fail(&format!("rm of {name} ({old:?}): {other:?}")),
+        let (etag, path) = (self.current_or_stale_etag(&old), self.path(&name));
+        let outcome = self.driver.mutate(&["rm", "--if-match", &etag, &path]);
+        match (&outcome, etag == old.etag) {
+            (Outcome::Done(_), true) => {
+                self.files.all.remove(&name);
+                self.stale_etag = Some(old.etag);
+            }
+            (Outcome::Rejected(code), false) if code == "conflict" => {}
+            _ => self.fail(&format!("rm of {name} if {etag} ({old:?}): {outcome:?}")),
         }
     }
 
@@ -273,27 +263,24 @@ impl Client {
         }
         let mut any = || files.swap_remove(self.driver.rng.below(files.len() as u64) as usize);
         let (overwritten, removed, renamed) = (any(), any(), any());
-        let expect_rejection = self.driver.rng.percent(20);
+        let etag = self.current_or_stale_etag(&overwritten.1);
+        let expect_rejection = etag != overwritten.1.etag;
         let seed = self.next_content();
-        let expected = overwritten.1.version + u64::from(expect_rejection);
         let lines = [
             // The rename comes first, so that its source shard coordinates the batch if it spans
             // two shards.
             json!({"op": "mv", "from": self.path(&renamed.0), "to": self.path(&to)}),
-            json!({"op": "rm", "path": self.path(&removed.0), "if_version": removed.1.version}),
+            json!({"op": "rm", "path": self.path(&removed.0), "if_match": removed.1.etag}),
             json!({"op": "put", "path": self.path(&overwritten.0), "from": self.driver.local(),
-                "if_version": expected}),
+                "if_match": etag}),
         ];
         let lines = lines.map(|line| format!("{line}\n")).concat();
         let file = self.driver.local().with_extension("batch");
         std::fs::write(&file, &lines).unwrap();
         let outcome = self.driver.mutate(&["batch", file.to_str().unwrap()]);
         match &outcome {
-            Outcome::Done(_) if !expect_rejection => {
-                let version = overwritten.1.version + 1;
-                self.files
-                    .all
-                    .insert(overwritten.0, ExpectedFile { version, seed });
+            Outcome::Done(done) if !expect_rejection => {
+                self.record_write(&overwritten.0, done, vec![seed]);
                 self.files.all.remove(&removed.0);
                 self.files.all.remove(&renamed.0);
                 self.files.all.insert(to, renamed.1);
@@ -339,26 +326,22 @@ impl Client {
     fn write_contended(&mut self) {
         let file = self.driver.rng.below(CONTENDED_FILES);
         let path = format!("/fought{file}");
-        let version = match self.driver.query(&["stat", &path]) {
-            Ok(stat) => {
-                let stat: Value = serde_json::from_slice(&stat).unwrap();
-                stat["version"].as_u64().expect("a file has a version")
-            }
-            Err(code) if code == "not_found" => 0,
+        let stat: Value = match self.driver.query(&["stat", &path]) {
+            Ok(stat) => serde_json::from_slice(&stat).unwrap(),
+            Err(code) if code == "not_found" => Value::Null,
             Err(code) => self.fail(&format!("stat of {path}: {code}")),
         };
-        let seed = self.next_content();
-        let wanted = version.to_string();
-        let how: &[&str] = match version {
-            0 => &[],
-            _ => &["--if-version", &wanted],
+        let (version, seed) = (stat["version"].as_u64().unwrap_or(0), self.next_content());
+        let how: &[&str] = match stat["etag"].as_str() {
+            None => &[],
+            Some(etag) => &["--if-match", etag],
         };
         match self.put(&path, how) {
             Outcome::Done(done) => {
                 let mut winners = self.shared.winners.lock().unwrap();
                 let before = winners.insert((file, version + 1), seed);
                 drop(winners);
-                let reported = single_result(&done)["version"].as_u64();
+                let reported = done["version"].as_u64();
                 if before.is_some() || reported != Some(version + 1) {
                     self.fail(&format!(
                         "{path} by version {version} was won twice ({before:?}, {seed}): {done}"
@@ -372,12 +355,25 @@ impl Client {
         }
     }
 
-    fn record_put(&mut self, name: &str, done: &Value, known: ExpectedFile) {
-        let done = single_result(done);
-        if done["version"] != known.version || done["hash"] != hash(known.seed) {
+    /// Checks the result of a write that left a file with these parts, and updates the model.
+    fn record_write(&mut self, name: &str, done: &Value, parts: Vec<u64>) {
+        let old = self.files.all.remove(name);
+        let known = ExpectedFile {
+            version: old.as_ref().map_or(1, |old| old.version + 1),
+            etag: done["etag"].as_str().expect("an ETag").to_owned(),
+            parts,
+        };
+        // The result of a line of a batch has no hash.
+        let hash = done
+            .get("hash")
+            .map(|hash| hash.as_str().map(str::to_owned));
+        if done["version"] != known.version || hash.is_some_and(|hash| hash != known.hash()) {
             self.fail(&format!(
                 "{name} was reported as {done}, expected {known:?}"
             ));
+        }
+        if let Some(old) = old {
+            self.stale_etag = Some(old.etag);
         }
         self.files.all.insert(name.to_owned(), known);
     }
@@ -390,23 +386,4 @@ impl Client {
         let (number, home) = (self.number, self.driver.home().display().to_string());
         panic!("client {number}: {what}\nits journal: {home}/journal-c{number}.txt");
     }
-}
-
-/// Returns the result of a single-file put, which is an object or a list of one.
-fn single_result(done: &Value) -> &Value {
-    done.get(0).unwrap_or(done)
-}
-
-/// Returns the names in a listing with their version and hash. Directories have 0 and an empty
-/// hash.
-pub fn listed(listing: &Value) -> BTreeMap<String, (u64, String)> {
-    let entries = listing["entries"].as_array().cloned().unwrap_or_default();
-    let one = |entry: Value| {
-        let path = entry["path"].as_str().unwrap_or_default();
-        let name = entry["name"].as_str().or(path.rsplit('/').next());
-        let hash = entry["hash"].as_str().unwrap_or_default().to_owned();
-        let version = entry["version"].as_u64().unwrap_or_default();
-        (name.unwrap_or_default().to_owned(), (version, hash))
-    };
-    entries.into_iter().map(one).collect()
 }

@@ -21,6 +21,7 @@ const KILLED_PERCENT: u64 = 4;
 /// The definite result of a mutation.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Outcome {
+    /// Applied, with the last document that the command printed.
     Done(Value),
     /// Rejected with this error code; nothing was applied.
     Rejected(String),
@@ -108,7 +109,7 @@ impl Driver {
             );
             let known = match output.status.code() {
                 Some(0) => Some(Outcome::Done(
-                    serde_json::from_str(&out).unwrap_or(Value::Null),
+                    serde_json::from_str(out.lines().last().unwrap_or("null")).unwrap(),
                 )),
                 Some(_) => rejection_code(&err).map(Outcome::Rejected),
                 None => None,

@@ -13,12 +13,14 @@ mod admin;
 mod check;
 mod client;
 mod driver;
+mod model;
 mod nemesis;
 mod rng;
 
 use admin::AdminWorkload;
-use client::{Client, SUBDIR_NAMES, Shared};
+use client::{Client, Shared};
 use driver::ClusterTarget;
+use model::SUBDIR_NAMES;
 use nemesis::{Fault, Hosts};
 use rng::SeededRng;
 use std::sync::Arc;
@@ -42,10 +44,8 @@ const GREEN_WITHIN: Duration = Duration::from_secs(180);
 /// A run of at least this many minutes must have split and merged shards; otherwise it did not test
 /// them.
 const SHARD_OPS_REQUIRED_FROM_MINUTES: f64 = 5.0;
-const SETTINGS: [(&str, &str); 4] = [
+const SETTINGS: [(&str, &str); 3] = [
     ("DFS_CHUNK_SIZE", "1MiB"),
-    // Keep all versions, because the final check reads every version of the contended files.
-    ("DFS_KEEP_VERSIONS", "1000000"),
     ("DFS_OFFLINE_AFTER", "15s"),
     // About the entries of two clients, so that automatic splits happen too.
     ("DFS_SPLIT_ENTRIES", "30"),

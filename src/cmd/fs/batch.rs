@@ -159,16 +159,22 @@ fn rejection_error(rejection: BatchError, line_numbers: &[usize]) -> Error {
         false => {
             let done = "no operation of the batch was applied";
             // Drop the other hints: they refer to single commands and their flags.
-            let hint = error.hint.take();
-            let is_stale = matches!(
-                error.reason,
-                Some(Reason::VersionMismatch { .. } | Reason::Replaced { .. })
-            );
-            let hint = hint.filter(|_| is_stale || error.is(Reason::OpIdReused));
+            let applies = error.reason.is_some_and(has_hint_for_batches);
+            let hint = error.hint.take().filter(|_| applies);
             let hint = hint.map(|hint| format!("{done}; {hint}"));
             replace_hint(error, hint.as_deref().unwrap_or(done))
         }
     }
+}
+
+fn has_hint_for_batches(reason: Reason) -> bool {
+    matches!(
+        reason,
+        Reason::VersionMismatch { .. }
+            | Reason::Replaced { .. }
+            | Reason::OpIdReused
+            | Reason::TooManyShards { .. }
+    )
 }
 
 #[cfg(test)]

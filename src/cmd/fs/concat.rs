@@ -12,8 +12,8 @@ use dfs_client::PutOptions;
 use dfs_core::types::{DfsPath, ReadLevel};
 
 const EXAMPLES: &str = "\
-# Join the parts of an image, in the order of their names
-dfs concat '/parts/disk.*' /images/disk.img
+# Join the parts of a backup, in the order of their names
+dfs concat '/parts/home.tar.*' /backups/home.tar
 
 # Add one remote file to the end of another
 dfs concat --overwrite /logs/all.log /logs/today.log /logs/all.log";

@@ -1,11 +1,12 @@
 //! `dfs mkdir`: creates directories.
 
 use crate::args::globals::OpFlag;
-use crate::output::error::Outcome;
+use crate::output::error::{Outcome, replace_hint};
 use crate::support::changes::{Change, Sender};
 use crate::support::context::Context;
 use crate::support::items::parse_paths;
 use dfs_core::config::units::parse_mode;
+use dfs_core::error::{Error, Reason};
 use dfs_proto::{AttrChanges, Op};
 
 const EXAMPLES: &str = "\
@@ -42,5 +43,15 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
             attrs: AttrChanges::mode(args.mode),
         })
     });
-    Sender::new(cx, &client, &args.op).send_all(changes).await
+    let mut sender = Sender::new(cx, &client, &args.op);
+    sender.hint = hint;
+    sender.send_all(changes).await
+}
+
+fn hint(error: Error) -> Error {
+    match error.reason {
+        Some(Reason::DirExists) => error.hint("use `-p` to accept an existing directory"),
+        Some(Reason::FileExists { .. }) => replace_hint(error, "remove it, or choose another name"),
+        _ => error,
+    }
 }

@@ -1,11 +1,12 @@
 //! `dfs undelete`: restores a removed entry, or lists the entries that can be restored.
 
 use crate::args::globals::OpFlag;
-use crate::output::error::{Outcome, print_note};
+use crate::output::error::{Outcome, print_note, replace_hint};
 use crate::output::text::Escaped;
 use crate::support::context::Context;
 use crate::support::items::show_changed;
 use dfs_core::config::units::human_duration;
+use dfs_core::error::{Code, Error};
 use dfs_core::limits::PAGE_ENTRIES_MAX;
 use dfs_core::types::{DfsPath, Kind, ReadLevel};
 use dfs_proto::DeletedInfo;
@@ -64,8 +65,15 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
     let changed = client
         .undelete(&path, &args.op.single())
         .await
-        .map_err(|e| e.at(&path))?;
+        .map_err(|e| hint(e.at(&path)))?;
     show_changed(cx, &path, None, &changed)
+}
+
+fn hint(error: Error) -> Error {
+    match error.code {
+        Code::Exists => replace_hint(error, "rename it, then undelete"),
+        _ => error,
+    }
 }
 
 fn list(cx: &Context, path: &DfsPath, deleted: &[DeletedInfo]) -> Outcome {
