@@ -5,6 +5,7 @@ use crate::schema::keys;
 use crate::state::intents::{MountState, mount_state};
 use crate::state::write_batch::WriteBatch;
 use crate::state::{resolve, transactions};
+use crate::transfer::staging;
 use bytes::Bytes;
 use dfs_core::error::Result;
 use dfs_core::types::Inode;
@@ -47,7 +48,8 @@ impl Budget {
 }
 
 /// Returns the row of a directory that has this key in `table`, if a task may change it: it is the
-/// shard's own, and no cross-shard transaction depends on it.
+/// shard's own, and no cross-shard transaction depends on it. One may depend on any row of a staged
+/// tree, which is therefore purged only as a whole.
 pub(super) fn changeable_row(
     batch: &mut WriteBatch<'_>,
     table: u8,
@@ -60,8 +62,10 @@ pub(super) fn changeable_row(
     if key[0] != table || is_frozen || !resolve::is_own(batch, dir)? {
         return Ok(None);
     }
-    match batch.get(key)? {
-        Some(row) if !transactions::is_held(batch, dir, &keys::name_of(key)?)? => Ok(Some(row)),
-        _ => Ok(None),
-    }
+    let Some(row) = batch.get(key)? else {
+        return Ok(None);
+    };
+    let is_needed =
+        transactions::is_held(batch, dir, &keys::name_of(key)?)? || staging::contains(batch, dir)?;
+    Ok((!is_needed).then_some(row))
 }

@@ -5,6 +5,7 @@ use crate::schema::reject::{StepResult, reject};
 use crate::state::blobs;
 use crate::state::caller::Caller;
 use crate::state::write_batch::WriteBatch;
+use crate::state::write_batch::work_limits::bytes_as_extents;
 use dfs_core::error::{Invalid, Reason};
 use dfs_core::types::{
     AccessTime, Attrs, Extensions, FileId, Gid, Kind, MODE_BITS, SET_ID_BITS, Xattrs,
@@ -59,6 +60,7 @@ pub(crate) fn apply(
     }
     if let Some(change) = &changes.xattrs {
         let old = blobs::xattrs(batch, attrs.xattrs)?;
+        batch.charge_extents(bytes_as_extents(old.bytes() as u64))?;
         let new = changed_xattrs(&old, change)?;
         if new != old {
             validate_xattrs(caller.user, &old, &new)?;

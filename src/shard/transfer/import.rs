@@ -20,6 +20,8 @@ use dfs_core::types::{BlobId, Content, FileInfo, Inode, Name, PageId, Pages, Sha
 use std::collections::{BTreeMap, BTreeSet};
 
 const MALFORMED: Reason = Reason::Invalid(Invalid::Payload);
+/// The highest version or sequence number that is accepted. Counting on from it cannot overflow.
+const NUMBER_MAX: u64 = u64::MAX / 2;
 
 /// Applies `TxnStep::Stage`.
 pub(crate) fn stage(batch: &mut WriteBatch<'_>, request: &Stage) -> StepResult<TxnOutput> {
@@ -118,6 +120,9 @@ impl Importer<'_> {
     }
 
     fn version(&mut self, batch: &mut WriteBatch<'_>, version: &ExportedVersion) -> StepResult<()> {
+        if !is_consistent(version) {
+            return reject(MALFORMED);
+        }
         let slot = self.slot(batch, &version.link)?;
         let file = self.content(batch, version)?;
         let Some((superseded, unseen)) = version.old else {
@@ -182,6 +187,7 @@ impl Importer<'_> {
         }
         let key = match link.deletion {
             None => keys::entry(dir, &name),
+            Some(deletion) if deletion.sequence > NUMBER_MAX => return reject(MALFORMED),
             Some(deletion) => keys::deleted(dir, &name, deletion.sequence),
         };
         Ok(Slot { dir, name, key })
@@ -225,6 +231,25 @@ impl Importer<'_> {
             stats_until,
         )?)
     }
+}
+
+/// Returns whether a version has a possible number, and the size of its content.
+fn is_consistent(version: &ExportedVersion) -> bool {
+    let file = &version.file;
+    let size = match &file.content {
+        Content::Empty | Content::DeleteMarker => Some(0),
+        Content::Special(_) => Some(file.size),
+        Content::Inline(id) => {
+            let blob = version.blobs.iter().find(|(other, _)| other == id);
+            blob.map(|(_, bytes)| bytes.len() as u64)
+        }
+        Content::Paged(Pages::One(page)) => Some(page.bytes),
+        Content::Paged(Pages::Index { .. }) => version.index.as_ref().and_then(|index| {
+            let mut sizes = index.pages.iter().map(|page| page.bytes);
+            sizes.try_fold(0, u64::checked_add)
+        }),
+    };
+    file.version.0 <= NUMBER_MAX && size == Some(file.size)
 }
 
 /// Adds a version before the oldest one of the file in a slot.

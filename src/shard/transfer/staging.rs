@@ -96,6 +96,24 @@ pub(super) fn open(batch: &WriteBatch<'_>, staging: Staging) -> StepResult<Store
     }
 }
 
+/// Returns whether one of the shard's own directories is part of a staged tree.
+pub(crate) fn contains(batch: &mut WriteBatch<'_>, dir: Inode) -> Result<bool> {
+    let (root, mut top) = (batch.header().root, dir);
+    while top != root && batch.dir(top)?.parent != root {
+        top = batch.dir(top)?.parent;
+    }
+    if top == root || batch.dir(top)?.name != Some(name()) {
+        return Ok(false);
+    }
+    let (prefix, mut is_staged) = (keys::deletions_of(root, &name()), false);
+    batch.scan(&prefix, keys::after(&prefix).as_deref(), &mut |_, row| {
+        let row: Deleted = decode(row)?;
+        is_staged = row.is_hidden() && row.entry.inode() == top;
+        Ok(!is_staged)
+    })?;
+    Ok(is_staged)
+}
+
 /// Ends a staging and returns the top of its tree, which the caller must give an entry.
 pub(crate) fn take(batch: &mut WriteBatch<'_>, staging: Staging) -> StepResult<Entry> {
     let found = open(batch, staging)?;

@@ -12,7 +12,7 @@
 //!    an intent is not frozen. So the same holds for all ancestors.
 //! 3. The replay sees the clocks of the first run, and gets the ids that were reserved by it, also
 //!    if they span two ranges. New files therefore have the ids that the client was told.
-//! 4. A staged tree is held.
+//! 4. A staged tree is held, and maintenance skips the trash in it.
 //!
 //! The chunks of the operations count as referenced meanwhile
 //! ([`prepared_chunks`](crate::state::transactions::prepared_chunks)).
@@ -93,7 +93,8 @@ fn lock(batch: &mut WriteBatch<'_>, txn: TxnId, prepared: &mut Prepared) -> Step
         for path in paths_of(op, half.as_ref())? {
             match name_to_lock(batch, path)? {
                 Some(name) => drop(names.insert(name)),
-                None if trial::remounted_paths(op).is_empty() => {}
+                // Any other root must keep its path, even if the operation only looks at it.
+                None if path.is_root() && trial::remounted_paths(op).is_empty() => {}
                 None => prepared.locks_root = true,
             }
         }

@@ -4,6 +4,7 @@ use crate::schema::records::{Page, PageIndex, Released, Upload, encode};
 use crate::schema::reject::{StepResult, reject};
 use crate::state::draft::edit::{Draft, Packing, PageSource, Part};
 use crate::state::write_batch::WriteBatch;
+use crate::state::write_batch::work_limits::bytes_as_extents;
 use crate::state::{blobs, pages, released};
 use dfs_core::error::Reason;
 use dfs_core::limits::INLINE_BYTES_MAX;
@@ -16,7 +17,8 @@ const INDEX_ENTRIES_PER_EXTENT: usize = 16;
 impl PageSource for WriteBatch<'_> {
     fn open(&mut self, id: PageId) -> StepResult<Page> {
         let page = pages::get(self, id)?;
-        self.charge_extents(page.extents.len())?;
+        let inline = bytes_as_extents(pages::inline_bytes(&page.extents));
+        self.charge_extents(page.extents.len().max(inline))?;
         Ok(page)
     }
 }
@@ -26,6 +28,7 @@ pub(crate) fn of_file(batch: &mut WriteBatch<'_>, file: &FileInfo) -> StepResult
     match &file.content {
         Content::Empty => Ok(Draft::default()),
         Content::Inline(id) => {
+            batch.charge_extents(bytes_as_extents(file.size))?;
             let extent = Extent::Inline(blobs::get(batch, *id)?);
             Draft::opened(vec![(extent, file.author)])
         }

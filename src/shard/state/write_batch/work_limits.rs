@@ -5,7 +5,7 @@
 use crate::schema::reject::{StepResult, reject};
 use crate::state::write_batch::WriteBatch;
 use dfs_core::error::Reason;
-use dfs_core::limits::{ATOMIC_BATCH_OPS_MAX, BATCH_ITEMS_MAX, PAGE_EXTENTS_MAX};
+use dfs_core::limits::{ATOMIC_BATCH_OPS_MAX, BATCH_ITEMS_MAX, INLINE_BYTES_MAX, PAGE_EXTENTS_MAX};
 
 /// Maximum number of missing parent directories that a request may create, in addition to those it
 /// names. Each is three records.
@@ -17,6 +17,12 @@ const DIRS_CREATED_MAX: u64 = PARENT_DIRS_MAX + ATOMIC_BATCH_OPS_MAX as u64;
 /// Maximum number of stored extents that one request opens. Enough for a write with the most edits,
 /// each of which opens two full pages, and for comparing two contents afterwards.
 const EXTENTS_OPENED_MAX: usize = 4 * BATCH_ITEMS_MAX * PAGE_EXTENTS_MAX;
+
+/// Returns the number of extents that cost as much as copying these bytes of inline content or
+/// extended attributes. The most that one record can have counts as a full page.
+pub(crate) fn bytes_as_extents(bytes: u64) -> usize {
+    bytes as usize / (INLINE_BYTES_MAX as usize / PAGE_EXTENTS_MAX)
+}
 
 impl WriteBatch<'_> {
     /// Charges stored extents that an operation opens, and rejects it if the request has opened too
@@ -45,10 +51,12 @@ mod tests {
     use super::*;
     use crate::ops::dispatch::run_op;
     use crate::state::caller::Caller;
-    use crate::testing::{TestShard, ann, mkdir_all, remove};
+    use crate::testing::{TestShard, ann, mkdir_all, remove, set_attrs, write};
+    use bytes::Bytes;
     use dfs_core::error::Result;
+    use dfs_core::types::Precondition::Supersede;
     use dfs_core::types::Timestamp;
-    use dfs_proto::{Op, OpResult, Removal};
+    use dfs_proto::{AttrChanges, Body, Edit, Op, OpResult, Removal, XattrChange};
 
     /// Returns the results of `ops` in a request that has already created `made` directories.
     fn after(made: u64, ops: &[Op]) -> Vec<OpResult> {
@@ -61,6 +69,39 @@ mod tests {
             each.collect::<Result<Vec<OpResult>>>().map(Some)
         });
         results.unwrap().unwrap()
+    }
+
+    /// Each of these operations is a few bytes, and copies up to 64 KiB.
+    #[test]
+    fn bytes_that_a_request_copies_are_limited() {
+        let large = Bytes::from(vec![b'x'; 60_000]);
+        let set = |name: &str, value| {
+            let name = name.into();
+            let changes = AttrChanges {
+                xattrs: Some(Box::new(XattrChange::Set { name, value })),
+                ..AttrChanges::default()
+            };
+            set_attrs("/", changes)
+        };
+        let (mut shard, user) = (TestShard::default(), ann());
+        shard.op(set("user.large", large.clone()));
+        let edit = |at, edit| write(at, Body::Edit(vec![edit]), Supersede);
+        for at in ["/inline", "/paged"] {
+            shard.op(edit(at, Edit::Append(large.clone().into())));
+        }
+        shard.op(edit("/paged", Edit::Truncate(70_000)));
+        for op in [
+            set("user.small", Bytes::new()),
+            edit("/inline", Edit::Truncate(59_999)),
+            edit("/paged", Edit::Truncate(69_999)),
+        ] {
+            let mut batch = WriteBatch::new(&shard.keyspace).unwrap();
+            let result = batch.attempt_all(|batch| {
+                batch.extents_opened = EXTENTS_OPENED_MAX - 100;
+                run_op(batch, &Caller::new(&user, Timestamp::default()), &op).map(Some)
+            });
+            assert_eq!(result, Ok(Some(Err(Reason::TooManyExtents.into()))));
+        }
     }
 
     /// Otherwise a request could create and remove a deep tree thousands of times.
