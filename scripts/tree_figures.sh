@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Measures sync, append, cp and sparse files on a single node, with what each is compared to. Prints
+# Measures sync, append, cp and sparse files on three nodes, with what each is compared to. Prints
 # the median, minimum and maximum of each figure.
 #
 # Usage: scripts/tree_figures.sh [ROUNDS] [BINARY] [ROW...]
@@ -12,7 +12,7 @@
 #            sparse   put and get of a 100 GiB file that has 16 MiB of data, and the bytes stored
 #            (default: all)
 #
-# SHRINK=N divides the sizes by N, to try the script. Needs jq, rsync and 6 GB in $TMPDIR.
+# SHRINK=N divides the sizes by N, to try the script. Needs jq, rsync and 10 GB in $TMPDIR.
 
 . "$(dirname "$0")/lib.sh"
 
@@ -113,17 +113,16 @@ measure_sparse() {
         before=$(stored_bytes)
         record_seconds sparse-put_seconds "$dfs" put -q "$file" "/sparse-$round"
         record_seconds sparse-get_seconds "$dfs" get -q "/sparse-$round" "$file.copy"
-        poll 60 0.1 status_matches "[.nodes[].chunk_bytes] | add >= $before + 16 * 1048576" ||
+        poll 60 0.1 status_matches "[.nodes[].chunk_bytes] | add >= $before + 3 * 16 * 1048576" ||
             fail "the status does not count the chunks"
-        record sparse-stored_times-data "$(calculate "($(stored_bytes) - $before) / (16 * 1048576)")"
+        record sparse-stored-on-all-nodes_MiB "$(calculate "($(stored_bytes) - $before) / 1048576")"
         record sparse-download-allocated_MiB "$(du -m "$file.copy" | cut -f 1)"
     done
 }
 
 for row in "${rows[@]}"; do
     echo "row $row" >&2
-    destroy_cluster
-    start_node 1
+    new_cluster
     mkdir "$work/data"
     "measure_$row"
     rm -rf "$work/data"
