@@ -10,6 +10,7 @@ use crate::nemesis::kind::FaultKind;
 use crate::nemesis::operator::Operator;
 use crate::nemesis::schedule::{self, Schedule, Size};
 use crate::run::{HostLayout, RECOVERY_TIMEOUT, Run};
+use crate::workload::appends::Appends;
 use crate::workload::cross_shard_rename::RenameItems;
 use crate::workload::recorder::Recorder;
 use crate::workload::subtree_rename::Subtrees;
@@ -92,6 +93,7 @@ pub fn run(seed: u64, size: Size) -> Report {
         cluster,
         recorder,
         operator: Operator::default(),
+        appends: Appends::default(),
         rename_items: RenameItems::default(),
         subtrees: Subtrees::default(),
         is_sharded: schedule.has_splits(),
@@ -134,6 +136,7 @@ impl Run {
             invariants::renames::check(self);
             invariants::health::check(self);
             invariants::replicas::check(self);
+            invariants::links::check(self);
             invariants::epochs::check(self);
         }
         recovery_time

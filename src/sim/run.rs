@@ -1,16 +1,21 @@
 //! The state of a run in progress, which the driver, the fault injection and the invariants share.
 
 use crate::harness::cluster::SimCluster;
+use crate::harness::config::CHUNK_BYTES;
 use crate::harness::connector::Connector;
 use crate::harness::network::HostId;
 use crate::nemesis::operator::Operator;
 use crate::nemesis::schedule::Size;
-use crate::workload::batch;
+use crate::workload::appends::Appends;
 use crate::workload::cross_shard_rename::{self, RenameItems};
-use crate::workload::files::Worker;
+use crate::workload::files::{FAR, Worker};
 use crate::workload::recorder::Recorder;
 use crate::workload::subtree_rename::{self, Subtrees};
+use crate::workload::{batch, edits, long_read};
+use dfs_client::OpIds;
 use dfs_core::types::{GroupId, NodeId, ReplicaId};
+use dfs_proto::AdminRequest;
+use futures::future::BoxFuture;
 use rand::rngs::StdRng;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -28,6 +33,7 @@ pub struct Run {
     pub cluster: SimCluster,
     pub recorder: Recorder,
     pub operator: Operator,
+    pub appends: Appends,
     pub rename_items: RenameItems,
     pub subtrees: Subtrees,
     /// Whether the run has shards, and so the cross-shard-rename and subtree-rename workloads.
@@ -56,32 +62,61 @@ impl Run {
     pub fn start_client(&mut self, client: usize) {
         let (recorder, seed) = (self.recorder.clone(), self.seed);
         let incarnation = self.cluster.client(client).incarnations;
-        let both = (self.rename_items.clone(), self.subtrees.clone());
-        let sharded = self.is_sharded.then_some(both);
+        let (items, subtrees) = (self.rename_items.clone(), self.subtrees.clone());
+        let (appends, is_sharded) = (self.appends.clone(), self.is_sharded);
+        let has_batches = self.has_batch_workload();
         let work = move |connector: Connector| async move {
-            let shared = connector.connect().await;
+            let mut shared = connector.connect().await;
+            // The first client leaves it to the leader to cut content into chunks.
+            if client > 0 {
+                shared = shared.with_embedded_bytes_max(CHUNK_BYTES);
+            }
+            let seed = |task: usize| {
+                seed ^ (client as u64) << 40 ^ (task as u64) << 32 ^ incarnation << 48
+            };
+            let spawn = |task: BoxFuture<'static, ()>| connector.env.spawn.spawn("workload", task);
+            let (connection, log) = (|| shared.clone(), || recorder.clone());
             for worker in 0..WORKERS {
-                let seed = seed ^ (client as u64) << 40 ^ (worker as u64) << 32 ^ incarnation << 48;
-                let worker = Worker::new(client, shared.clone(), recorder.clone(), seed);
-                let spawn = &connector.env.spawn;
-                spawn.spawn("worker", Box::pin(worker.work()));
+                spawn(Box::pin(
+                    Worker::new(client, connection(), log(), seed(worker)).work(),
+                ));
             }
-            if sharded.is_some() && batch::is_enabled(seed) {
-                let seed = seed ^ (client as u64) << 40 ^ incarnation << 48 ^ 0x626f_6f6b;
-                let writing = batch::work(shared.clone(), recorder.clone(), seed);
-                connector
-                    .env
-                    .spawn
-                    .spawn("batch workload", Box::pin(writing));
+            spawn(Box::pin(appends.work(connection(), log(), seed(10))));
+            if client > 0 {
+                spawn(Box::pin(edits::work(
+                    connection(),
+                    log(),
+                    is_sharded,
+                    seed(11),
+                )));
             }
-            if let Some((items, subtrees)) = sharded {
-                let seed = seed ^ (client as u64) << 40 ^ incarnation << 48 ^ 0x7472_6176;
-                let renaming =
-                    subtree_rename::work(shared.clone(), recorder.clone(), subtrees, !seed);
-                let spawn = &connector.env.spawn;
-                spawn.spawn("subtree-rename workload", Box::pin(renaming));
-                let renaming = cross_shard_rename::work(shared, recorder, items, seed);
-                spawn.spawn("cross-shard-rename workload", Box::pin(renaming));
+            spawn(Box::pin(long_read::work(
+                client,
+                connection(),
+                log(),
+                is_sharded,
+                seed(12),
+            )));
+            if has_batches {
+                spawn(Box::pin(batch::work(connection(), log(), seed(13))));
+            }
+            if is_sharded {
+                spawn(Box::pin(subtree_rename::work(
+                    connection(),
+                    log(),
+                    subtrees,
+                    seed(14),
+                )));
+                spawn(Box::pin(cross_shard_rename::work(
+                    connection(),
+                    log(),
+                    items,
+                    seed(15),
+                )));
+                // Ignore errors: another client may have done it, or may still do it.
+                let far = cross_shard_rename::path(FAR);
+                let _ = shared.mkdir(&far, 0o755, true, &OpIds::Automatic).await;
+                let _ = shared.admin(AdminRequest::SplitShard(far)).await;
             }
         };
         self.cluster.start_client(client, self.client_timeout, work);

@@ -2,7 +2,8 @@
 //! The file workload records it, and the linearizability checker validates it.
 //!
 //! All operations run in directories with a few names, and none touches two directories. So each
-//! directory's history is checked separately.
+//! directory's history is checked separately. The cluster stores a directory as two halves, which
+//! may be in different shards. Only a listing is limited to one half.
 
 use dfs_core::error::Code;
 use std::collections::BTreeMap;
@@ -13,12 +14,36 @@ pub type NameId = u8;
 pub const NAMES: [&str; 4] = ["a", "b", "c", "d"];
 /// Identifies a content. Each put gets a new id.
 pub type ContentId = u32;
+/// Stands for the content of a version that has no hash, in a response without its bytes.
+pub const UNHASHED: ContentId = ContentId::MAX - 1;
+
+/// Returns the half of its directory that a name is in: 0 or 1.
+pub fn half_of(name: NameId) -> u8 {
+    name / 2
+}
+
+/// An ETag.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Tag {
+    pub id: u64,
+    pub version: u64,
+}
+
+/// What a rename does if its target exists.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Replace {
+    Never,
+    /// It replaces an entry of the same kind.
+    Posix,
+    Matching(Tag),
+    Exchange,
+}
 
 /// The precondition of a put.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PutCondition {
     Absent,
-    Version(u64),
+    Matches(Tag),
     /// The version that the client reads first must still be current.
     Current,
 }
@@ -30,8 +55,6 @@ pub enum Operation {
         name: NameId,
         content: ContentId,
         condition: PutCondition,
-        /// The put is uploaded in chunks: reserved first, committed later.
-        chunked: bool,
     },
     /// Reads the bytes of the current version.
     Get {
@@ -46,18 +69,12 @@ pub enum Operation {
     /// Removes a file, only at this version if one is given.
     Remove {
         name: NameId,
-        version: Option<u64>,
+        tag: Option<Tag>,
     },
     Rename {
         from: NameId,
         to: NameId,
-        /// The rename may replace an existing entry of the same kind.
-        replace: bool,
-    },
-    /// Creates a file with the content of another.
-    Copy {
-        from: NameId,
-        to: NameId,
+        replace: Replace,
     },
     /// Creates a new version with the content of an old one.
     Restore {
@@ -70,7 +87,9 @@ pub enum Operation {
     Rmdir {
         name: NameId,
     },
-    List,
+    List {
+        half: u8,
+    },
 }
 
 impl Operation {
@@ -81,7 +100,7 @@ impl Operation {
             Operation::Get { .. }
                 | Operation::Stat { .. }
                 | Operation::Versions { .. }
-                | Operation::List
+                | Operation::List { .. }
         )
     }
 }
@@ -89,8 +108,7 @@ impl Operation {
 /// A file as a client observed it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ObservedFile {
-    /// `None` if the response did not include it.
-    pub inode: Option<u64>,
+    pub id: u64,
     pub version: u64,
     pub content: ContentId,
 }
@@ -107,7 +125,7 @@ pub enum Entry {
 pub enum Response {
     /// The file that a put wrote.
     Wrote {
-        inode: u64,
+        id: u64,
         version: u64,
     },
     /// Success without further details.
@@ -140,23 +158,6 @@ pub struct Event {
     /// Time of the response; meaningless for [`Outcome::Unknown`].
     pub returned: u64,
     pub outcome: Outcome,
-}
-
-impl Response {
-    /// Erases the inode numbers, so that they are not compared.
-    pub fn forget_inodes(&mut self) {
-        let forget = |entry: &mut Entry| {
-            if let Entry::File(seen) = entry {
-                seen.inode = None;
-            }
-        };
-        match self {
-            Response::Wrote { inode, .. } => *inode = 0,
-            Response::Entry(entry) => forget(entry),
-            Response::Listing(names) => names.values_mut().for_each(forget),
-            Response::Done | Response::Versions(_) | Response::Rejected(_) => {}
-        }
-    }
 }
 
 impl Event {

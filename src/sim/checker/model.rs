@@ -2,7 +2,8 @@
 //! responses and the next state. Called by the linearizability search.
 
 use crate::checker::history::{
-    ContentId, Entry, NAMES, NameId, ObservedFile, Operation, Outcome, PutCondition, Response,
+    ContentId, Entry, NAMES, NameId, ObservedFile, Operation, Outcome, PutCondition, Replace,
+    Response, Tag, UNHASHED, half_of,
 };
 use dfs_core::error::Code;
 
@@ -12,7 +13,7 @@ pub enum Item {
     Dir,
     File {
         /// Known once a response has reported it.
-        inode: Option<u64>,
+        id: Option<u64>,
         /// Contents of all versions, starting with version 1.
         versions: Vec<ContentId>,
     },
@@ -33,6 +34,21 @@ impl Directory {
         let mut next = self.clone();
         next.items[usize::from(name)] = item;
         next
+    }
+
+    /// Returns whether a name may be this version of this file. The id of a file is unknown if the
+    /// response to its creation was lost.
+    fn may_match(&self, name: NameId, tag: Tag) -> bool {
+        matches!(self.item(name), Some(Item::File { id, versions })
+            if id.is_none_or(|id| id == tag.id) && versions.len() as u64 == tag.version)
+    }
+
+    /// Returns whether a name exists and may be anything but this version of this file.
+    fn may_differ(&self, name: NameId, tag: Tag) -> bool {
+        match self.item(name) {
+            Some(Item::File { id: Some(_), .. }) => !self.may_match(name, tag),
+            other => other.is_some(),
+        }
     }
 
     /// Returns the state after an operation, or `None` if the operation cannot have this outcome
@@ -58,48 +74,32 @@ impl Directory {
                 name,
                 content,
                 condition,
-                ..
             } => self.put(name, content, condition, response),
-            Operation::Remove { name, version } => match self.item(name)? {
-                Item::File { versions, .. }
-                    if version.is_none_or(|wanted| wanted == versions.len() as u64) =>
-                {
-                    Some(self.with(name, None))
-                }
-                _ => None,
-            },
-            Operation::Rename { from, to, replace } => {
-                let moved = self.item(from)?.clone();
-                let free = match (self.item(to), &moved) {
-                    (None, _) => true,
-                    (Some(Item::File { .. }), Item::File { .. }) => replace,
-                    (Some(Item::Dir), Item::Dir) => replace,
-                    _ => false,
-                };
-                free.then(|| self.with(from, None).with(to, Some(moved)))
+            Operation::Remove { name, tag } => {
+                let is_file = matches!(self.item(name)?, Item::File { .. });
+                (is_file && tag.is_none_or(|tag| self.may_match(name, tag)))
+                    .then(|| self.with(name, None))
             }
-            Operation::Copy { from, to } => match (self.item(from)?, self.item(to)) {
-                (Item::File { versions, .. }, None) => {
-                    let copy = Item::File {
-                        inode: None,
-                        versions: vec![*versions.last()?],
-                    };
-                    Some(self.with(to, Some(copy)))
-                }
-                _ => None,
-            },
+            Operation::Rename { from, to, replace } => {
+                let (moved, there) = (self.item(from)?, self.item(to));
+                let same_kind = |there| (there == &Item::Dir) == (moved == &Item::Dir);
+                let (allowed, left) = match replace {
+                    Replace::Never => (there.is_none(), None),
+                    Replace::Posix => (there.is_none_or(same_kind), None),
+                    Replace::Matching(tag) => (same_kind(there?) && self.may_match(to, tag), None),
+                    Replace::Exchange => (true, Some(there?.clone())),
+                };
+                allowed.then(|| self.with(from, left).with(to, Some(moved.clone())))
+            }
             Operation::Restore { name, version } => match self.item(name)?.clone() {
                 // That version is already the newest.
                 Item::File { versions, .. } if version == versions.len() as u64 => {
                     Some(self.clone())
                 }
-                Item::File {
-                    inode,
-                    mut versions,
-                } => {
+                Item::File { id, mut versions } => {
                     let old = usize::try_from(version.checked_sub(1)?).ok()?;
                     versions.push(*versions.get(old)?);
-                    Some(self.with(name, Some(Item::File { inode, versions })))
+                    Some(self.with(name, Some(Item::File { id, versions })))
                 }
                 Item::Dir => None,
             },
@@ -112,7 +112,7 @@ impl Directory {
             Operation::Get { .. }
             | Operation::Stat { .. }
             | Operation::Versions { .. }
-            | Operation::List => None,
+            | Operation::List { .. } => None,
         }
     }
 
@@ -125,23 +125,21 @@ impl Directory {
     ) -> Option<Directory> {
         let response = match response {
             None => None,
-            Some(Response::Wrote { inode, version }) => Some((*inode, *version)),
+            Some(Response::Wrote { id, version }) => Some((*id, *version)),
             Some(_) => return None,
         };
-        let (inode, mut versions) = match (self.item(name), condition) {
+        let (id, mut versions) = match (self.item(name), condition) {
             (None, PutCondition::Absent | PutCondition::Current) => (None, Vec::new()),
-            (Some(Item::File { inode, versions }), PutCondition::Current) => {
-                (*inode, versions.clone())
-            }
-            (Some(Item::File { inode, versions }), PutCondition::Version(wanted))
-                if wanted == versions.len() as u64 =>
+            (Some(Item::File { id, versions }), PutCondition::Current) => (*id, versions.clone()),
+            (Some(Item::File { id, versions }), PutCondition::Matches(tag))
+                if self.may_match(name, tag) =>
             {
-                (*inode, versions.clone())
+                (id.or(Some(tag.id)), versions.clone())
             }
             _ => return None,
         };
         versions.push(content);
-        let inode = match (response, inode) {
+        let id = match (response, id) {
             (Some((reported, version)), known) => {
                 let fits = known.is_none_or(|known| known == reported);
                 if version != versions.len() as u64 || !fits {
@@ -151,7 +149,7 @@ impl Directory {
             }
             (None, known) => known,
         };
-        Some(self.with(name, Some(Item::File { inode, versions })))
+        Some(self.with(name, Some(Item::File { id, versions })))
     }
 
     /// Returns whether a read's response matches this state.
@@ -163,20 +161,22 @@ impl Directory {
             (Operation::Stat { name }, Response::Entry(entry)) => self.matches_entry(name, entry),
             (Operation::Versions { name }, Response::Versions(seen)) => match self.item(name) {
                 Some(Item::File { versions, .. }) => {
-                    let all = (1u64..).zip(versions.iter().copied()).collect::<Vec<_>>();
-                    seen.iter().rev().eq(all.iter())
+                    let mut pairs = (1u64..).zip(versions).zip(seen.iter().rev());
+                    seen.len() == versions.len()
+                        && pairs.all(|((number, content), seen)| {
+                            seen.0 == number && [*content, UNHASHED].contains(&seen.1)
+                        })
                 }
                 _ => false,
             },
-            (Operation::List, Response::Listing(seen)) => {
-                (0..)
-                    .zip(&self.items)
-                    .all(|(name, item)| match (item, seen.get(&name)) {
-                        (None, None) => true,
-                        (Some(_), Some(entry)) => self.matches_entry(name, entry),
-                        _ => false,
-                    })
-            }
+            (Operation::List { half }, Response::Listing(seen)) => (0..)
+                .zip(&self.items)
+                .filter(|(name, _)| half_of(*name) == half)
+                .all(|(name, item)| match (item, seen.get(&name)) {
+                    (None, None) => true,
+                    (Some(_), Some(entry)) => self.matches_entry(name, entry),
+                    _ => false,
+                }),
             _ => false,
         }
     }
@@ -189,34 +189,28 @@ impl Directory {
     }
 
     fn matches_file(&self, name: NameId, seen: &ObservedFile) -> bool {
-        match self.item(name) {
-            Some(Item::File { inode, versions }) => {
-                (inode.is_none() || seen.inode.is_none() || *inode == seen.inode)
-                    && versions.len() as u64 == seen.version
-                    && versions.last() == Some(&seen.content)
-            }
-            _ => false,
-        }
+        let ObservedFile {
+            id,
+            version,
+            content,
+        } = *seen;
+        self.may_match(name, Tag { id, version })
+            && matches!(self.item(name), Some(Item::File { versions, .. })
+                if content == UNHASHED || versions.last() == Some(&content))
     }
 
     /// Returns whether this state justifies a rejection with this code.
     fn justifies_rejection(&self, op: Operation, code: Code) -> bool {
         let is_dir = |name| self.item(name) == Some(&Item::Dir);
         let absent = |name| self.item(name).is_none();
-        let other_version = |name, wanted| match self.item(name) {
-            Some(Item::File { versions, .. }) => versions.len() as u64 != wanted,
-            _ => false,
-        };
         match op {
             Operation::Put {
                 name, condition, ..
             } => match (condition, code) {
                 (PutCondition::Absent, Code::Exists) => !absent(name) && !is_dir(name),
-                (PutCondition::Version(_), Code::NotFound) => absent(name),
-                (PutCondition::Version(wanted), Code::Conflict) => {
-                    is_dir(name) || other_version(name, wanted)
-                }
                 (PutCondition::Absent, Code::Conflict) => is_dir(name),
+                (PutCondition::Matches(_), Code::NotFound) => absent(name),
+                (PutCondition::Matches(tag), Code::Conflict) => self.may_differ(name, tag),
                 // The client read the version at an earlier moment, and it has changed since.
                 (PutCondition::Current, Code::Conflict | Code::NotFound | Code::Exists) => true,
                 _ => false,
@@ -227,27 +221,20 @@ impl Directory {
                 _ => false,
             },
             Operation::Stat { name } => code == Code::NotFound && absent(name),
-            Operation::Remove { name, version } => match code {
+            Operation::Remove { name, tag } => match code {
                 Code::NotFound => absent(name),
-                Code::Conflict => {
-                    is_dir(name) || version.is_some_and(|wanted| other_version(name, wanted))
-                }
-                // A directory has no version to require.
-                Code::Usage => is_dir(name) && version.is_some(),
+                Code::Conflict => is_dir(name) || tag.is_some_and(|tag| self.may_differ(name, tag)),
                 _ => false,
             },
-            Operation::Rename { from, to, replace } => match code {
-                Code::NotFound => absent(from),
-                Code::Exists => !replace && !absent(from) && !absent(to),
-                Code::Conflict => {
-                    replace && !absent(from) && !absent(to) && is_dir(from) != is_dir(to)
+            Operation::Rename { from, .. } if absent(from) => code == Code::NotFound,
+            Operation::Rename { from, to, replace } => match (replace, code) {
+                (Replace::Matching(_) | Replace::Exchange, Code::NotFound) => absent(to),
+                _ if absent(to) => false,
+                (Replace::Never, Code::Exists) => true,
+                (Replace::Posix, Code::Conflict) => is_dir(from) != is_dir(to),
+                (Replace::Matching(tag), Code::Conflict) => {
+                    is_dir(from) || self.may_differ(to, tag)
                 }
-                _ => false,
-            },
-            Operation::Copy { from, to } => match code {
-                Code::NotFound => absent(from),
-                Code::Exists => !absent(from) && !absent(to) && !is_dir(to),
-                Code::Conflict => is_dir(from) || !absent(from) && is_dir(to),
                 _ => false,
             },
             Operation::Restore { name, version } => match (code, self.item(name)) {
@@ -255,7 +242,8 @@ impl Directory {
                     version > versions.len() as u64
                 }
                 (Code::NotFound, None) => true,
-                (Code::Conflict, Some(Item::Dir)) => true,
+                // Like a put, it reads the current version first.
+                (Code::Conflict, _) => true,
                 _ => false,
             },
             Operation::Mkdir { name } => code == Code::Exists && !absent(name),
@@ -264,7 +252,7 @@ impl Directory {
                 Code::Conflict => !absent(name) && !is_dir(name),
                 _ => false,
             },
-            Operation::List => false,
+            Operation::List { .. } => false,
         }
     }
 }

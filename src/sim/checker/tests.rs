@@ -2,7 +2,8 @@
 //! orders.
 
 use crate::checker::history::{
-    Entry, Event, NAMES, ObservedFile, Operation, Outcome, PutCondition, Response,
+    Entry, Event, NAMES, ObservedFile, Operation, Outcome, PutCondition, Replace, Response, Tag,
+    half_of,
 };
 use crate::checker::model::Directory;
 use crate::checker::search::{Verdict, search};
@@ -32,27 +33,25 @@ fn put(content: u32, condition: PutCondition) -> Operation {
         name: A,
         content,
         condition,
-        chunked: false,
     }
 }
 
-fn wrote(inode: u64, version: u64) -> Response {
-    Response::Wrote { inode, version }
+fn wrote(id: u64, version: u64) -> Response {
+    Response::Wrote { id, version }
 }
 
-fn file(inode: u64, version: u64, content: u32) -> Response {
+fn file(id: u64, version: u64, content: u32) -> Response {
     Response::Entry(Entry::File(ObservedFile {
-        inode: Some(inode),
+        id,
         version,
         content,
     }))
 }
 
+const FIRST: PutCondition = PutCondition::Matches(Tag { id: 5, version: 1 });
+const LIST: Operation = Operation::List { half: 0 };
 const GET: Operation = Operation::Get { name: A };
-const REMOVE: Operation = Operation::Remove {
-    name: A,
-    version: None,
-};
+const REMOVE: Operation = Operation::Remove { name: A, tag: None };
 
 fn assert_linearizable(events: &[Event]) {
     assert_eq!(search(events), Verdict::Linearizable);
@@ -97,7 +96,7 @@ fn an_acknowledged_write_may_not_be_lost() {
 fn a_stale_read_is_detected() {
     assert_not_linearizable(&[
         completed(put(1, PutCondition::Absent), 0, 1, wrote(5, 1)),
-        completed(put(2, PutCondition::Version(1)), 2, 3, wrote(5, 2)),
+        completed(put(2, FIRST), 2, 3, wrote(5, 2)),
         completed(GET, 4, 5, file(5, 1, 1)),
     ]);
 }
@@ -119,14 +118,28 @@ fn an_unknown_write_may_happen_late_or_never_but_not_twice() {
 fn a_lost_update_is_detected() {
     assert_not_linearizable(&[
         completed(put(1, PutCondition::Absent), 0, 1, wrote(5, 1)),
-        completed(put(2, PutCondition::Version(1)), 2, 9, wrote(5, 2)),
-        completed(put(3, PutCondition::Version(1)), 3, 8, wrote(5, 2)),
+        completed(put(2, FIRST), 2, 9, wrote(5, 2)),
+        completed(put(3, FIRST), 3, 8, wrote(5, 2)),
     ]);
     // Both found it absent.
     assert_not_linearizable(&[
         completed(put(1, PutCondition::Current), 0, 9, wrote(5, 1)),
         completed(put(2, PutCondition::Current), 1, 8, wrote(6, 1)),
     ]);
+}
+
+#[test]
+fn a_condition_that_matched_a_recreated_file_is_detected() {
+    let history = |response| {
+        [
+            completed(put(1, PutCondition::Absent), 0, 1, wrote(5, 1)),
+            completed(REMOVE, 2, 3, Response::Done),
+            completed(put(2, PutCondition::Absent), 4, 5, wrote(6, 1)),
+            completed(put(3, FIRST), 6, 7, response),
+        ]
+    };
+    assert_not_linearizable(&history(wrote(6, 2)));
+    assert_linearizable(&history(Response::Rejected(Code::Conflict)));
 }
 
 #[test]
@@ -156,10 +169,10 @@ fn a_listing_is_one_point_in_time() {
     let rename = Operation::Rename {
         from: A,
         to: B,
-        replace: false,
+        replace: Replace::Never,
     };
     let seen = Entry::File(ObservedFile {
-        inode: Some(5),
+        id: 5,
         version: 1,
         content: 1,
     });
@@ -168,7 +181,7 @@ fn a_listing_is_one_point_in_time() {
         [
             completed(put(1, PutCondition::Absent), 0, 1, wrote(5, 1)),
             completed(rename, 2, 9, Response::Done),
-            completed(Operation::List, 3, 8, Response::Listing(names)),
+            completed(LIST, 3, 8, Response::Listing(names)),
         ]
     };
     assert_linearizable(&history(&[A]));
@@ -182,7 +195,7 @@ fn a_rename_rejected_because_of_its_own_retry_is_detected() {
     let rename = Operation::Rename {
         from: A,
         to: B,
-        replace: false,
+        replace: Replace::Never,
     };
     assert_not_linearizable(&[
         completed(put(1, PutCondition::Absent), 0, 1, wrote(5, 1)),
@@ -203,25 +216,31 @@ struct GeneratedStep {
 
 fn any_operation() -> impl Strategy<Value = Operation> {
     let name = || 0..NAMES.len() as u8;
+    let tag = || (1u64..4, 1u64..3).prop_map(|(id, version)| Tag { id, version });
     let condition = prop_oneof![
         Just(PutCondition::Absent),
         Just(PutCondition::Current),
-        (1u64..4).prop_map(PutCondition::Version)
+        tag().prop_map(PutCondition::Matches)
+    ];
+    let replace = prop_oneof![
+        Just(Replace::Never),
+        Just(Replace::Posix),
+        Just(Replace::Exchange),
+        tag().prop_map(Replace::Matching)
     ];
     prop_oneof![
-        4 => (name(), condition).prop_map(|(name, condition)| Operation::Put { name, content: 0, condition, chunked: false }),
+        4 => (name(), condition).prop_map(|(name, condition)| Operation::Put { name, content: 0, condition }),
         2 => name().prop_map(|name| Operation::Get { name }),
         1 => name().prop_map(|name| Operation::Stat { name }),
         1 => name().prop_map(|name| Operation::Versions { name }),
-        2 => (name(), prop::option::of(1u64..3)).prop_map(|(name, version)| Operation::Remove { name, version }),
-        2 => (name(), 1..NAMES.len() as u8, any::<bool>()).prop_map(|(from, by, replace)| {
+        2 => (name(), prop::option::of(tag())).prop_map(|(name, tag)| Operation::Remove { name, tag }),
+        2 => (name(), 1..NAMES.len() as u8, replace).prop_map(|(from, by, replace)| {
             Operation::Rename { from, to: (from + by) % NAMES.len() as u8, replace }
         }),
-        1 => (name(), name()).prop_map(|(from, to)| Operation::Copy { from, to }),
         1 => (name(), 1u64..4).prop_map(|(name, version)| Operation::Restore { name, version }),
         1 => name().prop_map(|name| Operation::Mkdir { name }),
         1 => name().prop_map(|name| Operation::Rmdir { name }),
-        2 => Just(Operation::List),
+        2 => (0..2u8).prop_map(|half| Operation::List { half }),
     ]
 }
 
@@ -245,19 +264,28 @@ fn any_steps() -> impl Strategy<Value = Vec<GeneratedStep>> {
 #[derive(Default)]
 struct ReferenceDir {
     names: BTreeMap<u8, Option<(u64, Vec<u32>)>>,
-    inodes: u64,
+    ids: u64,
 }
 
 impl ReferenceDir {
     fn entry(&self, name: u8) -> Option<Entry> {
         self.names.get(&name).map(|item| match item {
             None => Entry::Dir,
-            Some((inode, versions)) => Entry::File(ObservedFile {
-                inode: Some(*inode),
+            Some((id, versions)) => Entry::File(ObservedFile {
+                id: *id,
                 version: versions.len() as u64,
                 content: versions[versions.len() - 1],
             }),
         })
+    }
+
+    /// Returns the code with which a condition on this ETag fails.
+    fn mismatch(&self, name: u8, tag: Tag) -> Option<Code> {
+        match self.entry(name) {
+            None => Some(Code::NotFound),
+            Some(Entry::File(seen)) if (seen.id, seen.version) == (tag.id, tag.version) => None,
+            Some(_) => Some(Code::Conflict),
+        }
     }
 
     fn execute(&mut self, op: Operation) -> Response {
@@ -269,25 +297,21 @@ impl ReferenceDir {
                 condition,
                 ..
             } => {
-                let version = match self.entry(name) {
-                    Some(Entry::Dir) => return rejected(Code::Conflict),
-                    Some(Entry::File(seen)) => Some(seen.version),
-                    None => None,
+                let failure = match (condition, self.entry(name)) {
+                    (PutCondition::Matches(tag), _) => self.mismatch(name, tag),
+                    (_, Some(Entry::Dir)) => Some(Code::Conflict),
+                    (PutCondition::Absent, Some(_)) => Some(Code::Exists),
+                    _ => None,
                 };
-                match (condition, version) {
-                    (PutCondition::Absent, Some(_)) => return rejected(Code::Exists),
-                    (PutCondition::Version(_), None) => return rejected(Code::NotFound),
-                    (PutCondition::Version(wanted), Some(version)) if wanted != version => {
-                        return rejected(Code::Conflict);
-                    }
-                    _ => {}
+                if let Some(code) = failure {
+                    return rejected(code);
                 }
-                self.inodes += u64::from(version.is_none());
-                let fresh = Some((self.inodes, Vec::new()));
+                self.ids += u64::from(self.entry(name).is_none());
+                let fresh = Some((self.ids, Vec::new()));
                 let file = self.names.entry(name).or_insert(fresh).as_mut().unwrap();
                 file.1.push(content);
                 Response::Wrote {
-                    inode: file.0,
+                    id: file.0,
                     version: file.1.len() as u64,
                 }
             }
@@ -308,11 +332,10 @@ impl ReferenceDir {
                     Response::Versions(all)
                 }
             },
-            Operation::Remove { name, version } => match (self.entry(name), version) {
-                (None, _) => rejected(Code::NotFound),
-                (Some(Entry::Dir), None) => rejected(Code::Conflict),
-                (Some(Entry::Dir), Some(_)) => rejected(Code::Usage),
-                (Some(Entry::File(seen)), Some(wanted)) if seen.version != wanted => {
+            Operation::Remove { name, tag } => match self.entry(name) {
+                None => rejected(Code::NotFound),
+                Some(Entry::Dir) => rejected(Code::Conflict),
+                _ if tag.is_some_and(|tag| self.mismatch(name, tag).is_some()) => {
                     rejected(Code::Conflict)
                 }
                 _ => {
@@ -324,30 +347,21 @@ impl ReferenceDir {
                 let Some(moved) = self.names.get(&from).cloned() else {
                     return rejected(Code::NotFound);
                 };
-                match self.names.get(&to) {
-                    Some(_) if !replace => return rejected(Code::Exists),
-                    Some(there) if there.is_none() != moved.is_none() => {
+                if let Replace::Matching(tag) = replace
+                    && let Some(code) = self.mismatch(to, tag)
+                {
+                    return rejected(code);
+                }
+                match (self.names.get(&to).cloned(), replace) {
+                    (None, Replace::Exchange) => return rejected(Code::NotFound),
+                    (Some(there), Replace::Exchange) => self.names.insert(from, there),
+                    (Some(_), Replace::Never) => return rejected(Code::Exists),
+                    (Some(there), _) if there.is_none() != moved.is_none() => {
                         return rejected(Code::Conflict);
                     }
-                    _ => {}
-                }
-                self.names.remove(&from);
-                self.names.insert(to, moved);
-                Response::Done
-            }
-            Operation::Copy { from, to } => {
-                let content = match self.entry(from) {
-                    None => return rejected(Code::NotFound),
-                    Some(Entry::Dir) => return rejected(Code::Conflict),
-                    Some(Entry::File(seen)) => seen.content,
+                    _ => self.names.remove(&from),
                 };
-                match self.entry(to) {
-                    Some(Entry::Dir) => return rejected(Code::Conflict),
-                    Some(Entry::File(_)) => return rejected(Code::Exists),
-                    None => {}
-                }
-                self.inodes += 1;
-                self.names.insert(to, Some((self.inodes, vec![content])));
+                self.names.insert(to, moved);
                 Response::Done
             }
             Operation::Restore { name, version } => match self.names.get_mut(&name) {
@@ -379,8 +393,12 @@ impl ReferenceDir {
                     Response::Done
                 }
             },
-            Operation::List => {
-                let all = self.names.keys().copied();
+            Operation::List { half } => {
+                let all = self
+                    .names
+                    .keys()
+                    .copied()
+                    .filter(|name| half_of(*name) == half);
                 Response::Listing(all.map(|name| (name, self.entry(name).unwrap())).collect())
             }
         }
@@ -400,7 +418,6 @@ fn history(steps: &[GeneratedStep]) -> Vec<Event> {
                 name,
                 condition,
                 content: number,
-                chunked: false,
             },
             other => other,
         };
@@ -432,16 +449,16 @@ proptest! {
         let mut events = history(&steps);
         let at = pick.index(events.len());
         let response = match (&events[at].op, &events[at].outcome) {
-            (Operation::Put { .. }, Outcome::Responded(Response::Wrote { inode, version })) => {
-                Response::Wrote { inode: *inode, version: version + 50 }
+            (Operation::Put { .. }, Outcome::Responded(Response::Wrote { id, version })) => {
+                Response::Wrote { id: *id, version: version + 50 }
             }
             (_, Outcome::Responded(Response::Entry(Entry::File(seen)))) => {
                 Response::Entry(Entry::File(ObservedFile { content: 9_999, ..*seen }))
             }
-            (Operation::List, Outcome::Responded(Response::Listing(names))) => {
-                let seen = ObservedFile { inode: Some(1), version: 1, content: 9_999 };
+            (Operation::List { half }, Outcome::Responded(Response::Listing(names))) => {
+                let seen = ObservedFile { id: 1, version: 1, content: 9_999 };
                 let mut names = names.clone();
-                names.insert(A, Entry::File(seen));
+                names.insert(half * 2, Entry::File(seen));
                 Response::Listing(names)
             }
             _ => return Ok(()),
@@ -469,7 +486,7 @@ proptest! {
                 reference.execute(event.op);
             }
         }
-        let after = completed(Operation::List, 1_000_000, 1_000_001, reference.execute(Operation::List));
+        let after = completed(LIST, 1_000_000, 1_000_001, reference.execute(LIST));
         let same = state.step(after.op, &after.outcome).is_some();
         let mut events = full_history;
         events.push(after);

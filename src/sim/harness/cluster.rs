@@ -5,7 +5,7 @@ use crate::harness::config::{PORT, SimConfig};
 use crate::harness::connector::Connector;
 use crate::harness::host::{CrashKind, SimHost, wall_at_start};
 use crate::harness::network::{HostId, Network, address_of};
-use crate::harness::process::{JoinConfig, run_node, settings, start_params};
+use crate::harness::process::{JoinConfig, policy, run_node, start_params};
 use crate::harness::socket::Sockets;
 use crate::harness::trace::Trace;
 use crate::harness::world::World;
@@ -19,6 +19,7 @@ use dfs_node::testing::{
     NodeCredentials, ReplicaState, ReplicaSummary, SimNode, StaleWriteResults,
 };
 use dfs_root::CaRecord;
+use dfs_shard::schema::records::ParentLink;
 use parking_lot::Mutex;
 use std::sync::Arc;
 use std::time::Duration;
@@ -232,7 +233,7 @@ impl SimCluster {
             .record(self.world.now(), format_args!("node {number} starts"));
         node.host.boot(&mut self.world, |process| async move {
             let start = |credentials| {
-                let bootstrap = bootstraps.then(|| (settings(&config), ca));
+                let bootstrap = bootstraps.then(|| (policy(&config), ca));
                 let address = sockets.at.to_string();
                 start_params(&process, &config, cluster, credentials, address, bootstrap)
             };
@@ -384,6 +385,17 @@ impl SimCluster {
             ProcessState::Serving(node) => Some(node.states()),
             _ => None,
         }
+    }
+
+    /// Returns [`SimNode::parent_links`] of all nodes that are serving.
+    pub fn parent_links(&self) -> Result<Vec<(GroupId, ParentLink)>> {
+        let mut links = Vec::new();
+        for node in &self.nodes {
+            if let ProcessState::Serving(node) = &*node.state.lock() {
+                links.extend(node.parent_links()?);
+            }
+        }
+        Ok(links)
     }
 
     /// Returns [`SimNode::replica_states`] of all nodes that are in use and serving.

@@ -6,13 +6,12 @@ use crate::harness::host::ProcessContext;
 use crate::harness::socket::Sockets;
 use dfs_client::{Client, ConnectOptions};
 use dfs_core::error::{Error, Result};
-use dfs_core::types::ClusterId;
+use dfs_core::types::{ClusterId, Policy};
 use dfs_env::OpenMode;
 use dfs_net::ClientTls;
 use dfs_node::testing::{self, NodeCredentials, SimNode, Sizes, StartParams};
 use dfs_proto::{AdminRequest, AdminResponse, TokenRole};
 use dfs_root::CaRecord;
-use dfs_shard::schema::op::Settings;
 use dfs_store::chunks::ChunkOptions;
 use dfs_store::meta::FlushOptions;
 use dfs_store::wal::WalOptions;
@@ -97,7 +96,7 @@ pub fn start_params(
     cluster: ClusterId,
     credentials: NodeCredentials,
     address: String,
-    first: Option<(Settings, CaRecord)>,
+    first: Option<(Policy, CaRecord)>,
 ) -> StartParams {
     let dir = Path::new(DIR);
     StartParams {
@@ -115,15 +114,15 @@ pub fn start_params(
     }
 }
 
-/// Returns the settings of the shard of `/`.
-pub fn settings(config: &SimConfig) -> Settings {
-    Settings {
-        inline_bytes: INLINE_BYTES,
-        chunk_bytes: CHUNK_BYTES,
-        keep_versions: 1_000,
-        keep_for_ms: 24 * 3_600_000,
-        grace_ms: config.grace_ms,
-        upload_ttl_ms: config.upload_ttl_ms,
+/// Returns the policy of `/`.
+pub fn policy(config: &SimConfig) -> Policy {
+    Policy {
+        inline_bytes: Some(INLINE_BYTES),
+        chunk_bytes: Some(CHUNK_BYTES),
+        keep_versions: Some(1_000),
+        trash_ms: Some(config.grace_ms),
+        upload_ttl_ms: Some(config.upload_ttl_ms),
+        ..Policy::default()
     }
 }
 

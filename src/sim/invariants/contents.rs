@@ -1,5 +1,6 @@
 //! Invariant: every version of every file can be read in full and matches what a client wrote, so
 //! no referenced chunk is missing. The reads of current versions are added to the histories.
+//! The shared log has each append where it was acknowledged, and none twice.
 
 use crate::checker::history::{Entry, NAMES, NameId, Operation};
 use crate::harness::connector::Connector;
@@ -19,11 +20,13 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 pub fn check(run: &mut Run) {
     let recorder = run.recorder.clone();
     let directories = recorder.histories().len() as u32;
+    let appends = run.appends.clone();
     let done = Arc::new(Mutex::new(false));
     let done_flag = done.clone();
     let reader = run.hosts.reader_client();
     let read = move |connector: Connector| async move {
         let client = connector.connect().await;
+        appends.check(&client, &recorder).await;
         let mut worker = Worker::new(reader, client, recorder, 0);
         for directory in 0..directories {
             if worker.recorder.is_created(directory) {
@@ -42,9 +45,10 @@ pub fn check(run: &mut Run) {
 }
 
 async fn read_directory(worker: &mut Worker, directory: u32) {
-    worker
-        .run_op(directory, Operation::List, Bytes::new())
-        .await;
+    for half in 0..2 {
+        let list = Operation::List { half };
+        worker.run_op(directory, list, Bytes::new()).await;
+    }
     for name in 0..NAMES.len() as NameId {
         worker
             .run_op(directory, Operation::Get { name }, Bytes::new())
@@ -54,7 +58,7 @@ async fn read_directory(worker: &mut Worker, directory: u32) {
             continue;
         };
         for info in versions {
-            let version = info.attrs.version.0;
+            let version = info.version.0;
             match worker.get(&path, Some(version)).await {
                 Ok(Entry::File(seen)) if seen.version == version => {}
                 other => {

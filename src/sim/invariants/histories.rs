@@ -5,19 +5,16 @@ use crate::checker::history::{Event, Outcome};
 use crate::checker::{self, Verdict};
 use crate::run::Run;
 
+/// A run fails if more than one in this many histories is too large for the checker.
+const UNDECIDED_ONE_IN: usize = 10;
+
 /// Checks all histories. Returns the number of undecided directories and of operations with unknown
 /// outcome.
 pub fn check(run: &mut Run) -> (usize, usize) {
     let (mut undecided, mut unknown) = (0, 0);
-    for (directory, mut events) in (0..).zip(run.recorder.histories()) {
-        // A merge gives the files of a shard new inode numbers.
-        if run.is_sharded {
-            for event in &mut events {
-                if let Outcome::Responded(response) = &mut event.outcome {
-                    response.forget_inodes();
-                }
-            }
-        }
+    let histories = run.recorder.histories();
+    let directories = histories.len();
+    for (directory, events) in (0..).zip(histories) {
         let is_unknown = |event: &&Event| event.outcome == Outcome::Unknown;
         unknown += events.iter().filter(is_unknown).count();
         match checker::search(&events) {
@@ -28,6 +25,10 @@ pub fn check(run: &mut Run) -> (usize, usize) {
                 run.violations.push(text);
             }
         }
+    }
+    if undecided > directories.div_ceil(UNDECIDED_ONE_IN) {
+        let text = format!("{undecided} of {directories} histories are too large to decide");
+        run.violations.push(text);
     }
     (undecided, unknown)
 }

@@ -12,6 +12,7 @@
 //! | `renames` | everything that was renamed is complete and in one place | at the end |
 //! | `health` | fsck finds nothing, every chunk has its copies, and health is green | at the end |
 //! | `replicas` | replicas reach the same index and have the same records there | at the end |
+//! | `links` | what a shard has stored about its ancestors equals their records | at the end |
 //! | `epochs` | a chunk sent under a closed ring epoch is rejected | at the end |
 //! | `histories` | each directory's history is linearizable | at the end |
 //!
@@ -22,6 +23,7 @@ pub mod contents;
 pub mod epochs;
 pub mod health;
 pub mod histories;
+pub mod links;
 pub mod members;
 pub mod owners;
 pub mod renames;

@@ -6,11 +6,10 @@ use crate::harness::config::{CHUNK_BYTES, INLINE_BYTES};
 use crate::workload::cross_shard_rename::{SLOW_PAUSE_MAX_MS, parent_dirs, path};
 use crate::workload::recorder::Recorder;
 use bytes::Bytes;
-use dfs_client::{BatchOp, Client, OpIds};
+use dfs_client::{BatchContent, BatchOp, Client, NoProgress, OpIds, Overwrite, PutOptions};
 use dfs_core::error::{Code, Result};
-use dfs_core::types::{ChunkHash, DfsPath, FileVersion, Precondition, ReadLevel};
-use dfs_proto::EntryInfo;
-use dfs_shard::schema::op::Op;
+use dfs_core::types::{DfsPath, ETag, Precondition, ReadLevel};
+use dfs_proto::{EntryInfo, Op};
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use std::time::Duration;
@@ -22,10 +21,9 @@ const READS_PER_STEP: usize = 6;
 /// One in this many batches includes an operation that must be rejected.
 const REJECT_ONE_IN: u32 = 4;
 
-/// Returns whether a seed runs this workload. Only some do, so that the other seeds behave as
-/// before.
+/// Returns whether a seed runs this workload. Only some do, to keep the others cheap.
 pub fn is_enabled(seed: u64) -> bool {
-    seed.wrapping_add(1) % 10 < 2
+    seed.is_multiple_of(3)
 }
 
 pub fn counter_files() -> [DfsPath; 3] {
@@ -35,10 +33,15 @@ pub fn counter_files() -> [DfsPath; 3] {
 /// Returns a counter's value, which is both the file's version and its content; 0 if the file does
 /// not exist.
 pub async fn read_counter(client: &Client, counter: &DfsPath) -> Result<u64> {
+    let etag = read_etag(client, counter).await?;
+    Ok(etag.map_or(0, |etag| etag.version.0))
+}
+
+async fn read_etag(client: &Client, counter: &DfsPath) -> Result<Option<ETag>> {
     match client.stat(counter, ReadLevel::Linearizable).await {
-        Ok(EntryInfo::File(file)) => Ok(file.attrs.version.0),
+        Ok(EntryInfo::File(file)) => Ok(Some(file.etag())),
         Err(error) if error.code != Code::NotFound => Err(error),
-        _ => Ok(0),
+        _ => Ok(None),
     }
 }
 
@@ -64,24 +67,19 @@ async fn write(client: &Client, recorder: &Recorder, rng: &mut StdRng) -> Result
     for dir in parent_dirs() {
         client.mkdir(&dir, 0o755, true, &OpIds::Automatic).await?;
     }
-    let [first, ..] = counter_files();
-    let value = read_counter(client, &first).await?;
-    let len = [1, INLINE_BYTES, CHUNK_BYTES][rng.random_range(0..3)] as usize;
-    let data = Bytes::from(format!("{:<len$}", value + 1));
-    let put = |counter: DfsPath| -> BatchOp {
-        let op = Op::Put {
-            path: counter.clone(),
-            precondition: match value {
-                0 => Precondition::Absent,
-                value => Precondition::Version(FileVersion(value)),
-            },
-            mode: 0o644,
-            hash: ChunkHash::of(&data),
-            data: data.clone(),
-        };
-        (counter, op)
-    };
-    let mut ops: Vec<BatchOp> = counter_files().into_iter().map(put).collect();
+    let len = [1, INLINE_BYTES, 2 * CHUNK_BYTES][rng.random_range(0..3)] as usize;
+    let (mut ops, mut values) = (Vec::new(), Vec::new());
+    for to in counter_files() {
+        let etag = read_etag(client, &to).await?;
+        let value = etag.map_or(0, |etag| etag.version.0);
+        values.push(value);
+        ops.push(BatchOp::Put {
+            to,
+            content: BatchContent::Bytes(Bytes::from(format!("{:<len$}", value + 1))),
+            mode: None,
+            overwrite: etag.map_or(Overwrite::IfAbsent, Overwrite::IfMatch),
+        });
+    }
     // Vary which shard coordinates.
     ops.rotate_left(rng.random_range(0..3));
     let impossible = rng.random_ratio(1, REJECT_ONE_IN);
@@ -91,16 +89,15 @@ async fn write(client: &Client, recorder: &Recorder, rng: &mut StdRng) -> Result
             parent_dirs()[rng.random_range(0..3)]
         ));
         let check = Op::Check {
-            path: missing.clone(),
+            path: missing,
             precondition: Precondition::Any,
         };
-        ops.insert(rng.random_range(0..4), (missing, check));
+        ops.insert(rng.random_range(0..4), BatchOp::Plain(check));
     }
-    if client.atomic_batch(ops, &OpIds::Automatic).await.is_ok() && impossible {
-        recorder.violation(format!(
-            "batch {} committed although its check had to fail",
-            value + 1
-        ));
+    let options = PutOptions::default();
+    let sent = client.atomic_batch(&ops, &options, &NoProgress).await;
+    if sent.is_ok() && (impossible || values.iter().any(|value| *value != values[0])) {
+        recorder.violation(format!("a batch on {values:?} committed, but had to fail"));
     }
     Ok(())
 }

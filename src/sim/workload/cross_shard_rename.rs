@@ -108,7 +108,7 @@ pub async fn work(client: Client, recorder: Recorder, all: RenameItems, seed: u6
             if recorder.is_stopping() {
                 return;
             }
-            pause(&mut rng, &recorder).await;
+            pause(&mut rng, &recorder, PAUSE_MAX_MS).await;
         }
     }
     while !recorder.is_stopping() {
@@ -118,7 +118,7 @@ pub async fn work(client: Client, recorder: Recorder, all: RenameItems, seed: u6
             all.mark_created(number);
             rename_loop(&client, (&recorder, &all), &mut rng, (from, &item.name)).await;
         }
-        pause(&mut rng, &recorder).await;
+        pause(&mut rng, &recorder, PAUSE_MAX_MS).await;
     }
 }
 
@@ -134,10 +134,11 @@ async fn put(client: &Client, dir: &DfsPath, item: &RenameItem) -> Result<(), Er
     Ok(())
 }
 
-async fn pause(rng: &mut StdRng, recorder: &Recorder) {
+/// Sleeps for up to `longest_ms`, or longer in the quiet phase.
+pub async fn pause(rng: &mut StdRng, recorder: &Recorder, longest_ms: u64) {
     let longest = match recorder.is_slow() {
         true => SLOW_PAUSE_MAX_MS,
-        false => PAUSE_MAX_MS,
+        false => longest_ms,
     };
     let pause = rng.random_range(0..longest);
     tokio::time::sleep(Duration::from_millis(pause)).await;
@@ -221,6 +222,6 @@ async fn rename_loop(
                 recorder.violation(text);
             }
         }
-        pause(rng, recorder).await;
+        pause(rng, recorder, PAUSE_MAX_MS).await;
     }
 }

@@ -2,18 +2,22 @@
 //! and record each operation with its result. Started by the run.
 
 use crate::checker::history::{
-    Entry, NAMES, NameId, ObservedFile, Operation, Outcome, PutCondition, Response,
+    ContentId, Entry, NAMES, NameId, ObservedFile, Operation, Outcome, PutCondition, Replace,
+    Response, Tag, UNHASHED, half_of,
 };
 use crate::harness::config::{CHUNK_BYTES, INLINE_BYTES};
+use crate::workload::cross_shard_rename::path;
 use crate::workload::recorder::Recorder;
 use bytes::Bytes;
-use dfs_client::{Client, GetOptions, ListOptions, NoProgress, OpIds, Overwrite, PutOptions};
-use dfs_core::error::{Code, Error, Result};
-use dfs_core::types::{
-    Ack, ChunkHash, DfsPath, DirVersion, FileVersion, Precondition, ReadLevel, Replacement,
+use dfs_client::{
+    Client, GetOptions, ListOptions, NoProgress, OpIds, Overwrite, PutOptions, PutReport,
 };
-use dfs_proto::EntryInfo;
-use dfs_shard::schema::op::Removal;
+use dfs_core::error::{Code, Error, Reason, Result};
+use dfs_core::types::{
+    Ack, ChunkHash, DfsPath, DirVersion, ETag, FileId, FileInfo, FileVersion, Precondition,
+    ReadLevel, Replacement,
+};
+use dfs_proto::{EntryInfo, Removal};
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use std::collections::{BTreeMap, BTreeSet};
@@ -31,6 +35,9 @@ const ACK_ALL_ONE_IN: u32 = 7;
 /// One in this many steps does a stale read of a directory.
 const STALE_READ_ONE_IN: u32 = 20;
 
+/// Holds the second half of every directory. It is a shard in the runs that have shards.
+pub const FAR: &str = "/far";
+
 /// One of a client's tasks.
 pub struct Worker {
     pub number: usize,
@@ -39,8 +46,8 @@ pub struct Worker {
     rng: StdRng,
     /// Directories that are known to exist.
     created: BTreeSet<u32>,
-    /// The last version seen of each file.
-    last_versions: BTreeMap<(u32, NameId), u64>,
+    /// The last ETag seen under each name.
+    last_tags: BTreeMap<(u32, NameId), Tag>,
     /// The directory versions that the last stale reads returned.
     stale_versions: BTreeMap<u32, DirVersion>,
 }
@@ -53,7 +60,7 @@ impl Worker {
             recorder,
             rng: StdRng::seed_from_u64(seed),
             created: BTreeSet::new(),
-            last_versions: BTreeMap::new(),
+            last_tags: BTreeMap::new(),
             stale_versions: BTreeMap::new(),
         }
     }
@@ -103,54 +110,59 @@ impl Worker {
         if self.created.contains(&directory) {
             return true;
         }
-        let path = path_of(directory);
-        let made = self.client.mkdir(&path, 0o755, true, &OpIds::Automatic);
-        let exists = made.await.is_ok();
-        if exists {
-            self.created.insert(directory);
-            self.recorder.mark_created(directory);
+        for half in 0..2 {
+            let path = path_of_half(directory, half);
+            let made = self.client.mkdir(&path, 0o755, true, &OpIds::Automatic);
+            if made.await.is_err() {
+                return false;
+            }
         }
-        exists
+        self.created.insert(directory);
+        self.recorder.mark_created(directory);
+        true
     }
 
     fn random_op(&mut self, directory: u32) -> (Operation, Bytes) {
         let name = self.rng.random_range(0..NAMES.len()) as NameId;
-        let version = self.last_versions.get(&(directory, name)).copied();
+        let tag = self.last_tags.get(&(directory, name)).copied();
         let op = match self.rng.random_range(0..100) {
-            0..36 => return self.random_put(name, version),
+            0..36 => return self.random_put(name, tag),
             36..54 => Operation::Get { name },
             54..59 => Operation::Stat { name },
             59..64 => Operation::Versions { name },
             64..73 => Operation::Remove {
                 name,
-                version: version.filter(|_| self.rng.random()),
+                tag: tag.filter(|_| self.rng.random()),
             },
-            73..82 => Operation::Rename {
-                from: name,
-                to: (name + self.rng.random_range(1..NAMES.len()) as NameId)
+            73..86 => Operation::Rename {
+                from: (name + self.rng.random_range(1..NAMES.len()) as NameId)
                     % NAMES.len() as NameId,
-                replace: self.rng.random(),
+                to: name,
+                replace: match (self.rng.random_range(0..4), tag) {
+                    (0, _) => Replace::Never,
+                    (1, _) => Replace::Exchange,
+                    (2, Some(tag)) => Replace::Matching(tag),
+                    _ => Replace::Posix,
+                },
             },
-            82..85 => Operation::Mkdir { name },
-            85..89 => Operation::Rmdir { name },
-            89..92 => Operation::Copy {
-                from: name,
-                to: self.rng.random_range(0..NAMES.len()) as NameId,
-            },
+            86..88 => Operation::Mkdir { name },
+            88..92 => Operation::Rmdir { name },
             92..95 => Operation::Restore {
                 name,
-                version: self.rng.random_range(1..=version.unwrap_or(1)),
+                version: self.rng.random_range(1..=tag.map_or(1, |tag| tag.version)),
             },
-            _ => Operation::List,
+            _ => Operation::List {
+                half: half_of(name),
+            },
         };
         (op, Bytes::new())
     }
 
-    fn random_put(&mut self, name: NameId, version: Option<u64>) -> (Operation, Bytes) {
-        let condition = match (self.rng.random_range(0..10), version) {
+    fn random_put(&mut self, name: NameId, tag: Option<Tag>) -> (Operation, Bytes) {
+        let condition = match (self.rng.random_range(0..10), tag) {
             (0..4, _) | (_, None) => PutCondition::Absent,
             (4..7, _) => PutCondition::Current,
-            (_, Some(version)) => PutCondition::Version(version),
+            (_, Some(tag)) => PutCondition::Matches(tag),
         };
         let chunked = self.rng.random_range(0..10) < 4;
         let inline = INLINE_BYTES as usize;
@@ -167,8 +179,6 @@ impl Worker {
             name,
             content,
             condition,
-            // A file of one chunk is embedded in its request.
-            chunked: len > CHUNK_BYTES as usize,
         };
         (op, bytes)
     }
@@ -186,12 +196,6 @@ impl Worker {
         self.recorder.complete(pending, outcome);
     }
 
-    /// Returns true for every second put. Piped content cannot be resent, which exposes a chunk
-    /// that is deleted before its commit.
-    fn is_piped(&self, op: Operation) -> bool {
-        matches!(op, Operation::Put { content, .. } if content % 2 == 0)
-    }
-
     async fn execute(&self, directory: u32, op: Operation, content: Bytes) -> Result<Response> {
         let client = &self.client;
         let ids = &OpIds::Automatic;
@@ -201,34 +205,15 @@ impl Worker {
                 name,
                 content: number,
                 condition,
-                ..
             } => {
-                let options = PutOptions {
-                    ack: match number % ACK_ALL_ONE_IN {
-                        0 => Ack::All,
-                        _ => Ack::Quorum,
-                    },
-                    overwrite: match condition {
-                        PutCondition::Absent => Overwrite::IfAbsent,
-                        PutCondition::Version(version) => {
-                            Overwrite::IfVersion(FileVersion(version))
-                        }
-                        PutCondition::Current => Overwrite::Current,
-                    },
-                    ..PutOptions::default()
-                };
-                let to = at(name);
-                let report = match self.is_piped(op) {
-                    true => {
-                        let mut pipe = &content[..];
-                        let put = client.put_reader(&mut pipe, &to, &options, &NoProgress);
-                        put.await?
-                    }
-                    false => client.put_bytes(content, &to, &options).await?,
-                };
+                let report = self.put(&at(name), number, content, condition).await?;
+                let ETag { id, version, .. } = report.etag;
+                if version == FileVersion(1) {
+                    self.recorder.new_file(id);
+                }
                 Ok(Response::Wrote {
-                    inode: report.inode.0,
-                    version: report.version.0,
+                    id: id.0,
+                    version: version.0,
                 })
             }
             Operation::Get { name } => self.get(&at(name), None).await.map(Response::Entry),
@@ -238,35 +223,27 @@ impl Worker {
             }
             Operation::Versions { name } => {
                 let infos = client.versions(&at(name), ReadLevel::Linearizable).await?;
-                let version = |info: &dfs_proto::VersionInfo| {
-                    let attrs = &info.attrs;
-                    let content = self.recorder.content_of(attrs.hash, attrs.size, "versions");
-                    (attrs.version.0, content)
-                };
+                let version = |file: &FileInfo| (file.version.0, self.content_of(file));
                 Ok(Response::Versions(infos.iter().map(version).collect()))
             }
-            Operation::Remove { name, version } => {
-                let precondition = match version {
-                    Some(version) => Precondition::Version(FileVersion(version)),
-                    None => Precondition::Any,
-                };
+            Operation::Remove { name, tag } => {
+                let precondition = tag
+                    .map(etag)
+                    .map_or(Precondition::Any, Precondition::Matches);
                 let path = at(name);
                 let removing = client.remove(&path, Removal::File, precondition, ids);
                 removing.await.map(|_| Response::Done)
             }
             Operation::Rename { from, to, replace } => {
                 let replace = match replace {
-                    true => Replacement::Posix,
-                    false => Replacement::Never,
+                    Replace::Never => Replacement::Never,
+                    Replace::Posix => Replacement::Posix,
+                    Replace::Matching(tag) => Replacement::Matching(etag(tag)),
+                    Replace::Exchange => Replacement::Exchange,
                 };
                 let (from, to) = (at(from), at(to));
                 let renaming = client.rename(&from, &to, replace, ids);
                 renaming.await.map(|_| Response::Done)
-            }
-            Operation::Copy { from, to } => {
-                let (from, to) = (at(from), at(to));
-                let copying = client.copy(&from, None, &to, Precondition::Absent, ids);
-                copying.await.map(|_| Response::Done)
             }
             Operation::Restore { name, version } => {
                 let path = at(name);
@@ -283,8 +260,77 @@ impl Worker {
                 let removing = client.remove(&path, Removal::EmptyDir, Precondition::Any, ids);
                 removing.await.map(|_| Response::Done)
             }
-            Operation::List => self.list(directory).await,
+            Operation::List { half } => self.list(directory, half).await,
         }
+    }
+
+    /// Writes a content in one of several ways, which its number selects.
+    async fn put(
+        &self,
+        to: &DfsPath,
+        number: ContentId,
+        content: Bytes,
+        condition: PutCondition,
+    ) -> Result<PutReport> {
+        let options = &PutOptions {
+            ack: match number % ACK_ALL_ONE_IN {
+                0 => Ack::All,
+                _ => Ack::Quorum,
+            },
+            overwrite: match condition {
+                PutCondition::Absent => Overwrite::IfAbsent,
+                PutCondition::Matches(tag) => Overwrite::IfMatch(etag(tag)),
+                PutCondition::Current => Overwrite::Current,
+            },
+            ..PutOptions::default()
+        };
+        let client = &self.client;
+        match number % 12 {
+            // Piped content cannot be resent, which exposes a chunk that is deleted before its
+            // commit.
+            0..5 => {
+                client
+                    .put_reader(&mut &content[..], to, options, &NoProgress)
+                    .await
+            }
+            5..10 => client.put_bytes(content, to, options).await,
+            parts => {
+                self.put_by_reference(to, number, content, parts == 11, options)
+                    .await
+            }
+        }
+    }
+
+    /// Copies or concatenates temporary files, and purges them so that only `to` has their chunks.
+    async fn put_by_reference(
+        &self,
+        to: &DfsPath,
+        number: ContentId,
+        content: Bytes,
+        concat: bool,
+        options: &PutOptions,
+    ) -> Result<PutReport> {
+        let client = &self.client;
+        let part_bytes = content.len().div_ceil(1 + usize::from(concat));
+        let mut sources = Vec::new();
+        for (dir, part) in [FAR, ""].into_iter().zip(content.chunks(part_bytes)) {
+            let source = path(&format!("{dir}/part{number}"));
+            let (part, options) = (content.slice_ref(part), PutOptions::default());
+            let stored = client.put_bytes(part, &source, &options).await;
+            stored.map_err(|error| Error::unavailable(format!("{source}: {:?}", error.code)))?;
+            sources.push(source);
+        }
+        let written = match concat {
+            true => client.concat(&sources, to, options).await,
+            false => client.copy(&sources[0], None, to, options).await,
+        };
+        for source in &sources {
+            // Ignore errors: the file may stay.
+            let _ = client
+                .purge(source, Removal::File, Precondition::Any, &OpIds::Automatic)
+                .await;
+        }
+        written
     }
 
     /// Reads a file and checks its bytes against what was written.
@@ -297,27 +343,28 @@ impl Worker {
         let report = self.client.cat(path, &mut bytes, &options, &NoProgress);
         let report = report.await?;
         let hash = ChunkHash::of(&bytes);
-        if hash != report.hash {
+        if report.hash.is_some_and(|claimed| claimed != hash) {
             let text = format!(
                 "{path}: the bytes read do not match version {}",
-                report.version
+                report.etag
             );
             self.recorder.violation(text);
         }
         let content = self.recorder.content_of(hash, bytes.len() as u64, "get");
         Ok(Entry::File(ObservedFile {
-            inode: None,
-            version: report.version.0,
+            id: report.etag.id.0,
+            version: report.etag.version.0,
             content,
         }))
     }
 
-    async fn list(&self, directory: u32) -> Result<Response> {
+    async fn list(&self, directory: u32, half: u8) -> Result<Response> {
         let options = ListOptions {
             attrs: true,
             ..ListOptions::default()
         };
-        let listing = self.client.list_all(&path_of(directory), options).await?;
+        let path = path_of_half(directory, half);
+        let listing = self.client.list_all(&path, options).await?;
         let mut names = BTreeMap::new();
         for (name, info) in &listing.entries {
             match NAMES.iter().position(|known| *known == name.as_str()) {
@@ -337,29 +384,34 @@ impl Worker {
     fn observed_entry(&self, info: &EntryInfo) -> Entry {
         match info {
             EntryInfo::File(file) => Entry::File(ObservedFile {
-                inode: Some(file.inode.0),
-                version: file.attrs.version.0,
-                content: self
-                    .recorder
-                    .content_of(file.attrs.hash, file.attrs.size, "stat"),
+                id: file.attrs.id.0,
+                version: file.version.0,
+                content: self.content_of(file),
             }),
             EntryInfo::Dir(_) | EntryInfo::Bare { .. } => Entry::Dir,
         }
     }
 
+    fn content_of(&self, file: &FileInfo) -> ContentId {
+        let known = |hash| self.recorder.content_of(hash, file.size, "stat");
+        file.hash().map_or(UNHASHED, known)
+    }
+
     fn remember(&mut self, directory: u32, op: Operation, response: &Response) {
+        let mut saw = |name, id, version| {
+            self.last_tags
+                .insert((directory, name), Tag { id, version });
+        };
         match (op, response) {
-            (Operation::Put { name, .. }, Response::Wrote { version, .. })
+            (Operation::Put { name, .. }, Response::Wrote { id, version })
             | (
                 Operation::Get { name } | Operation::Stat { name },
-                Response::Entry(Entry::File(ObservedFile { version, .. })),
-            ) => {
-                self.last_versions.insert((directory, name), *version);
-            }
-            (Operation::List, Response::Listing(names)) => {
+                Response::Entry(Entry::File(ObservedFile { id, version, .. })),
+            ) => saw(name, *id, *version),
+            (_, Response::Listing(names)) => {
                 for (name, entry) in names {
                     if let Entry::File(seen) = entry {
-                        self.last_versions.insert((directory, *name), seen.version);
+                        saw(*name, seen.id, seen.version);
                     }
                 }
             }
@@ -381,15 +433,10 @@ impl Worker {
                 self.recorder.violation(text);
                 Outcome::NotDone
             }
-            Code::NotFound | Code::Conflict | Code::Exists | Code::NotEmpty | Code::Usage => {
-                match op {
-                    // The error may refer to the upload's reservation and not to the file.
-                    Operation::Put { chunked: true, .. } => Outcome::NotDone,
-                    _ => Outcome::Responded(Response::Rejected(error.code)),
-                }
+            _ if self.recorder.is_excused(error) => Outcome::NotDone,
+            Code::NotFound | Code::Conflict | Code::Exists if !error.is(Reason::DirRemoved) => {
+                Outcome::Responded(Response::Rejected(error.code))
             }
-            Code::Unavailable | Code::NoSpace | Code::Denied => Outcome::NotDone,
-            Code::Corrupt | Code::Failed if self.recorder.had_corruption() => Outcome::NotDone,
             _ => {
                 self.recorder.violation(format!(
                     "{op:?} failed unexpectedly: {:?} {error}",
@@ -401,11 +448,24 @@ impl Worker {
     }
 }
 
+fn etag(tag: Tag) -> ETag {
+    ETag {
+        id: FileId(tag.id),
+        version: FileVersion(tag.version),
+        ..ETag::default()
+    }
+}
+
+/// Returns the path of a directory's first half.
 pub fn path_of(directory: u32) -> DfsPath {
-    DfsPath::parse(&format!("/d{directory}")).unwrap()
+    path_of_half(directory, 0)
+}
+
+fn path_of_half(directory: u32, half: u8) -> DfsPath {
+    path(&format!("{}/d{directory}", ["", FAR][usize::from(half)]))
 }
 
 pub fn path_in(directory: u32, name: NameId) -> DfsPath {
-    let text = format!("/d{directory}/{}", NAMES[usize::from(name)]);
-    DfsPath::parse(&text).unwrap()
+    let dir = path_of_half(directory, half_of(name));
+    path(&format!("{dir}/{}", NAMES[usize::from(name)]))
 }

@@ -1,11 +1,15 @@
 //! What the simulated clients do.
 //!
 //! - `files`: file operations for the checker, with their `content` and the `recorder`
+//! - `edits`, `appends`, `long_read`: changes to parts of files, and reads that outlive them
 //! - `cross_shard_rename`, `subtree_rename`, `batch`: operations that span shards
 
+pub(crate) mod appends;
 pub(crate) mod batch;
 pub(crate) mod content;
 pub(crate) mod cross_shard_rename;
+pub(crate) mod edits;
 pub(crate) mod files;
+pub(crate) mod long_read;
 pub(crate) mod recorder;
 pub(crate) mod subtree_rename;

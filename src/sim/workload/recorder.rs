@@ -7,7 +7,8 @@ use crate::harness::network::Network;
 use crate::harness::trace::Trace;
 use crate::workload::content::bytes_of;
 use bytes::Bytes;
-use dfs_core::types::ChunkHash;
+use dfs_core::error::{Code, Error, Reason};
+use dfs_core::types::{ChunkHash, FileId};
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -40,6 +41,8 @@ struct State {
     open: Vec<u32>,
     contents: BTreeMap<ChunkHash, (ContentId, usize)>,
     next_content: ContentId,
+    /// The ids of the files whose creation was acknowledged.
+    file_ids: BTreeSet<FileId>,
     stopping: bool,
     /// Read errors or corruption were injected, so clients may see such errors.
     corruption_injected: bool,
@@ -127,6 +130,33 @@ impl Recorder {
                 state.violations.push(text);
                 ContentId::MAX
             }
+        }
+    }
+
+    /// Records the id of a new file. One that another file has had is a violation.
+    pub fn new_file(&self, id: FileId) {
+        if !self.state.lock().file_ids.insert(id) {
+            self.violation(format!("the file id {id} was issued twice"));
+        }
+    }
+
+    /// Runs a client's work, for which the end of the run waits.
+    pub async fn in_flight_during<T>(&self, client: usize, work: impl Future<Output = T>) -> T {
+        *self.state.lock().in_flight.entry(client).or_default() += 1;
+        let result = work.await;
+        *self.state.lock().in_flight.entry(client).or_default() -= 1;
+        result
+    }
+
+    /// Returns whether the injected faults explain an error.
+    pub fn is_excused(&self, error: &Error) -> bool {
+        match error.code {
+            Code::Unavailable | Code::NoSpace => true,
+            // Clock skew can make certificates invalid.
+            Code::Denied => error.reason.is_none(),
+            Code::Corrupt | Code::Failed => self.had_corruption(),
+            // A reservation may expire.
+            _ => error.may_have_happened || error.is(Reason::NoSuchUpload),
         }
     }
 

@@ -1,6 +1,7 @@
-//! The subtree-rename workload: renames, removes and restores directories that contain shards. Only
-//! one client changes each subtree, so it knows the current name. Under any fault, the entire
-//! subtree must be under that name and no other. Started by the run, and checked again at its end.
+//! The subtree-rename workload: renames, removes and restores directories that contain shards, and
+//! changes their modes and policies. Only one client changes each subtree, so it knows the current
+//! name. Under any fault, the entire subtree must be under that name and no other. Started by the
+//! run, and checked again at its end.
 
 use crate::harness::config::{CHUNK_BYTES, INLINE_BYTES};
 use crate::workload::cross_shard_rename::{SLOW_PAUSE_MAX_MS, check_atomic_rename, path};
@@ -8,9 +9,8 @@ use crate::workload::recorder::Recorder;
 use bytes::Bytes;
 use dfs_client::{Client, OpIds, PutOptions};
 use dfs_core::error::{Code, Error};
-use dfs_core::types::{DfsPath, Precondition, ReadLevel, Replacement};
-use dfs_proto::AdminRequest;
-use dfs_shard::schema::op::Removal;
+use dfs_core::types::{DfsPath, Policy, Precondition, ReadLevel, Replacement};
+use dfs_proto::{AdminRequest, AttrChanges, Removal};
 use parking_lot::Mutex;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
@@ -127,6 +127,9 @@ async fn rename_loop(
             let split = AdminRequest::SplitShard(path(&format!("{}{dir}", names[current])));
             let _ = client.admin(split).await;
         }
+        if rng.random() {
+            change_inherited(client, recorder, rng, &names[current]).await;
+        }
         if rng.random_ratio(1, REMOVE_ONE_IN) {
             all.set_exists(subtree, false);
             if !remove_and_restore(client, recorder, &names[current], subtree).await {
@@ -174,6 +177,31 @@ async fn rename_loop(
         };
         let pause = rng.random_range(0..longest);
         tokio::time::sleep(Duration::from_millis(pause)).await;
+    }
+}
+
+/// Changes what the shards of a subtree inherit. A new policy must be in effect below at once.
+async fn change_inherited(client: &Client, recorder: &Recorder, rng: &mut StdRng, top: &DfsPath) {
+    let dir = path(&format!("{top}{}", SHARD_DIRS[rng.random_range(0..2)]));
+    let ids = &OpIds::Automatic;
+    if rng.random() {
+        // Ignore the result: the `links` invariant holds either way.
+        let mode = AttrChanges::mode(0o700 | rng.random_range(0..0o100));
+        let _ = client.set_attrs(&dir, mode, ids).await;
+        return;
+    }
+    let policy = Policy {
+        keep_for_ms: Some(rng.random::<u32>().into()),
+        ..Policy::default()
+    };
+    let deepest = path(&format!("{top}{}", SHARD_DIRS[2]));
+    if client.set_policy(&dir, policy, true, ids).await.is_ok()
+        && let Ok(seen) = client.policies(&deepest, ReadLevel::Linearizable).await
+        && !seen.contains(&(dir.clone(), policy))
+    {
+        recorder.violation(format!(
+            "{deepest} does not inherit the new policy of {dir}"
+        ));
     }
 }
 

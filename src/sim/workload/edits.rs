@@ -1,0 +1,290 @@
+//! The edit workload: changes parts of a file while its directory is renamed, exchanged, split off
+//! and merged. Only one client changes each file, so it knows the bytes, the ETag and the ids that
+//! it must find after every step. Started by the run.
+
+use crate::harness::config::{CHUNK_BYTES, INLINE_BYTES};
+use crate::workload::cross_shard_rename::{parent_dirs, path, pause};
+use crate::workload::recorder::Recorder;
+use bytes::Bytes;
+use dfs_client::{
+    Client, GetOptions, HandleOptions, NoProgress, OpIds, Overwrite, PutOptions, XattrChange,
+};
+use dfs_core::error::{Error, Result};
+use dfs_core::types::{
+    ChunkHash, Content, DfsPath, ETag, FileId, FileInfo, ReadLevel, Replacement, Special,
+};
+use dfs_proto::{AdminRequest, EntryInfo};
+use rand::rngs::StdRng;
+use rand::{Rng, RngCore, SeedableRng};
+use tokio::io::AsyncWriteExt;
+
+/// The longest pause between two steps.
+const PAUSE_MAX_MS: u64 = 400;
+/// A file above this size is cut.
+const FILE_BYTES_MAX: usize = 6 * CHUNK_BYTES as usize;
+const LINK_TARGET: Bytes = Bytes::from_static(b"../elsewhere");
+const IDS: &OpIds = &OpIds::Automatic;
+
+/// One file, and what its client knows about it.
+struct Editor<'a> {
+    client: &'a Client,
+    recorder: &'a Recorder,
+    rng: &'a mut StdRng,
+    is_sharded: bool,
+    /// The file's directory, and the one that it is exchanged with, which has a symbolic link.
+    dirs: [DfsPath; 2],
+    dir_id: FileId,
+    etag: ETag,
+    bytes: Vec<u8>,
+    /// The value of its extended attribute.
+    xattr: Option<Bytes>,
+}
+
+/// Edits one file after another until the run stops. Any failure ends the work on a file. The
+/// client must upload content of more than one chunk, and not embed it.
+pub async fn work(client: Client, recorder: Recorder, is_sharded: bool, seed: u64) {
+    let mut rng = StdRng::seed_from_u64(seed);
+    while !recorder.is_stopping() {
+        let name: u32 = rng.random();
+        let mut editor = Editor {
+            client: &client,
+            recorder: &recorder,
+            rng: &mut rng,
+            is_sharded,
+            dirs: [0, 1].map(|at| path(&format!("{}/e{name}-{at}", parent_dirs()[at]))),
+            dir_id: FileId::default(),
+            etag: ETag::default(),
+            bytes: Vec::new(),
+            xattr: None,
+        };
+        if let Err(error) = editor.run().await
+            && !recorder.is_excused(&error)
+        {
+            recorder.violation(format!(
+                "editing in {}: {:?} {error}",
+                editor.dirs[0], error.code
+            ));
+        }
+        pause(&mut rng, &recorder, PAUSE_MAX_MS).await;
+    }
+}
+
+/// Renames a file or directory into a random one of the parent directories. Returns its new path.
+pub async fn move_randomly(client: &Client, rng: &mut StdRng, from: &DfsPath) -> Result<DfsPath> {
+    let name = from.name().expect("the path is not the root");
+    let to = parent_dirs()[rng.random_range(0..3)].join(&name)?;
+    client.rename(from, &to, Replacement::Posix, IDS).await?;
+    Ok(to)
+}
+
+/// Splits off a directory, or merges its shard. Ignores errors, since it may be in either state.
+pub async fn reshard(client: &Client, rng: &mut StdRng, dir: &DfsPath) {
+    let request = match rng.random() {
+        true => AdminRequest::SplitShard(dir.clone()),
+        false => AdminRequest::MergeShard(dir.clone()),
+    };
+    let _ = client.admin(request).await;
+}
+
+pub fn random_bytes(rng: &mut StdRng, len: u64) -> Bytes {
+    let mut bytes = vec![0; len as usize];
+    rng.fill_bytes(&mut bytes);
+    bytes.into()
+}
+
+impl Editor<'_> {
+    fn file(&self) -> DfsPath {
+        path(&format!("{}/file", self.dirs[0]))
+    }
+
+    fn link(&self) -> DfsPath {
+        path(&format!("{}/link", self.dirs[1]))
+    }
+
+    fn some_bytes(&mut self) -> Bytes {
+        let max = [20, INLINE_BYTES, 2 * CHUNK_BYTES][self.rng.random_range(0..3)];
+        let len = self.rng.random_range(1..=max);
+        random_bytes(self.rng, len)
+    }
+
+    fn expect(&self, holds: bool, what: &str) {
+        if !holds {
+            let text = format!("{} at {}: wrong {what}", self.file(), self.etag);
+            self.recorder.violation(text);
+        }
+    }
+
+    /// Notes a write, which must have made exactly one version of the same file.
+    fn wrote(&mut self, etag: ETag) {
+        let version = self.etag.version.next();
+        self.expect(
+            etag == ETag {
+                version,
+                ..self.etag
+            },
+            "ETag of a write",
+        );
+        self.etag = etag;
+    }
+
+    async fn run(&mut self) -> Result<()> {
+        let (client, options) = (self.client, PutOptions::default());
+        for dir in parent_dirs().iter().chain(&self.dirs) {
+            client.mkdir(dir, 0o755, true, IDS).await?;
+        }
+        self.dir_id = client
+            .stat(&self.dirs[0], ReadLevel::Linearizable)
+            .await?
+            .id();
+        client.symlink(LINK_TARGET, &self.link(), IDS).await?;
+        let first = self.some_bytes();
+        self.bytes = first.to_vec();
+        self.etag = client.put_bytes(first, &self.file(), &options).await?.etag;
+        self.recorder.new_file(self.etag.id);
+        while !self.recorder.is_stopping() {
+            match self.rng.random_range(0..10) {
+                0..3 => self.write_at().await?,
+                3 => self.double().await?,
+                4 => self.set_xattr().await?,
+                5..7 => self.append_while_moving().await?,
+                _ => self.move_dir().await?,
+            }
+            self.verify().await?;
+            pause(self.rng, self.recorder, PAUSE_MAX_MS).await;
+        }
+        Ok(())
+    }
+
+    /// Overwrites a few ranges, perhaps beyond the end, and commits them as one version.
+    async fn write_at(&mut self) -> Result<()> {
+        let options = HandleOptions {
+            // With 0, each write first spills the previous one to an upload.
+            dirty_bytes_max: [0, 1 << 20][self.rng.random_range(0..2)],
+            ..HandleOptions::default()
+        };
+        let mut handle = self.client.open(&self.file(), &options).await?;
+        for _ in 0..self.rng.random_range(1..=3) {
+            let data = self.some_bytes();
+            let start = self
+                .rng
+                .random_range(0..self.bytes.len() + CHUNK_BYTES as usize);
+            let end = start + data.len();
+            handle.write_at(start as u64, &data).await?;
+            self.bytes.resize(self.bytes.len().max(end), 0);
+            self.bytes[start..end].copy_from_slice(&data);
+        }
+        if self.bytes.len() > FILE_BYTES_MAX {
+            self.bytes
+                .truncate(self.rng.random_range(1..FILE_BYTES_MAX / 2));
+            handle.truncate(self.bytes.len() as u64).await?;
+        }
+        if self.rng.random_ratio(1, 3) {
+            self.move_dir().await?;
+            handle.set_path(self.file());
+        }
+        self.wrote(handle.commit().await?);
+        handle.close().await;
+        Ok(())
+    }
+
+    /// Concatenates the file with itself.
+    async fn double(&mut self) -> Result<()> {
+        if self.bytes.len() > FILE_BYTES_MAX {
+            return self.write_at().await;
+        }
+        let options = PutOptions {
+            overwrite: Overwrite::IfMatch(self.etag),
+            ..PutOptions::default()
+        };
+        let both = [self.file(), self.file()];
+        self.wrote(self.client.concat(&both, &both[0], &options).await?.etag);
+        self.bytes.extend_from_within(..);
+        Ok(())
+    }
+
+    async fn set_xattr(&mut self) -> Result<()> {
+        let before = self.stat(&self.file()).await?;
+        let (name, value) = ("user.note".to_owned(), random_bytes(self.rng, 40));
+        self.xattr = Some(value.clone());
+        let change = XattrChange::Set { name, value };
+        self.client.change_xattrs(&self.file(), change, IDS).await?;
+        let after = self.stat(&self.file()).await?;
+        self.expect(
+            after.attr_changes == before.attr_changes + 1,
+            "count of attribute changes",
+        );
+        Ok(())
+    }
+
+    /// Appends from a pipe, and moves the directory once the upload has been reserved.
+    async fn append_while_moving(&mut self) -> Result<()> {
+        let (head, tail) = (random_bytes(self.rng, 2 * CHUNK_BYTES), self.some_bytes());
+        let (mut writer, mut reader) = tokio::io::duplex(1 << 10);
+        let (client, file, options) = (self.client, self.file(), PutOptions::default());
+        let append = async move {
+            client
+                .append_reader(&mut reader, &file, &options, &NoProgress)
+                .await
+        };
+        let feed = async {
+            // A write fails only if the append has.
+            let mut moved = Ok(());
+            if writer.write_all(&head).await.is_ok() {
+                moved = self.move_dir().await;
+            }
+            let _ = writer.write_all(&tail).await;
+            drop(writer);
+            moved
+        };
+        let (appended, moved) = tokio::join!(append, feed);
+        self.wrote(appended?.etag);
+        self.bytes.extend(head.into_iter().chain(tail));
+        moved
+    }
+
+    /// Changes the path or the shard of the file's directory.
+    async fn move_dir(&mut self) -> Result<()> {
+        let [own, other] = &self.dirs;
+        match self.rng.random_range(0..4) {
+            0 if self.is_sharded => reshard(self.client, self.rng, own).await,
+            1 => {
+                self.client
+                    .rename(own, other, Replacement::Exchange, IDS)
+                    .await?;
+                self.dirs.reverse();
+            }
+            _ => self.dirs[0] = move_randomly(self.client, self.rng, own).await?,
+        }
+        Ok(())
+    }
+
+    async fn stat(&self, path: &DfsPath) -> Result<FileInfo> {
+        match self.client.stat(path, ReadLevel::Linearizable).await? {
+            EntryInfo::File(file) => Ok(file),
+            _ => Err(Error::usage("it has become a directory").at(path)),
+        }
+    }
+
+    /// Reads everything back.
+    async fn verify(&self) -> Result<()> {
+        let (client, file, level) = (self.client, self.file(), ReadLevel::Linearizable);
+        let (mut bytes, options) = (Vec::new(), GetOptions::default());
+        let read = client.cat(&file, &mut bytes, &options, &NoProgress).await?;
+        self.expect(bytes == self.bytes, "content");
+        self.expect(read.etag == self.etag, "ETag");
+        self.expect(
+            read.hash.is_none_or(|hash| hash == ChunkHash::of(&bytes)),
+            "hash",
+        );
+        let xattrs = client.xattrs(&file, level).await?;
+        self.expect(xattrs.0.values().eq(&self.xattr), "extended attributes");
+        let dir = client.stat(&self.dirs[0], level).await?;
+        self.expect(dir.id() == self.dir_id, "id of the directory");
+        let link = self.stat(&self.link()).await?;
+        self.expect(
+            link.content == Content::Special(Special::Symlink(LINK_TARGET)),
+            "link",
+        );
+        Ok(())
+    }
+}
