@@ -397,6 +397,24 @@ fn patterns_expand_as_in_a_shell_but_a_literal_name_wins() {
 }
 
 #[test]
+fn an_escaped_or_literal_name_never_matches_another() {
+    let sh = Shell::start();
+    sh.ok("mkdir /g");
+    sh.put("/g/a", "stays");
+    for rm in [r"rm /g/\[a]", "--no-glob rm /g/[a]"] {
+        sh.put("/g/[a]", "goes");
+        sh.ok(rm);
+        assert_eq!(sh.error(rm, 3)["path"], "/g/[a]");
+    }
+    let mut rm = sh.0.command(&["rm", "/g/[a]"]);
+    let status = rm.env("DFS_NO_GLOB", "1").output().unwrap().status;
+    assert_eq!(status.code(), Some(3));
+    sh.put("/g/[a]b", "");
+    assert_eq!(sh.ok(r"ls /g/\[a]*"), "/g/[a]b\n");
+    assert_eq!(sh.ok("cat /g/[a]"), "stays");
+}
+
+#[test]
 fn ls_lists_the_root_or_several_paths() {
     let sh = Shell::start();
     sh.ok("mkdir -p /a/x /b");

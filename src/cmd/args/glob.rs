@@ -31,6 +31,19 @@ impl Glob {
     }
 }
 
+/// Returns the only name that a pattern matches; `None` if it has a wildcard that is not escaped.
+pub fn unescape(text: &str) -> Option<String> {
+    let (mut name, mut chars) = (String::new(), text.chars());
+    while let Some(c) = chars.next() {
+        name.push(match c {
+            '*' | '?' | '[' => return None,
+            '\\' => chars.next()?,
+            c => c,
+        });
+    }
+    Some(name)
+}
+
 /// Rewrites the shell syntax that the `glob` crate lacks: `\x`, `[^x]`, and `**` as a plain `*`.
 fn translate(text: &str) -> Result<String, &'static str> {
     let mut out = String::new();

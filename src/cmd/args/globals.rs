@@ -34,6 +34,9 @@ pub struct Globals {
     /// Print operation ids and notes to standard error; repeat (-vv) for debug logs
     #[arg(short, long, global = true, help_heading = HEADING, action = ArgAction::Count)]
     pub verbose: u8,
+    /// Take remote paths literally, never as patterns (or set DFS_NO_GLOB)
+    #[arg(long, global = true, help_heading = HEADING)]
+    pub no_glob: bool,
     /// Do not show a progress bar, even on a terminal
     #[arg(long, global = true, help_heading = HEADING)]
     pub no_progress: bool,

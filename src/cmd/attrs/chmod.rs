@@ -46,7 +46,7 @@ pub struct Args {
 pub async fn run(args: Args, cx: &Context) -> Outcome {
     let paths = parse_paths(&args.paths)?;
     let client = cx.connect().await?;
-    let paths = expand_targets(&client, &paths, &args.op.single()).await?;
+    let paths = expand_targets(cx, &client, &paths, &args.op.single()).await?;
     let sender = Sender::new(cx, &client, &args.op);
     let attrs = |mode, is_dir| AttrChanges {
         mode: args.mode.change(mode, is_dir),

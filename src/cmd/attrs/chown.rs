@@ -50,7 +50,7 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
         gid: group.map(|group| group_id(&names, &group)).transpose()?,
         ..AttrChanges::default()
     };
-    let paths = expand_targets(&client, &paths, &args.op.single()).await?;
+    let paths = expand_targets(cx, &client, &paths, &args.op.single()).await?;
     let sender = Sender::new(cx, &client, &args.op);
     match args.recursive {
         true => set_each(sender, &client, paths, true, |_| Some(attrs.clone())).await,

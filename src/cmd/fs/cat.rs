@@ -60,7 +60,7 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
         bytes_per_second: args.rate.bwlimit,
         ..GetOptions::default()
     };
-    let paths = expand_all(&client, &paths, options.level).await?;
+    let paths = expand_all(cx, &client, &paths, options.level).await?;
     write_all_files(cx, &client, &paths, &options).await
 }
 

@@ -43,7 +43,7 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
         ..PutOptions::default()
     };
     let client = cx.connect().await?;
-    let sources = expand_all(&client, &sources, ReadLevel::Linearizable).await?;
+    let sources = expand_all(cx, &client, &sources, ReadLevel::Linearizable).await?;
     let file = client.concat(&sources, &to, &options).await?;
     show_put(cx, &file, !cx.quiet())
 }

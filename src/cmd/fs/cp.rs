@@ -58,7 +58,7 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
         false => args.op.clone(),
     };
     let client = cx.connect().await?;
-    let froms = expand_all(&client, &froms, ReadLevel::Linearizable).await?;
+    let froms = expand_all(cx, &client, &froms, ReadLevel::Linearizable).await?;
     let count = froms.len();
     let mut options = PutOptions {
         overwrite: args.condition.overwrite(count)?,

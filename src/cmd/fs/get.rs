@@ -73,7 +73,7 @@ pub async fn run(mut args: Args, cx: &Context) -> Outcome {
     let parse = |typed: &OsString| DfsPath::parse(operands::remote_text(typed)?);
     let paths = paths.iter().map(parse).collect::<Result<Vec<_>>>()?;
     let (client, local) = (cx.connect().await?, PathBuf::from(local));
-    let paths = expand_all(&client, &paths, options.level).await?;
+    let paths = expand_all(cx, &client, &paths, options.level).await?;
     if local == Path::new("-") {
         return cat::write_all_files(cx, &client, &paths, &options).await;
     }

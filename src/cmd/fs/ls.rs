@@ -95,7 +95,7 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
         level: args.read.level(),
     };
     let client = cx.connect().await?;
-    let paths = expand_all(&client, &paths, options.level).await?;
+    let paths = expand_all(cx, &client, &paths, options.level).await?;
     let ls = Ls {
         cx,
         client: &client,

@@ -71,7 +71,7 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
         None => Replacement::Never,
     };
     let client = cx.connect().await?;
-    let sources = expand_targets(&client, &sources, &args.op.single()).await?;
+    let sources = expand_targets(cx, &client, &sources, &args.op.single()).await?;
     let is_exact = args.exchange || args.no_target_directory;
     if is_exact && sources.len() > 1 {
         let error = Error::usage("--exchange and -T take exactly two paths");

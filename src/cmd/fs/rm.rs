@@ -53,7 +53,7 @@ pub struct Args {
 pub async fn run(args: Args, cx: &Context) -> Outcome {
     let (paths, etag) = (parse_paths(&args.paths)?, args.if_match.etag);
     let client = cx.connect().await?;
-    let paths = expand_targets(&client, &paths, &args.op.single()).await?;
+    let paths = expand_targets(cx, &client, &paths, &args.op.single()).await?;
     let changes = paths.into_iter().map(|path| {
         Change::at(path, |path| Op::Remove {
             path,

@@ -56,7 +56,7 @@ pub async fn for_each_entry(
 ) -> Outcome {
     let (paths, level) = (parse_paths(typed)?, read.level());
     let client = cx.connect().await?;
-    let paths = expand_all(&client, &paths, level).await?;
+    let paths = expand_all(cx, &client, &paths, level).await?;
     let (mut items, mut names) = (Items::new(paths.len(), cx), client.account_names());
     for part in paths.chunks(BATCH_ITEMS_MAX) {
         for (path, info) in part.iter().zip(client.stat_many(part, level).await?) {

@@ -87,6 +87,10 @@ pub const ENVIRONMENT: &[(&str, &str)] = &[
          override files, and flags override variables.",
     ),
     (
+        "DFS_NO_GLOB",
+        "If not empty, remote paths are never patterns, like --no-glob.",
+    ),
+    (
         "DFS_LOG",
         "Log filter, such as dfs=debug. Overrides -v and -q.",
     ),

@@ -1,23 +1,29 @@
 //! Expands the patterns in remote paths, as a shell does for local ones. Each component is matched
 //! on its own, a wildcard does not match a leading `.`, and symbolic links are not followed. Unlike
 //! in a shell, a name that exists exactly as it was typed is never taken for a pattern.
+//! `--no-glob` turns all of this off.
 
-use crate::args::glob::Glob;
+use crate::args::glob::{Glob, unescape};
+use crate::support::context::{Context, env_var};
 use dfs_client::{Client, ListOptions, OpIds, OpState};
 use dfs_core::error::{Code, Error, Reason, Result};
 use dfs_core::limits::BATCH_ITEMS_MAX;
 use dfs_core::types::{DfsPath, Kind, Name, ReadLevel};
 
-/// Replaces each pattern by its matches, in name order. A pattern without a match stays as it is,
-/// so that the verb reports it as not found. A path without a wildcard costs no request.
+/// Replaces each pattern by its matches, in name order. A pattern without a match stays, so that the
+/// verb reports it as not found. A path without a wildcard costs no request.
 ///
 /// # Errors
 /// The errors of the listings, such as `unavailable`.
 pub async fn expand_all(
+    cx: &Context,
     client: &Client,
     paths: &[DfsPath],
     level: ReadLevel,
 ) -> Result<Vec<DfsPath>> {
+    if is_off(cx) {
+        return Ok(paths.to_vec());
+    }
     let mut all = Vec::with_capacity(paths.len());
     for path in paths {
         let matches = match path.names().any(|name| pattern(&name).is_some()) {
@@ -25,7 +31,7 @@ pub async fn expand_all(
             false => Vec::new(),
         };
         match matches.is_empty() {
-            true => all.push(path.clone()),
+            true => all.push(without_escapes(path)?),
             false => all.extend(matches),
         }
     }
@@ -38,15 +44,17 @@ pub async fn expand_all(
 /// Also `usage` if an earlier run under the same id has matched paths in other shards. The request
 /// for the present matches would not find its reply.
 pub async fn expand_targets(
+    cx: &Context,
     client: &Client,
     paths: &[DfsPath],
     ids: &OpIds,
 ) -> Result<Vec<DfsPath>> {
-    let all = expand_all(client, paths, ReadLevel::Linearizable).await?;
+    let all = expand_all(cx, client, paths, ReadLevel::Linearizable).await?;
     let has_pattern = |path: &DfsPath| path.names().any(|name| pattern(&name).is_some());
     let mut dirs = paths.iter().filter_map(DfsPath::parent);
     let first = &all[..all.len().min(BATCH_ITEMS_MAX)];
     if let OpIds::Given(id) = ids
+        && !is_off(cx)
         && dirs.any(|dir| has_pattern(&dir))
         && client.op_status(id).await? != OpState::Unknown
         && client.op_status_at(ids, first).await? == OpState::Unknown
@@ -54,6 +62,22 @@ pub async fn expand_targets(
         return Err(Reason::OpIdReused.into());
     }
     Ok(all)
+}
+
+/// Returns whether the user has turned patterns off.
+fn is_off(cx: &Context) -> bool {
+    cx.globals.no_glob || env_var("DFS_NO_GLOB").is_some_and(|value| !value.is_empty())
+}
+
+/// Replaces each component whose wildcards are all escaped by the one name that it matches. So a
+/// repeated command sends the same path, even if that name is gone by then.
+fn without_escapes(path: &DfsPath) -> Result<DfsPath> {
+    path.names().try_fold(DfsPath::root(), |dir, name| {
+        match pattern(&name).and_then(|_| unescape(name.as_str())) {
+            Some(plain) => dir.join(&Name::parse(&plain)?),
+            None => dir.join(&name),
+        }
+    })
 }
 
 async fn expand(client: &Client, path: &DfsPath, level: ReadLevel) -> Result<Vec<DfsPath>> {
