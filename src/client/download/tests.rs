@@ -9,8 +9,12 @@ use crate::transfer::progress::NoProgress;
 use crate::transfer::report::TreeReport;
 use crate::upload::options::{Overwrite, PutOptions};
 use dfs_core::error::{Code, Reason};
-use dfs_core::limits::{GROUP_BYTES, PIN_TTL_MS, RELEASE_DELAY_MS};
-use dfs_core::types::ChunkHash;
+use dfs_core::limits::{
+    CHUNK_BYTES_MAX, GROUP_BYTES, PAGE_EXTENTS_MAX, PIN_TTL_MS, RELEASE_DELAY_MS,
+    UNPINNED_READ_BYTES_MAX,
+};
+use dfs_core::types::{ChunkHash, ChunkRange, Extent, Precondition, ReadLevel};
+use dfs_proto::{Body, Data};
 use dfs_shard::schema::command::MaintenanceTask;
 use dfs_shard::schema::keys;
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
@@ -79,6 +83,31 @@ async fn a_stalled_read_renews_its_pin_and_proofs() {
     done.unwrap();
     assert!(read == data);
     assert_eq!(calls(&cluster, "Pin"), 7, "it is released");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_read_of_many_bytes_or_pages_pins_at_once() {
+    let large = ChunkRange::entire(ChunkHash([1; 32]), CHUNK_BYTES_MAX as u32);
+    let small = ChunkRange::entire(ChunkHash([2; 32]), 1);
+    for (range, count, wanted, pins) in [
+        (large, PAGE_EXTENTS_MAX, UNPINNED_READ_BYTES_MAX, 0),
+        (large, PAGE_EXTENTS_MAX, UNPINNED_READ_BYTES_MAX + 1, 1),
+        (small, PAGE_EXTENTS_MAX + 1, 1, 1),
+    ] {
+        let (cluster, client) = cluster_with(CHUNK, b"").await;
+        let data = Data {
+            staged: None,
+            extents: vec![Extent::Chunk(range); count],
+        };
+        let body = Body::Replace { data, hash: None };
+        let write = dfs_shard::testing::write("/d/g", body, Precondition::Absent);
+        cluster.state().shard.op(write);
+        let version = client.open_version(path("/d/g"), None, ReadLevel::Linearizable);
+        let version = version.await.unwrap();
+        version.expect_to_read(wanted);
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        assert_eq!(calls(&cluster, "Pin"), pins, "{wanted} bytes");
+    }
 }
 
 #[tokio::test(start_paused = true)]

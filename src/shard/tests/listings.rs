@@ -114,3 +114,18 @@ fn intent_blocks_only_the_page_that_would_show_its_name() {
     assert_eq!(page(&shard, "c", 1).unwrap(), "d+");
     assert_eq!(page(&shard, "d", 1), locked);
 }
+
+#[test]
+fn intent_blocks_reads_of_its_name_and_of_all_below_it() {
+    let mut shard = shard_with(&["/d/", "/d/a/", "/d/a/f", "/d/b"]);
+    for name in ["a", "new"] {
+        let intent = keys::intent(shard.inode("/d"), &Name::parse(name).unwrap());
+        shard.keyspace.0.insert(intent, encode(&TxnId(9)));
+    }
+    let is_locked = |at| {
+        let found = read::stat(&shard.keyspace, &path(at));
+        found.is_err_and(|error| error.is(Reason::NameLocked))
+    };
+    assert_eq!(["/d/a", "/d/a/f", "/d/new"].map(is_locked), [true; 3]);
+    assert_eq!(["/d", "/d/b"].map(is_locked), [false; 2]);
+}

@@ -73,6 +73,18 @@ fn purge_resumes_where_it_stopped_and_leaves_no_orphan() {
 
 /// A node removes the records of a replica in this way, and may stop at any point.
 #[test]
+fn id_of_a_purged_entry_is_not_allocated_again() {
+    let mut shard = TestShard::default();
+    for create in [mkdir("/a"), put("/a", "", Precondition::Absent)] {
+        let purged = shard.op(create.clone()).etag.id;
+        shard.op(remove("/a", Removal::Tree));
+        shard.purge_all();
+        assert_ne!(shard.op(create).etag.id, purged);
+        shard.op(remove("/a", Removal::Tree));
+    }
+}
+
+#[test]
 fn subtree_can_be_removed_one_record_at_a_time() {
     let mut shard = keeping(2);
     tree(&mut shard);
