@@ -187,8 +187,9 @@ fn a_node_with_a_corrupt_database_is_rebuilt_and_keeps_its_chunks() {
             let has = |shard: &serde_json::Value| {
                 shard["replicas"].as_array().unwrap().contains(&id.into())
             };
-            status["health"] == "green" && shards.iter().all(has)
+            shards.iter().all(has)
         });
+        cluster.until_health("green", REPAIRED_WITHIN);
         let log = cluster.log(node);
         assert!(log.contains("metadata of this node was lost"), "{log}");
         assert_eq!(cluster.members[node].files("chunks").len(), chunks);
