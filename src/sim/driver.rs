@@ -55,6 +55,8 @@ pub struct Report {
     pub undecided: usize,
     /// Successful operations of the cross-shard-rename and subtree-rename workloads.
     pub moved: usize,
+    /// How often the other workloads and invariants had something to check.
+    pub checks: BTreeMap<&'static str, u64>,
     /// Time from the end of the faults to the first successful request.
     pub recovery_time: Duration,
 }
@@ -239,6 +241,7 @@ impl Run {
                 .map(|node| self.cluster.node(node).incarnations)
                 .sum(),
             undecided,
+            checks: self.recorder.checks(),
             moved: self.rename_items.renames() + self.subtrees.changes(),
             recovery_time,
         }

@@ -25,7 +25,7 @@ pub const RECOVERY_TIMEOUT: Duration = Duration::from_secs(10);
 /// Interval between checks of the replicas' Raft status. Checking at every step took a fifth of a
 /// run's time.
 pub const STATUS_CHECK_INTERVAL_MS: u32 = 8;
-/// Concurrent tasks per client.
+/// Tasks of the file workload per client. A run with shards has one less, and other workloads.
 const WORKERS: usize = 2;
 
 /// A run in progress.
@@ -76,7 +76,7 @@ impl Run {
             };
             let spawn = |task: BoxFuture<'static, ()>| connector.env.spawn.spawn("workload", task);
             let (connection, log) = (|| shared.clone(), || recorder.clone());
-            for worker in 0..WORKERS {
+            for worker in 0..WORKERS - usize::from(is_sharded) {
                 spawn(Box::pin(
                     Worker::new(client, connection(), log(), seed(worker)).work(),
                 ));

@@ -182,7 +182,8 @@ fn show_logs() {
 fn print_report(report: &Report, took: Duration) {
     println!(
         "seed {} {:?}: {} nodes, {} completed (slowest {:?}), {} unknown, {} node starts, {} \
-         undecided, {} moved, recovered in {:?}, {:?} simulated in {took:.1?}, trace {} {}",
+         undecided, {} moved, checked {:?}, recovered in {:?}, {:?} simulated in {took:.1?}, \
+         trace {} {}",
         report.seed,
         report.schedule.kinds,
         report.nodes,
@@ -192,6 +193,7 @@ fn print_report(report: &Report, took: Duration) {
         report.node_starts,
         report.undecided,
         report.moved,
+        report.checks,
         report.recovery_time,
         report.simulated,
         report.trace.0,

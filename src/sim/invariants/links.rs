@@ -33,6 +33,7 @@ fn problems(run: &mut Run) -> Vec<String> {
         Ok(links) => links,
         Err(error) => return vec![format!("cannot read the parent links: {error}")],
     };
+    links.iter().for_each(|_| run.recorder.checked("links"));
     let done = Arc::new(Mutex::new(None));
     let result = done.clone();
     let task = move |connector: Connector| async move {

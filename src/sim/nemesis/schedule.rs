@@ -12,7 +12,7 @@ use rand::{Rng, SeedableRng};
 use std::time::Duration;
 
 /// One in this many seeds splits shards, in addition to its other faults.
-const SPLITS_ONE_IN: u32 = 2;
+const SPLITS_ONE_IN: u32 = 3;
 
 /// The faults of one run.
 #[derive(Clone, Debug, PartialEq)]

@@ -71,6 +71,7 @@ impl Appends {
         }
         let (mut ends, mut end) = (BTreeMap::new(), 0);
         for line in String::from_utf8_lossy(&bytes).lines() {
+            recorder.checked("appends");
             end += line.len() as u64 + 1;
             let number = line.trim_end().parse::<usize>();
             if !number.is_ok_and(|number| ends.insert(number, end).is_none()) {

@@ -99,6 +99,9 @@ async fn write(client: &Client, recorder: &Recorder, rng: &mut StdRng) -> Result
     if sent.is_ok() && (impossible || values.iter().any(|value| *value != values[0])) {
         recorder.violation(format!("a batch on {values:?} committed, but had to fail"));
     }
+    if sent.is_ok() {
+        recorder.checked("batches");
+    }
     Ok(())
 }
 

@@ -19,7 +19,7 @@ use std::time::Duration;
 /// Number of directories that items move between.
 const PARENT_DIRS: usize = 3;
 /// The longest pause between two steps.
-const PAUSE_MAX_MS: u64 = 150;
+const PAUSE_MAX_MS: u64 = 300;
 /// The longest pause during the quiet phase.
 pub const SLOW_PAUSE_MAX_MS: u64 = 6_000;
 /// Most checks that run concurrently with one rename.

@@ -150,6 +150,7 @@ impl Editor<'_> {
                 _ => self.move_dir().await?,
             }
             self.verify().await?;
+            self.recorder.checked("edits");
             pause(self.rng, self.recorder, PAUSE_MAX_MS).await;
         }
         Ok(())

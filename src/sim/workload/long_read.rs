@@ -32,6 +32,7 @@ pub async fn work(number: usize, client: Client, recorder: Recorder, is_sharded:
         if handle.read_at(0, bytes.len() + 1).await? != bytes {
             recorder.violation(format!("the long read in {dir} returned other bytes"));
         }
+        recorder.checked("long reads");
         handle.close().await;
         Ok(())
     };

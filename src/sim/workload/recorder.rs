@@ -54,6 +54,8 @@ struct State {
     /// Latency of the slowest completed operation.
     slowest: Duration,
     completed: u64,
+    /// How often each kind of check outside the histories was carried out.
+    checks: BTreeMap<&'static str, u64>,
 }
 
 /// An operation in flight.
@@ -158,6 +160,15 @@ impl Recorder {
             // A reservation may expire.
             _ => error.may_have_happened || error.is(Reason::NoSuchUpload),
         }
+    }
+
+    /// Counts a check, so that the report shows a workload that never gets that far.
+    pub fn checked(&self, what: &'static str) {
+        *self.state.lock().checks.entry(what).or_default() += 1;
+    }
+
+    pub fn checks(&self) -> BTreeMap<&'static str, u64> {
+        self.state.lock().checks.clone()
     }
 
     /// Records a violation.
