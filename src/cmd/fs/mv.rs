@@ -31,9 +31,8 @@ dfs mv --exchange /site/next /site/live";
 ///
 /// Each move is atomic, and keeps inode numbers, versions and ETags. If DST is an existing
 /// directory, the sources are moved into it. Moving a large directory is as fast as moving a file,
-/// unless it moves deeper in the tree or to another shard. A name can have up to 255 bytes, and a
-/// path up to 4,096 bytes and 255 components; these limits also apply to everything inside a moved
-/// directory.
+/// unless it moves to another shard. A name can have up to 255 bytes, and a path up to 4,096 bytes
+/// and 255 components; these limits also apply to everything inside a moved directory.
 #[derive(clap::Args)]
 #[command(override_usage = "dfs mv [OPTIONS] <SRC>... <DST>", after_help = EXAMPLES)]
 #[command(group(

@@ -12,25 +12,38 @@ pub enum Reason {
     /// `ENOENT` for the last component of a path.
     NoSuchEntry,
     /// `ENOENT` for the ancestor that consists of the first `depth` components.
-    NoSuchAncestor { depth: u16 },
+    NoSuchAncestor {
+        depth: u16,
+    },
     /// `ENOTDIR` for the ancestor that consists of the first `depth` components.
-    AncestorNotDir { depth: u16, kind: Kind },
+    AncestorNotDir {
+        depth: u16,
+        kind: Kind,
+    },
     /// `ENOTDIR` for the last component.
-    NotDir { kind: Kind },
+    NotDir {
+        kind: Kind,
+    },
     /// `EISDIR`.
     IsDir,
     /// The operation needs the content of a regular file.
-    NotRegularFile { kind: Kind },
+    NotRegularFile {
+        kind: Kind,
+    },
     /// `EEXIST`.
-    FileExists { current: ETag },
+    FileExists {
+        current: ETag,
+    },
     DirExists,
     /// `ENOTEMPTY`.
-    NotEmpty { entries: u64 },
+    NotEmpty {
+        entries: u64,
+    },
     /// `/` cannot be removed, renamed or replaced.
     IsRoot,
     /// The name `.snap`.
     ReservedName,
-    /// `ENAMETOOLONG`: renames above a directory have made its path too long.
+    /// `ENAMETOOLONG`: the path of an entry would be longer than `PATH_BYTES_MAX`.
     PathTooLong,
     /// A directory would end up below itself.
     BelowItself,
@@ -40,16 +53,22 @@ pub enum Reason {
 
     // --- preconditions and versions ---
     /// The file is the expected one, at another version.
-    VersionMismatch { current: ETag },
+    VersionMismatch {
+        current: ETag,
+    },
     /// The name refers to another file than the expected one.
-    Replaced { current: ETag },
+    Replaced {
+        current: ETag,
+    },
     /// The name refers to another directory than the expected one.
     DirReplaced,
     /// A file was expected, but the name is free.
     ExpectedFileGone,
     /// A write would replace bytes that its writer may not have seen.
     PreconditionRequired,
-    NoSuchVersion { current: FileVersion },
+    NoSuchVersion {
+        current: FileVersion,
+    },
     /// A version was dropped while it was read without a pin.
     VersionExpired,
 
@@ -63,7 +82,9 @@ pub enum Reason {
     /// `EFBIG`: too many bytes or pages.
     FileTooLarge,
     /// `E2BIG`.
-    XattrsTooLarge { bytes: u64 },
+    XattrsTooLarge {
+        bytes: u64,
+    },
     /// `ENODATA`.
     NoSuchXattr,
     /// A chunk proof is missing, forged or another user's.
@@ -89,7 +110,9 @@ pub enum Reason {
     /// The request's writes would rewrite too many extents for one step.
     TooManyExtents,
     /// The slot has seen a later request.
-    StaleSequence { last: OpSeq },
+    StaleSequence {
+        last: OpSeq,
+    },
     /// The operation id was used for another request.
     OpIdReused,
     /// The shard no longer knows whether it executed the request.
@@ -118,15 +141,19 @@ pub enum Reason {
     HasChildShards,
     HasUploads,
     /// It has more entries than `max`, counting its trash.
-    TooLargeToMerge { max: u64 },
+    TooLargeToMerge {
+        max: u64,
+    },
     /// It has recently evicted session slots.
     HasEvictedSlots,
     /// An entry would be more than `DEPTH_MAX` directories deep.
     TooDeep,
-    /// A tree is too large to find out how deep it is.
+    /// A tree is too large to find out how deep and how long its paths are.
     DepthUnknown,
     /// An atomic batch spans more than `ATOMIC_BATCH_SHARDS_MAX` shards.
-    TooManyShards { shards: u32 },
+    TooManyShards {
+        shards: u32,
+    },
     /// An operation depends on an earlier one of its request across a shard boundary that cannot be
     /// removed.
     DependsAcrossShards,
@@ -136,7 +163,9 @@ pub enum Reason {
     /// The cluster has removed this node.
     NodeRemoved,
     /// The node that was asked depends on this shard, and cannot reach it.
-    ShardUnreachable { shard: GroupId },
+    ShardUnreachable {
+        shard: GroupId,
+    },
     /// The node at an address has a certificate of another cluster.
     OtherCluster,
     /// The node at an address speaks another version of the protocol.

@@ -2,7 +2,10 @@
 
 use crate::error::reason::{Invalid, Reason};
 use crate::error::report::Error;
-use crate::limits::{ATOMIC_BATCH_SHARDS_MAX, DEPTH_MAX, LINK_TARGET_BYTES_MAX, XATTR_NAME_BYTES_MAX, XATTRS_BYTES_MAX};
+use crate::limits::{
+    ATOMIC_BATCH_SHARDS_MAX, DEPTH_MAX, LINK_TARGET_BYTES_MAX, XATTR_NAME_BYTES_MAX,
+    XATTRS_BYTES_MAX,
+};
 
 impl Reason {
     /// Returns the error for this reason about a remote path.
@@ -65,7 +68,7 @@ fn message(reason: Reason, path: Option<&str>) -> String {
         }
         R::IsRoot => "the root cannot be removed, renamed or replaced",
         R::ReservedName => "the name `.snap` is reserved for snapshots",
-        R::PathTooLong => "a rename has made the path too long",
+        R::PathTooLong => "a path would be longer than 4,096 bytes",
         R::BelowItself => "a directory cannot be moved below itself",
         R::DirRemoved => "the directory was removed",
         R::NothingToUndelete => "nothing of that name is in the trash",
@@ -136,11 +139,15 @@ fn message(reason: Reason, path: Option<&str>) -> String {
         R::HasChildShards => "other shards are mounted in it or in its trash",
         R::HasUploads => "an upload is in progress in it",
         R::TooLargeToMerge { max } => {
-            return format!("the shard is too large to be merged (over {max} entries with its trash)");
+            return format!(
+                "the shard is too large to be merged (over {max} entries with its trash)"
+            );
         }
         R::HasEvictedSlots => "the shard had so many recent sessions that it has evicted some",
-        R::TooDeep => return format!("its subtree would be more than {DEPTH_MAX} directories deep"),
-        R::DepthUnknown => "its subtree is too large to check the resulting depth",
+        R::TooDeep => {
+            return format!("its subtree would be more than {DEPTH_MAX} directories deep");
+        }
+        R::DepthUnknown => "its subtree is too large to check the resulting paths",
         R::TooManyShards { shards } => {
             return format!("{shards} shards in one batch (at most {ATOMIC_BATCH_SHARDS_MAX})");
         }
@@ -216,7 +223,9 @@ fn hint(reason: Reason) -> Option<String> {
         R::TooLargeToMerge { .. } => "leave it as it is: a shard costs little",
         R::HasEvictedSlots => "try again in two hours",
         R::TooDeep => "use a flatter tree; removed entries count as long as they can be undeleted",
-        R::DepthUnknown => "move it in parts, or to a path that is no deeper than its current one",
+        R::DepthUnknown => {
+            "move it in parts, or to a path that is no deeper and no longer than its current one"
+        }
         R::TooManyShards { .. } => "split it into several batches, or merge shards",
         R::DependsAcrossShards => "put those operations in separate batches",
         R::NotShardRoot => "`dfs shard ls` shows where shards begin",

@@ -4,7 +4,6 @@ use crate::chunk::component::Chunks;
 use crate::cluster::component::Cluster;
 use crate::replica::handle::Group;
 use crate::replica::manager::Replicas;
-use crate::txn::depth_limiter::DepthCheckLimiter;
 use crate::work_limits::WorkLimits;
 use dfs_core::error::Result;
 use dfs_core::types::{GroupId, TxnId};
@@ -34,8 +33,6 @@ pub(crate) struct Coordinator {
     /// Notified when a shard is split off one that this node leads: other operations wait until the
     /// split is reconciled.
     pub(super) split_notify: Notify,
-    /// Limits the detailed checks of tree depth that run at once.
-    pub(super) depth_checks: DepthCheckLimiter,
 }
 
 impl Coordinator {
@@ -55,7 +52,6 @@ impl Coordinator {
             coordinating: ActiveTxns::default(),
             in_doubt: Mutex::default(),
             split_notify: Notify::new(),
-            depth_checks: DepthCheckLimiter::default(),
         })
     }
 }

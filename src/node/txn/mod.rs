@@ -7,11 +7,9 @@
 //! - `transfer`, `participants`, `freeze`, `finish`: the phases, in their order.
 //! - `step`: sends a step or a query to a shard's leader; `recovery`: resolves in-doubt
 //!   transactions.
-//! - `validate`, `depth_limiter`: the check of tree depth.
 //! - `split`, `merge`, `reconcile`, `destroy`: the life cycle of a shard.
 
 pub(crate) mod coordinator;
-mod depth_limiter;
 mod destroy;
 mod finish;
 mod freeze;
@@ -24,4 +22,3 @@ mod request;
 pub(crate) mod split;
 mod step;
 mod transfer;
-mod validate;

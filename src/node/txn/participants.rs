@@ -136,8 +136,6 @@ impl Coordinator {
         mut prepare: Box<Prepare>,
     ) -> Result<TxnStepResult> {
         let ops: Vec<Op> = prepare.ops.iter().map(|(op, _)| op.clone()).collect();
-        self.ensure_depth_within_limit(shard, &ops, prepare.user.uid)
-            .await?;
         let _import_guard = shard.import_guard().await;
         let leadership = shard.proposer.leadership();
         let chunks = referenced_chunks(&ops)?;

@@ -70,8 +70,6 @@ impl Coordinator {
         prepared: &mut PreparedTxns,
     ) -> Result<Option<ShardTime>, Obstacle> {
         let (mutation, user) = (&request.mutation, request.user.uid);
-        self.ensure_depth_within_limit(shard, &mutation.ops, user)
-            .await?;
         let may_remount = mutation
             .ops
             .iter()

@@ -16,7 +16,7 @@
 //! The check verifies that:
 //! 1. every directory record, entry, upload and deletion is reachable from the root, and no file or
 //!    directory is linked twice;
-//! 2. recursive stats, subtree checksums and the bounds of `Newest` match the records;
+//! 2. recursive stats, subtree checksums and the bounds of `Newest` and `Reach` match the records;
 //! 3. every blob, old version and page has exactly one owner, and every content is complete and has
 //!    the totals that its owner stores;
 //! 4. references and pages agree in both directions;

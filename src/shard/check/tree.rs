@@ -1,12 +1,12 @@
 //! Pure: walks the tree from the root and checks directories, entries, deletions and uploads, as
-//! well as recursive stats, subtree checksums and the bounds of `Newest`.
+//! well as recursive stats, subtree checksums and the bounds of `Newest` and `Reach`.
 //!
 //! Each directory is compared with its own records plus the values stored in its subdirectories'
 //! records, which are checked in the same way. So no directory has to wait for the walk below it.
 
 use crate::check::Check;
 use crate::schema::keys;
-use crate::schema::records::{DirRecord, Entry};
+use crate::schema::records::{DirRecord, Entry, Reach};
 use crate::state::dir_delta::{DirDelta, attrs_hash, newest_of};
 use crate::state::subtree::{DIR_ROWS, DirRow};
 use bytes::Bytes;
@@ -25,6 +25,8 @@ struct Dir {
     live: bool,
     /// The fields of its record that describe its subtree.
     stored: DirDelta,
+    /// The bounds that its record has for the paths below it.
+    reach: Reach,
     /// The values computed from the records read so far.
     computed: DirDelta,
     /// Key ranges still to be read; the next one is last.
@@ -49,6 +51,7 @@ impl Dir {
                 checksum: record.checksum,
                 newest: record.newest,
             },
+            reach: record.reach,
             computed,
             ranges: prefixes
                 .map(|prefix| (prefix.clone(), keys::after(&prefix)))
@@ -163,7 +166,18 @@ impl Check<'_> {
             }
             Entry::Mount { shard, .. } => self.mount(dir.inode, *shard)?,
         }
+        self.reach(dir, name, Reach::default());
         Ok(DirDelta::of_leaf(entry))
+    }
+
+    /// Checks that a directory's bounds cover an entry that has these bounds itself.
+    fn reach(&mut self, dir: &Dir, name: &Name, below: Reach) {
+        if !dir.reach.covers(below.behind(name)) {
+            let inode = dir.inode;
+            self.problem(format!(
+                "directory {inode} has a longer path through {name} than it records"
+            ));
+        }
     }
 
     /// Checks that a mount point has a child shard row. Path changes find child shards by that row,
@@ -188,6 +202,7 @@ impl Check<'_> {
         let Some(mut record) = self.dir_record(inode)? else {
             return Ok(DirDelta::default());
         };
+        self.reach(dir, name, record.reach);
         if record.attrs.id != entry.id() {
             self.problem(format!("directory {inode} has another id than its entry"));
         }

@@ -14,7 +14,7 @@ use crate::state::intents::ensure_mounted;
 use crate::state::remount_log::RemountLog;
 use crate::state::resolve::{EntryLocation, StoredEntry};
 use crate::state::write_batch::WriteBatch;
-use crate::state::{changelog, entries, mounts, transactions, trash};
+use crate::state::{changelog, entries, mounts, path_limits, transactions, trash};
 use crate::transfer::staging;
 use dfs_core::error::{Invalid, Reason, Result};
 use dfs_core::types::{Kind, Name, Replacement, TxnId};
@@ -150,6 +150,14 @@ fn apply_half(
         (None, Some(left), false) if !half.is_target => (left, Change::Removed),
         _ => return reject(OUTDATED),
     };
+    // The target has both trees. The source, which usually coordinates, could not pass a rejection
+    // of its own on to the other half.
+    if half.is_target {
+        path_limits::ensure_entry_fits(batch, subject, from, to)?;
+        if let Some(left) = outgoing {
+            path_limits::ensure_entry_fits(batch, left, to, from)?;
+        }
+    }
     let renamed = outgoing.filter(|_| !half.is_target).unwrap_or(subject);
     let output = renamed.output(Effect::Changed);
     let stamp = changelog::record(batch, caller, subject.id(), location.path(), change);

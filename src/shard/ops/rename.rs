@@ -8,7 +8,7 @@ use crate::state::caller::Caller;
 use crate::state::changelog::{self, Stamp};
 use crate::state::resolve::{self, EntryLocation, StoredEntry};
 use crate::state::write_batch::WriteBatch;
-use crate::state::{entries, mounts, precondition, trash};
+use crate::state::{entries, mounts, path_limits, precondition, trash};
 use dfs_core::error::{Reason, Result};
 use dfs_core::types::{DfsPath, Kind, Precondition, Replacement};
 use dfs_proto::{Effect, OpOutput};
@@ -37,6 +37,10 @@ pub(crate) fn rename(
         }
         validated => validated?,
     };
+    path_limits::ensure_entry_fits(batch, &moved.entry, from, to)?;
+    if let (Replacement::Exchange, Some(other)) = (replace, &existing) {
+        path_limits::ensure_entry_fits(batch, &other.entry, to, from)?;
+    }
     let other = existing.as_ref().map(|found| found.entry.id());
     let change = match (replace, other) {
         (Replacement::Exchange, Some(other)) => Change::Exchanged {

@@ -210,6 +210,9 @@ pub struct DirRecord {
     // The remaining fields describe the subtree, and do not count in the record's own hash.
     pub stats: RecursiveStats,
     pub newest: Newest,
+    /// No path from here to an entry in this shard is longer, including those of removed entries.
+    /// It never decreases.
+    pub reach: Reach,
     /// Subtree checksum: the wrapping sum of the hashes of its records and of everything below it.
     pub checksum: u64,
 }
@@ -235,6 +238,38 @@ pub struct Newest {
     pub revision: Revision,
     /// No entry in the subtree has a later modification time.
     pub mtime: Timestamp,
+}
+
+/// The size of a path, or upper bounds on the sizes of several. Both numbers saturate.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Reach {
+    /// Number of components.
+    pub depth: u16,
+    /// Length, with a `/` before each component.
+    pub bytes: u16,
+}
+
+impl Reach {
+    /// Returns the size of the path that has `name` before this one.
+    pub fn behind(self, name: &Name) -> Reach {
+        Reach {
+            depth: self.depth.saturating_add(1),
+            bytes: self.bytes.saturating_add(1 + name.as_str().len() as u16),
+        }
+    }
+
+    /// Returns the bounds that cover both.
+    pub fn union(self, other: Reach) -> Reach {
+        Reach {
+            depth: self.depth.max(other.depth),
+            bytes: self.bytes.max(other.bytes),
+        }
+    }
+
+    /// Returns whether neither number of `other` is higher.
+    pub fn covers(self, other: Reach) -> bool {
+        self.union(other) == self
+    }
 }
 
 /// A version that is no longer the current one.

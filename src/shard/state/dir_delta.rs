@@ -96,9 +96,11 @@ pub(crate) fn newest_of(one: Newest, other: Newest) -> Newest {
 pub(crate) fn attrs_hash(inode: Inode, record: &mut DirRecord) -> u64 {
     let stats = std::mem::take(&mut record.stats);
     let newest = std::mem::take(&mut record.newest);
+    let reach = std::mem::take(&mut record.reach);
     let checksum = std::mem::take(&mut record.checksum);
     let key = keys::dir(inode);
     let hash = codec::with_encoded(record, |bytes| record_hash(&key, bytes));
-    (record.stats, record.newest, record.checksum) = (stats, newest, checksum);
+    (record.stats, record.newest) = (stats, newest);
+    (record.reach, record.checksum) = (reach, checksum);
     hash
 }

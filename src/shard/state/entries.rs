@@ -2,10 +2,11 @@
 //! recursive stats and checksums correct, so an operation is just a sequence of these calls.
 
 use crate::schema::keys;
-use crate::schema::records::{DirRecord, Entry, Newest, encode};
+use crate::schema::records::{DirRecord, Entry, Newest, Reach, encode};
 use crate::state::caller::Caller;
 use crate::state::changelog::Stamp;
 use crate::state::dir_delta::{DirDelta, newest_of};
+use crate::state::path_limits;
 use crate::state::resolve::{EntryLocation, StoredEntry};
 use crate::state::write_batch::WriteBatch;
 use crate::state::{attrs, checksum};
@@ -39,6 +40,7 @@ pub(crate) fn set(
     }
     if let Some(new) = new {
         reparent(batch, new, dir, name)?;
+        path_limits::note(batch, dir, name, new)?;
         delta = delta.plus(subtree(batch, new)?);
     }
     let is_same = old.map(|old| old.entry.id()) == new.map(Entry::id);
@@ -63,6 +65,7 @@ pub(crate) fn new_dir(caller: &Caller<'_>, inode: Inode) -> DirRecord {
         version: DirVersion::first(id),
         stats: RecursiveStats::default(),
         newest: Newest::default(),
+        reach: Reach::default(),
         checksum: 0,
     }
 }
@@ -76,6 +79,7 @@ pub(crate) fn create_dir(
     mut record: DirRecord,
 ) -> Result<()> {
     record.newest = newest(stamp, record.attrs.mtime);
+    record.reach = Reach::default();
     (record.stats, record.checksum) = (RecursiveStats::default(), 0);
     let hash = batch.set_dir(inode, Some(record))?;
     batch.apply_delta(inode, DirDelta::checksum(hash))

@@ -371,7 +371,7 @@ fn file_linked_twice_is_reported() {
     let file = shard.keyspace.0[&entry_key(&shard, "/d/empty")].clone();
     let twice = format!("inode {} is linked in two places", shard.inode("/d/empty"));
     shard.keyspace.0.insert(entry_key(&shard, "/e/again"), file);
-    assert_problems(shard, &[&twice]);
+    assert_problems(shard, &["longer path", &twice]);
 }
 
 #[test]
@@ -381,10 +381,8 @@ fn directory_linked_twice_is_reported() {
     let link = shard.keyspace.0[&entry_key(&shard, "/d/sub")].clone();
     shard.keyspace.0.insert(entry_key(&shard, "/e/sub"), link);
     let misplaced = format!("directory {sub} records parent {parent}");
-    assert_problems(
-        shard,
-        &[&misplaced, &format!("inode {sub} is linked in two places")],
-    );
+    let twice = format!("inode {sub} is linked in two places");
+    assert_problems(shard, &["longer path", &misplaced, &twice]);
 }
 
 #[test]
@@ -407,5 +405,21 @@ fn content_with_two_owners_is_reported() {
             (file.size, file.content) = (owner.size, owner.content);
         });
         assert_among_problems(twice, &[&format!("records of {table}"), "have two owners"]);
+    }
+}
+
+#[test]
+fn path_beyond_the_recorded_bounds_is_detected() {
+    let shard = valid_shard();
+    let changes: [fn(&mut DirRecord); 2] = [|dir| dir.reach.depth -= 1, |dir| dir.reach.bytes -= 1];
+    for at in ["/", "/d/sub"] {
+        for change in changes {
+            let wrong = changed(&shard, keys::dir(shard.inode(at)), change);
+            let found = check(&wrong.keyspace).unwrap().problems;
+            assert!(
+                found.len() == 1 && found[0].contains("longer path"),
+                "{found:#?}"
+            );
+        }
     }
 }

@@ -400,7 +400,10 @@ fn name_is_not_created_by_inode_at_a_path_that_is_too_long() {
         write.target = Target::Entry(EntryRef { dir, name });
     }
     shard.op(op.clone());
-    shard.op(rename("/a", &format!("{half}/a"), Replacement::Never));
+    shard.op(remove(&format!("/a{half}/f"), Removal::Tree));
+    shard.purge_all();
+    let to = format!("{}y", &half[..half.len() - 1]);
+    shard.op(rename("/a", &to, Replacement::Never));
     shard.rejected_with(op, Reason::PathTooLong);
 }
 

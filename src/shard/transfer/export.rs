@@ -36,8 +36,6 @@ pub struct Cursor {
 pub(crate) struct TreeLimits {
     /// Entries, including its top and those in the trash.
     pub names: u64,
-    /// Levels below its top.
-    pub height: usize,
     /// Bytes after which a piece ends; not 0.
     pub piece_bytes: usize,
 }
@@ -118,9 +116,6 @@ impl Exporter<'_> {
             };
             let level = self.cursor.dirs.len();
             if let Some((link, entry)) = self.decode_row(dir, &key, &value)? {
-                if level > self.limits.height {
-                    return reject(Reason::TooDeep);
-                }
                 if self.is_full() || !self.entry(link, &entry)? {
                     return Ok(false);
                 }

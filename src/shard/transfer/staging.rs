@@ -6,7 +6,7 @@
 
 use crate::schema::cross_shard::Staging;
 use crate::schema::keys;
-use crate::schema::records::{Deleted, DirRecord, Entry, Newest, Released, decode, encode};
+use crate::schema::records::{Deleted, DirRecord, Entry, Newest, Reach, Released, decode, encode};
 use crate::schema::reject::{StepResult, reject};
 use crate::state::changelog::Stamp;
 use crate::state::dir_delta::DirDelta;
@@ -55,6 +55,7 @@ pub(super) fn create(batch: &mut WriteBatch<'_>) -> StepResult<Staging> {
         version: DirVersion::first(id),
         stats: RecursiveStats::default(),
         newest: Newest::default(),
+        reach: Reach::default(),
         checksum: 0,
     };
     create_dir(batch, inode, record)?;

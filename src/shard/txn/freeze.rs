@@ -28,6 +28,7 @@ use crate::state::changelog;
 use crate::state::dir_delta::DirDelta;
 use crate::state::intents::{MountState, REMOVED_TXN, ensure_no_intent_below, mount_state};
 use crate::state::mounts::{add_former_child, children_under, mounted_children};
+use crate::state::path_limits::ensure_dir_fits;
 use crate::state::transactions::commits;
 use crate::state::write_batch::WriteBatch;
 use dfs_core::error::{Reason, Result};
@@ -52,6 +53,10 @@ pub(super) fn freeze(batch: &mut WriteBatch<'_>, request: &Freeze) -> StepResult
     ensure_no_intent_below(batch, root)?;
     if remount.to.is_none() && !commits(batch)?.is_empty() {
         return reject(Reason::TxnInDoubt);
+    }
+    // A removed shard still has its last link.
+    if let (Some(from), Some(to)) = (batch.parent_link()?, &remount.to) {
+        ensure_dir_fits(batch, root, &from.prefix(), &to.prefix())?;
     }
     let children = children_under(batch, root)?;
     let txn = TxnId(batch.next_id()?);

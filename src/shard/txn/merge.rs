@@ -35,7 +35,6 @@ use crate::state::{changelog, entries, evicted, mounts, transactions};
 use crate::transfer::export::{self, Cursor, TreeLimits};
 use crate::transfer::staging;
 use dfs_core::error::{Reason, Result};
-use dfs_core::limits::DEPTH_MAX;
 use dfs_core::types::{DfsPath, GroupId, TxnId};
 use dfs_proto::{Effect, OpOutput};
 use dfs_store::KeyspaceRead;
@@ -110,10 +109,8 @@ pub(super) fn export_tree(
     let root = read::dir_record(view, header.root)?;
     let name = root.name.ok_or(Reason::IsRoot)?;
     let (inode, id) = (header.root, root.attrs.id);
-    let depth = read::parent_link(view)?.map_or(0, |link| link.dirs.len());
     let limits = TreeLimits {
         names: names_max,
-        height: DEPTH_MAX.saturating_sub(depth),
         piece_bytes,
     };
     export::piece(view, (name, &Entry::Dir { inode, id }), cursor, limits)

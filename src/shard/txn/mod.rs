@@ -27,12 +27,10 @@
 //!    copy before the commit. So a scan that queries the two shards one after the other finds its
 //!    chunk references in at least one. The same holds for a mount point and its shard.
 //!
-//! [`split`] and [`merge`] create and remove shard boundaries, [`query`] serves the reads of a
-//! coordinator, and [`depth`] enforces the depth limit before a rename. [`lookup`] finds the
-//! replies to earlier requests, wherever their shards are by now.
+//! [`split`] and [`merge`] create and remove shard boundaries, and [`query`] serves the reads of a
+//! coordinator. [`lookup`] finds the replies to earlier requests, wherever their shards are by now.
 
 mod decision;
-pub mod depth;
 mod freeze;
 pub mod lookup;
 pub mod merge;

@@ -164,10 +164,8 @@ fn export(
         Entry::Mount { inode, id, shard } => Exported::Mount(Incoming::Mount { inode, id, shard }),
         Entry::File { .. } | Entry::Dir { .. } => {
             ensure_no_intent_below(batch, found.entry.inode())?;
-            // The leader has checked the depth.
             let limits = TreeLimits {
                 names: MOVED_NAMES_MAX as u64,
-                height: usize::MAX,
                 piece_bytes,
             };
             match export::piece(view, (location.name, &found.entry), cursor, limits) {

@@ -1,6 +1,6 @@
 //! Pure: what a write batch caches about directories, and how changes to it are undone.
 
-use crate::schema::records::{DirRecord, Newest};
+use crate::schema::records::{DirRecord, Newest, Reach};
 use crate::state::dir_delta::{DirDelta, attrs_hash};
 use dfs_core::types::{DirVersion, Inode, Policy, Timestamp};
 
@@ -53,6 +53,8 @@ pub(super) enum DirUndo {
         /// directory up to the next one listed.
         newest: Vec<(Inode, Newest)>,
     },
+    /// The earlier reach of a directory and of its nearest ancestors.
+    Reached(Inode, Vec<Reach>),
 }
 
 /// The directories that a delta is added to: `from` and its ancestors up to `to`.

@@ -1,7 +1,7 @@
 //! Pure: caches a write batch's directory records in decoded form until the batch is finished.
 
 use crate::schema::keys;
-use crate::schema::records::{DirRecord, Newest, decode};
+use crate::schema::records::{DirRecord, Newest, Reach, decode};
 use crate::schema::reject::{WALK_MAX, corrupt_record, unreachable_dir};
 use crate::state::dir_delta::{DirDelta, attrs_hash};
 use crate::state::write_batch::cached::{CachedDir, DirUndo, Walk};
@@ -92,6 +92,30 @@ impl WriteBatch<'_> {
         self.add(walk, delta)
     }
 
+    /// Raises a directory's reach to cover `reach`, and that of its ancestors accordingly. Stops at
+    /// the first directory that covers it already, which is usually the first.
+    pub(crate) fn raise_reach(&mut self, from: Inode, mut reach: Reach) -> Result<()> {
+        let (root, mut at, mut before) = (self.header.root, from, Vec::new());
+        loop {
+            let dir = self.cached(at)?;
+            let record = dir.record.as_mut().ok_or_else(|| missing_dir(at))?;
+            if record.reach.covers(reach) {
+                break;
+            }
+            before.push(record.reach);
+            (record.reach, dir.dirty) = (record.reach.union(reach), true);
+            match &record.name {
+                _ if before.len() > WALK_MAX => return Err(unreachable_dir(from)),
+                Some(name) if at != root => (at, reach) = (record.parent, reach.behind(name)),
+                _ => break,
+            }
+        }
+        if !before.is_empty() {
+            self.push_undo(Undo::Dir(DirUndo::Reached(from, before)));
+        }
+        Ok(())
+    }
+
     fn add(&mut self, walk: Walk, delta: DirDelta) -> Result<()> {
         let mut newest: Vec<(Inode, Newest)> = Vec::new();
         self.walk(walk, delta, |inode, record| {
@@ -162,6 +186,13 @@ impl WriteBatch<'_> {
                         .map_or(before, |run| run.1);
                     record.newest = before;
                 })?;
+            }
+            DirUndo::Reached(mut at, before) => {
+                for reach in before {
+                    let record = self.cached(at)?.record.as_mut();
+                    let record = record.ok_or_else(|| missing_dir(at))?;
+                    (record.reach, at) = (reach, record.parent);
+                }
             }
         }
         Ok(())

@@ -59,6 +59,8 @@ pub struct WriteBatch<'v> {
     dirs_created: u64,
     /// Stored extents that the current request has read in order to rewrite or compare them.
     extents_opened: usize,
+    /// Names that the current request has read to check path limits.
+    names_measured: usize,
     /// The shard's path has changed.
     remounted: bool,
     /// The child shards that the current request has affected.
@@ -99,6 +101,7 @@ impl<'v> WriteBatch<'v> {
             intent_dirs: None,
             dirs_created: 0,
             extents_opened: 0,
+            names_measured: 0,
             view,
             header_before: header.clone(),
             header,
@@ -187,7 +190,7 @@ impl<'v> WriteBatch<'v> {
     ) -> Result<T> {
         if self.attempts == 0 {
             self.undo.clear();
-            (self.dirs_created, self.extents_opened) = (0, 0);
+            (self.dirs_created, self.extents_opened, self.names_measured) = (0, 0, 0);
         }
         let (from, header) = (self.undo.len(), self.header.clone());
         self.attempts += 1;

@@ -1,6 +1,6 @@
-//! Pure: limits the directories that one request creates and the extents that it rewrites. A single
-//! operation can cause hundreds of either, and a request is applied in one step, on every replica
-//! and again on each replay.
+//! Pure: limits the directories that one request creates, the extents that it rewrites and the
+//! names that it measures. A single operation can cause hundreds of each, and a request is applied
+//! in one step, on every replica and again on each replay.
 
 use crate::schema::reject::{StepResult, reject};
 use crate::state::write_batch::WriteBatch;
@@ -18,6 +18,9 @@ const DIRS_CREATED_MAX: u64 = PARENT_DIRS_MAX + ATOMIC_BATCH_OPS_MAX as u64;
 /// each of which opens two full pages, and for comparing two contents afterwards.
 const EXTENTS_OPENED_MAX: usize = 4 * BATCH_ITEMS_MAX * PAGE_EXTENTS_MAX;
 
+/// Maximum number of names that one request reads to check path limits: a few milliseconds.
+const NAMES_MEASURED_MAX: usize = 1 << 14;
+
 /// Returns the number of extents that cost as much as copying these bytes of inline content or
 /// extended attributes. The most that one record can have counts as a full page.
 pub(crate) fn bytes_as_extents(bytes: u64) -> usize {
@@ -32,6 +35,21 @@ impl WriteBatch<'_> {
         match self.extents_opened <= EXTENTS_OPENED_MAX || extents == 0 {
             true => Ok(()),
             false => reject(Reason::TooManyExtents),
+        }
+    }
+
+    /// Returns the number of names that the request may still read to check path limits.
+    pub(crate) fn names_left(&self) -> usize {
+        NAMES_MEASURED_MAX.saturating_sub(self.names_measured)
+    }
+
+    /// Charges such names, and rejects the operation if there were more than that.
+    pub(crate) fn charge_names(&mut self, names: usize) -> StepResult<()> {
+        let left = self.names_left();
+        self.names_measured += names;
+        match names <= left {
+            true => Ok(()),
+            false => reject(Reason::DepthUnknown),
         }
     }
 
@@ -51,11 +69,11 @@ mod tests {
     use super::*;
     use crate::ops::dispatch::run_op;
     use crate::state::caller::Caller;
-    use crate::testing::{TestShard, ann, mkdir_all, remove, set_attrs, write};
+    use crate::testing::{TestShard, ann, mkdir_all, remove, rename, set_attrs, write};
     use bytes::Bytes;
     use dfs_core::error::Result;
     use dfs_core::types::Precondition::Supersede;
-    use dfs_core::types::Timestamp;
+    use dfs_core::types::{Replacement, Timestamp};
     use dfs_proto::{AttrChanges, Body, Edit, Op, OpResult, Removal, XattrChange};
 
     /// Returns the results of `ops` in a request that has already created `made` directories.
@@ -102,6 +120,26 @@ mod tests {
             });
             assert_eq!(result, Ok(Some(Err(Reason::TooManyExtents.into()))));
         }
+    }
+
+    #[test]
+    fn names_are_read_only_if_the_bounds_do_not_fit_and_are_limited() {
+        let (mut shard, user) = (TestShard::default(), ann());
+        shard.op(mkdir_all(&"/a".repeat(254)));
+        shard.op(mkdir_all("/b/b"));
+        shard.op(rename("/a/a/a", "/c", Replacement::Never));
+        let mv = |to, left| {
+            let mut batch = WriteBatch::new(&shard.keyspace).unwrap();
+            let result = batch.attempt_all(|batch| {
+                batch.names_measured = NAMES_MEASURED_MAX - left;
+                let op = rename("/a", to, Replacement::Never);
+                run_op(batch, &Caller::new(&user, Timestamp::default()), &op).map(Some)
+            });
+            result.unwrap().unwrap().map(drop)
+        };
+        assert_eq!(mv("/b/a", 0), Ok(()));
+        assert_eq!(mv("/b/b/a", 0), Err(Reason::DepthUnknown.into()));
+        assert_eq!(mv("/b/b/a", 1), Ok(()));
     }
 
     /// Otherwise a request could create and remove a deep tree thousands of times.

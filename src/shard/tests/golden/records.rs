@@ -5,8 +5,8 @@ use super::{golden, golden_variants};
 use crate::schema::keys;
 use crate::schema::records::{
     Change, ChangeRow, ChildShard, Deleted, DirRecord, Entry, FormerChild, Header, IdRange, Newest,
-    OldVersion, Page, PageIndex, ParentLink, PathStep, Pin, Reference, Released, SessionSlotRow,
-    Upload,
+    OldVersion, Page, PageIndex, ParentLink, PathStep, Pin, Reach, Reference, Released,
+    SessionSlotRow, Upload,
 };
 use crate::state::dir_delta::attrs_hash;
 use dfs_core::error::Reason;
@@ -49,6 +49,10 @@ pub fn dir() -> DirRecord {
         newest: Newest {
             revision: Revision(14),
             mtime: time(15),
+        },
+        reach: Reach {
+            depth: 17,
+            bytes: 18,
         },
         checksum: 16,
     }

@@ -92,17 +92,6 @@ fn shard_with_an_upload_or_a_child_is_not_merged() {
     set.check();
 }
 
-#[test]
-fn merge_is_rejected_if_it_would_exceed_the_depth_limit() {
-    for (depth, expected) in [(54, Ok(())), (55, Err(Reason::TooDeep.into()))] {
-        let (deep, to) = (format!("/a{}", "/d".repeat(200)), "/x".repeat(depth));
-        let mut set = ShardSet::with(&[&deep, &to], &["/a"]);
-        let to = format!("{to}/a");
-        set.op(rename("/a", &to, Replacement::Never));
-        assert_eq!(set.merge(&to), expected);
-    }
-}
-
 /// With a user-supplied operation id, each shard receives all operations and executes its own.
 #[test]
 fn replies_of_both_shards_to_one_request_are_merged() {

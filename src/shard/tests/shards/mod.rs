@@ -9,6 +9,7 @@ mod comparison;
 mod coordinator;
 mod lookup;
 mod merge;
+mod path_limits;
 mod remount;
 mod rename;
 mod shard_set;

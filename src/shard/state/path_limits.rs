@@ -1,0 +1,106 @@
+//! Pure: keeps every path within [`DEPTH_MAX`] and [`PATH_BYTES_MAX`] when a directory moves.
+//!
+//! An entry beyond these limits could not be named, and a tree that is moved deeper again and again
+//! could not even be purged. Each directory record has upper bounds on the paths below it, its
+//! [`Reach`], so one record decides almost every move. The bounds outlast the entries that have
+//! raised them. So if they do not fit, the entries decide: the search descends only into those
+//! subdirectories whose own bounds do not fit either.
+//!
+//! The bounds end at mount points. The shards below a moved directory are frozen for the move, and
+//! each checks its own tree then.
+
+use crate::schema::keys;
+use crate::schema::records::{Deleted, Entry, Reach, decode};
+use crate::schema::reject::{StepResult, reject};
+use crate::state::write_batch::WriteBatch;
+use dfs_core::error::{Reason, Result};
+use dfs_core::limits::{DEPTH_MAX, PATH_BYTES_MAX};
+use dfs_core::types::{DfsPath, Inode, Name};
+
+/// Raises the bounds of `dir` and its ancestors for an entry or a deletion that it gets.
+pub(crate) fn note(
+    batch: &mut WriteBatch<'_>,
+    dir: Inode,
+    name: &Name,
+    entry: &Entry,
+) -> Result<()> {
+    let below = match entry {
+        Entry::Dir { inode, .. } => batch.dir(*inode)?.reach,
+        Entry::File { .. } | Entry::Mount { .. } => Reach::default(),
+    };
+    batch.raise_reach(dir, below.behind(name))
+}
+
+/// Rejects the move of an entry if something below it would exceed a limit.
+pub(crate) fn ensure_entry_fits(
+    batch: &mut WriteBatch<'_>,
+    entry: &Entry,
+    from: &DfsPath,
+    to: &DfsPath,
+) -> StepResult<()> {
+    match entry {
+        Entry::Dir { inode, .. } => ensure_dir_fits(batch, *inode, from.as_str(), to.as_str()),
+        Entry::File { .. } | Entry::Mount { .. } => Ok(()),
+    }
+}
+
+/// Rejects the move of a directory between two absolute paths if something below it would exceed a
+/// limit. Removed entries count, because they move with it and are purged there.
+pub(crate) fn ensure_dir_fits(
+    batch: &mut WriteBatch<'_>,
+    dir: Inode,
+    from: &str,
+    to: &str,
+) -> StepResult<()> {
+    // What has fitted before needs no check in a dimension that does not grow.
+    let room = |max: usize, from: usize, to: usize| match to > from {
+        true => max.saturating_sub(to) as u16,
+        false => u16::MAX,
+    };
+    let depth = |path: &str| path.matches('/').count();
+    let room = Reach {
+        depth: room(DEPTH_MAX, depth(from), depth(to)),
+        bytes: room(PATH_BYTES_MAX, from.len(), to.len()),
+    };
+    let mut pending = vec![(dir, room)];
+    while let Some((dir, room)) = pending.pop() {
+        // A purge may have taken the record already.
+        if (batch.find_dir(dir)?).is_none_or(|record| room.covers(record.reach)) {
+            continue;
+        }
+        for table in [keys::ENTRIES, keys::DELETED] {
+            let (prefix, limit) = (keys::rows_of(table, dir), batch.names_left() + 1);
+            let rows = batch.collect(&prefix, &prefix, limit)?;
+            let charged = batch.charge_names(rows.len());
+            for (key, row) in rows {
+                pending.extend(visit(&key, &row, room)?);
+            }
+            charged?;
+        }
+    }
+    Ok(())
+}
+
+/// Rejects an entry or a deletion whose name does not fit in `room`. If it is a directory, returns
+/// it with the room below it.
+fn visit(key: &[u8], row: &[u8], room: Reach) -> StepResult<Option<(Inode, Reach)>> {
+    let entry = match key[0] {
+        keys::DELETED => match decode::<Deleted>(row)? {
+            // It stays in the shard's root, and gets no path there.
+            deleted if deleted.is_hidden() => return Ok(None),
+            deleted => deleted.entry,
+        },
+        _ => decode(row)?,
+    };
+    let own = Reach::default().behind(&keys::name_of(key)?);
+    let Some(depth) = room.depth.checked_sub(own.depth) else {
+        return reject(Reason::TooDeep);
+    };
+    let Some(bytes) = room.bytes.checked_sub(own.bytes) else {
+        return reject(Reason::PathTooLong);
+    };
+    Ok(match entry {
+        Entry::Dir { inode, .. } => Some((inode, Reach { depth, bytes })),
+        Entry::File { .. } | Entry::Mount { .. } => None,
+    })
+}
