@@ -23,6 +23,7 @@ dfs du /docs /photos";
 ///
 /// Every directory stores its total size, so this takes the same time however large the directory
 /// is. The total is the sum of the sizes of the regular files, including their holes.
+/// A total of 16 EiB or more, which only holes can reach, is shown modulo 16 EiB.
 #[derive(clap::Args)]
 #[command(disable_help_flag = true, after_help = EXAMPLES)]
 pub struct Args {
