@@ -9,6 +9,7 @@
 //! - `check`: checks a precondition.
 //! - `remove`: removes and undeletes entries.
 //! - `rename`: renames and exchanges entries within the shard.
+//! - `path_limits`: keeps the paths in a moved directory within their limits.
 //! - `move_across`: runs a request with what other shards have prepared; renames between shards.
 
 pub(crate) mod attrs;
@@ -16,6 +17,7 @@ pub(crate) mod check;
 pub(crate) mod dirs;
 pub(crate) mod dispatch;
 pub(crate) mod move_across;
+pub(crate) mod path_limits;
 pub(crate) mod pins;
 pub(crate) mod remove;
 pub(crate) mod rename;

@@ -1,8 +1,8 @@
 //! Pure: runs a request together with what other shards have prepared for it, and applies one
 //! shard's half of a cross-shard rename. [`txn`](crate::txn) describes the protocol.
 
-use crate::ops::dispatch;
 use crate::ops::rename::{resolve_source, validate_paths, validate_target};
+use crate::ops::{dispatch, path_limits};
 use crate::schema::command::Request;
 use crate::schema::cross_shard::{CrossShard, Incoming, Move, Remount, Role};
 use crate::schema::keys;
@@ -14,7 +14,7 @@ use crate::state::intents::ensure_mounted;
 use crate::state::remount_log::RemountLog;
 use crate::state::resolve::{EntryLocation, StoredEntry};
 use crate::state::write_batch::WriteBatch;
-use crate::state::{changelog, entries, mounts, path_limits, transactions, trash};
+use crate::state::{changelog, entries, mounts, transactions, trash};
 use crate::transfer::staging;
 use dfs_core::error::{Invalid, Reason, Result};
 use dfs_core::types::{Kind, Name, Replacement, TxnId};

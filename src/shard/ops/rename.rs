@@ -1,6 +1,7 @@
 //! Pure: renames and exchanges entries within a shard. A rename is one delete and one insert,
 //! whatever is below the entry. Identities, versions and times stay as they are.
 
+use crate::ops::path_limits;
 use crate::ops::remove::before_rmdir;
 use crate::schema::records::{Change, Entry};
 use crate::schema::reject::{OpError, StepResult, reject};
@@ -8,7 +9,7 @@ use crate::state::caller::Caller;
 use crate::state::changelog::{self, Stamp};
 use crate::state::resolve::{self, EntryLocation, StoredEntry};
 use crate::state::write_batch::WriteBatch;
-use crate::state::{entries, mounts, path_limits, precondition, trash};
+use crate::state::{entries, mounts, precondition, trash};
 use dfs_core::error::{Reason, Result};
 use dfs_core::types::{DfsPath, Kind, Precondition, Replacement};
 use dfs_proto::{Effect, OpOutput};

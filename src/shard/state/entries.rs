@@ -6,7 +6,6 @@ use crate::schema::records::{DirRecord, Entry, Newest, Reach, encode};
 use crate::state::caller::Caller;
 use crate::state::changelog::Stamp;
 use crate::state::dir_delta::{DirDelta, newest_of};
-use crate::state::path_limits;
 use crate::state::resolve::{EntryLocation, StoredEntry};
 use crate::state::write_batch::WriteBatch;
 use crate::state::{attrs, checksum};
@@ -40,7 +39,7 @@ pub(crate) fn set(
     }
     if let Some(new) = new {
         reparent(batch, new, dir, name)?;
-        path_limits::note(batch, dir, name, new)?;
+        note_reach(batch, dir, name, new)?;
         delta = delta.plus(subtree(batch, new)?);
     }
     let is_same = old.map(|old| old.entry.id()) == new.map(Entry::id);
@@ -124,6 +123,20 @@ pub(crate) fn subtree(batch: &mut WriteBatch<'_>, entry: &Entry) -> Result<DirDe
         Entry::Dir { inode, .. } => DirDelta::of_dir(batch.dir(*inode)?),
         Entry::File { .. } | Entry::Mount { .. } => DirDelta::of_leaf(entry),
     })
+}
+
+/// Raises the reach of `dir` and its ancestors for an entry or a deletion that it gets.
+pub(crate) fn note_reach(
+    batch: &mut WriteBatch<'_>,
+    dir: Inode,
+    name: &Name,
+    entry: &Entry,
+) -> Result<()> {
+    let below = match entry {
+        Entry::Dir { inode, .. } => batch.dir(*inode)?.reach,
+        Entry::File { .. } | Entry::Mount { .. } => Reach::default(),
+    };
+    batch.raise_reach(dir, below.behind(name))
 }
 
 /// If the entry is a directory, makes its record name this parent and name. The directory must not

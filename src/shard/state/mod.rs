@@ -6,7 +6,6 @@
 //! - `entries`, `trash`: change entries, directory records and deletions.
 //! - `attrs`, `precondition`: the rules for attribute changes and for conditions.
 //! - `dir_delta`, `checksum`: recursive stats and subtree checksums.
-//! - `path_limits`: the depth and the length of the paths below a directory.
 //! - `blobs`, `pages`: the records that hold the content of files.
 //! - `draft`: edits a content.
 //! - `versions`, `released`: old versions, and the pages of dropped ones.
@@ -29,7 +28,6 @@ pub(crate) mod evicted;
 pub mod intents;
 pub mod mounts;
 pub(crate) mod pages;
-pub(crate) mod path_limits;
 pub(crate) mod precondition;
 pub(crate) mod released;
 pub(crate) mod remount_log;

@@ -6,7 +6,7 @@ use crate::schema::records::{Deleted, Entry, decode, encode};
 use crate::state::dir_delta::DirDelta;
 use crate::state::resolve::EntryLocation;
 use crate::state::write_batch::WriteBatch;
-use crate::state::{checksum, entries, path_limits};
+use crate::state::{checksum, entries};
 use bytes::Bytes;
 use dfs_core::error::Result;
 use dfs_core::types::{Inode, Name, Uid};
@@ -50,7 +50,7 @@ pub(crate) fn insert(
     header.next_deletion += 1;
     header.deletions = header.deletions.wrapping_add(1);
     entries::reparent(batch, &row.entry, dir, name)?;
-    path_limits::note(batch, dir, name, &row.entry)?;
+    entries::note_reach(batch, dir, name, &row.entry)?;
     let below = entries::subtree(batch, &row.entry)?.checksum;
     let hash = checksum::replace(batch, key.clone(), None, Some(encode(row)));
     checksum::propagate(batch, dir, DirDelta::checksum(hash.wrapping_add(below)))?;

@@ -115,10 +115,10 @@ impl Exporter<'_> {
                 continue;
             };
             let level = self.cursor.dirs.len();
-            if let Some((link, entry)) = self.decode_row(dir, &key, &value)? {
-                if self.is_full() || !self.entry(link, &entry)? {
-                    return Ok(false);
-                }
+            if let Some((link, entry)) = self.decode_row(dir, &key, &value)?
+                && (self.is_full() || !self.entry(link, &entry)?)
+            {
+                return Ok(false);
             }
             // A deletion that was partly exported may have become due since.
             (self.cursor.versions, self.cursor.pages) = (0, 0);

@@ -12,7 +12,7 @@ use crate::schema::steps::{Stage, TxnOutput};
 use crate::state::dir_delta::DirDelta;
 use crate::state::intents::ensure_mounted;
 use crate::state::write_batch::WriteBatch;
-use crate::state::{blobs, checksum, entries, pages, path_limits, resolve, versions};
+use crate::state::{blobs, checksum, entries, pages, resolve, versions};
 use crate::transfer::staging::{self, LoosePages};
 use bytes::Bytes;
 use dfs_core::error::{Invalid, Reason};
@@ -204,7 +204,7 @@ impl Importer<'_> {
         if batch.get(&slot.key)?.is_some() {
             return reject(Reason::PreparationOutdated);
         }
-        path_limits::note(batch, slot.dir, &slot.name, &entry)?;
+        entries::note_reach(batch, slot.dir, &slot.name, &entry)?;
         let mut delta = entries::subtree(batch, &entry)?;
         let value = match link.deletion {
             None => encode(&entry),

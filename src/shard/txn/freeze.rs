@@ -17,6 +17,7 @@
 //! is undeleted. When the deletion is purged, its mount point becomes a row in the table of shards
 //! to destroy. The leader of the shard with that row then has the root group destroy it.
 
+use crate::ops::path_limits::ensure_dir_fits;
 use crate::schema::cross_shard::Participant;
 use crate::schema::keys;
 use crate::schema::records::{Change, DirRecord, ParentLink, encode};
@@ -28,7 +29,6 @@ use crate::state::changelog;
 use crate::state::dir_delta::DirDelta;
 use crate::state::intents::{MountState, REMOVED_TXN, ensure_no_intent_below, mount_state};
 use crate::state::mounts::{add_former_child, children_under, mounted_children};
-use crate::state::path_limits::ensure_dir_fits;
 use crate::state::transactions::commits;
 use crate::state::write_batch::WriteBatch;
 use dfs_core::error::{Reason, Result};

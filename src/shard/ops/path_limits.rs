@@ -13,23 +13,9 @@ use crate::schema::keys;
 use crate::schema::records::{Deleted, Entry, Reach, decode};
 use crate::schema::reject::{StepResult, reject};
 use crate::state::write_batch::WriteBatch;
-use dfs_core::error::{Reason, Result};
+use dfs_core::error::Reason;
 use dfs_core::limits::{DEPTH_MAX, PATH_BYTES_MAX};
-use dfs_core::types::{DfsPath, Inode, Name};
-
-/// Raises the bounds of `dir` and its ancestors for an entry or a deletion that it gets.
-pub(crate) fn note(
-    batch: &mut WriteBatch<'_>,
-    dir: Inode,
-    name: &Name,
-    entry: &Entry,
-) -> Result<()> {
-    let below = match entry {
-        Entry::Dir { inode, .. } => batch.dir(*inode)?.reach,
-        Entry::File { .. } | Entry::Mount { .. } => Reach::default(),
-    };
-    batch.raise_reach(dir, below.behind(name))
-}
+use dfs_core::types::{DfsPath, Inode};
 
 /// Rejects the move of an entry if something below it would exceed a limit.
 pub(crate) fn ensure_entry_fits(
@@ -53,19 +39,19 @@ pub(crate) fn ensure_dir_fits(
     to: &str,
 ) -> StepResult<()> {
     // What has fitted before needs no check in a dimension that does not grow.
-    let room = |max: usize, from: usize, to: usize| match to > from {
+    let spare = |max: usize, from: usize, to: usize| match to > from {
         true => max.saturating_sub(to) as u16,
         false => u16::MAX,
     };
     let depth = |path: &str| path.matches('/').count();
-    let room = Reach {
-        depth: room(DEPTH_MAX, depth(from), depth(to)),
-        bytes: room(PATH_BYTES_MAX, from.len(), to.len()),
+    let spare = Reach {
+        depth: spare(DEPTH_MAX, depth(from), depth(to)),
+        bytes: spare(PATH_BYTES_MAX, from.len(), to.len()),
     };
-    let mut pending = vec![(dir, room)];
-    while let Some((dir, room)) = pending.pop() {
+    let mut pending = vec![(dir, spare)];
+    while let Some((dir, spare)) = pending.pop() {
         // A purge may have taken the record already.
-        if (batch.find_dir(dir)?).is_none_or(|record| room.covers(record.reach)) {
+        if (batch.find_dir(dir)?).is_none_or(|record| spare.covers(record.reach)) {
             continue;
         }
         for table in [keys::ENTRIES, keys::DELETED] {
@@ -73,7 +59,7 @@ pub(crate) fn ensure_dir_fits(
             let rows = batch.collect(&prefix, &prefix, limit)?;
             let charged = batch.charge_names(rows.len());
             for (key, row) in rows {
-                pending.extend(visit(&key, &row, room)?);
+                pending.extend(visit(&key, &row, spare)?);
             }
             charged?;
         }
@@ -81,9 +67,9 @@ pub(crate) fn ensure_dir_fits(
     Ok(())
 }
 
-/// Rejects an entry or a deletion whose name does not fit in `room`. If it is a directory, returns
-/// it with the room below it.
-fn visit(key: &[u8], row: &[u8], room: Reach) -> StepResult<Option<(Inode, Reach)>> {
+/// Rejects an entry or a deletion whose name does not fit in `spare`. If it is a directory, returns
+/// it with what is left below it.
+fn visit(key: &[u8], row: &[u8], spare: Reach) -> StepResult<Option<(Inode, Reach)>> {
     let entry = match key[0] {
         keys::DELETED => match decode::<Deleted>(row)? {
             // It stays in the shard's root, and gets no path there.
@@ -93,10 +79,10 @@ fn visit(key: &[u8], row: &[u8], room: Reach) -> StepResult<Option<(Inode, Reach
         _ => decode(row)?,
     };
     let own = Reach::default().behind(&keys::name_of(key)?);
-    let Some(depth) = room.depth.checked_sub(own.depth) else {
+    let Some(depth) = spare.depth.checked_sub(own.depth) else {
         return reject(Reason::TooDeep);
     };
-    let Some(bytes) = room.bytes.checked_sub(own.bytes) else {
+    let Some(bytes) = spare.bytes.checked_sub(own.bytes) else {
         return reject(Reason::PathTooLong);
     };
     Ok(match entry {
