@@ -100,8 +100,8 @@ pub use client::Client;
 #[cfg(any(test, feature = "testing"))]
 pub use conn::transport::Bind;
 pub use download::GetOptions;
-pub use fs::batch::{BatchContent, BatchError, BatchOp};
 pub use fs::accounts::AccountNames;
+pub use fs::batch::{BatchContent, BatchError, BatchOp};
 pub use fs::list::Pages;
 pub use handle::{CacheStats, ChunkCache, FileHandle, HandleOptions};
 pub use in_flight::{InFlightChanges, PendingChange};
@@ -124,6 +124,7 @@ pub use dfs_env::real::env as real_env;
 pub use dfs_identity::{Identity, default_identity_path};
 pub use dfs_net::ClientTls;
 pub use dfs_proto::{
-    Accounts, AttrChanges, Body, Data, DeletedInfo, DirInfo, Edit, Effect, EntryInfo, HelloResponse,
-    ModeChange, Op, OpOutput, OpResult, Rejection, Removal, Target, Write, XattrChange,
+    Accounts, AttrChanges, Body, Data, DeletedInfo, DirInfo, Edit, Effect, EntryInfo,
+    HelloResponse, ModeChange, Op, OpOutput, OpResult, Rejection, Removal, Target, Write,
+    XattrChange,
 };

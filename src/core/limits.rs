@@ -31,8 +31,6 @@ pub const ATOMIC_BATCH_OPS_MAX: usize = 10_000;
 /// Shards in one atomic batch. All are contacted at once, and each keeps its names locked until the
 /// slowest has responded.
 pub const ATOMIC_BATCH_SHARDS_MAX: usize = 64;
-// The commit entry lists these shards, and replicas cannot decode a longer list.
-const _: () = assert!(ATOMIC_BATCH_SHARDS_MAX <= FROZEN_SHARDS_MAX);
 /// Entries in one page of a listing. A page is read from a single read view.
 pub const PAGE_ENTRIES_MAX: usize = 4_096;
 /// Bytes in one page of a listing.
@@ -60,9 +58,10 @@ pub const REQUEST_EXTENTS_MAX: usize = 32_768;
 /// Entries of a shard that can be merged into its parent. The shard serves no requests during the
 /// merge, which takes a few seconds at most.
 pub const MERGED_ENTRIES_MAX: u64 = 100_000;
-/// Names in one cross-shard rename, counting a directory and everything below it.
+/// Names in one piece of a tree that is copied to another shard. A directory that needs several
+/// pieces is renamed as a shard instead.
 pub const MOVED_NAMES_MAX: usize = 1_000;
-/// Bytes of metadata and inline content in one cross-shard rename: half a log entry.
+/// Bytes of metadata and inline content after which such a piece ends: half a log entry.
 pub const MOVED_BYTES_MAX: usize = ENTRY_BYTES_MAX / 2;
 /// Requests queued for proposal to one group. Further requests get `busy`.
 pub const PROPOSALS_QUEUED_MAX: usize = 8_192;
@@ -78,9 +77,9 @@ pub const SESSION_HORIZON_MS: u64 = 3_600_000;
 /// client uses a few slots, a CLI command one.
 pub const NEW_SLOTS_PER_SECOND_MAX: usize = 100;
 
-/// Shards that may be mounted below a renamed directory. All are frozen during the rename, and the
-/// commit entry lists them.
-pub const FROZEN_SHARDS_MAX: usize = 4_096;
+/// Shards that take part in one request. As many as a cluster can have, since all may be mounted
+/// below one renamed directory. The commit entry lists them in about 15 bytes each.
+pub const PARTICIPANTS_MAX: usize = 10_000;
 
 // --- files ---
 /// Default size up to which content is stored in the metadata.

@@ -18,8 +18,7 @@ use bytes::Bytes;
 use dfs_core::codec;
 use dfs_core::error::{Error, Result};
 use dfs_core::types::{
-    ChunkHash, DfsPath, Epoch, FileVersion, GroupId, Inode, LogIndex, NodeId, PinId, ReplicaId,
-    Uid,
+    ChunkHash, DfsPath, Epoch, FileVersion, GroupId, Inode, LogIndex, NodeId, PinId, ReplicaId, Uid,
 };
 
 /// A request to another node, with the type of its response.

@@ -34,7 +34,10 @@ pub enum EntryInfo {
     File(FileInfo),
     Dir(DirInfo),
     /// An entry of a listing without attributes, or a mount point in any listing.
-    Bare { id: FileId, kind: Kind },
+    Bare {
+        id: FileId,
+        kind: Kind,
+    },
 }
 
 impl EntryInfo {

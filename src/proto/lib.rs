@@ -34,13 +34,13 @@ mod ticket;
 mod view;
 
 pub use admin::{
-    AdminRequest, AdminResponse, LocatedChunk, MemberInfo, MemberResponses, NewUser, PlanInfo, RepairInfo,
-    RingInfo, ScrubInfo, ShareInfo, TokenRole, UserInfo,
+    AdminRequest, AdminResponse, LocatedChunk, MemberInfo, MemberResponses, NewUser, PlanInfo,
+    RepairInfo, RingInfo, ScrubInfo, ShareInfo, TokenRole, UserInfo,
 };
 pub use client::{ClientRequest, ClientResponse};
 pub use heartbeat::{
-    GroupLocation, HandshakeRequest, HandshakeResponse, HeartbeatResponse, Incarnation, LocationCursor, LocationDelta, NodeHeartbeat,
-    ReplicaReport,
+    GroupLocation, HandshakeRequest, HandshakeResponse, HeartbeatResponse, Incarnation,
+    LocationCursor, LocationDelta, NodeHeartbeat, ReplicaReport,
 };
 pub use info::{
     Accounts, DeletedInfo, DirInfo, EntryInfo, ExtentPage, FsckCursor, FsckPart, FsckReport,
@@ -54,9 +54,12 @@ pub use op::{
     UploadRef, Write, XattrChange,
 };
 pub use peer::{
-    CheckedChunks, CheckedRecords, ChunkCheck, LogEnd,
-    PeerRequest, PeerResponse, RaftMessage, SearchStep,
+    CheckedChunks, CheckedRecords, ChunkCheck, LogEnd, PeerRequest, PeerResponse, RaftMessage,
+    SearchStep,
 };
 pub use reply::{Effect, OpOutput, OpResult, Origin, Rejection, is_rejected, was_redirected};
 pub use ticket::{Proof, ReadTicket, Signed, VersionRef, WriteTicket};
-pub use view::{AccountTable, ClusterView, GroupAccount, NodeInfo, NodeState, RingEpoch, RingMember, UserAccount};
+pub use view::{
+    AccountTable, ClusterView, GroupAccount, NodeInfo, NodeState, RingEpoch, RingMember,
+    UserAccount,
+};

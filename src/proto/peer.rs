@@ -21,8 +21,7 @@ use dfs_core::codec;
 use dfs_core::error::Error;
 use dfs_core::limits::{HAVE_HASHES_MAX, RAFT_MESSAGES_MAX};
 use dfs_core::types::{
-    ChunkHash, DfsPath, Epoch, FileVersion, GroupId, Inode, LogIndex, NodeId, PinId, ReplicaId,
-    Uid,
+    ChunkHash, DfsPath, Epoch, FileVersion, GroupId, Inode, LogIndex, NodeId, PinId, ReplicaId, Uid,
 };
 use serde::{Deserialize, Serialize};
 

@@ -2,13 +2,15 @@
 //!
 //! - `read`, `list`: metadata reads; `boundaries`: reads that span shards
 //! - `write`: single changes; `batch`: atomic batches
-//! - `copy_cross_shard`, `copy_large`: copies that need more than one operation
+//! - `copy`, `copy_tree`: copies, concatenations and restores, all by reference
+//! - `accounts`: the names of users and groups
 //! - `op_status`: the result of an earlier change
 
+pub(crate) mod accounts;
 pub(crate) mod batch;
 pub(crate) mod boundaries;
-pub(crate) mod copy_cross_shard;
-pub(crate) mod copy_large;
+mod copy;
+mod copy_tree;
 pub(crate) mod list;
 pub(crate) mod op_status;
 pub(crate) mod read;

@@ -6,9 +6,9 @@ pub(crate) mod owners;
 mod writes;
 
 use crate::client::Client;
-use crate::{GetOptions, GetReport, ListOptions, OpIds, OpState, Overwrite, PutOptions, PutReport};
 use crate::testing::{CHUNK, INLINE, TestCluster};
 use crate::transfer::progress::{NoProgress, Progress};
+use crate::{GetOptions, GetReport, ListOptions, OpIds, OpState, Overwrite, PutOptions, PutReport};
 use bytes::Bytes;
 use dfs_core::error::{Code, Error, Result};
 use dfs_core::types::{ChunkHash, DfsPath, FileVersion, Gid, Name, Precondition, ReadLevel, Uid};
@@ -306,7 +306,10 @@ async fn file_with_several_pages_round_trips() {
     let report = put(&client, &data, "/d/big", &PutOptions::default())
         .await
         .unwrap();
-    assert_eq!((report.chunks, report.hash), (1_031, Some(ChunkHash::of(&data))));
+    assert_eq!(
+        (report.chunks, report.hash),
+        (1_031, Some(ChunkHash::of(&data)))
+    );
     assert_eq!(
         cat(&client, "/d/big", &GetOptions::default())
             .await
@@ -669,7 +672,9 @@ async fn preconditions_prevent_overwriting_unseen_versions() {
     };
     for (to, size) in [("/d/small", 10), ("/d/large", 3 * CHUNK)] {
         let data = bytes(size, 1);
-        let first = put(&client, &data, to, &with(Overwrite::IfAbsent)).await.unwrap();
+        let first = put(&client, &data, to, &with(Overwrite::IfAbsent))
+            .await
+            .unwrap();
         let error = put(&client, &data, to, &with(Overwrite::IfAbsent))
             .await
             .unwrap_err();
@@ -715,7 +720,12 @@ async fn a_file_that_changes_while_it_is_put_is_not_stored() {
             .is_err()
     );
     // The reservation was aborted, so nothing is left to expire.
-    assert!(node.state().shard.keys(dfs_shard::schema::keys::UPLOADS).is_empty());
+    assert!(
+        node.state()
+            .shard
+            .keys(dfs_shard::schema::keys::UPLOADS)
+            .is_empty()
+    );
 }
 
 #[tokio::test(start_paused = true)]

@@ -14,7 +14,6 @@ pub const UNIMPLEMENTED: &[&str] = &[
     "lock",
     "quota",
     "snapshot",
-    "sync",
     "unlock",
     "watch",
     "policy set --compress",

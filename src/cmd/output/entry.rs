@@ -194,7 +194,7 @@ struct AttrsJson<'a> {
     /// The exact modification time, in nanoseconds since 1970.
     modified_ns: i128,
     #[serde(serialize_with = "time")]
-    changed: WallTime,
+    ctime: WallTime,
     /// The name, or else the number as text.
     owner: Cow<'a, str>,
     group: Cow<'a, str>,
@@ -211,7 +211,7 @@ impl<'a> AttrsJson<'a> {
             created: attrs.created.wall_time(),
             modified: mtime.wall_time(),
             modified_ns: i128::from(mtime.seconds()) * 1_000_000_000 + i128::from(mtime.nanos()),
-            changed: attrs.ctime.wall_time(),
+            ctime: attrs.ctime.wall_time(),
             owner: names.user(attrs.uid),
             group: names.group(attrs.gid),
             uid: attrs.uid,

@@ -3,8 +3,8 @@
 //! field.
 
 use crate::error::{Code, Error, Result};
-use crate::values::{ClusterId, WallTime};
 use crate::types::subject::Subject;
+use crate::values::{ClusterId, WallTime};
 use std::fmt;
 use x509_parser::prelude::{FromDer, X509Certificate};
 use zeroize::Zeroizing;

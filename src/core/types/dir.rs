@@ -1,7 +1,7 @@
 //! What only directories have.
 
-use crate::values::{DirVersion, FileId, Uid};
 use crate::types::path::Name;
+use crate::values::{DirVersion, FileId, Uid};
 use serde::{Deserialize, Serialize};
 
 /// Names one state of one directory: the validator of a cached listing.

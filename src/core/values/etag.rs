@@ -82,7 +82,9 @@ mod tests {
         for text in ["3-1042", "3-1042r2"] {
             assert_eq!(ETag::parse(text).unwrap().to_string(), text);
         }
-        for text in ["", "3", "3-", "-3", "+3-4", "03-4", "3-4r0", "3-4-5", "3-4r"] {
+        for text in [
+            "", "3", "3-", "-3", "+3-4", "03-4", "3-4r0", "3-4-5", "3-4r",
+        ] {
             assert_eq!(ETag::parse(text), None, "{text}");
         }
     }

@@ -5,10 +5,11 @@
 
 use crate::schema::cross_shard::CrossShard;
 use crate::schema::records::IdRange;
+pub use crate::schema::steps::Principal;
 use crate::schema::steps::{Merge, Split, TxnOutput, TxnStep};
 use bytes::Bytes;
 use dfs_core::types::{
-    FileVersion, Gid, GroupId, Inode, Name, PinId, Revision, ShardTime, Timestamp, Uid,
+    FileVersion, GroupId, Inode, Name, PinId, Revision, ShardTime, Timestamp, Uid,
 };
 use dfs_proto::{Mutation, OpResult, Rejection};
 use serde::{Deserialize, Serialize};
@@ -37,17 +38,6 @@ pub struct Proposal {
     pub requests: Vec<Request>,
     pub tasks: Vec<MaintenanceTask>,
     pub steps: Vec<TxnStep>,
-}
-
-/// The user on whose behalf a request runs, as the leader knew them.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Principal {
-    pub uid: Uid,
-    /// The primary group, which new entries get.
-    pub gid: Gid,
-    /// The supplementary groups.
-    pub groups: Vec<Gid>,
-    pub admin: bool,
 }
 
 /// A client's mutation, with what the leader has added to it.

@@ -2,7 +2,7 @@
 //! model, and golden bytes of the stored formats.
 
 mod attrs;
-pub(crate) mod content_support;
+mod content_support;
 mod corruption;
 mod files;
 mod golden;

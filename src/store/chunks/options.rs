@@ -3,7 +3,8 @@
 use crate::OnFatal;
 use dfs_core::error::{Error, Result};
 use dfs_core::limits::{
-    CHUNK_BYTES_MAX, CHUNK_WRITERS_MAX, CHUNKS_QUEUED_BYTES_MAX, GROUP_BYTES, KIB, MIB, PACK_CHUNK_BYTES_MAX,
+    CHUNK_BYTES_MAX, CHUNK_WRITERS_MAX, CHUNKS_QUEUED_BYTES_MAX, GROUP_BYTES, KIB, MIB,
+    PACK_CHUNK_BYTES_MAX,
 };
 use std::sync::Arc;
 use std::time::Duration;

@@ -104,7 +104,7 @@ fn fields(info: &EntryInfo) -> Value {
 
 const ATTRS: &str = "\"created\":\"2023-11-14T22:13:20.000Z\",\
     \"modified\":\"2023-11-14T22:13:21.234Z\",\"modified_ns\":1700000001234567891,\
-    \"changed\":\"2023-11-14T22:13:22.000Z\",\"owner\":\"ann\",\"group\":\"staff\",\
+    \"ctime\":\"2023-11-14T22:13:22.000Z\",\"owner\":\"ann\",\"group\":\"staff\",\
     \"uid\":5,\"gid\":6";
 
 #[test]
