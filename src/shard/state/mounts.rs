@@ -1,8 +1,8 @@
 //! Pure: the child shards that are mounted in this one, and how a request changes their links.
 //!
 //! A child stores its [`ParentLink`]: the names, owners, modes and policies of all its ancestors.
-//! An operation that may change any of these calls [`before_change`] first, and need know nothing
-//! else about shards. At the end of the request, [`remounts`] compares each link with what it was
+//! An operation that may change any of these calls `before_change` first, and need know nothing
+//! else about shards. At the end of the request, `remounts` compares each link with what it was
 //! at the start. The request commits only if exactly those shards are frozen for exactly that
 //! change.
 
@@ -32,7 +32,7 @@ pub(crate) fn before_change(batch: &mut WriteBatch<'_>, entry: &Entry) -> StepRe
     }
 }
 
-/// Like [`before_change`] for a directory, also if only its inherited attributes change.
+/// Like `before_change` for a directory, also if only its inherited attributes change.
 pub(crate) fn before_dir_change(batch: &mut WriteBatch<'_>, dir: Inode) -> StepResult<()> {
     ensure_no_intent_below(batch, dir)?;
     for child in children_under(batch, dir)? {
