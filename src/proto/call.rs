@@ -136,6 +136,12 @@ peer_calls! {
         PeerResponse::NodeHeartbeats(heartbeats) => heartbeats,
     }
 
+    /// Returns the locations of all groups.
+    ListGroups -> Vec<heartbeat::GroupLocation> {
+        PeerRequest::ListGroups,
+        PeerResponse::Groups(locations) => locations,
+    }
+
     /// Returns the receiver's cluster view if its version is newer than `known`.
     View { known: u64 } -> Option<Box<ClusterView>> {
         PeerRequest::View { known },

@@ -11,7 +11,9 @@
 //! ```
 
 use crate::admin::{RepairInfo, ScrubInfo, UserInfo};
-use crate::heartbeat::{HandshakeRequest, HandshakeResponse, HeartbeatResponse, NodeHeartbeat};
+use crate::heartbeat::{
+    GroupLocation, HandshakeRequest, HandshakeResponse, HeartbeatResponse, NodeHeartbeat,
+};
 use crate::info::FsckReport;
 use crate::join::{JoinRequest, JoinResponse};
 use crate::reply::Origin;
@@ -237,6 +239,8 @@ pub enum PeerRequest {
         user: Uid,
         release: bool,
     },
+    /// Returns the locations of all groups. Sent to the root leader.
+    ListGroups,
 }
 
 /// The response to a [`PeerRequest`]. Any request may get `Failed`.
@@ -308,6 +312,7 @@ pub enum PeerResponse {
     FoundRecord(SearchStep<Bytes>),
     FoundDir(SearchStep<DfsPath>),
     PinnedVersion(SearchStep<()>),
+    Groups(Vec<GroupLocation>),
 }
 
 /// One shard's part in a search for something that the shard had at an [`Origin`].

@@ -325,6 +325,18 @@ fn removed_shards_end_on_all_nodes() {
 }
 
 #[test]
+fn every_node_lists_a_shard_as_soon_as_its_split_is_acknowledged() {
+    let cluster = Cluster::start(3);
+    for round in 0..6 {
+        let path = format!("/d{round}");
+        cluster.dfs(&["mkdir", &path]).ok();
+        cluster.dfs(&["shard", "split", &path]).ok();
+        let listed = cluster.dfs_at(round % 3, &["shard", "ls"]).ok();
+        assert!(listed.contains(&path), "{path} is missing:\n{listed}");
+    }
+}
+
+#[test]
 fn leadership_transfers_to_each_node_and_survives_its_death() {
     let mut cluster = Cluster::start(3);
     put_tree(&cluster);

@@ -211,6 +211,13 @@ impl Node {
                     .spawn("requested GC cycle", Box::pin(gc_cycle));
                 Ok(PeerResponse::Done)
             }
+            PeerRequest::ListGroups => {
+                let root = self.replicas.ensure_root_leader()?;
+                root.raft.read_barrier().await?;
+                Ok(PeerResponse::Groups(
+                    self.cluster.all_group_locations(&root)?,
+                ))
+            }
             PeerRequest::ListHeartbeats => {
                 let root = self.replicas.ensure_root_leader()?;
                 root.raft.read_barrier().await?;

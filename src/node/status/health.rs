@@ -51,11 +51,13 @@ impl Status {
     pub(crate) async fn overview(&self) -> Result<Overview> {
         let mut health = Health::default();
         // Status works without a quorum too, and then shows what this node knows.
-        let heartbeats = match self.last_heartbeats().await {
-            Ok(heartbeats) => heartbeats,
+        let from_leader = tokio::try_join!(self.last_heartbeats(), self.current_locations());
+        let (heartbeats, locations) = match from_leader {
+            Ok(current) => current,
             Err(error) => {
                 health.red(format!("the root group is unavailable ({})", error.message));
-                vec![(self.local.id, 0, self.build_heartbeat().await)]
+                let own = vec![(self.local.id, 0, self.build_heartbeat().await)];
+                (own, self.cluster.view().groups.iter().cloned().collect())
             }
         };
         let view = self.cluster.view();
@@ -73,11 +75,6 @@ impl Status {
             ));
         }
         let wanted = members.len().min(crate::cluster::locations::VOTERS);
-        // The root group's leader has newer locations than the view that it last published.
-        let locations = match self.replicas.leading_root() {
-            Some(root) => self.cluster.all_group_locations(&root)?,
-            None => view.groups.iter().cloned().collect(),
-        };
         check_quorums(&locations, &heartbeats, &view.offline, &mut health);
         let groups: Vec<GroupInfo> = locations
             .iter()

@@ -11,7 +11,7 @@ use crate::cluster::root_leader::LastHeartbeat;
 use crate::status::component::Status;
 use crate::worker::{Errors, Worker};
 use dfs_core::error::{Code, Result};
-use dfs_proto::call;
+use dfs_proto::{GroupLocation, call};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -184,6 +184,17 @@ impl Status {
         }
         self.cluster
             .call_root_leader(call::ListHeartbeats, HEARTBEAT_QUERY_TIMEOUT)
+            .await
+    }
+
+    /// Returns the locations of all groups, from the root group's leader. This node's cache may
+    /// lack a shard whose split was acknowledged less than a heartbeat ago.
+    pub(super) async fn current_locations(&self) -> Result<Vec<GroupLocation>> {
+        if let Some(root) = self.replicas.leading_root() {
+            return self.cluster.all_group_locations(&root);
+        }
+        self.cluster
+            .call_root_leader(call::ListGroups, HEARTBEAT_QUERY_TIMEOUT)
             .await
     }
 }
