@@ -9,7 +9,7 @@
 #   ROW      sync     an unchanged tree of 100,000 files, both ways, against a local `rsync -a`
 #            append   1 KiB to a file of 10 GiB, against a create of 1 KiB
 #            copy     `cp -r` of 2,000 distinct files of 1 MiB to another shard; also runs with 0.13
-#            sparse   put and get of a 100 GiB file that has 16 MiB of data, and the bytes stored
+#            sparse   put and get of a 100 GiB file that has 1 MiB of data, and the bytes stored
 #            (default: all)
 #
 # SHRINK=N divides the sizes by N, to try the script. Needs jq, rsync and 10 GB in $TMPDIR.
@@ -100,7 +100,7 @@ measure_copy() {
 
 stored_bytes() { "$dfs" --json status | jq '[.nodes[].chunk_bytes] | add'; }
 
-# Each round has new data, in 16 runs of 1 MiB, so that nothing is deduplicated.
+# Each round has new data, in 16 runs of 64 KiB, so that nothing is deduplicated.
 measure_sparse() {
     local file=$work/data/sparse mib round run before
     mib=$(shrunk 102400)
@@ -108,12 +108,12 @@ measure_sparse() {
         rm -f "$file" "$file.copy"
         truncate -s "${mib}M" "$file"
         for run in $(seq 0 15); do
-            dd if=/dev/urandom of="$file" bs=1M count=1 seek=$((run * mib / 16)) conv=notrunc status=none
+            dd if=/dev/urandom of="$file" bs=64K count=1 seek=$((run * mib)) conv=notrunc status=none
         done
         before=$(stored_bytes)
         record_seconds sparse-put_seconds "$dfs" put -q "$file" "/sparse-$round"
         record_seconds sparse-get_seconds "$dfs" get -q "/sparse-$round" "$file.copy"
-        poll 60 0.1 status_matches "[.nodes[].chunk_bytes] | add >= $before + 3 * 16 * 1048576" ||
+        poll 60 0.1 status_matches "[.nodes[].chunk_bytes] | add >= $before + 3 * 1048576" ||
             fail "the status does not count the chunks"
         record sparse-stored-on-all-nodes_MiB "$(calculate "($(stored_bytes) - $before) / 1048576")"
         record sparse-download-allocated_MiB "$(du -m "$file.copy" | cut -f 1)"
