@@ -208,3 +208,19 @@ fn a_batch_copies_across_shards_and_sees_its_earlier_lines() {
     assert!(batch(&node, &[], &[outdated]).fails(2).contains("if_match"));
     node.dfs(&["fsck"]).ok();
 }
+
+#[test]
+fn purge_of_a_file_in_the_trash_says_how_to_erase_it() {
+    let node = Cluster::start(1);
+    node.write("secret", b"secret");
+    node.dfs(&["put", "secret", "/secret"]).ok();
+    node.dfs(&["rm", "/secret"]).ok();
+    let error = node.dfs(&["rm", "--purge", "/secret"]).fails(3);
+    assert!(
+        error.contains("`dfs undelete` it and then purge"),
+        "{error}"
+    );
+    node.dfs(&["undelete", "/secret"]).ok();
+    node.dfs(&["rm", "--purge", "/secret"]).ok();
+    node.dfs(&["undelete", "/secret"]).fails(3);
+}

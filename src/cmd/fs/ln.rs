@@ -4,7 +4,7 @@ use crate::args::globals::OpFlag;
 use crate::output::error::{Outcome, replace_hint};
 use crate::support::context::Context;
 use crate::support::items::show_changed;
-use dfs_core::error::{Code, Error};
+use dfs_core::error::{Code, Error, Reason};
 use dfs_core::types::DfsPath;
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStringExt;
@@ -54,8 +54,8 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
 }
 
 fn hint(error: Error) -> Error {
-    match error.code {
-        Code::Exists => replace_hint(error, "give the full path of the link, which must be free"),
-        _ => error,
+    match error.code == Code::Exists || error.reason == Some(Reason::IsDir) {
+        true => replace_hint(error, "give the full path of the link, which must be free"),
+        false => error,
     }
 }

@@ -38,7 +38,7 @@ pub struct Args {
     #[arg(short, long)]
     force: bool,
     /// Bypass the trash: erase the entries with their old versions, so that they cannot be
-    /// undeleted
+    /// undeleted. To erase what is in the trash already, undelete it first
     #[arg(long)]
     purge: bool,
     #[command(flatten)]
@@ -63,7 +63,8 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
         })
     });
     let mut sender = Sender::new(cx, &client, &args.op);
-    (sender.ignore_missing, sender.hint) = (args.force, hint);
+    sender.ignore_missing = args.force;
+    sender.hint = if args.purge { purge_hint } else { hint };
     sender.send_all(changes).await
 }
 
@@ -85,4 +86,11 @@ fn hint(mut error: Error) -> Error {
         _ => {}
     }
     error
+}
+
+fn purge_hint(mut error: Error) -> Error {
+    if error.reason == Some(Reason::NoSuchEntry) {
+        error.hint = Some("if it is in the trash, `dfs undelete` it and then purge it".into());
+    }
+    hint(error)
 }

@@ -61,7 +61,7 @@ fn a_bad_value_names_file_key_and_cause() {
          write it as 500ms, 30s, 5m, 24h or 7d"
     );
     let error = read("[server]\nchunk_size = \"1GiB\"\n").unwrap_err();
-    assert!(error.message.contains("not from 64KiB to 64MiB"), "{error}");
+    assert!(error.message.contains("not from 4KiB to 64MiB"), "{error}");
     let error = read("[server]\nzone = true\n").unwrap_err();
     assert!(
         error.message.contains("server.zone: bad value (boolean)"),
@@ -219,4 +219,13 @@ keep_versions = 1001
     )
     .unwrap_err();
     assert!(error.message.contains("more than 1000"), "{error}");
+}
+
+#[test]
+fn chunk_directories_are_absolute_paths() {
+    let config = read("[server]\nchunks = [\"/mnt/a\", \"/mnt/b\"]\n").unwrap();
+    let expected = ["/mnt/a", "/mnt/b"].map(std::path::PathBuf::from);
+    assert_eq!(config.server.chunks, expected);
+    let error = read("[server]\nchunks = [\"/mnt/a,b\"]\n").unwrap_err();
+    assert!(error.message.contains("not an absolute path"), "{error}");
 }
