@@ -6,8 +6,8 @@
 //! - [`meta`]: the metadata of all replicas, and Raft snapshot files. [`record`] checksums its
 //!   records.
 //! - [`chunks`]: file content.
-//! - [`incarnation`], [`replica_list`], [`scrub_checkpoint`]: small files, built on `state_file`
-//!   and [`replace`].
+//! - [`incarnation`], [`replica_list`], [`recovery_file`], [`scrub_checkpoint`]: small files, built
+//!   on `state_file` and [`replace`].
 //! - [`reserve`]: disk space that is kept for a full disk.
 //! - `resync`, `retry`: recovery helpers of the log and the chunk store.
 //!
@@ -19,8 +19,12 @@
 //!   meta/            LMDB environment with all keyspaces
 //!   chunks/          one file per large chunk, by hash prefix
 //!   packs/ index/    packs of small chunks, and their LMDB index
+//!   disks            the other directories that hold chunks
+//!   disk-index/      their LMDB indexes
 //!   starts           this directory's incarnation number
 //!   replicas         the replicas that this node has or had
+//!   recovery         the nodes and replicas that recoveries have excluded
+//!   set-aside/       Raft snapshots of the replicas that a recovery did not choose
 //!   damaged-chunks   the quarantine of corrupt chunks
 //!   scrubbed         scrub progress
 //!   reserve          reserved space, so that deletes work on a full disk
@@ -29,7 +33,8 @@
 //! # Rules
 //! 1. Everything acknowledged is durable: every write path waits for a sync of the file and, for a
 //!    new name, of its directory.
-//! 2. A failed sync stops the process (`fail_stop`); it is never retried.
+//! 2. A failed sync is never retried. It stops the process (`fail_stop`) or, on a chunk disk, the
+//!    use of that disk.
 //! 3. On startup, data that may not have been synced is rewritten and synced before it is used.
 //! 4. Every byte read is verified: log records and pack records by CRC, chunks by their BLAKE3
 //!    hash, metadata records by a checksum that also covers their key.
@@ -38,6 +43,7 @@ pub mod chunks;
 pub mod incarnation;
 pub mod meta;
 pub mod record;
+pub mod recovery_file;
 pub mod replace;
 pub mod replica_list;
 pub mod reserve;

@@ -33,7 +33,7 @@ pub(super) struct Core {
     pub quarantine: Quarantine,
     /// Notified when a pack may have become eligible for compaction.
     pub compaction: Notify,
-    /// Number of the pack that receives appends; 0 if there is none yet.
+    /// Number of the pack that receives appends; 0 if there is none.
     pub active_pack: AtomicU64,
     /// Memory budget for small chunks, one permit per byte.
     pub queued_bytes: Arc<Semaphore>,

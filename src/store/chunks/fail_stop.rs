@@ -1,6 +1,6 @@
 //! Fail-stop handling for the chunk store; every failed write or sync goes through it. Lack of
 //! space is an ordinary error. Any other failure leaves the disk state unknown and stops the
-//! process.
+//! store. In the data directory, that stops the process.
 
 use crate::OnFatal;
 use dfs_core::error::{Code, Error, Result};

@@ -3,6 +3,7 @@
 //!
 //! # Files
 //! Each line uses only the lines below it.
+//! - `disks/`: one store on each of the node's disks. The rest of this page is about one store.
 //! - `store`, `writer`, `reader`, `check`, `repair`: the public API.
 //! - `recovery/`: brings the index up to date at open.
 //! - `background/`: the tasks that append to packs, compact them, and save the index and the
@@ -55,7 +56,7 @@
 //!
 //! # Full and failing disks
 //! Lack of space is an ordinary error: the partial write is removed, and reads and removals keep
-//! working. Any other write or sync error stops the process (`on_fatal`), unless a corrupt inode
+//! working. Any other write or sync error stops the store (`on_fatal`), unless a corrupt inode
 //! caused it.
 //!
 //! # Format
@@ -90,6 +91,7 @@ mod background;
 mod check;
 mod core;
 mod corruption;
+mod disks;
 mod fail_stop;
 mod hash;
 mod index;
@@ -107,6 +109,10 @@ mod tests;
 mod writer;
 
 pub use check::ChunkCheckReport;
+pub use disks::{
+    ChunkDisks, DISK_OPERATIONS_MAX, DiskAccess, DiskLock, DiskOwner, DiskPlan, DiskWriter,
+    SimDisks,
+};
 pub use hash::next_hash;
 pub use options::ChunkOptions;
 pub use reader::ChunkReader;

@@ -46,7 +46,7 @@ pub struct ChunkOptions {
     /// Whether packs are compacted in the background. If false, only `ChunkStore::compact`
     /// compacts them.
     pub compact_in_background: bool,
-    /// Stops the process (`fail_stop`), except in tests.
+    /// Stops the process (`fail_stop`), except on a chunk disk and in tests.
     pub on_fatal: OnFatal,
 }
 

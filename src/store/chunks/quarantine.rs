@@ -3,6 +3,7 @@
 use dfs_core::types::ChunkHash;
 use parking_lot::Mutex;
 use std::collections::BTreeSet;
+use std::sync::atomic::{AtomicBool, Ordering};
 use tokio::sync::Notify;
 
 /// Maximum number of quarantined hashes; far more than a usable disk has.
@@ -13,6 +14,7 @@ pub(super) const QUARANTINED_MAX: usize = 65_536;
 #[derive(Default)]
 pub(super) struct Quarantine {
     hashes: Mutex<BTreeSet<ChunkHash>>,
+    overflowed: AtomicBool,
     /// Notified on every change.
     pub changed: Notify,
 }
@@ -22,7 +24,14 @@ impl Quarantine {
         let mut hashes = self.hashes.lock();
         if hashes.len() < QUARANTINED_MAX && hashes.insert(hash) {
             self.changed.notify_one();
+        } else if !hashes.contains(&hash) {
+            self.overflowed.store(true, Ordering::Relaxed);
         }
+    }
+
+    /// Returns true once a corrupt chunk has found no place here, and so still counts as intact.
+    pub fn has_overflowed(&self) -> bool {
+        self.overflowed.load(Ordering::Relaxed)
     }
 
     pub fn contains(&self, hash: &ChunkHash) -> bool {

@@ -28,7 +28,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use tokio::sync::{Notify, Semaphore, mpsc, oneshot, watch};
 
-/// All chunks of one node. See the module documentation for the invariants.
+/// All chunks of one disk. See the module documentation for the invariants.
 pub struct ChunkStore {
     pub(super) core: Arc<Core>,
     ops: mpsc::Sender<Op>,
@@ -291,6 +291,11 @@ impl ChunkStore {
     /// Closes the active pack, so that it can be compacted. The next small chunk starts a new pack.
     pub async fn roll(&self) -> Result<()> {
         self.submit(|reply| Op::Roll { reply }).await
+    }
+
+    /// Returns the engine of the index, for managing its disk space.
+    pub fn index_engine(&self) -> Arc<dyn KvEngine> {
+        self.core.index.engine()
     }
 
     /// Flushes the index, so that the next open has little to scan. Not needed for durability.

@@ -1,5 +1,5 @@
 //! Small files that are checksummed and replaced as a whole: the incarnation, the scrub checkpoint,
-//! the replica list, the chunk quarantine and the log's salt.
+//! the replica list, the chunk quarantine, the log's salt, and the marker and list of chunk disks.
 //!
 //! ```text
 //! magic (may be empty) | body | CRC32C of magic and body, u32 little-endian
@@ -121,7 +121,8 @@ impl<T> StateFile<T> {
         bytes
     }
 
-    fn parse(&self, bytes: &[u8]) -> Option<T> {
+    /// Verifies and decodes the bytes of a file.
+    pub fn parse(&self, bytes: &[u8]) -> Option<T> {
         let (covered, checksum) = bytes.split_last_chunk::<CHECKSUM_BYTES>()?;
         if *checksum != crc32c::crc32c(covered).to_le_bytes() {
             return None;

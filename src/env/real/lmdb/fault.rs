@@ -12,9 +12,9 @@ use std::sync::OnceLock;
 use std::sync::atomic::{AtomicPtr, Ordering};
 
 const SIGNALS: [c_int; 2] = [libc::SIGSEGV, libc::SIGBUS];
-/// Maximum number of watched databases. A node has two; any beyond the limit (in tests) get no
-/// marker.
-const MARKERS_MAX: usize = 8;
+/// Maximum number of watched databases. A node has two, and one for each chunk disk, which may be
+/// draining to as many others. Any beyond the limit get no marker.
+const MARKERS_MAX: usize = 8 + 2 * dfs_core::limits::DISKS_MAX;
 
 /// Paths of the marker files; null entries are free.
 static MARKERS: [AtomicPtr<c_char>; MARKERS_MAX] =

@@ -27,6 +27,10 @@ static PADDING: [u8; layout::ALIGN as usize] = [0; layout::ALIGN as usize];
 const DROP_CACHE_LOOKBACK_BYTES: u64 = 4 << 20;
 const PAGE_BYTES: u64 = 4_096;
 
+/// The active pack is closed for compaction once half of it and this many bytes are dead. On a full
+/// disk, no append would ever close it.
+const ACTIVE_DEAD_BYTES_MAX: u64 = 4 << 20;
+
 /// The pack that receives appends.
 pub(crate) struct ActivePack {
     pub pack: u64,
@@ -132,6 +136,17 @@ impl Appender {
         let (appends, mut removals) = self.plan(ops, located);
         removals.extend(self.append(appends).await);
         self.remove_records(removals).await;
+        self.close_if_half_dead();
+    }
+
+    fn close_if_half_dead(&mut self) {
+        let active = self.active.as_ref();
+        let row = active.and_then(|active| self.core.index.row(active.pack));
+        if row.is_some_and(|row| row.dead_bytes >= ACTIVE_DEAD_BYTES_MAX.max(row.end / 2)) {
+            self.active = None;
+            (self.core.active_pack).store(0, std::sync::atomic::Ordering::Release);
+            self.core.compaction.notify_one();
+        }
     }
 
     /// Bounds the number of unflushed index changes. If the index has no space for a flush, puts

@@ -19,6 +19,9 @@ use tokio::sync::{mpsc, oneshot, watch};
 /// Maximum number of record copies in flight.
 const MOVES_MAX: usize = 32;
 
+/// Pause before a compaction that failed, as for lack of space, is tried again.
+const RETRY_PAUSE: std::time::Duration = std::time::Duration::from_secs(30);
+
 /// Compacts packs one at a time.
 pub(crate) struct Compactor {
     core: Arc<Core>,
@@ -171,15 +174,18 @@ pub(crate) async fn compact_packs(
     compacting: Arc<tokio::sync::Mutex<StuckPacks>>,
     mut stop: watch::Receiver<()>,
 ) {
+    let mut has_failed = false;
     loop {
         tokio::select! {
             biased;
             _ = stop.changed() => return,
             () = core.compaction.notified() => {}
+            () = tokio::time::sleep(RETRY_PAUSE), if has_failed => {}
         }
         let mut stuck = compacting.lock().await;
         let Some(ops) = ops.upgrade() else { return };
         let done = Compactor::new(core.clone(), ops).run(&mut stuck).await;
+        has_failed = done.is_err();
         if let Err(error) = done {
             tracing::warn!(%error, "cannot compact a pack; will retry later");
         }

@@ -79,6 +79,10 @@ impl Index {
         })
     }
 
+    pub fn engine(&self) -> Arc<dyn KvEngine> {
+        self.engine.clone()
+    }
+
     /// Returns true if any corruption has been found in the engine.
     pub fn is_corrupt(&self) -> bool {
         self.unreadable() > 0

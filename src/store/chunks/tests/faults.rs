@@ -602,3 +602,27 @@ async fn half_dead_packs_are_compacted_in_the_background() {
     assert!(fixture.store.check().await.unwrap().problems.is_empty());
     fixture.assert_healthy();
 }
+
+/// A full node appends nothing, so its active pack never fills up.
+#[tokio::test(start_paused = true)]
+async fn removing_the_chunks_of_the_active_pack_frees_its_space() {
+    let options = crate::chunks::options::ChunkOptions {
+        compact_in_background: false,
+        ..Default::default()
+    };
+    let fixture = Fixture::open(SimDisk::new(1), INDEX, options)
+        .await
+        .unwrap();
+    let mut hashes = Vec::new();
+    for salt in 0..12 {
+        hashes.push(fixture.put(&sample(salt, 512 << 10)).await.unwrap());
+    }
+    for hash in &hashes[1..] {
+        fixture.store.remove(*hash).await.unwrap();
+    }
+    assert_eq!(fixture.store.compact().await.unwrap(), 1);
+    let fixture = fixture.restart(INDEX).await;
+    let kept = get(&fixture.store, hashes[0]).await.unwrap();
+    assert!(kept == sample(0, 512 << 10));
+    fixture.assert_healthy();
+}

@@ -1,0 +1,170 @@
+//! Leaves each chunk on exactly one disk that is not draining: moves the chunks of draining disks,
+//! and removes second copies, such as those on an old disk that has returned. It keeps no progress,
+//! because each start finds what is left in the indexes.
+
+use crate::chunks::disks::disk::Setup;
+use crate::chunks::disks::files::{DiskList, LIST};
+use crate::chunks::disks::set::{ChunkDisks, Working};
+use crate::chunks::hash::next_hash;
+use dfs_core::error::{Code, Result};
+use dfs_core::types::ChunkHash;
+use futures::future::join_all;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+/// Chunks listed per page.
+const PAGE_CHUNKS: usize = 1_024;
+/// Chunks handled at once, so that small ones share their syncs.
+const CONCURRENCY: usize = 8;
+/// Bytes copied at once.
+const STEP_BYTES: usize = 1 << 20;
+
+const FIRST_HASH: ChunkHash = ChunkHash([0; 32]);
+
+impl ChunkDisks {
+    /// Makes one pass over all chunks if any may be misplaced, at half speed, and takes the drained
+    /// disks out of the set. The next call retries what was left.
+    ///
+    /// # Errors
+    /// The first error of a chunk; `no_space` ends the pass.
+    pub async fn consolidate(&self) -> Result<()> {
+        let Some(setup) = self.setup.get() else {
+            return Ok(());
+        };
+        if !self.needs_consolidation.swap(false, Ordering::AcqRel) {
+            return Ok(());
+        }
+        let passed = self.consolidate_all(setup).await;
+        let result = passed.and(self.detach_drained(setup).await);
+        if result.is_err() || self.working().iter().any(|(disk, _)| disk.is_draining) {
+            self.needs_consolidation.store(true, Ordering::Release);
+        }
+        result
+    }
+
+    async fn consolidate_all(&self, setup: &Setup) -> Result<()> {
+        let (mut from, mut first_error) = (Some(FIRST_HASH), None);
+        while let Some(start) = from {
+            let began = setup.env.clock.now();
+            let (misplaced, next) = self.misplaced_from(start).await?;
+            from = next;
+            for batch in misplaced.chunks(CONCURRENCY) {
+                let mut moves = Vec::new();
+                for hash in batch {
+                    moves.push(self.consolidate_chunk(*hash));
+                }
+                for result in join_all(moves).await {
+                    match result {
+                        Err(error) if error.code == Code::NoSpace => return Err(error),
+                        // The chunk was removed meanwhile.
+                        Err(error) if error.code == Code::NotFound => {}
+                        result => first_error = first_error.or(result.err()),
+                    }
+                }
+            }
+            if from.is_some() {
+                tokio::time::sleep(setup.env.clock.now().saturating_sub(began)).await;
+            }
+        }
+        first_error.map_or(Ok(()), Err)
+    }
+
+    /// Returns the chunks of one page that are on a draining disk or on several disks, and the
+    /// start of the next page.
+    async fn misplaced_from(&self, from: ChunkHash) -> Result<(Vec<ChunkHash>, Option<ChunkHash>)> {
+        let (mut is_misplaced, mut end) = (BTreeMap::new(), None);
+        for (disk, store) in self.working() {
+            let page = store.list(from, end, PAGE_CHUNKS).await?;
+            if let Some((last, _)) = page.last().filter(|_| page.len() >= PAGE_CHUNKS) {
+                end = next_hash(*last);
+            }
+            for (hash, _) in page {
+                let entry = is_misplaced.entry(hash).and_modify(|is| *is = true);
+                entry.or_insert(disk.is_draining);
+            }
+        }
+        is_misplaced.retain(|hash, is| *is && end.is_none_or(|end| *hash < end));
+        Ok((is_misplaced.into_keys().collect(), end))
+    }
+
+    async fn consolidate_chunk(&self, hash: ChunkHash) -> Result<()> {
+        let mut holders = self.holders(hash).await?;
+        let mut kept = intact_copy(hash, &holders).await;
+        if kept.is_none() && holders.iter().any(|(disk, _)| disk.is_draining) {
+            self.copy_from_draining(hash, &holders).await?;
+            holders = self.holders(hash).await?;
+            kept = intact_copy(hash, &holders).await;
+        }
+        // If all copies are corrupt, repair rewrites one and asks for another pass.
+        let Some((disk, store)) = kept else {
+            return Ok(());
+        };
+        // Otherwise a write could be acknowledged on a disk just before its copy is removed there.
+        let target = self.direct_writes(hash, || Some(disk.clone()));
+        let is_target = (target.as_ref()).is_some_and(|target| Arc::ptr_eq(&target.disk, &disk));
+        if !is_target || store.confirm(hash).await?.is_none() || disk.health.has_failed() {
+            self.needs_consolidation.store(true, Ordering::Release);
+            return Ok(());
+        }
+        for (other, store) in holders {
+            if !Arc::ptr_eq(&other, &disk) {
+                store.remove(hash).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Copies a chunk from the first draining disk on which it can be read.
+    async fn copy_from_draining(&self, hash: ChunkHash, holders: &[Working]) -> Result<()> {
+        let mut result = Ok(());
+        for (disk, store) in holders {
+            if !disk.is_draining {
+                continue;
+            }
+            let copy = async {
+                let mut reader = store.open_read(hash).await?;
+                let mut writer = self.begin(hash, reader.chunk_len()).await?;
+                while let Some(bytes) = reader.next(STEP_BYTES).await? {
+                    writer.write(bytes).await?;
+                }
+                writer.finish().await
+            };
+            result = copy.await;
+            if result.is_ok() {
+                break;
+            }
+        }
+        result
+    }
+
+    async fn detach_drained(&self, setup: &Setup) -> Result<()> {
+        for (disk, store) in self.working() {
+            if !disk.is_draining || !store.list(FIRST_HASH, None, 1).await?.is_empty() {
+                continue;
+            }
+            let mut list = DiskList::read(&*setup.env.disk, &self.data).await?;
+            list.draining.retain(|dir| *dir != disk.dir);
+            LIST.write(&*setup.env.disk, &self.data, &list).await?;
+            // The active pack is not compacted, and would keep its space.
+            store.roll().await?;
+            store.compact().await?;
+            self.detach(setup, &disk).await;
+            tracing::info!(disk = %disk.dir.display(), "a drained directory has no chunks left");
+        }
+        Ok(())
+    }
+}
+
+/// Returns the first of these disks that is not draining and whose copy passes a full verification.
+async fn intact_copy(hash: ChunkHash, holders: &[Working]) -> Option<Working> {
+    for (disk, store) in holders {
+        if !disk.is_draining
+            && matches!(store.have(hash).await, Ok(Some(_)))
+            && store.verify(hash).await.is_ok()
+        {
+            return Some((disk.clone(), store.clone()));
+        }
+    }
+    None
+}

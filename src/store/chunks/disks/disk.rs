@@ -1,0 +1,290 @@
+//! One chunk disk: opening its store, its free space, and the periodic check that finds a failure
+//! before a request does.
+
+use crate::chunks::disks::access::{DiskAccess, DiskLock};
+use crate::chunks::disks::files::{
+    DiskOwner, MARKER, MARKER_BYTES_MAX, Marker, PROBE, REPLACE, index_path,
+};
+use crate::chunks::disks::watched::{Health, WatchedDisk, is_disk_error};
+use crate::chunks::options::ChunkOptions;
+use crate::chunks::quarantine::QUARANTINED_MAX;
+use crate::chunks::store::ChunkStore;
+use bytes::Bytes;
+use dfs_core::error::{Error, Result};
+use dfs_core::limits::MIB;
+use dfs_env::{Disk, Env, OpenMode, Space};
+use parking_lot::Mutex;
+use std::collections::BTreeMap;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+/// Space that new chunks leave free, so that packs can be compacted: two packs, but at most a
+/// twentieth of a small disk.
+const RESERVED_BYTES_MAX: u64 = 256 * MIB;
+const RESERVED_SHARE: u64 = 20;
+
+/// What all chunk disks of a node are opened with.
+pub(super) struct Setup {
+    pub env: Env,
+    pub data: PathBuf,
+    pub access: Arc<dyn DiskAccess>,
+    pub owner: DiskOwner,
+    pub options: ChunkOptions,
+}
+
+/// A locked directory.
+pub(super) struct LockedDir {
+    pub disk: Arc<WatchedDisk>,
+    /// The id in its marker; `None` if it is to be initialized.
+    pub id: Option<u64>,
+    pub lock: DiskLock,
+}
+
+impl LockedDir {
+    /// Locks a directory. Creates it if it is to be initialized.
+    ///
+    /// # Errors
+    /// `locked` if another process uses it; I/O errors.
+    pub async fn lock(access: &dyn DiskAccess, dir: &Path, id: Option<u64>) -> Result<LockedDir> {
+        let disk = WatchedDisk::new(access.disk(dir));
+        if id.is_none() {
+            let created = disk.create_dir(dir).await;
+            created.map_err(|e| Error::io("create the directory", dir, &e))?;
+        }
+        let locking = || async { Ok(access.lock(dir).await) };
+        let locked = disk.health.run(locking).await;
+        let lock = locked.map_err(|e| Error::io("lock", dir, &e))??;
+        Ok(LockedDir { disk, id, lock })
+    }
+
+    /// Returns the disk's marker, and writes it first if the disk is new.
+    async fn mark(&self, setup: &Setup, dir: &Path) -> Result<Marker> {
+        let marker = Marker {
+            owner: setup.owner,
+            id: self.id.unwrap_or_else(|| setup.env.rng.u64()),
+        };
+        if self.id.is_none() {
+            MARKER.write(&*self.disk, dir, &marker).await?;
+        }
+        let replace = dir.join(REPLACE);
+        match self.disk.remove(&replace).await {
+            Err(e) if e.kind() != io::ErrorKind::NotFound => {
+                return Err(Error::io("remove", &replace, &e));
+            }
+            _ => {}
+        }
+        // An earlier process may have died before it synced the marker's name.
+        let synced = self.disk.sync_dir(dir).await;
+        synced.map_err(|e| Error::io("sync", dir, &e))?;
+        Ok(marker)
+    }
+}
+
+/// The resources of a working disk. They are dropped when it fails, so that it can be unmounted.
+struct OpenDisk {
+    store: Arc<ChunkStore>,
+    _lock: Option<DiskLock>,
+}
+
+/// One directory that holds chunks, or should.
+pub(super) struct ChunkDisk {
+    pub dir: PathBuf,
+    /// `None` for the data directory, and for a disk that could not be opened.
+    pub marker: Option<Marker>,
+    /// The disk gets no new chunks, and its chunks are moved to the others.
+    pub is_draining: bool,
+    pub file_system: u64,
+    pub health: Arc<Health>,
+    open: Mutex<Option<OpenDisk>>,
+    /// The last measurement, less the chunks admitted since.
+    space: Mutex<Option<Space>>,
+    /// Where a failed disk's replacement is looked for. Once that has hung too, it is not asked
+    /// again.
+    pub replacement: Mutex<Option<Arc<WatchedDisk>>>,
+    /// Why the declared replacement could not be used.
+    pub replacement_error: Mutex<Option<String>>,
+}
+
+impl ChunkDisk {
+    fn new(dir: &Path, is_draining: bool) -> ChunkDisk {
+        ChunkDisk {
+            dir: dir.to_owned(),
+            marker: None,
+            is_draining,
+            file_system: 0,
+            health: Health::new(),
+            open: Mutex::default(),
+            space: Mutex::default(),
+            replacement: Mutex::default(),
+            replacement_error: Mutex::default(),
+        }
+    }
+
+    /// Wraps the store of the data directory, which never fails on its own.
+    pub fn in_data_dir(data: &Path, store: Arc<ChunkStore>, is_draining: bool) -> ChunkDisk {
+        ChunkDisk {
+            open: Mutex::new(Some(OpenDisk { store, _lock: None })),
+            ..ChunkDisk::new(data, is_draining)
+        }
+    }
+
+    /// Returns a disk that has failed before it could be opened.
+    pub fn failed(dir: &Path, is_draining: bool, why: String) -> ChunkDisk {
+        let disk = ChunkDisk::new(dir, is_draining);
+        disk.health.fail(why);
+        disk.log_failure();
+        disk
+    }
+
+    /// Opens the store in a directory, and initializes the directory first if it is new.
+    ///
+    /// # Errors
+    /// I/O errors, of the disk or of its index.
+    pub async fn open(
+        setup: &Setup,
+        dir: &Path,
+        is_draining: bool,
+        locked: LockedDir,
+    ) -> Result<ChunkDisk> {
+        let marker = locked.mark(setup, dir).await?;
+        let (access, path) = (setup.access.clone(), index_path(&setup.data, marker.id));
+        let opening = move || access.open_index(&path);
+        let index = setup.env.run_blocking(opening).await?;
+        let health = locked.disk.health.clone();
+        let failing = health.clone();
+        let options = ChunkOptions {
+            on_fatal: Arc::new(move |_, error| failing.fail(describe(error))),
+            ..setup.options.clone()
+        };
+        let env = Env {
+            disk: locked.disk,
+            ..setup.env.clone()
+        };
+        let opened = ChunkStore::open_with(env, dir, index, options).await;
+        if let Some(why) = health.failure() {
+            // Recovery may have dropped the rows of everything that it could not read.
+            let (access, path) = (setup.access.clone(), index_path(&setup.data, marker.id));
+            let removal = move || access.remove_index(&path);
+            setup.env.run_blocking(removal).await?;
+            return Err(Error::failed(why));
+        }
+        let open = OpenDisk {
+            store: opened?,
+            _lock: Some(locked.lock),
+        };
+        Ok(ChunkDisk {
+            marker: Some(marker),
+            file_system: setup.access.file_system(dir),
+            health,
+            open: Mutex::new(Some(open)),
+            ..ChunkDisk::new(dir, is_draining)
+        })
+    }
+
+    /// Returns the disk's store, unless the disk has failed.
+    pub fn store(&self) -> Option<Arc<ChunkStore>> {
+        let store = self.open.lock().as_ref().map(|open| open.store.clone());
+        store.filter(|_| !self.health.has_failed())
+    }
+
+    /// Closes the store and releases the lock.
+    pub fn close(&self) {
+        let was_open = self.open.lock().take().is_some();
+        if was_open && self.health.has_failed() {
+            self.log_failure();
+        }
+    }
+
+    fn log_failure(&self) {
+        let (disk, why) = (self.dir.display(), self.health.failure());
+        let why = why.unwrap_or_default();
+        tracing::error!(%disk, %why, "a chunk disk has failed; serving without it");
+    }
+
+    /// Returns the size and free space of the disk's file system, if the disk takes new chunks.
+    pub fn space(&self) -> Option<Space> {
+        let space = *self.space.lock();
+        space.filter(|_| !self.is_draining && !self.health.has_failed())
+    }
+
+    /// Returns the bytes that new chunks may still use.
+    pub fn free_bytes(&self) -> u64 {
+        self.space().map_or(0, |space| {
+            let reserved = RESERVED_BYTES_MAX.min(space.total / RESERVED_SHARE);
+            space.available.saturating_sub(reserved)
+        })
+    }
+
+    /// Counts bytes as used until the next measurement.
+    pub fn charge(&self, bytes: u64) {
+        if let Some(space) = self.space.lock().as_mut() {
+            space.available = space.available.saturating_sub(bytes);
+        }
+    }
+
+    /// Measures the free space, and fails the disk if it is gone, read-only or broken. With
+    /// `syncs`, also writes to it, because reads may be served from the page cache.
+    pub async fn check(&self, syncs: bool) {
+        let Some(store) = self.store() else {
+            return;
+        };
+        let disk = &*store.core.env.disk;
+        if let Ok(space) = disk.space(&self.dir).await {
+            *self.space.lock() = Some(space);
+        }
+        let Some(marker) = self.marker else {
+            return;
+        };
+        if store.core.quarantine.has_overflowed() {
+            let why = format!("more than {QUARANTINED_MAX} of its chunks are corrupt");
+            return self.health.fail(why);
+        }
+        let why = match self.probe(disk, syncs).await {
+            Ok(found) if found == Some(marker) => return,
+            Ok(_) => "its marker has changed; is another disk mounted there?".to_owned(),
+            Err(e) if e.kind() == io::ErrorKind::NotFound => {
+                "it was unmounted or erased".to_owned()
+            }
+            Err(e) if is_disk_error(&e) => e.to_string(),
+            Err(_) => return,
+        };
+        self.health.fail(why);
+    }
+
+    /// Returns the marker that is on the disk now, if it is intact.
+    async fn probe(&self, disk: &dyn Disk, syncs: bool) -> io::Result<Option<Marker>> {
+        // Opening for writing fails on a read-only file system.
+        let file = disk.open(&MARKER.path(&self.dir), OpenMode::Write).await?;
+        let found = MARKER.parse(&file.read_at(0, MARKER_BYTES_MAX).await?);
+        if syncs && found == self.marker {
+            let path = self.dir.join(PROBE);
+            let mode = match disk.exists(&path).await? {
+                true => OpenMode::Write,
+                false => OpenMode::CreateNew,
+            };
+            let probe = disk.open(&path, mode).await?;
+            probe.write_sync(0, vec![Bytes::from_static(b"\n")]).await?;
+        }
+        Ok(found)
+    }
+}
+
+/// Returns an error's path and message, without its hint: the remedy for a failed disk is the same
+/// whatever the cause.
+pub(super) fn describe(error: &Error) -> String {
+    match &error.path {
+        Some(path) => format!("{path}: {}", error.message),
+        None => error.message.clone(),
+    }
+}
+
+/// Sums the space of file systems, counting each once.
+pub(super) fn total_space(spaces: impl IntoIterator<Item = (u64, Space)>) -> Space {
+    let distinct: BTreeMap<u64, Space> = spaces.into_iter().collect();
+    let sum = |part: fn(&Space) -> u64| distinct.values().map(part).fold(0, u64::saturating_add);
+    Space {
+        total: sum(|space| space.total),
+        available: sum(|space| space.available),
+    }
+}

@@ -1,0 +1,220 @@
+//! The operations of `ChunkDisks` that ask each working disk in turn. They have the meaning and the
+//! errors of the `ChunkStore` methods with the same names. The result from a disk that has failed
+//! meanwhile is discarded (invariant 1).
+
+use crate::chunks::check::ChunkCheckReport;
+use crate::chunks::disks::set::ChunkDisks;
+use crate::chunks::hash::next_hash;
+use crate::chunks::reader::ChunkReader;
+use crate::chunks::store::ChunkStore;
+use bytes::Bytes;
+use dfs_core::error::{Code, Error, Result};
+use dfs_core::types::{ChunkHash, ChunkRange};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+/// Most chunks that one call of `check_from` verifies on several disks.
+const CHECKED_CHUNKS_MAX: usize = 4_096;
+
+impl ChunkDisks {
+    /// Returns the first disk's result that is not `None`. Otherwise returns the first error.
+    async fn find<T, F>(&self, ask: impl Fn(Arc<ChunkStore>) -> F) -> Result<Option<T>>
+    where
+        F: Future<Output = Result<Option<T>>>,
+    {
+        let mut first_error = None;
+        for (disk, store) in self.working() {
+            match ask(store).await {
+                _ if disk.health.has_failed() => {}
+                Ok(Some(found)) => return Ok(Some(found)),
+                Ok(None) => {}
+                Err(error) => first_error = first_error.or(Some(error)),
+            }
+        }
+        first_error.map_or(Ok(None), Err)
+    }
+
+    /// Like `find`, for operations that report an absent chunk as `not_found`.
+    async fn read_any<T, F>(&self, hash: ChunkHash, ask: impl Fn(Arc<ChunkStore>) -> F) -> Result<T>
+    where
+        F: Future<Output = Result<T>>,
+    {
+        let found = self.find(move |store| {
+            let read = ask(store);
+            async move {
+                match read.await {
+                    Err(error) if error.code == Code::NotFound => Ok(None),
+                    read => read.map(Some),
+                }
+            }
+        });
+        let absent = || Error::not_found(format!("chunk {hash} is not on this node"));
+        found.await?.ok_or_else(absent)
+    }
+
+    /// Returns the results of all disks, or the first error once all have been asked.
+    async fn on_each<T, F>(&self, ask: impl Fn(Arc<ChunkStore>) -> F) -> Result<Vec<T>>
+    where
+        F: Future<Output = Result<T>>,
+    {
+        let mut results = Vec::new();
+        for (disk, store) in self.working() {
+            results.push((ask(store).await, disk));
+        }
+        results.retain(|(_, disk)| !disk.health.has_failed());
+        results.into_iter().map(|(result, _)| result).collect()
+    }
+
+    fn sum(&self, count: impl Fn(&ChunkStore) -> u64) -> u64 {
+        self.working().iter().map(|(_, store)| count(store)).sum()
+    }
+
+    /// See [`ChunkStore::have`].
+    pub async fn have(&self, hash: ChunkHash) -> Result<Option<u64>> {
+        let ask = move |store: Arc<ChunkStore>| async move { store.have(hash).await };
+        self.find(ask).await
+    }
+
+    /// See [`ChunkStore::confirm`].
+    pub async fn confirm(&self, hash: ChunkHash) -> Result<Option<u64>> {
+        let ask = move |store: Arc<ChunkStore>| async move { store.confirm(hash).await };
+        self.find(ask).await
+    }
+
+    /// See [`ChunkStore::confirm_present`].
+    pub async fn confirm_present(&self, hash: ChunkHash) -> Result<Option<u64>> {
+        let ask = move |store: Arc<ChunkStore>| async move { store.confirm_present(hash).await };
+        self.find(ask).await
+    }
+
+    /// See [`ChunkStore::have_many`].
+    pub async fn have_many(&self, hashes: Vec<ChunkHash>) -> Result<Vec<Option<u64>>> {
+        let mut all = vec![None; hashes.len()];
+        let ask = move |store: Arc<ChunkStore>| {
+            let hashes = hashes.clone();
+            async move { store.have_many(hashes).await }
+        };
+        for lengths in self.on_each(ask).await? {
+            for (known, len) in all.iter_mut().zip(lengths) {
+                *known = known.or(len);
+            }
+        }
+        Ok(all)
+    }
+
+    /// See [`ChunkStore::read`].
+    pub async fn read(&self, hash: ChunkHash, offset: u64, len: u64) -> Result<Bytes> {
+        let ask = move |store: Arc<ChunkStore>| async move { store.read(hash, offset, len).await };
+        self.read_any(hash, ask).await
+    }
+
+    /// See [`ChunkStore::outboard`].
+    pub async fn outboard(&self, range: ChunkRange) -> Result<Bytes> {
+        let ask = move |store: Arc<ChunkStore>| async move { store.outboard(range).await };
+        self.read_any(range.chunk.hash, ask).await
+    }
+
+    /// See [`ChunkStore::open_read`].
+    pub async fn open_read(&self, hash: ChunkHash) -> Result<ChunkReader> {
+        let ask = move |store: Arc<ChunkStore>| async move { store.open_read(hash).await };
+        self.read_any(hash, ask).await
+    }
+
+    /// See [`ChunkStore::verify`].
+    pub async fn verify(&self, hash: ChunkHash) -> Result<u64> {
+        let ask = move |store: Arc<ChunkStore>| async move { store.verify(hash).await };
+        self.read_any(hash, ask).await
+    }
+
+    /// See [`ChunkStore::repair_locally`].
+    pub async fn repair_locally(&self, hash: ChunkHash) -> Result<bool> {
+        let ask = move |store: Arc<ChunkStore>| async move {
+            match store.repair_locally(hash).await {
+                Ok(repaired) => Ok(repaired.then_some(())),
+                Err(error) => Err(error),
+            }
+        };
+        match self.find(ask).await {
+            // Another disk may have space for a fetched copy.
+            Err(error) if error.code == Code::NoSpace && self.has_chunk_dirs() => Ok(false),
+            repaired => Ok(repaired?.is_some()),
+        }
+    }
+
+    /// Removes a chunk from all working disks. A copy on a failed disk reappears if that disk
+    /// returns; it is unreferenced or in excess then, and is removed again.
+    pub async fn remove(&self, hash: ChunkHash) -> Result<()> {
+        let ask = move |store: Arc<ChunkStore>| async move { store.remove(hash).await };
+        self.on_each(ask).await.map(drop)
+    }
+
+    /// See [`ChunkStore::list`]. A chunk that is on several disks is listed once.
+    pub async fn list(
+        &self,
+        from: ChunkHash,
+        to: Option<ChunkHash>,
+        limit: usize,
+    ) -> Result<Vec<(ChunkHash, u64)>> {
+        let ask = move |store: Arc<ChunkStore>| async move { store.list(from, to, limit).await };
+        let pages = self.on_each(ask).await?;
+        let merged: BTreeMap<ChunkHash, u64> = pages.into_iter().flatten().collect();
+        Ok(merged.into_iter().take(limit.max(1)).collect())
+    }
+
+    /// See [`ChunkStore::check_from`]. It may stop before `bytes_max`.
+    pub async fn check_from(&self, from: ChunkHash, bytes_max: u64) -> Result<ChunkCheckReport> {
+        if !self.has_chunk_dirs() {
+            return self.data_store().check_from(from, bytes_max).await;
+        }
+        let page = self.list(from, None, CHECKED_CHUNKS_MAX).await?;
+        let last = page.last().filter(|_| page.len() >= CHECKED_CHUNKS_MAX);
+        let mut report = ChunkCheckReport {
+            next: last.and_then(|(hash, _)| next_hash(*hash)),
+            ..ChunkCheckReport::default()
+        };
+        for (hash, len) in page {
+            if report.bytes >= bytes_max {
+                report.next = Some(hash);
+                break;
+            }
+            match self.verify(hash).await {
+                // Removed since it was listed.
+                Err(error) if error.code == Code::NotFound => continue,
+                Err(error) => report.problems.push(error.to_string()),
+                Ok(_) => {}
+            }
+            report.chunks += 1;
+            report.bytes = report.bytes.saturating_add(len);
+        }
+        Ok(report)
+    }
+
+    /// See [`ChunkStore::flush_index`].
+    pub async fn flush_index(&self) -> Result<()> {
+        let ask = |store: Arc<ChunkStore>| async move { store.flush_index().await };
+        self.on_each(ask).await.map(drop)
+    }
+
+    /// Returns the number of copies on the working disks, and their bytes.
+    pub fn totals(&self) -> (u64, u64) {
+        let chunks = self.sum(|store| store.totals().0);
+        (chunks, self.sum(|store| store.totals().1))
+    }
+
+    /// See [`ChunkStore::quarantined_count`].
+    pub fn quarantined_count(&self) -> u64 {
+        self.sum(ChunkStore::quarantined_count)
+    }
+
+    /// See [`ChunkStore::unreadable_rows`].
+    pub fn unreadable_rows(&self) -> u64 {
+        self.sum(ChunkStore::unreadable_rows)
+    }
+
+    /// See [`ChunkStore::corruption_at_open`].
+    pub fn corruption_at_open(&self) -> Vec<String> {
+        let working = self.working();
+        let found = working.iter().map(|(_, store)| store.corruption_at_open());
+        found.flatten().cloned().collect()
+    }
+}

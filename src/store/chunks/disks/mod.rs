@@ -1,0 +1,50 @@
+//! The chunk disks of one node: one chunk store on each, behind the interface of a single store.
+//! Called by `node`.
+//!
+//! # Files
+//! Each line uses only the lines below it.
+//! - `lookup`, `write`, `consolidate`: the operations on chunks.
+//! - `set`: `ChunkDisks`, its free space, and the check and replacement of its disks.
+//! - `plan`: decides at startup which directory is which disk, and rejects bad ones.
+//! - `disk`: one disk and its store. `simulated`: `access` on a simulated host.
+//! - `watched` (timeouts and fencing), `files` (the formats), `access` (what the host provides).
+//!
+//! # Layout
+//! ```text
+//! DATA/disks            the chunk directories that the node expects
+//! DATA/disk-index/ID/   the index of one disk
+//! DIR/disk              marker: cluster, node and disk id
+//! DIR/chunks/ packs/    the disk's chunk store
+//! ```
+//! The indexes are in the data directory because they are memory-mapped: a read error in a mapping
+//! kills the process. The data directory has a chunk store too, which is the only one by default.
+//! A failure of that store stops the process, as one of the log does.
+//!
+//! # Invariants
+//! 1. A failed disk confirms, serves and stores nothing, and no further operation reaches it.
+//! 2. A known directory without a marker is initialized only if the operator has put the file
+//!    `replace` in it. Otherwise it may be the mount point of a disk that is not mounted.
+//! 3. A chunk may be on several disks. [`ChunkDisks::remove`] removes all its copies. Otherwise a
+//!    copy is removed only while an intact one is on another disk, to which all writes of the chunk
+//!    are directed.
+//! 4. Lookups visit draining disks first, so they cannot miss a chunk that is being moved.
+
+mod access;
+mod consolidate;
+mod disk;
+mod files;
+mod lookup;
+mod plan;
+mod set;
+mod simulated;
+#[cfg(test)]
+mod tests;
+mod watched;
+mod write;
+
+pub use access::{DISK_OPERATIONS_MAX, DiskAccess, DiskLock};
+pub use files::DiskOwner;
+pub use plan::DiskPlan;
+pub use set::ChunkDisks;
+pub use simulated::SimDisks;
+pub use write::DiskWriter;

@@ -1,0 +1,190 @@
+//! Chooses the disk for a chunk and writes the chunk there.
+//!
+//! A chunk goes to the disk that it is being written to, else to a disk that has a copy, else to
+//! one that is drawn in proportion to free space. So the disks fill up at the same time, and
+//! concurrent writes are spread over all of them.
+
+use crate::chunks::disks::disk::{ChunkDisk, describe};
+use crate::chunks::disks::set::{ChunkDisks, Targets, Working};
+use crate::chunks::writer::ChunkWriter;
+use bytes::Bytes;
+use dfs_core::error::{Code, Error, Result};
+use dfs_core::types::ChunkHash;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+/// Directs all writes of a chunk to one disk, until it is dropped or that disk fails.
+pub(super) struct Target {
+    targets: Arc<Targets>,
+    hash: ChunkHash,
+    pub disk: Arc<ChunkDisk>,
+}
+
+impl Drop for Target {
+    fn drop(&mut self) {
+        let mut targets = self.targets.lock();
+        if let Some((disk, users)) = targets.get_mut(&self.hash)
+            && Arc::ptr_eq(disk, &self.disk)
+        {
+            *users -= 1;
+            if *users == 0 {
+                targets.remove(&self.hash);
+            }
+        }
+    }
+}
+
+/// A [`ChunkWriter`] on one of the node's disks.
+pub struct DiskWriter {
+    writer: ChunkWriter,
+    /// `None` if all chunks are in the data directory.
+    target: Option<Target>,
+    /// The flag to set after the write, if another disk has a copy.
+    needs_consolidation: Option<Arc<AtomicBool>>,
+}
+
+impl DiskWriter {
+    /// See [`ChunkWriter::write`].
+    ///
+    /// # Errors
+    /// Also `unavailable` if the disk has failed; another attempt goes to another disk.
+    pub async fn write(&mut self, bytes: Bytes) -> Result<()> {
+        let written = self.writer.write(bytes).await;
+        unless_failed(self.target.as_ref(), written)
+    }
+
+    /// See [`ChunkWriter::finish`].
+    ///
+    /// # Errors
+    /// Also `unavailable` if the disk has failed; another attempt goes to another disk.
+    pub async fn finish(self) -> Result<()> {
+        let finished = self.writer.finish().await;
+        if let Some(flag) = &self.needs_consolidation {
+            flag.store(true, Ordering::Release);
+        }
+        unless_failed(self.target.as_ref(), finished)
+    }
+}
+
+/// Returns the result of a write, or an error if its disk has failed (invariant 1).
+fn unless_failed(target: Option<&Target>, result: Result<()>) -> Result<()> {
+    let Some(Target { disk, .. }) = target else {
+        return result;
+    };
+    match (disk.health.failure(), result) {
+        (Some(why), _) => {
+            let why = format!("disk {} has failed ({why})", disk.dir.display());
+            Err(Error::unavailable(why).hint("try again"))
+        }
+        (None, Err(error)) if error.code == Code::NoSpace => {
+            disk.charge(u64::MAX);
+            Err(error)
+        }
+        (None, result) => result,
+    }
+}
+
+impl ChunkDisks {
+    /// Starts writing a chunk of `len` bytes. Waits while too many bytes are in flight.
+    ///
+    /// # Errors
+    /// `usage` if the chunk is too large; `no_space` if all disks are full or have failed.
+    pub async fn begin(&self, hash: ChunkHash, len: u64) -> Result<DiskWriter> {
+        let Some(setup) = self.setup.get() else {
+            return Ok(DiskWriter {
+                writer: self.data_store().begin(hash, len).await?,
+                target: None,
+                needs_consolidation: None,
+            });
+        };
+        let holders = self.holders(hash).await?;
+        // Each further attempt follows the failure of a disk, or finds one full.
+        for _ in 0..self.disks().len() {
+            let Some(target) = self.direct_writes(hash, || self.choose(hash, len, &holders)) else {
+                break;
+            };
+            let Some(store) = target.disk.store() else {
+                continue;
+            };
+            match store.begin(hash, len).await {
+                Ok(writer) => {
+                    target.disk.charge(len);
+                    let is_other = |(disk, _): &Working| !Arc::ptr_eq(disk, &target.disk);
+                    let duplicates = holders.iter().any(is_other);
+                    return Ok(DiskWriter {
+                        writer,
+                        target: Some(target),
+                        needs_consolidation: duplicates.then(|| self.needs_consolidation.clone()),
+                    });
+                }
+                Err(_) if target.disk.health.has_failed() => {}
+                // For example, the file system has run out of inodes.
+                Err(error) if error.code == Code::NoSpace => {
+                    tracing::debug!(error = %describe(&error), "trying another disk");
+                    target.disk.charge(u64::MAX);
+                }
+                Err(error) => return Err(error),
+            }
+        }
+        Err(self.no_space(setup))
+    }
+
+    /// Returns the working disks that have a copy of the chunk, intact or not.
+    pub(super) async fn holders(&self, hash: ChunkHash) -> Result<Vec<Working>> {
+        let mut holders = Vec::new();
+        for (disk, store) in self.working() {
+            if store.core.index.get(hash).await?.is_some() {
+                holders.push((disk, store));
+            }
+        }
+        Ok(holders)
+    }
+
+    /// Joins the writes of a chunk that are in flight. If there are none, directs them to the disk
+    /// that `choose` returns.
+    pub(super) fn direct_writes(
+        &self,
+        hash: ChunkHash,
+        choose: impl FnOnce() -> Option<Arc<ChunkDisk>>,
+    ) -> Option<Target> {
+        let mut targets = self.targets.lock();
+        let (disk, users) = match targets.get(&hash) {
+            Some((disk, users)) if !disk.health.has_failed() => (disk.clone(), *users),
+            _ => (choose()?, 0),
+        };
+        targets.insert(hash, (disk.clone(), users + 1));
+        Some(Target {
+            targets: self.targets.clone(),
+            hash,
+            disk,
+        })
+    }
+
+    fn choose(&self, hash: ChunkHash, len: u64, holders: &[Working]) -> Option<Arc<ChunkDisk>> {
+        // Rewriting a copy needs space only for a moment, so it may use the reserved part.
+        let fits = |disk: &ChunkDisk| disk.space().is_some_and(|space| space.available > len);
+        if let Some((disk, _)) = holders.iter().find(|(disk, _)| fits(disk)) {
+            return Some(disk.clone());
+        }
+        let mut disks = self.disks();
+        disks.retain(|disk| disk.free_bytes() > 0 && fits(disk));
+        let weight = |disk: &Arc<ChunkDisk>| {
+            let sharing = disks.iter().filter(|d| d.file_system == disk.file_system);
+            disk.free_bytes().div_ceil(sharing.count() as u64)
+        };
+        let weights: Vec<u64> = disks.iter().map(weight).collect();
+        draw(hash, &weights).map(|at| disks[at].clone())
+    }
+}
+
+/// Returns an index with a probability in proportion to its weight; `None` if all weights are zero.
+/// The end of the hash is the random number.
+fn draw(hash: ChunkHash, weights: &[u64]) -> Option<usize> {
+    let random = u128::from(u32::from_le_bytes(*hash.0.last_chunk()?));
+    let total: u128 = weights.iter().map(|weight| u128::from(*weight)).sum();
+    let (point, mut end) = ((total * random) >> u32::BITS, 0);
+    weights.iter().position(|weight| {
+        end += u128::from(*weight);
+        point < end
+    })
+}
