@@ -1,5 +1,5 @@
-//! Pure: the stored and transmitted form of a ring epoch: its members with their weights, zones and
-//! racks. Created by the root group and read to build a [`crate::Ring`]. Must not depend on token
+//! Pure: the stored and transmitted form of a ring epoch: its members with their weights and
+//! failure domains. Created by the root group and read to build a [`crate::Ring`]. Must not depend on token
 //! positions or walks.
 
 use dfs_core::codec;
@@ -35,6 +35,9 @@ pub struct Member {
     /// A failure domain within a zone. The same name in two zones means two racks. Empty if
     /// unknown.
     pub rack: String,
+    /// The machine that the node runs on, identified by the id of one of the nodes there. The
+    /// node's own id if it is alone.
+    pub host: NodeId,
 }
 
 /// Converts a capacity in bytes to a weight, rounding up so that any nonzero capacity stores

@@ -1,5 +1,5 @@
-//! Pure: chunk placement: a consistent-hash ring with weights, zones and racks, versioned by
-//! epochs. Called by `node` (chunk owners, data movement, repair) and by planning code. Clients are
+//! Pure: chunk placement: a consistent-hash ring with weights and failure domains, versioned
+//! by epochs. Called by `node` (chunk owners, data movement, repair) and by planning code. Clients are
 //! given the owners and never build a ring. The crate does no I/O, and callers pass in which nodes
 //! are down.
 //!
@@ -27,9 +27,9 @@
 //!
 //! # Owners
 //! The walk picks owners in the order in which it meets them: the first node of each zone; once all
-//! zones are used, the first node of each unused rack; then any node. Copies are thus spread over
-//! as many zones as possible, then as many racks, and never share a node. For any zone layout,
-//! removing a node reassigns only that node's copies:
+//! zones are used, the first node of each unused rack; then of each unused host; then any node.
+//! Copies are thus spread over as many zones as possible, then racks, then hosts, and never share a
+//! node. For any zone layout, removing a node reassigns only that node's copies:
 //! 1. A node that is down is replaced, and all other owners remain owners.
 //! 2. A joining node only gains copies, each from the previously last owner. A leaving node only
 //!    loses copies.
@@ -114,4 +114,5 @@ pub use epoch::{Epoch, Member, TOKENS_PER_NODE, UNIT_BYTES, weight_of};
 pub use open::OpenEpochs;
 pub use owners::Owners;
 pub use plan::{Movement, NodeMovement, Share, compute_movement};
+pub use topology::number_domains;
 pub use walk::Ring;

@@ -3,7 +3,7 @@
 //! rebalancing and tests.
 
 use crate::sweep::{RING_SIZE, Sweep, TokenRange};
-use crate::topology::{NODES, RACKS, Topology, ZONES};
+use crate::topology::{LEVELS, NODES, Topology};
 use crate::walk::Ring;
 use dfs_core::limits::COPIES_MAX;
 use dfs_core::types::NodeId;
@@ -137,68 +137,76 @@ fn for_each_pair(
     }
 }
 
-/// A failure domain with its total weight and its numbers of racks and nodes.
+/// A failure domain with its total weight.
 #[derive(Clone, Default)]
 struct DomainTree {
     weight: f64,
-    racks: f64,
-    nodes: f64,
+    /// For each level, the number of domains that it overlaps.
+    counts: [f64; LEVELS.len()],
     /// The domains of the next level that it contains.
     children: BTreeMap<u16, DomainTree>,
 }
 
 /// Returns the average number of copies per chunk that each member should have under the walk's
-/// rules: one copy per zone by weight, then the remainder to racks and finally to nodes, by weight.
+/// rules: one copy per zone by weight, then the remainder to racks, hosts and nodes, by weight.
 fn fair_copies(topology: &Topology, copies: f64) -> Vec<f64> {
     let mut root = DomainTree::default();
     for member in 0..topology.len() {
-        let weight = f64::from(topology.weights[member]);
-        let mut parent = &mut root;
-        parent.weight += weight;
-        for level in [ZONES, RACKS, NODES] {
-            let domain = topology.domains[level][member];
-            parent = parent.children.entry(domain).or_default();
-            parent.weight += weight;
-            parent.nodes += 1.0;
-        }
-    }
-    for zone in root.children.values_mut() {
-        zone.racks = zone.children.len() as f64;
-        zone.children.values_mut().for_each(|rack| {
-            rack.racks = 1.0;
-            rack.children.values_mut().for_each(|node| node.racks = 1.0);
-        });
+        root.add(topology, member, 0);
     }
     let mut fair = vec![0.0; topology.len()];
-    for (zone, copies) in spread(&root, copies) {
-        for (rack, copies) in spread(zone, copies) {
-            for (member, (_, copies)) in rack.children.keys().zip(spread(rack, copies)) {
-                // At the node level, the domain is the member index.
-                fair[usize::from(*member)] = copies;
-            }
-        }
-    }
+    root.assign(copies, 0, &mut fair);
     fair
 }
 
-/// Distributes copies among a domain's children: first one each, then one per additional rack, then
-/// one per additional node.
-fn spread(parent: &DomainTree, copies: f64) -> Vec<(&DomainTree, f64)> {
-    let children: Vec<&DomainTree> = parent.children.values().collect();
-    let mut assigned = vec![0.0; children.len()];
-    let mut left = copies;
-    let rounds: [fn(&DomainTree) -> f64; 3] = [
-        |_| 1.0,
-        |child| child.racks - 1.0,
-        |child| child.nodes - child.racks,
-    ];
-    for most in rounds {
-        let capacity: Vec<f64> = children.iter().map(|child| most(child)).collect();
-        let amount = left.min(capacity.iter().sum());
-        fill(&children, &capacity, amount, &mut assigned);
-        left -= amount;
+impl DomainTree {
+    /// Adds a member to this domain, whose children are at `level`. Returns the widest level at
+    /// which the member is the first of its domain.
+    fn add(&mut self, topology: &Topology, member: usize, level: usize) -> usize {
+        let is_new = self.weight == 0.0;
+        self.weight += f64::from(topology.weights[member]);
+        let mut first_at = level;
+        if level <= NODES {
+            let child = self.children.entry(topology.domains[level][member]);
+            first_at = child.or_default().add(topology, member, level + 1);
+        }
+        let counted_from = if is_new { 0 } else { first_at };
+        for count in &mut self.counts[counted_from..] {
+            *count += 1.0;
+        }
+        if is_new {
+            level.saturating_sub(1)
+        } else {
+            first_at
+        }
     }
-    children.into_iter().zip(assigned).collect()
+
+    /// Distributes copies among the children, which are at `level`: first one each, then one per
+    /// additional domain of each narrower level. Records the result for each member in `fair`.
+    fn assign(&self, copies: f64, level: usize, fair: &mut [f64]) {
+        let children: Vec<&DomainTree> = self.children.values().collect();
+        let mut assigned = vec![0.0; children.len()];
+        let mut left = copies;
+        for round in LEVELS {
+            let additional = |child: &&DomainTree| {
+                let before = round
+                    .checked_sub(1)
+                    .map_or(0.0, |wider| child.counts[wider]);
+                child.counts[round] - before
+            };
+            let capacity: Vec<f64> = children.iter().map(additional).collect();
+            let amount = left.min(capacity.iter().sum());
+            fill(&children, &capacity, amount, &mut assigned);
+            left -= amount;
+        }
+        for ((domain, child), copies) in self.children.iter().zip(assigned) {
+            match level {
+                // At the node level, the domain is the member index.
+                NODES => fair[usize::from(*domain)] = copies,
+                _ => child.assign(copies, level + 1, fair),
+            }
+        }
+    }
 }
 
 /// Distributes an amount by weight. No child gets more than its capacity, and the excess goes to

@@ -3,7 +3,7 @@
 //!
 //! The sweep runs opposite to the walk. For each level it keeps the domains, each with its first
 //! node, in the order in which a walk from the current position would meet them. Passing a token
-//! moves its domains to the front. The owners are then the first zones, racks and nodes not yet
+//! moves its domains to the front. The owners are then the first domains of each level not yet
 //! picked, so a step costs time proportional to the number of copies, for any weights. The sweep
 //! shares only the tokens with the walk, and tests compare the two.
 

@@ -1,27 +1,28 @@
 //! Pure: the topology of an epoch: its members with nonzero weight, by index, and their failure
 //! domains. Used by the ring and the planner.
 //!
-//! An unnamed domain defaults to the next smaller one: a node without a rack is its own rack, and a
-//! node without a zone uses its rack as its zone. Therefore:
-//! - with no names, every node is its own zone and copies go to distinct nodes;
+//! An unnamed domain defaults to the next smaller one: a node without a rack uses its host as its
+//! rack, and a node without a zone uses its rack as its zone. Therefore:
+//! - with no names, every host is its own zone and copies go to distinct hosts;
 //! - with only racks named, racks act as zones;
-//! - with only zones named, nodes act as racks.
+//! - with only zones named, hosts act as racks.
 //!
 //! A node's domains depend only on its own names, so naming one node's zone moves no data between
 //! other nodes. The drawback of partial naming is that nodes without a zone are assumed to fail
 //! independently. With three copies, a single such node next to two zones gets a copy of every
 //! chunk, as a third zone would. Name all zones or none.
 
-use crate::epoch::Epoch;
+use crate::epoch::{Epoch, Member};
 use dfs_core::types::NodeId;
 use std::collections::HashMap;
 
 /// The failure domain levels, widest first. Each domain lies within one domain of the previous
-/// level: a node in one rack, a rack in one zone.
-pub(crate) const LEVELS: [usize; 3] = [ZONES, RACKS, NODES];
+/// level: a node on one host, a host in one rack, a rack in one zone.
+pub(crate) const LEVELS: [usize; 4] = [ZONES, RACKS, HOSTS, NODES];
 pub(crate) const ZONES: usize = 0;
 pub(crate) const RACKS: usize = 1;
-pub(crate) const NODES: usize = 2;
+pub(crate) const HOSTS: usize = 2;
+pub(crate) const NODES: usize = 3;
 
 /// The members with nonzero weight, sorted by node id. A member index is a position in this order.
 pub(crate) struct Topology {
@@ -31,9 +32,9 @@ pub(crate) struct Topology {
     /// Token count of each member.
     pub(crate) tokens: Vec<u32>,
     /// For each level, the domain of each member.
-    pub(crate) domains: [Vec<u16>; 3],
+    pub(crate) domains: [Vec<u16>; 4],
     /// For each level, the number of domains.
-    pub(crate) counts: [usize; 3],
+    pub(crate) counts: [usize; 4],
 }
 
 /// A failure domain, identified by its name.
@@ -41,41 +42,54 @@ pub(crate) struct Topology {
 enum Domain<'a> {
     Zone(&'a str),
     Rack(&'a str, &'a str),
-    Node(NodeId),
+    /// Names take precedence: nodes of one host that claim different racks count as two hosts.
+    Host(&'a str, &'a str, NodeId),
+}
+
+/// Returns the zone, rack and host of each member as numbers. Each level is numbered from 0, in the
+/// order of first appearance.
+pub fn number_domains<'a>(members: impl Iterator<Item = &'a Member>) -> Vec<[usize; 3]> {
+    let mut known = [HashMap::new(), HashMap::new(), HashMap::new()];
+    let number = |member: &'a Member| {
+        let host = Domain::Host(&member.zone, &member.rack, member.host);
+        let rack = match member.rack.as_str() {
+            "" => host.clone(),
+            rack => Domain::Rack(&member.zone, rack),
+        };
+        let zone = match member.zone.as_str() {
+            "" => rack.clone(),
+            zone => Domain::Zone(zone),
+        };
+        [(ZONES, zone), (RACKS, rack), (HOSTS, host)].map(|(level, domain)| {
+            let new = known[level].len();
+            *known[level].entry(domain).or_insert(new)
+        })
+    };
+    members.map(number).collect()
 }
 
 impl Topology {
     /// Builds the topology of a valid epoch.
     pub(crate) fn of(epoch: &Epoch) -> Topology {
+        let members = epoch.members.iter().filter(|member| member.weight > 0);
         let mut topology = Topology {
             nodes: Vec::new(),
             weights: Vec::new(),
             tokens: Vec::new(),
-            domains: [Vec::new(), Vec::new(), Vec::new()],
-            counts: [0; 3],
+            domains: Default::default(),
+            counts: [0; 4],
         };
-        let mut known = [HashMap::new(), HashMap::new(), HashMap::new()];
-        for member in epoch.members.iter().filter(|member| member.weight > 0) {
+        for (member, [zone, rack, host]) in members.clone().zip(number_domains(members)) {
+            let node = topology.len();
             topology.nodes.push(member.node);
             topology.weights.push(member.weight);
             topology.tokens.push(epoch.tokens(member.weight));
-            let node = Domain::Node(member.node);
-            let rack = match member.rack.as_str() {
-                "" => node.clone(),
-                rack => Domain::Rack(&member.zone, rack),
-            };
-            let zone = match member.zone.as_str() {
-                "" => rack.clone(),
-                zone => Domain::Zone(zone),
-            };
-            for (level, domain) in LEVELS.into_iter().zip([zone, rack, node]) {
-                let new = known[level].len();
-                let index = *known[level].entry(domain).or_insert(new);
+            for (level, index) in LEVELS.into_iter().zip([zone, rack, host, node]) {
+                topology.counts[level] = topology.counts[level].max(index + 1);
                 let index = u16::try_from(index).expect("an epoch has at most 20,000 members");
                 topology.domains[level].push(index);
             }
         }
-        topology.counts = LEVELS.map(|level| known[level].len());
         topology
     }
 

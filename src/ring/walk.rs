@@ -67,7 +67,7 @@ impl Ring {
     }
 
     /// Returns a chunk's owners in order of preference, spread over as many zones as possible, then
-    /// as many racks. The result is limited by the number of nodes and by `COPIES_MAX`.
+    /// racks, then hosts. The result is limited by the number of nodes and by `COPIES_MAX`.
     pub fn owners(&self, hash: &ChunkHash, copies: usize) -> Owners {
         self.owners_without(hash, copies, &|_| false)
     }
@@ -129,8 +129,8 @@ fn tokens_of(topology: &Topology, member: u16) -> impl Iterator<Item = u64> {
 
 /// One owner lookup.
 ///
-/// The walk makes one round per level: zones, then racks once all zones are used, then nodes. It
-/// never has to traverse the entire ring: after many tokens without a pick, [`Walk::search`]
+/// The walk makes one round per level: zones, then racks once all zones are used, hosts and nodes.
+/// It never has to traverse the entire ring: after many tokens without a pick, [`Walk::search`]
 /// determines the eligible members and skips to their next token. The result equals that of an
 /// unbounded walk.
 struct Walk<'a> {

@@ -4,10 +4,10 @@
 use crate::cluster::{ScaleOptions, members};
 use crate::figure::Figure;
 use dfs_core::codec;
-use dfs_core::limits::COPIES;
 use dfs_core::types::{GroupId, LogIndex, NodeId, ReplicaId};
 use dfs_env::Clock;
 use dfs_node::placement::balance_plan::{BalancePlanner, Move, MoveConstraints, MoveKind};
+use dfs_node::{Domains, Tolerance};
 use dfs_proto::{GroupLocation, Incarnation, NodeInfo, NodeState};
 use seahash::hash;
 use std::collections::{BTreeSet, HashMap};
@@ -28,7 +28,7 @@ pub(crate) fn run(
         .into_iter()
         .map(|member| NodeInfo {
             node: member.node,
-            address: "10.1.2.3:7440".into(),
+            address: format!("node-{}:7440", member.node),
             zone: member.zone,
             rack: member.rack,
             incarnation: Incarnation::default(),
@@ -38,8 +38,11 @@ pub(crate) fn run(
             extensions: Default::default(),
         })
         .collect();
+    let original = &nodes[..options.nodes as usize];
+    let domains = Domains::of(original);
+    let voters = Tolerance::of(original, &domains).voters();
     let locations = (2..).zip(shards).map(|(group, entries)| {
-        let spread = initial_nodes(group, options);
+        let spread = initial_nodes(group, voters, options);
         group_location(GroupId(group), *entries, &spread)
     });
     let mut groups: Vec<GroupLocation> = locations.collect();
@@ -95,7 +98,7 @@ pub(crate) fn run(
     done(Figure::new("balancer: replicas moved", replicas as f64, ""));
     let each = planning_time.as_secs_f64() * 1e3 / (rounds + 1) as f64;
     done(Figure::new("balancer: mean time of one round", each, "ms"));
-    let mean = (groups.len() * COPIES) as f64 / all as f64;
+    let mean = (groups.len() * voters) as f64 / all as f64;
     let mut replicas_on: HashMap<NodeId, u64> = HashMap::new();
     for (_, node) in groups.iter().flat_map(|location| &location.voters) {
         *replicas_on.entry(*node).or_default() += 1;
@@ -108,19 +111,21 @@ pub(crate) fn run(
     ));
 }
 
-/// Picks the nodes of a group from the original nodes, in different zones if there are enough.
-fn initial_nodes(group: u64, options: &ScaleOptions) -> Vec<NodeId> {
+/// Picks the nodes of a group from the original nodes, spread evenly over the zones.
+fn initial_nodes(group: u64, voters: usize, options: &ScaleOptions) -> Vec<NodeId> {
+    let zones = options.zones.clamp(1, options.nodes.max(1));
     let mut nodes = BTreeSet::new();
-    let mut zones = BTreeSet::new();
-    let zones_wanted = options.zones.min(COPIES as u64) as usize;
     for draw in 0u64.. {
-        let node = hash(&[group.to_le_bytes(), draw.to_le_bytes()].concat()) % options.nodes;
-        let is_new_zone = zones.insert(node % options.zones.max(1));
-        if is_new_zone || zones.len() >= zones_wanted {
-            nodes.insert(NodeId(node + 1));
-        }
-        if nodes.len() == COPIES {
+        if nodes.len() == voters {
             break;
+        }
+        // Node n, counted from 0, is in zone n % zones.
+        let zone = (hash(&group.to_le_bytes()) % zones + draw) % zones;
+        let size = (options.nodes - zone).div_ceil(zones);
+        let first = hash(&[group.to_le_bytes(), draw.to_le_bytes()].concat()) % size;
+        let mut in_zone = (0..size).map(|step| NodeId((first + step) % size * zones + zone + 1));
+        if let Some(node) = in_zone.find(|node| !nodes.contains(node)) {
+            nodes.insert(node);
         }
     }
     nodes.into_iter().collect()

@@ -29,6 +29,7 @@ pub(crate) fn members(nodes: u64, zones: u64) -> Vec<Member> {
         weight: 1_000,
         zone: format!("zone-{}", node % zones.max(1)),
         rack: format!("rack-{}", node / zones.max(1) / 40),
+        host: NodeId(node + 1),
     };
     (0..nodes).map(member).collect()
 }

@@ -8,22 +8,11 @@ use serde::{Deserialize, Serialize};
 #[serde(rename_all = "lowercase")]
 pub enum Ack {
     One,
-    /// A majority of the copies that can currently be written.
+    /// One more than the node failures that the cluster tolerates, in at least two failure domains.
     #[default]
     Quorum,
     /// All copies that can currently be written.
     All,
-}
-
-impl Ack {
-    /// Returns how many of the `copies` that can currently be written must be durable; at least 1.
-    pub fn needed(self, copies: usize) -> usize {
-        match self {
-            Ack::One => 1,
-            Ack::Quorum => copies / 2 + 1,
-            Ack::All => copies.max(1),
-        }
-    }
 }
 
 /// How fresh a read must be.

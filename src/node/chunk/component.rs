@@ -7,11 +7,12 @@ use crate::local::Local;
 use crate::replica::handle::Group;
 use crate::storage::Storage;
 use dfs_core::error::{Code, Error, Result};
-use dfs_core::types::{Epoch, GroupId};
+use dfs_core::types::{ChunkHash, Epoch, GroupId, NodeId};
 use dfs_env::Env;
 use parking_lot::Mutex;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::time::Duration;
 use tokio::sync::{RwLock, RwLockReadGuard};
 
 /// Writes, reads and confirms chunks, on this node and on the others.
@@ -24,6 +25,10 @@ pub(crate) struct Chunks {
     pub(super) pins: Arc<Pins>,
     /// Missing and corrupt copies that were noticed; `Repair` drains it.
     pub(super) repair_queue: RepairQueue,
+    /// The nodes that are being probed, each with the time since which it has not responded.
+    pub(super) probed: Mutex<BTreeMap<NodeId, Option<Duration>>>,
+    /// The chunks that are being fetched for a confirmation.
+    pub(super) copying: Mutex<BTreeSet<ChunkHash>>,
     /// Held shared by a request that references chunks, from checking their acting sets until it is
     /// applied. Taken exclusively after the ring has changed.
     pub(super) commit_lock: RwLock<()>,
@@ -44,6 +49,8 @@ impl Chunks {
             storage,
             cluster,
             repair_queue: RepairQueue::default(),
+            probed: Mutex::default(),
+            copying: Mutex::default(),
             commit_lock: RwLock::default(),
             fenced: Mutex::default(),
         })

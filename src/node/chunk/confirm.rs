@@ -2,24 +2,32 @@
 //! replicas. A confirmation counts as an arrival for GC, unless copies are only being counted.
 //!
 //! If nodes of the acting set were full or unresponsive during a write, handoff nodes took their
-//! copies. Handoff copies count for a commit just as they did for the write.
+//! copies. Handoff copies count for a commit just as they did for the write. If a chunk has too few
+//! copies even so, the confirmation has more made.
 
 use crate::caller::Caller;
+use crate::chunk::add_copies::COPY_WAIT;
 use crate::chunk::component::Chunks;
-use crate::cluster::view::ClusterState;
+use crate::chunk::quorum::Quorum;
 use crate::peers::ensure_result_count;
 use crate::replica::handle::Group;
 use dfs_core::error::{Code, Error, Reason, Result};
-use dfs_core::limits::{COPIES, HAVE_HASHES_MAX};
+use dfs_core::limits::HAVE_HASHES_MAX;
 use dfs_core::types::{Ack, ChunkHash, NodeId, ShardTime};
 use dfs_proto::{ChunkCheck, ClientResponse, Op, Proof, call};
 use futures::StreamExt;
-use futures::stream::FuturesUnordered;
+use futures::stream::{self, FuturesUnordered};
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 /// Timeout for one confirmation request.
 const CONFIRM_TIMEOUT: Duration = Duration::from_secs(2);
+/// The handoff nodes are asked too if the acting set has not confirmed enough copies within this
+/// time. Asking them is cheap.
+const HANDOFF_DELAY: Duration = Duration::from_millis(50);
+/// Chunks of one request that get further copies concurrently.
+const COPY_CONCURRENCY: usize = 8;
 
 /// A node's response: the node, the indexes of the chunks it was asked about, and which of them it
 /// has.
@@ -28,8 +36,7 @@ type Confirmation = (NodeId, Vec<usize>, Result<Vec<bool>>);
 /// How many copies of a chunk were confirmed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct CopyCount {
-    /// Nodes of the acting set that have the chunk. When an ack level is checked, handoff nodes
-    /// count too.
+    /// Nodes of the acting set that have the chunk.
     pub copies: usize,
     /// Size of the acting set.
     pub acting_set_size: usize,
@@ -37,24 +44,16 @@ pub(crate) struct CopyCount {
     pub unresponsive: usize,
 }
 
-impl CopyCount {
-    /// Returns whether the confirmed copies satisfy an ack level.
-    pub fn is_enough(self, ack: Ack) -> bool {
-        self.copies >= ack.needed(self.acting_set_size)
-    }
+/// What the nodes have said about one chunk that is to be referenced.
+struct Confirmed<'v> {
+    quorum: Quorum<'v>,
+    len: u64,
+    holders: Vec<NodeId>,
+    /// The nodes that responded without having the chunk.
+    lacking: Vec<NodeId>,
 }
 
 impl Chunks {
-    /// Returns the acting set that this node may rely on. While it has no contact with the root
-    /// group it treats no node as down. Otherwise a partitioned node would accept fewer copies the
-    /// longer it is isolated.
-    pub(super) fn trusted_acting_set(&self, view: &ClusterState, hash: &ChunkHash) -> Vec<NodeId> {
-        match self.cluster.has_fresh_revocations() {
-            true => view.acting_set(hash),
-            false => view.rings.newest().owners(hash, COPIES).to_vec(),
-        }
-    }
-
     /// Returns the stored length of each of these chunks, for a node that is about to reference
     /// them or to delete its own copy. Counts as their arrival for GC, except with
     /// [`ChunkCheck::CountOnly`].
@@ -89,139 +88,182 @@ impl Chunks {
 
     /// Counts, for each chunk in order, the nodes of its acting set that store it durably with the
     /// right length. Confirmed copies are kept for the grace period, unless they are only being
-    /// counted. With an ack level, stops waiting for slow nodes once that level is met.
+    /// counted.
+    ///
+    /// # Errors
+    /// No node responded.
     pub(crate) async fn confirm_on_acting_sets(
         &self,
         wanted: &[(ChunkHash, u64)],
         check: ChunkCheck,
-        enough: Option<Ack>,
     ) -> Result<Vec<CopyCount>> {
         let view = self.cluster.view();
-        let mut by_node: BTreeMap<NodeId, Vec<usize>> = BTreeMap::new();
-        let mut counts = Vec::with_capacity(wanted.len());
-        for (at, (hash, _)) in wanted.iter().enumerate() {
-            let acting_set = self.trusted_acting_set(&view, hash);
-            counts.push(CopyCount {
-                copies: 0,
-                acting_set_size: acting_set.len(),
-                unresponsive: 0,
-            });
-            for node in acting_set {
-                by_node.entry(node).or_default().push(at);
-            }
+        let acting_sets: Vec<_> = wanted
+            .iter()
+            .map(|(hash, _)| view.acting_set(hash))
+            .collect();
+        let count = |acting_set: &Vec<NodeId>| CopyCount {
+            copies: 0,
+            acting_set_size: acting_set.len(),
+            unresponsive: 0,
+        };
+        let mut counts: Vec<CopyCount> = acting_sets.iter().map(count).collect();
+        let mut requests = FuturesUnordered::new();
+        for (node, indexes) in indexes_by_node(acting_sets) {
+            requests.push(self.ask(node, indexes, wanted, check));
         }
-        let mut requests = self.confirm_concurrently(by_node, wanted, check);
-        let (mut first_error, mut lacking, mut unresponsive) = (None, Vec::new(), Vec::new());
-        while let Some((node, indexes, held)) = requests.next().await {
+        let (mut first_error, mut has_response) = (None, false);
+        while let Some((_, indexes, held)) = requests.next().await {
             match held {
                 Ok(held) => {
+                    has_response = true;
                     for (at, has) in indexes.into_iter().zip(held) {
                         counts[at].copies += usize::from(has);
-                        lacking.extend((!has).then_some((at, node)));
                     }
                 }
                 Err(error) => {
-                    tracing::debug!(%node, %error, "cannot confirm chunks on a node");
-                    for at in indexes {
-                        counts[at].unresponsive += 1;
-                        unresponsive.push((at, node));
-                    }
+                    indexes.iter().for_each(|at| counts[*at].unresponsive += 1);
                     first_error.get_or_insert(error);
                 }
             }
-            if enough.is_some_and(|ack| counts.iter().all(|held| held.is_enough(ack))) {
-                break;
-            }
         }
-        if let Some(ack) = enough {
-            // The chunk is about to be referenced, so hint the nodes that lack it if another node
-            // has it.
-            let missing = lacking.iter().filter(|(at, _)| counts[*at].copies > 0);
-            self.repair_queue
-                .hint_missing(missing.map(|(at, node)| (*node, wanted[*at].0)));
-            lacking.append(&mut unresponsive);
-            self.count_handoff_copies(&view, wanted, (check, ack), lacking, &mut counts)
-                .await;
-        }
-        match first_error {
-            Some(error)
-                if counts
-                    .iter()
-                    .all(|held| held.unresponsive == held.acting_set_size) =>
-            {
-                Err(error)
-            }
-            _ => Ok(counts),
-        }
+        first_error
+            .filter(|_| !has_response)
+            .map_or(Ok(counts), Err)
     }
 
-    /// Queries all the nodes concurrently, each for the chunks at its indexes in `wanted`.
-    fn confirm_concurrently(
+    /// Asks one node for the chunks at these indexes in `wanted`.
+    async fn ask(
         &self,
-        by_node: BTreeMap<NodeId, Vec<usize>>,
+        node: NodeId,
+        indexes: Vec<usize>,
         wanted: &[(ChunkHash, u64)],
         check: ChunkCheck,
-    ) -> FuturesUnordered<impl Future<Output = Confirmation>> {
-        let requests = by_node.into_iter().map(move |(node, indexes)| async move {
-            let hashes = indexes.iter().map(|at| wanted[*at].0).collect();
-            let held = self.confirm_on(node, hashes, check).await;
-            let fits = |(at, len): (&usize, Option<u64>)| len == Some(wanted[*at].1);
-            let has: Result<Vec<bool>> =
-                held.map(|held| indexes.iter().zip(held).map(fits).collect());
-            (node, indexes, has)
-        });
-        requests.collect()
+    ) -> Confirmation {
+        let hashes = indexes.iter().map(|at| wanted[*at].0).collect();
+        let held = self.confirm_on(node, hashes, check).await;
+        if let Err(error) = &held {
+            tracing::debug!(%node, %error, "cannot confirm chunks on a node");
+        }
+        let fits = |(at, len): (&usize, Option<u64>)| len == Some(wanted[*at].1);
+        let has = held.map(|held| indexes.iter().zip(held).map(fits).collect());
+        (node, indexes, has)
     }
 
-    /// Adds the handoff copies of chunks that the acting set has, but in too few copies. `lacking`
-    /// pairs an index in `wanted` with a node of the acting set that did not confirm that chunk.
-    async fn count_handoff_copies(
-        &self,
-        view: &ClusterState,
+    /// Confirms that chunks are as durable as `ack` requires, and has copies added where they are
+    /// not. Returns, for each chunk in order, `None` or else what it lacks.
+    ///
+    /// # Errors
+    /// No node responded.
+    async fn confirm_quorums(
+        self: &Arc<Self>,
         wanted: &[(ChunkHash, u64)],
-        (check, ack): (ChunkCheck, Ack),
-        lacking: Vec<(usize, NodeId)>,
-        counts: &mut [CopyCount],
-    ) {
-        let mut without: BTreeMap<usize, Vec<NodeId>> = BTreeMap::new();
-        for (at, node) in lacking {
-            if counts[at].copies > 0 && !counts[at].is_enough(ack) {
-                without.entry(at).or_default().push(node);
+        check: ChunkCheck,
+        ack: Ack,
+    ) -> Result<Vec<Option<String>>> {
+        let view = self.cluster.view();
+        let mut chunks = Vec::with_capacity(wanted.len());
+        for (hash, len) in wanted {
+            chunks.push(Confirmed {
+                quorum: self.quorum(&view, *hash, ack),
+                len: *len,
+                holders: Vec::new(),
+                lacking: Vec::new(),
+            });
+        }
+        self.find_copies(&mut chunks, wanted, check).await?;
+        let mut copying = Vec::new();
+        for chunk in &mut chunks {
+            if !chunk.quorum.is_met(&chunk.holders) {
+                let lacking = chunk.lacking.clone();
+                let (quorum, holders) = (&chunk.quorum, &mut chunk.holders);
+                copying.push(self.add_copies(quorum, chunk.len, holders, lacking));
             }
         }
-        let mut by_node: BTreeMap<NodeId, Vec<usize>> = BTreeMap::new();
-        for (at, skipped) in without {
-            // Skip the same nodes as the write did, because that determines the handoff nodes.
-            for node in view.handoff_nodes(&wanted[at].0, &skipped) {
-                by_node.entry(node).or_default().push(at);
+        let copying = stream::iter(copying).buffer_unordered(COPY_CONCURRENCY);
+        // The copies that were made in time are recorded.
+        let _ = tokio::time::timeout(COPY_WAIT, copying.count()).await;
+        let mut shortfalls = Vec::with_capacity(chunks.len());
+        for chunk in &chunks {
+            let (quorum, holders) = (&chunk.quorum, &chunk.holders);
+            let owners = quorum.acting_set.iter();
+            let lacking =
+                owners.filter(|node| chunk.lacking.contains(node) && !holders.contains(node));
+            let is_absent = holders.is_empty()
+                && lacking.clone().count() == quorum.acting_set.len()
+                && !view.has_owner_down(&quorum.hash);
+            if !holders.is_empty() {
+                self.repair_queue
+                    .hint_missing(lacking.map(|node| (*node, quorum.hash)));
             }
+            shortfalls.push(match self.suffices(quorum, holders) {
+                true => None,
+                false if is_absent => Some("not stored".into()),
+                false => Some(quorum.describe_shortfall(holders)),
+            });
         }
-        let mut requests = self.confirm_concurrently(by_node, wanted, check);
-        while let Some((_, indexes, held)) = requests.next().await {
-            // A node that does not respond contributes no copies.
-            for (at, has) in indexes.into_iter().zip(held.unwrap_or_default()) {
-                counts[at].copies += usize::from(has);
-            }
-            if counts.iter().all(|held| held.is_enough(ack)) {
-                break;
-            }
-        }
+        Ok(shortfalls)
     }
 
-    /// Returns whether a handoff node has a chunk. That happens if the chunk was written while its
-    /// acting set was unresponsive and has not been backfilled yet.
-    async fn is_on_handoff_node(&self, hash: ChunkHash) -> bool {
-        let others = self.cluster.view().handoff_nodes(&hash, &[]);
-        let by_node = others
-            .into_iter()
-            .map(|node| self.confirm_on(node, vec![hash], ChunkCheck::Known));
-        // Ignore nodes that do not respond: the chunk does not belong on them.
-        let response = futures::future::join_all(by_node).await;
-        response
-            .into_iter()
-            .flatten()
-            .flatten()
-            .any(|len| len.is_some())
+    /// Asks the acting sets for the chunks, and the handoff nodes if necessary. Stops once enough
+    /// copies are found, or once they can be made without the unresponsive nodes.
+    async fn find_copies(
+        self: &Arc<Self>,
+        chunks: &mut [Confirmed<'_>],
+        wanted: &[(ChunkHash, u64)],
+        check: ChunkCheck,
+    ) -> Result<()> {
+        let is_met = |chunk: &Confirmed<'_>| chunk.quorum.is_met(&chunk.holders);
+        let acting_sets = chunks.iter().map(|chunk| chunk.quorum.acting_set.clone());
+        let mut to_ask = indexes_by_node(acting_sets.collect());
+        let (mut requests, mut pending) = (FuturesUnordered::new(), Vec::new());
+        let (mut first_error, mut has_response, mut asked_handoff) = (None, false, false);
+        while !chunks.iter().all(is_met) {
+            for (node, indexes) in std::mem::take(&mut to_ask) {
+                pending.push(node);
+                requests.push(self.ask(node, indexes, wanted, check));
+            }
+            match tokio::time::timeout(HANDOFF_DELAY, requests.next()).await {
+                Ok(Some((node, indexes, held))) => {
+                    // A node is asked once as an owner and once as a handoff node.
+                    if let Some(at) = pending.iter().position(|other| *other == node) {
+                        pending.swap_remove(at);
+                    }
+                    has_response |= held.is_ok();
+                    let held = held.unwrap_or_else(|error| {
+                        self.probe(node);
+                        first_error.get_or_insert(error);
+                        Vec::new()
+                    });
+                    for (at, has) in indexes.into_iter().zip(held) {
+                        match has {
+                            true => chunks[at].holders.push(node),
+                            false => chunks[at].lacking.push(node),
+                        }
+                    }
+                }
+                _ if !asked_handoff => {
+                    asked_handoff = true;
+                    let nodes = chunks.iter().map(|chunk| match is_met(chunk) {
+                        true => Vec::new(),
+                        false => chunk.quorum.handoff_nodes(),
+                    });
+                    to_ask = indexes_by_node(nodes.collect());
+                }
+                Ok(None) => break,
+                Err(_) => {
+                    pending.iter().for_each(|node| self.probe(*node));
+                    let can_be_met = |chunk: &Confirmed<'_>| {
+                        let nodes = chunk.quorum.extended(&chunk.holders, &chunk.lacking);
+                        !chunk.holders.is_empty() && self.suffices(&chunk.quorum, &nodes)
+                    };
+                    if self.responsive(&pending).is_empty() && chunks.iter().all(can_be_met) {
+                        break;
+                    }
+                }
+            }
+        }
+        first_error.filter(|_| !has_response).map_or(Ok(()), Err)
     }
 
     pub(crate) async fn confirm_on(
@@ -256,7 +298,7 @@ impl Chunks {
     /// # Errors
     /// `not_stored` if a chunk is on too few nodes; `unavailable` if no node responds.
     pub(crate) async fn confirm_for_request(
-        &self,
+        self: &Arc<Self>,
         shard: &Group,
         chunks: BTreeMap<ChunkHash, u64>,
         ack: Ack,
@@ -266,24 +308,17 @@ impl Chunks {
             return Ok(None);
         }
         let since = shard.proposer.time();
-        let held = self
-            .confirm_on_acting_sets(&wanted, ChunkCheck::Known, Some(ack))
+        let shortfalls = self
+            .confirm_quorums(&wanted, ChunkCheck::Known, ack)
             .await?;
-        let too_few = |held: &CopyCount| !held.is_enough(ack);
-        let Some(at) = held.iter().position(too_few) else {
-            return Ok(Some(since));
-        };
-        let (hash, held) = (wanted[at].0, held[at]);
-        self.repair_queue.request_scan();
-        let (copies, needed) = (held.copies, ack.needed(held.acting_set_size));
-        let is_gone = copies + held.unresponsive == 0
-            && !self.cluster.view().has_owner_down(&hash)
-            && !self.is_on_handoff_node(hash).await;
-        let why = match is_gone {
-            true => format!("chunk {hash} is not stored"),
-            false => format!("chunk {hash} is on {copies} of {needed} nodes"),
-        };
-        Err(Error::new(Code::NotStored, why))
+        for ((hash, _), shortfall) in wanted.iter().zip(shortfalls) {
+            if let Some(shortfall) = shortfall {
+                self.repair_queue.request_scan();
+                let why = format!("chunk {hash} is {shortfall}");
+                return Err(Error::new(Code::NotStored, why));
+            }
+        }
+        Ok(Some(since))
     }
 
     /// Returns a fresh proof for each of these chunks that is on as many nodes as `ack` requires,
@@ -292,7 +327,7 @@ impl Chunks {
     /// # Errors
     /// `Reason::BadProof` if a proof was never the caller's.
     pub(crate) async fn confirm_proofs(
-        &self,
+        self: &Arc<Self>,
         caller: &Caller,
         proofs: Vec<Proof>,
         ack: Ack,
@@ -310,17 +345,26 @@ impl Chunks {
             .iter()
             .map(|(_, range)| (range.chunk.hash, u64::from(range.chunk_len)))
             .collect();
-        let counts = self
-            .confirm_on_acting_sets(&wanted, ChunkCheck::Read, Some(ack))
-            .await?;
+        let shortfalls = self.confirm_quorums(&wanted, ChunkCheck::Read, ack).await?;
         let mut fresh = vec![None; proofs.len()];
-        for ((at, range), count) in valid.into_iter().zip(counts) {
-            if count.is_enough(ack) {
+        for ((at, range), shortfall) in valid.into_iter().zip(shortfalls) {
+            if shortfall.is_none() {
                 fresh[at] = Some(signer.sign(range)?);
             }
         }
         Ok(ClientResponse::Proofs(fresh))
     }
+}
+
+/// Given the nodes to ask for each chunk, returns the indexes of the chunks for each node.
+fn indexes_by_node(nodes: Vec<Vec<NodeId>>) -> BTreeMap<NodeId, Vec<usize>> {
+    let mut by_node: BTreeMap<NodeId, Vec<usize>> = BTreeMap::new();
+    for (at, nodes) in nodes.into_iter().enumerate() {
+        for node in nodes {
+            by_node.entry(node).or_default().push(at);
+        }
+    }
+    by_node
 }
 
 /// Returns the chunks that these operations reference, with their lengths.

@@ -2,17 +2,23 @@
 //!
 //! - `component`: the component's state, and the fence between the commits of two ring epochs.
 //! - `write`: replicates a chunk to its acting set, using `buffers` and `forward`.
+//! - `quorum`: the copies that an ack level requires; `handoff`: gets them despite failed nodes,
+//!   which `unresponsive` detects.
 //! - `read`: serves local chunks; `fetch`: gets a chunk from another node.
-//! - `confirm`: checks which nodes store a chunk.
+//! - `confirm`: checks which nodes store a chunk; `add_copies`: adds those that a commit lacks.
 //! - `pins`: keeps chunks that are in use from being deleted.
 //! - `repair_queue`: the missing and corrupt copies that `Repair` must restore.
 
+mod add_copies;
 mod buffers;
 pub(crate) mod component;
 pub(crate) mod confirm;
 pub(crate) mod fetch;
 mod forward;
+mod handoff;
 pub(crate) mod pins;
+mod quorum;
 mod read;
 pub(crate) mod repair_queue;
+mod unresponsive;
 mod write;

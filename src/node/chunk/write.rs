@@ -3,27 +3,26 @@
 //! # Writing
 //! A client sends a chunk to one node of its acting set. That node verifies and stores the chunk,
 //! and concurrently forwards it to the others, which verify it too. It responds once the requested
-//! number of copies is durable; the remaining writes continue in the background. An unresponsive
-//! node is skipped, and the next node on the ring takes a handoff copy. Copies that are missing
-//! from the acting set are recorded as repair hints.
+//! number of copies is durable; the remaining writes continue in the background. `handoff`
+//! replaces the nodes that fail.
 
 use crate::caller::Caller;
 use crate::chunk::buffers::{SLICE_BYTES, SliceBuffers};
 use crate::chunk::component::Chunks;
 use crate::chunk::forward::{STALL_TIMEOUT, SYNC_TIMEOUT, forward_chunk, with_timeout};
-use crate::cluster::view::ClusterState;
+use crate::chunk::handoff::Copies;
+use crate::peers::Peers;
 use bytes::Bytes;
 use dfs_core::error::{Code, Error, Result};
 use dfs_core::limits::CHUNK_BYTES_MAX;
 use dfs_core::types::{Ack, ChunkHash, ChunkRange, Epoch, NodeId, Redundancy};
 use dfs_net::Stream;
 use dfs_proto::{ClientResponse, WriteTicket, call};
-use dfs_store::chunks::ChunkWriter;
-use futures::StreamExt;
-use futures::stream::FuturesUnordered;
+use dfs_store::chunks::DiskWriter;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{mpsc, oneshot};
+use tokio::time::{Instant, timeout};
 
 /// Bytes received or sent in one piece.
 const PIECE_BYTES: usize = 512 << 10;
@@ -34,6 +33,8 @@ const QUEUED_PIECES_MAX: usize = 4;
 pub(super) struct CopyWrite {
     node: NodeId,
     pieces: Option<mpsc::Sender<Bytes>>,
+    /// Aborts the write when a value is sent.
+    cancel: Option<oneshot::Sender<()>>,
     done: oneshot::Receiver<Result<()>>,
 }
 
@@ -43,6 +44,21 @@ impl CopyWrite {
         self.pieces = None;
         let stopped = |_| Error::unavailable("the node is stopping");
         self.done.await.map_err(stopped)?
+    }
+
+    /// Aborts the write, and discards what is buffered for it.
+    fn cancel(&mut self) {
+        self.pieces = None;
+        if let Some(cancel) = self.cancel.take() {
+            // The write may have ended.
+            let _ = cancel.send(());
+        }
+    }
+
+    /// Adds this write, whose input is complete, to those of its chunk.
+    fn add_to(self, copies: &mut Copies) {
+        let node = self.node;
+        copies.add_write(node, Box::pin(async move { (node, self.finish().await) }));
     }
 }
 
@@ -67,21 +83,25 @@ impl Chunks {
         let (hash, len) = (chunk.chunk.hash, chunk.chunk_len);
         let permit = caller.acquire_write_permit(len).await?;
         let view = self.cluster.view();
-        let acting_set = self.trusted_acting_set(&view, &hash);
-        if !acting_set.contains(&self.local.id) {
+        let quorum = self.quorum(&view, hash, ack);
+        if !self.may_lead_write(&quorum) {
             let why = format!("chunk {hash} does not belong on node {}", self.local.id);
             return Err(Error::new(Code::Redirect, why));
         }
         let epoch = view.newest_epoch();
-        let others = acting_set
-            .iter()
-            .copied()
-            .filter(|node| *node != self.local.id);
+        let targets = self.write_targets(&quorum, Some(self.local.id));
+        let others = targets.into_iter().filter(|node| *node != self.local.id);
         let mut forwards: Vec<CopyWrite> = others
             .map(|node| self.start_forward(node, hash, len, epoch))
             .collect();
         let stored = self
-            .store_from_stream(hash, len, stream, &mut forwards)
+            .store_from_stream(
+                hash,
+                len,
+                stream,
+                &mut forwards,
+                quorum.copies.saturating_sub(1),
+            )
             .await;
         drop(permit);
         // End the forwarded streams even if the local write failed.
@@ -89,9 +109,16 @@ impl Chunks {
             .iter_mut()
             .for_each(|forward| forward.pieces = None);
         stored?;
-        let needed = ack.needed(acting_set.len());
-        let durable = self.await_durable_copies(hash, 1, forwards, needed, &view, None);
-        let copies = durable.await?;
+        let mut writes = Copies::default();
+        writes.add_durable(self.local.id);
+        for forward in forwards {
+            forward.add_to(&mut writes);
+        }
+        let (line, durable) = (
+            self.cluster.peers().line(),
+            self.await_quorum(&quorum, writes, None),
+        );
+        let copies = stream.report_progress(&line, Box::pin(durable)).await?;
         let proof = self.cluster.signer(caller.uid).sign(chunk)?;
         Ok(ClientResponse::PutChunk { copies, proof })
     }
@@ -100,7 +127,7 @@ impl Chunks {
     /// `ack` requires. This node need not be one of them.
     ///
     /// # Errors
-    /// `unavailable` if too few nodes stored it.
+    /// `unavailable` or `no_space` if too few nodes stored it.
     pub(crate) async fn replicate(
         self: &Arc<Self>,
         hash: ChunkHash,
@@ -110,32 +137,29 @@ impl Chunks {
         let len = u32::try_from(bytes.len())
             .map_err(|_| Error::usage("the chunk is larger than 4 GiB"))?;
         let view = self.cluster.view();
-        let (acting_set, epoch) = (self.trusted_acting_set(&view, &hash), view.newest_epoch());
-        if acting_set.is_empty() {
+        let (quorum, epoch) = (self.quorum(&view, hash, ack), view.newest_epoch());
+        let targets = self.write_targets(&quorum, None);
+        if targets.is_empty() {
             return Err(Error::unavailable("no node is available to store chunks"));
         }
-        let others = acting_set
-            .iter()
-            .copied()
-            .filter(|node| *node != self.local.id);
-        let mut forwards = Vec::with_capacity(acting_set.len());
-        for node in others {
-            let mut forward = self.start_forward(node, hash, len, epoch);
+        let mut writes = Copies::default();
+        for node in targets.iter().filter(|node| **node != self.local.id) {
+            let mut forward = self.start_forward(*node, hash, len, epoch);
             send_piece(&mut forward, bytes.clone()).await;
             forward.pieces = None;
-            forwards.push(forward);
+            forward.add_to(&mut writes);
         }
-        let needed = ack.needed(acting_set.len());
-        if acting_set.contains(&self.local.id) {
+        if targets.contains(&self.local.id) {
             // If the other nodes suffice, give up early, so that content does not pile up behind a
             // slow local disk.
-            let admit_timeout = match forwards.len() >= needed {
+            let admit_timeout = match targets.len() > quorum.copies {
                 true => STALL_TIMEOUT,
                 false => SYNC_TIMEOUT,
             };
-            forwards.push(self.start_local_write(hash, bytes.clone(), admit_timeout));
+            let local = self.start_local_write(hash, bytes.clone(), admit_timeout);
+            local.add_to(&mut writes);
         }
-        let stored = self.await_durable_copies(hash, 0, forwards, needed, &view, Some(&bytes));
+        let stored = self.await_quorum(&quorum, writes, Some(&bytes));
         stored.await.map(drop)
     }
 
@@ -152,17 +176,18 @@ impl Chunks {
             let why = format!("epoch {epoch} of the ring is closed");
             return Err(Error::new(Code::Conflict, why));
         }
-        self.store_from_stream(hash, len, stream, &mut []).await
+        self.store_from_stream(hash, len, stream, &mut [], 0).await
     }
 
     /// Stores a chunk from a stream and forwards its bytes as they arrive. Returns once the local
-    /// copy is verified and durable.
+    /// copy is verified and durable. `needed` of the forwards are waited for, however slow they are.
     pub(super) async fn store_from_stream(
         &self,
         hash: ChunkHash,
         len: u32,
         stream: &mut Stream,
         forwards: &mut [CopyWrite],
+        needed: usize,
     ) -> Result<()> {
         if len == 0 || u64::from(len) > CHUNK_BYTES_MAX {
             return Err(Error::usage(format!(
@@ -177,7 +202,8 @@ impl Chunks {
             .chunk_store()
             .begin(hash, u64::from(len))
             .await?;
-        receive_bytes(&mut writer, len, stream, forwards).await?;
+        let peers = self.cluster.peers();
+        receive_bytes(&mut writer, len, stream, (peers, forwards, needed)).await?;
         writer.finish().await
     }
 
@@ -185,16 +211,23 @@ impl Chunks {
     fn start_forward(&self, node: NodeId, hash: ChunkHash, len: u32, epoch: Epoch) -> CopyWrite {
         let (pieces, receive) = mpsc::channel(QUEUED_PIECES_MAX);
         let (sender, done) = oneshot::channel();
+        let (cancel, cancelled) = oneshot::channel();
         let peers = self.cluster.peers().clone();
         let task = async move {
             let request = call::PutChunk { hash, len, epoch };
+            let forwarded = tokio::select! {
+                biased;
+                Ok(()) = cancelled => Err(Error::unavailable(format!("node {node} is too slow"))),
+                forwarded = forward_chunk(&peers, node, request, receive) => forwarded,
+            };
             // The receiver may have stopped waiting.
-            let _ = sender.send(forward_chunk(&peers, node, request, receive).await);
+            let _ = sender.send(forwarded);
         };
         self.env.spawn.spawn("forward chunk", Box::pin(task));
         CopyWrite {
             node,
             pieces: Some(pieces),
+            cancel: Some(cancel),
             done,
         }
     }
@@ -217,96 +250,13 @@ impl Chunks {
         CopyWrite {
             node: self.local.id,
             pieces: None,
+            cancel: None,
             done,
         }
     }
 
-    /// Waits until enough copies are durable, counting the local ones that the caller already has.
-    /// If writes fail, sends `bytes` or the local copy to handoff nodes. It skips the handoff if no
-    /// node of the acting set stored the chunk, because readers ask the acting set.
-    async fn await_durable_copies(
-        self: &Arc<Self>,
-        hash: ChunkHash,
-        local_copies: usize,
-        forwards: Vec<CopyWrite>,
-        needed: usize,
-        view: &ClusterState,
-        bytes: Option<&Bytes>,
-    ) -> Result<u32> {
-        let ended = |forward: CopyWrite| async move { (forward.node, forward.finish().await) };
-        let mut waiting: FuturesUnordered<_> = forwards.into_iter().map(ended).collect();
-        let (mut copies, mut failed_nodes) = (local_copies, Vec::new());
-        let mut last_error: Option<Error> = None;
-        while copies < needed {
-            match waiting.next().await {
-                Some((_, Ok(()))) => copies += 1,
-                Some((node, Err(error))) => {
-                    tracing::debug!(
-                        %node, %hash, %error,
-                        "a node of the acting set failed to store a chunk"
-                    );
-                    failed_nodes.push(node);
-                    // Report `no_space` only if every node is full; otherwise a retry may succeed.
-                    if last_error
-                        .as_ref()
-                        .is_none_or(|last_error| last_error.code == Code::NoSpace)
-                    {
-                        last_error = Some(error);
-                    }
-                }
-                None => break,
-            }
-        }
-        for node in view.handoff_nodes(&hash, &failed_nodes) {
-            if copies == 0 || copies >= needed {
-                break;
-            }
-            let given = match bytes {
-                Some(bytes) => self.store_on(node, hash, bytes).await,
-                None => self.copy_to(node, hash).await,
-            };
-            match given {
-                Ok(()) => copies += 1,
-                Err(error) => last_error = Some(error),
-            }
-        }
-        // A repair hint is useless if no copy exists.
-        if copies > 0 && !failed_nodes.is_empty() {
-            self.repair_queue
-                .hint_missing(failed_nodes.into_iter().map(|node| (node, hash)));
-        }
-        if copies >= needed {
-            let this = self.clone();
-            let rest = async move {
-                while let Some((other, done)) = waiting.next().await {
-                    if let Err(error) = done {
-                        tracing::debug!(
-                            node = %other, %hash, %error,
-                            "a background chunk write failed"
-                        );
-                        this.repair_queue.hint_missing([(other, hash)]);
-                    }
-                }
-            };
-            self.env
-                .spawn
-                .spawn("remaining chunk writes", Box::pin(rest));
-            return Ok(u32::try_from(copies).unwrap_or(u32::MAX));
-        }
-        let why = match last_error {
-            // A retry would not help.
-            Some(full) if copies == 0 && full.code == Code::NoSpace => return Err(full),
-            Some(error) => format!(" ({})", error.message),
-            None => String::new(),
-        };
-        Err(Error::unavailable(format!(
-            "chunk {hash} is durable on {copies} of the {needed} required nodes{why}"
-        ))
-        .hint("try again, or require fewer copies with --ack"))
-    }
-
     /// Copies a locally stored chunk to another node.
-    async fn copy_to(&self, node: NodeId, hash: ChunkHash) -> Result<()> {
+    pub(super) async fn copy_to(&self, node: NodeId, hash: ChunkHash) -> Result<()> {
         let mut reader = self.storage.chunk_store().open_read(hash).await?;
         let len = u32::try_from(reader.chunk_len())
             .map_err(|_| Error::failed("the chunk is larger than 4 GiB"))?;
@@ -335,7 +285,12 @@ impl Chunks {
     }
 
     /// Stores an in-memory chunk on a node, which may be this one.
-    async fn store_on(&self, node: NodeId, hash: ChunkHash, bytes: &Bytes) -> Result<()> {
+    pub(super) async fn store_on(
+        &self,
+        node: NodeId,
+        hash: ChunkHash,
+        bytes: &Bytes,
+    ) -> Result<()> {
         if node == self.local.id {
             return self.store_locally(hash, bytes, SYNC_TIMEOUT).await;
         }
@@ -351,47 +306,48 @@ impl Chunks {
 /// Streams exactly the announced number of bytes to the local writer and to the other nodes, slice
 /// by slice.
 async fn receive_bytes(
-    writer: &mut ChunkWriter,
+    writer: &mut DiskWriter,
     len: u32,
     stream: &mut Stream,
-    forwards: &mut [CopyWrite],
+    (peers, forwards, needed): (&Peers, &mut [CopyWrite], usize),
 ) -> Result<()> {
-    let mut left = len as usize;
-    let mut slices = SliceBuffers::for_len(left);
-    while left > 0 {
-        let wanted = left.min(SLICE_BYTES);
+    let (len, mut got, started) = (len as usize, 0, Instant::now());
+    let (mut slices, line) = (SliceBuffers::for_len(len), peers.line());
+    let lag_max = peers.with_round_trips(STALL_TIMEOUT);
+    while got < len {
         // Enforce a minimum rate, because the writer holds memory and a write permit of the store.
-        let timeout = stream.transfer_timeout(wanted as u64);
-        let arriving = slices.fill(wanted, stream);
-        let received = match tokio::time::timeout(timeout, arriving).await {
-            Ok(received) => received?,
-            Err(_) => {
-                let error = format!("timed out receiving {wanted} bytes of a chunk");
-                return Err(Error::unavailable(error).hint("try again"));
-            }
-        };
-        if received < wanted {
-            let got = len as usize - left + received;
-            return Err(Error::usage(format!(
-                "the chunk's bytes ended early ({got} of {len})"
-            )));
+        if started.elapsed() > stream.transfer_timeout(got as u64) {
+            let error = format!("a chunk arrives too slowly ({got} of {len} bytes so far)");
+            return Err(Error::unavailable(error).hint("try again"));
         }
-        left -= wanted;
+        let wanted = (len - got).min(SLICE_BYTES - got % SLICE_BYTES);
+        let Some(received) = slices.fill(wanted, stream).await? else {
+            got += slices.current().len();
+            let error = format!("the chunk's bytes ended early ({got} of {len})");
+            return Err(Error::usage(error));
+        };
+        got += received;
         let slice = slices.take();
-        for forward in forwards.iter_mut() {
-            send_piece(forward, slice.clone()).await;
+        for at in 0..forwards.len() {
+            let live = forwards.iter().filter(|one| one.pieces.is_some()).count();
+            let sending = send_piece(&mut forwards[at], slice.clone());
+            if live <= needed {
+                stream.report_progress(&line, sending).await;
+            } else if timeout(lag_max, sending).await.is_err() {
+                // One node on a slow line must not set the pace. Repair brings it the chunk.
+                forwards[at].cancel();
+            }
         }
         writer.write(slice).await?;
     }
     Ok(())
 }
 
-/// Queues one piece for a node. Drops the node from the write if it has failed or stalls.
+/// Queues one piece for a node, unless its write has ended. A write that stalls ends by itself.
 async fn send_piece(forward: &mut CopyWrite, bytes: Bytes) {
-    if let Some(pieces) = &forward.pieces {
-        let sent = tokio::time::timeout(STALL_TIMEOUT, pieces.send(bytes)).await;
-        if !matches!(sent, Ok(Ok(()))) {
-            forward.pieces = None;
-        }
+    if let Some(pieces) = &forward.pieces
+        && pieces.send(bytes).await.is_err()
+    {
+        forward.pieces = None;
     }
 }

@@ -22,9 +22,6 @@ const LOCATION_BYTES: usize = 64;
 /// can be dropped.
 const DESTROYED_MAX: usize = 100_000;
 
-/// Voters per group, if the cluster has that many nodes.
-pub const VOTERS: usize = 3;
-
 /// Returns until when the result of a refresh is served, given its start and end times.
 pub fn fresh_until(began: Duration, ended: Duration) -> Duration {
     let took = ended.saturating_sub(began);
@@ -43,6 +40,10 @@ pub struct LocationCache {
 impl LocationCache {
     pub fn get(&self, group: GroupId) -> Option<&GroupLocation> {
         self.all.get(&group).map(Arc::as_ref)
+    }
+
+    pub fn get_shared(&self, group: GroupId) -> Option<Arc<GroupLocation>> {
+        self.all.get(&group).cloned()
     }
 
     pub fn iter(&self) -> impl Iterator<Item = &GroupLocation> + Clone {

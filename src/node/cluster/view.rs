@@ -2,23 +2,26 @@
 //! are online or offline, and the group locations. Read throughout the node; updated from heartbeat
 //! responses and from the root group's records.
 
+use crate::cluster::domains::{Domains, member};
 use crate::cluster::locations::LocationCache;
 use crate::cluster::tickets::Tickets;
+use crate::cluster::tolerance::Tolerance;
 use bytes::Bytes;
 use dfs_core::codec;
 use dfs_core::error::{Error, Result};
 use dfs_core::types::{
-    ClusterId, ClusterIncarnation, Epoch, Extensions, GroupId, NodeId, ShardTime,
+    ClusterId, ClusterIncarnation, Epoch, Extensions, GroupId, NodeId, ShardTime, WallTime,
 };
 use dfs_env::{Env, OpenMode};
 use dfs_proto::{
     ClusterView, GroupLocation, Incarnation, LocationCursor, LocationDelta, NodeAddress, NodeInfo,
-    NodeState, RingEpoch, RingMember,
+    NodeState, RingEpoch,
 };
 use dfs_ring::{OpenEpochs, Ring};
 use dfs_root::TicketKey;
 use dfs_store::replace::replace;
 use parking_lot::{Mutex, RwLock};
+use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -29,11 +32,46 @@ use std::time::Duration;
 pub const FILE: &str = "cluster.view";
 /// Far more than the view of the largest cluster, with all its epochs.
 const FILE_BYTES_MAX: u64 = 256 << 20;
+/// How long the users of a view are trusted after the root leader has last confirmed it. A
+/// revocation can go unheard for this long.
+const USERS_TRUSTED_FOR: Duration = Duration::from_secs(3_600);
+/// Interval at which the view is saved even if it is unchanged, for its [`SavedTimes`].
+const SAVE_INTERVAL: Duration = Duration::from_secs(600);
+
+/// The times that are saved with the view, so that a restart renews neither the trust in its users
+/// nor expired tickets.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SavedTimes {
+    /// Cluster time, at most `SAVE_INTERVAL` before the node stopped.
+    pub cluster: ShardTime,
+    /// When the root leader last confirmed the view; `None`: never. No other clock outlasts a
+    /// restart.
+    pub confirmed: Option<WallTime>,
+}
+
+/// How current the view is, and when it is saved next.
+#[derive(Default)]
+struct Freshness {
+    times: SavedTimes,
+    /// The view's users are trusted until then, by [`uptime`].
+    trusted_until: Duration,
+    /// Monotonic time of the next periodic save.
+    save_at: Duration,
+}
+
+/// Returns monotonic time, including the time for which the machine was suspended.
+fn uptime(env: &Env) -> Duration {
+    env.clock.now() + env.clock.suspended()
+}
 
 /// One immutable state of the cluster, as known to this node.
 pub struct ClusterState {
     pub cluster: ClusterView,
     pub rings: OpenEpochs,
+    /// The failure domains of the nodes in `cluster`.
+    pub domains: Arc<Domains>,
+    /// The voters and copies that those nodes call for.
+    pub tolerance: Tolerance,
     /// Nodes with a heartbeat in the last few seconds, according to the root leader.
     pub online: BTreeSet<NodeId>,
     /// Nodes that have been unresponsive for longer than the offline timeout.
@@ -51,10 +89,10 @@ impl ClusterState {
         at.ok().map(|at| &self.cluster.nodes[at])
     }
 
-    /// Returns the nodes that have not been removed.
+    /// Returns the nodes that have joined and have not been removed.
     pub fn members(&self) -> impl Iterator<Item = &NodeInfo> {
         let nodes = self.cluster.nodes.iter();
-        nodes.filter(|node| node.state != NodeState::Removed)
+        nodes.filter(|node| node.state.is_in_cluster())
     }
 
     /// Returns the address of a node, unless it is unknown or removed.
@@ -78,7 +116,7 @@ impl ClusterState {
         self.offline.contains(&node)
             || self
                 .node(node)
-                .is_none_or(|info| info.state == NodeState::Removed)
+                .is_none_or(|info| !info.state.is_in_cluster())
     }
 }
 
@@ -87,6 +125,7 @@ pub struct ViewCache {
     current: RwLock<Arc<ClusterState>>,
     /// Monotonic time of the last heartbeat response; `None`: there was none in this incarnation.
     last_response: RwLock<Option<Duration>>,
+    freshness: Mutex<Freshness>,
     path: PathBuf,
     /// Held while a view is being installed, so that it cannot overwrite a newer one.
     install_lock: tokio::sync::Mutex<()>,
@@ -97,7 +136,7 @@ pub struct ViewCache {
 #[derive(Default)]
 struct PendingSave {
     /// The newest view, unless the writer task has already taken it.
-    next: Option<Arc<ClusterState>>,
+    next: Option<(Arc<ClusterState>, SavedTimes)>,
     /// A writer task is running and will pick up `next`. There is one file, so only one task may
     /// write.
     is_writing: bool,
@@ -105,7 +144,7 @@ struct PendingSave {
 
 impl PendingSave {
     /// Takes the next view for the writer task, which must exit if there is none.
-    fn take(&mut self) -> Option<Arc<ClusterState>> {
+    fn take(&mut self) -> Option<(Arc<ClusterState>, SavedTimes)> {
         self.is_writing = self.next.is_some();
         self.next.take()
     }
@@ -117,7 +156,10 @@ impl ViewCache {
     /// # Errors
     /// `corrupt` if no ring can be built from the view.
     pub fn new(view: ClusterView, data: &Path) -> Result<ViewCache> {
+        let domains = Arc::new(Domains::of(&view.nodes));
         let first = ClusterState {
+            tolerance: Tolerance::of(&view.nodes, &domains),
+            domains,
             rings: rings(&view)?,
             cluster: view,
             online: BTreeSet::new(),
@@ -127,6 +169,7 @@ impl ViewCache {
         Ok(ViewCache {
             current: RwLock::new(Arc::new(first)),
             last_response: RwLock::new(None),
+            freshness: Mutex::default(),
             path: data.join(FILE),
             install_lock: tokio::sync::Mutex::default(),
             pending_save: Arc::default(),
@@ -141,6 +184,47 @@ impl ViewCache {
     /// Returns the time of the last heartbeat response from the root leader.
     pub fn last_response(&self) -> Option<Duration> {
         *self.last_response.read()
+    }
+
+    /// Returns whether the root leader has confirmed the view within `USERS_TRUSTED_FOR`.
+    pub fn are_users_trusted(&self, env: &Env) -> bool {
+        uptime(env) < self.freshness.lock().trusted_until
+    }
+
+    /// Records that the root leader has no newer view.
+    pub fn confirm(&self, env: &Env) {
+        let (mut freshness, now) = (self.freshness.lock(), uptime(env));
+        if freshness.trusted_until + SAVE_INTERVAL <= now + USERS_TRUSTED_FOR
+            || freshness.times.confirmed.is_none()
+        {
+            // The saved confirmation is much older than this one.
+            freshness.save_at = Duration::ZERO;
+        }
+        freshness.trusted_until = now + USERS_TRUSTED_FOR;
+        freshness.times.confirmed = Some(env.clock.wall());
+    }
+
+    /// Continues the trust that an earlier incarnation had left. A confirmation in the future means
+    /// that the wall clock was set back, and leaves none.
+    pub fn restore(&self, env: &Env, times: SavedTimes) {
+        let now = env.clock.wall();
+        let age_ms = times.confirmed.map(|at| now.0.saturating_sub(at.0));
+        let age = age_ms.and_then(|ms| u64::try_from(ms).ok());
+        let age = age.map_or(Duration::MAX, Duration::from_millis);
+        let mut freshness = self.freshness.lock();
+        freshness.times = times;
+        freshness.trusted_until = uptime(env) + USERS_TRUSTED_FOR.saturating_sub(age);
+    }
+
+    /// Saves the view with the current cluster time, if that is due.
+    pub fn save_if_due(&self, env: &Env, time: ShardTime) {
+        let (mut freshness, now) = (self.freshness.lock(), env.clock.now());
+        freshness.times.cluster = time;
+        if now >= freshness.save_at && freshness.times.confirmed.is_some() {
+            freshness.save_at = now + SAVE_INTERVAL;
+            drop(freshness);
+            self.save_in_background(env);
+        }
     }
 
     /// Applies a heartbeat response. The delta comes with the location cursor that the heartbeat
@@ -158,6 +242,8 @@ impl ViewCache {
         *current = Arc::new(ClusterState {
             cluster: current.cluster.clone(),
             rings: current.rings.clone(),
+            domains: current.domains.clone(),
+            tolerance: current.tolerance,
             online: online.into_iter().collect(),
             offline: offline.into_iter().collect(),
             groups,
@@ -175,28 +261,31 @@ impl ViewCache {
             true => known.rings.clone(),
             false => rings(&new)?,
         };
+        let domains = Arc::new(Domains::of(&new.nodes));
+        let tolerance = Tolerance::of(&new.nodes, &domains);
         tickets.set_keys(ticket_keys(&new));
-        let newest = {
+        {
             let mut current = self.current.write();
             *current = Arc::new(ClusterState {
                 cluster: new,
                 rings,
+                domains,
+                tolerance,
                 online: current.online.clone(),
                 offline: current.offline.clone(),
                 groups: current.groups.clone(),
             });
-            current.clone()
-        };
-        self.save_in_background(env, newest);
+        }
+        self.save_in_background(env);
         Ok(true)
     }
 
-    /// Saves a view in a background task. The file only helps the next start, so a full or slow
+    /// Saves the view in a background task. The file only helps the next start, so a full or slow
     /// disk must not delay revocations or heartbeats.
-    fn save_in_background(&self, env: &Env, newest: Arc<ClusterState>) {
+    fn save_in_background(&self, env: &Env) {
         let is_writing = {
             let mut pending_save = self.pending_save.lock();
-            pending_save.next = Some(newest);
+            pending_save.next = Some((self.current(), self.freshness.lock().times));
             std::mem::replace(&mut pending_save.is_writing, true)
         };
         if is_writing {
@@ -206,8 +295,9 @@ impl ViewCache {
         let pending_save = self.pending_save.clone();
         let next = move || pending_save.lock().take();
         let task = async move {
-            while let Some(view) = next() {
-                if let Err(error) = save(&env, &path, &view.cluster).await {
+            while let Some((view, times)) = next() {
+                let bytes = encode_with_checksum(&view.cluster, times);
+                if let Err(error) = replace(env.disk.as_ref(), &path, bytes).await {
                     tracing::warn!(%error, "cannot save the cluster view for the next start");
                 }
             }
@@ -242,16 +332,6 @@ pub fn ring_epoch(epoch: &RingEpoch) -> dfs_ring::Epoch {
     }
 }
 
-/// Converts a ring member to the type from which a ring is built.
-pub fn member(member: &RingMember) -> dfs_ring::Member {
-    dfs_ring::Member {
-        node: member.node,
-        weight: member.weight,
-        zone: member.zone.clone(),
-        rack: member.rack.clone(),
-    }
-}
-
 /// Returns the placeholder view of a node that has none yet, with only the given peer addresses.
 /// Every real view is newer.
 pub fn initial(cluster: ClusterId, ca: Bytes, peer: &[NodeAddress]) -> ClusterView {
@@ -272,6 +352,8 @@ pub fn initial(cluster: ClusterId, ca: Bytes, peer: &[NodeAddress]) -> ClusterVi
         version: 0,
         cluster,
         incarnation: ClusterIncarnation(0),
+        recovery: dfs_proto::RecoveryInfo::default(),
+        sealed_ca: Bytes::new(),
         nodes,
         epochs: vec![RingEpoch {
             epoch: Epoch(0),
@@ -287,14 +369,15 @@ pub fn initial(cluster: ClusterId, ca: Bytes, peer: &[NodeAddress]) -> ClusterVi
     }
 }
 
-/// Replaces the view file.
+/// Replaces the view file with a view that no root leader has confirmed.
 pub async fn save(env: &Env, path: &Path, view: &ClusterView) -> Result<()> {
-    replace(env.disk.as_ref(), path, encode_with_checksum(view)).await
+    let bytes = encode_with_checksum(view, SavedTimes::default());
+    replace(env.disk.as_ref(), path, bytes).await
 }
 
-/// Encodes the view, preceded by a checksum.
-fn encode_with_checksum(view: &ClusterView) -> Bytes {
-    let body = codec::encode(view);
+/// Encodes the view and the times, preceded by a checksum.
+fn encode_with_checksum(view: &ClusterView, times: SavedTimes) -> Bytes {
+    let body = codec::encode(&(view, times));
     let sum = blake3::hash(&body);
     [&sum.as_bytes()[..8], &body].concat().into()
 }
@@ -302,6 +385,11 @@ fn encode_with_checksum(view: &ClusterView) -> Bytes {
 /// Loads the view that an earlier incarnation saved. Returns `None` if it is missing, corrupt or
 /// unreadable: it is only a copy of what other nodes know.
 pub async fn load(env: &Env, data: &Path) -> Result<Option<ClusterView>> {
+    Ok(load_with_times(env, data).await?.map(|(view, _)| view))
+}
+
+/// Like [`load`], with the times that were saved with the view.
+pub async fn load_with_times(env: &Env, data: &Path) -> Result<Option<(ClusterView, SavedTimes)>> {
     let path = data.join(FILE);
     let exists = env.disk.exists(&path).await;
     if !exists.map_err(|e| Error::io("look for", &path, &e))? {
@@ -330,16 +418,61 @@ async fn read(env: &Env, path: &Path) -> std::io::Result<Bytes> {
     file.read_at(0, len).await
 }
 
-fn decode_with_checksum(bytes: &[u8]) -> Option<ClusterView> {
+fn decode_with_checksum(bytes: &[u8]) -> Option<(ClusterView, SavedTimes)> {
     let (sum, body) = bytes.split_at_checked(8)?;
     let intact = blake3::hash(body).as_bytes()[..8] == *sum;
     codec::decode(body).ok().filter(|_| intact)
+}
+
+/// Returns the state of a cluster with these nodes, which are all in the ring, for a test. The
+/// nodes that are not `offline` are online.
+#[cfg(test)]
+pub(crate) fn test_state(nodes: Vec<NodeInfo>, offline: &[u64]) -> Arc<ClusterState> {
+    let mut view = initial(ClusterId([3; 16]), Bytes::new(), &[]);
+    view.epochs[0].members = crate::cluster::domains::ring_members(nodes.iter());
+    let ids = nodes.iter().map(|info| info.node);
+    let (offline, online) = ids.partition(|node| offline.contains(&node.0));
+    view.nodes = nodes;
+    let views = ViewCache::new(view, Path::new("/node")).unwrap();
+    views.apply_heartbeat_response(Duration::ZERO, [online, offline], Default::default());
+    views.current()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
     use dfs_env::sim;
+
+    #[tokio::test(start_paused = true)]
+    async fn users_are_trusted_for_an_hour_after_a_confirmation_even_across_restarts() {
+        let (env, _) = sim::env(6);
+        let dir = Path::new("/node");
+        env.disk.create_dir(dir).await.unwrap();
+        let minutes = |count: u64| tokio::time::sleep(Duration::from_secs(60 * count));
+        let view = initial(ClusterId([3; 16]), Bytes::new(), &[]);
+        let views = ViewCache::new(view, dir).unwrap();
+        assert!(!views.are_users_trusted(&env));
+        views.confirm(&env);
+        views.save_if_due(&env, ShardTime(7));
+        let restart = async |change: fn(&mut SavedTimes)| {
+            let (view, mut times) = load_with_times(&env, dir).await.unwrap().unwrap();
+            assert_eq!(times.cluster, ShardTime(7));
+            change(&mut times);
+            let views = ViewCache::new(view, dir).unwrap();
+            views.restore(&env, times);
+            views
+        };
+        minutes(59).await;
+        let restarted = restart(|_| {}).await;
+        assert!(views.are_users_trusted(&env) && restarted.are_users_trusted(&env));
+        minutes(2).await;
+        assert!(!views.are_users_trusted(&env) && !restarted.are_users_trusted(&env));
+        assert!(!restart(|_| {}).await.are_users_trusted(&env));
+        let set_back = restart(|times| times.confirmed = Some(WallTime(i64::MAX))).await;
+        assert!(!set_back.are_users_trusted(&env));
+        restarted.confirm(&env);
+        assert!(restarted.are_users_trusted(&env));
+    }
 
     /// Heartbeats wait for a view to be installed, so installing must not wait for the disk.
     #[tokio::test(start_paused = true)]

@@ -9,7 +9,6 @@ use crate::placement::component::{Placement, SplitThresholds};
 use crate::replica::handle::Group;
 use crate::worker::{Errors, Worker};
 use dfs_core::error::{Code, Result};
-use dfs_core::limits::COPIES;
 use dfs_core::types::{DfsPath, GroupId, Revision};
 use dfs_shard::read;
 use std::collections::BTreeMap;
@@ -175,7 +174,7 @@ impl Placement {
         }
         let view = self.cluster.view();
         let nodes = view.members().count();
-        let replicas = view.groups.len() * COPIES.min(nodes);
+        let replicas = view.groups.len() * view.tolerance.voters();
         let helps = trigger == Trigger::Large || nodes > 1;
         if replicas >= REPLICAS_MAX * nodes || !helps {
             return Ok(());

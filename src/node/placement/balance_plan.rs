@@ -10,11 +10,12 @@
 //!    move may take an hour.
 //! 3. Every move reduces the sum of the squared loads, so no sequence of moves forms a cycle.
 //! 4. Small imbalances are tolerated, because they cost less than a move.
-//! 5. A move never reduces the number of zones or racks that a group spans.
+//! 5. A move never spreads a group less evenly over zones, racks and hosts.
 //! 6. A full node receives nothing; it would transfer leadership away again at once. A node that
 //!    failed to take a replica is excluded for a while, because each attempt may cost a Raft
 //!    snapshot.
 
+use crate::cluster::domains::Domains;
 use dfs_core::types::{GroupId, NodeId};
 use dfs_proto::{GroupLocation, NodeInfo, NodeState};
 use std::cmp::Reverse;
@@ -208,8 +209,7 @@ impl BalancePlanner<'_> {
         leaders_moving: bool,
         constraints: &mut MoveConstraints,
     ) -> Vec<Move> {
-        let infos: HashMap<NodeId, &NodeInfo> =
-            self.nodes.iter().map(|info| (info.node, info)).collect();
+        let domains = Domains::of(self.nodes);
         let loads = self.loads(|location| voters(location).map(|node| (node, 1)).collect());
         let tolerance = load_tolerance(&loads, REPLICA_TOLERANCE_MIN, REPLICA_TOLERANCE_DIVISOR);
         let mut groups_by_node: HashMap<NodeId, Vec<&GroupLocation>> = HashMap::new();
@@ -241,7 +241,7 @@ impl BalancePlanner<'_> {
             // Prefer the smallest group, which is the cheapest to move.
             groups.sort_by_key(|location| (location.entries, location.group));
             let found = emptier.find_map(|(to, _)| {
-                let fits = |location: &&&GroupLocation| may_replace(&infos, location, *from, *to);
+                let fits = |location: &&&GroupLocation| may_replace(&domains, location, *from, *to);
                 groups
                     .iter()
                     .find(fits)
@@ -292,25 +292,12 @@ impl BalancePlanner<'_> {
 }
 
 /// Returns whether the replica on `from` may move to `to` (rule 5).
-fn may_replace(
-    infos: &HashMap<NodeId, &NodeInfo>,
-    location: &GroupLocation,
-    from: NodeId,
-    to: NodeId,
-) -> bool {
+fn may_replace(domains: &Domains, location: &GroupLocation, from: NodeId, to: NodeId) -> bool {
     if voters(location).any(|node| node == to) {
         return false;
     }
-    let domains = |nodes: &mut dyn Iterator<Item = NodeId>| {
-        let infos: Vec<&&NodeInfo> = nodes.filter_map(|node| infos.get(&node)).collect();
-        let zones: BTreeSet<_> = infos.iter().map(|info| &info.zone).collect();
-        let racks: BTreeSet<_> = infos.iter().map(|info| (&info.zone, &info.rack)).collect();
-        (zones.len(), racks.len())
-    };
-    let before = domains(&mut voters(location));
-    let stay = voters(location).filter(|node| *node != from);
-    let after = domains(&mut stay.chain([to]));
-    after.0 >= before.0 && after.1 >= before.1
+    let stay: Vec<NodeId> = voters(location).filter(|node| *node != from).collect();
+    domains.overlap(to, &stay) <= domains.overlap(from, &stay)
 }
 
 fn voters(location: &GroupLocation) -> impl Iterator<Item = NodeId> {

@@ -2,6 +2,7 @@
 //! zero. Each command first checks that the remaining nodes suffice.
 
 use crate::cluster::locations::all_locations_known;
+use crate::cluster::tolerance::{FIVE_VOTERS, Tolerance};
 use crate::cluster::view::ClusterState;
 use crate::placement::component::Placement;
 use dfs_core::error::{Code, Error, Result};
@@ -89,7 +90,10 @@ impl Placement {
             let why = format!("node {node} is the only node");
             return Err(Error::new(Code::Conflict, why).hint("join another node first"));
         }
-        let done = format!("node {node} is draining; `dfs node ls` shows when it is drained");
+        let done = format!(
+            "node {node} is draining; `dfs node ls` shows when it is drained{}",
+            tolerance_warning(&view, node)
+        );
         let view_version = view.cluster.version;
         self.set_node_state_if_unchanged(node, NodeState::Draining, view_version, done)
             .await
@@ -135,7 +139,7 @@ impl Placement {
         match state.as_str() {
             // This may be a retry after a lost response.
             "removed" => return Ok(Attempt::Done(format!("node {node} is already removed"))),
-            "drained" => {}
+            "drained" | "joining" => {}
             _ if force => {
                 let view = self.cluster.view();
                 if !all_locations_known(view.groups.iter()) {
@@ -166,8 +170,10 @@ impl Placement {
                 };
             }
         }
-        let done =
-            format!("node {node} is removed; its data is re-replicated from the other nodes");
+        let done = format!(
+            "node {node} is removed; its data is re-replicated from the other nodes{}",
+            tolerance_warning(&self.cluster.view(), node)
+        );
         self.set_node_state_if_unchanged(node, NodeState::Removed, view_version, done)
             .await
     }
@@ -231,6 +237,18 @@ impl Placement {
 /// Returns the message for an operator who has changed a node's weight.
 pub(crate) fn weight_changed_message(node: NodeId, weight: u32) -> String {
     format!("node {node} now has weight {weight}; chunks are rebalanced automatically")
+}
+
+/// Returns an addition to the message for an operator if the cluster tolerates two failures only
+/// with this node; otherwise nothing.
+fn tolerance_warning(view: &ClusterState, node: NodeId) -> &'static str {
+    let mut others = view.cluster.nodes.clone();
+    others.retain(|info| info.node != node);
+    let after = Tolerance::of(&others, &view.domains);
+    match view.tolerance.voters() == FIVE_VOTERS && after.voters() < FIVE_VOTERS {
+        true => "; until another node joins, the cluster tolerates one failure instead of two",
+        false => "",
+    }
 }
 
 /// Checks that the number of chunk copies can be maintained without this node.

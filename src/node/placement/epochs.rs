@@ -1,7 +1,8 @@
 //! The root leader's background task: opens a ring epoch when the nodes change, closes old epochs
 //! once backfill is complete, and rotates the ticket keys.
 
-use crate::cluster::liveness::{ONLINE_WITHIN, is_full};
+use crate::cluster::domains::{member, ring_members};
+use crate::cluster::liveness::{ONLINE_WITHIN, rejects_chunks};
 use crate::placement::component::Placement;
 use crate::replica::handle::RootGroup;
 use crate::worker::{Errors, Worker};
@@ -87,7 +88,7 @@ impl Placement {
             tracing::info!(after = %newest, members = wanted.len(), "opening a new ring epoch");
             let base = match epochs.last() {
                 Some(last) => {
-                    let members = wanted.iter().map(crate::cluster::view::member).collect();
+                    let members = wanted.iter().map(member).collect();
                     crate::cluster::view::ring_epoch(last).next(members)?.base
                 }
                 None => 1,
@@ -134,20 +135,21 @@ impl Placement {
             let mut members = before.unwrap_or_default().iter();
             members.any(|member| member.node == id)
         };
-        nodes
+        let wanted = nodes
             .iter()
             .filter(|node| node.state == NodeState::Member && node.weight > 0)
             .filter(|node| match in_ring(node.node) {
                 true => liveness.unresponsive_for(node.node, now) < RING_EVICTION_AFTER,
                 false => online.contains(&node.node),
-            })
-            .map(|node| RingMember {
-                node: node.node,
-                weight: node.weight,
-                zone: node.zone.clone(),
-                rack: node.rack.clone(),
-            })
-            .collect()
+            });
+        // A node whose chunk disks have all failed cannot restore its copies, so others must.
+        let has_disk = |node: &&NodeInfo| {
+            let last = liveness.last(node.node, now);
+            let space = last.and_then(|(_, heartbeat)| heartbeat.chunk_space);
+            space.is_none_or(|space| space.total > 0)
+        };
+        let others_suffice = wanted.clone().filter(has_disk).count() >= COPIES;
+        ring_members(wanted.filter(|node| !others_suffice || has_disk(node)))
     }
 
     /// Returns whether the nodes of the newest epoch have the chunks that they should; see
@@ -172,7 +174,7 @@ impl Placement {
             BackfillStatus {
                 wanted: wanted.contains(&member.node),
                 clean: last.is_some_and(|(_, heartbeat)| heartbeat.clean_epoch >= newest.epoch),
-                full: last.is_some_and(|(_, heartbeat)| is_full(heartbeat)),
+                full: last.is_some_and(|(_, heartbeat)| rejects_chunks(heartbeat)),
                 unresponsive_for: liveness.unresponsive_for(member.node, now),
                 clean_scan_age: last
                     .and_then(|(age, heartbeat)| Some(age + last_clean_scan_age(heartbeat)?)),
@@ -198,7 +200,7 @@ fn no_node_is_leaving(nodes: &[NodeInfo], epochs: &[RingEpoch]) -> bool {
     nodes.iter().all(|node| match node.state {
         NodeState::Member => node.weight > 0 || !is_placed(node.node),
         NodeState::Draining => false,
-        NodeState::Removed => true,
+        NodeState::Removed | NodeState::Joining => true,
     })
 }
 
@@ -381,6 +383,7 @@ mod tests {
                 weight: 1,
                 zone: String::new(),
                 rack: String::new(),
+                host: NodeId(1),
             }],
             extensions: Default::default(),
         };

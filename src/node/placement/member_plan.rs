@@ -2,14 +2,17 @@
 //! that. Called by the membership task on the group's leader, which executes one step at a time.
 //!
 //! # Rules
-//! 1. A group has three voters, or as many as the cluster has nodes if that is fewer.
-//! 2. Voters span as many zones as possible, and then as many racks.
+//! 1. A group has as many voters as the cluster's [`Tolerance`] says. It grows from three to five
+//!    in one change, and only once five nodes can take a voter.
+//! 2. Voters are spread evenly over zones, then racks, then hosts. No change makes the group depend
+//!    on one domain where the cluster has three, not even to replace an offline voter: entries
+//!    could then be committed within that domain, and be lost with it.
 //! 3. A replica moves only for a reason: its node is draining, removed or offline, or has no space
-//!    for the Raft snapshot that it needs; the replica is broken; the move adds a zone or rack; or
+//!    for the Raft snapshot that it needs; the replica is broken; the move spreads the voters; or
 //!    a relocation request names the target.
 //! 4. A voter is removed only in the same change that promotes its caught-up successor. An offline
 //!    node keeps its vote until there is a successor. A voter is removed without a successor only
-//!    if the cluster has no more nodes.
+//!    if the cluster calls for fewer voters.
 //! 5. A node that is not online gets no new replica.
 //! 6. A new replica replaces a broken one on the same node, and the node then forgets the old
 //!    replica and its vote. So broken replicas are replaced one at a time, and a vote that the
@@ -21,7 +24,8 @@
 //! 8. An unwanted learner stays while a wanted node is not online. It may be that node's successor,
 //!    and a new root group leader may not have declared any node offline yet.
 
-use crate::cluster::locations::VOTERS;
+use crate::cluster::domains::Domains;
+use crate::cluster::tolerance::{FIVE_VOTERS, THREE_VOTERS, Tolerance};
 use dfs_core::types::{GroupId, NodeId, ReplicaId};
 use dfs_proto::{NodeInfo, NodeState};
 use std::collections::{BTreeMap, BTreeSet};
@@ -47,6 +51,8 @@ pub struct MemberPlanner<'a> {
     pub leader: ReplicaId,
     /// All nodes of the cluster.
     pub nodes: &'a [NodeInfo],
+    pub domains: &'a Domains,
+    pub tolerance: Tolerance,
     pub online: &'a BTreeSet<NodeId>,
     /// Nodes that have been unresponsive for too long. A node may be neither online nor offline.
     pub offline: &'a BTreeSet<NodeId>,
@@ -161,8 +167,12 @@ impl MemberPlanner<'_> {
             }
             next.insert(replica.id);
         }
-        let fewer = next.len() < voters.len() && next.len() < self.target_voter_count();
-        let should_change = next != voters && !fewer && self.is_majority_online(&next);
+        let fewer = next.len() < voters.len() && next.len() < self.tolerance.voters();
+        let concentrates = voters.len() >= THREE_VOTERS
+            && self.depends_on_one_domain(&next)
+            && !self.depends_on_one_domain(&voters);
+        let should_change =
+            next != voters && !fewer && !concentrates && self.is_majority_online(&next);
         should_change.then_some(MemberChange::ChangeVoters(next))
     }
 
@@ -179,11 +189,11 @@ impl MemberPlanner<'_> {
         nodes.any(|info| info.node == node && info.state == NodeState::Member)
     }
 
-    /// Returns the number of voters for a cluster of this size (rule 1).
-    fn target_voter_count(&self) -> usize {
-        let members = self.nodes.iter();
-        let members = members.filter(|node| node.state == NodeState::Member);
-        members.count().min(VOTERS)
+    fn depends_on_one_domain(&self, voters: &BTreeSet<ReplicaId>) -> bool {
+        let members = self.replicas.iter();
+        let members = members.filter(|member| voters.contains(&member.id));
+        let nodes: Vec<NodeId> = members.map(|member| member.node).collect();
+        self.tolerance.depends_on_one_domain(self.domains, &nodes)
     }
 
     fn is_majority_online(&self, voters: &BTreeSet<ReplicaId>) -> bool {
@@ -204,63 +214,68 @@ impl MemberPlanner<'_> {
 
     /// Returns the nodes that should have a voter.
     fn wanted_nodes(&self) -> BTreeSet<NodeId> {
-        let members: Vec<&NodeInfo> = self
-            .nodes
-            .iter()
-            .filter(|node| node.state == NodeState::Member)
-            .collect();
-        let candidates: Vec<&NodeInfo> = members
-            .iter()
-            .copied()
-            .filter(|node| self.online.contains(&node.node) || self.has_voter_on(node.node))
-            .collect();
-        let target = match candidates.len() {
-            0 => return BTreeSet::new(),
-            1 => 1,
-            2 => 2,
-            _ => VOTERS,
-        };
-        let mut chosen: Vec<&NodeInfo> = Vec::new();
-        while chosen.len() < target {
-            let left = candidates
-                .iter()
-                .copied()
-                .filter(|node| chosen.iter().all(|other| other.node != node.node));
-            let Some(best) = left.max_by_key(|node| self.rank(node, &chosen)) else {
-                break;
-            };
-            chosen.push(best);
+        let mut chosen = self.choose(self.tolerance.voters());
+        let voters = self.replicas.iter().filter(|member| member.is_voter);
+        let would_grow = chosen.len() > THREE_VOTERS && voters.count() <= THREE_VOTERS;
+        if would_grow
+            && (chosen.len() < FIVE_VOTERS
+                || self.tolerance.depends_on_one_domain(self.domains, &chosen))
+        {
+            chosen = self.choose(THREE_VOTERS);
         }
-        chosen.into_iter().map(|node| node.node).collect()
+        chosen.into_iter().collect()
     }
 
-    /// Ranks a node by rules 2, 3 and 4, most important criterion first.
-    fn rank(&self, node: &NodeInfo, chosen: &[&NodeInfo]) -> impl Ord + use<> {
-        let alive = !self.offline.contains(&node.node);
-        let new = |domain: fn(&NodeInfo) -> (&str, &str)| {
-            let own = domain(node);
-            chosen.iter().all(|other| domain(other) != own)
+    /// Returns the best nodes for `count` voters, or fewer if too few are online or have a voter.
+    fn choose(&self, count: usize) -> Vec<NodeId> {
+        let has_vote = |node| {
+            let mut replicas = self.replicas.iter();
+            replicas.any(|member| member.node == node && member.is_voter)
         };
-        let zone = new(|node| (&node.zone, ""));
-        let rack = new(|node| (&node.zone, &node.rack));
+        let members = self.nodes.iter();
+        let candidates: Vec<NodeId> = members
+            .filter(|info| info.state == NodeState::Member)
+            .map(|info| info.node)
+            .filter(|node| self.online.contains(node) || has_vote(*node))
+            .collect();
+        let mut chosen = Vec::with_capacity(count);
+        while chosen.len() < count {
+            let left = candidates.iter().filter(|node| !chosen.contains(*node));
+            let Some(best) = left.max_by_key(|node| self.rank(**node, &chosen, count)) else {
+                break;
+            };
+            chosen.push(*best);
+        }
+        chosen
+    }
+
+    /// Ranks a node as the next of `count` voters by rules 2, 3 and 4, most important criterion
+    /// first.
+    fn rank(&self, node: NodeId, chosen: &[NodeId], count: usize) -> impl Ord + use<> {
+        let overlap = self.domains.overlap(node, chosen);
+        let level = self.tolerance.level();
+        let is_minority = level.is_none_or(|level| overlap[level as usize] < count / 2);
+        let is_online = self.online.contains(&node);
+        let alive = !self.offline.contains(&node) && (is_online || self.has_voter_on(node));
         let leads = self
             .replicas
             .iter()
-            .any(|replica| replica.id == self.leader && replica.node == node.node);
-        let on_node = |member: &&MemberState| member.node == node.node && !member.broken;
+            .any(|replica| replica.id == self.leader && replica.node == node);
+        let on_node = |member: &&MemberState| member.node == node && !member.broken;
         let here = self.replicas.iter().find(on_node);
         let is_caught_up = here.is_some_and(|member| member.can_vote);
         (
+            is_minority,
             alive,
-            is_caught_up || !self.excluded.contains(&node.node),
-            zone,
-            rack,
-            self.requested.contains(&node.node),
+            is_caught_up || !self.excluded.contains(&node),
+            std::cmp::Reverse(overlap),
+            self.requested.contains(&node),
             leads,
-            self.has_voter_on(node.node),
+            self.has_voter_on(node),
             here.is_some(),
-            std::cmp::Reverse(self.load_bucket(node.node)),
-            std::cmp::Reverse((self.tie_breaker)(node.node)),
+            is_online,
+            std::cmp::Reverse(self.load_bucket(node)),
+            std::cmp::Reverse((self.tie_breaker)(node)),
         )
     }
 
@@ -284,6 +299,7 @@ impl MemberPlanner<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::cluster::domains::test_nodes;
     use dfs_proto::Incarnation;
     use proptest::prelude::*;
     use proptest::test_runner::FileFailurePersistence::WithSource;
@@ -361,7 +377,10 @@ mod tests {
                 one.responsive =
                     self.online.contains(&one.node) && !self.forgotten.contains(&one.id);
             }
+            let domains = Domains::of(&self.nodes);
             query(&MemberPlanner {
+                domains: &domains,
+                tolerance: Tolerance::of(&self.nodes, &domains),
                 replicas: &replicas,
                 leader: voter.expect("the group has a leader").id,
                 nodes: &self.nodes,
@@ -419,6 +438,16 @@ mod tests {
             panic!("the plan does not converge");
         }
 
+        /// Creates a cluster with the nodes that [`test_nodes`] describes.
+        fn with_layout(layout: &str) -> TestCluster {
+            let nodes = test_nodes(layout);
+            TestCluster {
+                online: nodes.iter().map(|node| node.node).collect(),
+                nodes,
+                ..TestCluster::new(&[])
+            }
+        }
+
         fn take_offline(&mut self, id: u64) {
             self.online.remove(&NodeId(id));
             self.offline.insert(NodeId(id));
@@ -426,11 +455,77 @@ mod tests {
     }
 
     #[test]
-    fn groups_grow_with_the_cluster_up_to_three() {
+    fn groups_grow_with_the_cluster_up_to_five() {
         for (nodes, expected) in [(1, vec![1]), (2, vec![1, 2]), (3, vec![1, 2, 3])] {
             assert_eq!(TestCluster::new(&vec![""; nodes]).converge(), expected);
         }
-        assert_eq!(TestCluster::new(&[""; 7]).converge().len(), 3);
+        for (nodes, voters) in [(4, 3), (5, 5), (7, 5)] {
+            assert_eq!(TestCluster::new(&vec![""; nodes]).converge().len(), voters);
+        }
+    }
+
+    #[test]
+    fn a_group_never_grows_to_four_voters() {
+        let mut world = TestCluster::new(&[""; 5]);
+        world.online.remove(&NodeId(5));
+        assert_eq!(world.converge(), [1, 2, 3]);
+        world.online.insert(NodeId(5));
+        assert_eq!(world.converge(), [1, 2, 3, 4, 5]);
+    }
+
+    #[test]
+    fn only_the_removal_of_a_node_shrinks_a_group() {
+        let mut world = TestCluster::new(&[""; 5]);
+        world.converge();
+        world.take_offline(2);
+        world.online.remove(&NodeId(3));
+        assert_eq!(world.converge(), [1, 2, 3, 4, 5]);
+        world.nodes[1].state = NodeState::Removed;
+        assert_eq!(world.converge(), [1, 4, 5]);
+    }
+
+    #[test]
+    fn no_zone_gets_a_majority_of_the_voters() {
+        let mut world = TestCluster::with_layout("a a a a b b c");
+        assert_eq!(world.converge(), [1, 2, 5, 6, 7]);
+        world.take_offline(5);
+        assert_eq!(world.converge(), [1, 2, 5, 6, 7]);
+
+        // The only successor outside zone a is not online.
+        let mut world = TestCluster::with_layout("a a a b b c c");
+        assert_eq!(world.converge(), [1, 2, 4, 5, 6]);
+        world.online.remove(&NodeId(7));
+        world.nodes[5].state = NodeState::Draining;
+        world.converge();
+        let voters = world.replicas.iter().filter(|r| r.is_voter);
+        let mut voters: Vec<u64> = voters.map(|r| r.node.0).collect();
+        voters.sort_unstable();
+        assert_eq!(voters, [1, 2, 4, 5, 6]);
+        world.online.insert(NodeId(7));
+        assert_eq!(world.converge(), [1, 2, 4, 5, 7]);
+    }
+
+    #[test]
+    fn voters_are_spread_over_hosts() {
+        assert_eq!(
+            TestCluster::with_layout("@1 @1 @1 @2 @3").converge(),
+            [1, 4, 5]
+        );
+        let mut world = TestCluster::with_layout("@1 @1 @1 @2 @2 @3");
+        assert_eq!(world.converge(), [1, 2, 4, 5, 6]);
+    }
+
+    #[test]
+    fn a_broken_voter_of_five_is_replaced_while_another_broken_one_is_down() {
+        let mut world = TestCluster::new(&[""; 5]);
+        world.converge();
+        for replica in world.replicas.iter_mut().filter(|r| r.node.0 > 3) {
+            replica.broken = true;
+        }
+        world.take_offline(5);
+        assert_eq!(world.converge(), [1, 2, 3, 4, 5]);
+        let is_intact = |r: &&MemberState| r.is_voter && !r.broken;
+        assert_eq!(world.replicas.iter().filter(is_intact).count(), 4);
     }
 
     #[test]
@@ -490,8 +585,8 @@ mod tests {
 
     #[test]
     fn broken_replicas_are_replaced_without_losing_the_quorum() {
-        for nodes in 2..5 {
-            for corrupt in 1..nodes.min(VOTERS) {
+        for nodes in 2..7 {
+            for corrupt in 1..nodes.min(THREE_VOTERS) {
                 let mut world = TestCluster::new(&vec![""; nodes]);
                 let before = world.converge();
                 for replica in world.replicas.iter_mut().skip(1).take(corrupt) {
@@ -559,6 +654,9 @@ mod tests {
     #[test]
     fn a_replica_moves_to_the_requested_node_and_stays() {
         let mut world = TestCluster::new(&["a", "a", "b", "a", "b"]);
+        for info in &mut world.nodes {
+            info.extensions.set(&dfs_proto::MaxFailures(1));
+        }
         assert_eq!(world.converge(), [1, 2, 3]);
         world.requested = [NodeId(4)].into();
         assert_eq!(
@@ -651,8 +749,11 @@ mod tests {
         };
         let replicas = [replica(1, true), replica(2, true)];
         let mut chosen: BTreeMap<NodeId, usize> = BTreeMap::new();
+        let domains = Domains::of(&nodes);
         for group in 0..120 {
             let planner = MemberPlanner {
+                domains: &domains,
+                tolerance: Tolerance::of(&nodes[..3], &domains),
                 replicas: &replicas,
                 leader: ReplicaId(1),
                 nodes: &nodes,
@@ -686,22 +787,25 @@ mod tests {
         /// Any cluster converges to a placement that follows the rules.
         #[test]
         fn always_converges(
-            zones in prop::collection::vec(0u8..4, 1..9),
+            zones in prop::collection::vec((0u8..4, 0u8..3), 1..9),
             unresponsive in prop::collection::btree_set(2u64..9, 0..3),
         ) {
-            let names: Vec<String> = zones.iter().map(|zone| format!("z{zone}")).collect();
-            let mut world = TestCluster::new(&names.iter().map(String::as_str).collect::<Vec<_>>());
+            let names = zones.iter().map(|(zone, host)| format!("z{zone}@{zone}{host}"));
+            let mut world = TestCluster::with_layout(&names.collect::<Vec<_>>().join(" "));
             world.converge();
             for id in unresponsive.iter().filter(|id| **id as usize <= zones.len()) {
-                let quorum = world.replicas.iter().filter(|r| r.node.0 != *id).count();
+                let quorum = world.replicas.iter().filter(|r| r.node.0 != *id && world.online.contains(&r.node)).count();
                 if quorum * 2 > world.replicas.len() {
                     world.take_offline(*id);
                     world.converge();
                 }
             }
             let on = world.converge();
-            prop_assert!(on.len() <= VOTERS);
-            prop_assert!(!on.is_empty());
+            let domains = Domains::of(&world.nodes);
+            let tolerance = Tolerance::of(&world.nodes, &domains);
+            prop_assert_eq!(on.len(), tolerance.voters());
+            let voters: Vec<NodeId> = on.iter().copied().map(NodeId).collect();
+            prop_assert!(!tolerance.depends_on_one_domain(&domains, &voters), "{on:?}");
             let distinct: BTreeSet<_> = on.iter().collect();
             prop_assert_eq!(distinct.len(), on.len());
         }

@@ -251,6 +251,8 @@ impl Placement {
             replicas,
             leader: status.replica,
             nodes: &view.cluster.nodes,
+            domains: &view.domains,
+            tolerance: view.tolerance,
             online: &self.cluster.online_nodes(),
             offline: &view.offline,
             loads,

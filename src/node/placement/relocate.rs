@@ -4,7 +4,7 @@
 //! A request lives only in the memory of the group's leader, where the membership planner reads it,
 //! and expires unless it is renewed. Replicas that have moved stay where they are.
 
-use crate::cluster::locations::VOTERS;
+use crate::cluster::tolerance::THREE_VOTERS;
 use crate::placement::component::Placement;
 use dfs_core::error::{Code, Error, Result};
 use dfs_core::types::{GroupId, NodeId};
@@ -80,10 +80,11 @@ impl Placement {
                 ));
             }
             let why = format!(
-                "with a replica on node {node}, shard {group} would span fewer zones or racks"
+                "with a replica on node {node}, shard {group} would span fewer zones or racks, \
+                 or have more replicas in one zone, rack or host"
             );
             return Err(Error::new(Code::Conflict, why)
-                .hint("name a node in the same zone and rack as an existing replica"));
+                .hint("name a node in the same zone, rack or host as an existing replica"));
         }
         let now = self.env.clock.now();
         let mut requests = self.relocations.lock();
@@ -102,13 +103,14 @@ impl Placement {
     }
 
     fn ensure_relocation_targets(&self, nodes: &BTreeSet<NodeId>) -> Result<()> {
-        if nodes.len() > VOTERS {
+        let (view, online) = (self.cluster.view(), self.cluster.online_nodes());
+        let voters = view.tolerance.voters().max(THREE_VOTERS);
+        if nodes.len() > voters {
             return Err(Error::usage(format!(
-                "a shard has {VOTERS} replicas, but {} nodes were named",
+                "a shard has {voters} replicas, but {} nodes were named",
                 nodes.len()
             )));
         }
-        let (view, online) = (self.cluster.view(), self.cluster.online_nodes());
         for node in nodes {
             let state = view.node(*node).map(|info| info.state);
             let why = match state {
@@ -116,6 +118,7 @@ impl Placement {
                     let error = Error::not_found(format!("there is no node {node}"));
                     return Err(error.hint("`dfs node ls` lists them"));
                 }
+                Some(NodeState::Joining) => "has not finished joining",
                 Some(NodeState::Draining) => "is being drained",
                 Some(NodeState::Member) if !online.contains(node) => "is not online",
                 Some(NodeState::Member) => continue,

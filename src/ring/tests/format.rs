@@ -63,7 +63,7 @@ fn epoch_encoding_matches_golden_bytes() {
     };
     let bytes = codec::encode(&epoch);
     let expected = [
-        2, 7, 0xac, 2, 2, 1, 0xc8, 1, 1, b'z', 1, b'r', 0xac, 2, 0x90, 3, 0, 0,
+        2, 7, 0xac, 2, 2, 1, 0xc8, 1, 1, b'z', 1, b'r', 1, 0xac, 2, 0x90, 3, 0, 0, 0xac, 2,
     ];
     assert_eq!(bytes, expected);
     assert_eq!(codec::decode::<Epoch>(&bytes).unwrap(), epoch);

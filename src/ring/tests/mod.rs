@@ -17,6 +17,7 @@ fn member(node: u64, weight: u32, zone: &str, rack: &str) -> Member {
         weight,
         zone: zone.into(),
         rack: rack.into(),
+        host: NodeId(node),
     }
 }
 

@@ -5,13 +5,14 @@ use crate::epoch::{Epoch, Member};
 use crate::plan::{Share, compute_movement};
 use crate::sweep::{RING_SIZE, Sweep};
 use crate::tests::{chunk, member, ring};
-use crate::topology::{NODES, RACKS, ZONES};
+use crate::topology::{HOSTS, LEVELS, NODES, RACKS, ZONES};
 use crate::walk::Ring;
 use dfs_core::types::{ChunkHash, NodeId};
 use proptest::prelude::*;
 use std::collections::BTreeSet;
 
-/// Generates members with widely varying weights and a few zones and racks, some unnamed.
+/// Generates members with widely varying weights and a few zones and racks, some unnamed. Some
+/// share a host.
 fn members(most: usize) -> impl Strategy<Value = Vec<Member>> {
     let weight = prop_oneof![Just(0u32), 1..4u32, 50..200u32, Just(100_000u32)];
     let name = prop_oneof![Just(""), Just("a"), Just("b"), Just("c")];
@@ -21,11 +22,14 @@ fn members(most: usize) -> impl Strategy<Value = Vec<Member>> {
         (name.clone(), Just("")),
         (name.clone(), name)
     ];
-    let one = (weight, names);
+    let one = (weight, names, prop::option::of(100u64..103));
     prop::collection::vec(one, 1..=most).prop_map(|list| {
         let nodes = list.into_iter().zip(1..);
         nodes
-            .map(|((weight, (zone, rack)), node)| member(node, weight, zone, rack))
+            .map(|((weight, (zone, rack), host), node)| Member {
+                host: NodeId(host.unwrap_or(node)),
+                ..member(node, weight, zone, rack)
+            })
             .collect()
     })
 }
@@ -41,7 +45,7 @@ fn with_few_tokens(mut epoch: Epoch) -> Ring {
 }
 
 /// Computes owners by brute force. Of the live nodes in walk order, it takes those that are first
-/// in their zone, then those that are first in their rack, then the rest.
+/// in their zone, then those that are first in their rack or on their host, then the rest.
 fn by_definition(
     ring: &Ring,
     hash: &ChunkHash,
@@ -66,9 +70,7 @@ fn by_definition(
     };
     let mut ranked: Vec<(usize, usize)> = (0..met.len())
         .map(|at| {
-            let class = [ZONES, RACKS, NODES]
-                .into_iter()
-                .find(|level| first_in(*level, at));
+            let class = LEVELS.into_iter().find(|level| first_in(*level, at));
             (class.unwrap(), at)
         })
         .collect();
@@ -115,6 +117,7 @@ proptest! {
         let weighted = members.iter().filter(|member| member.weight > 0).count();
         prop_assert_eq!(owners.len(), copies.min(weighted));
         prop_assert_eq!(domains(&ring, NODES, &owners), owners.len());
+        prop_assert_eq!(domains(&ring, HOSTS, &owners), copies.min(ring.topology.counts[HOSTS]));
         prop_assert_eq!(domains(&ring, RACKS, &owners), copies.min(ring.topology.counts[RACKS]));
         prop_assert_eq!(domains(&ring, ZONES, &owners), copies.min(ring.topology.counts[ZONES]));
     }
@@ -245,11 +248,27 @@ fn without_zones_racks_and_unnamed_nodes_are_separate_domains() {
         member(5, 100, "", ""),
     ];
     let ring = ring(members);
-    assert_eq!(ring.topology.counts, [4, 4, 5]);
+    assert_eq!(ring.topology.counts, [4, 4, 5, 5]);
     for number in 0..200 {
         let owners = ring.owners(&chunk(number), 4);
         assert!(!(owners.contains(&NodeId(1)) && owners.contains(&NodeId(2))));
     }
+}
+
+#[test]
+fn the_nodes_of_one_host_are_one_domain_without_any_name() {
+    let on_host = |(node, host): (u64, u64)| Member {
+        host: NodeId(host),
+        ..member(node, 100, "", "")
+    };
+    let ring = ring((1..).zip([1, 1, 1, 4, 5]).map(on_host).collect());
+    for number in 0..200 {
+        let owners = ring.owners(&chunk(number), 3);
+        assert!(owners.contains(&NodeId(4)) && owners.contains(&NodeId(5)));
+    }
+    let fair = ring.shares(3).into_iter().map(|share| share.fair * 9.0);
+    let ninths: Vec<f64> = fair.map(f64::round).collect();
+    assert_eq!(ninths, [1.0, 1.0, 1.0, 3.0, 3.0]);
 }
 
 #[test]
