@@ -2,6 +2,7 @@
 //! wire format. The CLI prints the structs as JSON, so their serialized field names must not
 //! change.
 
+use crate::recovery::{RecoveryOutcome, RecoveryRequest};
 use dfs_core::error::Error;
 use dfs_core::types::{ChunkHash, DfsPath, Gid, GroupId, NodeId, Uid};
 use serde::{Deserialize, Serialize};
@@ -64,6 +65,8 @@ pub enum AdminRequest {
     },
     /// Merges the shard rooted at this path into its parent shard.
     MergeShard(DfsPath),
+    /// Recovers the cluster from a lost quorum. Needs no quorum itself.
+    Recover(RecoveryRequest),
 }
 
 /// The kind of member that a join token admits.
@@ -112,6 +115,7 @@ pub enum AdminResponse {
     SplitOff(GroupId),
     /// The move is in progress: repeat the request.
     Moving,
+    Recovery(RecoveryOutcome),
 }
 
 /// The responses of all cluster members to one request.
@@ -130,7 +134,8 @@ pub struct MemberInfo {
     pub zone: String,
     pub rack: String,
     pub version: String,
-    /// One of "online", "silent", "offline", "draining", "drained" and "removed".
+    /// One of "joining", "online", "unreachable", "silent", "offline", "draining", "drained" and
+    /// "removed".
     pub state: String,
     /// Units of capacity; 0: the node stores no chunks.
     pub weight: u32,

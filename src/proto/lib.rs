@@ -18,6 +18,7 @@
 //! | `peer`, `heartbeat` | the messages between nodes |
 //! | `view` | the state of the cluster that every node caches |
 //! | [`call`] | a typed call for each request between nodes |
+//! | `recovery` | the recovery from a lost quorum |
 //! | `join` | the request of a peer that has no certificate yet |
 
 mod admin;
@@ -29,6 +30,7 @@ mod join;
 mod lookup;
 mod op;
 mod peer;
+mod recovery;
 mod reply;
 mod ticket;
 mod view;
@@ -39,13 +41,13 @@ pub use admin::{
 };
 pub use client::{ClientRequest, ClientResponse};
 pub use heartbeat::{
-    GroupLocation, HandshakeRequest, HandshakeResponse, HeartbeatResponse, Incarnation,
-    LocationCursor, LocationDelta, NodeHeartbeat, ReplicaReport,
+    ChunkSpace, GroupLocation, HandshakeRequest, HandshakeResponse, HeartbeatResponse, Incarnation,
+    LocationCursor, LocationDelta, NodeHeartbeat, NodeReport, ReplicaReport,
 };
 pub use info::{
     Accounts, DeletedInfo, DirInfo, EntryInfo, ExtentPage, FsckCursor, FsckPart, FsckReport,
-    GroupInfo, HelloResponse, LocatedExtent, NodeAddress, NodeStatusInfo, Overview, Resolved,
-    RingHealth, RouteInfo, StatusInfo,
+    GroupInfo, HelloResponse, LocatedExtent, LostQuorum, NodeAddress, NodeStatusInfo, Overview,
+    Resolved, RingHealth, RouteInfo, StatusInfo,
 };
 pub use join::{JoinKind, JoinRequest, JoinResponse, Joined, REQUEST_BYTES_MAX};
 pub use lookup::{Recollection, RequestId, Scope, StoredReply};
@@ -57,9 +59,10 @@ pub use peer::{
     CheckedChunks, CheckedRecords, ChunkCheck, LogEnd, PeerRequest, PeerResponse, RaftMessage,
     SearchStep,
 };
+pub use recovery::{RecoveredGroup, RecoveryInfo, RecoveryOutcome, RecoveryRequest};
 pub use reply::{Effect, OpOutput, OpResult, Origin, Rejection, is_rejected, was_redirected};
 pub use ticket::{Proof, ReadTicket, Signed, VersionRef, WriteTicket};
 pub use view::{
-    AccountTable, ClusterView, GroupAccount, NodeInfo, NodeState, RingEpoch, RingMember,
-    UserAccount,
+    AccountTable, ClusterView, GroupAccount, MaxFailures, NodeInfo, NodeState, RingEpoch,
+    RingMember, UserAccount,
 };

@@ -2,6 +2,7 @@
 //! stores most of these types as they are, so they grow only through their [`Extensions`].
 
 use crate::heartbeat::Incarnation;
+use crate::recovery::RecoveryInfo;
 use bytes::Bytes;
 use dfs_core::types::{
     ClusterId, ClusterIncarnation, Epoch, Extensions, Gid, NodeId, ShardTime, Uid,
@@ -17,6 +18,7 @@ pub struct ClusterView {
     pub version: u64,
     pub cluster: ClusterId,
     pub incarnation: ClusterIncarnation,
+    pub recovery: RecoveryInfo,
     /// All nodes that ever joined, sorted by id.
     pub nodes: Vec<NodeInfo>,
     /// Open epochs, oldest first.
@@ -26,6 +28,9 @@ pub struct ClusterView {
     /// Shared, because a node copies its view with every heartbeat.
     pub accounts: Arc<AccountTable>,
     pub ca: Bytes,
+    /// The CA with its private key, encrypted with the key-encryption key. With it, a node that has
+    /// that key can sign for an administrator without the root group.
+    pub sealed_ca: Bytes,
     /// The root group's time when it applied its latest entry.
     pub time: ShardTime,
     /// Those of the root group's cluster record.
@@ -46,6 +51,12 @@ impl AccountTable {
     pub fn user(&self, name: &str) -> Option<&UserAccount> {
         let at = self.users.binary_search_by(|user| (*user.name).cmp(name));
         at.ok().map(|at| &self.users[at])
+    }
+
+    /// Returns the administrator with the lowest uid who has not been removed.
+    pub fn first_administrator(&self) -> Option<&UserAccount> {
+        let admins = self.users.iter().filter(|user| user.admin && !user.revoked);
+        admins.min_by_key(|user| user.uid)
     }
 
     /// Returns whether the user has been removed.
@@ -94,6 +105,15 @@ pub enum NodeState {
     Draining,
     /// The node is never admitted again.
     Removed,
+    /// It has redeemed a token, but has not started yet. It counts for nothing until it does.
+    Joining,
+}
+
+impl NodeState {
+    /// Returns whether the node has started and has not been removed.
+    pub fn is_in_cluster(self) -> bool {
+        matches!(self, NodeState::Member | NodeState::Draining)
+    }
 }
 
 /// A node as registered at its latest start.
@@ -114,6 +134,14 @@ pub struct NodeInfo {
     pub extensions: Extensions,
 }
 
+/// The `max_failures` setting of a node, in its [`NodeInfo`]. Absent until the node has started.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct MaxFailures(pub u32);
+
+impl dfs_core::types::Extension for MaxFailures {
+    const TAG: u16 = 100;
+}
+
 /// One epoch of the ring.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RingEpoch {
@@ -131,4 +159,6 @@ pub struct RingMember {
     pub weight: u32,
     pub zone: String,
     pub rack: String,
+    /// The lowest id of the members that advertise the same host.
+    pub host: NodeId,
 }

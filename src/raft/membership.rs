@@ -51,6 +51,16 @@ pub fn members_of(encoded: &[u8]) -> Result<Members> {
 /// Returns the memberships in the log from index `from` on, skipping unreadable entries. Used at
 /// startup, which must know the possible peers before the group runs.
 pub async fn members_in_log(wal: &Wal, group: GroupId, from: LogIndex) -> Vec<Members> {
+    let found = memberships_in_log(wal, group, from).await;
+    found.iter().map(members).collect()
+}
+
+/// Like [`members_in_log`], as openraft has them.
+pub(crate) async fn memberships_in_log(
+    wal: &Wal,
+    group: GroupId,
+    from: LogIndex,
+) -> Vec<StoredMembership> {
     let mut found = Vec::new();
     let end = wal
         .state(group)
@@ -67,7 +77,7 @@ pub async fn members_in_log(wal: &Wal, group: GroupId, from: LogIndex) -> Vec<Me
             if let Ok(entry) = stored::entry_from_log(entry)
                 && let EntryPayload::Membership(named) = entry.payload
             {
-                found.push(members(&StoredMembership::new(Some(entry.log_id), named)));
+                found.push(StoredMembership::new(Some(entry.log_id), named));
             }
         }
     }

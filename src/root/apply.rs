@@ -83,6 +83,12 @@ impl RootBatch<'_> {
             RootCommand::RegisterShard(shard) => self.register_shard(&shard),
             RootCommand::UnmountShard(group) => self.unmount_shard(group),
             RootCommand::DestroyShards(groups) => self.destroy_shards(&groups),
+            RootCommand::Recover {
+                incarnation,
+                lost,
+                rollback,
+            } => self.recover(incarnation, &lost, rollback.as_deref()),
+            RootCommand::FinishRecovery(incarnation) => self.finish_recovery(incarnation),
             RootCommand::IsShardDestroyed(group) => Ok(Ok(RootOutput::Destroyed(
                 read::is_destroyed(self.view, group)?,
             ))),

@@ -2,32 +2,26 @@
 
 use crate::command::BootstrapParams;
 use crate::records::{
-    CA, CLUSTER, ClusterRecord, EPOCHS, NODES, TICKET_KEYS, TicketKey, USER_GROUPS, UserRecord,
-    encoded, key, singleton_key, user_key,
+    CA, CLUSTER, CaRecord, ClusterRecord, EPOCHS, NODES, TICKET_KEYS, TicketKey, USER_GROUPS,
+    UserRecord, encoded, key, singleton_key, user_key,
 };
 use dfs_core::limits::AUTOMATIC_ID_MIN;
 use dfs_core::types::{
-    ClusterIncarnation, Epoch, Extensions, Gid, GroupId, Inode, ReplicaId, ShardTime, Uid,
+    ClusterId, ClusterIncarnation, Epoch, Extensions, Gid, GroupId, Inode, NodeId, ReplicaId,
+    ShardTime, Uid, WallTime,
 };
-use dfs_proto::{GroupAccount, NodeInfo, RingEpoch, RingMember, UserAccount};
+use dfs_proto::{
+    ClusterView, GroupAccount, NodeInfo, RecoveryInfo, RingEpoch, RingMember, UserAccount,
+};
 use dfs_store::Change;
 
 /// Returns the bootstrap state of a new root group.
 pub fn bootstrap(params: BootstrapParams) -> Vec<Change> {
     let record = ClusterRecord {
-        id: params.cluster,
-        created: params.created,
-        incarnation: ClusterIncarnation(0),
-        state_machine: 1,
-        time: ShardTime(0),
         view: 1,
         next_node: params.node.node.next(),
         next_replica: ReplicaId(params.replicas + 1),
-        next_group: GroupId::FIRST.next(),
-        next_id: Inode::FIRST_END.0,
-        next_uid: Uid(AUTOMATIC_ID_MIN),
-        next_gid: Gid(AUTOMATIC_ID_MIN),
-        extensions: Extensions::default(),
+        ..empty_cluster(params.cluster, params.created)
     };
     let ticket_key = TicketKey {
         epoch: 1,
@@ -50,6 +44,39 @@ pub fn bootstrap(params: BootstrapParams) -> Vec<Change> {
         (key(USER_GROUPS, group.gid.0.into()), encoded(&group)),
         (key(EPOCHS, epoch.epoch.0), encoded(&epoch)),
     ]
+}
+
+/// Returns the bootstrap state of a root group of which no replica has survived. Its first command
+/// must be `RootCommand::Recover`, which adds everything else that the view has.
+pub fn bootstrap_for_recovery(view: &ClusterView, now: WallTime) -> Vec<Change> {
+    let record = empty_cluster(view.cluster, now);
+    let ca = CaRecord {
+        certificate: view.ca.clone(),
+        encrypted: view.sealed_ca.clone(),
+    };
+    vec![
+        (singleton_key(CLUSTER), encoded(&record)),
+        (singleton_key(CA), encoded(&ca)),
+    ]
+}
+
+fn empty_cluster(id: ClusterId, created: WallTime) -> ClusterRecord {
+    ClusterRecord {
+        id,
+        created,
+        incarnation: ClusterIncarnation(0),
+        recovery: RecoveryInfo::default(),
+        state_machine: 1,
+        time: ShardTime(0),
+        view: 0,
+        next_node: NodeId(1),
+        next_replica: ReplicaId(1),
+        next_group: GroupId::FIRST.next(),
+        next_id: Inode::FIRST_END.0,
+        next_uid: Uid(AUTOMATIC_ID_MIN),
+        next_gid: Gid(AUTOMATIC_ID_MIN),
+        extensions: Extensions::default(),
+    }
 }
 
 /// Returns the first user and group. Both have id 0, so that root's files keep their owner.
@@ -83,5 +110,6 @@ fn member(node: &NodeInfo) -> RingMember {
         weight: node.weight,
         zone: node.zone.clone(),
         rack: node.rack.clone(),
+        host: node.node,
     }
 }

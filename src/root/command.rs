@@ -2,8 +2,10 @@
 
 use crate::records::{CaRecord, Role, ShardRecord, TicketKey};
 use dfs_core::error::Error;
-use dfs_core::types::{ClusterId, Epoch, GroupId, NodeId, ReplicaId, ShardTime, WallTime};
-use dfs_proto::{Incarnation, NewUser, NodeInfo, NodeState, RingMember, UserInfo};
+use dfs_core::types::{
+    ClusterId, ClusterIncarnation, Epoch, GroupId, NodeId, ReplicaId, ShardTime, WallTime,
+};
+use dfs_proto::{ClusterView, Incarnation, NewUser, NodeInfo, NodeState, RingMember, UserInfo};
 use serde::{Deserialize, Serialize};
 use std::ops::Range;
 
@@ -83,6 +85,28 @@ pub enum RootCommand {
     DestroyShards(Vec<GroupId>),
     /// Changes nothing. Returns whether the shard is destroyed.
     IsShardDestroyed(GroupId),
+    /// Opens a recovery: raises the cluster's incarnation and removes the lost nodes.
+    Recover {
+        incarnation: ClusterIncarnation,
+        lost: Vec<NodeId>,
+        /// Present if the root group itself had no quorum, and so may have lost entries.
+        rollback: Option<Box<Rollback>>,
+    },
+    /// Ends the recovery that raised the cluster to this incarnation.
+    FinishRecovery(ClusterIncarnation),
+}
+
+/// What the survivors know that a recovered root group may have forgotten.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Rollback {
+    /// The newest cluster view of any survivor.
+    pub view: ClusterView,
+    /// The highest replica id in use, including that of the recovered replica.
+    pub replica: ReplicaId,
+    /// The highest group id in use.
+    pub group: GroupId,
+    /// The end of the highest range of ids that a shard has.
+    pub ids_end: u64,
 }
 
 /// The output of a successful command.

@@ -44,6 +44,7 @@ fn members() -> Vec<RingMember> {
         weight: 931,
         zone: "z".into(),
         rack: "r".into(),
+        host: NodeId(2),
     }]
 }
 
@@ -97,6 +98,10 @@ fn record_encoding_is_stable() {
             id: ClusterId([1; 16]),
             created: WallTime(1_700_000_000_000),
             incarnation: ClusterIncarnation(3),
+            recovery: dfs_proto::RecoveryInfo {
+                lost: vec![NodeId(2)],
+                is_open: true,
+            },
             state_machine: 1,
             time: ShardTime(12_345),
             view: 6,

@@ -19,8 +19,8 @@
 //! # Files
 //! `records`, `command` and `limits` define the stored types, the log entries and their bounds.
 //! `read` queries a state, and `bootstrap` builds the first one. `apply` runs each entry on a
-//! `batch`, through `nodes`, `tokens`, `users`, `epochs` or `shards`. `staged` lets several entries
-//! share one read view.
+//! `batch`, through `nodes`, `tokens`, `users`, `epochs`, `shards` or `recovery`. `staged` lets
+//! several entries share one read view.
 //!
 //! # Time
 //! As in a shard, time is a counter in the replicated state: each entry carries its leader's count,
@@ -34,7 +34,8 @@
 //! # Rules
 //! 1. Node ids and replica ids are never reused.
 //! 2. A token is spent on one key. A retry with the same key gets the same node id until the token
-//!    expires, or until very many other tokens have been spent.
+//!    expires, or until very many other tokens have been spent. The node is a member only from its
+//!    first start on.
 //! 3. A removed node stays removed.
 //! 4. A node start is accepted if its number is higher than all earlier ones, or if it is the
 //!    registered incarnation.
@@ -57,6 +58,7 @@ mod limits;
 mod nodes;
 mod read;
 mod records;
+mod recovery;
 mod shards;
 mod staged;
 #[cfg(test)]
@@ -65,15 +67,15 @@ mod tokens;
 mod users;
 
 pub use apply::apply;
-pub use bootstrap::bootstrap;
-pub use command::{BootstrapParams, RootCommand, RootEntry, RootOutput, RootReply};
+pub use bootstrap::{bootstrap, bootstrap_for_recovery};
+pub use command::{BootstrapParams, Rollback, RootCommand, RootEntry, RootOutput, RootReply};
 pub use limits::{
     EPOCHS_OPEN_MAX, ID_RANGE_LEN, NODES_MAX, SHARDS_MAX, SUPPLEMENTARY_GROUPS_MAX,
     TICKET_KEYS_KEPT, TOKEN_MS_MAX, TOKENS_MAX, USER_GROUPS_MAX, USERS_MAX,
 };
 pub use read::{
-    ca, cluster, is_destroyed, node, nodes, removed_shards, ring_epochs, shards, ticket_keys,
-    token, user, user_infos, view,
+    ca, cluster, destroyed_shards, is_destroyed, node, nodes, removed_shards, ring_epochs, shards,
+    ticket_keys, token, user, user_infos, view,
 };
 pub use records::{CaRecord, ClusterRecord, Role, ShardRecord, TicketKey, TokenRecord, UserRecord};
 pub use staged::StagedRecords;

@@ -89,6 +89,11 @@ pub fn removed_shards(view: &dyn KeyspaceRead) -> Result<Vec<GroupId>> {
     scan_table(view, REMOVED_SHARDS)
 }
 
+/// Returns all shards that were ever destroyed.
+pub fn destroyed_shards(view: &dyn KeyspaceRead) -> Result<Vec<GroupId>> {
+    scan_table(view, DESTROYED_SHARDS)
+}
+
 /// Returns whether a shard is destroyed.
 pub fn is_destroyed(view: &dyn KeyspaceRead, shard: GroupId) -> Result<bool> {
     Ok(view.get(&key(DESTROYED_SHARDS, shard.0))?.is_some())
@@ -97,6 +102,7 @@ pub fn is_destroyed(view: &dyn KeyspaceRead, shard: GroupId) -> Result<bool> {
 /// Builds the cluster view: everything that all nodes must know.
 pub fn view(view: &dyn KeyspaceRead) -> Result<ClusterView> {
     let cluster = cluster(view)?;
+    let ca = ca(view)?;
     let keys = ticket_keys(view)?;
     let accounts = AccountTable {
         users: users(view)?.into_iter().map(|user| user.account).collect(),
@@ -106,11 +112,13 @@ pub fn view(view: &dyn KeyspaceRead) -> Result<ClusterView> {
         version: cluster.view,
         cluster: cluster.id,
         incarnation: cluster.incarnation,
+        recovery: cluster.recovery,
         nodes: nodes(view)?,
         epochs: ring_epochs(view)?,
         ticket_keys: keys.into_iter().map(|key| (key.epoch, key.key)).collect(),
         accounts: Arc::new(accounts),
-        ca: ca(view)?.certificate,
+        ca: ca.certificate,
+        sealed_ca: ca.encrypted,
         time: cluster.time,
         extensions: cluster.extensions,
     })

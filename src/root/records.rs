@@ -28,6 +28,7 @@ pub struct ClusterRecord {
     pub id: ClusterId,
     pub created: WallTime,
     pub incarnation: ClusterIncarnation,
+    pub recovery: dfs_proto::RecoveryInfo,
     /// State machine version of the root group, which limits what `apply` may do.
     pub state_machine: u32,
     /// The root group's time.

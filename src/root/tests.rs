@@ -249,10 +249,34 @@ fn spent_tokens_do_not_count_toward_the_limit() {
 }
 
 #[test]
+fn a_node_is_a_member_only_from_its_first_start_on() {
+    let mut records = Records::bootstrapped();
+    for id in 2..=3 {
+        records.apply_now(token(id, Role::Node)).unwrap();
+        records.apply_now(spend(id, 1, Some(info(0, 0)))).unwrap();
+    }
+    let set = |state| RootCommand::SetState {
+        node: NodeId(3),
+        state,
+        view_version: None,
+    };
+    assert!(records.apply_now(set(NodeState::Member)).is_err());
+    let started = RootCommand::NodeStarted(info(2, 1));
+    records.apply_now(started).unwrap();
+    let states: Vec<_> = nodes(&records).unwrap().iter().map(|it| it.state).collect();
+    assert_eq!(states[1..], [NodeState::Member, NodeState::Joining]);
+    records.apply_now(set(NodeState::Removed)).unwrap();
+    let again = records.apply_now(spend(3, 1, Some(info(0, 0))));
+    assert_eq!(again.unwrap_err().code, Code::Denied);
+}
+
+#[test]
 fn a_removed_node_stays_removed() {
     let mut records = Records::bootstrapped();
     records.apply_now(token(1, Role::Node)).unwrap();
     records.apply_now(spend(1, 1, Some(info(0, 0)))).unwrap();
+    let started = RootCommand::NodeStarted(info(2, 1));
+    records.apply_now(started).unwrap();
     let set = |state| RootCommand::SetState {
         node: NodeId(2),
         state,
@@ -272,6 +296,8 @@ fn second_change_decided_on_the_same_view_is_rejected() {
     for node in 2..=3 {
         records.apply_now(token(node, Role::Node)).unwrap();
         records.apply_now(spend(node, 1, Some(info(0, 0)))).unwrap();
+        let started = RootCommand::NodeStarted(info(node, 1));
+        records.apply_now(started).unwrap();
     }
     let view_version = records.version();
     let remove = |node, view_version| RootCommand::SetState {
@@ -559,4 +585,78 @@ fn latest_registration_of_a_shard_wins() {
             .unwrap();
         assert_eq!(shards(&records).unwrap(), [shard]);
     }
+}
+
+fn recovery(incarnation: u32, rollback: Option<dfs_proto::ClusterView>) -> RootCommand {
+    let rollback = rollback.map(|view| Rollback {
+        view,
+        replica: ReplicaId(1),
+        group: GroupId::FIRST,
+        ids_end: 0,
+    });
+    RootCommand::Recover {
+        incarnation: dfs_core::types::ClusterIncarnation(incarnation),
+        lost: vec![NodeId(1)],
+        rollback: rollback.map(Box::new),
+    }
+}
+
+#[test]
+fn a_recovered_root_group_issues_nothing_that_its_lost_entries_have_issued() {
+    let issue = |records: &mut Records, id| {
+        records.apply_now(token(id, Role::Node)).unwrap();
+        let joined = records.apply_now(spend(id, 1, Some(info(0, 0))));
+        let shard = records.apply_now(RootCommand::AllocateShard {
+            nodes: vec![NodeId(1)],
+        });
+        records.apply_now(token(id + 1, ann(false))).unwrap();
+        let user = records.user_after(spend(id + 1, 1, None));
+        let (Ok(RootOutput::Joined(node)), Ok(RootOutput::Shard { group, voters, ids })) =
+            (joined, shard)
+        else {
+            panic!("unexpected replies");
+        };
+        let (uid, gid, version) = (user.uid.0.into(), user.gid.0.into(), records.version());
+        [node.0, group.0, voters[0].0.0, ids.start, uid, gid, version]
+    };
+    let (mut lost, mut survivor) = (Records::bootstrapped(), Records::bootstrapped());
+    survivor.apply_now(token(9, Role::Node)).unwrap();
+    let before = issue(&mut lost, 1);
+    let own = view(&survivor).unwrap();
+    survivor.apply_now(recovery(1, Some(own))).unwrap();
+    let after = issue(&mut survivor, 1);
+    assert!(before.iter().zip(after).all(|(old, new)| *old < new));
+    assert!(survivor.apply_now(spend(9, 1, Some(info(0, 0)))).is_err());
+}
+
+#[test]
+fn a_root_group_without_survivors_is_rebuilt_from_a_cached_view() {
+    let mut lost = Records::bootstrapped();
+    lost.apply_now(token(1, Role::Node)).unwrap();
+    lost.apply_now(spend(1, 1, Some(info(0, 0)))).unwrap();
+    lost.apply_now(token(2, ann(false))).unwrap();
+    lost.user_after(spend(2, 1, None));
+    (lost.apply_now(RootCommand::RemoveUser("ann".into()))).unwrap();
+    let mut cached = view(&lost).unwrap();
+    let mut rebuilt = Records::default();
+    rebuilt.write(bootstrap_for_recovery(&cached, WallTime(6)));
+    (rebuilt.apply_now(recovery(1, Some(cached.clone())))).unwrap();
+    let found = view(&rebuilt).unwrap();
+    assert!(found.version > cached.version && found.recovery.is_open);
+    (cached.version, cached.recovery) = (found.version, found.recovery.clone());
+    (cached.incarnation.0, cached.nodes[0].state) = (1, NodeState::Removed);
+    assert_eq!(found, cached);
+}
+
+#[test]
+fn a_finished_recovery_is_not_opened_by_a_duplicate() {
+    let mut records = Records::bootstrapped();
+    let finish = |number| RootCommand::FinishRecovery(dfs_core::types::ClusterIncarnation(number));
+    records.apply_now(recovery(2, None)).unwrap();
+    assert_eq!(cluster(&records).unwrap().next_node, NodeId(2));
+    assert!(records.apply_now(finish(1)).is_err());
+    assert!(view(&records).unwrap().recovery.is_open);
+    records.apply_now(finish(2)).unwrap();
+    records.apply_now(recovery(2, None)).unwrap();
+    assert!(!view(&records).unwrap().recovery.is_open);
 }

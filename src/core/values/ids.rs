@@ -140,6 +140,18 @@ impl FileId {
     pub const ROOT: FileId = FileId(Inode::ROOT.0);
 }
 
+impl ClusterIncarnation {
+    /// The amount by which a recovery raises a counter, so that no value that only lost nodes knew
+    /// of is issued again. At 60,000 values a second, a survivor may lag by twenty hours.
+    pub const COUNTER_GAP: u64 = 1 << 32;
+
+    /// Returns by how many gaps a state of incarnation `earlier` raises its counters. It may have
+    /// missed recoveries, each of which has used a gap. The bound rules out an overflow.
+    pub fn gaps_since(self, earlier: ClusterIncarnation) -> u64 {
+        self.0.saturating_sub(earlier.0).clamp(1, 1_000).into()
+    }
+}
+
 impl DirVersion {
     /// Returns the version of a new directory: a hash of its id, below 2^48.
     ///
@@ -149,6 +161,16 @@ impl DirVersion {
         // Fibonacci hashing (Knuth, TAOCP volume 3, section 6.4): consecutive ids land far apart.
         const GOLDEN_RATIO: u64 = 0x9e37_79b9_7f4a_7c15;
         DirVersion((id.0.wrapping_sub(FileId::ROOT.0).wrapping_mul(GOLDEN_RATIO) >> 16) + 1)
+    }
+
+    /// Returns the version after a change in this incarnation of the cluster. The bits from 2^49 on
+    /// hold the incarnation, so a version that a recovery has lost is not issued again.
+    pub fn next_in(self, incarnation: ClusterIncarnation) -> DirVersion {
+        const COUNT_BITS: u32 = 49;
+        let next = self.next().0;
+        let count = next & ((1 << COUNT_BITS) - 1);
+        let incarnation = u64::from(incarnation.0) % (1 << 14);
+        DirVersion(next.max((incarnation << COUNT_BITS) | count))
     }
 }
 

@@ -21,6 +21,8 @@ pub enum AdmissionError {
     Denied(String),
     /// Like `Denied`, for a node that was removed. Its error has `Reason::NodeRemoved`.
     NodeRemoved,
+    /// Like `Denied`, for a node that a recovery declared lost. Its error has `Reason::NodeLost`.
+    NodeLost,
     /// The node accepts no new connections of this kind, but open ones stay. Shown as
     /// `unavailable`.
     Unavailable(String),

@@ -2,7 +2,7 @@
 
 use crate::check::Check;
 use crate::schema::keys;
-use crate::schema::records::{ChangeRow, FormerChild, Header, Pin, SessionSlotRow, encode};
+use crate::schema::records::{Change, ChangeRow, FormerChild, Header, Pin, SessionSlotRow, encode};
 use dfs_core::error::Result;
 use dfs_core::types::{GroupId, Revision, Uid};
 use std::collections::{BTreeMap, BTreeSet};
@@ -40,10 +40,11 @@ impl Check<'_> {
         let mut last = header.changes_trimmed;
         self.scan_prefix(&keys::table(keys::CHANGES), |this, key, value| {
             bytes += value.len() as u64;
-            this.decoded::<ChangeRow>("change row", value);
+            let row = this.decoded::<ChangeRow>("change row", value);
+            let skips = row.is_some_and(|row| row.change == Change::Recovered { after: last });
             let revision = keys::number_at(key, 1).map(Revision);
             match revision {
-                Some(revision) if revision == last.next() => {}
+                Some(revision) if revision == last.next() || skips => {}
                 Some(revision) => this.problem(format!("change row {revision} comes after {last}")),
                 None => this.problem(format!(
                     "the key of the change row after {last} is too short"

@@ -421,6 +421,11 @@ pub enum Change {
     },
     /// The shard's own path has changed, or it was removed or undeleted.
     Remounted,
+    /// The shard was recovered from a lost quorum. The changes after this revision are lost, and
+    /// the revisions between it and the row's own are skipped.
+    Recovered {
+        after: Revision,
+    },
 }
 
 /// Encodes a record.

@@ -3,11 +3,13 @@
 
 use crate::schema::cross_shard::{Move, Participant, Remount, Staging};
 use crate::schema::payload::{ChildMount, Piece, SessionSlots};
-use crate::schema::records::IdRange;
+use crate::schema::records::{IdRange, ParentLink};
+use bytes::Bytes;
 use dfs_core::codec;
 use dfs_core::limits::{ATOMIC_BATCH_OPS_MAX, PARTICIPANTS_MAX};
 use dfs_core::types::{
-    DfsPath, Gid, GroupId, NodeId, ReplicaId, Revision, ShardTime, Timestamp, TxnId, Uid,
+    ClusterIncarnation, DfsPath, FileId, Gid, GroupId, Inode, NodeId, ReplicaId, Revision,
+    ShardTime, Timestamp, TxnId, Uid,
 };
 use dfs_proto::{Op, OpResult};
 use serde::{Deserialize, Serialize};
@@ -84,6 +86,38 @@ pub enum TxnStep {
     Resolve(TxnId),
     /// Drops the coordinator's record, once the participant has applied the decision.
     Forget(TxnId),
+    /// A step of a recovery from a lost quorum.
+    Recover(Box<RecoveryStep>),
+}
+
+/// What a recovery from a lost quorum changes in a shard. A step that no longer fits the state
+/// changes nothing.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum RecoveryStep {
+    /// Raises the shard's incarnation.
+    Raise {
+        incarnation: ClusterIncarnation,
+        /// Present if the shard may have lost entries: the ids that replace its unused ones.
+        ids: Option<IdRange>,
+    },
+    /// Changes the shard's parent link to what its mount point says. `None`: it is removed.
+    Relink {
+        from: Option<ParentLink>,
+        to: Option<ParentLink>,
+    },
+    /// Mounts a shard that has no mount point, and this root directory, in `lost+found`.
+    Adopt {
+        shard: GroupId,
+        root: Inode,
+        id: FileId,
+    },
+    /// Drops the mount point of a child shard, without removing that shard.
+    Unmount(GroupId),
+    /// Moves an exported entry that its target may have lost to `lost+found`. Names its hidden row.
+    SalvageExport(Bytes),
+    /// Aborts a prepared transaction whose commit may be lost, and moves the entries that it would
+    /// have imported to `lost+found`.
+    SalvageImports(TxnId),
 }
 
 /// The outcome of a transaction.

@@ -7,7 +7,7 @@ use crate::state::caller::Caller;
 use crate::state::dir_delta::attrs_hash;
 use crate::state::entries::new_dir;
 use dfs_core::types::{
-    ClusterIncarnation, Extensions, GroupId, Inode, Policy, Revision, ShardTime, Timestamp,
+    ClusterIncarnation, Extensions, FileId, GroupId, Inode, Policy, Revision, ShardTime, Timestamp,
 };
 use dfs_store::Change;
 
@@ -15,18 +15,33 @@ use dfs_store::Change;
 ///
 /// `/` belongs to uid 0 and is created at `wall`. Its `policy` holds the cluster's defaults.
 pub fn bootstrap(group: GroupId, policy: Policy, wall: Timestamp) -> Vec<Change> {
+    let (header, root) = first_records(group, (Inode::ROOT, FileId::ROOT), policy, wall);
+    vec![
+        (keys::header(), Some(encode(&header))),
+        (keys::dir(Inode::ROOT), Some(encode(&root))),
+    ]
+}
+
+/// Returns the header and the root directory of an empty shard, with the first range of ids.
+pub(crate) fn first_records(
+    group: GroupId,
+    (inode, id): (Inode, FileId),
+    policy: Policy,
+    wall: Timestamp,
+) -> (Header, DirRecord) {
     let admin = Principal::default();
     let mut root = DirRecord {
         policy,
-        ..new_dir(&Caller::new(&admin, wall), Inode::ROOT)
+        ..new_dir(&Caller::new(&admin, wall), inode)
     };
+    root.attrs.id = id;
     root.newest.mtime = root.newest.mtime.max(wall);
-    root.checksum = attrs_hash(Inode::ROOT, &mut root);
+    root.checksum = attrs_hash(inode, &mut root);
     let header = Header {
         group,
         state_machine: STATE_MACHINE_VERSION,
         incarnation: ClusterIncarnation(0),
-        root: Inode::ROOT,
+        root: inode,
         names: None,
         time: ShardTime(0),
         revision: Revision(0),
@@ -47,8 +62,5 @@ pub fn bootstrap(group: GroupId, policy: Policy, wall: Timestamp) -> Vec<Change>
         content_checksum: 0,
         extensions: Extensions::default(),
     };
-    vec![
-        (keys::header(), Some(encode(&header))),
-        (keys::dir(Inode::ROOT), Some(encode(&root))),
-    ]
+    (header, root)
 }

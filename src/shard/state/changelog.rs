@@ -2,10 +2,11 @@
 
 use crate::schema::command::MaintenanceProgress;
 use crate::schema::keys;
-use crate::schema::records::{Change, ChangeRow, encode};
+use crate::schema::records::{Change, ChangeRow, decode, encode};
 use crate::schema::reject::corrupt_record;
 use crate::state::caller::Caller;
 use crate::state::write_batch::WriteBatch;
+use bytes::Bytes;
 use dfs_core::error::Result;
 use dfs_core::types::{FileId, Revision, Timestamp};
 
@@ -54,12 +55,8 @@ pub(crate) fn trim(
     let upto = upto.min(batch.header().revision);
     let mut dropped = 0;
     while dropped < u64::from(rows) && batch.header().changes_trimmed < upto {
-        let revision = batch.header().changes_trimmed.next();
-        let key = keys::change(revision);
-        let row = batch.get(&key)?.ok_or_else(|| {
-            corrupt_record(format!("the change row of revision {revision} is missing"))
-        })?;
-        batch.delete(key);
+        let (revision, row) = oldest_row(batch)?;
+        batch.delete(keys::change(revision));
         let header = batch.header_mut();
         header.changes_bytes = header.changes_bytes.wrapping_sub(row.len() as u64);
         header.changes_trimmed = revision;
@@ -69,4 +66,21 @@ pub(crate) fn trim(
         dropped,
         more: batch.header().changes_trimmed < upto,
     })
+}
+
+/// Returns the row after the trimmed ones, which must exist.
+fn oldest_row(batch: &WriteBatch<'_>) -> Result<(Revision, Bytes)> {
+    let trimmed = batch.header().changes_trimmed;
+    let (table, from) = (keys::table(keys::CHANGES), keys::change(trimmed.next()));
+    if let Some(row) = batch.get(&from)? {
+        return Ok((trimmed.next(), row));
+    }
+    if let Some((key, row)) = batch.collect(&table, &from, 1)?.pop()
+        && decode::<ChangeRow>(&row)?.change == (Change::Recovered { after: trimmed })
+        && let Some(revision) = keys::number_at(&key, 1)
+    {
+        return Ok((Revision(revision), row));
+    }
+    let why = format!("the change row of revision {} is missing", trimmed.next());
+    Err(corrupt_record(why))
 }

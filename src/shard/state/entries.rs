@@ -98,7 +98,7 @@ pub(crate) fn update_dir(
         batch.clear_path_cache();
     }
     let parent = record.parent;
-    record.version = record.version.next();
+    record.version = record.version.next_in(batch.header().incarnation);
     record.newest = newest_of(record.newest, newest(stamp, record.attrs.mtime));
     let hash = batch.set_dir(inode, Some(record))?;
     batch.apply_delta(inode, DirDelta::checksum(hash))?;

@@ -9,13 +9,10 @@ use crate::state::intents::ensure_no_intent;
 use crate::state::write_batch::{ResolvedDir, WriteBatch};
 use bytes::Bytes;
 use dfs_core::error::{Reason, Result};
-use dfs_core::limits::PATH_BYTES_MAX;
+use dfs_core::limits::{PATH_BYTES_MAX, SNAPSHOTS_NAME};
 use dfs_core::types::{DfsPath, Inode, Name, Policy, Settings};
 use dfs_proto::EntryRef;
 use std::sync::Arc;
-
-/// The name reserved for directory snapshots.
-const SNAPSHOTS: &str = ".snap";
 
 /// A name in a directory that has a path.
 #[derive(Clone, Debug)]
@@ -279,7 +276,7 @@ pub(crate) fn steps_to(batch: &mut WriteBatch<'_>, dir: Inode) -> Result<Result<
 /// Rejects reserved names.
 pub(crate) fn check_name(name: &Name) -> StepResult<()> {
     match name.as_str() {
-        SNAPSHOTS => reject(Reason::ReservedName),
+        SNAPSHOTS_NAME => reject(Reason::ReservedName),
         _ => Ok(()),
     }
 }

@@ -11,7 +11,7 @@ use crate::state::intents::ensure_mounted;
 use crate::state::transactions::find_transaction;
 use crate::state::write_batch::WriteBatch;
 use crate::transfer::{import, staging};
-use crate::txn::{freeze, prepare};
+use crate::txn::{freeze, prepare, recovery};
 use dfs_core::error::Result;
 use dfs_core::types::{ShardTime, Timestamp, TxnId};
 use dfs_proto::Rejection;
@@ -38,6 +38,7 @@ fn dispatch(batch: &mut WriteBatch<'_>, step: &TxnStep, wall: Timestamp) -> Step
         }
         TxnStep::Finish { txn, decision } => finish(batch, *txn, *decision, wall)?,
         TxnStep::Forget(txn) => forget(batch, *txn)?,
+        TxnStep::Recover(step) => recovery::apply(batch, step, wall)?,
     }
     Ok(TxnOutput::Applied)
 }

@@ -29,6 +29,7 @@
 //!
 //! [`split`] and [`merge`] create and remove shard boundaries, and [`query`] serves the reads of a
 //! coordinator. [`lookup`] finds the replies to earlier requests, wherever their shards are by now.
+//! After a lost quorum, [`survey`] reports what shards must agree on, and [`recovery`] repairs it.
 
 mod decision;
 mod freeze;
@@ -36,7 +37,9 @@ pub mod lookup;
 pub mod merge;
 mod prepare;
 pub mod query;
+pub mod recovery;
 pub mod split;
+pub mod survey;
 pub mod trial;
 
 pub(crate) use decision::apply_step;

@@ -149,7 +149,8 @@ fn name_to_lock(batch: &mut WriteBatch<'_>, path: &DfsPath) -> StepResult<Option
     Ok(None)
 }
 
-fn staged_trees(prepared: &Prepared) -> impl Iterator<Item = Staging> {
+/// Returns the copies that wait for the prepared operations.
+pub(super) fn staged_trees(prepared: &Prepared) -> impl Iterator<Item = Staging> {
     let halves = prepared.ops.iter().filter_map(|(_, half)| half.as_ref());
     halves.filter_map(|half| match half.incoming? {
         Incoming::Staged(staged) => Some(staged),

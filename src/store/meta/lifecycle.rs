@@ -58,6 +58,33 @@ impl MetaStore {
         self.switch_keyspace(env, record, None).await
     }
 
+    /// Adds a replica with its bootstrap state in a new keyspace. Durable after the next flush.
+    ///
+    /// # Panics
+    /// If the node has a replica of the group. A tombstone keeps a split from adding one.
+    pub fn add_bootstrapped(
+        &self,
+        (group, replica): (GroupId, ReplicaId),
+        applied: ReplicaApplyState,
+        records: Vec<crate::Change>,
+    ) {
+        let keyspace = self.state.write().allocate_keyspace();
+        let record = ReplicaRecord {
+            group,
+            replica,
+            keyspaces: ReplicaKeyspaces::single(keyspace),
+            applied,
+        };
+        self.add_replica(record, records);
+    }
+
+    /// Gives the stopped replica of a group a new id. Durable after the next flush.
+    pub fn change_replica_id(&self, group: GroupId, new: ReplicaId) {
+        if let Some(replica) = self.state.write().replicas.get_mut(&group) {
+            (replica.current.replica, replica.dirty) = (new, true);
+        }
+    }
+
     /// Permanently removes a replica; its records are deleted later, in batches. Durable on return.
     /// The replica must have stopped publishing. `root` is the root of its subtree.
     ///

@@ -46,6 +46,7 @@ impl WriteBatch<'_> {
     /// Raises a directory's version, and sets its mtime and ctime if `modified` is given. Returns
     /// the same as [`set_dir`](Self::set_dir).
     pub(crate) fn touch_dir(&mut self, inode: Inode, modified: Option<Timestamp>) -> Result<u64> {
+        let incarnation = self.header.incarnation;
         let dir = self.cached(inode)?;
         let record = dir.record.as_mut().ok_or_else(|| missing_dir(inode))?;
         let undo = DirUndo::Touched {
@@ -55,7 +56,7 @@ impl WriteBatch<'_> {
             ctime: record.attrs.ctime,
             attrs_hash: dir.attrs_hash,
         };
-        record.version = record.version.next();
+        record.version = record.version.next_in(incarnation);
         if let Some(now) = modified {
             (record.attrs.mtime, record.attrs.ctime) = (now, now);
         }

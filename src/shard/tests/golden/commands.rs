@@ -9,7 +9,9 @@ use crate::schema::payload::{
     Deletion, ExportedDir, ExportedVersion, Link, Piece, Record, SessionSlots,
 };
 use crate::schema::records::{IdRange, PageIndex};
-use crate::schema::steps::{Decision, Freeze, Merge, NewShard, Prepare, Split, Stage, TxnStep};
+use crate::schema::steps::{
+    Decision, Freeze, Merge, NewShard, Prepare, RecoveryStep, Split, Stage, TxnStep,
+};
 use crate::schema::txn_record::{Committed, Frozen, Prepared, Transaction};
 use crate::testing::{path, undelete};
 use bytes::Bytes;
@@ -210,7 +212,27 @@ fn step_encoding_is_stable() {
         },
         TxnStep::Resolve(TxnId(3)),
         TxnStep::Forget(TxnId(4)),
+        TxnStep::Recover(Box::new(RecoveryStep::Unmount(GroupId(5)))),
     ];
+    let recovery_steps = vec![
+        RecoveryStep::Raise {
+            incarnation: dfs_core::types::ClusterIncarnation(1),
+            ids: Some(IdRange { next: 2, end: 3 }),
+        },
+        RecoveryStep::Relink {
+            from: remount().from,
+            to: remount().to,
+        },
+        RecoveryStep::Adopt {
+            shard: GroupId(2),
+            root: Inode(3),
+            id: FileId(4),
+        },
+        RecoveryStep::Unmount(GroupId(5)),
+        RecoveryStep::SalvageExport("key".into()),
+        RecoveryStep::SalvageImports(TxnId(6)),
+    ];
+    golden_variants("recovery-steps", recovery_steps);
     golden_variants("steps", steps);
     golden_variants("decisions", vec![Decision::Abort, COMMIT]);
     golden_variants(

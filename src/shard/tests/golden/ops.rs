@@ -291,5 +291,8 @@ fn reasons_of_requests() -> Vec<Reason> {
         Reason::ShardUnreachable { shard: GroupId(6) },
         Reason::OtherCluster,
         Reason::OtherProtocol,
+        Reason::NoQuorum { group: GroupId(7) },
+        Reason::OwnersDown,
+        Reason::NodeLost,
     ]
 }

@@ -232,6 +232,7 @@ fn change_row_encoding_is_stable() {
             last: Revision(6),
         },
         Change::Remounted,
+        Change::Recovered { after: Revision(7) },
     ];
     golden_variants("changes", changes);
     let row = ChangeRow {

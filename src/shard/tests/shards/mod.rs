@@ -10,6 +10,7 @@ mod coordinator;
 mod lookup;
 mod merge;
 mod path_limits;
+mod recovery;
 mod remount;
 mod rename;
 mod shard_set;

@@ -1,0 +1,160 @@
+//! Tests the steps of a recovery from a lost quorum.
+
+use crate::read;
+use crate::schema::command::{Command, MaintenanceTask, Proposal};
+use crate::schema::records::IdRange;
+use crate::schema::steps::{RecoveryStep, TxnStep};
+use crate::testing::{TestShard, mkdir, put, remove, rename};
+use crate::tests::shards::shard_set::{FIRST, ShardSet, policy};
+use crate::txn::recovery::empty_shard;
+use crate::txn::survey::{ShardSurvey, survey};
+use dfs_core::error::Reason;
+use dfs_core::types::Precondition::{Absent, Any, Matches};
+use dfs_core::types::Replacement::Never;
+use dfs_core::types::{ClusterIncarnation, FileId, GroupId, Inode, ShardTime};
+use dfs_proto::Removal;
+use std::collections::BTreeSet;
+
+const RAISE: RecoveryStep = RecoveryStep::Raise {
+    incarnation: ClusterIncarnation(1),
+    ids: Some(IdRange {
+        next: 1 << 50,
+        end: 2 << 50,
+    }),
+};
+
+fn run(shard: &mut TestShard, step: RecoveryStep) {
+    let steps = vec![TxnStep::Recover(Box::new(step))];
+    let command = Command::Propose(Proposal {
+        steps,
+        ..Proposal::default()
+    });
+    shard.command(&command).steps.remove(0).unwrap();
+}
+
+/// Runs a request of a session that started after the recovery.
+fn run_new(shard: &mut TestShard, op: dfs_proto::Op) -> dfs_proto::OpResult {
+    let mut request = shard.request(vec![op]);
+    request.mutation.first_contact = shard.header().time;
+    shard.send(request).remove(0)
+}
+
+impl ShardSet {
+    fn recover(&mut self, shard: GroupId, step: RecoveryStep) {
+        self.step(shard, TxnStep::Recover(Box::new(step))).unwrap();
+        self.check();
+    }
+
+    fn survey(&self, shard: GroupId) -> ShardSurvey {
+        survey(&self.state(shard), &BTreeSet::new()).unwrap()
+    }
+}
+
+#[test]
+fn a_recovered_shard_issues_nothing_that_its_lost_entries_have_issued() {
+    let (mut lost, mut survivor) = (TestShard::new(policy()), TestShard::new(policy()));
+    for shard in [&mut lost, &mut survivor] {
+        shard.put("/f", "old", Absent);
+    }
+    let lost_version = lost.put("/f", "lost", Any).etag;
+    let lost_file = lost.put("/g", "lost", Absent).etag;
+    run(&mut survivor, RAISE);
+    let version = run_new(&mut survivor, put("/f", "new", Any)).unwrap().etag;
+    let file = run_new(&mut survivor, put("/g", "new", Any)).unwrap().etag;
+    assert_eq!(version.version, lost_version.version);
+    let stale = run_new(&mut survivor, put("/f", "x", Matches(lost_version)));
+    assert_eq!(
+        stale,
+        Err(Reason::VersionMismatch { current: version }.into())
+    );
+    assert!(file.id > lost_file.id);
+    assert!(survivor.dir("/").version > lost.dir("/").version);
+    let header = survivor.header();
+    assert!(header.revision.0 > 1 << 32 && header.fence >= 1 << 32);
+
+    let mut old_session = survivor.request(vec![mkdir("/d")]);
+    old_session.mutation.slot.0 += 1;
+    old_session.mutation.first_contact = ShardTime(1);
+    assert_eq!(
+        survivor.send(old_session),
+        [Err(Reason::SessionExpired.into())]
+    );
+    // The changelog is trimmed across the skipped revisions.
+    let (upto, rows) = (header.revision, 100);
+    let trimmed = survivor.run_task(MaintenanceTask::TrimChanges { upto, rows });
+    assert_eq!((trimmed.dropped, trimmed.more), (4, false));
+}
+
+#[test]
+fn an_empty_shard_keeps_the_identity_of_its_mount_point() {
+    let set = ShardSet::with(&[], &["/a"]);
+    let mount = set.survey(FIRST).mounts.remove(0);
+    let mut shard = TestShard::new(policy());
+    shard.keyspace.0.clear();
+    let root = Some((FIRST, Inode(77), FileId(78)));
+    (shard.keyspace).write(empty_shard(mount.shard, root, shard.wall()));
+    run(&mut shard, RAISE);
+    assert_eq!(read::is_removed(&shard.keyspace), Ok(true));
+    let (from, to) = (None, mount.link);
+    run(&mut shard, RecoveryStep::Relink { from, to });
+    run_new(&mut shard, put("/a/f", "new", Absent)).unwrap();
+    assert_eq!(shard.dir("/a").attrs.id, FileId(78));
+}
+
+#[test]
+fn a_shard_gets_from_any_mount_point_to_lost_and_found() {
+    for removed in [None, Some("/a/b/c"), Some("/a")] {
+        let mut set = ShardSet::with(&["/a/b/c/kept"], &["/a/b/c"]);
+        let shard = set.at("/a/b/c");
+        set.op(put("/lost+found", "the name is taken", Absent));
+        if let Some(at) = removed {
+            set.op(remove(at, Removal::Tree));
+        }
+        let (mount, child) = (set.survey(FIRST).mounts.remove(0), set.survey(shard));
+        assert_eq!(mount.id, Some(child.id));
+        assert_eq!(mount.link.is_none(), removed.is_some());
+        let (root, id, from) = (child.root, child.id, child.link);
+        let (incarnation, ids) = (ClusterIncarnation(1), None);
+        set.recover(FIRST, RecoveryStep::Raise { incarnation, ids });
+        set.recover(FIRST, RecoveryStep::Unmount(shard));
+        assert_eq!(set.survey(FIRST).mounts, []);
+        set.recover(FIRST, RecoveryStep::Adopt { shard, root, id });
+        let to = set.survey(FIRST).mounts.remove(0).link;
+        set.recover(shard, RecoveryStep::Relink { from, to });
+        set.run_maintenance(true);
+        assert!(set.has(shard, &format!("/lost+found.1/shard-{shard}/kept")));
+        assert_eq!(read::shards_to_destroy(&set.state(FIRST)), Ok(Vec::new()));
+    }
+}
+
+#[test]
+fn a_prepared_move_whose_decision_is_lost_goes_to_lost_and_found() {
+    let mut set = ShardSet::with(&["/d/e"], &["/s"]);
+    let id = set.op(mkdir("/d/e/f")).etag.id;
+    let pending = set.prepare(vec![rename("/d/e/f", "/s/f", Never)], false);
+    let target = pending.unwrap().request.cross_shard.participants[0];
+    assert_eq!(set.survey(target.shard).in_doubt, [FIRST]);
+    for _ in 0..2 {
+        set.recover(target.shard, RecoveryStep::SalvageImports(target.txn));
+    }
+    set.run_maintenance(true);
+    assert_eq!(set.survey(target.shard).in_doubt, []);
+    assert!(set.has(target.shard, &format!("/s/lost+found/inode-{id}")));
+    assert!(!set.has(target.shard, "/s/f"));
+}
+
+#[test]
+fn an_export_is_matched_with_its_import_or_salvaged() {
+    let mut set = ShardSet::with(&[], &["/s"]);
+    let (target, id) = (set.at("/s"), set.op(put("/f", "text", Absent)).etag.id);
+    let imports = |set: &ShardSet| survey(&set.state(target), &[id].into()).unwrap().imports;
+    assert_eq!(imports(&set), []);
+    set.op(rename("/f", "/s/f", Never));
+    set.recover(target, RAISE);
+    assert_eq!(imports(&set), [id]);
+    let (exported, key) = set.survey(FIRST).exports.remove(0);
+    assert_eq!(exported, id);
+    set.recover(FIRST, RecoveryStep::SalvageExport(key));
+    assert_eq!(set.survey(FIRST).exports, []);
+    assert!(set.has(FIRST, &format!("/lost+found/inode-{id}")));
+}
