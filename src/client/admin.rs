@@ -10,7 +10,7 @@ use dfs_core::error::{Code, Error, Result};
 use dfs_core::types::{DfsPath, GroupId};
 use dfs_proto::{
     AdminRequest, AdminResponse, ClientRequest, ClientResponse, FsckPart, FsckReport, Overview,
-    StatusInfo,
+    RecoveryOutcome, RecoveryRequest, StatusInfo,
 };
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -38,6 +38,10 @@ impl Client {
 
     /// Like [`Client::status`], with the state of the ring. Fails in the same way.
     pub async fn overview(&self) -> Result<Overview> {
+        // Prefer a node that has the root group. Without one, any node reports what it sees.
+        if let Some(node) = self.with_hello(|it| (!it.down.is_empty()).then_some(it.node)) {
+            let _ = self.core.pool.check_quorum(GroupId::ROOT, node).await;
+        }
         match self
             .call(Destination::Any, &ClientRequest::Overview)
             .await?
@@ -211,6 +215,23 @@ impl Client {
         }
     }
 
+    /// Recovers the cluster from a lost quorum, or finishes that. Needs no quorum, and may run longer
+    /// than the client's timeout. It is safe to repeat, and then continues where it has stopped.
+    ///
+    /// # Errors
+    /// `conflict` if no recovery is called for, or if it is not safe yet; nothing was changed.
+    pub async fn recover(&self, request: RecoveryRequest) -> Result<RecoveryOutcome> {
+        let request = AdminRequest::Recover(request);
+        let (changes, request) = (is_change(&request), ClientRequest::Admin(request));
+        match self
+            .call_management(Destination::Any, &request, changes, LONG_REQUEST_TIMEOUT)
+            .await?
+        {
+            ClientResponse::Admin(AdminResponse::Recovery(outcome)) => Ok(outcome),
+            _ => Err(unexpected_response("the outcome of a recovery")),
+        }
+    }
+
     /// Sends a request that has no operation id and is executed again if its response is lost.
     /// `changes` is true if the request is not read-only. If the leader changes during a
     /// long-running request, the next leader starts it over.
@@ -249,6 +270,8 @@ impl Client {
 
 fn is_change(request: &AdminRequest) -> bool {
     match request {
+        AdminRequest::Recover(RecoveryRequest::Start { dry_run, .. }) => !dry_run,
+        AdminRequest::Recover(RecoveryRequest::Finish) => true,
         AdminRequest::CreateToken { .. }
         | AdminRequest::Drain(_)
         | AdminRequest::Undrain(_)

@@ -7,6 +7,7 @@ use crate::cluster::component::Cluster;
 use crate::local::Local;
 use crate::meta::component::Meta;
 use crate::placement::component::Placement;
+use crate::recovery::component::Recovery;
 use crate::repair::component::Repair;
 use crate::replica::manager::Replicas;
 use crate::status::component::Status;
@@ -29,4 +30,5 @@ pub(crate) struct Node {
     pub status: Arc<Status>,
     pub placement: Arc<Placement>,
     pub meta: Arc<Meta>,
+    pub recovery: Arc<Recovery>,
 }

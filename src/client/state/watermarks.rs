@@ -4,7 +4,7 @@
 use crate::error::unexpected_response;
 use dfs_core::codec;
 use dfs_core::error::{Code, Error, Result};
-use dfs_core::types::{GroupId, LogIndex, ReadLevel, ShardIndex};
+use dfs_core::types::{ClusterIncarnation, GroupId, LogIndex, ReadLevel, ShardIndex};
 use dfs_proto::{ClientRequest, ClientResponse};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
@@ -13,9 +13,20 @@ use std::collections::BTreeMap;
 #[derive(Debug, Default)]
 pub(crate) struct ReadWatermarks {
     shards: Mutex<BTreeMap<GroupId, LogIndex>>,
+    /// The cluster's incarnation in which they were seen.
+    incarnation: Mutex<ClusterIncarnation>,
 }
 
 impl ReadWatermarks {
+    /// Returns the watermarks, after dropping those from before a recovery, which may have
+    /// shortened the logs.
+    pub(crate) fn of(&self, incarnation: ClusterIncarnation) -> &Self {
+        if std::mem::replace(&mut *self.incarnation.lock(), incarnation) != incarnation {
+            self.shards.lock().clear();
+        }
+        self
+    }
+
     /// Returns the read level to request, so that a read that starts now is at least as recent as
     /// every completed one.
     pub(crate) fn level(&self, shard: GroupId, level: ReadLevel) -> ReadLevel {

@@ -1,4 +1,4 @@
-//! `dfs login`: exchanges a token for a client identity and saves it.
+//! `dfs login`: gets a client identity for a token or from a data directory, and saves it.
 
 use crate::output::error::Outcome;
 use crate::support::context::Context;
@@ -14,9 +14,12 @@ const EXAMPLES: &str = "\
 dfs login 10.0.0.1:7440 --token \"$TOKEN\"
 
 # Keep the identity for a second cluster in its own file
-dfs login 10.1.0.1:7440 --token \"$TOKEN\" --identity staging.dfs";
+dfs login 10.1.0.1:7440 --token \"$TOKEN\" --identity staging.dfs
 
-/// Log in to a cluster with a token
+# On a machine that runs a node: become the administrator, even without a quorum
+dfs login --data /var/lib/dfs";
+
+/// Log in to a cluster with a token, or as the administrator from a node's data directory
 ///
 /// Saves the new identity to the default location (or to the file given with --identity), so that
 /// later commands use this cluster. If that file holds an identity for another cluster or user, the
@@ -25,11 +28,20 @@ dfs login 10.1.0.1:7440 --token \"$TOKEN\" --identity staging.dfs";
 #[command(after_help = EXAMPLES)]
 pub struct Args {
     /// Address of any node of the cluster
-    #[arg(value_name = "HOST:PORT", value_parser = address, required = true, num_args = 1..)]
+    #[arg(
+        value_name = "HOST:PORT",
+        value_parser = address,
+        required_unless_present = "data",
+        num_args = 1..
+    )]
     nodes: Vec<String>,
     /// Token from `dfs token create --client --user NAME`
-    #[arg(long, value_name = "TOKEN")]
-    token: String,
+    #[arg(long, value_name = "TOKEN", required_unless_present = "data")]
+    token: Option<String>,
+    /// Data directory of a node on this machine, running or not. If the node does not have the
+    /// CA's key, the identity is the node's own, and works until that node is removed
+    #[arg(long, value_name = "DIR", conflicts_with = "token")]
+    data: Option<PathBuf>,
 }
 
 #[derive(Serialize)]
@@ -42,7 +54,7 @@ struct LoginJson<'a> {
 }
 
 pub async fn run(args: Args, cx: &Context) -> Outcome {
-    let token = JoinToken::parse(&args.token)?;
+    let token = args.token.as_deref().map(JoinToken::parse).transpose()?;
     let path: PathBuf = match &cx.config.client.identity {
         Some(path) => path.clone(),
         None => default_identity_path()?,
@@ -50,28 +62,20 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
     // Check the destination first: the token is single-use, and is wasted if the identity cannot be
     // written.
     let destination = IdentityDestination::prepare(&path)?;
-    let key = KeyRequest::new(&*cx.env.rng)?;
-    let enrollment = cx.in_flight.register(PendingChange::default());
-    let (what, timeout) = (JoinKind::User, Some(cx.timeout()));
-    let enrolled = dfs_node::enroll(&cx.env, &args.nodes, &token, key, what, timeout).await;
-    cx.in_flight.unregister(enrollment);
-    let (credentials, joined) = enrolled?;
-    let mut addresses = args.nodes.clone();
-    for member in joined.nodes {
-        if !addresses.contains(&member.address) {
-            addresses.push(member.address);
-        }
-    }
-    let identity = Identity {
-        addresses,
-        credentials,
+    let mut identity = match (&token, &args.data) {
+        (Some(token), _) => redeem(cx, &args.nodes, token).await?,
+        (None, Some(dir)) => dfs_node::identity_from_data_dir(&cx.env, dir).await?,
+        (None, None) => unreachable!("the command line requires one of them"),
     };
+    identity.addresses.retain(|it| !args.nodes.contains(it));
+    identity.addresses.splice(..0, args.nodes);
+    let cluster = identity.cluster()?;
     let kept = destination.commit(&identity)?;
     let user = identity.user()?;
     if cx.json() {
         return cx.out.json(&LoginJson {
             user: &user,
-            cluster: joined.cluster.to_string(),
+            cluster: cluster.to_string(),
             identity: path.display().to_string(),
             kept: kept.map(|kept| kept.display().to_string()),
         });
@@ -81,9 +85,21 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
         format!("; the previous identity was moved to {kept} (use it with --identity)")
     });
     cx.out.line(format_args!(
-        "logged in as {user} to cluster {}; identity saved to {}{}",
-        joined.cluster,
+        "logged in as {user} to cluster {cluster}; identity saved to {}{}",
         path.display(),
         kept_note.unwrap_or_default()
     ))
+}
+
+async fn redeem(cx: &Context, nodes: &[String], token: &JoinToken) -> Outcome<Identity> {
+    let key = KeyRequest::new(&*cx.env.rng)?;
+    let enrollment = cx.in_flight.register(PendingChange::default());
+    let (what, timeout) = (JoinKind::User, Some(cx.timeout()));
+    let enrolled = dfs_node::enroll(&cx.env, nodes, token, key, what, timeout).await;
+    cx.in_flight.unregister(enrollment);
+    let (credentials, joined) = enrolled?;
+    Ok(Identity {
+        addresses: joined.nodes.into_iter().map(|it| it.address).collect(),
+        credentials,
+    })
 }

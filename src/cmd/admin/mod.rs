@@ -6,6 +6,7 @@ pub(crate) mod fsck;
 pub(crate) mod gc;
 pub(crate) mod login;
 pub(crate) mod node;
+pub(crate) mod recover;
 pub(crate) mod repair;
 pub(crate) mod ring;
 pub(crate) mod scrub;

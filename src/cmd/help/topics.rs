@@ -17,7 +17,7 @@ pub const GROUPS: &[(&str, &[&str])] = &[
         "Cluster",
         &[
             "serve", "status", "login", "token", "user", "node", "shard", "ring", "explain",
-            "fsck", "scrub", "repair", "gc",
+            "fsck", "scrub", "repair", "gc", "recover",
         ],
     ),
     ("Tools", &["bench", "sim", "completions", "man", "help"]),

@@ -3,13 +3,18 @@
 //! - `component`: the component's state; `identity`: this node's credentials.
 //! - `ca`: signs certificates, fetches the CA's key-encryption key, renews this node's certificate.
 //! - `enroll`, `join`: the client side and the server side of redeeming a join token.
+//! - `dial_back`: checks a joiner's address; `unfinished_joins`: removes joiners that never start.
 //! - `renew`: renews the certificates of users.
 //! - `admin_file`: keeps the first administrator's identity file current.
+//! - `local_login`: makes an administrator's identity from the data directory.
 
 mod admin_file;
 pub(crate) mod ca;
 pub(crate) mod component;
+pub(crate) mod dial_back;
 pub(crate) mod enroll;
 pub(crate) mod identity;
 pub(crate) mod join;
+pub(crate) mod local_login;
 mod renew;
+pub(crate) mod unfinished_joins;

@@ -8,6 +8,7 @@ use crate::local::Local;
 use crate::meta::component::Meta;
 use crate::node::Node;
 use crate::placement::component::Placement;
+use crate::recovery::component::Recovery;
 use crate::repair::component::Repair;
 use crate::replica::manager::Replicas;
 use crate::status::component::Status;
@@ -70,6 +71,13 @@ impl Node {
             chunks.clone(),
             coordinator.clone(),
         );
+        let recovery = Recovery::new(
+            local.clone(),
+            storage.clone(),
+            replicas.clone(),
+            cluster.clone(),
+            coordinator.clone(),
+        );
         Node {
             env,
             local,
@@ -83,6 +91,7 @@ impl Node {
             status,
             placement,
             meta,
+            recovery,
         }
     }
 }

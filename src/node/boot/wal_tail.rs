@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 /// Fails if the log has corrupt entries, or a torn tail that may have been acknowledged; `accept`
-/// allows starting without such a tail. A write that is known to have been interrupted is
+/// allows starting without such a tail, and with a group closed that has such entries. A write that is known to have been interrupted is
 /// discarded. Groups that are replicated on other nodes do not fail: those that need repair are
 /// returned, with the reason. `flushed` gives each replica's flushed position. In a
 /// single-voter group, corrupt entries up to that position are purged, because no replica needs
@@ -32,7 +32,7 @@ pub(super) async fn validate_logs(
         wal.corrupt_entries().into_iter().partition(is_flushed);
     let unrecoverable = corrupt
         .iter()
-        .filter(|entry| !replicated.contains(&entry.group));
+        .filter(|entry| !accept && !replicated.contains(&entry.group));
     if let Some(entry) = unrecoverable.clone().next() {
         return Err(corrupt_entry_error(entry, unrecoverable.count(), dir));
     }
@@ -111,7 +111,11 @@ fn corrupt_entry_error(entry: &CorruptEntry, count: usize, dir: &Path) -> Error 
          acknowledged changes)"
     ))
     .at(file.display())
-    .hint("check the disk, then restore the data directory from a backup")
+    .hint(
+        "check the disk, then restore the data directory from a backup; or give up the changes \
+         from this entry on: start once with --accept-lost-tail and run `dfs recover \
+         --corrupt-logs`",
+    )
 }
 
 fn torn_tail_error(state: &GroupState, dir: &Path) -> Error {

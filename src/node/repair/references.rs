@@ -34,9 +34,15 @@ impl Repair {
     ) -> Result<References> {
         let shard = self.replicas.shard(group)?;
         shard.proposer.barrier().await?;
+        // A recovered group may have forgotten files, or a whole child shard. The operator may
+        // still want their chunks.
+        let is_held = self.cluster.is_recovering();
         let read = move |view: &StoreView| {
             Ok(References {
-                referenced: read::are_referenced(view, &hashes)?,
+                referenced: match is_held {
+                    true => vec![true; hashes.len()],
+                    false => read::are_referenced(view, &hashes)?,
+                },
                 uploads: crate::storage::has_rows(view, keys::UPLOADS)?,
             })
         };

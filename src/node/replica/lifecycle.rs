@@ -69,6 +69,7 @@ impl Replicas {
             self.running(*group).is_none() && !held(&self.broken) && !held(&self.awaiting_repair)
         };
         let all = self.context.store.replicas().into_iter();
+        let all = all.filter(|record| !self.is_set_aside(record.group, record.replica));
         let new: Vec<_> = all.filter(|record| is_new(&record.group)).collect();
         if new.is_empty() {
             return Ok(());
@@ -152,8 +153,12 @@ impl Replicas {
         self.start(group, replica).await
     }
 
-    /// Starts a replica that exists in the store, and supervises it.
+    /// Starts a replica that exists in the store, and supervises it. One that a recovery has set
+    /// aside stays closed.
     pub(crate) async fn start(self: &Arc<Self>, group: GroupId, replica: ReplicaId) -> Result<()> {
+        if self.is_set_aside(group, replica) {
+            return Ok(());
+        }
         let running = match group {
             GroupId::ROOT => RunningReplica::Root(RootGroup::start(&self.context, replica).await?),
             _ => RunningReplica::Shard(Group::start(&self.context, group, replica).await?),
@@ -318,6 +323,7 @@ impl Replicas {
     /// Implements the removal (rule 2). The log is removed last, because a log without a replica is
     /// harmless.
     async fn try_destroy(&self, group: GroupId) -> Result<()> {
+        self.save_if_set_aside(group).await?;
         let context = &self.context;
         let shares_keyspace =
             |(record, _): (ReplicaRecord, _)| record.keyspaces.tree != record.keyspaces.own;

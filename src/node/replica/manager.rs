@@ -63,6 +63,8 @@ pub struct Replicas {
     pub(super) broken: RwLock<BTreeMap<GroupId, (ReplicaId, String)>>,
     /// Replicas that cannot be opened until their log is repaired, with what they are waiting for.
     pub(super) awaiting_repair: RwLock<BTreeMap<GroupId, (ReplicaId, String)>>,
+    /// What recoveries from a lost quorum have excluded. Changed under `lifecycle_lock`.
+    pub(super) recovery: RwLock<dfs_store::recovery_file::RecoveryRecord>,
     /// Held while a replica is created or removed.
     pub(super) lifecycle_lock: tokio::sync::Mutex<()>,
     /// Replicas that received Raft messages but do not exist on this node, and since when.
@@ -87,6 +89,7 @@ impl Replicas {
             running: RwLock::default(),
             broken: RwLock::default(),
             awaiting_repair: RwLock::default(),
+            recovery: RwLock::default(),
             lifecycle_lock: tokio::sync::Mutex::default(),
             awaited_replicas: Mutex::default(),
             no_transfer_target: AtomicBool::new(false),
@@ -149,9 +152,21 @@ impl Replicas {
         running.iter().map(|(id, one)| (*id, one.clone())).collect()
     }
 
-    /// Returns the replicas that must be replaced.
+    /// Returns the replicas that must be replaced, including those that a recovery has set aside.
     pub fn broken(&self) -> Vec<InactiveReplica> {
-        to_list(&self.broken)
+        let mut broken = to_list(&self.broken);
+        let set_aside = self.recovery.read().set_aside.clone();
+        for (group, replica) in set_aside {
+            if self.local_replica_id(group) == Some(replica) && !self.is_broken(group, replica) {
+                broken.push((group, replica, "a recovery has set it aside".to_owned()));
+            }
+        }
+        broken
+    }
+
+    /// Returns true if a recovery has stopped this replica for good.
+    pub fn is_set_aside(&self, group: GroupId, replica: ReplicaId) -> bool {
+        self.recovery.read().set_aside.get(&group) == Some(&replica)
     }
 
     /// Returns true if this replica must be replaced.

@@ -3,18 +3,18 @@
 
 use dfs_core::error::Result;
 use dfs_core::types::{ChunkHash, FileId, FileInfo, PageId, PageRef, Pages};
-use dfs_shard::read::page_index;
+use dfs_shard::read::{dir_path, page_index};
 use dfs_shard::schema::keys;
 use dfs_shard::schema::records::{Deleted, Entry, OldVersion, decode};
 use dfs_store::KeyspaceRead;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Returns the files whose current, old or removed versions contain each chunk. A chunk that only
-/// uploads and released pages refer to is left out.
+/// Names the files whose current, old or removed versions contain each chunk: by path or, for a
+/// removed file, by inode. A chunk that only uploads and released pages refer to is left out.
 pub(super) fn files_of(
     view: &dyn KeyspaceRead,
     chunks: &[ChunkHash],
-) -> Result<BTreeMap<ChunkHash, BTreeSet<FileId>>> {
+) -> Result<BTreeMap<ChunkHash, BTreeSet<String>>> {
     let by_page = chunks_by_page(view, chunks)?;
     let mut files: BTreeMap<_, BTreeSet<_>> = BTreeMap::new();
     for table in [keys::ENTRIES, keys::VERSIONS, keys::DELETED] {
@@ -33,7 +33,30 @@ pub(super) fn files_of(
             Ok(true)
         })?;
     }
-    Ok(files)
+    let paths = paths_of(view, &files.values().flatten().copied().collect())?;
+    let name = |id: FileId| match paths.get(&id) {
+        Some(path) => path.to_string(),
+        None => format!("inode {id}"),
+    };
+    let named = |(chunk, ids): (_, BTreeSet<_>)| (chunk, ids.into_iter().map(name).collect());
+    Ok(files.into_iter().map(named).collect())
+}
+
+/// Returns the paths of those of these files that have one in this shard.
+fn paths_of(view: &dyn KeyspaceRead, ids: &BTreeSet<FileId>) -> Result<BTreeMap<FileId, String>> {
+    let (start, mut entries) = (keys::table(keys::ENTRIES), Vec::new());
+    view.scan(&start, keys::after(&start).as_deref(), &mut |key, value| {
+        let id = decode::<Entry>(value)?.id();
+        if ids.contains(&id) {
+            entries.push((id, keys::inode_of(key)?, keys::name_of(key)?));
+        }
+        Ok(true)
+    })?;
+    let with_path = entries.into_iter().filter_map(|(id, dir, name)| {
+        let dir = dir_path(view, dir).ok()??;
+        Some((id, format!("{}/{name}", dir.as_str().trim_end_matches('/'))))
+    });
+    Ok(with_path.collect())
 }
 
 fn chunks_by_page(

@@ -154,7 +154,7 @@ impl Status {
             .collect();
         let counts = self
             .chunks
-            .confirm_on_acting_sets(&wanted, ChunkCheck::CountOnly, None)
+            .confirm_on_acting_sets(&wanted, ChunkCheck::CountOnly)
             .await?;
         let mut problems = Vec::new();
         for (&(hash, _), counts) in chunks.iter().zip(counts) {
@@ -182,7 +182,7 @@ impl Status {
         Ok(problems)
     }
 
-    /// Reports problems of chunks under the inode numbers of their files.
+    /// Reports problems of chunks under the names of their files.
     async fn report_by_file(
         &self,
         shard: GroupId,
@@ -199,7 +199,7 @@ impl Status {
                 continue;
             };
             for file in files {
-                found.add_problem(format!("inode {file}: {problem}"));
+                found.add_problem(format!("{file}: {problem}"));
             }
         }
         Ok(())

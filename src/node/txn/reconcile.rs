@@ -105,7 +105,11 @@ impl Coordinator {
             shard.read(ReadLevel::Stale, query).await?;
         let destroying = self.destroy_purged_children(shard).await;
         let Some(link) = link else {
-            return destroying;
+            // The shard of `/` counts its records only after a recovery.
+            if unreconciled && children_reconciled {
+                self.reconcile_split_counters(shard, None).await?;
+            }
+            return Ok(destroying? && !unreconciled);
         };
         let mounted = (!is_removed).then_some(&link);
         let prefix = mounted.map_or(REMOVED_PREFIX.into(), |link| link.prefix());
@@ -117,7 +121,8 @@ impl Coordinator {
             self.report_mount_location(shard.id, mounted).await?;
         }
         if unreconciled && children_reconciled {
-            self.reconcile_split_counters(shard, link.parent).await?;
+            self.reconcile_split_counters(shard, Some(link.parent))
+                .await?;
         }
         Ok(destroying? && is_known && !unreconciled)
     }
@@ -143,17 +148,22 @@ impl Coordinator {
 
     /// Counts what a new shard took over in its split, and corrects the counters of parent and
     /// child.
-    async fn reconcile_split_counters(&self, shard: &Arc<Group>, parent: GroupId) -> Result<()> {
+    async fn reconcile_split_counters(
+        &self,
+        shard: &Arc<Group>,
+        parent: Option<GroupId>,
+    ) -> Result<()> {
         let machine = shard.machine.clone();
         let count = move || split::inherited_counters(&machine.view()?);
         let counted = self.env.run_blocking(count).await;
         let (contents, deletions) = counted.map_err(|error| shard.handle_read_error(error))?;
-        match self.leads(parent) {
-            true => {
+        match parent {
+            None => {}
+            Some(parent) if self.leads(parent) => {
                 self.reconcile_parent_counters(parent, shard.id, (contents, deletions))
                     .await?
             }
-            false => {
+            Some(parent) => {
                 let request = call::ReconcileChild {
                     group: parent,
                     child: shard.id,

@@ -7,7 +7,7 @@ use crate::txn::step::unexpected_response;
 use crate::worker::{Errors, Worker};
 use dfs_core::error::{Code, Result};
 use dfs_core::types::{GroupId, ReadLevel, TxnId};
-use dfs_shard::schema::steps::{Decision, TxnOutput, TxnStep};
+use dfs_shard::schema::steps::{Decision, RecoveryStep, TxnOutput, TxnStep};
 use dfs_shard::schema::txn_record::{Committed, Frozen, Prepared, Transaction};
 use dfs_shard::state::transactions::transactions;
 use dfs_shard::txn::is_expired;
@@ -18,8 +18,8 @@ use std::time::Duration;
 
 /// Time that the coordinator gets before recovery takes over a transaction.
 const RECOVERY_DELAY: Duration = Duration::from_secs(1);
-/// A transaction that is in doubt for longer is reported to the operator.
-const REPORT_AFTER: Duration = Duration::from_secs(3);
+/// A transaction that is still in doubt this much later is reported to the operator.
+const REPORT_AFTER: Duration = Duration::from_secs(2);
 /// Interval between polls for in-doubt transactions.
 const POLL_INTERVAL: Duration = Duration::from_millis(300);
 
@@ -119,6 +119,9 @@ impl TxnRecovery {
         self.first_seen
             .retain(|txn, _| all.iter().any(|(there, _)| there == txn));
         let now = coordinator.env.clock.now();
+        // A transaction takes a call and a commit for each of its two phases.
+        let peers = coordinator.cluster.peers();
+        let delay = peers.with_round_trips(peers.with_round_trips(RECOVERY_DELAY));
         let mut failed = Ok(());
         let mut waits: BTreeMap<GroupId, usize> = BTreeMap::new();
         // Shards whose nodes all timed out in this round. Do not wait for them again for each
@@ -127,7 +130,7 @@ impl TxnRecovery {
         for (txn, transaction) in all {
             let since = *self.first_seen.entry(txn).or_insert(now);
             let (age, other) = (now.saturating_sub(since), transaction.peer_shard());
-            if age < RECOVERY_DELAY {
+            if age < delay {
                 continue;
             }
             if other.is_none_or(|other| !unresponsive.contains(&other)) {
@@ -137,7 +140,7 @@ impl TxnRecovery {
                 unresponsive.extend(other.filter(|_| error.code == Code::Unavailable));
                 failed = Err(error);
             }
-            if let Some(other) = other.filter(|_| age >= REPORT_AFTER) {
+            if let Some(other) = other.filter(|_| age >= delay + REPORT_AFTER) {
                 *waits.entry(other).or_default() += 1;
             }
         }
@@ -155,6 +158,7 @@ async fn resolve(
     txn: TxnId,
     transaction: Transaction,
 ) -> Result<()> {
+    let is_prepared = matches!(transaction, Transaction::Prepared(_));
     match transaction {
         Transaction::Prepared(Prepared {
             coordinator: other, ..
@@ -178,6 +182,12 @@ async fn resolve(
                 }
                 Err(error) => return Err(error),
             };
+            if is_prepared && decision == Decision::Abort && coordinator.cluster.is_recovering() {
+                // The coordinator may have lost its commit, and with it the entries that it moved.
+                let step = TxnStep::Recover(Box::new(RecoveryStep::SalvageImports(txn)));
+                let salvaged = coordinator.send_txn_step(shard.id, step).await?;
+                return Ok(salvaged.map(drop).map_err(|why| why.reason)?);
+            }
             coordinator.send_txn_decision(shard.id, txn, decision).await
         }
         Transaction::Committed(Committed {

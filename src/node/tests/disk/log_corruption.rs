@@ -16,7 +16,7 @@ fn file(at: &str, text: &str) -> Vec<Op> {
     vec![put(at, text, Precondition::Absent)]
 }
 
-fn has(process: &TestProcess, at: &str) -> bool {
+pub(super) fn has(process: &TestProcess, at: &str) -> bool {
     TreeDump::of(&process.shard().machine.view().unwrap())
         .entries
         .contains_key(at)
@@ -24,7 +24,7 @@ fn has(process: &TestProcess, at: &str) -> bool {
 
 /// Returns the disk of a node that acknowledged `/kept`, went idle, acknowledged `/last`,
 /// optionally flushed, and was killed immediately.
-fn killed_after_a_put(seed: u64, flush: bool) -> (SimDisk, Client) {
+pub(super) fn killed_after_a_put(seed: u64, flush: bool) -> (SimDisk, Client) {
     run(async {
         let disk = SimDisk::new(seed);
         let process = TestProcess::start(&disk).await.unwrap();
@@ -56,7 +56,7 @@ fn segments(disk: &SimDisk) -> Vec<PathBuf> {
 }
 
 /// Flips one bit of `text` in the log, and returns its file and offset.
-fn corrupt_log(disk: &SimDisk, text: &str) -> (PathBuf, u64) {
+pub(super) fn corrupt_log(disk: &SimDisk, text: &str) -> (PathBuf, u64) {
     for path in segments(disk).into_iter().rev() {
         let bytes = disk.contents(&path).unwrap();
         let found = bytes
@@ -140,22 +140,21 @@ fn a_corrupt_entry_fails_startup_and_reports_its_offset() {
     let (disk, _) = killed_after_a_put(3, false);
     let (path, at) = corrupt_log(&disk, "needle needle needle");
     run(async {
-        for accept in [false, true] {
-            let error = startup_error(&disk, accept).await;
-            assert_eq!(error.code, Code::Corrupt, "{error}");
-            assert_eq!(error.path, Some(path.display().to_string()), "{error}");
-            let place = error
-                .message
-                .split("byte ")
-                .nth(1)
-                .unwrap_or_else(|| panic!("{error}"));
-            let digits: String = place.chars().take_while(char::is_ascii_digit).collect();
-            let offset: u64 = digits.parse().unwrap();
-            assert!(
-                offset < at && at - offset < 1_000,
-                "{error}: corrupted at {at}"
-            );
-        }
+        let error = startup_error(&disk, false).await;
+        assert_eq!(error.code, Code::Corrupt, "{error}");
+        assert_eq!(error.path, Some(path.display().to_string()), "{error}");
+        let place = error
+            .message
+            .split("byte ")
+            .nth(1)
+            .unwrap_or_else(|| panic!("{error}"));
+        let digits: String = place.chars().take_while(char::is_ascii_digit).collect();
+        let offset: u64 = digits.parse().unwrap();
+        assert!(
+            offset < at && at - offset < 1_000,
+            "{error}: corrupted at {at}"
+        );
+        assert!(error.hint.unwrap().contains("dfs recover"));
     });
 }
 

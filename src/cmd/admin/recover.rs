@@ -1,0 +1,164 @@
+//! `dfs recover`: makes the survivors of a lost quorum a working cluster.
+
+use crate::output::error::{Outcome, print_note};
+use crate::support::context::Context;
+use dfs_core::error::{Code, Error};
+use dfs_core::types::{GroupId, NodeId};
+use dfs_proto::{RecoveredGroup, RecoveryOutcome, RecoveryRequest};
+use serde::Serialize;
+use std::io::IsTerminal;
+
+const EXAMPLES: &str = "\
+# Nodes 2 and 3 are gone for good: see what may be lost, then recover
+dfs recover --lost 2,3 --dry-run
+dfs recover --lost 2,3
+
+# No node is lost, but a group's log is corrupt on all its replicas
+dfs recover --corrupt-logs
+
+# After checking the files, let the cluster delete unused chunks again
+dfs fsck
+dfs recover --finish";
+
+/// Recover the cluster after a majority of its nodes is lost for good
+///
+/// Each group without a majority continues from its newest surviving replica. Acknowledged changes
+/// that only the lost nodes had are lost, and a shard without a surviving replica restarts empty.
+/// The lost nodes must be off, and are never admitted again. All other nodes must be running. If
+/// the lost nodes can be brought back, do that instead: it loses nothing.
+///
+/// An interrupted recovery continues when the command is repeated. No chunk is deleted until you
+/// end the recovery with --finish.
+#[derive(clap::Args)]
+#[command(
+    after_help = EXAMPLES,
+    group = clap::ArgGroup::new("what").required(true).args(["lost", "corrupt_logs", "finish"])
+)]
+pub struct Args {
+    /// Ids of the nodes that are gone for good, as shown by `dfs status`
+    #[arg(long, value_name = "NODE,...", value_delimiter = ',')]
+    lost: Vec<u64>,
+    /// No node is lost: open the groups that corrupt logs keep closed, without the changes from the
+    /// corruption on
+    #[arg(long)]
+    corrupt_logs: bool,
+    /// End the open recovery, so that chunks which no file uses are deleted again
+    #[arg(long, conflicts_with = "dry_run")]
+    finish: bool,
+    /// Show what would be done and what may be lost, and change nothing
+    #[arg(long)]
+    dry_run: bool,
+    /// Confirm that the lost nodes are off and that the loss is accepted, without being asked
+    #[arg(short, long)]
+    yes: bool,
+}
+
+#[derive(Serialize)]
+struct RecoveryJson<'a> {
+    dry_run: bool,
+    incarnation: u32,
+    open: bool,
+    lost: &'a [NodeId],
+    shards: Vec<GroupJson<'a>>,
+    notes: &'a [String],
+}
+
+#[derive(Serialize)]
+struct GroupJson<'a> {
+    shard: GroupId,
+    prefix: &'a str,
+    /// The node that it continues from, and the last log entry there; null: there is none.
+    node: Option<NodeId>,
+    last_entry: Option<u64>,
+}
+
+pub async fn run(args: Args, cx: &Context) -> Outcome {
+    let lost: Vec<NodeId> = args.lost.iter().copied().map(NodeId).collect();
+    let start = |dry_run| RecoveryRequest::Start {
+        lost: lost.clone(),
+        dry_run,
+    };
+    let client = cx.connect().await?;
+    if !args.finish && !args.dry_run && !args.yes {
+        let planned = client.recover(start(true)).await?;
+        if !planned.groups.is_empty() {
+            confirm(cx, &planned).await?;
+        }
+    }
+    let request = match args.finish {
+        true => RecoveryRequest::Finish,
+        false => start(args.dry_run),
+    };
+    let outcome = client.recover(request).await?;
+    if cx.json() {
+        return cx.out.json(&to_json(&outcome, args.dry_run));
+    }
+    for line in details(&outcome) {
+        cx.out.line(line)?;
+    }
+    cx.out.line(match (args.finish, args.dry_run, outcome.is_open) {
+        (true, ..) => "the recovery is finished; unused chunks are deleted again",
+        (_, true, _) if outcome.groups.is_empty() => "dry run: every group has a majority",
+        (_, true, _) => "dry run: nothing was changed",
+        (_, _, false) => "the cluster was already recovered without these nodes",
+        (_, _, true) => {
+            "the cluster is recovered; check the files with `dfs fsck`, add nodes, and then run \
+             `dfs recover --finish`"
+        }
+    })
+}
+
+/// Shows the plan on the terminal, and waits for the operator's consent.
+async fn confirm(cx: &Context, planned: &RecoveryOutcome) -> Outcome {
+    if !std::io::stdin().is_terminal() {
+        let error = Error::usage("a recovery may lose changes, and must be confirmed");
+        let hint = "see what may be lost with --dry-run, and confirm with --yes";
+        return Err(error.hint(hint).into());
+    }
+    details(planned).into_iter().for_each(print_note);
+    print_note("type `yes` if the lost nodes are off and you accept this loss:");
+    let read = || std::io::stdin().lines().next()?.ok();
+    let answer: Option<String> = cx.env.run_blocking(read).await;
+    match answer.as_deref().map(str::trim) {
+        Some("yes") => Ok(()),
+        _ => Err(Error::new(Code::Failed, "not confirmed; nothing was changed").into()),
+    }
+}
+
+fn details(outcome: &RecoveryOutcome) -> Vec<String> {
+    let groups = outcome.groups.iter().map(describe);
+    groups.chain(outcome.notes.iter().cloned()).collect()
+}
+
+fn describe(it: &RecoveredGroup) -> String {
+    let name = match it.group {
+        GroupId::ROOT => "the root group".to_owned(),
+        shard => format!("shard {shard} ({})", it.prefix),
+    };
+    match it.survivor {
+        Some((node, last)) => format!(
+            "{name}: continues from node {node} at log entry {last}; any later changes are lost"
+        ),
+        None if it.group == GroupId::ROOT => {
+            format!("{name}: has no surviving replica, and is rebuilt from what the nodes cache")
+        }
+        None => format!("{name}: has no surviving replica, and restarts empty; its files are lost"),
+    }
+}
+
+fn to_json(outcome: &RecoveryOutcome, dry_run: bool) -> RecoveryJson<'_> {
+    let shards = outcome.groups.iter().map(|it| GroupJson {
+        shard: it.group,
+        prefix: &it.prefix,
+        node: it.survivor.map(|(node, _)| node),
+        last_entry: it.survivor.map(|(_, last)| last.0),
+    });
+    RecoveryJson {
+        dry_run,
+        incarnation: outcome.incarnation.0,
+        open: outcome.is_open,
+        lost: &outcome.lost,
+        shards: shards.collect(),
+        notes: &outcome.notes,
+    }
+}

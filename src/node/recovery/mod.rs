@@ -1,0 +1,19 @@
+//! The `Recovery` component: makes the survivors of a lost quorum a working cluster again.
+//!
+//! The node that gets the operator's request repeats one loop: it surveys all survivors, has a pure
+//! planner choose the next step from their reports alone, and executes that step. It keeps no
+//! progress, so a recovery that was interrupted anywhere continues on any node.
+//!
+//! - `driver`: that loop, and the checks before it.
+//! - `survivor`: what each survivor does and reports; `messages`: what they exchange.
+//! - `survey`: questions about the reports; `plan` and `mounts`: the planner.
+
+pub(crate) mod component;
+mod driver;
+mod messages;
+mod mounts;
+mod plan;
+mod survey;
+mod survivor;
+#[cfg(test)]
+mod tests;

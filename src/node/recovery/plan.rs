@@ -1,0 +1,172 @@
+//! Pure: chooses the next step of a recovery from the survivors' reports.
+//!
+//! 1. Every survivor has banned the lost nodes before anything else changes.
+//! 2. The root group comes first, because it allocates what the shards need.
+//! 3. A replica becomes the only voter only after all replicas of its group are set aside. Until
+//!    then their logs may change, and they might yet form a quorum.
+//! 4. A shard restarts empty only after all other groups have applied their logs, in which the
+//!    split that creates its replica may still wait.
+//! 5. Mount points and moved entries are repaired last, and only while no transaction is in doubt.
+
+use crate::recovery::messages::ReplicaState;
+use crate::recovery::mounts;
+use crate::recovery::survey::Survey;
+use dfs_core::types::{ClusterIncarnation, FileId, GroupId, Inode, NodeId, ReplicaId};
+use dfs_shard::schema::steps::RecoveryStep;
+use dfs_store::recovery_file::Ban;
+use std::collections::BTreeMap;
+
+/// One step of a recovery.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Step {
+    /// Sends the ban to every survivor.
+    Ban,
+    SetAside(BTreeMap<NodeId, Vec<(GroupId, ReplicaId)>>),
+    Force(Vec<NewVoter>),
+    /// Tells a root group that has kept its quorum of the recovery.
+    RaiseRoot,
+    /// Destroys shards that have neither a replica nor a mount point.
+    Destroy(Vec<GroupId>),
+    Change(Vec<(GroupId, RecoveryStep)>),
+    /// Nothing can be done yet, for this reason.
+    Wait(String),
+    Done,
+}
+
+/// The only voter that a group gets.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct NewVoter {
+    pub group: GroupId,
+    pub node: NodeId,
+    /// The replica that the node has of the group.
+    pub replaces: Option<ReplicaId>,
+    pub term: u64,
+    pub source: Source,
+}
+
+/// What a recovered group continues from.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Source {
+    /// The state and log of the replica on that node.
+    Replica,
+    /// Nothing. A child shard keeps its parent and the identity of its root directory.
+    Empty(Option<(GroupId, Inode, FileId)>),
+}
+
+/// Returns the next step of the recovery that `ban` describes.
+pub(super) fn next_step(survey: &Survey, ban: &Ban) -> Step {
+    if survey.nodes.values().any(|report| report.ban != *ban) {
+        return Step::Ban;
+    }
+    let step = recover_root(survey, ban.incarnation)
+        .or_else(|| recover_shards(survey, ban.incarnation))
+        .or_else(|| restart_missing_shards(survey, ban.incarnation))
+        .or_else(|| repair_namespace(survey));
+    let mut nodes = survey.nodes.iter();
+    let behind = nodes.find(|(_, report)| report.incarnation < ban.incarnation);
+    let wait = behind.map(|(node, _)| format!("node {node} lacks the newest cluster view"));
+    step.or(wait.map(Step::Wait)).unwrap_or(Step::Done)
+}
+
+fn recover_root(survey: &Survey, incarnation: ClusterIncarnation) -> Option<Step> {
+    let group = GroupId::ROOT;
+    if !survey.has_quorum(group) {
+        let source = survey.best(group).map(|_| Source::Replica);
+        let groups = vec![(group, source.unwrap_or(Source::Empty(None)))];
+        return force(survey, incarnation, groups);
+    }
+    match survey.leader(group).and(survey.root()) {
+        None => Some(wait_for_leader(group)),
+        Some(root) => (root.incarnation < incarnation).then_some(Step::RaiseRoot),
+    }
+}
+
+fn recover_shards(survey: &Survey, incarnation: ClusterIncarnation) -> Option<Step> {
+    let (groups, shards) = (survey.surviving_shards(), survey.shards());
+    let without_quorum = groups.iter().filter(|group| !survey.has_quorum(**group));
+    let without_quorum = without_quorum.map(|group| (*group, Source::Replica));
+    if let Some(step) = force(survey, incarnation, without_quorum.collect()) {
+        return Some(step);
+    }
+    let is_led = |group: &GroupId| survey.leader(*group).is_some() && shards.contains_key(group);
+    if let Some(group) = groups.iter().find(|group| !is_led(group)) {
+        return Some(wait_for_leader(*group));
+    }
+    let behind = shards.iter().filter(|(_, it)| it.incarnation < incarnation);
+    let ids = None;
+    let raise = behind.map(|(group, _)| (*group, RecoveryStep::Raise { incarnation, ids }));
+    let raise: Vec<_> = raise.collect();
+    (!raise.is_empty()).then_some(Step::Change(raise))
+}
+
+fn restart_missing_shards(survey: &Survey, incarnation: ClusterIncarnation) -> Option<Step> {
+    let (mut restart, mut destroy) = (Vec::new(), Vec::new());
+    for (group, mount) in survey.missing_shards() {
+        match mount.and_then(|(parent, mount)| Some((parent, mount.root, mount.id?))) {
+            None if group != GroupId::FIRST => destroy.push(group),
+            mount => restart.push((group, Source::Empty(mount))),
+        }
+    }
+    force(survey, incarnation, restart).or((!destroy.is_empty()).then_some(Step::Destroy(destroy)))
+}
+
+fn repair_namespace(survey: &Survey) -> Option<Step> {
+    let shards = survey.shards();
+    let mut changes = mounts::repairs(&shards);
+    for (group, shard) in &shards {
+        for (id, key) in &shard.exports {
+            let mut others = shards.iter().filter(|(other, _)| *other != group);
+            if !others.any(|(_, other)| other.imports.contains(id)) {
+                changes.push((*group, RecoveryStep::SalvageExport(key.clone())));
+            }
+        }
+    }
+    if changes.is_empty() {
+        return None;
+    }
+    let in_doubt = shards.iter().find(|(_, shard)| !shard.in_doubt.is_empty());
+    Some(match in_doubt {
+        Some((group, _)) => Step::Wait(format!("shard {group} has cross-shard changes in flight")),
+        None => Step::Change(changes),
+    })
+}
+
+/// Returns the next step towards a sole voter for each of these groups (rule 3).
+fn force(
+    survey: &Survey,
+    incarnation: ClusterIncarnation,
+    groups: Vec<(GroupId, Source)>,
+) -> Option<Step> {
+    let mut running: BTreeMap<NodeId, Vec<_>> = BTreeMap::new();
+    for (group, _) in &groups {
+        for (node, it) in survey.replicas(*group) {
+            if it.state != ReplicaState::SetAside {
+                running.entry(node).or_default().push((*group, it.replica));
+            }
+        }
+    }
+    if !running.is_empty() {
+        return Some(Step::SetAside(running));
+    }
+    let first_node = *survey.nodes.keys().next()?;
+    let voter = |(group, source)| {
+        let node = survey.best(group).map_or(first_node, |(node, _)| node);
+        let here = survey.nodes[&node].replicas.get(&group);
+        // Above the terms of the lost replicas too, which the root leader may still remember.
+        let above_lost = u64::from(incarnation.0) * ClusterIncarnation::COUNTER_GAP;
+        let terms = survey.replicas(group).map(|(_, it)| it.term + 1);
+        NewVoter {
+            group,
+            node,
+            replaces: here.map(|it| it.replica),
+            term: terms.fold(above_lost, u64::max),
+            source,
+        }
+    };
+    let voters: Vec<NewVoter> = groups.into_iter().map(voter).collect();
+    (!voters.is_empty()).then_some(Step::Force(voters))
+}
+
+fn wait_for_leader(group: GroupId) -> Step {
+    Step::Wait(format!("group {group} has no leader with readable records"))
+}

@@ -1,0 +1,201 @@
+//! What a recovery from a lost quorum does to the local replicas: sets them aside, and makes one the
+//! only voter of its group. Called by `Recovery`.
+//!
+//! 1. A replica that is set aside never runs again under its id, also after a restart. Its log
+//!    therefore stands still while the survivors compare their logs.
+//! 2. Only such a replica is made the only voter. Its new id becomes durable last, so a crash
+//!    before that leaves it set aside.
+//! 3. Any other replica that is set aside is saved as a Raft snapshot before it is removed.
+
+use crate::replica::apply::BOOTSTRAP_POSITION;
+use crate::replica::manager::Replicas;
+use bytes::Bytes;
+use dfs_core::error::{Code, Error, Result};
+use dfs_core::types::{GroupId, ReplicaId};
+use dfs_raft::{SoleVoter, bootstrap_members, force_sole_voter};
+use dfs_shard::state::subtree::SubtreeIter;
+use dfs_store::meta::ReplicaApplyState;
+use dfs_store::meta::snapshot::{self, RaftSnapshotMeta};
+use dfs_store::recovery_file::{self, Ban, RecoveryRecord};
+use dfs_store::{Change, KeyspaceRead};
+use serde::{Deserialize, Serialize};
+use std::sync::Arc;
+
+/// Directory for the snapshots of rule 3, relative to the data directory.
+pub(crate) const SET_ASIDE_DIR: &str = "set-aside";
+
+/// The request to make a local replica the only voter of its group.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct ForceVoter {
+    pub group: GroupId,
+    /// The replica that this node has of the group.
+    pub replaces: Option<ReplicaId>,
+    /// The voter's id.
+    pub replica: ReplicaId,
+    /// A term above all that the group has had.
+    pub term: u64,
+    /// The command that the group applies after the old log, and before anything new.
+    pub command: Bytes,
+    /// The records to start from, if no replica of the group has survived.
+    pub bootstrap: Option<Vec<Change>>,
+}
+
+impl Replicas {
+    /// Reads what earlier recoveries have excluded. Called before any replica starts.
+    ///
+    /// # Errors
+    /// The file is corrupt or unreadable.
+    pub(crate) async fn load_recovery(&self) -> Result<()> {
+        let record = recovery_file::load(&*self.env.disk, &self.context.data).await?;
+        *self.recovery.write() = record;
+        let mut waiting = self.awaiting_repair.write();
+        waiting.retain(|group, (replica, _)| !self.is_set_aside(*group, *replica));
+        Ok(())
+    }
+
+    /// Returns the nodes that this node has promised never to talk to again.
+    pub(crate) fn ban(&self) -> Ban {
+        self.recovery.read().ban.clone()
+    }
+
+    /// Extends the ban. Durable on return.
+    pub(crate) async fn extend_ban(&self, ban: &Ban) -> Result<()> {
+        let _guard = self.lifecycle_lock.lock().await;
+        self.update_recovery(|record| record.ban.merge(ban)).await
+    }
+
+    /// Stops these replicas for good (rule 1). Ignores those that this node does not have.
+    pub(crate) async fn set_aside(&self, mut replicas: Vec<(GroupId, ReplicaId)>) -> Result<()> {
+        let _guard = self.lifecycle_lock.lock().await;
+        replicas.retain(|(group, replica)| self.local_replica_id(*group) == Some(*replica));
+        let add = |record: &mut RecoveryRecord| record.set_aside.extend(replicas.iter().copied());
+        self.update_recovery(add).await?;
+        for (group, replica) in replicas {
+            self.awaiting_repair.write().remove(&group);
+            let running = self.running.write().remove(&group);
+            if let Some(running) = running
+                && let Err(error) = running.raft().shutdown().await
+            {
+                tracing::debug!(%group, %error, "the replica had stopped already");
+            }
+            tracing::warn!(%group, %replica, "a recovery has set a replica aside");
+        }
+        Ok(())
+    }
+
+    /// The caller holds the lifecycle lock.
+    async fn update_recovery(&self, change: impl FnOnce(&mut RecoveryRecord)) -> Result<()> {
+        let mut record = self.recovery.read().clone();
+        change(&mut record);
+        let saved = recovery_file::save(&*self.env.disk, &self.context.data, &record).await;
+        saved.map(|()| *self.recovery.write() = record)
+    }
+
+    /// Makes a replica the only voter of its group, and starts it (rule 2). Durable on return.
+    ///
+    /// # Errors
+    /// `conflict` unless the node's replica is the named one and is set aside; I/O errors.
+    pub(crate) async fn force_voter(self: &Arc<Self>, request: ForceVoter) -> Result<()> {
+        let (group, replica) = (request.group, request.replica);
+        let guard = self.lifecycle_lock.lock().await;
+        let here = self.local_replica_id(group);
+        if here != request.replaces || here.is_some_and(|old| !self.is_set_aside(group, old)) {
+            let why = format!("this node's replica of group {group} has changed");
+            return Err(Error::new(Code::Conflict, why));
+        }
+        let voter = SoleVoter {
+            replica,
+            node: self.local.id,
+            term: request.term,
+            command: request.command,
+        };
+        match request.bootstrap {
+            None => self.continue_log(group, voter).await?,
+            Some(records) => self.start_over(group, voter, records).await?,
+        }
+        self.broken.write().remove(&group);
+        self.suspects().clear(group);
+        drop(guard);
+        tracing::warn!(%group, %replica, "a recovery has made this replica the only voter");
+        let start_later = |_: &Error| self.context.replica_added.notify_one();
+        self.start_new_replicas().await.inspect_err(start_later)
+    }
+
+    async fn continue_log(&self, group: GroupId, voter: SoleVoter) -> Result<()> {
+        let (store, wal) = (&self.context.store, &self.context.wal);
+        // The log is purged up to the applied position, which must therefore be on disk.
+        store.flush(&self.context.raft_env, wal).await?;
+        let no_records = || Error::failed(format!("this node has no records of group {group}"));
+        let (_, flushed) = store.replica(group).ok_or_else(no_records)?;
+        let replica = voter.replica;
+        force_sole_voter(wal, group, flushed.applied.position, voter).await?;
+        store.change_replica_id(group, replica);
+        Ok(())
+    }
+
+    async fn start_over(
+        &self,
+        group: GroupId,
+        voter: SoleVoter,
+        records: Vec<Change>,
+    ) -> Result<()> {
+        let (store, wal) = (&self.context.store, &self.context.wal);
+        if self.local_replica_id(group).is_some() {
+            self.destroy(group).await?;
+        }
+        // With a tombstone, a log that a crash leaves without its replica is dropped at startup.
+        let (replica, earlier) = (voter.replica, ReplicaId(voter.replica.0.saturating_sub(1)));
+        store.write_tombstone(&self.env, group, earlier).await?;
+        if store.replica(group).is_some() {
+            let why = format!("a split has just created a replica of group {group}");
+            return Err(Error::new(Code::Conflict, why));
+        }
+        let applied = ReplicaApplyState {
+            position: BOOTSTRAP_POSITION,
+            members: bootstrap_members(&[(replica, voter.node)]),
+        };
+        wal.remove_group(group).await?;
+        force_sole_voter(wal, group, BOOTSTRAP_POSITION, voter).await?;
+        store.add_bootstrapped((group, replica), applied, records);
+        Ok(())
+    }
+
+    /// Saves the records of a replica that is about to be removed, if it is set aside (rule 3).
+    ///
+    /// # Errors
+    /// `no_space` and I/O errors. Corrupt records are no error: the file ends before them.
+    pub(super) async fn save_if_set_aside(&self, group: GroupId) -> Result<()> {
+        let Some((record, view)) = self.context.store.replica_view(group)? else {
+            return Ok(());
+        };
+        let is_initialized = record.applied != ReplicaApplyState::default();
+        if !is_initialized || !self.is_set_aside(group, record.replica) {
+            return Ok(());
+        }
+        let (disk, dir) = (&self.env.disk, self.context.data.join(SET_ASIDE_DIR));
+        let path = dir.join(format!("group-{group}-replica-{}", record.replica));
+        let failed = |e: std::io::Error| Error::io("create", &path, &e);
+        disk.create_dir(&dir).await.map_err(failed)?;
+        if disk.exists(&path).await.map_err(failed)? {
+            disk.remove(&path).await.map_err(failed)?;
+        }
+        let applied = record.applied;
+        let meta = RaftSnapshotMeta { group, applied };
+        // Used only for a shard that shares its keyspace.
+        let header = dfs_shard::read::header(&view).ok();
+        let mut subtree = header.map(|header| SubtreeIter::new(header.root));
+        let tree = Box::new(move |view: &dyn KeyspaceRead| match &mut subtree {
+            Some(subtree) => subtree.next(view),
+            None => Ok(None),
+        });
+        match snapshot::build_shared(&self.env, view, tree, &meta, &path).await {
+            Ok(_) => tracing::info!(path = %path.display(), "saved a replica that was set aside"),
+            Err(error) if error.code == Code::Corrupt => {
+                tracing::warn!(%group, %error, "a replica that was set aside is saved only in part");
+            }
+            Err(error) => return Err(error),
+        }
+        disk.sync_dir(&dir).await.map_err(failed)?;
+        disk.sync_dir(&self.context.data).await.map_err(failed)
+    }
+}
