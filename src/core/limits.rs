@@ -12,6 +12,8 @@ pub const GIB: u64 = 1 << 30;
 // --- names and paths (POSIX NAME_MAX and PATH_MAX, so that a mount can show everything) ---
 /// Length of one name.
 pub const NAME_BYTES_MAX: usize = 255;
+/// The name that no entry can have, because it is reserved for directory snapshots.
+pub const SNAPSHOTS_NAME: &str = ".snap";
 /// Length of an absolute path.
 pub const PATH_BYTES_MAX: usize = 4_096;
 /// Directory nesting depth. Bounds the walk to the root that every mutation performs.
@@ -47,6 +49,16 @@ pub const RAFT_MESSAGES_MAX: usize = 1_024;
 pub const STREAMS_MAX: u32 = 1_024;
 /// Default timeout of a control request.
 pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
+/// A longer measured round-trip time counts as this. It comes from a paused process or a full
+/// queue, not from distance.
+pub const ROUND_TRIP_MAX: Duration = Duration::from_secs(1);
+
+/// Extends a timeout that suits a rack to a path with the measured round-trip time. Of the four
+/// round trips that it adds, one is for the exchange, and three are for jitter and for sending a
+/// lost packet again.
+pub fn with_round_trips(timeout: Duration, round_trip: Duration) -> Duration {
+    timeout.saturating_add(4 * round_trip.min(ROUND_TRIP_MAX))
+}
 
 // --- Raft ---
 /// Size of one log entry. A larger proposal of many mutations is split.
@@ -96,6 +108,8 @@ pub const CHUNK_BYTES_DEFAULT: u64 = 16 * MIB;
 pub const CHUNK_BYTES_MAX: u64 = 64 * MIB;
 /// Copies of each chunk, if the cluster has enough nodes.
 pub const COPIES: usize = 3;
+/// Most simultaneous node failures that a cluster tolerates: one copy of each chunk must remain.
+pub const FAILURES_MAX: u32 = COPIES as u32 - 1;
 /// Smallest chunk size that a policy may set. Below it the references would outweigh the data.
 pub const CHUNK_BYTES_MIN: u64 = 4 * KIB;
 /// The unit in which part of a chunk is verified. An extent starts at a multiple of this in its
@@ -141,6 +155,8 @@ pub const TICKET_TTL_MS: u64 = 15 * 60_000;
 pub const WINDOW_BYTES_DEFAULT: u64 = 128 * MIB;
 /// Chunks below this size go into packs.
 pub const PACK_CHUNK_BYTES_MAX: u64 = MIB;
+/// Chunk directories of one node. Each has up to 32 threads and an index of its own.
+pub const DISKS_MAX: usize = 64;
 /// Large chunks that a node writes concurrently. Each needs an open file and one buffer.
 pub const CHUNK_WRITERS_MAX: usize = 256;
 /// Memory per node for small chunks that wait to be written to a pack.

@@ -13,7 +13,7 @@ use dfs_core::outboard::{self, RangeVerifier};
 use dfs_core::types::{
     Ack, ChunkHash, ChunkRange, ClusterId, ClusterIncarnation, DirTag, DirVersion, FileId,
     FileVersion, Gid, GroupId, Inode, Kind, LogIndex, Mac, NodeId, OpSeq, PinId, Policy, ReadLevel,
-    Revision, SessionSlot, ShardIndex, ShardTime,
+    Revision, SessionSlot, ShardIndex, ShardTime, WallTime,
 };
 use dfs_proto::{
     Accounts, AdminRequest, ClientRequest, ClientResponse, Effect, EntryInfo, ExtentPage,
@@ -307,6 +307,7 @@ fn hello() -> HelloResponse {
         shard: GroupId::FIRST,
         leader: Some(NodeId(1)),
         time: ShardTime(5),
+        no_quorum: None,
     };
     HelloResponse {
         cluster: ClusterId([1; 16]),
@@ -318,6 +319,7 @@ fn hello() -> HelloResponse {
         version: "0.1.0".into(),
         routes: vec![route],
         nodes: vec![address()],
+        down: vec![NodeId(2)],
     }
 }
 
@@ -359,6 +361,7 @@ fn namespace_responses() -> Vec<ClientResponse> {
             dir: DIR_TAG,
             entries: vec![(name("a"), bare)],
             more: true,
+            time: WallTime(9),
         },
         ClientResponse::Versions(vec![file()]),
         ClientResponse::Xattrs(xattrs()),
@@ -453,9 +456,9 @@ pub(crate) fn shard_requests() -> Vec<Vec<u8>> {
 /// Returns Raft messages as literal bytes, because their types are private to `raft`.
 pub(crate) fn raft_messages() -> Vec<Vec<u8>> {
     let append: &[u8] = &[
-        2, 9, 1, 3, 0, 2, 1, 1, 1, 2, 1, 4, 1, 2, 1, 5, 4, 2, 1, 1, b'x', 1, 2, 1, 4,
+        2, 9, 1, 3, 0, 2, 1, 1, 1, 2, 1, 4, 1, 2, 1, 5, 4, 2, 1, 1, b'x', 1, 2, 1, 4, 0,
     ];
-    let vote: &[u8] = &[2, 9, 1, 3, 1, 2, 1, 0, 1, 2, 1, 4, 0];
+    let vote: &[u8] = &[2, 9, 1, 3, 1, 2, 1, 0, 1, 2, 1, 4, 0, 0];
     let members: &[u8] = &[
         2, 0, 1, 3, 2, 7, 2, 2, 1, 2, 2, 1, 3, 3, 1, 11, 2, 12, 3, 13,
     ];

@@ -5,14 +5,15 @@
 //!
 //! | module | contents |
 //! |---|---|
-//! | `group/` | [`RaftGroup`]: proposals, read barriers, leadership, membership, compaction |
+//! | `group/` | [`RaftGroup`]: proposals, read barriers, elections, membership, compaction |
 //! | `network/` | sends openraft's messages and snapshots over a [`PeerTransport`] |
 //! | `storage/` | openraft's log and state machine traits |
 //! | `format/` | the formats in the log and on the wire |
 //! | `traits` | what the caller implements |
 //! | `options`, `status` | a replica's configuration, and what it reports |
 //! | `membership` | encodes and reads memberships without a running replica |
-//! | `types`, `error`, `runtime` | openraft's type parameters, errors and timers |
+//! | `recovery` | makes a stopped replica the only voter, after its group has lost its quorum |
+//! | `types`, `error` | openraft's type parameters and errors |
 //!
 //! # Bootstrap
 //! A group is never "initialized" in openraft's sense. It starts from a bootstrap state that counts
@@ -20,8 +21,7 @@
 //! that position with [`bootstrap_members`]. A replica without the bootstrap state can therefore
 //! never catch up from the log alone. It starts empty, knows no members, never campaigns, and waits
 //! for a snapshot. It does grant votes: a candidate asks only the voters in its own log, and any
-//! log is at least as up to date as an empty one. A group with one voter elects itself after one
-//! election timeout.
+//! log is at least as up to date as an empty one. A group with one voter elects itself at once.
 //!
 //! # Restart
 //! The log stores the vote and the commit position, and the state machine starts from its last
@@ -39,16 +39,22 @@
 //! are applied, which bounds its own backlog. A replica that cannot apply because of corruption
 //! keeps accepting entries.
 //!
+//! # Timers
+//! openraft's timeouts are fixed when a replica starts, so they are set far above any real delay and
+//! its own timers are off. This crate applies the real ones, each extended by the round-trip time
+//! that the transport measures (`limits::with_round_trips`). `group/election.rs` describes
+//! elections.
+//!
 //! # Leases
 //! If a majority acknowledged messages that the leader sent less than `barrier::lease` ago, the
 //! leader serves reads without a quorum round. No other leader can have been elected in that time,
 //! so no newer write can have been acknowledged. This holds because:
-//! * The lease counts from when the messages were sent, and a follower grants no vote for the
-//!   maximum election timeout after receiving one. The lease is shorter by more than the allowed
-//!   clock drift (rates from 0.8 to 1.2 of real time).
+//! * The lease counts from when the messages were sent, and a follower grants no vote, not even to
+//!   itself, for `VOTE_HOLD` after receiving one. Both are constants, whatever the timers and the
+//!   distance, and the lease is shorter by more than the allowed clock drift (rates from 0.8 to 1.2
+//!   of real time).
 //! * A restarted replica grants no vote for the same time, whatever its previous incarnation
-//!   acknowledged. It does not campaign before the minimum election timeout, which also exceeds the
-//!   lease.
+//!   acknowledged.
 //! * A leader that has started a leadership transfer serves no more reads in that term, and only a
 //!   transfer allows an earlier election.
 //! * The lease is checked after the reader arrives, and the reader opens its read view after the
@@ -101,14 +107,14 @@
 //! * Cores and timers run on the tokio runtime that polls [`RaftGroup::start`]. To isolate them
 //!   from bulk work, give them their own runtime and start groups with
 //!   `handle.spawn(RaftGroup::start(..)).await`. Proposals and barriers may come from any runtime.
-//! * openraft draws election timeouts from a generator seeded by `env.rng`. Runs are reproducible
+//! * Election timeouts come from `env.rng`, which also seeds openraft. Runs are reproducible
 //!   with a simulated environment on a single-threaded runtime with paused time.
 //! * While a snapshot is being installed (one synced transaction), the replica sends no responses,
 //!   because openraft keeps its responses in order.
 //! * openraft implements ReadIndex with heartbeats, one at a time per member, so a ReadIndex round
 //!   waits for any heartbeat in flight. A transport that batches heartbeats must not hold them for
 //!   long.
-//! * A removed leader keeps leading for about 150 ms, so that the others learn of the removal.
+//! * A removed leader keeps leading for about 300 ms, so that the others learn of the removal.
 
 mod error;
 mod format;
@@ -116,7 +122,7 @@ mod group;
 mod membership;
 mod network;
 mod options;
-mod runtime;
+mod recovery;
 mod status;
 mod storage;
 mod traits;
@@ -128,6 +134,7 @@ pub use format::stored::{self_vote, term_of_vote};
 pub use group::replica::RaftGroup;
 pub use membership::{bootstrap_members, members_in_log, members_of};
 pub use options::{GroupOptions, Timers};
+pub use recovery::{SoleVoter, force_sole_voter, intact_end, voter_sets};
 pub use status::{GroupStatus, Members, Progress};
 pub use traits::{
     AppliedMark, BuiltRaftSnapshot, Committed, CommittedPayload, PeerTransport,

@@ -20,6 +20,12 @@ const STATE_QUEUE: u64 = 1 << 20;
 /// Backoff between attempts to reach a replica. It starts short because a restarting node is back
 /// within a second.
 const BACKOFF: &str = "50ms 100ms ...500ms";
+/// openraft's heartbeat interval in milliseconds, which here only caps the wait for a heartbeat's
+/// response. `ReplicaClient` gives up earlier, even at `limits::ROUND_TRIP_MAX`.
+const HEARTBEAT_WAIT_MAX_MS: u64 = 5_000;
+/// openraft's election timeout in milliseconds, which here only caps the wait for a vote. One vote
+/// may take several syncs on a slow disk.
+const VOTE_WAIT_MAX_MS: u64 = 20_000;
 
 /// The options of a replica.
 #[derive(Clone, Copy, Debug)]
@@ -58,16 +64,17 @@ impl From<Timers> for GroupOptions {
     }
 }
 
-/// The timers of a group. The defaults suit up to about 200 groups per node; beyond that, scale all
-/// three together. Failover takes slightly longer than `election_max`, because a leader's followers
-/// reject votes for that long.
+/// The timers of a group within a rack; timeouts grow with the measured round-trip time. The
+/// defaults suit up to about 200 groups per node.
 #[derive(Clone, Copy, Debug)]
 pub struct Timers {
     /// Heartbeat interval; an idle group sends only every second heartbeat. Default 75 ms.
     pub heartbeat: Duration,
-    /// Lower bound of the randomized election timeout. Default 250 ms.
+    /// Lower bound of the randomized election timeout, after which a replica that knows no leader
+    /// campaigns. Default 250 ms.
     pub election_min: Duration,
-    /// Upper bound of the election timeout, and the leader's lease. Default 400 ms.
+    /// Upper bound of the election timeout. A leader accepts writes for this long after a quorum's
+    /// acknowledgement. Default 400 ms.
     pub election_max: Duration,
     /// Whether a leader with a recent quorum acknowledgement serves reads without a quorum round
     /// (see "Leases" in the crate documentation). Default true.
@@ -94,14 +101,20 @@ impl Default for Timers {
 
 /// Returns the openraft configuration. The crate documentation gives the reasons.
 pub(crate) fn config(group: GroupId, timers: Timers) -> Result<Config> {
-    let ms = |d: Duration| u64::try_from(d.as_millis()).unwrap_or(u64::MAX);
+    if timers.heartbeat >= timers.election_min || timers.election_min >= timers.election_max {
+        return Err(Error::usage(format!(
+            "unusable timers: heartbeat {:.1?}, election timeout {:.1?} to {:.1?} (each must be \
+             longer than the one before)",
+            timers.heartbeat, timers.election_min, timers.election_max
+        )));
+    }
     let config = Config {
         cluster_name: format!("group {group}"),
-        heartbeat_interval: ms(timers.heartbeat),
-        election_timeout_min: ms(timers.election_min),
-        election_timeout_max: ms(timers.election_max),
-        // `send_heartbeats` triggers heartbeats instead.
-        enable_heartbeat: false,
+        heartbeat_interval: HEARTBEAT_WAIT_MAX_MS,
+        election_timeout_min: VOTE_WAIT_MAX_MS,
+        election_timeout_max: VOTE_WAIT_MAX_MS + 1,
+        // `run_timers` triggers heartbeats and elections instead.
+        enable_tick: false,
         snapshot_policy: SnapshotPolicy::Never,
         // Registering a flush must not purge anything by itself; `compact` decides how much.
         max_in_snapshot_log_to_keep: u64::MAX,
@@ -109,15 +122,9 @@ pub(crate) fn config(group: GroupId, timers: Timers) -> Result<Config> {
         api_channel_size: Some(CORE_QUEUE),
         state_machine_channel_size: Some(STATE_QUEUE),
         backoff: BACKOFF.to_string(),
-        enable_pre_vote: Some(true),
         enable_leader_restore: Some(false),
         allow_log_reversion: Some(false),
         ..Config::default()
     };
-    (config.validate()).map_err(|e| {
-        Error::usage(format!(
-            "unusable timers: heartbeat {:.1?}, election timeout {:.1?} to {:.1?} ({e})",
-            timers.heartbeat, timers.election_min, timers.election_max
-        ))
-    })
+    (config.validate()).map_err(|e| Error::failed(format!("cannot configure group {group} ({e})")))
 }

@@ -125,7 +125,8 @@ pub enum SendMode {
 /// Carries encoded Raft messages to another node.
 pub trait PeerTransport: Send + Sync + 'static {
     /// Sends one message and returns the response from `RaftGroup::receive`. Both fit in a frame.
-    /// The caller treats any error as "unreachable" and retries after a backoff.
+    /// The caller treats any error as "unreachable" and retries after a backoff. `timeout` is the
+    /// time that the receiver may take; the transport adds the time on the network.
     fn call(
         &self,
         route: Route,
@@ -133,6 +134,13 @@ pub trait PeerTransport: Send + Sync + 'static {
         message: Bytes,
         timeout: Duration,
     ) -> BoxFuture<'_, Result<Bytes>>;
+
+    /// Returns the measured round-trip time to a node; zero if it is unknown. Must be cheap.
+    fn round_trip(&self, node: NodeId) -> Duration;
+
+    /// Probes a node. Returns false as soon as anything arrives from it, and true if nothing does
+    /// for at least `wait`. Time in which this process could not receive must not count.
+    fn is_silent(&self, node: NodeId, wait: Duration) -> BoxFuture<'_, bool>;
 
     /// Sends a snapshot header and file, and returns the response from
     /// `RaftGroup::receive_raft_snapshot`, which arrives once the snapshot is installed. The

@@ -1,6 +1,5 @@
 //! The types that openraft is instantiated with, and conversions to and from ours.
 
-use crate::runtime::TickingRuntime;
 use crate::traits::Reply;
 use bytes::Bytes;
 use dfs_core::types::{LogIndex, NodeId};
@@ -10,11 +9,11 @@ use openraft::type_config::alias;
 use openraft::vote::RaftVote;
 use std::fmt;
 
-/// Tokio with shared ticks and a seeded RNG. `RaftGroup::start` draws the seed from the
+/// Tokio with a seeded RNG. `RaftGroup::start` draws the seed from the
 /// environment, and the tasks that openraft spawns derive theirs from it, so simulations are
 /// reproducible. It also keeps openraft from using the operating system's random devices.
 #[allow(deprecated)] // The crate that defines this type is not a direct dependency.
-pub(crate) type Runtime = DeterministicRng<TickingRuntime>;
+pub(crate) type Runtime = DeterministicRng<openraft::impls::TokioRuntime>;
 
 openraft::declare_raft_types!(
     pub(crate) Types:

@@ -7,15 +7,15 @@ use dfs_core::types::NodeId;
 use futures::stream::{FuturesUnordered, StreamExt};
 use std::time::Duration;
 
-/// A request is hedged after this long without a response.
-const HEDGE_AFTER: Duration = Duration::from_millis(200);
+/// A request is hedged after this long without a response, within a rack.
+pub(super) const HEDGE_AFTER: Duration = Duration::from_millis(200);
 /// Number of additional nodes tried at each hedge. Small, because the first node may just be slow
 /// and all nodes may be hedging.
 const HEDGE_FAN_OUT: usize = 4;
 
 /// Returns the first node that is reachable and does not redirect, with its result. The
-/// `candidates` are tried in order, moving on when one fails. If hedging is enabled, more are tried
-/// concurrently while none responds; enable it only for requests that are safe to deliver to
+/// `candidates` are tried in order, moving on when one fails. With `hedge_after`, more are tried
+/// concurrently while none responds for that long; set it only for requests that are safe to deliver to
 /// several nodes.
 ///
 /// # Errors
@@ -23,7 +23,7 @@ const HEDGE_FAN_OUT: usize = 4;
 /// returned result, has `may_have_happened` set if another candidate may have executed the request.
 pub(super) async fn first_response<T, A: Future<Output = Result<T>>>(
     candidates: Vec<NodeId>,
-    hedge: bool,
+    hedge_after: Option<Duration>,
     send: impl Fn(NodeId) -> A,
     none: Error,
 ) -> Result<(NodeId, Result<T>)> {
@@ -35,7 +35,8 @@ pub(super) async fn first_response<T, A: Future<Output = Result<T>>>(
             let response = send(node);
             pending.push(async move { (node, response.await) });
         }
-        more = match tokio::time::timeout(HEDGE_AFTER, pending.next()).await {
+        more = match tokio::time::timeout(hedge_after.unwrap_or(HEDGE_AFTER), pending.next()).await
+        {
             Ok(None) => return Err(last),
             Ok(Some((_, Err(error)))) if should_try_next(&error) => {
                 last = inherit_outcome(error, last.may_have_happened);
@@ -49,7 +50,7 @@ pub(super) async fn first_response<T, A: Future<Output = Result<T>>>(
                     result.map_err(|error| inherit_outcome(error, in_doubt)),
                 ));
             }
-            Err(_) if hedge => HEDGE_FAN_OUT,
+            Err(_) if hedge_after.is_some() => HEDGE_FAN_OUT,
             Err(_) => 0,
         };
     }
@@ -89,7 +90,7 @@ mod tests {
             }
         };
         let none = Error::unavailable("no candidates");
-        let result = first_response(candidates, hedge, response, none).await;
+        let result = first_response(candidates, hedge.then_some(HEDGE_AFTER), response, none).await;
         (result.map(|(node, _)| node.0), began.elapsed())
     }
 
@@ -125,7 +126,8 @@ mod tests {
             ([2, 3], false),
         ] {
             let none = Error::unavailable("no candidates");
-            let sent = first_response(nodes.map(NodeId).into(), true, send, none).await;
+            let sent =
+                first_response(nodes.map(NodeId).into(), Some(HEDGE_AFTER), send, none).await;
             let error = sent.and_then(|(_, result)| result).unwrap_err();
             assert_eq!(error.may_have_happened, in_doubt, "{nodes:?}");
         }

@@ -19,20 +19,23 @@
 
 mod clock;
 mod handshake;
+mod links;
+pub(crate) mod unanswered;
 
 use crate::peers::clock::ClusterClock;
+use crate::peers::links::Link;
+use crate::peers::unanswered::Unanswered;
 use dfs_core::codec;
 use dfs_core::error::{Code, Error, Reason, Result};
 use dfs_core::limits::FRAME_BYTES_MAX;
 use dfs_core::types::{ClusterIncarnation, NodeId};
 use dfs_env::Env;
-use dfs_net::{ALPN_NODE, ClientTls, Connection, Endpoint, Peer, Stream, resolve};
+use dfs_net::{ALPN_NODE, ClientTls, Connection, Endpoint, Line, Peer, Stream};
 use dfs_proto::call::PeerCall;
 use dfs_proto::{Incarnation, NodeAddress, PeerRequest, PeerResponse};
 use futures::future::select_ok;
 use parking_lot::{Mutex, RwLock};
-use std::collections::BTreeMap;
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -44,7 +47,7 @@ const DIAL_TIMEOUT: Duration = Duration::from_secs(2);
 /// immediately.
 const DIAL_BACKOFF: Duration = Duration::from_millis(100);
 
-/// Called when this node learns of a newer incarnation of itself.
+/// Called when this node learns of a newer incarnation of itself, or of a cluster without it.
 pub type OnSuperseded = Arc<dyn Fn(&Error) + Send + Sync>;
 
 /// The addresses of, and connections to, all other nodes.
@@ -52,8 +55,8 @@ pub struct Peers {
     env: Env,
     me: NodeId,
     incarnation: Incarnation,
-    /// The cluster's incarnation in this node's view.
-    cluster_incarnation: Mutex<ClusterIncarnation>,
+    /// The cluster's incarnation as this node knows it; `None`: it has only just joined.
+    cluster_incarnation: Mutex<Option<ClusterIncarnation>>,
     clock: ClusterClock,
     /// This node's advertised address.
     pub address: RwLock<String>,
@@ -67,6 +70,8 @@ pub struct Peers {
     connections: Mutex<BTreeMap<(NodeId, TrafficClass), Arc<PeerConnection>>>,
     /// The newest registered incarnation of each node.
     incarnations: Mutex<BTreeMap<NodeId, Incarnation>>,
+    unanswered: Mutex<Unanswered>,
+    links: Mutex<BTreeMap<NodeId, Link>>,
     on_superseded: OnSuperseded,
 }
 
@@ -116,6 +121,8 @@ impl Peers {
             root_unreachable: AtomicBool::new(false),
             connections: Mutex::default(),
             incarnations: Mutex::default(),
+            unanswered: Mutex::default(),
+            links: Mutex::default(),
             on_superseded,
         })
     }
@@ -136,7 +143,7 @@ impl Peers {
     }
 
     /// Sets the cluster's incarnation that handshakes report.
-    pub fn set_cluster_incarnation(&self, incarnation: ClusterIncarnation) {
+    pub fn set_cluster_incarnation(&self, incarnation: Option<ClusterIncarnation>) {
         *self.cluster_incarnation.lock() = incarnation;
     }
 
@@ -152,6 +159,7 @@ impl Peers {
             .map(|node| (node.node, node.address.clone()))
             .collect();
         let old = std::mem::replace(&mut *self.addresses.write(), new.clone());
+        self.links.lock().retain(|node, _| new.contains_key(node));
         let mut connections = self.connections.lock();
         for (node, address) in old {
             if new.get(&node) == Some(&address) {
@@ -214,6 +222,7 @@ impl Peers {
     /// Restarts pending dials to a node that has just connected to this one, and so is reachable
     /// now.
     fn notify_reachable(&self, node: NodeId) {
+        self.unanswered.lock().record_response(node);
         for class in [TrafficClass::Requests, TrafficClass::Bulk] {
             self.peer_connection(node, class)
                 .peer_connected
@@ -221,7 +230,14 @@ impl Peers {
         }
     }
 
-    /// Sends one request and waits for its response.
+    /// Returns the nodes that have answered no request for [`unanswered::DOWN_AFTER`]. A node that
+    /// this one has not asked lately is not among them.
+    pub fn down(&self) -> BTreeSet<NodeId> {
+        self.unanswered.lock().down(self.env.clock.now())
+    }
+
+    /// Sends one request and waits for its response. `timeout` is the time that the peer has for its
+    /// work. Connecting, transmission and a few round trips are added.
     ///
     /// # Errors
     /// The peer's error; `unavailable` if the peer is unreachable or does not respond, with
@@ -246,25 +262,32 @@ impl Peers {
         request: &PeerRequest,
         timeout: Duration,
     ) -> Result<PeerResponse> {
-        let exchange = async {
-            let connection = self.connection(node, TrafficClass::Requests).await?;
-            let response = connection.call(&codec::encode(request), timeout).await;
-            if response
-                .as_ref()
-                .is_err_and(|error| error.code == Code::Unavailable && connection.is_closed())
-            {
-                self.discard_connection(node, &connection);
-            }
-            codec::decode::<PeerResponse>(&response?).map_err(Error::unknown_outcome)
-        };
-        match tokio::time::timeout(timeout, exchange).await {
-            Ok(Ok(PeerResponse::Failed(error))) => Err(error),
-            Ok(response) => response,
-            Err(_) => Err(Error::unavailable(format!(
-                "node {node} did not respond within {timeout:.1?}"
-            ))
-            .unknown_outcome()),
+        let now = self.env.clock.now();
+        self.unanswered.lock().record_request(node, now);
+        // A dial that ended with a short call would never reach a distant node.
+        let connecting = self.connection(node, TrafficClass::Requests);
+        let connection = tokio::time::timeout(timeout.max(2 * DIAL_TIMEOUT), connecting).await;
+        let connection = connection
+            .map_err(|_| Error::unavailable(format!("cannot connect to node {node}")))??;
+        let response = connection.call(&codec::encode(request), timeout).await;
+        self.record_round_trip(node, &connection);
+        if response
+            .as_ref()
+            .is_err_and(|error| error.code == Code::Unavailable && connection.is_closed())
+        {
+            self.discard_connection(node, &connection);
         }
+        let response = response?;
+        self.unanswered.lock().record_response(node);
+        match codec::decode(&response).map_err(Error::unknown_outcome)? {
+            PeerResponse::Failed(error) => Err(error),
+            response => Ok(response),
+        }
+    }
+
+    /// Returns the meter of the bulk data that this node sends to others.
+    pub fn line(&self) -> Line {
+        self.endpoint.get().map(Endpoint::line).unwrap_or_default()
     }
 
     /// Opens a stream on the bulk connection.
@@ -316,6 +339,7 @@ impl Peers {
         match self.dial_with_restart(node, &pooled).await {
             Ok(connection) => {
                 *last = None;
+                self.record_round_trip(node, &connection);
                 *pooled.connection.lock() = Some(connection.clone());
                 Ok(connection)
             }
@@ -370,13 +394,19 @@ impl Peers {
 
     /// Connects to an address, without checking which node is there.
     async fn connect(&self, address: &str) -> Result<Connection> {
-        let to = resolve(&self.env, address).await?;
         let endpoint = self
             .endpoint
             .get()
             .ok_or_else(|| Error::unavailable("this node is still starting"))?;
+        let to = endpoint.resolve(address).await?;
         let tls = self.tls.read().clone();
         let connected = endpoint.connect(to, ALPN_NODE, &tls, DIAL_TIMEOUT).await;
+        // At once: nodes that were lost together could otherwise elect a leader.
+        if let Err(error) = &connected
+            && error.is(Reason::NodeLost)
+        {
+            (self.on_superseded)(error);
+        }
         connected.map_err(|error| match error.code {
             // A wrong clock on either side invalidates certificates, which is transient. The
             // removal of this node is permanent.
@@ -410,14 +440,6 @@ pub(crate) fn ensure_result_count<T>(results: &[T], expected: usize) -> Result<(
         len => Err(Error::failed(format!(
             "unexpected response from the node ({len} results instead of {expected})"
         ))),
-    }
-}
-
-/// Returns the loopback address in the address family of `like`.
-pub(crate) fn loopback(like: SocketAddr) -> IpAddr {
-    match like {
-        SocketAddr::V4(_) => Ipv4Addr::LOCALHOST.into(),
-        SocketAddr::V6(_) => Ipv6Addr::LOCALHOST.into(),
     }
 }
 

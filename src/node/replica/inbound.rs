@@ -12,7 +12,7 @@ use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout, timeout_at};
 
 /// A Raft heartbeat that takes longer than this is left without a response. The leader waits for
-/// three quarters of the 75 ms heartbeat interval, and this must be less.
+/// 60 ms and some round trips, and this must be less.
 const RAFT_HEARTBEAT_TIMEOUT: Duration = Duration::from_millis(35);
 
 /// Deadline for a batch of other Raft messages, once one response is ready. The sender waits 2 s

@@ -11,12 +11,6 @@ use std::time::Duration;
 /// Delay before a replica that failed to start is tried again.
 const START_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Interval between campaigns of a new shard's replica. It campaigns several times, because the
-/// other replicas may not have applied the split yet.
-const CAMPAIGN_INTERVAL: Duration = Duration::from_millis(60);
-
-const CAMPAIGNS_MAX: u32 = 5;
-
 /// How long to wait for a split to create an awaited replica: a few election timeouts.
 const SPLIT_WAIT: Duration = Duration::from_secs(1);
 
@@ -56,12 +50,7 @@ impl Worker for SplitReplicaWorker {
         }
         let all = replicas.all().into_iter();
         for (group, _) in all.filter(|(group, _)| !before.contains(group)) {
-            let this = replicas.clone();
-            let leadership = async move { this.campaign_for_new_shard(group).await };
-            replicas
-                .env
-                .spawn
-                .spawn("first election", Box::pin(leadership));
+            replicas.campaign_for_new_shard(group);
         }
     }
 }
@@ -93,7 +82,7 @@ impl Replicas {
                 });
             entry.last_message_at = now;
             let waited = now.saturating_sub(entry.since);
-            if waited < SPLIT_WAIT {
+            if waited < self.peers.with_round_trips(SPLIT_WAIT) {
                 // The local logs may still be catching up.
                 entry.last_indexes = self.shard_last_indexes();
                 return;
@@ -144,7 +133,7 @@ impl Replicas {
 
     /// Campaigns for leadership of a new shard if this node leads its parent, because the clients
     /// are connected here. The other replicas campaign after an election timeout.
-    async fn campaign_for_new_shard(&self, group: GroupId) {
+    fn campaign_for_new_shard(&self, group: GroupId) {
         let Ok(shard) = self.shard(group) else {
             return;
         };
@@ -154,21 +143,8 @@ impl Replicas {
             .and_then(|view| read::parent_link(&view));
         let parent = link.ok().flatten().map(|link| link.parent);
         let parent = parent.and_then(|parent| self.raft(parent));
-        if !parent.is_some_and(|raft| raft.is_leader()) {
-            return;
-        }
-        let mut campaigned_in = None;
-        for _ in 0..CAMPAIGNS_MAX {
-            if shard.raft.status().leader.is_some() {
-                return;
-            }
-            // Skip if a slow disk has not persisted the last campaign yet; a new one would
-            // supersede it.
-            let term = shard.raft.term();
-            if campaigned_in.replace(term) != Some(term) && shard.raft.campaign().await.is_err() {
-                return;
-            }
-            tokio::time::sleep(CAMPAIGN_INTERVAL).await;
+        if parent.is_some_and(|raft| raft.is_leader()) {
+            shard.raft.campaign();
         }
     }
 }

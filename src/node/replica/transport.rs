@@ -126,6 +126,14 @@ impl PeerTransport for Transport {
         })
     }
 
+    fn round_trip(&self, node: NodeId) -> Duration {
+        self.peers.round_trip(node)
+    }
+
+    fn is_silent(&self, node: NodeId, wait: Duration) -> BoxFuture<'_, bool> {
+        Box::pin(self.peers.is_silent(node, wait))
+    }
+
     fn send_raft_snapshot<'a>(
         &'a self,
         route: Route,

@@ -73,7 +73,9 @@ impl Coordinator {
             user,
             remount: remount.clone(),
         }));
-        let output = self.send_before_decision(remount.shard, step, FREEZE_TIMEOUT);
+        // The shard's leader commits the step, perhaps with distant voters.
+        let timeout = self.cluster.peers().with_round_trips(FREEZE_TIMEOUT);
+        let output = self.send_before_decision(remount.shard, step, timeout);
         let TxnOutput::Frozen {
             participant,
             children,

@@ -25,6 +25,8 @@ pub(crate) struct Envelope {
     pub(crate) from: ReplicaId,
     pub(crate) to: ReplicaId,
     pub(crate) request: Request,
+    /// The round-trip time to the receiver's node, as the sender measured it; 0 within a rack.
+    pub(crate) round_trip_ms: u16,
 }
 
 #[derive(Debug, PartialEq, Serialize, Deserialize)]
@@ -76,6 +78,11 @@ impl AppendRequest {
     pub(crate) fn is_empty(&self) -> bool {
         self.entries.is_empty()
     }
+
+    /// Returns the leader's vote.
+    pub(crate) fn vote(&self) -> Vote {
+        self.vote.into()
+    }
 }
 
 /// Raft's RequestVote, also used for pre-votes.
@@ -84,7 +91,7 @@ pub(crate) struct RequestVote {
     vote: StoredVote,
     last: Option<LogPosition>,
     /// The previous leader requested this election, so its lease does not apply.
-    pub(crate) transfer: bool,
+    transfer: bool,
 }
 
 /// Tells replica `to` to take over leadership as soon as its log reaches `last`.
@@ -407,13 +414,15 @@ mod tests {
             from: ReplicaId(1),
             to: ReplicaId(3),
             request: Request::Append(append(4, &[5]).into()),
+            round_trip_ms: 80,
         });
         let expected = [
             2, 9, 1, 3, 0, // format, group, from, to, kind
             2, 1, 1, // vote
             1, 2, 1, 4, // previous
             1, 2, 1, 5, 4, 2, 1, 1, b'x', // one entry
-            1, 2, 1, 4, // committed
+            1, 2, 1, 4,  // committed
+            80, // round trip
         ];
         assert_eq!(bytes, expected);
     }
@@ -427,12 +436,13 @@ mod tests {
                 from: ReplicaId(1),
                 to: ReplicaId(3),
                 request,
+                round_trip_ms: 0,
             })
         };
-        // Format, group, from, to, kind; the vote.
+        // Format, group, from, to, kind; the vote; the round trip.
         assert_eq!(
             encode(Request::SnapshotOffer(vote)),
-            [2, 9, 1, 3, 4, 2, 1, 1]
+            [2, 9, 1, 3, 4, 2, 1, 1, 0]
         );
         let header = SnapshotHeader {
             vote,
@@ -444,6 +454,7 @@ mod tests {
             2, 1, 1, // vote
             2, 1, 7, // position
             1, b'm', // members
+            0,    // round trip
         ];
         assert_eq!(encode(Request::Snapshot(header)), expected);
         let offer = OfferResponse {

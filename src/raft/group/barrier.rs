@@ -6,16 +6,17 @@
 //! explains why leases are safe.
 
 use crate::error;
-use crate::network::client::ReadIndexPending;
+use crate::network::client::{NetworkFactory, ReadIndexPending};
 use crate::options::Timers;
 use crate::storage::state_machine::StateMachineAdapter;
 use crate::types::Types;
 use dfs_core::error::{Code, Error, Result};
 use dfs_core::limits;
 use dfs_env::Clock;
+use openraft::async_runtime::WatchReceiver;
 use openraft::errors::{LinearizableReadError, RaftError};
 use openraft::raft::linearizable_read::Linearizer;
-use openraft::{LinearizerOption, Raft, ReadPolicy};
+use openraft::{LinearizerOption, Raft};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{mpsc, oneshot};
@@ -36,13 +37,12 @@ type ReadIndexResult =
 /// Returns how long after a quorum acknowledgement the leader may serve reads without another
 /// round; zero if leases are disabled.
 ///
-/// The lease is a twelfth of the minimum election timeout, 20 ms by default. That is enough for
-/// many readers to share one round, which is all that a longer lease would gain, and a newly
-/// partitioned minority rejects reads almost immediately. No other leader can be elected that soon
-/// even if clock rates differ by far more than half.
+/// The lease is 20 ms, well below `VOTE_HOLD`. That is enough for many readers to share one round,
+/// and a newly partitioned minority rejects reads almost immediately. It does not grow with the
+/// round-trip time, because a restarted voter could not know how long a lease it had granted.
 pub(crate) fn lease(timers: Timers) -> Duration {
     match timers.lease_reads {
-        true => timers.election_min / 12,
+        true => Duration::from_millis(20),
         false => Duration::ZERO,
     }
 }
@@ -53,21 +53,23 @@ pub(crate) struct Barrier {
 }
 
 impl Barrier {
-    /// Returns the queue and the task that serves it. With a `lease` of zero, every batch does a
-    /// ReadIndex round.
+    /// Returns the queue and the task that serves it.
     pub(crate) fn new(
         raft: Raft<Types, StateMachineAdapter>,
+        network: NetworkFactory,
         read_pending: ReadIndexPending,
         clock: Arc<dyn Clock>,
-        lease: Duration,
+        timers: Timers,
     ) -> (Barrier, impl Future<Output = ()> + Send + 'static) {
         let (queue, readers) = mpsc::channel(READERS_MAX);
         let suspended = clock.suspended();
         let worker = BarrierWorker {
             raft,
+            network,
             read_pending,
             clock,
-            lease,
+            lease: lease(timers),
+            round_timeout: timers.election_max,
             suspended,
         };
         (Barrier { queue }, worker.serve(readers))
@@ -89,9 +91,13 @@ impl Barrier {
 /// Serves the queue.
 struct BarrierWorker {
     raft: Raft<Types, StateMachineAdapter>,
+    network: NetworkFactory,
     read_pending: ReadIndexPending,
     clock: Arc<dyn Clock>,
+    /// Zero if every batch does a ReadIndex round.
     lease: Duration,
+    /// Time limit for a ReadIndex round within a rack.
+    round_timeout: Duration,
     /// The machine's total suspended time at the last successful ReadIndex round.
     suspended: Duration,
 }
@@ -150,8 +156,12 @@ impl BarrierWorker {
         // Take the smaller of two readings: preemption during one inflates it, which would hide a
         // later suspend.
         let suspended = self.clock.suspended().min(self.clock.suspended());
+        let members = (self.raft.metrics().borrow_watched().membership_config).clone();
+        let round_trip = self.network.farthest_voter(&members);
+        let round = LinearizerOption::new(Some(Duration::ZERO), true)
+            .with_wait_timeout(limits::with_round_trips(self.round_timeout, round_trip));
         self.read_pending.set(true);
-        let index = self.raft.get_read_linearizer(ReadPolicy::ReadIndex).await;
+        let index = self.raft.get_read_linearizer(round).await;
         self.read_pending.set(false);
         if index.is_ok() {
             self.suspended = suspended;

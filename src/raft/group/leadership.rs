@@ -2,6 +2,7 @@
 
 use crate::error;
 use crate::format::message::{Request, Response};
+use crate::group::election::is_quorum;
 use crate::group::replica::RaftGroup;
 use crate::types::{Host, Types, Vote};
 use dfs_core::error::{Code, Error, Result};
@@ -31,10 +32,17 @@ impl RaftGroup {
     /// partitioned. Returns the time waited.
     pub(crate) async fn wait_timeout_or_quorum_loss(&self) -> Duration {
         let started = self.clock.now();
+        // A proposal may wait long behind large entries on a slow line, so count from the last
+        // progress.
+        let (mut applied, mut applied_at) = (None, started);
         loop {
             sleep(PROPOSAL_POLL_INTERVAL).await;
-            let waited = self.clock.now().saturating_sub(started);
-            let is_late = waited >= limits::REQUEST_TIMEOUT;
+            let (now, latest) = (self.clock.now(), self.applied());
+            if applied.replace(latest).is_some_and(|index| index != latest) {
+                applied_at = now;
+            }
+            let waited = now.saturating_sub(started);
+            let is_late = now.saturating_sub(applied_at) >= limits::REQUEST_TIMEOUT;
             if is_late || self.is_quorum_ack_stale() && !self.probe_quorum().await {
                 return waited;
             }
@@ -46,27 +54,43 @@ impl RaftGroup {
     fn is_quorum_ack_stale(&self) -> bool {
         let metrics = self.raft.metrics();
         let current = metrics.borrow_watched();
-        let alone = current.membership_config.voter_ids().count() == 1;
-        let acked = current.last_quorum_acked.map(SerdeInstant::into_inner);
-        let is_stale = acked.is_some_and(|at| at.elapsed() >= QUORUM_LOST_AFTER);
-        current.state == ServerState::Leader && !alone && is_stale
+        let age = quorum_ack_age(&current);
+        current.state == ServerState::Leader
+            && age.is_some_and(|age| age >= self.quorum_timeout(QUORUM_LOST_AFTER, &current))
+    }
+
+    /// Returns whether a quorum has acknowledged this leader recently enough for it to accept writes
+    /// and to reject votes.
+    pub(super) fn has_recent_quorum_ack(&self) -> bool {
+        self.is_quorum_ack_recent(&self.raft.metrics().borrow_watched())
+    }
+
+    pub(super) fn is_quorum_ack_recent(&self, metrics: &RaftMetrics<Types>) -> bool {
+        let limit = self.timers.election_max;
+        // The first comparison spares nearly all proposals the round-trip times.
+        quorum_ack_age(metrics)
+            .is_some_and(|age| age < limit || age < self.quorum_timeout(limit, metrics))
+    }
+
+    /// Extends a time limit for hearing from a quorum by the distance to the voters.
+    pub(super) fn quorum_timeout(&self, limit: Duration, metrics: &RaftMetrics<Types>) -> Duration {
+        let round_trip = self.network.farthest_voter(&metrics.membership_config);
+        limits::with_round_trips(limit, round_trip)
     }
 
     /// Probes the voters and returns whether a quorum is reachable and has not moved to a higher
     /// vote. A follower does not acknowledge heartbeats until its received entries are synced,
     /// which can take seconds on a slow disk; the probe needs no disk.
     async fn probe_quorum(&self) -> bool {
-        let (vote, sets) = {
+        let (vote, members) = {
             let metrics = self.raft.metrics();
             let current = metrics.borrow_watched();
-            let sets = current.membership_config.get_joint_config().clone();
-            (current.vote, sets)
+            (current.vote, current.membership_config.clone())
         };
         let voters = self.members().voters.into_iter();
         let probes = voters.map(|(replica, node)| self.probe_voter(vote, replica, node));
         let reachable: BTreeSet<u64> = join_all(probes).await.into_iter().flatten().collect();
-        sets.iter()
-            .all(|set| 2 * set.intersection(&reachable).count() > set.len())
+        is_quorum(&members, &reachable)
     }
 
     /// Returns the voter's id if it responds and knows no vote higher than `vote`.
@@ -133,7 +157,10 @@ impl RaftGroup {
         let current = metrics.borrow_watched();
         let mut responsive = BTreeSet::from([self.replica]);
         for (id, acked) in current.heartbeat.iter().flatten() {
-            if quiesced || acked.is_some_and(|at| at.elapsed() < RESPONSIVE_WITHIN) {
+            let host = current.membership_config.get_node(id);
+            let round_trip = host.map_or(Duration::ZERO, |host| self.network.round_trip(host.0));
+            let within = limits::with_round_trips(RESPONSIVE_WITHIN, round_trip);
+            if quiesced || acked.is_some_and(|at| at.elapsed() < within) {
                 responsive.insert(ReplicaId(*id));
             }
         }
@@ -152,17 +179,6 @@ impl RaftGroup {
             server.state == ServerState::Leader && server.vote.leader_id.term == term
         };
         while leads(&server.borrow_and_update()) && server.changed().await.is_ok() {}
-    }
-
-    /// Starts an election without waiting for the election timeout. Meant for a newly created
-    /// group, which has no leader.
-    ///
-    /// # Errors
-    /// `unavailable` if the replica has stopped.
-    pub async fn campaign(&self) -> Result<()> {
-        self.record_activity();
-        let triggered = self.raft.trigger().elect(false).await;
-        triggered.map_err(|e| error::fatal(&e))
     }
 
     /// Starts a leadership transfer to a voter and returns without waiting for it. Ignored if this
@@ -231,6 +247,16 @@ impl RaftGroup {
             )))
         })
     }
+}
+
+/// Returns the age of the latest message of a leader that a quorum acknowledged; zero if the leader
+/// is the only voter.
+fn quorum_ack_age(metrics: &RaftMetrics<Types>) -> Option<Duration> {
+    if metrics.membership_config.voter_ids().eq([metrics.id]) {
+        return Some(Duration::ZERO);
+    }
+    let acked = metrics.last_quorum_acked.map(SerdeInstant::into_inner);
+    acked.map(|at| at.elapsed())
 }
 
 fn is_confirmed_leader(metrics: &RaftMetrics<Types>) -> bool {

@@ -9,7 +9,8 @@
 //! | `barrier` | lets readers share a lease check or ReadIndex round |
 //! | `receive` | handles messages from other replicas |
 //! | `snapshot` | receives snapshots, and reports on those being sent |
-//! | `heartbeat` | the task that sends a leader's heartbeats |
+//! | `heartbeat` | the timer task, which sends a leader's heartbeats |
+//! | `election`, `election_state` | detects a failed leader, campaigns and votes; the state that this keeps |
 //! | `leadership` | checks, awaits and transfers leadership |
 //! | `members` | membership queries and changes |
 //! | `purge`, `compaction` | purges the log; decides how much of it other replicas still need |
@@ -17,6 +18,8 @@
 
 pub(crate) mod barrier;
 pub(crate) mod compaction;
+mod election;
+pub(crate) mod election_state;
 mod heartbeat;
 mod leadership;
 mod members;

@@ -9,16 +9,17 @@ use bytes::Bytes;
 use dfs_core::error::{Code, Error, Result};
 use dfs_core::limits;
 use futures::future::{Either, select};
+use openraft::ServerState;
 use openraft::async_runtime::WatchReceiver;
-use openraft::errors::{ClientWriteError, Fatal, RaftError};
+use openraft::errors::{ClientWriteError, Fatal, ForwardReason, ForwardToLeader, RaftError};
 use openraft::impls::ProgressResponder;
 use openraft::raft::ClientWriteResponse;
 use std::pin::pin;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout_at};
 
+type WriteError = RaftError<Types, ClientWriteError<Types>>;
 /// openraft's result for a proposed entry.
-pub(crate) type WriteResult =
-    std::result::Result<ClientWriteResponse<Types>, RaftError<Types, ClientWriteError<Types>>>;
+pub(crate) type WriteResult = std::result::Result<ClientWriteResponse<Types>, WriteError>;
 
 impl RaftGroup {
     /// Proposes a command and waits until it is applied here. Concurrent calls are batched, in any
@@ -27,7 +28,8 @@ impl RaftGroup {
     /// # Errors
     /// `redirect` if this replica is not the leader and `busy` if too many proposals are waiting;
     /// nothing was proposed in either case. `unavailable` without a quorum, with
-    /// `may_have_happened` if the result is unknown. A partitioned leader fails within two seconds.
+    /// `may_have_happened` if the result is unknown. A partitioned leader fails within two seconds
+    /// in a rack.
     pub async fn propose(&self, command: Bytes) -> Result<Reply> {
         self.propose_if(None, command).await
     }
@@ -93,28 +95,45 @@ impl RaftGroup {
         written.map_err(RaftError::APIError)
     }
 
-    /// Runs `write`, and retries it once if the leader's lease had expired and a quorum renews it
-    /// within one lease period. Otherwise a newly elected leader would reject its first proposals.
+    /// Runs `write` once a quorum has recently acknowledged this leader. A partitioned leader thus
+    /// rejects proposals instead of leaving their outcome unknown, and a new or quiesced one does not
+    /// reject its first proposals.
     pub(crate) async fn write_with_lease_retry<F: Future<Output = WriteResult>>(
         &self,
         write: impl Fn() -> F,
     ) -> WriteResult {
-        let mut metrics = self.raft.metrics();
-        let confirmed = metrics.borrow_and_update().last_quorum_acked;
+        self.wait_for_quorum_ack().await?;
         let written = write().await;
         if !written.as_ref().is_err_and(error::is_lease_expired) {
             return written;
         }
-        let confirmation = async {
-            while metrics.borrow_and_update().last_quorum_acked == confirmed {
-                if metrics.changed().await.is_err() {
-                    return;
+        // This replica was elected just now, and its metrics did not show it yet.
+        self.wait_for_quorum_ack().await?;
+        write().await
+    }
+
+    /// Waits while this replica leads without a recent quorum acknowledgement.
+    async fn wait_for_quorum_ack(&self) -> std::result::Result<(), WriteError> {
+        let mut metrics = self.raft.metrics();
+        let mut deadline = None;
+        loop {
+            let until = {
+                let current = metrics.borrow_and_update();
+                if current.state != ServerState::Leader || self.is_quorum_ack_recent(&current) {
+                    return Ok(());
+                }
+                *deadline.get_or_insert_with(|| {
+                    Instant::now() + self.quorum_timeout(self.timers.election_max, &current)
+                })
+            };
+            match timeout_at(until, metrics.changed()).await {
+                Ok(changed) => changed.map_err(|_| RaftError::Fatal(Fatal::Stopped))?,
+                Err(_) => {
+                    let expired = ForwardToLeader::empty().with_reason(ForwardReason::LeaseExpired);
+                    let error = ClientWriteError::ForwardToLeader(expired);
+                    return Err(RaftError::APIError(error));
                 }
             }
-        };
-        match timeout(self.lease, confirmation).await {
-            Ok(()) => write().await,
-            Err(_) => written,
         }
     }
 }

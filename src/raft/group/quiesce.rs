@@ -1,28 +1,29 @@
 //! Quiesces idle groups: the leader stops sending heartbeats and all replicas stop their timers.
 //! Called by `RaftGroup`; `node` keeps groups quiesced by sending coalesced heartbeats.
 //!
-//! 1. A leader that has been idle for a while, and whose members all have the complete log, asks
-//!    them to quiesce. If all do, it quiesces too.
+//! 1. A leader that has been idle for a while, and whose members all have the complete log, quiesces
+//!    and asks them to do the same. It wakes again unless all do.
 //! 2. Its node then sends one coalesced heartbeat for all its quiesced leaders at each
 //!    `Timers::coalesced_heartbeat_interval`. A follower that receives it considers its leader
 //!    alive. A follower that misses two wakes up, and its election timer takes over.
 //! 3. Any request from a user or another replica wakes a replica. A woken leader sends a heartbeat
-//!    immediately, which wakes the others. The exception is a vote request while coalesced
-//!    heartbeats are arriving: the follower rejects it, as it would after a normal heartbeat.
+//!    immediately, which wakes the others.
 //!
-//! Safety does not depend on any of this. openraft bases votes and leases on the messages that it
+//! Safety does not depend on any of this. Votes and leases rest on the Raft messages that a replica
 //! receives, and a quiesced group only receives fewer.
 
 use crate::format::message::{QuiesceRequest, Request, Response};
 use crate::group::quiesce_state::State;
 use crate::group::replica::RaftGroup;
 use crate::types::Host;
+use dfs_core::limits::with_round_trips;
 use dfs_core::types::{NodeId, ReplicaId};
 use futures::future::join_all;
 use openraft::ServerState;
 use openraft::async_runtime::WatchReceiver;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
+use tokio::time::Instant;
 
 /// A group may quiesce after this many milliseconds without activity.
 const QUIESCE_AFTER_MS: u64 = 3_000;
@@ -35,14 +36,26 @@ impl RaftGroup {
 
     /// Wakes the replica if it is quiesced. A leader then sends a heartbeat immediately.
     pub(crate) fn wake(&self) {
-        if self.quiescence.is_quiesced() && self.quiescence.leave(|on| self.set_timers_enabled(on))
-        {
-            self.quiescence.woken.notify_one();
+        if !self.quiescence.is_quiesced() {
+            return;
         }
+        if self.quiescence.leave() == State::QuiescedLeader {
+            // Its last quorum acknowledgement is old, which is no reason to support a candidate.
+            let limit = self.timers.election_max;
+            let limit = self.quorum_timeout(limit, &self.raft.metrics().borrow_watched());
+            let until = Instant::now() + limit;
+            self.election.lock().support(self.replica, until);
+        }
+        self.quiescence.woken.notify_one();
     }
 
-    fn set_timers_enabled(&self, on: bool) {
-        self.raft.runtime_config().tick(on);
+    /// Wakes the replica, unless the leader may have sent this heartbeat before it quiesced.
+    pub(super) fn wake_for_heartbeat(&self) {
+        let state = *self.quiescence.state.lock();
+        match state {
+            State::QuiescedFollower { settled_at, .. } if self.clock.now() < settled_at => {}
+            _ => self.wake(),
+        }
     }
 
     /// If the group can quiesce, returns the request to send and the other members.
@@ -75,33 +88,54 @@ impl RaftGroup {
             .then_some((QuiesceRequest { term, last }, others))
     }
 
-    /// Quiesces the group if this replica is an idle leader and all members agree.
-    pub(crate) async fn try_quiesce(&self, timeout: Duration) {
+    /// Quiesces the group if this replica is an idle leader. Returns whether it did, even if it has
+    /// woken again.
+    ///
+    /// The leader does not wait for the members to agree, because a distant one would keep the
+    /// others without heartbeats of either kind.
+    pub(super) async fn try_quiesce(&self) -> bool {
         let Some((request, others)) = self.prepare_quiesce() else {
-            return;
+            return false;
         };
-        let calls = others.iter().map(async |(replica, node)| {
-            let client = self.network.heartbeat_client(*replica, Host(*node));
-            let response = client.call(Request::Quiesce(request), timeout).await;
-            matches!(response, Ok(Response::Quiesce(true)))
-        });
-        if !join_all(calls).await.into_iter().all(|agreed| agreed) {
-            // The next heartbeat wakes the members that did quiesce.
-            return;
+        if self.responsive_replicas().len() <= others.len() {
+            return false;
         }
-        self.quiescence
-            .enter(State::QuiescedLeader, |on| self.set_timers_enabled(on));
+        self.quiescence.enter(State::QuiescedLeader);
         // Activity in the meantime did not see the quiesced state, so check again.
         if self
             .prepare_quiesce()
             .is_none_or(|(latest, _)| latest != request)
         {
             self.wake();
+            return true;
         }
+        let calls = others.iter().map(async |(replica, node)| {
+            let client = self.network.heartbeat_client(*replica, Host(*node));
+            let response = client.call(Request::Quiesce(request), self.timers.heartbeat);
+            if !matches!(response.await, Ok(Response::Quiesce(true))) {
+                self.wake();
+            }
+        });
+        let woken = async {
+            while self.quiescence.is_quiesced() {
+                self.quiescence.wait_active().await;
+            }
+        };
+        tokio::select! {
+            biased;
+            () = woken => {}
+            _ = join_all(calls) => {}
+        }
+        true
     }
 
     /// Quiesces this follower if it has applied the leader's complete log. Returns whether it did.
-    pub(crate) fn handle_quiesce(&self, from: ReplicaId, request: QuiesceRequest) -> bool {
+    pub(super) fn handle_quiesce(
+        &self,
+        from: ReplicaId,
+        request: QuiesceRequest,
+        round_trip: Duration,
+    ) -> bool {
         let leader = {
             let metrics = self.raft.metrics();
             let current = metrics.borrow_watched();
@@ -116,17 +150,14 @@ impl RaftGroup {
         let Some((_, node)) = others.find(|(replica, _)| leader && *replica == from) else {
             return false;
         };
-        // Add jitter, so that the followers of a group do not all wake at once.
-        let jitter = u64::try_from(self.jitter.as_nanos()).unwrap_or(u64::MAX);
-        let timeout =
-            self.quiesced_leader_timeout + Duration::from_nanos(self.rng.u64() % jitter.max(1));
-        let state = State::QuiescedFollower {
+        self.record_leader_contact(from, round_trip);
+        let now = self.clock.now();
+        self.quiescence.enter(State::QuiescedFollower {
             leader: *node,
-            last_heartbeat: self.clock.now(),
-            timeout,
-        };
-        self.quiescence
-            .enter(state, |on| self.set_timers_enabled(on));
+            last_heartbeat: now,
+            timeout: with_round_trips(2 * self.timers.coalesced_heartbeat_interval(), round_trip),
+            settled_at: with_round_trips(now, round_trip),
+        });
         true
     }
 
@@ -181,33 +212,6 @@ impl RaftGroup {
             && self.clock.now().saturating_sub(last_heartbeat) >= timeout
         {
             self.wake();
-        }
-    }
-
-    /// Returns whether a vote request must be rejected because the leader is quiesced but alive.
-    /// Wakes a quiesced leader, and a follower whose leader has timed out.
-    pub(crate) fn has_quiesced_leader(&self) -> bool {
-        if !self.quiescence.is_quiesced() {
-            return false;
-        }
-        let state = *self.quiescence.state.lock();
-        match state {
-            State::Active => false,
-            State::QuiescedFollower { last_heartbeat, .. }
-                if self.clock.now().saturating_sub(last_heartbeat)
-                    < self.quiesced_leader_timeout =>
-            {
-                true
-            }
-            // The leader's next heartbeat informs the candidate.
-            State::QuiescedLeader => {
-                self.wake();
-                true
-            }
-            State::QuiescedFollower { .. } => {
-                self.wake();
-                false
-            }
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Whether a replica is quiesced, and in which role. Shared by `RaftGroup` and its heartbeat task;
+//! Whether a replica is quiesced, and in which role. Shared by `RaftGroup` and its timer task;
 //! `quiesce` describes the protocol.
 
 use dfs_core::types::NodeId;
@@ -32,6 +32,8 @@ pub(super) enum State {
         last_heartbeat: Duration,
         /// The leader is presumed dead this long after that heartbeat.
         timeout: Duration,
+        /// Heartbeats that the leader sent before it quiesced may arrive until this time.
+        settled_at: Duration,
     },
 }
 
@@ -40,25 +42,18 @@ impl Quiescence {
         self.quiesced.load(Ordering::SeqCst)
     }
 
-    /// Enters a quiesced state. `set_timers_enabled` starts or stops the replica's timers. It runs
-    /// under the lock; otherwise a concurrent wakeup could start the timers just before this call
-    /// stops them for good.
-    pub(super) fn enter(&self, state: State, set_timers_enabled: impl FnOnce(bool)) {
+    /// Enters a quiesced state.
+    pub(super) fn enter(&self, state: State) {
         let mut current = self.state.lock();
         *current = state;
         self.quiesced.store(true, Ordering::SeqCst);
-        set_timers_enabled(false);
     }
 
-    /// Leaves the quiesced state. Returns false if the replica was already active.
-    pub(super) fn leave(&self, set_timers_enabled: impl FnOnce(bool)) -> bool {
+    /// Becomes active, and returns the previous state.
+    pub(super) fn leave(&self) -> State {
         let mut state = self.state.lock();
         self.quiesced.store(false, Ordering::SeqCst);
-        let was_quiesced = std::mem::take(&mut *state) != State::Active;
-        if was_quiesced {
-            set_timers_enabled(true);
-        }
-        was_quiesced
+        std::mem::take(&mut *state)
     }
 
     /// Waits until the replica is active. May return early.

@@ -1,13 +1,13 @@
 //! Handles the messages that other replicas send to this one. Called by `node`.
 
 use crate::error;
-use crate::format::message::{Envelope, Request, RequestVote, Response};
+use crate::format::message::{Envelope, Request, Response};
 use crate::group::replica::RaftGroup;
 use bytes::Bytes;
 use dfs_core::error::{Error, Result};
 use dfs_core::{codec, limits};
 use openraft::async_runtime::WatchReceiver;
-use tokio::time::Instant;
+use std::time::Duration;
 
 /// Limit on the bytes of committed but unapplied entries; `GroupOptions` limits their number.
 const UNAPPLIED_BYTES_MAX: u64 = 64 * limits::MIB;
@@ -23,61 +23,51 @@ impl RaftGroup {
     pub async fn receive(&self, message: Bytes) -> Result<Bytes> {
         let envelope: Envelope = codec::decode(&message)?;
         self.ensure_addressed_here(&envelope)?;
+        let from = envelope.from;
+        let round_trip =
+            Duration::from_millis(envelope.round_trip_ms.into()).min(limits::ROUND_TRIP_MAX);
         let response = match envelope.request {
             Request::Append(append) => {
-                *self.last_leader_contact.lock() = self.clock.now();
-                if !append.is_empty() {
+                if append.vote() >= self.raft.metrics().borrow_watched().vote {
+                    self.record_leader_contact(from, round_trip);
+                }
+                if append.is_empty() {
+                    self.wake_for_heartbeat();
+                } else {
                     self.record_activity();
                     self.ensure_apply_backlog_ok()?;
                 }
+                self.hold_votes().await;
                 let response = self.raft.append_entries(append.try_into()?).await;
-                // Unquiesce only now, so that the timers do not run before openraft has seen the
-                // leader's message.
-                self.wake();
                 Response::Append(
                     response
                         .map_err(|e| error::fatal(&e.unwrap_fatal()))?
                         .into(),
                 )
             }
-            Request::Vote(request) | Request::PreVote(request)
-                if self.is_in_startup_vote_hold(&request) =>
-            {
-                return Err(Error::unavailable(format!(
-                    "replica {} has just started and does not grant votes yet",
-                    self.replica
-                )));
-            }
-            Request::Vote(request) | Request::PreVote(request)
-                if !request.transfer && self.has_quiesced_leader() =>
-            {
-                return Err(Error::unavailable("the leader is quiesced but alive"));
-            }
             Request::Quiesce(quiesce) => {
-                Response::Quiesce(self.handle_quiesce(envelope.from, quiesce))
+                Response::Quiesce(self.handle_quiesce(from, quiesce, round_trip))
             }
             Request::Vote(request) => {
-                let response = self.raft.vote(request.into()).await;
-                Response::Vote(
-                    response
-                        .map_err(|e| error::fatal(&e.unwrap_fatal()))?
-                        .into(),
-                )
+                self.wake();
+                let response = self.handle_vote(from, request.into(), round_trip);
+                Response::Vote(response.await?.into())
             }
             Request::PreVote(request) => {
-                let response = self.raft.pre_vote(request.into()).await;
-                Response::Vote(
-                    response
-                        .map_err(|e| error::fatal(&e.unwrap_fatal()))?
-                        .into(),
-                )
+                self.wake();
+                let response = self.handle_pre_vote(from, request.into(), round_trip);
+                Response::Vote(response.await?.into())
             }
             Request::Transfer(transfer) => {
                 self.record_activity();
                 let response = self.raft.handle_transfer_leader(transfer.into()).await;
                 Response::Transfer(response.map_err(|e| error::fatal(&e))?.into())
             }
-            Request::SnapshotOffer(_) => Response::SnapshotOffer(self.handle_offer()),
+            Request::SnapshotOffer(_) => {
+                // openraft counts a completed snapshot as an acknowledgement.
+                self.hold_votes().await;
+                Response::SnapshotOffer(self.handle_offer())
+            }
             Request::Snapshot(_) => {
                 return Err(Error::corrupt(
                     "received a Raft snapshot header without its file",
@@ -114,12 +104,6 @@ impl RaftGroup {
             "replica {} must apply {entries} committed entries before it accepts more",
             self.replica
         )))
-    }
-
-    /// Returns whether voting for this candidate could break a lease that the replica granted
-    /// before it restarted.
-    fn is_in_startup_vote_hold(&self, request: &RequestVote) -> bool {
-        !request.transfer && Instant::now() < self.no_votes_until
     }
 
     /// Checks that a message is for this replica. The replacement of a removed replica has a

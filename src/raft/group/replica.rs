@@ -3,9 +3,11 @@
 
 use crate::group::barrier::Barrier;
 use crate::group::compaction::LagTracker;
+use crate::group::election_state::ElectionState;
 use crate::group::quiesce_state::Quiescence;
 use crate::network::client::NetworkFactory;
 use crate::network::progress::ProgressTracker;
+use crate::options::Timers;
 use crate::status::GroupStatus;
 use crate::storage::log::Installing;
 use crate::storage::state_machine::StateMachineAdapter;
@@ -22,8 +24,7 @@ use parking_lot::Mutex;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
-use tokio::sync::Semaphore;
-use tokio::time::Instant;
+use tokio::sync::{Notify, Semaphore};
 
 /// One replica of one group.
 pub struct RaftGroup {
@@ -55,19 +56,15 @@ pub struct RaftGroup {
     pub(super) last_leader_contact: Mutex<Duration>,
     /// Monotonic time of the last proposal, read or append, in milliseconds.
     pub(super) last_active_ms: AtomicU64,
-    /// How long followers reject votes after contact with a leader: the maximum election timeout.
-    pub(super) lease: Duration,
-    /// How long a quiesced leader counts as alive after a coalesced heartbeat from its node.
-    pub(super) quiesced_leader_timeout: Duration,
-    /// Range of the random jitter that separates the timeouts of different replicas.
-    pub(super) jitter: Duration,
+    pub(super) timers: Timers,
     pub(super) network: NetworkFactory,
     pub(super) rng: Arc<dyn Rng>,
     pub(super) quiescence: Arc<Quiescence>,
-    /// The replica grants no votes before this time, except for a leadership transfer, so that it
-    /// honours any lease that its previous incarnation granted. Uses the same clock as openraft's
-    /// leases.
-    pub(super) no_votes_until: Instant,
+    pub(super) election: Mutex<ElectionState>,
+    /// Wakes the timer task when its next deadline has moved closer.
+    pub(super) election_changed: Notify,
+    /// Write-locked while openraft handles a vote. `election` has the reason.
+    pub(super) vote_lock: tokio::sync::RwLock<()>,
 }
 
 impl RaftGroup {
@@ -77,7 +74,7 @@ impl RaftGroup {
     ///
     /// # Errors
     /// `redirect` if this replica is not the leader, `unavailable` without a quorum (detected
-    /// within the maximum election timeout), `busy` if too many readers are waiting.
+    /// within the maximum election timeout and four round trips), `busy` if too many readers are waiting.
     pub async fn read_barrier(&self) -> Result<()> {
         self.record_activity();
         self.barrier.wait().await

@@ -1,13 +1,13 @@
 //! Starts a replica on its log and state machine. Called by `node`. See "Bootstrap" and "Restart"
 //! in the crate documentation.
 
-use crate::group::barrier::{self, Barrier};
-use crate::group::heartbeat::send_heartbeats;
+use crate::group::barrier::Barrier;
+use crate::group::election_state::ElectionState;
+use crate::group::heartbeat::{Heartbeats, run_timers};
 use crate::group::replica::{RaftGroup, millis};
 use crate::network::client::{NetworkFactory, ReadIndexPending};
 use crate::network::progress::ProgressTracker;
 use crate::options::{GroupOptions, config};
-use crate::runtime::Ticks;
 use crate::storage::log::{self, GroupLog, Installing, LogStore};
 use crate::storage::state_machine::StateMachineAdapter;
 use crate::traits::{PeerTransport, StateMachine};
@@ -21,7 +21,7 @@ use openraft::Raft;
 use parking_lot::Mutex;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
-use tokio::sync::Semaphore;
+use tokio::sync::{Notify, Semaphore};
 use tokio::time::Instant;
 
 impl RaftGroup {
@@ -86,12 +86,16 @@ impl RaftGroup {
             StateMachineAdapter::new(state.clone()),
         );
         // openraft's tasks get their randomness from this seed, and have none outside its scope.
-        let ticks = Ticks::new(timers, env.clock.now());
-        let raft = Runtime::scope(env.rng.u64(), ticks.clone().scope(started))
+        let raft = Runtime::scope(env.rng.u64(), started)
             .await
             .map_err(|e| Error::failed(format!("cannot start group {group} ({e})")))?;
-        let lease = barrier::lease(timers);
-        let (barrier, serve) = Barrier::new(raft.clone(), read_pending, env.clock.clone(), lease);
+        let (barrier, serve) = Barrier::new(
+            raft.clone(),
+            network.clone(),
+            read_pending,
+            env.clock.clone(),
+            timers,
+        );
         env.spawn.spawn("raft-read-barrier", Box::pin(serve));
         let started = Arc::new(RaftGroup {
             group,
@@ -110,21 +114,20 @@ impl RaftGroup {
             proposals: Semaphore::new(limits::PROPOSALS_QUEUED_MAX),
             unapplied_entries_max,
             barrier,
-            lease: timers.election_max,
-            quiesced_leader_timeout: 2 * timers.coalesced_heartbeat_interval(),
-            jitter: timers.election_max.saturating_sub(timers.election_min),
+            timers,
             network,
             rng: env.rng,
             quiescence: Arc::default(),
             last_active_ms: AtomicU64::new(millis(started_at)),
-            no_votes_until: match has_history {
-                true => Instant::now() + timers.election_max,
-                false => Instant::now(),
-            },
+            election: Mutex::new(ElectionState::new(Instant::now(), has_history)),
+            election_changed: Notify::new(),
+            vote_lock: tokio::sync::RwLock::default(),
         });
-        let heartbeats =
-            send_heartbeats(Arc::downgrade(&started), started.quiescence.clone(), ticks);
-        started.spawn.spawn("raft-heartbeats", Box::pin(heartbeats));
+        started.start_election_timer().await;
+        let heartbeats = Heartbeats::new(started.clock.now());
+        let quiescence = started.quiescence.clone();
+        let timers = run_timers(Arc::downgrade(&started), quiescence, heartbeats);
+        started.spawn.spawn("raft-timers", Box::pin(timers));
         Ok(started)
     }
 

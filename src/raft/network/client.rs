@@ -8,11 +8,12 @@ use crate::network::progress::{ProgressTracker, SnapshotTransfer};
 use crate::network::votes::PendingVotes;
 use crate::storage::state_machine::SnapshotHandle;
 use crate::traits::{PeerTransport, Route, SendMode, StateMachine};
-use crate::types::{Host, LogId, Types, Vote, display_log_id};
+use crate::types::{Host, LogId, StoredMembership, Types, Vote, display_log_id};
 use bytes::Bytes;
 use dfs_core::codec;
 use dfs_core::error::Result;
-use dfs_core::types::{GroupId, ReplicaId};
+use dfs_core::limits::with_round_trips;
+use dfs_core::types::{GroupId, NodeId, ReplicaId};
 use futures::future::{BoxFuture, Either, select};
 use futures::stream::{BoxStream, Stream};
 use openraft::OptionalSend;
@@ -30,10 +31,15 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// Time limit for entries to reach the receiver's log. openraft's own limit is one heartbeat
-/// interval, with which a slow disk would make the leader resend the same entries forever.
-/// Heartbeats use a separate client and keep openraft's limit.
+/// Time limit for entries that have arrived to reach the receiver's log. With less, a slow disk
+/// would make the leader resend the same entries forever.
 const APPEND_TIMEOUT: Duration = Duration::from_secs(2);
+/// Time limit for a heartbeat. The next one waits for it, so it is less than the interval.
+const HEARTBEAT_TIMEOUT: Duration = Duration::from_millis(60);
+/// Time limit for a pre-vote, and the interval at which a vote request is repeated.
+const VOTE_TIMEOUT: Duration = Duration::from_millis(190);
+/// Time limit for the target of a leadership transfer to receive the entries that it lacks.
+const TRANSFER_TIMEOUT: Duration = Duration::from_millis(400);
 
 type RpcResult<T> = Result<T, RPCError<Types>>;
 pub(super) type SnapshotResult<T> = Result<T, StreamingError<Types>>;
@@ -88,6 +94,29 @@ impl NetworkFactory {
     /// Returns a client for one message that may be batched with those of other groups.
     pub(crate) fn heartbeat_client(&self, to: ReplicaId, host: Host) -> ReplicaClient {
         self.client(to.0, &host, ClientKind::Heartbeats)
+    }
+
+    /// Returns a client for pre-votes.
+    pub(crate) fn vote_client(&self, to: ReplicaId, host: Host) -> ReplicaClient {
+        self.client(to.0, &host, ClientKind::Entries)
+    }
+
+    /// See [`PeerTransport::round_trip`].
+    pub(crate) fn round_trip(&self, node: NodeId) -> Duration {
+        self.transport.round_trip(node)
+    }
+
+    /// Returns the longest round-trip time to another voter. Any voter may be needed for a quorum.
+    pub(crate) fn farthest_voter(&self, members: &StoredMembership) -> Duration {
+        let others = members.voter_ids().filter(|id| *id != self.from.0);
+        let hosts = others.filter_map(|id| members.get_node(&id));
+        let round_trips = hosts.map(|host| self.round_trip(host.0));
+        round_trips.max().unwrap_or_default()
+    }
+
+    /// See [`PeerTransport::is_silent`].
+    pub(crate) async fn is_silent(&self, node: NodeId, wait: Duration) -> bool {
+        self.transport.is_silent(node, wait).await
     }
 
     fn client(&self, to: u64, host: &Host, kind: ClientKind) -> ReplicaClient {
@@ -161,15 +190,18 @@ impl ReplicaClient {
         let Route {
             group, from, to, ..
         } = self.route;
+        let round_trip = self.factory.round_trip(self.route.node);
         let envelope = Envelope {
             group,
             from,
             to,
             request,
+            round_trip_ms: u16::try_from(round_trip.as_millis()).unwrap_or(u16::MAX),
         };
         codec::encode(&envelope).into()
     }
 
+    /// Sends a request. `timeout` is the time that the receiver may take.
     pub(crate) async fn call(&self, request: Request, timeout: Duration) -> RpcResult<Response> {
         let mode = match (&self.kind, &request) {
             // The target responds only once it has all entries, and further entries are sent only
@@ -178,10 +210,16 @@ impl ReplicaClient {
             (ClientKind::Heartbeats, _) if !self.factory.read_pending.get() => SendMode::Heartbeat,
             _ => SendMode::Immediate,
         };
+        // Entries take as long as the line needs, and only the transport sees whether they move.
+        let has_entries = matches!(&request, Request::Append(append) if !append.is_empty());
         let message = self.envelope(request);
         let call = (self.factory.transport).call(self.route, mode, message, timeout);
-        // The transport has the same timeout; this one is a safeguard.
-        let reply = match tokio::time::timeout(timeout, call).await {
+        let timeout = with_round_trips(timeout, self.factory.round_trip(self.route.node));
+        let reply = match has_entries {
+            true => Ok(call.await),
+            false => tokio::time::timeout(timeout, call).await,
+        };
+        let reply = match reply {
             Ok(Ok(reply)) => reply,
             Ok(Err(error)) => return Err(Unreachable::from_string(error).into()),
             Err(_) => {
@@ -191,6 +229,18 @@ impl ReplicaClient {
             }
         };
         codec::decode(&reply).map_err(|e| NetworkError::from_string(e).into())
+    }
+
+    /// Returns whether the replica grants its pre-vote.
+    pub(crate) async fn request_pre_vote(&self, request: &VoteRequest<Types>) -> bool {
+        if (self.factory.votes).is_blocking_pre_vote(self.route.to, request) {
+            return false;
+        }
+        let request = Request::PreVote(request.clone().into());
+        match self.call(request, VOTE_TIMEOUT).await {
+            Ok(Response::Vote(reply)) => VoteResponse::<Types>::from(reply).vote_granted,
+            _ => false,
+        }
     }
 
     /// Returns the last entry that the replica is known to have when an append after `previous` is
@@ -256,11 +306,11 @@ impl RaftNetworkV2<Types> for ReplicaClient {
     async fn append_entries(
         &mut self,
         request: AppendEntriesRequest<Types>,
-        option: RPCOption,
+        _option: RPCOption,
     ) -> RpcResult<AppendEntriesResponse<Types>> {
         let timeout = match self.kind {
-            ClientKind::Heartbeats => option.soft_ttl(),
-            _ => option.soft_ttl().max(APPEND_TIMEOUT),
+            ClientKind::Heartbeats => HEARTBEAT_TIMEOUT,
+            _ => APPEND_TIMEOUT,
         };
         let previous = request.prev_log_id;
         let last = request.entries.last().map(|e| e.log_id).or(previous);
@@ -289,9 +339,9 @@ impl RaftNetworkV2<Types> for ReplicaClient {
     async fn vote(
         &mut self,
         request: VoteRequest<Types>,
-        option: RPCOption,
+        _option: RPCOption,
     ) -> RpcResult<VoteResponse<Types>> {
-        let (client, every) = (&*self, option.soft_ttl());
+        let (client, every) = (&*self, VOTE_TIMEOUT);
         let pending = client.factory.votes.begin(client.route.to, &request);
         let send = || client.call(Request::Vote(request.clone().into()), every);
         match pending.retry(every, send).await? {
@@ -300,24 +350,12 @@ impl RaftNetworkV2<Types> for ReplicaClient {
         }
     }
 
-    async fn pre_vote(
-        &mut self,
-        request: VoteRequest<Types>,
-        option: RPCOption,
-    ) -> RpcResult<VoteResponse<Types>> {
-        (self.factory.votes).ensure_no_pending_vote(self.route.to, &request)?;
-        match (self.call(Request::PreVote(request.into()), option.soft_ttl())).await? {
-            Response::Vote(reply) => Ok(reply.into()),
-            other => unexpected(&other),
-        }
-    }
-
     async fn transfer_leader(
         &mut self,
         request: TransferLeaderRequest<Types>,
-        option: RPCOption,
+        _option: RPCOption,
     ) -> RpcResult<TransferLeaderResponse<Types>> {
-        match (self.call(Request::Transfer(request.into()), option.soft_ttl())).await? {
+        match (self.call(Request::Transfer(request.into()), TRANSFER_TIMEOUT)).await? {
             Response::Transfer(reply) => Ok(reply.into()),
             other => unexpected(&other),
         }
@@ -372,7 +410,7 @@ mod tests {
     use super::*;
     use crate::format::message::OfferResponse;
     use crate::membership::BOOTSTRAP_POSITION;
-    use crate::tests::model::{Cluster, GROUP, Journal, ModelNetwork, eventually, node};
+    use crate::tests::model::{Cluster, GROUP, Journal, ModelTransport, eventually, node};
     use crate::traits::BuiltRaftSnapshot;
     use crate::types::{log_id, vote};
     use AppendEntriesResponse as R;
@@ -391,7 +429,7 @@ mod tests {
     fn factory() -> NetworkFactory {
         NetworkFactory::new(
             (GROUP, ReplicaId(1)),
-            Arc::new(ModelNetwork::default()),
+            ModelTransport::new(1, &Arc::default()),
             Journal::bootstrapped(&[(ReplicaId(1), node(1))]),
             ReadIndexPending::default(),
             Arc::default(),
@@ -434,6 +472,14 @@ mod tests {
                 busy: false,
             });
             Box::pin(async move { Ok(Bytes::from(codec::encode(&offered))) })
+        }
+
+        fn round_trip(&self, _: NodeId) -> Duration {
+            Duration::ZERO
+        }
+
+        fn is_silent(&self, _: NodeId, _: Duration) -> BoxFuture<'_, bool> {
+            Box::pin(std::future::ready(false))
         }
 
         fn send_raft_snapshot<'a>(

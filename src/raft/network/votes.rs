@@ -1,8 +1,8 @@
 //! The vote requests that a candidate is waiting for. Used by `ReplicaClient`.
 //!
 //! A voter responds only after syncing its vote. If the candidate timed out first and started a new
-//! election, as openraft does, a slow disk would need another sync each time and no leader would
-//! ever be elected. One election therefore lasts as long as needed, up to `VOTE_TIMEOUT`:
+//! election, a slow disk would need another sync each time and no leader would
+//! ever be elected. One election therefore lasts as long as needed, up to 20 s:
 //! * The candidate repeats its vote request. A repeated vote is granted without another write. A
 //!   voter that is still syncing finds the request when it finishes, before it checks its own
 //!   expired election timer.
@@ -13,7 +13,6 @@
 use crate::types::Types;
 use dfs_core::error::Result;
 use dfs_core::types::ReplicaId;
-use openraft::errors::Unreachable;
 use openraft::raft::VoteRequest;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
@@ -22,8 +21,7 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep_until};
 
 /// A candidate that has not tried to campaign again for this many retry intervals has found a
-/// leader or stopped. It tries after every election timeout, or after three if another replica had
-/// a longer log.
+/// leader or stopped. It tries after every election timeout.
 const CAMPAIGN_EXPIRY_RETRIES: u32 = 8;
 
 /// This replica's vote requests that have been neither granted nor rejected yet.
@@ -60,28 +58,19 @@ impl PendingVotes {
         }
     }
 
-    /// Checks that a pre-vote may be sent to a replica.
-    ///
-    /// # Errors
-    /// Fails if the replica has not yet responded to the vote request of the previous term.
-    pub(crate) fn ensure_no_pending_vote(
-        &self,
-        voter: ReplicaId,
-        next: &VoteRequest<Types>,
-    ) -> Result<(), Unreachable<Types>> {
+    /// Returns whether a replica gets no pre-vote request, because it has not yet responded to the
+    /// vote request of the previous term.
+    pub(crate) fn is_blocking_pre_vote(&self, voter: ReplicaId, next: &VoteRequest<Types>) -> bool {
         let next = next.vote.leader_id.term;
         let mut all = self.0.lock();
         let Some(pending) = all
             .get_mut(&voter)
             .filter(|pending| pending.term + 1 == next)
         else {
-            return Ok(());
+            return false;
         };
         pending.campaigned_at = Instant::now();
-        let term = pending.term;
-        let text =
-            format!("replica {voter} has not responded to the vote request of term {term} yet");
-        Err(Unreachable::from_string(text))
+        true
     }
 }
 
@@ -146,14 +135,13 @@ mod tests {
             cluster.propose(old, "a").await.unwrap();
             cluster.wait_converged(&[1, 2, 3], 1).await;
             let term = cluster.group(old).term();
-            let (quick, slow) = (old % 3 + 1, (old + 1) % 3 + 1);
+            // The higher id wins if both campaign at once.
+            let others = [old % 3 + 1, (old + 1) % 3 + 1];
+            let (quick, slow) = (others[0].max(others[1]), others[0].min(others[1]));
             let sync = Duration::from_millis(sync);
             cluster.replicas[&slow].log.set_sync_latency(sync);
             cluster.network.isolate(old);
-            // The old leader's lease has just expired, and neither follower has campaigned yet.
-            sleep(Duration::from_millis(450)).await;
             let campaigned_at = Instant::now();
-            cluster.group(quick).campaign().await.unwrap();
             assert_eq!(cluster.leader().await, quick, "{sync:?}");
             assert_eq!(cluster.group(quick).term(), term + 1, "{sync:?}");
             // Three syncs: the vote, the committed vote, and the new leader's first entry.
@@ -175,18 +163,13 @@ mod tests {
         let unanswered = open.retry(EVERY, || async { Err::<(), _>("no response") });
         let again = async {
             sleep(3 * EVERY).await;
-            votes
-                .ensure_no_pending_vote(ReplicaId(3), &in_term(8))
-                .unwrap();
-            let rejected = votes.ensure_no_pending_vote(ReplicaId(2), &in_term(8));
-            rejected.unwrap_err();
+            assert!(!votes.is_blocking_pre_vote(ReplicaId(3), &in_term(8)));
+            assert!(votes.is_blocking_pre_vote(ReplicaId(2), &in_term(8)));
         };
         let (given_up, ()) = tokio::join!(unanswered, again);
         assert_eq!(given_up, Err("no response"));
         assert_eq!(began.elapsed(), (3 + CAMPAIGN_EXPIRY_RETRIES) * EVERY);
         drop(open);
-        votes
-            .ensure_no_pending_vote(ReplicaId(2), &in_term(8))
-            .unwrap();
+        assert!(!votes.is_blocking_pre_vote(ReplicaId(2), &in_term(8)));
     }
 }

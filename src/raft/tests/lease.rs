@@ -1,10 +1,16 @@
 //! Tests of lease reads, and of the cases in which a lease must not be used.
 
+use crate::format::message::{Envelope, Request};
 use crate::group::barrier::{self, lease};
+use crate::group::election_state::VOTE_HOLD;
 use crate::options::Timers;
-use crate::tests::model::{Cluster, eventually};
+use crate::storage::log::LogStore;
+use crate::tests::model::{Cluster, GROUP, eventually};
+use crate::types::{log_id, vote};
+use dfs_core::codec;
 use dfs_core::error::{Code, Result};
 use dfs_core::types::ReplicaId;
+use openraft::raft::VoteRequest;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
@@ -108,7 +114,7 @@ async fn restarted(seed: u64) {
     // Force the election. The election timeout is much longer than the lease, so it would almost
     // always come too late.
     let candidacy = cluster.group(candidate).raft.trigger();
-    candidacy.elect(true).await.unwrap();
+    candidacy.elect(false).await.unwrap();
     let led = |id: u64| cluster.group(id).is_leader();
     let mut written = false;
     for _ in 0..2_000 {
@@ -146,13 +152,54 @@ async fn leader_serves_no_stale_reads_during_a_leadership_transfer() {
     }
 }
 
+/// The request names the leader itself as the candidate, which no follower rejects merely because it
+/// has a leader. So only the hold stands between it and a vote.
+#[tokio::test(start_paused = true)]
+async fn follower_at_any_distance_withholds_its_vote_while_a_lease_may_be_valid() {
+    for round_trip_ms in [2, 200] {
+        let (cluster, leader, [follower, other]) = with_fresh_lease(4).await;
+        cluster.network.set_distance(follower, round_trip_ms);
+        sleep(Duration::from_secs(1)).await;
+        cluster.network.isolate(other);
+        let group = cluster.group(follower);
+        while group.since_leader_contact() > Duration::from_millis(1) {
+            sleep(Duration::from_millis(1)).await;
+        }
+        cluster.network.isolate(leader);
+        let term = group.term();
+        let last = cluster.replicas[&leader].log.state(GROUP).last.map(log_id);
+        let request = || {
+            let request = VoteRequest::new(vote(term + 1, leader, false), last);
+            let envelope = Envelope {
+                group: GROUP,
+                from: ReplicaId(leader),
+                to: ReplicaId(follower),
+                request: Request::Vote(request.into()),
+                round_trip_ms: 0,
+            };
+            group.receive(codec::encode(&envelope).into())
+        };
+        sleep(lease(Timers::default())).await;
+        request().await.unwrap_err();
+        assert_eq!(group.term(), term);
+        sleep(VOTE_HOLD).await;
+        request().await.unwrap();
+        eventually("the vote is granted", || group.term() == term + 1).await;
+    }
+}
+
 #[test]
 fn lease_expires_before_any_election_despite_clock_drift() {
-    let timers = Timers::default();
     let (slow, fast) = (0.8, 1.2);
-    let ends = barrier::lease(timers).as_secs_f64() / slow;
-    // The waits of a follower that acknowledged the leader, and of a restarted one.
-    for waits in [timers.election_max, timers.election_min] {
-        assert!(ends < waits.as_secs_f64() / fast);
+    for scale in [1, 100] {
+        let default = Timers::default();
+        let timers = Timers {
+            heartbeat: scale * default.heartbeat,
+            election_min: scale * default.election_min,
+            election_max: scale * default.election_max,
+            ..default
+        };
+        let ends = barrier::lease(timers).as_secs_f64() / slow;
+        assert!(ends < VOTE_HOLD.as_secs_f64() / fast);
     }
 }

@@ -2,6 +2,8 @@
 //! milliseconds.
 
 pub(crate) mod chaos;
+pub(crate) mod distance;
+pub(crate) mod failover;
 pub(crate) mod lease;
 pub(crate) mod members;
 pub(crate) mod model;
@@ -15,7 +17,7 @@ use bytes::Bytes;
 use dfs_core::error::Code;
 use dfs_core::types::{LogIndex, ReplicaId};
 use futures::future::join_all;
-use model::{Cluster, GROUP, eventually, node};
+use model::{Cluster, GROUP, ModelTransport, eventually, node};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -443,6 +445,7 @@ async fn misaddressed_and_malformed_messages_are_rejected() {
         request: crate::format::message::Request::Vote(
             openraft::raft::VoteRequest::new(crate::types::vote(9, 2, false), None).into(),
         ),
+        round_trip_ms: 0,
     };
     let rejected = cluster
         .group(1)
@@ -471,7 +474,7 @@ async fn inconsistent_timers_are_rejected() {
         ReplicaId(1),
         replica.log.clone(),
         replica.state.clone(),
-        cluster.network.clone(),
+        ModelTransport::new(1, &cluster.network),
         timers.into(),
     );
     assert_eq!(started.await.map(|_| ()).unwrap_err().code, Code::Usage);

@@ -403,6 +403,10 @@ pub(crate) struct ModelNetwork {
     pub(crate) snapshot_ms: AtomicU64,
     /// Probability, in thousandths, that a request or response is dropped.
     pub(crate) lost_permille: AtomicU64,
+    /// Round-trip time in milliseconds between a node and all others; 2 if it is not listed.
+    distances: Mutex<BTreeMap<NodeId, u64>>,
+    /// Nodes that respond to probes, but whose Raft messages do not leave.
+    pub(crate) busy: Mutex<BTreeSet<NodeId>>,
     rng: Mutex<Option<Env>>,
 }
 
@@ -414,6 +418,31 @@ impl ModelNetwork {
         self.isolated.lock().clear();
     }
 
+    /// Moves a replica's node away from all others. Its packets then have a jitter of a fifth, and
+    /// one in fifty is lost and sent again.
+    pub(crate) fn set_distance(&self, replica: u64, round_trip_ms: u64) {
+        self.distances.lock().insert(node(replica), round_trip_ms);
+    }
+
+    fn distance(&self, ends: [NodeId; 2]) -> Option<Duration> {
+        let distances = self.distances.lock();
+        let longest = ends.iter().filter_map(|end| distances.get(end)).max();
+        longest.copied().map(Duration::from_millis)
+    }
+
+    /// Waits while a message travels one way.
+    async fn travel(&self, ends: [NodeId; 2]) {
+        let random = |bound| (self.rng.lock().as_ref()).map_or(1, |e| e.rng.u64() % bound) as u32;
+        let mut time = Duration::from_millis(1);
+        if let Some(round_trip) = self.distance(ends) {
+            time = round_trip * (40 + random(21)) / 100;
+            while random(50) == 0 {
+                time += round_trip * 3 / 2;
+            }
+        }
+        tokio::time::sleep(time).await;
+    }
+
     fn is_lost(&self) -> bool {
         let lost = self.lost_permille.load(Ordering::Relaxed);
         lost > 0 && (self.rng.lock().as_ref()).is_some_and(|e| e.rng.u64() % 1_000 < lost)
@@ -422,7 +451,9 @@ impl ModelNetwork {
     /// Returns the receiver if the message is delivered. A dropped message fails after the timeout.
     async fn reach(&self, route: Route, timeout: Duration) -> Result<Arc<RaftGroup>> {
         let cut = |node: &NodeId| self.isolated.lock().contains(node);
-        if cut(&route.node) || cut(&node(route.from.0)) || self.is_lost() {
+        let from = node(route.from.0);
+        let is_busy = self.busy.lock().contains(&from);
+        if cut(&route.node) || cut(&from) || is_busy || self.is_lost() {
             tokio::time::sleep(timeout).await;
             return Err(Error::unavailable("partitioned"));
         }
@@ -431,7 +462,22 @@ impl ModelNetwork {
     }
 }
 
-impl PeerTransport for ModelNetwork {
+/// One node's access to the network.
+pub(crate) struct ModelTransport {
+    node: NodeId,
+    network: Arc<ModelNetwork>,
+}
+
+impl ModelTransport {
+    pub(crate) fn new(replica: u64, network: &Arc<ModelNetwork>) -> Arc<ModelTransport> {
+        Arc::new(ModelTransport {
+            node: node(replica),
+            network: network.clone(),
+        })
+    }
+}
+
+impl PeerTransport for ModelTransport {
     fn call(
         &self,
         route: Route,
@@ -439,20 +485,52 @@ impl PeerTransport for ModelNetwork {
         message: Bytes,
         timeout: Duration,
     ) -> BoxFuture<'_, Result<Bytes>> {
-        self.calls.fetch_add(1, Ordering::Relaxed);
+        self.network.calls.fetch_add(1, Ordering::Relaxed);
         let envelope: Envelope = codec::decode(&message).unwrap();
         let is_transfer = matches!(envelope.request, Request::Transfer(_));
         assert_eq!(is_transfer, mode == SendMode::Unbatched);
         if mode == SendMode::Heartbeat {
-            self.heartbeats.fetch_add(1, Ordering::Relaxed);
+            self.network.heartbeats.fetch_add(1, Ordering::Relaxed);
         }
         Box::pin(async move {
-            tokio::time::sleep(Duration::from_millis(1)).await;
-            let target = self.reach(route, timeout).await?;
-            let response = target.receive(message).await;
-            self.reach(route, timeout).await?;
-            tokio::time::sleep(Duration::from_millis(1)).await;
-            response
+            let ends = [self.node, route.node];
+            self.network.travel(ends).await;
+            let target = self.network.reach(route, timeout).await?;
+            let response = tokio::time::timeout(timeout, target.receive(message)).await;
+            self.network.reach(route, timeout).await?;
+            self.network.travel(ends).await;
+            response.map_err(|_| Error::unavailable("no response"))?
+        })
+    }
+
+    fn round_trip(&self, node: NodeId) -> Duration {
+        self.network.distance([self.node, node]).unwrap_or_default()
+    }
+
+    fn is_silent(&self, node: NodeId, wait: Duration) -> BoxFuture<'_, bool> {
+        Box::pin(async move {
+            let ends = [self.node, node];
+            let ping = async {
+                self.network.travel(ends).await;
+                let is_cut = ends
+                    .iter()
+                    .any(|end| self.network.isolated.lock().contains(end));
+                if is_cut || !self.network.groups.lock().contains_key(&node) {
+                    std::future::pending::<()>().await;
+                }
+                self.network.travel(ends).await;
+            };
+            // Counted in steps, so that a jump of the clock is no silence.
+            let silence = async {
+                for _ in 0..wait.as_millis().div_ceil(10) {
+                    tokio::time::sleep(Duration::from_millis(10)).await;
+                }
+            };
+            tokio::select! {
+                biased;
+                () = ping => false,
+                () = silence => true,
+            }
         })
     }
 
@@ -462,12 +540,12 @@ impl PeerTransport for ModelNetwork {
         header: Bytes,
         snapshot: &'a BuiltRaftSnapshot,
     ) -> BoxFuture<'a, Result<Bytes>> {
-        self.snapshots.fetch_add(1, Ordering::Relaxed);
+        self.network.snapshots.fetch_add(1, Ordering::Relaxed);
         let stalled = Duration::from_millis(500);
         Box::pin(async move {
-            let took = self.snapshot_ms.load(Ordering::Relaxed);
+            let took = self.network.snapshot_ms.load(Ordering::Relaxed);
             tokio::time::sleep(Duration::from_millis(took)).await;
-            let target = self.reach(route, stalled).await?;
+            let target = self.network.reach(route, stalled).await?;
             let state: &JournalState = snapshot.guard.downcast_ref().unwrap();
             let received = ReceivedRaftSnapshot {
                 file: snapshot.file.clone(),
@@ -475,12 +553,12 @@ impl PeerTransport for ModelNetwork {
             };
             let response = target.receive_raft_snapshot(header, received).await;
             let lose = |n: u64| n.checked_sub(1);
-            let losing = &self.drop_snapshot_responses;
+            let losing = &self.network.drop_snapshot_responses;
             let lost = losing.fetch_update(Ordering::Relaxed, Ordering::Relaxed, lose);
             if lost.is_ok() {
                 return Err(Error::unavailable("the response was lost"));
             }
-            self.reach(route, stalled).await?;
+            self.network.reach(route, stalled).await?;
             response
         })
     }
@@ -659,7 +737,7 @@ impl Cluster {
             ReplicaId(id),
             replica.log.clone(),
             replica.state.clone(),
-            self.network.clone(),
+            ModelTransport::new(id, &self.network),
             GroupOptions::small(),
         );
         let group = group.await.unwrap();

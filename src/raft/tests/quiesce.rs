@@ -10,7 +10,11 @@ const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(300);
 
 /// Simulates coalesced heartbeats for the duration `time`. The listed replicas neither send nor
 /// receive them.
-async fn run_coalesced_heartbeats(cluster: &Cluster, time: Duration, unreachable: &[u64]) {
+pub(super) async fn run_coalesced_heartbeats(
+    cluster: &Cluster,
+    time: Duration,
+    unreachable: &[u64],
+) {
     let end = Instant::now() + time;
     while Instant::now() < end {
         sleep(HEARTBEAT_INTERVAL).await;

@@ -236,6 +236,7 @@ fn snapshot_header(cluster: &Cluster, to: u64, from: u64, vote: &Vote) -> Bytes 
         from: ReplicaId(from),
         to: ReplicaId(to),
         request: Request::Snapshot(header),
+        round_trip_ms: 0,
     };
     codec::encode(&envelope).into()
 }
@@ -324,6 +325,7 @@ async fn header_without_file_and_file_without_header_are_rejected() {
         from: ReplicaId(1),
         to: ReplicaId(2),
         request: Request::SnapshotOffer((&types::vote(1, 1, true)).into()),
+        round_trip_ms: 0,
     };
     let snapshot = file(&cluster.replicas[&1].state).await;
     let offer = codec::encode(&offer).into();

@@ -1,0 +1,52 @@
+//! Clusters whose nodes are far apart. Clients are near, so that only the nodes' timers are tested.
+
+use crate::support::cluster::{Cluster, free_address};
+use crate::support::relay::{Line, Shape};
+use std::net::SocketAddr;
+
+/// Starts three nodes behind a line, and makes the line long once they have joined.
+fn far_cluster(listen: [String; 3], line: &Line) -> Cluster {
+    let mut cluster = Cluster::empty(&[]);
+    for address in listen {
+        cluster.join_behind_at(&address, line);
+    }
+    cluster.until_clean();
+    line.set(Shape::far());
+    cluster
+}
+
+/// Writes and reads files with inline and with chunked content.
+fn assert_serves(cluster: &Cluster, directory: &str) {
+    cluster.dfs(&["mkdir", directory]).ok();
+    for size in [100, 300_000] {
+        let (content, remote) = ("x".repeat(size), format!("{directory}/{size}"));
+        cluster.write("file", content.as_bytes());
+        cluster.dfs(&["put", "-q", "file", &remote]).ok();
+        assert!(cluster.dfs(&["cat", &remote]).ok() == content, "{remote}");
+    }
+}
+
+#[test]
+fn distant_nodes_serve_split_and_replace_their_leader() {
+    let line = Line::of_nodes(Shape::default());
+    let mut cluster = far_cluster([(); 3].map(|()| free_address()), &line);
+    assert_serves(&cluster, "/a");
+    cluster.dfs(&["shard", "split", "/a"]).ok();
+    cluster.dfs(&["mv", "/a/100", "/moved"]).ok();
+    let leader = cluster.leader(1);
+    cluster.kill(leader);
+    assert_serves(&cluster, "/b");
+    cluster.run(leader);
+    cluster.until_clean();
+}
+
+#[test]
+fn near_node_and_distant_node_form_a_quorum() {
+    let listen = [(); 3].map(|()| free_address());
+    let far: SocketAddr = listen[2].parse().unwrap();
+    let line = Line::between(Shape::default(), move |from, to| from == far || to == far);
+    let mut cluster = far_cluster(listen, &line);
+    assert_serves(&cluster, "/a");
+    cluster.kill(0);
+    assert_serves(&cluster, "/b");
+}
