@@ -5,7 +5,7 @@
 # Usage: scripts/cluster_figures.sh [--rounds N] [--tries N] [--binary PATH] [PART...]
 #
 #   --rounds N      runs of each measurement (default: 3)
-#   --tries N       runs of each fault in `gaps` (default: 10)
+#   --tries N       runs of each fault in `gaps` and `failover` (default: 10)
 #   --binary PATH   the dfs binary (default: $DFS, else a build with the `dist` profile)
 #
 # Parts (default: all):
@@ -13,9 +13,11 @@
 #   listing   listing a directory of 100,000 entries
 #   idle      CPU time and memory of idle nodes
 #   gaps      the longest pause in one client's creates when a node is killed or suspended
+#   failover  only the leader's part of `gaps` (not run by default)
 #   repair    time to restore all replicas after the loss of a node with 5 GiB of chunks
 #   shards    splitting off a directory of a million files; nodes with many idle groups
 #   across    cross-shard renames, atomic batches and creates in many shards (`dfs bench shards`)
+#   five      creates on five nodes
 #   million   renaming a directory of a million files
 #
 # Needs jq, 25 GB in $TMPDIR and 4 GB in /dev/shm.
@@ -28,11 +30,11 @@ while [ $# -gt 0 ]; do
         --rounds) rounds=${2:?--rounds N}; shift 2 ;;
         --tries) tries=${2:?--tries N}; shift 2 ;;
         --binary) binary=${2:?--binary PATH}; shift 2 ;;
-        rates | listing | idle | gaps | repair | shards | across | million) parts+=("$1"); shift ;;
+        rates | listing | idle | gaps | failover | repair | shards | across | five | million) parts+=("$1"); shift ;;
         *) usage_error ;;
     esac
 done
-[ ${#parts[@]} -gt 0 ] || parts=(rates listing idle gaps repair shards across million)
+[ ${#parts[@]} -gt 0 ] || parts=(rates listing idle gaps repair shards across five million)
 require jq
 set_up dist "$binary"
 export DFS_GRACE=0s
@@ -162,9 +164,14 @@ cpu_ticks() {
 
 # --- gaps ---
 
-measure_gaps() {
+measure_gaps() { record_gaps leader follower; }
+
+measure_failover() { record_gaps leader; }
+
+# record_gaps ROLE...
+record_gaps() {
     local role signal leader
-    for role in leader follower; do
+    for role in "$@"; do
         for signal in KILL STOP; do
             new_cluster
             for _ in $(seq "$tries"); do
@@ -308,6 +315,21 @@ record_create_scaling() {
     many=$(bench_value "creates, 16 shards" per_second) || fail "dfs bench has no result for 16 shards"
     record "creates in one shard, $1, per second" "$one"
     record "creates in 16 shards, $1, ratio to one shard" "$(calculate "$many / $one")"
+}
+
+# --- five ---
+
+measure_five() {
+    for _ in $(seq "$rounds"); do
+        new_cluster
+        join_node 4
+        join_node 5
+        wait_until_healthy 60
+        run_bench meta --clients 128 --duration 5s
+        record_bench "five nodes: create 1 KiB, 128 clients, per second" create per_second
+        run_bench meta --clients 1 --duration 3s
+        record_bench "five nodes: create, 1 client, median ms" create latency.p50_ms
+    done
 }
 
 # --- million ---

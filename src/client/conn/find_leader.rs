@@ -6,19 +6,22 @@ use crate::conn::dial::{decode_hello, hello_frame, shard_hello_frame};
 use crate::conn::pool::{ConnectionPool, LeaderLookup};
 use bytes::Bytes;
 use dfs_core::error::Result;
+use dfs_core::limits::with_round_trips;
 use dfs_core::types::{GroupId, NodeId};
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use std::time::Duration;
 
-/// How long a request may wait before other nodes are queried for the leader: more than three Raft
-/// heartbeats, and many times a round trip plus a sync.
-const SUSPECT_AFTER: Duration = Duration::from_millis(250);
-/// Interval between leader lookups: while an election is expected, and afterwards.
-const LOOKUP_INTERVAL: Duration = Duration::from_millis(100);
-const SLOW_LOOKUP_INTERVAL: Duration = Duration::from_millis(500);
-/// Time within which a group that has a quorum elects a new leader.
-const ELECTION_TIME_MAX: Duration = Duration::from_secs(2);
+/// How long a request may wait, in addition to some round trips, before other nodes are queried for
+/// the leader. It is slightly less than the fastest failover.
+const SUSPECT_AFTER: Duration = Duration::from_millis(150);
+/// A waiting request looks for a new leader at intervals of this fraction of its age, within these
+/// bounds. The search thus adds little to a failover of any length.
+const LOOKUP_AGE_DIVISOR: u32 = 16;
+const LOOKUP_INTERVAL_MIN: Duration = Duration::from_millis(10);
+const LOOKUP_INTERVAL_MAX: Duration = Duration::from_millis(500);
+/// After a failed request, a lookup that is at most this old is not repeated.
+const LOOKUP_TTL: Duration = Duration::from_millis(50);
 /// Delay before the next node is queried in parallel.
 const LOOKUP_STAGGER: Duration = Duration::from_millis(100);
 /// Maximum number of nodes queried in one lookup.
@@ -36,7 +39,7 @@ const LIVENESS_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 const PROBE_INTERVAL_MAX: Duration = Duration::from_secs(8);
 
 impl ConnectionPool {
-    fn hello_timeout(&self) -> Duration {
+    pub(super) fn hello_timeout(&self) -> Duration {
         let slowest = self.state.lock().peers.slowest_round_trip();
         HELLO_TIMEOUT_MIN
             .max(slowest * HELLO_TIMEOUT_RTTS)
@@ -132,12 +135,22 @@ impl ConnectionPool {
     /// Queries nodes other than `except` for the leader of a shard. Concurrent callers share one
     /// lookup.
     pub(crate) async fn look_up_leader(&self, shard: GroupId, except: Option<NodeId>) {
+        self.look_up_leader_unless_recent(shard, except, LOOKUP_TTL)
+            .await;
+    }
+
+    async fn look_up_leader_unless_recent(
+        &self,
+        shard: GroupId,
+        except: Option<NodeId>,
+        ttl: Duration,
+    ) {
         let mut last = self.last_lookup.lock().await;
         let now = self.env.clock.now();
         let mut scope = Some(shard);
         if let Some(last) = &*last
             && last.except == except
-            && now.saturating_sub(last.at) < LOOKUP_INTERVAL
+            && now.saturating_sub(last.at) < ttl
         {
             if last.shard.is_none() || last.shard == scope {
                 return;
@@ -200,27 +213,33 @@ impl ConnectionPool {
     }
 
     /// Resolves when a node other than `node` confirms that it leads the shard, so that a request
-    /// to `node` can be abandoned. Never resolves otherwise.
-    pub(crate) async fn wait_for_new_leader(&self, shard: GroupId, node: NodeId) {
+    /// to `node` can be abandoned.
+    ///
+    /// # Errors
+    /// `Reason::NoQuorum`.
+    pub(crate) async fn wait_for_new_leader(&self, shard: GroupId, node: NodeId) -> Result<()> {
         let started = self.env.clock.now();
         let has_new_leader = || {
             let confirmed = self.routes(|routes| routes.confirmed_leader(shard));
             confirmed.is_some_and(|leader| leader != node)
         };
         tokio::time::sleep(SUSPECT_AFTER).await;
+        let conn = self.state.lock().peers.conn_to(node);
+        let round_trip = conn.map_or(Duration::ZERO, |conn| conn.distance());
+        tokio::time::sleep(with_round_trips(Duration::ZERO, round_trip)).await;
         loop {
+            let waited = self.env.clock.now().saturating_sub(started);
+            let pause =
+                (waited / LOOKUP_AGE_DIVISOR).clamp(LOOKUP_INTERVAL_MIN, LOOKUP_INTERVAL_MAX);
             if !has_new_leader() && self.state.lock().peers.has_others(node) {
-                self.look_up_leader(shard, Some(node)).await;
+                self.look_up_leader_unless_recent(shard, Some(node), pause)
+                    .await;
                 self.confirm_leader(shard, Some(node)).await;
             }
             if has_new_leader() {
-                return;
+                return Ok(());
             }
-            let waited = self.env.clock.now().saturating_sub(started);
-            let pause = match waited < ELECTION_TIME_MAX {
-                true => LOOKUP_INTERVAL,
-                false => SLOW_LOOKUP_INTERVAL,
-            };
+            self.ensure_quorum(shard).await?;
             tokio::time::sleep(pause).await;
         }
     }
