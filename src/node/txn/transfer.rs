@@ -149,10 +149,16 @@ impl Transfers<'_> {
         };
         if rename.replace == Replacement::Exchange {
             match self.send(rename, true).await? {
-                Some(back) => {
-                    target.outgoing = Some(back.fingerprint);
-                    source.incoming = back.incoming.ok();
-                }
+                Some(back) => match back.incoming {
+                    Ok(incoming) => {
+                        target.outgoing = Some(back.fingerprint);
+                        source.incoming = Some(incoming);
+                    }
+                    Err(why) => {
+                        source.rejection = Some(why);
+                        return Ok(vec![(rename.source, Some(source))]);
+                    }
+                },
                 // The target will reject its half, and only a coordinator can pass that on.
                 None if rename.source != self.shard => {
                     return Ok(vec![(rename.target, Some(target))]);
