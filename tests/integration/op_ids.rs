@@ -1,8 +1,10 @@
 //! Tests that a command which is repeated under its operation id gets its first result, whatever
 //! has happened to the shard that executed it, and that a fresh id is not affected.
 
-use crate::support::{Node, bytes, until};
+use crate::support::{Node, bytes, command_result, until};
 use serde_json::Value;
+use std::io::Write;
+use std::process::Stdio;
 use std::time::Duration;
 
 /// A shard can be destroyed two minutes after its removal.
@@ -140,6 +142,88 @@ fn a_pattern_is_not_applied_to_what_it_matches_later() {
     case.run("rm --op-id job @/p/*/gone; put -r start/p/b @/p/c");
     node.dfs(&["rm", "--op-id", "job", "/0/p/*/gone"]).fails(2);
     case.run("stat @/p/c/gone; rm --op-id fresh @/p/*/gone");
+}
+
+/// Runs a command on standard input, and calls `meanwhile` once it has read most of `data`, which
+/// must exceed the buffer of a pipe.
+fn run_stalled(node: &Node, args: &[&str], data: &[u8], meanwhile: impl FnOnce()) -> Value {
+    let mut command = node.command(args);
+    command.stdin(Stdio::piped()).stdout(Stdio::piped());
+    let mut child = command.stderr(Stdio::piped()).spawn().unwrap();
+    let mut input = child.stdin.take().unwrap();
+    input.write_all(data).unwrap();
+    meanwhile();
+    drop(input);
+    command_result(child.wait_with_output().unwrap()).json()
+}
+
+#[test]
+fn an_upload_is_not_repeated_after_it_has_followed_its_directory() {
+    let node = start();
+    let case = Case::start(&node, 0);
+    let (put, data) = (
+        ["--json", "put", "--op-id", "job", "-", "/0/d/f"],
+        bytes(3, 2_000_000),
+    );
+    case.run("mkdir @/d");
+    let first = run_stalled(&node, &put, &data, || {
+        case.run("mv @/d @/e; shard split @/e; mkdir @/d");
+    });
+    assert_eq!(node.dfs_with(&put, &data).json()["etag"], first["etag"]);
+    assert_eq!(case.run("ls @/d"), "");
+}
+
+#[test]
+fn a_run_finds_the_result_of_another_that_has_overtaken_it() {
+    let node = start();
+    // The first size is embedded in the request, and the second is uploaded.
+    for (number, size) in [200_000, 2_000_000].into_iter().enumerate() {
+        let (case, data) = (Case::start(&node, number), bytes(4, size));
+        case.run("mkdir @/d");
+        let path = format!("{}/d/log", case.dir);
+        let append = ["--json", "append", "--op-id", &path, "-", &path];
+        let mut first = Value::Null;
+        let second = run_stalled(&node, &append, &data, || {
+            case.run("mv @/d @/old; mkdir @/d; shard split @/d");
+            first = node.dfs_with(&append, &data).json();
+            case.run("mv @/d @/e; mkdir @/d");
+        });
+        assert_eq!(second["etag"], first["etag"], "{size}");
+        assert_eq!(case.run("ls @/d; ls @/old"), "");
+    }
+}
+
+#[test]
+fn a_command_is_not_applied_to_more_entries_than_it_first_found() {
+    let node = start();
+    let case = Case::start(&node, 0);
+    let commands = ["cp @/d/* @/to/", "chmod -R 700 @/d", "rm -r @/d/*"];
+    let with_id = |command: &str| format!("--json {command} --op-id {}", &command[..2]);
+    case.run("put -p small @/d/f");
+    for command in commands {
+        case.run(&with_id(command));
+    }
+    let dirs = Vec::from_iter((0..600).map(|number| format!("@/d/{number}")));
+    case.run(&format!("mkdir {}; put small @/d/g", dirs.join(" ")));
+    let before = case.run("--json ls -l @/d; --json ls -l @/to");
+    for command in commands {
+        let line = with_id(command).replace('@', &case.dir);
+        let error = node.dfs(&Vec::from_iter(line.split(' '))).error(2);
+        assert_eq!(error["may_have_happened"], true, "{command}");
+    }
+    assert_eq!(case.run("--json ls -l @/d; --json ls -l @/to"), before);
+}
+
+#[test]
+fn a_conditional_chmod_gets_its_first_result_or_an_unknown_one() {
+    let node = start();
+    let case = Case::start(&node, 0);
+    let first = case.run("--json chmod --op-id job a+X @/x");
+    case.run("chmod 744 @/x");
+    assert_eq!(case.run("--json chmod --op-id job a+X @/x"), first);
+    case.run("rm @/x");
+    let again = node.dfs(&["--json", "chmod", "--op-id", "job", "a+X", "/0/x"]);
+    assert_eq!(again.error(2)["may_have_happened"], true);
 }
 
 #[test]

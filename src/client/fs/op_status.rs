@@ -4,11 +4,13 @@
 use crate::client::Client;
 use crate::options::OpIds;
 use crate::report::OpState;
-use crate::rpc::change::Change;
+use crate::rpc::change::digest_of;
+use crate::rpc::mutate::op_status_hint;
 use crate::state::opid::{OpId, START_STEP};
-use dfs_core::error::Result;
-use dfs_core::types::{DfsPath, GroupId, Precondition};
-use dfs_proto::{Op, Scope};
+use dfs_core::error::{Error, Reason, Result};
+use dfs_core::types::DfsPath;
+use dfs_proto::Scope;
+use serde::Serialize;
 
 impl Client {
     /// Records the start of a multi-request command under its id. Each request of such a command
@@ -18,7 +20,7 @@ impl Client {
     /// # Errors
     /// `usage` for an id of the form `SESSION-SLOT-SEQ`, which identifies a single request.
     pub async fn begin_steps(&self, ids: &OpIds) -> Result<()> {
-        self.record_step_marker(ids, START_STEP).await
+        self.record_marker(ids, START_STEP, None).await
     }
 
     /// Records that all requests of a multi-request command were executed.
@@ -26,22 +28,30 @@ impl Client {
     /// # Errors
     /// As for [`begin_steps`](Client::begin_steps).
     pub async fn end_steps(&self, ids: &OpIds) -> Result<()> {
-        self.record_step_marker(ids, "").await
+        self.record_marker(ids, "", None).await
     }
 
-    pub(crate) async fn record_step_marker(&self, ids: &OpIds, step: &str) -> Result<()> {
-        if *ids == OpIds::Automatic {
+    /// Binds an id to the entries that its command has `found`, such as the matches of a pattern.
+    /// Call it before they are changed: the requests of a run that finds others would have other
+    /// ids, or go to other shards. `step` distinguishes the calls of one command. Does nothing for
+    /// an automatic id.
+    ///
+    /// # Errors
+    /// `usage` with `may_have_happened` if an earlier run has found something else.
+    pub async fn bind_id(&self, ids: &OpIds, step: &str, found: &impl Serialize) -> Result<()> {
+        let Some(id) = ids.text().filter(|_| ids.has_steps()) else {
             return Ok(());
-        }
-        // A no-op, because the root exists, but the shard stores the reply.
-        let op = Op::Check {
-            path: DfsPath::root(),
-            precondition: Precondition::Any,
         };
-        let change = Change::new(vec![op]).under(ids, step);
-        // The root never moves, so no other shard can have executed this request.
-        let sent = self.send_to_shard(GroupId::FIRST, &change).await?;
-        sent.into_single().map(drop)
+        let (step, digest) = (format!("#found {step}"), digest_of(found));
+        match self.record_marker(ids, &step, Some(digest)).await {
+            Err(error) if error.is(Reason::OpIdReused) => {
+                let why = "an earlier run under this operation id found other entries, so the \
+                           command is not repeated";
+                let error = Error::usage(why).because(Reason::OpIdReused);
+                Err(error.unknown_outcome().hint(op_status_hint(id)))
+            }
+            recorded => recorded,
+        }
     }
 
     /// Looks up the result of an earlier request on all shards, including removed ones. `id` is
@@ -67,7 +77,7 @@ impl Client {
 
     async fn state_of(&self, id: &str, scope: Scope) -> Result<OpState> {
         let ids = [OpId::from_user(id), OpId::given(id, START_STEP)];
-        let mut known = self.look_up(&ids, scope).await?.into_iter();
+        let mut known = self.look_up(id, &ids, scope).await?.into_iter();
         let mut next_reply = || known.next().and_then(|known| known.reply);
         Ok(match (next_reply(), next_reply()) {
             (None, None) => OpState::Unknown,

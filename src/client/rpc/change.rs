@@ -24,8 +24,6 @@ pub(crate) struct Change {
     pub(crate) ids: OpIds,
     /// Distinguishes the requests of a command that share `ids`. Empty for its only request.
     pub(crate) step: String,
-    /// The caller knows that a supplied id has no reply yet, which saves the first lookup.
-    pub(crate) is_new: bool,
     /// The [`digest_of`] what the user asked for, if the operations can differ between two runs of
     /// the command. `None`: that of the operations.
     pub(crate) digest: Option<u64>,

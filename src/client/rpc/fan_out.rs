@@ -181,11 +181,8 @@ impl Client {
     /// Sends an atomic change to the shard of its first operation.
     async fn send_atomic(&self, change: &Change) -> Result<ChangeResponse> {
         let mut retry = Retry::within(self.core.timeout).with_warning();
-        let mut is_new = change.is_new;
         loop {
-            if !std::mem::take(&mut is_new)
-                && let Some(earlier) = self.earlier_response(change).await?
-            {
+            if let Some(earlier) = self.earlier_response(change).await? {
                 return Ok(earlier);
             }
             let shard = self.route_ops(change, &[0])[0];
@@ -212,11 +209,8 @@ impl Client {
         mut indices: Vec<usize>,
     ) -> Result<ChangeResponse> {
         let mut retry = Retry::within(self.core.timeout).with_warning();
-        let mut is_new = fan_out.change.is_new;
         loop {
-            if !std::mem::take(&mut is_new) {
-                indices = self.drop_executed(&mut fan_out, indices).await;
-            }
+            indices = self.drop_executed(&mut fan_out, indices).await;
             let mut by_shard = OpsByShard::new();
             let targets = self.route_ops(fan_out.change, &indices);
             for (shard, index) in targets.into_iter().zip(indices) {

@@ -1,22 +1,44 @@
 //! Fetches the replies that shards have stored under operation ids.
 //!
 //! A shard recognises a repeated request only while the request still comes to it. So under an id
-//! that may have been used before, the client looks for a reply first, and again whenever it is
-//! redirected. The node that serves the lookup asks every shard that has had one of the paths
-//! within the session horizon.
+//! that may have been used before, the client looks for a reply right before each request. The node
+//! that serves the lookup asks every shard that has had one of the paths within the session horizon.
+//!
+//! What the replies cannot tell is recorded by markers: requests that change nothing, in the first
+//! shard, which never moves.
 
 use crate::client::Client;
 use crate::error::unexpected_response;
 use crate::options::OpIds;
 use crate::rpc::call::Destination;
 use crate::rpc::change::{Change, ChangeResponse};
-use crate::state::opid::OpId;
+use crate::state::opid::{MOVED_STEP, OpId};
 use dfs_core::error::{Reason, Result};
-use dfs_proto::{ClientRequest, ClientResponse, Recollection, RequestId, Scope, is_rejected};
+use dfs_core::types::{DfsPath, GroupId, Precondition};
+use dfs_proto::{ClientRequest, ClientResponse, Op, Recollection, RequestId, Scope, is_rejected};
 
 impl Client {
-    /// Returns what is known about each of up to `BATCH_ITEMS_MAX` requests.
-    pub(crate) async fn look_up(&self, ids: &[OpId], scope: Scope) -> Result<Vec<Recollection>> {
+    /// Returns what is known about each of fewer than `BATCH_ITEMS_MAX` requests of the command with
+    /// the id `text`. Asks all shards if a reply may be outside `scope`.
+    pub(crate) async fn look_up(
+        &self,
+        text: &str,
+        ids: &[OpId],
+        scope: Scope,
+    ) -> Result<Vec<Recollection>> {
+        let with_marker = [ids, &[OpId::given(text, MOVED_STEP)]].concat();
+        let mut known = self.look_up_in(&with_marker, scope).await?;
+        // The run that has printed an automatic id has recorded no marker.
+        let may_have_moved =
+            known.pop() != Some(Recollection::default()) || OpId::parse(text).is_some();
+        if may_have_moved && known.iter().any(|known| known.reply.is_none()) {
+            let everywhere = Scope::Trees(vec![DfsPath::root()]);
+            return self.look_up_in(ids, everywhere).await;
+        }
+        Ok(known)
+    }
+
+    async fn look_up_in(&self, ids: &[OpId], scope: Scope) -> Result<Vec<Recollection>> {
         let requests = ids.iter().map(|id| RequestId(id.session, id.slot, id.seq));
         let requests = requests.collect();
         let request = ClientRequest::OpStatus { requests, scope };
@@ -27,8 +49,54 @@ impl Client {
     }
 
     /// Like [`look_up`](Client::look_up), for one request.
-    pub(crate) async fn look_up_one(&self, id: OpId, scope: Scope) -> Result<Recollection> {
-        Ok(self.look_up(&[id], scope).await?.remove(0))
+    pub(crate) async fn look_up_one(
+        &self,
+        text: &str,
+        id: OpId,
+        scope: Scope,
+    ) -> Result<Recollection> {
+        Ok(self.look_up(text, &[id], scope).await?.remove(0))
+    }
+
+    /// Records a marker as one step of a command. Does nothing for `OpIds::Automatic`.
+    ///
+    /// # Errors
+    /// [`Reason::OpIdReused`] if an earlier run has recorded it with another digest.
+    pub(crate) async fn record_marker(
+        &self,
+        ids: &OpIds,
+        step: &str,
+        digest: Option<u64>,
+    ) -> Result<()> {
+        if *ids == OpIds::Automatic {
+            return Ok(());
+        }
+        // A no-op, because the root exists, but the shard stores the reply.
+        let op = Op::Check {
+            path: DfsPath::root(),
+            precondition: Precondition::Any,
+        };
+        let change = Change {
+            digest,
+            ..Change::new(vec![op]).under(ids, step)
+        };
+        match self.send_to_shard(GroupId::FIRST, &change).await {
+            // The user has not asked for an id, so the command must not depend on another shard.
+            Err(error)
+                if matches!(ids, OpIds::Generated(_)) && error.group_without_quorum().is_some() =>
+            {
+                Ok(())
+            }
+            sent => sent?.into_single().map(drop),
+        }
+    }
+
+    /// Records that a request of the command is about to go to another path than the command names.
+    pub(crate) async fn record_moved(&self, ids: &OpIds) -> Result<()> {
+        match ids.has_steps() {
+            true => self.record_marker(ids, MOVED_STEP, None).await,
+            false => Ok(()),
+        }
     }
 
     /// Returns the results that an earlier run of a change has got, with a redirect for each
@@ -37,7 +105,7 @@ impl Client {
     /// # Errors
     /// `usage` if the id was used for another request; `unavailable` if a shard that may have
     /// executed the change does not respond.
-    pub(super) async fn earlier_response(&self, change: &Change) -> Result<Option<ChangeResponse>> {
+    pub(crate) async fn earlier_response(&self, change: &Change) -> Result<Option<ChangeResponse>> {
         let OpIds::Given(text) = &change.ids else {
             return Ok(None);
         };
@@ -45,7 +113,7 @@ impl Client {
         let paths = change.ops.iter().filter_map(|op| change.path_of(op));
         // The shard of its first operation has the entire reply to an atomic change.
         let paths = paths.take(if change.atomic { 1 } else { count });
-        let known = self.look_up_one(id, Scope::Paths(paths.cloned().collect()));
+        let known = self.look_up_one(text, id, Scope::Paths(paths.cloned().collect()));
         let known = known.await.map_err(|error| {
             error.hint("without --op-id, only the shard that owns the path is contacted")
         })?;

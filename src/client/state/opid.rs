@@ -21,6 +21,8 @@ pub(crate) struct OpId {
 /// Step name of the marker that a multi-request command records before its first request. It cannot
 /// collide with a path. It is hashed into ids, so the text must not change.
 pub(crate) const START_STEP: &str = "#begun";
+/// Step name of the marker that says that a reply may be on none of the command's paths.
+pub(crate) const MOVED_STEP: &str = "#moved";
 
 impl OpId {
     /// Derives the id of one step from a caller-supplied id. The empty step is a command's only
@@ -67,6 +69,14 @@ impl OpId {
     /// Converts user input: either an automatic id or any caller-supplied text.
     pub(crate) fn from_user(text: &str) -> OpId {
         Self::parse(text).unwrap_or_else(|| Self::given(text, ""))
+    }
+}
+
+impl OpIds {
+    /// Returns whether a command can have several requests under this id.
+    pub(crate) fn has_steps(&self) -> bool {
+        let has_steps = |text| OpId::for_step(text, START_STEP).is_ok();
+        self.text().is_some_and(has_steps)
     }
 }
 

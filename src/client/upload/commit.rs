@@ -138,7 +138,7 @@ impl<'a> PendingWrite<'a> {
 }
 
 impl Writer<'_> {
-    /// Commits one write under the command's operation id, which the caller has found unused.
+    /// Commits one write under the command's operation id, unless that has a reply by now.
     pub(crate) async fn commit(&self, mut write: PendingWrite<'_>) -> Result<PutReport> {
         let op = match &write.upload {
             Some(upload) => write.op(Target::Entry(upload.reference.entry.clone())),
@@ -147,7 +147,7 @@ impl Writer<'_> {
         let change = Change {
             proofs: std::mem::take(&mut write.proofs),
             ack: self.options.ack,
-            is_new: true,
+            path: write.has_upload().then(|| write.target.path.clone()),
             digest: Some(write.digest),
             ..Change::new(vec![op]).under(&self.options.op, write.target.step())
         };

@@ -68,7 +68,9 @@ impl Client {
             return Ok(None);
         };
         let id = OpId::for_step(text, "")?;
-        let known = self.look_up_one(id, Scope::Paths(paths.collect())).await?;
+        let known = self
+            .look_up_one(text, id, Scope::Paths(paths.collect()))
+            .await?;
         EarlierReply::new(id, known)
     }
 
@@ -82,11 +84,11 @@ impl Client {
             return Ok(steps.iter().map(|_| None).collect());
         };
         let mut replies = Vec::with_capacity(steps.len());
-        for steps in steps.chunks(BATCH_ITEMS_MAX) {
+        for steps in steps.chunks(BATCH_ITEMS_MAX - 1) {
             let ids = steps.iter().map(|(step, _)| OpId::for_step(text, step));
             let ids: Vec<OpId> = ids.collect::<Result<_>>()?;
             let paths = steps.iter().map(|(_, path)| (*path).clone()).collect();
-            let known = self.look_up(&ids, Scope::Paths(paths)).await?;
+            let known = self.look_up(text, &ids, Scope::Paths(paths)).await?;
             for (id, known) in ids.into_iter().zip(known) {
                 replies.push(EarlierReply::new(id, known)?);
             }

@@ -4,7 +4,8 @@
 //! takes it to another shard, the old shard redirects and `FindDir` names the new one.
 //!
 //! Only the commit is sent under a caller-supplied operation id. So a put that failed halfway can
-//! be repeated under the same id.
+//! be repeated under the same id. A repeated command looks for the reply at the path that it names,
+//! so a commit at another path is announced by a marker.
 
 use crate::conn::retry::{Backoff, Retry};
 use crate::error::{is_transient, unexpected_response, user_error};
@@ -126,12 +127,23 @@ impl<'a> Upload<'a> {
 
     /// Sends a change to the shard that has the upload. Returns the first rejection, or else the
     /// result of the last operation. The operations must be idempotent if there are several.
+    /// A commit has the path that its command names.
     pub(super) async fn send(&self, mut change: Change) -> Result<(OpId, OpOutput)> {
         let client = self.writer.client;
         let mut retry = Retry::within(client.core.timeout).with_warning();
+        let named = change.path.take();
         loop {
-            change.path = Some(self.path());
-            let sent = client.send_to_shard(self.shard(), &change).await?;
+            change.path.clone_from(&named);
+            let sent = match client.earlier_response(&change).await? {
+                Some(earlier) => earlier,
+                None => {
+                    change.path = Some(self.path());
+                    if named.is_some() && named != change.path {
+                        Box::pin(client.record_moved(&change.ids)).await?;
+                    }
+                    client.send_to_shard(self.shard(), &change).await?
+                }
+            };
             let outputs: Result<Vec<OpOutput>> = sent.results.into_iter().collect();
             match outputs {
                 Err(cause) if cause.code == Code::Redirect => {

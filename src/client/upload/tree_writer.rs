@@ -7,7 +7,7 @@
 //! # Operation ids
 //! With an automatic id, many files share a request. Under a supplied id each file and directory
 //! is a step of its own, so that the id means the same entry however the tree has changed. A
-//! repeated run looks up their replies, with one request per batch. A run without a supplied
+//! repeated run first looks up their replies, with one request per batch. A run without a supplied
 //! id only records its start, under `PutOptions::root_op`. A run that finds this record accepts the
 //! files that the same user has already written, if they equal their sources.
 
@@ -88,7 +88,7 @@ impl<'a> TreeWriter<'a> {
         let marker = [(step.as_str(), &DfsPath::root())];
         tree.is_resuming = client.earlier_replies(ids, &marker).await?[0].is_some();
         if !tree.is_resuming {
-            client.record_step_marker(ids, &step).await?;
+            client.record_marker(ids, &step, None).await?;
         }
         Ok(tree)
     }
@@ -388,7 +388,6 @@ impl<'a> TreeWriter<'a> {
                 continue;
             }
             let change = Change {
-                is_new: true,
                 digest: Some(digest),
                 ..Change::new(vec![op.clone()]).under(ids, &names[index])
             };

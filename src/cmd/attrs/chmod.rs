@@ -47,7 +47,7 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
     let paths = parse_paths(&args.paths)?;
     let client = cx.connect().await?;
     let paths = expand_targets(cx, &client, &paths, &args.op.single()).await?;
-    let sender = Sender::new(cx, &client, &args.op);
+    let mut sender = Sender::new(cx, &client, &args.op);
     let attrs = |mode, is_dir| AttrChanges {
         mode: args.mode.change(mode, is_dir),
         ..AttrChanges::default()
@@ -55,6 +55,8 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
     if !args.recursive && !args.mode.is_conditional() {
         return set_all(sender, paths, &attrs(0, false)).await;
     }
+    // The operations depend on the modes that the entries have, which the first run changes.
+    sender.command = Some(format!("chmod {:?} {paths:?}", args.mode));
     let choose = |info: &EntryInfo| {
         let mode = info.attrs().map_or(0, |attrs| attrs.mode);
         (info.kind() != Kind::Symlink).then(|| attrs(mode, info.kind() == Kind::Dir))

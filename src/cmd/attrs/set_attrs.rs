@@ -4,6 +4,7 @@ use crate::output::error::Outcome;
 use crate::support::changes::{Change, Sender};
 use crate::support::walk::{ClientLister, Step, Walk};
 use dfs_client::{Client, ListOptions};
+use dfs_core::error::{Code, Result};
 use dfs_core::types::{DfsPath, Kind, Precondition, ReadLevel};
 use dfs_proto::{AttrChanges, EntryInfo, Op};
 
@@ -27,9 +28,13 @@ pub async fn set_each(
     let change = |path, info: &EntryInfo| {
         choose(info).map(|attrs| set_attrs(path, Precondition::Is(info.id()), attrs))
     };
-    sender.ignore_missing = true;
+    (sender.ignore_missing, sender.has_found_paths) = (true, true);
     sender.expect(paths.len());
     let infos = client.stat_many(&paths, ReadLevel::Linearizable).await?;
+    // A repeated run must not report a path as missing that the first one has changed.
+    let is_missing = |info: &Result<_>| matches!(info, Err(error) if error.code == Code::NotFound);
+    let missing = Vec::from_iter(infos.iter().map(is_missing));
+    client.bind_id(&sender.ids(), "missing", &missing).await?;
     for (path, info) in paths.into_iter().zip(infos) {
         let info = match info {
             Ok(info) => info,

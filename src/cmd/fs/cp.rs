@@ -6,7 +6,7 @@ use crate::args::targets::{self, Plan, Source, Target};
 use crate::args::transfer::ConditionFlags;
 use crate::output::error::{Outcome, replace_hint};
 use crate::support::context::Context;
-use crate::support::expand::expand_all;
+use crate::support::expand::expand_sources;
 use crate::support::items::{Items, parse_paths, with_op_markers};
 use crate::support::progress::Bar;
 use crate::support::remote::{make_dir, plan_for, probe, write_or_replay};
@@ -58,7 +58,7 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
         false => args.op.clone(),
     };
     let client = cx.connect().await?;
-    let froms = expand_all(cx, &client, &froms, ReadLevel::Linearizable).await?;
+    let froms = expand_sources(cx, &client, &froms, &root.single()).await?;
     let count = froms.len();
     let mut options = PutOptions {
         overwrite: args.condition.overwrite(count)?,

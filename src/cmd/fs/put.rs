@@ -41,7 +41,8 @@ tar -cz src | dfs put --bwlimit 5MiB - /src.tar.gz";
 /// was not kept.
 ///
 /// To resume an interrupted upload, run the same command again, on any machine; for a directory, add
-/// the --op-id shown in the error message.
+/// the --op-id shown in the error message. That id covers no single file: one that has been removed
+/// since is uploaded again. An --op-id that the first run was given covers each file.
 #[derive(clap::Args)]
 #[command(override_usage = "dfs put [OPTIONS] <LOCAL>... <REMOTE>", after_help = EXAMPLES)]
 pub struct Args {

@@ -44,6 +44,8 @@ pub struct Sender<'a> {
     /// What the user asked for, if the operations also depend on the state of the tree. See
     /// [`Client::change_many_for`].
     pub command: Option<String>,
+    /// The paths depend on the state of the tree, so the id is bound to those of each request.
+    pub has_found_paths: bool,
     items: Items,
     pending: Vec<Change>,
     parts_sent: u64,
@@ -58,6 +60,7 @@ impl<'a> Sender<'a> {
             ignore_missing: false,
             hint: |error| error,
             command: None,
+            has_found_paths: false,
             items: Items::new(0, cx),
             pending: Vec::new(),
             parts_sent: 0,
@@ -85,6 +88,7 @@ impl<'a> Sender<'a> {
     /// Queues a change, after sending those before it if they fill a request.
     pub async fn push(&mut self, change: Change) -> Outcome {
         if self.pending.len() == BATCH_ITEMS_MAX {
+            self.bind_pending(false).await?;
             if self.parts_sent == 0 {
                 self.client.begin_steps(&self.op.single()).await?;
             }
@@ -109,6 +113,7 @@ impl<'a> Sender<'a> {
 
     /// Sends the remaining changes, and returns the result of the command.
     pub async fn finish(mut self) -> Outcome {
+        self.bind_pending(true).await?;
         if self.parts_sent > 0 {
             self.send_part().await?;
             self.items.finish()?;
@@ -119,6 +124,21 @@ impl<'a> Sender<'a> {
             self.send_pending(&self.op.single()).await?;
         }
         self.items.finish()
+    }
+
+    /// Returns the ids of the command.
+    pub fn ids(&self) -> OpIds {
+        self.op.single()
+    }
+
+    /// Fails if an earlier run has sent other paths in the next request, or has ended elsewhere.
+    async fn bind_pending(&self, is_last: bool) -> Result<()> {
+        if !self.has_found_paths {
+            return Ok(());
+        }
+        let paths = Vec::from_iter(self.pending.iter().map(|change| &change.path));
+        let (ids, step) = (self.ids(), format!("part {}", self.parts_sent));
+        self.client.bind_id(&ids, &step, &(paths, is_last)).await
     }
 
     async fn send_part(&mut self) -> Outcome<usize> {

@@ -26,7 +26,7 @@ pub async fn expand_all(
     }
     let mut all = Vec::with_capacity(paths.len());
     for path in paths {
-        let matches = match path.names().any(|name| pattern(&name).is_some()) {
+        let matches = match has_pattern(path) {
             true => expand(client, path, level).await?,
             false => Vec::new(),
         };
@@ -38,19 +38,35 @@ pub async fn expand_all(
     Ok(all)
 }
 
-/// Like [`expand_all`], for a command that changes the matches under these ids.
+/// Like [`expand_all`], for a command whose requests under these ids depend on the matches.
 ///
 /// # Errors
-/// Also `usage` if an earlier run under the same id has matched paths in other shards. The request
-/// for the present matches would not find its reply.
-pub async fn expand_targets(
+/// Also `usage` if an earlier run under the same id has had other matches.
+pub async fn expand_sources(
     cx: &Context,
     client: &Client,
     paths: &[DfsPath],
     ids: &OpIds,
 ) -> Result<Vec<DfsPath>> {
     let all = expand_all(cx, client, paths, ReadLevel::Linearizable).await?;
-    let has_pattern = |path: &DfsPath| path.names().any(|name| pattern(&name).is_some());
+    if !is_off(cx) && paths.iter().any(has_pattern) {
+        client.bind_id(ids, "matches", &all).await?;
+    }
+    Ok(all)
+}
+
+/// Like [`expand_sources`], for a command that changes the matches.
+///
+/// # Errors
+/// Also `usage` if the id was printed by a run that has matched paths in other shards. That run has
+/// not recorded its matches, and the request for the present ones would not find its reply.
+pub async fn expand_targets(
+    cx: &Context,
+    client: &Client,
+    paths: &[DfsPath],
+    ids: &OpIds,
+) -> Result<Vec<DfsPath>> {
+    let all = expand_sources(cx, client, paths, ids).await?;
     let mut dirs = paths.iter().filter_map(DfsPath::parent);
     let first = &all[..all.len().min(BATCH_ITEMS_MAX)];
     if let OpIds::Given(id) = ids
@@ -142,6 +158,10 @@ async fn list_matching(
 fn pattern(name: &Name) -> Option<Glob> {
     let has_wildcard = name.as_str().contains(['*', '?', '[']);
     has_wildcard.then(|| Glob::parse(name.as_str()).ok())?
+}
+
+fn has_pattern(path: &DfsPath) -> bool {
+    path.names().any(|name| pattern(&name).is_some())
 }
 
 fn is_hidden(name: &Name) -> bool {

@@ -299,7 +299,6 @@ impl<'a> Batch<'a> {
                 .flat_map(|write| write.proofs.clone())
                 .collect(),
             atomic: true,
-            is_new: true,
             ack: options.ack,
             digest: Some(self.digest),
             ..Change::new(ops).under(&options.op, "")
