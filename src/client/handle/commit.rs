@@ -27,8 +27,10 @@ impl FileHandle {
     /// # Errors
     /// `conflict` if the file is no longer at the handle's version, `not_found` if its name is
     /// gone, `exists` if a new file's name is taken. After any error the handle still has all its
-    /// content, which [`commit_as`](FileHandle::commit_as) can save. Repeating a commit that may
-    /// have happened never applies it twice: if it did happen, the repetition is a conflict.
+    /// content, which [`commit_as`](FileHandle::commit_as) can save. The exception is what exceeded
+    /// `dirty_bytes_max`: it is stored in the file's directory, and is lost once that is purged.
+    /// Repeating a commit that may have happened never applies it twice: if it did happen, the
+    /// repetition is a conflict.
     pub async fn commit(&mut self) -> Result<ETag> {
         match self.etag {
             Some(etag) if !self.has_changes => Ok(etag),
