@@ -1,6 +1,6 @@
 //! The result types of client operations, other than those defined in `proto`.
 
-use dfs_core::types::{DirTag, Name};
+use dfs_core::types::{DirTag, Name, WallTime};
 use dfs_proto::{EntryInfo, OpOutput, OpResult};
 
 /// The result of a successful change.
@@ -21,6 +21,8 @@ pub struct Page {
     pub entries: Vec<(Name, EntryInfo)>,
     /// True if more entries follow the last one, even if they are beyond the limit.
     pub more: bool,
+    /// The clock of the node that read the page, right after it did.
+    pub time: WallTime,
 }
 
 /// A complete directory listing in memory.

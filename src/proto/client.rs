@@ -16,7 +16,7 @@ use dfs_core::error::Error;
 use dfs_core::limits::{BATCH_ITEMS_MAX, HAVE_HASHES_MAX, REQUEST_EXTENTS_MAX, STAT_PATHS_MAX};
 use dfs_core::types::{
     Ack, ChunkHash, ChunkId, ChunkRange, DfsPath, DirTag, FileInfo, FileVersion, GroupId, Inode,
-    Name, NodeId, PinId, Policy, ReadLevel, ShardIndex, ShardTime, Xattrs,
+    Name, NodeId, PinId, Policy, ReadLevel, ShardIndex, ShardTime, WallTime, Xattrs,
 };
 use serde::{Deserialize, Serialize};
 
@@ -237,6 +237,8 @@ pub enum ClientResponse {
         entries: Vec<(Name, EntryInfo)>,
         /// More entries follow the last one returned.
         more: bool,
+        /// The responding node's clock after the read, from which the age of a `ctime` follows.
+        time: WallTime,
     },
     NotModified,
     /// The results for one or more of the first files of the request, in order.

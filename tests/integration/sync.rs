@@ -159,10 +159,10 @@ fn kinds_replace_each_other_without_following_links() {
     for (source, target) in [("src", "dfs:/t"), ("dfs:/t", "dst")] {
         let blocked = sync(&node, &[], source, target);
         let summary = counts(&serde_json::from_str(&blocked.stdout).unwrap());
-        assert_eq!(summary, "copied=4 created_dirs=2 deleted=3 conflicts=1");
+        assert_eq!(summary, "copied=1 conflicts=4");
         assert!(blocked.fails(10).contains("--delete"));
         let replaced = sync(&node, &["--delete"], source, target).json();
-        assert_eq!(counts(&replaced), "copied=1 deleted=2");
+        assert_eq!(counts(&replaced), "copied=4 created_dirs=2 deleted=5");
     }
     assert_mirrored(&node);
     assert_eq!(fs::read(outside).unwrap(), b"mine");
@@ -216,6 +216,9 @@ fn bad_input_changes_nothing_else() {
     for (source, target, status) in table {
         sync(&node, &["--delete"], source, target).fails(status);
     }
+    sync(&node, &["--delete", "--exclude", "./f"], "src", "dfs:/t").fails(2);
+    let missing = sync(&node, &[], "missing", "dfs:/t").fails(3);
+    assert!(!missing.contains("dfs ls"), "{missing}");
     mirror(&node, &["--delete"], "");
 
     for side in ["src", "dst"] {
@@ -227,8 +230,14 @@ fn bad_input_changes_nothing_else() {
             .fails(10)
             .contains("UTF-8")
     );
-    let summary = sync(&node, &["--delete"], "dfs:/t", "dst").json();
-    assert_eq!([&summary["copied"], &summary["deleted"]], [1, 1]);
+    node.write("dst/.snap", b"");
+    let kept = sync(&node, &["--delete"], "dfs:/t", "dst");
+    let summary: Value = serde_json::from_str(&kept.stdout).unwrap();
+    assert_eq!(
+        [&summary["copied"], &summary["deleted"], &summary["failed"]],
+        [1, 0, 2]
+    );
+    assert!(kept.fails(10).contains("not deleted"));
 }
 
 /// Calls a function between the decision about an entry and its change.
@@ -331,5 +340,57 @@ async fn a_source_that_vanishes_fails_alone_and_deletes_nothing() {
             Direction::Push => drop(etag(&node, "/t/dir/kept")),
             Direction::Pull => assert!(node.path("dst/dir/kept").exists()),
         }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_link_that_replaces_a_directory_of_the_source_is_not_followed() {
+    let node = Node::start();
+    node.write("src/dir/f", b"inside");
+    node.write("outside/f", b"secret");
+    let interfere = Interfere(|_, path: &str| {
+        if path == "dir/f" {
+            fs::rename(node.path("src/dir"), node.path("moved")).unwrap();
+            symlink("../outside", node.path("src/dir")).unwrap();
+        }
+    });
+    let summary = sync_with(&node, Direction::Push, &interfere).await;
+    assert_eq!(summary, "created_dirs=2 conflicts=2");
+    assert_eq!(node.dfs(&["ls", "/t/dir"]).ok(), "");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn what_is_written_before_its_directory_is_listed_is_left_alone() {
+    for direction in [Direction::Push, Direction::Pull] {
+        let node = Node::start();
+        node.write("src/dir/changed", b"before");
+        node.write("src/trigger", b"x");
+        mirror(&node, &[], "copied=2 created_dirs=2");
+        fs::remove_file(node.path("src/trigger")).unwrap();
+        if direction == Direction::Pull {
+            sync(&node, &["--delete"], "src", "dfs:/t").ok();
+        }
+        // Removals come before subdirectories.
+        let interfere = Interfere(|_, path: &str| {
+            if path != "trigger" {
+                return;
+            }
+            // Local times come from a clock that ticks at least every 10 ms.
+            std::thread::sleep(std::time::Duration::from_millis(30));
+            for name in ["dir/changed", "dir/new"] {
+                let put = ["put", "--overwrite", "-", &format!("/t/{name}")];
+                match direction {
+                    Direction::Push => drop(node.dfs_with(&put, b"by another").ok()),
+                    Direction::Pull => drop(node.write(&format!("dst/{name}"), b"by another")),
+                }
+            }
+        });
+        let summary = sync_with(&node, direction, &interfere).await;
+        assert!(summary.ends_with("deleted=1 conflicts=2"), "{summary}");
+        let next = sync_with(&node, direction, &Interfere(|_, _: &str| {})).await;
+        assert!(
+            next.starts_with("copied=1") && next.ends_with("deleted=1"),
+            "{next}"
+        );
     }
 }

@@ -110,12 +110,18 @@ impl Client {
                 dir,
                 mut entries,
                 more,
+                time,
             } => {
                 if options.attrs {
                     self.fill_child_shard_attrs(path, &mut entries, options.level)
                         .await?;
                 }
-                Ok(Some(Page { dir, entries, more }))
+                Ok(Some(Page {
+                    dir,
+                    entries,
+                    more,
+                    time,
+                }))
             }
             _ => Err(unexpected_response("a listing").at(path)),
         }

@@ -222,7 +222,7 @@ impl Inode<'_> {
 
 /// Returns a path to exactly this file, for the calls that reject an `O_PATH` descriptor. glibc
 /// implements `lchmod` in the same way.
-fn proc_path(file: &File) -> String {
+pub(super) fn proc_path(file: &File) -> String {
     format!("/proc/self/fd/{}", file.as_raw_fd())
 }
 

@@ -3,17 +3,20 @@
 //! POSIX has no conditional rename or unlink. So the check is a separate call right before the
 //! change, and misses a write that lands between the two.
 
-use crate::local::attributes::Attributes;
+use crate::local::attributes::{Attributes, proc_path};
+use crate::local::cleanup::Change;
 use crate::local::entry::{Dir, Entry, Fingerprint, OWNER_RWX, file_type};
 use crate::local::error::local_io_error;
 use crate::local::existing::hash_of;
 use crate::transfer::report::NotKept;
 use dfs_core::error::Result;
 use dfs_core::types::{ChunkHash, Device, Gid, Kind, MODE_BITS, Special, Timestamp, Uid};
-use rustix::fs::{self, AtFlags, FileType, OFlags, Stat};
+use rustix::fs::{self, AtFlags, FileType, Mode, OFlags, Stat};
 use rustix::io::Errno;
 use std::ffi::{OsStr, OsString};
+use std::fs::Metadata;
 use std::os::unix::ffi::OsStrExt;
+use std::os::unix::fs::MetadataExt;
 use std::sync::Arc;
 
 /// statfs(2) types that round times down, with the step in nanoseconds: FAT, exFAT, two drivers of
@@ -92,6 +95,30 @@ impl Entry {
         }))
     }
 
+    /// Returns whether the name refers to the file with this metadata.
+    pub(crate) fn holds(&self, meta: &Metadata) -> Result<bool> {
+        let is_same = |stat: Stat| (stat.st_dev, stat.st_ino) == (meta.dev(), meta.ino());
+        Ok(self.stat()?.is_some_and(is_same))
+    }
+
+    /// Opens a directory whose owner may not list it, and lets the owner in until it is finished or
+    /// dropped. `None` if that is not the obstacle, or if this process cannot remove it.
+    pub(crate) fn open_locked_dir(&self) -> Option<Arc<Dir>> {
+        let file = self.open(OFlags::PATH | OFlags::DIRECTORY).ok()?;
+        let mode = fs::fstat(&file).ok()?.st_mode & u32::from(MODE_BITS);
+        if mode & OWNER_RWX == OWNER_RWX {
+            return None;
+        }
+        let change = Change::begin();
+        fs::chmod(proc_path(&file), Mode::from(mode | OWNER_RWX)).ok()?;
+        let restore = change.undone_by(move || {
+            let _ = fs::chmod(proc_path(&file), Mode::from(mode));
+        });
+        let dir = self.open_dir().ok()?;
+        *dir.read_only.lock() = Some(restore);
+        Some(dir)
+    }
+
     fn special(&self, stat: &Stat) -> Result<Option<Special>> {
         let device = Device {
             major: fs::major(stat.st_rdev),
@@ -146,5 +173,27 @@ impl Entry {
             Err(Errno::NOTEMPTY | Errno::EXIST | Errno::NOTDIR) => Err(self.changed_error()),
             removed => removed.map_err(|e| self.error("remove the directory", e)),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn locked_directory_is_open_only_while_it_is_held() {
+        let parent = tempfile::tempdir().unwrap();
+        let path = parent.path().join("dir");
+        fs::mkdir(&path, Mode::empty()).unwrap();
+        let mode = || path.metadata().unwrap().mode() & 0o777;
+        let dir = Entry::at(&path).unwrap().open_locked_dir().unwrap();
+        assert_eq!((mode(), dir.names().unwrap().len()), (0o700, 0));
+        drop(dir);
+        assert_eq!(mode(), 0);
+
+        let link = parent.path().join("link");
+        fs::symlink(&path, &link).unwrap();
+        assert!(Entry::at(&link).unwrap().open_locked_dir().is_none());
+        fs::rmdir(&path).unwrap();
     }
 }

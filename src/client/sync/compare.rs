@@ -1,10 +1,13 @@
 //! Pure: pairs the names of two sorted listings, and decides what to do about each pair.
 
 use crate::local::SELINUX_LABEL;
-use dfs_core::types::{Gid, Kind, MODE_BITS, SET_ID_BITS, Special, Timestamp, Uid, Xattrs};
+use dfs_core::types::{
+    Gid, Kind, MODE_BITS, SET_ID_BITS, Special, Timestamp, Uid, WallTime, Xattrs,
+};
 use std::cmp::Ordering;
 use std::collections::VecDeque;
 use std::ffi::OsString;
+use std::time::Duration;
 
 /// A name of one listing or of both.
 #[derive(Debug, PartialEq, Eq)]
@@ -39,6 +42,27 @@ pub(super) fn merge<'a, R>(
     })
 }
 
+/// The time since the sync began, by the clock of one side. Only durations are compared between
+/// machines, so their clocks need not agree.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Period {
+    start: WallTime,
+    end: WallTime,
+}
+
+impl Period {
+    /// `elapsed` must have been measured before the clock showed `now`.
+    pub(super) fn until(now: WallTime, elapsed: Duration) -> Period {
+        let start = WallTime(now.0.saturating_sub(elapsed.as_millis() as i64));
+        Period { start, end: now }
+    }
+
+    pub(super) fn contains(self, time: Timestamp) -> bool {
+        let millis = time.wall_time().0;
+        self.start.0 < millis && millis <= self.end.0
+    }
+}
+
 /// An entry of either side.
 #[derive(Clone, Debug)]
 pub(super) struct State {
@@ -64,6 +88,8 @@ pub(super) enum Action {
     Skip,
     /// Only the target has it, and it stays.
     Keep,
+    /// Only one side is a directory, and the target may not be removed.
+    Refuse,
     /// The source is a special file that is not copied.
     LeaveOut,
     Copy,
@@ -97,6 +123,9 @@ impl Rules {
             (None, Some(_)) if self.delete => Action::Remove,
             (None, _) => Action::Keep,
             (Some(source), _) if !self.keeps(source.kind) => Action::LeaveOut,
+            (Some(source), Some(target)) if !self.delete && is_dir(source) != is_dir(target) => {
+                Action::Refuse
+            }
             (Some(source), _) if is_dir(source) || target.is_some_and(is_dir) => Action::Enter,
             (Some(source), Some(target)) => self.for_files(source, target),
             (Some(_), None) => Action::Copy,
@@ -178,7 +207,7 @@ impl Rules {
 
 #[cfg(test)]
 mod tests {
-    use super::Action::{Copy, Enter, Keep, LeaveOut, Remove, SetAttrs, Skip, Verify};
+    use super::Action::{Copy, Enter, Keep, LeaveOut, Refuse, Remove, SetAttrs, Skip, Verify};
     use super::*;
 
     /// Returns the rules of a user with these flags.
@@ -266,8 +295,10 @@ mod tests {
             ("", "", "link", Copy),
             ("delete", "fifo", "dir", LeaveOut),
             ("archive", "fifo", "-", Copy),
-            ("", "dir", "link", Enter),
-            ("", "", "dir", Enter),
+            ("", "dir", "link", Refuse),
+            ("", "", "dir", Refuse),
+            ("delete", "dir", "link", Enter),
+            ("delete", "", "dir", Enter),
             ("", "-", "", Keep),
             ("", "-", "dir", Keep),
             ("delete", "-", "fifo", Remove),

@@ -58,17 +58,26 @@ impl Run<'_> {
             return Ok(None);
         }
         let entry = item.entry().clone();
+        let may_unlock = self.direction == Direction::Pull && !self.options.dry_run;
         let list = move || {
-            let dir = entry.open_dir()?;
-            let (names, time_step_ns) = (dir.names()?, dir.child(".".into()).time_step_ns());
-            Ok(Some((dir, names, time_step_ns)))
+            let read = |dir: Arc<Dir>| {
+                let (names, time_step_ns) = (dir.names()?, dir.child(".".into()).time_step_ns());
+                Ok(Some((dir, names, time_step_ns)))
+            };
+            match entry.open_dir().and_then(read) {
+                // An earlier sync may have given the directory a mode that locks its owner out.
+                Err(error) if may_unlock => entry.open_locked_dir().ok_or(error).and_then(read),
+                listed => listed,
+            }
         };
         self.client.core.env.run_blocking(list).await
     }
 
     async fn list_remote(&self, item: &Item) -> Result<Listings> {
         match item.info.as_ref().filter(|_| is_dir(item.remote.as_ref())) {
-            Some(info) => Listings::of_remote(self.client, item.path.clone()?, info.id()).await,
+            Some(info) => {
+                Listings::of_remote(self.client, item.path.clone()?, info.id(), self.started).await
+            }
             None => Ok(Listings::default()),
         }
     }
@@ -107,16 +116,17 @@ impl Run<'_> {
         Ok(())
     }
 
-    fn in_the_way(&self, item: &Item) -> Error {
-        let message = "it is a directory that is not empty, but the source is a file";
+    /// Returns the error for a target that stays, although only one side is a directory.
+    pub(super) fn in_the_way(&self, item: &Item) -> Error {
+        let message = match is_dir(item.states(self.direction).0) {
+            true => "it is not a directory, but the source is one",
+            false => "it is a directory, but the source is not",
+        };
         let error = Error::new(Code::Conflict, message).hint(match self.options.delete {
             true => "remove what is left in it",
             false => "use --delete to replace it",
         });
-        match (self.direction, &item.path) {
-            (Direction::Push, Ok(path)) => error.at(path),
-            _ => error.at(item.entry().path().display()),
-        }
+        error.at(item.target_name(self.direction))
     }
 }
 

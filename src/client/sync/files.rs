@@ -1,15 +1,15 @@
 //! Inspects a batch of names in one directory, decides about each, and acts.
 
 use crate::local::is_part_file;
-use crate::sync::compare::{Action, Paired, Rules};
+use crate::sync::compare::{Action, Paired, Period, Rules};
 use crate::sync::item::{Item, is_dir};
-use crate::sync::options::Direction;
-use crate::sync::report::SyncChange;
+use crate::sync::options::{Direction, SyncOptions};
+use crate::sync::report::{SyncChange, left_alone};
 use crate::sync::run::{Directory, Run, Scope, Task, Work, occupy};
-use crate::transfer::exclude::Excludes;
 use crate::transfer::progress::NoProgress;
 use crate::transfer::small_files::in_batches;
-use dfs_core::error::{Error, Result};
+use dfs_core::error::{Error, Reason, Result};
+use dfs_core::limits::SNAPSHOTS_NAME;
 use dfs_core::types::{ChunkHash, DfsPath, Kind, Name};
 use dfs_proto::EntryInfo;
 use futures::future::join_all;
@@ -27,6 +27,7 @@ impl Run<'_> {
         &self,
         scope: &Scope,
         names: Vec<Paired<EntryInfo>>,
+        remote_period: Period,
     ) -> Result<Vec<Task>> {
         let dir = scope.as_ref().expect("names come from a directory");
         let item = |name: Paired<EntryInfo>| (name.is_local, item_in(dir, name));
@@ -34,7 +35,7 @@ impl Run<'_> {
         let (options, direction) = (self.options.clone(), self.direction);
         let inspect_all = move || {
             let inspect = |(is_local, mut item): (bool, Item)| {
-                if !is_included(&mut item, is_local, direction, &options.excludes)? {
+                if !is_included(&mut item, is_local, direction, &options)? {
                     return Ok(None);
                 }
                 if options.archive {
@@ -51,6 +52,13 @@ impl Run<'_> {
                 Ok(None) => occupy(scope),
                 Err(error) => self.fail(scope, error)?,
             }
+        }
+        let elapsed = self.started.elapsed();
+        let local_period = Period::until(self.client.core.env.clock.wall(), elapsed);
+        let period = direction.order(local_period, remote_period).1;
+        for item in &mut included {
+            let written = item.target_time(direction);
+            item.is_target_recent = written.is_some_and(|time| period.contains(time));
         }
         let included = self.complete(scope, included).await?;
         self.decide(scope, included).await
@@ -98,6 +106,12 @@ impl Run<'_> {
                 Action::Skip => self.tally.report.lock().unchanged += 1,
                 Action::Keep => occupy(scope),
                 Action::LeaveOut => self.tally.report.lock().not_kept.special_files += 1,
+                Action::Refuse => self.fail(scope, self.in_the_way(&item))?,
+                Action::Copy | Action::SetAttrs | Action::Remove | Action::Enter
+                    if item.is_target_recent =>
+                {
+                    self.fail(scope, left_alone().at(item.target_name(self.direction)))?;
+                }
                 Action::Copy => copy.push(item),
                 Action::Verify => verify.push(item),
                 Action::SetAttrs => update.push(item),
@@ -191,7 +205,10 @@ pub(super) fn remote_path(dir: &DfsPath, name: &OsStr) -> Result<DfsPath> {
     let name = name.to_str().ok_or_else(|| {
         Error::usage("the name is not UTF-8").hint("rename it, or leave it out with --exclude")
     })?;
-    dir.join(&Name::parse(name)?)
+    match name {
+        SNAPSHOTS_NAME => Err(Reason::ReservedName.into()),
+        name => dir.join(&Name::parse(name)?),
+    }
 }
 
 /// Inspects the local side, if the listing had it. Returns false for what must be neither copied
@@ -200,8 +217,9 @@ fn is_included(
     item: &mut Item,
     is_local: bool,
     direction: Direction,
-    excludes: &Excludes,
+    options: &SyncOptions,
 ) -> Result<bool> {
+    let excludes = &options.excludes;
     if excludes.matches(&item.relative, false) {
         return Ok(false);
     }
@@ -226,6 +244,15 @@ fn is_included(
             path: Some(local().display().to_string()),
             ..error.clone()
         }),
+        // The cluster cannot hold it, so this may be the only copy.
+        (Direction::Pull, Some(_), Err(error)) if options.delete => {
+            let why = format!(
+                "not deleted, because the source cannot have it ({})",
+                error.message
+            );
+            let error = Error::failed(why).at(local().display());
+            Err(error.hint("remove it yourself, or leave it out with --exclude"))
+        }
         _ => Ok(true),
     }
 }

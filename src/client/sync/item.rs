@@ -6,7 +6,7 @@ use crate::sync::compare::State;
 use crate::sync::options::Direction;
 use crate::upload::attrs::local_xattrs;
 use dfs_core::error::{Reason, Result};
-use dfs_core::types::{Content, DfsPath, Kind, Precondition, ReadLevel, Xattrs};
+use dfs_core::types::{Content, DfsPath, Kind, Precondition, ReadLevel, Timestamp, Xattrs};
 use dfs_proto::EntryInfo;
 
 pub(super) struct Item {
@@ -20,6 +20,8 @@ pub(super) struct Item {
     pub(super) info: Option<EntryInfo>,
     pub(super) local: Option<State>,
     pub(super) remote: Option<State>,
+    /// The target is no directory, and was written after the sync began.
+    pub(super) is_target_recent: bool,
 }
 
 impl Item {
@@ -35,6 +37,7 @@ impl Item {
             entry,
             path,
             local: None,
+            is_target_recent: false,
             remote: info.as_ref().and_then(remote_state),
             info,
         }
@@ -43,6 +46,24 @@ impl Item {
     /// Returns the source and the target.
     pub(super) fn states(&self, direction: Direction) -> (Option<&State>, Option<&State>) {
         direction.order(self.local.as_ref(), self.remote.as_ref())
+    }
+
+    /// Returns the target's path for messages.
+    pub(super) fn target_name(&self, direction: Direction) -> String {
+        match (direction, &self.path) {
+            (Direction::Push, Ok(path)) => path.to_string(),
+            _ => self.entry().path().display().to_string(),
+        }
+    }
+
+    /// Returns when a target that is no directory was last written. The local change time would not
+    /// do, because the sync sets it whenever it replaces another name of the same file.
+    pub(super) fn target_time(&self, direction: Direction) -> Option<Timestamp> {
+        let target = self.states(direction).1.filter(|it| it.kind != Kind::Dir)?;
+        match direction {
+            Direction::Push => Some(self.info.as_ref()?.attrs()?.ctime),
+            Direction::Pull => Some(target.mtime),
+        }
     }
 
     /// Returns the local name of an item that has a local side or is about to get one.

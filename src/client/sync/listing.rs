@@ -3,13 +3,14 @@
 use crate::client::Client;
 use crate::fs::list::Pages;
 use crate::options::ListOptions;
-use crate::sync::compare::{Paired, merge};
+use crate::sync::compare::{Paired, Period, merge};
 use dfs_core::error::{Reason, Result};
 use dfs_core::limits::BATCH_ITEMS_MAX;
 use dfs_core::types::{DfsPath, FileId, Kind};
 use dfs_proto::EntryInfo;
 use std::collections::VecDeque;
 use std::ffi::OsString;
+use tokio::time::Instant;
 
 /// The part of both listings that is still to be compared. The default is empty.
 #[derive(Default)]
@@ -17,6 +18,8 @@ pub(super) struct Listings {
     /// All remaining local names, sorted.
     pub(super) local: VecDeque<OsString>,
     page: VecDeque<(OsString, EntryInfo)>,
+    /// From the start of the sync until `page` was read, by the clock of the node that read it.
+    pub(super) period: Period,
     /// `None` after the last page.
     remote: Option<RemoteDir>,
 }
@@ -25,18 +28,30 @@ struct RemoteDir {
     path: DfsPath,
     id: FileId,
     pages: Pages,
+    /// When the sync began.
+    started: Instant,
 }
 
 impl Listings {
     /// Starts with the first page of the remote directory `id`, and without local names.
-    pub(super) async fn of_remote(client: &Client, path: DfsPath, id: FileId) -> Result<Listings> {
+    pub(super) async fn of_remote(
+        client: &Client,
+        path: DfsPath,
+        id: FileId,
+        started: Instant,
+    ) -> Result<Listings> {
         let options = ListOptions {
             attrs: true,
             ..ListOptions::default()
         };
         let pages = client.list(&path, options);
         let mut listings = Listings {
-            remote: Some(RemoteDir { path, id, pages }),
+            remote: Some(RemoteDir {
+                path,
+                id,
+                pages,
+                started,
+            }),
             ..Listings::default()
         };
         listings.fill().await?;
@@ -62,10 +77,12 @@ impl Listings {
         let Some(mut remote) = self.remote.take_if(|_| self.page.is_empty()) else {
             return Ok(());
         };
+        let elapsed = remote.started.elapsed();
         if let Some(page) = remote.pages.next_page().await? {
             if page.dir.id != remote.id {
                 return Err(Reason::DirReplaced.at(&remote.path));
             }
+            self.period = Period::until(page.time, elapsed);
             let entries = page.entries.into_iter();
             let entries = entries.filter(|(_, info)| info.kind() != Kind::DeleteMarker);
             self.page = (entries.map(|(name, info)| (name.as_str().into(), info))).collect();

@@ -29,7 +29,7 @@ pub struct SyncOptions {
     /// Also keeps owners, set-id bits, extended attributes and special files, as far as the caller
     /// may set them.
     pub archive: bool,
-    /// Removes what the source lacks, and lets a file replace a directory that has entries.
+    /// Removes what the source lacks, and lets files and directories replace each other.
     pub delete: bool,
     /// Reports and counts the changes, but makes none.
     pub dry_run: bool,

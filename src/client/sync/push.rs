@@ -112,7 +112,8 @@ impl<'a> Push<'a> {
 fn local_entry(item: &Item) -> Result<LocalEntry> {
     let local = item.entry().path();
     let meta = std::fs::symlink_metadata(&local).map_err(|e| Error::io("stat it", &local, &e))?;
-    if meta.is_dir() != is_dir(item.local.as_ref()) {
+    // The path leads out of the source if a directory on it has been replaced by a link.
+    if meta.is_dir() != is_dir(item.local.as_ref()) || !item.entry().holds(&meta)? {
         return Err(changed_error(&local));
     }
     Ok(LocalEntry {
@@ -120,6 +121,7 @@ fn local_entry(item: &Item) -> Result<LocalEntry> {
         remote: item.path.clone()?,
         meta,
         is_hard_link: false,
+        requires_identity: true,
     })
 }
 

@@ -16,8 +16,8 @@ pub struct SyncReport {
     pub unchanged: u64,
     /// Entries that were removed, including directories.
     pub deleted: u64,
-    /// Entries that were left alone because they changed during the sync, or are directories in
-    /// the way of a file.
+    /// Entries that were left alone because they changed during the sync, or are a directory on
+    /// only one side.
     pub conflicts: u64,
     /// Bytes of content that were sent from the source to the target. 0 in a dry run.
     pub sent_bytes: u64,
@@ -121,10 +121,37 @@ fn reword(error: Error) -> Error {
     if !has_changed {
         return error;
     }
-    let reworded = Error {
-        code: Code::Conflict,
-        message: "it changed during the sync, and was left alone".into(),
+    let Error {
+        code,
+        message,
+        hint,
+        ..
+    } = left_alone();
+    Error {
+        code,
+        message,
+        hint,
         ..error
-    };
-    reworded.hint("another sync would discard that change")
+    }
+}
+
+/// Returns the conflict of an entry that another writer has changed.
+pub(super) fn left_alone() -> Error {
+    Error::new(
+        Code::Conflict,
+        "it changed during the sync, and was left alone",
+    )
+    .hint("another sync would discard that change")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn conflict_loses_the_hint_for_a_put() {
+        let error = reword(Reason::ExpectedFileGone.at("/f"));
+        assert_eq!(error.code, Code::Conflict);
+        assert!(error.hint.unwrap().contains("another sync"));
+    }
 }

@@ -20,6 +20,7 @@ use dfs_core::types::{DfsPath, Gid, Kind, ReadLevel, Uid};
 use parking_lot::Mutex;
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
+use tokio::time::Instant;
 
 impl Client {
     /// Makes `remote` like `local`, or `local` like `remote`. The source is a directory or a single
@@ -42,6 +43,7 @@ impl Client {
         options: &SyncOptions,
         progress: &dyn SyncProgress,
     ) -> Result<SyncReport> {
+        let started = Instant::now();
         let root = Roots {
             client: self,
             direction,
@@ -68,6 +70,7 @@ impl Client {
             direction,
             options,
             rules,
+            started,
             target,
             tally: &tally,
             hashing: tokio::sync::Mutex::default(),
@@ -97,7 +100,11 @@ impl Roots<'_> {
         let names = (local.display().to_string(), remote.to_string());
         let (source_name, target_name) = self.direction.order(names.0, names.1);
         let Some(source) = source else {
-            return Err(Reason::NoSuchEntry.at(source_name));
+            let error = Reason::NoSuchEntry.at(source_name);
+            return Err(match self.direction {
+                Direction::Push => error.hint("check the local path"),
+                Direction::Pull => error,
+            });
         };
         let needs_dir = source.kind == Kind::Dir || self.options.into_dir;
         match target.map(|target| target.kind) {

@@ -3,7 +3,7 @@
 use crate::client::Client;
 use crate::error::is_transient;
 use crate::local::Dir;
-use crate::sync::compare::{Paired, Rules};
+use crate::sync::compare::{Paired, Period, Rules};
 use crate::sync::item::Item;
 use crate::sync::listing::Listings;
 use crate::sync::options::{Direction, SyncOptions};
@@ -15,6 +15,7 @@ use dfs_core::error::{Code, Error, Result};
 use dfs_proto::EntryInfo;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use tokio::time::Instant;
 
 /// One sync. Its methods are in the files of their steps.
 pub(super) struct Run<'a> {
@@ -22,6 +23,7 @@ pub(super) struct Run<'a> {
     pub(super) direction: Direction,
     pub(super) options: &'a SyncOptions,
     pub(super) rules: Rules,
+    pub(super) started: Instant,
     pub(super) target: Target<'a>,
     pub(super) tally: &'a Tally<'a>,
     /// Held while a file is downloaded to be hashed, because each such download has a window and
@@ -57,8 +59,8 @@ pub(super) enum Work {
     Enter(Box<Item>),
     /// Take the next batch of names.
     List(Box<Listings>),
-    /// Inspect these names and act on them.
-    Compare(Vec<Paired<EntryInfo>>),
+    /// Inspect these names and act on them. The period is that of their remote listing.
+    Compare(Vec<Paired<EntryInfo>>, Period),
     /// Compare the contents of these files and act on them.
     Verify(Vec<Item>),
     Copy(Vec<Item>),

@@ -48,11 +48,12 @@ impl Run<'_> {
         match work {
             Work::Enter(item) => self.enter(scope, *item).await,
             Work::List(mut listings) => {
-                let mut next = vec![Work::Compare(listings.next_batch().await?).within(scope)];
+                let names = listings.next_batch().await?;
+                let mut next = vec![Work::Compare(names, listings.period).within(scope)];
                 next.extend((!listings.has_ended()).then(|| Work::List(listings).within(scope)));
                 Ok(next)
             }
-            Work::Compare(names) => self.compare(scope, names).await,
+            Work::Compare(names, period) => self.compare(scope, names, period).await,
             Work::Verify(items) => self.verify(scope, items).await,
             Work::Copy(items) => self.copy(scope, items).await.map(|()| Vec::new()),
             Work::Finish(dir) => self.finish(scope, *dir).await,

@@ -6,7 +6,7 @@ use dfs_core::codec;
 use dfs_core::error::{Code, Error, Reason, Result};
 use dfs_core::types::{
     ChunkHash, ChunkId, ChunkRange, ClusterIncarnation, DfsPath, Gid, GroupId, LogIndex, NodeId,
-    ReadLevel, ShardIndex, ShardTime, Uid,
+    ReadLevel, ShardIndex, ShardTime, Uid, WallTime,
 };
 use dfs_proto::{
     Accounts, AdminRequest, AdminResponse, ClientRequest, ClientResponse, FsckCursor, FsckPart,
@@ -132,9 +132,12 @@ impl State {
                 };
                 match read::list(keyspace, &path, &query)? {
                     Listing::NotModified => ClientResponse::NotModified,
-                    Listing::Page { dir, entries, more } => {
-                        ClientResponse::List { dir, entries, more }
-                    }
+                    Listing::Page { dir, entries, more } => ClientResponse::List {
+                        dir,
+                        entries,
+                        more,
+                        time: WallTime(0),
+                    },
                 }
             }
             ClientRequest::Resolve { files, .. } => {

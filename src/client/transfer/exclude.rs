@@ -28,7 +28,7 @@ impl Excludes {
     /// Compiles the patterns.
     ///
     /// # Errors
-    /// `usage` for an empty or malformed pattern.
+    /// `usage` for a pattern that is empty or malformed, or that can match nothing.
     pub fn parse(patterns: &[String]) -> Result<Excludes> {
         let rules = patterns.iter().map(|text| Rule::parse(text));
         rules.collect::<Result<_>>().map(Excludes)
@@ -51,6 +51,10 @@ impl Rule {
         let names = text.trim_matches('/');
         if names.is_empty() {
             return Err(reject("it has no name"));
+        }
+        if names.split('/').any(|name| matches!(name, "" | "." | "..")) {
+            let why = format!("bad pattern `{text}` (no path in a tree has `.`, `..` or `//`)");
+            return Err(Error::usage(why).hint("start it with / to match from the top of the tree"));
         }
         let ancestors = if text.starts_with('/') { "" } else { "**/" };
         Ok(Rule {
@@ -87,7 +91,7 @@ mod tests {
 
     #[test]
     fn malformed_pattern_is_a_usage_error() {
-        for bad in ["", "/", "[a"] {
+        for bad in ["", "/", "[a", "./build", "../a", "a//b"] {
             let error = Excludes::parse(&[bad.to_owned()]).unwrap_err();
             assert_eq!(error.code, Code::Usage, "{bad}");
         }

@@ -2,7 +2,7 @@
 //! its files then join those that are being uploaded concurrently.
 
 use crate::client::Client;
-use crate::transfer::local::{LocalFile, LocalSource};
+use crate::transfer::local::LocalSource;
 use crate::transfer::progress::Progress;
 use crate::transfer::report::TreeReport;
 use crate::transfer::small_files::in_batches;
@@ -228,7 +228,9 @@ impl<'a> TreePut<'a> {
         }
         let read_bytes = writes.iter().map(|write| write.summary.size).sum();
         writer.window.throttle(read_bytes).await;
+        let transmission = writer.window.gate.admit(read_bytes).await;
         self.tree.commit_all(writes).await?;
+        drop(transmission);
         writer.progress.advance(read_bytes);
         // Release the window first: the other files acquire their own shares.
         drop(memory);
@@ -242,7 +244,7 @@ impl<'a> TreePut<'a> {
         let (writer, mut target) = (self.tree.writer, self.target_of(&item));
         let (entry, fidelity, follow) = (item.0, writer.fidelity, writer.options.follow_links);
         let open = move || {
-            let opened = LocalFile::open_walked(&entry.local, follow)?;
+            let opened = entry.open(follow)?;
             let (source, mut attrs) = Source::local(opened, &entry.local, &fidelity)?;
             attrs.not_kept.hard_links = u64::from(entry.is_hard_link);
             Ok((source, attrs))
@@ -312,7 +314,7 @@ fn read_small(
             target.attrs = fidelity.of_local(&entry.local, &entry.meta)?;
             PendingWrite::special(target, precondition, special)
         }
-        None => match LocalFile::open_walked(&entry.local, follow)? {
+        None => match entry.open(follow)? {
             LocalSource::Regular(file) if file.size() == entry.meta.len() && !file.has_holes() => {
                 target.attrs = fidelity.of_open_file(&file)?;
                 PendingWrite::embedded(target, precondition, file.read_all()?)

@@ -3,7 +3,7 @@
 
 use crate::local::is_part_file;
 use crate::transfer::exclude::Excludes;
-use crate::transfer::local::changed_error;
+use crate::transfer::local::{LocalFile, LocalSource, changed_error};
 use crate::upload::attrs::mtime_of;
 use crate::upload::options::PutOptions;
 use dfs_core::error::{Error, Result};
@@ -26,6 +26,8 @@ pub struct LocalEntry {
     pub meta: Metadata,
     /// The walk has already passed another name of the same file.
     pub is_hard_link: bool,
+    /// Only the file that `meta` describes may be read, not another that has its path by then.
+    pub requires_identity: bool,
 }
 
 impl LocalEntry {
@@ -45,6 +47,19 @@ impl LocalEntry {
     /// Returns the modification time.
     pub fn mtime(&self) -> Timestamp {
         mtime_of(&self.meta)
+    }
+
+    /// Opens a regular file. Fails like [`LocalFile::open_walked`]. Blocking.
+    pub(super) fn open(&self, follow: bool) -> Result<LocalSource> {
+        let opened = LocalFile::open_walked(&self.local, follow)?;
+        if let LocalSource::Regular(LocalFile { meta, .. }) | LocalSource::Unsized(_, meta) =
+            &opened
+            && self.requires_identity
+            && (meta.dev(), meta.ino()) != (self.meta.dev(), self.meta.ino())
+        {
+            return Err(changed_error(&self.local));
+        }
+        Ok(opened)
     }
 
     /// Returns what a link or a special file holds; `None` for other kinds. Blocking.
@@ -147,6 +162,7 @@ impl LocalWalk {
         }
         let has_links = !meta.is_dir() && meta.nlink() > 1;
         Ok(Walked::Entry(LocalEntry {
+            requires_identity: false,
             local: local.to_owned(),
             remote,
             is_hard_link: has_links && !self.linked.insert((meta.dev(), meta.ino())),

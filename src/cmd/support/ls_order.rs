@@ -7,7 +7,7 @@ use crate::support::walk::{ClientLister, Lister, Step, Walk};
 use clap::ValueEnum;
 use dfs_client::{Client, ListOptions, Page};
 use dfs_core::error::Result;
-use dfs_core::types::{DfsPath, Name};
+use dfs_core::types::{DfsPath, Name, WallTime};
 use dfs_proto::EntryInfo;
 use futures::FutureExt;
 use futures::future::BoxFuture;
@@ -136,6 +136,7 @@ impl Lister for SortedLister {
                 dir: all.dir,
                 entries: all.entries,
                 more: false,
+                time: WallTime(0),
             })
         }
         .boxed()

@@ -66,7 +66,12 @@ impl Meta {
         };
         Ok(match shard.read_names(level, read).await? {
             Listing::NotModified => ClientResponse::NotModified,
-            Listing::Page { dir, entries, more } => ClientResponse::List { dir, entries, more },
+            Listing::Page { dir, entries, more } => ClientResponse::List {
+                dir,
+                entries,
+                more,
+                time: self.env.clock.wall(),
+            },
         })
     }
 

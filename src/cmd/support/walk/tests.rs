@@ -3,7 +3,7 @@
 use crate::support::walk::{Lister, Step, Walk};
 use dfs_client::Page;
 use dfs_core::error::{Error, Result};
-use dfs_core::types::{DfsPath, DirTag, DirVersion, FileId, Kind, Name};
+use dfs_core::types::{DfsPath, DirTag, DirVersion, FileId, Kind, Name, WallTime};
 use dfs_proto::EntryInfo;
 use futures::FutureExt;
 use futures::future::BoxFuture;
@@ -66,6 +66,7 @@ impl Lister for Model {
                 },
                 entries,
                 more: rest.next().is_some(),
+                time: WallTime(0),
             }
         });
         std::future::ready(page.ok_or_else(|| Error::not_found("gone"))).boxed()
