@@ -56,12 +56,14 @@ impl Repair {
 
     /// Returns the backfill progress, for display to operators.
     pub(crate) fn backfill_info(&self) -> RepairInfo {
-        self.backfill.info(self.local.id, self.env.clock.now())
+        let (now, disks) = (self.env.clock.now(), self.storage.chunk_store().changes());
+        self.backfill.info(self.local.id, now, disks)
     }
 
     /// Returns the newest epoch under which this node had all its chunks, except lost ones.
     pub(crate) fn clean_epoch(&self) -> Epoch {
-        self.backfill.lock().clean_epoch
+        let disks = self.storage.chunk_store().changes();
+        self.backfill.current(disks).clean_epoch
     }
 }
 

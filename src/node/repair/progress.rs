@@ -23,6 +23,21 @@ pub(super) struct Progress {
     /// Epoch of the last scan that found everything. A slow scan may miss a file that moved from a
     /// shard queried late to one queried early; the next scan finds it.
     pub last_complete_epoch: Epoch,
+    /// `ChunkDisks::changes` at the start of the latest scan.
+    pub disk_changes: u64,
+}
+
+impl Progress {
+    /// Discards what scans have established if a disk has failed or was replaced since the latest
+    /// one started. Returns whether it did.
+    pub fn reset_if_disks_changed(&mut self, disk_changes: u64) -> bool {
+        let changed = std::mem::replace(&mut self.disk_changes, disk_changes) != disk_changes;
+        if changed {
+            (self.clean_epoch, self.last_complete_epoch) = Default::default();
+            self.last_scan_started = None;
+        }
+        changed
+    }
 }
 
 /// The node's backfill progress, shared between the backfill task and status reports.
@@ -72,9 +87,16 @@ impl BackfillProgress {
         self.progress.lock().excess = copies;
     }
 
+    /// Returns the progress as far as it still holds for the present disks.
+    pub fn current(&self, disk_changes: u64) -> Progress {
+        let mut progress = *self.progress.lock();
+        progress.reset_if_disks_changed(disk_changes);
+        progress
+    }
+
     /// Returns the progress for display to operators.
-    pub fn info(&self, node: NodeId, now: Duration) -> RepairInfo {
-        let progress = *self.progress.lock();
+    pub fn info(&self, node: NodeId, now: Duration, disk_changes: u64) -> RepairInfo {
+        let progress = self.current(disk_changes);
         let ago = |at| u64::try_from(now.saturating_sub(at).as_millis()).unwrap_or(u64::MAX);
         RepairInfo {
             node,

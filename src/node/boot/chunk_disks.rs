@@ -1,0 +1,155 @@
+//! The chunk directories of a real node: resolves their paths, and gives the chunk store their
+//! locks, threads and index databases. Called while the data directory is opened.
+
+use crate::boot::preflight;
+use dfs_core::config::ServerSettings;
+use dfs_core::error::{Code, Error, Result};
+use dfs_env::kv::LmdbEngine;
+use dfs_env::real::{RealDisk, RealSpawn};
+use dfs_env::{Disk, Env, KvEngine};
+use dfs_identity::{DirLock, NodeMeta};
+use dfs_store::chunks::{DISK_OPERATIONS_MAX, DiskAccess, DiskLock, DiskOwner, DiskPlan};
+use futures::future::BoxFuture;
+use std::io::ErrorKind;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use tokio::runtime::Handle;
+
+/// Address space reserved for the memory map of each pack index; sparse and never resized.
+const INDEX_MAP_BYTES: usize = 1 << 38;
+/// Longest chain of dangling symbolic links that is followed.
+const LINKS_MAX: u32 = 8;
+
+/// Checks and locks the chunk directories. `node` is `None` on a first start.
+///
+/// # Errors
+/// As [`DiskPlan::new`].
+pub(super) async fn check(
+    env: &Env,
+    settings: &ServerSettings,
+    node: Option<&NodeMeta>,
+) -> Result<DiskPlan> {
+    let data = resolved(&settings.data)?;
+    let named: Result<Vec<PathBuf>> = settings.chunks.iter().map(|dir| resolved(dir)).collect();
+    let access = Arc::new(RealDisks { env: env.clone() });
+    DiskPlan::new(env, access, &data, &named?, node.map(owner)).await
+}
+
+/// Returns what marks a disk as this node's.
+pub(super) fn owner(node: &NodeMeta) -> DiskOwner {
+    DiskOwner {
+        cluster: node.cluster,
+        node: node.node,
+    }
+}
+
+/// Returns a directory's absolute path, without symbolic links. It need not exist.
+pub(super) fn resolved(dir: &Path) -> Result<PathBuf> {
+    match std::path::absolute(dir) {
+        Ok(dir) => Ok(resolve(&dir, LINKS_MAX)),
+        Err(e) => Err(Error::io("resolve the path", dir, &e)),
+    }
+}
+
+/// Replaces the symbolic links in an absolute path, also those whose target does not exist. So a
+/// directory has the same path whether or not its disk is mounted.
+fn resolve(path: &Path, links_left: u32) -> PathBuf {
+    if let Ok(resolved) = path.canonicalize() {
+        return resolved;
+    }
+    let Some(parent) = path.parent() else {
+        return path.to_owned();
+    };
+    let mut parent = resolve(parent, links_left);
+    let Some(name) = path.file_name() else {
+        // The path ends in `..`.
+        parent.pop();
+        return parent;
+    };
+    match parent.join(name).read_link() {
+        Ok(target) if links_left > 0 => resolve(&parent.join(target), links_left - 1),
+        _ => parent.join(name),
+    }
+}
+
+/// Opens the KV engine of a pack index. A corrupt one is deleted: it is only a cache, and the chunk
+/// store rebuilds it.
+pub(super) fn open_index(path: &Path) -> Result<LmdbEngine> {
+    match LmdbEngine::open(path, INDEX_MAP_BYTES) {
+        Err(error) if error.code == Code::Corrupt => {
+            tracing::error!(%error, "rebuilding the pack index from packs and chunk files");
+            remove_index(path)?;
+            LmdbEngine::open(path, INDEX_MAP_BYTES)
+        }
+        opened => opened,
+    }
+}
+
+fn remove_index(path: &Path) -> Result<()> {
+    match std::fs::remove_dir_all(path) {
+        Err(e) if e.kind() != ErrorKind::NotFound => Err(Error::io("remove", path, &e)),
+        _ => Ok(()),
+    }
+}
+
+struct RealDisks {
+    env: Env,
+}
+
+impl DiskAccess for RealDisks {
+    fn disk(&self, _: &Path) -> Arc<dyn Disk> {
+        Arc::new(RealDisk::new(DISK_OPERATIONS_MAX, DISK_OPERATIONS_MAX))
+    }
+
+    fn lock<'a>(&'a self, dir: &'a Path) -> BoxFuture<'a, Result<DiskLock>> {
+        Box::pin(async move {
+            // Use a thread of its own, which a hung disk may keep.
+            let env = Env {
+                spawn: Arc::new(RealSpawn::new(Handle::current(), 1)),
+                ..self.env.clone()
+            };
+            let dir = dir.to_owned();
+            let lock = env.run_blocking(move || DirLock::acquire(&dir)).await?;
+            Ok(Box::new(lock) as DiskLock)
+        })
+    }
+
+    fn ensure_mounted(&self, dir: &Path) -> Result<()> {
+        preflight::check_mount(dir)
+    }
+
+    fn file_system(&self, dir: &Path) -> u64 {
+        dir.metadata().map_or(0, |found| found.dev())
+    }
+
+    fn open_index(&self, path: &Path) -> Result<Arc<dyn KvEngine>> {
+        Ok(Arc::new(open_index(path)?))
+    }
+
+    fn remove_index(&self, path: &Path) -> Result<()> {
+        remove_index(path)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::os::unix::fs::symlink;
+
+    #[test]
+    fn a_path_resolves_alike_whether_or_not_it_exists() {
+        let dir = tempfile::tempdir().unwrap();
+        let top = dir.path().canonicalize().unwrap();
+        symlink("mnt/disk", top.join("link")).unwrap();
+        symlink("cycle/a", top.join("cycle")).unwrap();
+        let expected = top.join("mnt/disk/dfs");
+        for _ in 0..2 {
+            for path in ["link/dfs", "mnt/./disk/dfs/", "mnt/disk/../disk/dfs"] {
+                assert_eq!(resolve(&top.join(path), LINKS_MAX), expected, "{path}");
+            }
+            std::fs::create_dir_all(&expected).unwrap();
+        }
+        assert!(resolve(&top.join("cycle"), LINKS_MAX).starts_with(&top));
+    }
+}
