@@ -10,7 +10,7 @@ pub trait Clock: Send + Sync + 'static {
     /// Time that the host has spent suspended since an arbitrary origin, accurate to about a
     /// millisecond. [`now`](Self::now) does not count this time.
     fn suspended(&self) -> Duration;
-    /// Wall-clock time. For display only; never compared.
+    /// Wall-clock time. It may be wrong or jump, so the safety of data never depends on it.
     fn wall(&self) -> WallTime;
 }
 

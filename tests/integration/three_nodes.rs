@@ -181,11 +181,6 @@ fn a_majority_serves_requests_and_a_minority_rejects_them() {
             .error(6);
         assert_eq!(error["code"], "unavailable", "{line:?}: {error}");
     }
-    // Later the node admits no new clients, and reports the reason.
-    until(Duration::from_secs(30), "the reason is reported", || {
-        let stderr = cluster.dfs_at(0, &["--timeout", "2s", "ls", "/"]).fails(6);
-        stderr.contains("no quorum: this node cannot reach the cluster's root group")
-    });
     cluster.run(2);
     until(Duration::from_secs(10), "a majority serves again", || {
         cluster.dfs(&["ls", "/"]).status == 0

@@ -1,8 +1,9 @@
 //! Connections to the nodes.
 //!
-//! - `pool`: the connection pool, with its parts `dial`, `find_leader` and `peers`
+//! - `pool`: the connection pool, with its parts `dial`, `find_leader`, `nearest` and `peers`
 //! - `connection`: one connection, with the `liveness` and `load` of its node
 //! - `endpoints`, `address_cache`: the addresses that were configured, and those of earlier runs
+//! - `quorum`: checks the reports of nodes that others are down
 //! - `transport`: the traits that hide QUIC
 //! - `retry`: deadlines and backoff
 
@@ -11,9 +12,12 @@ pub(crate) mod connection;
 pub(crate) mod dial;
 pub(crate) mod endpoints;
 pub(crate) mod find_leader;
+pub(crate) mod incarnation;
 pub(crate) mod liveness;
 pub(crate) mod load;
+pub(crate) mod nearest;
 pub(crate) mod peers;
 pub(crate) mod pool;
+pub(crate) mod quorum;
 pub(crate) mod retry;
 pub(crate) mod transport;

@@ -99,13 +99,17 @@ impl Retry {
         self.attempt_time_min = Duration::ZERO;
     }
 
-    /// Waits before the next attempt. Returns `cause` as the error if no time is left for one.
+    /// Waits before the next attempt. Returns `cause` as the error if no time is left for one, or
+    /// if it is a lost quorum, for which the nodes have already waited.
     pub(crate) async fn pause(
         &mut self,
         rng: &dyn Rng,
         cause: Error,
         backoff: Backoff,
     ) -> Result<()> {
+        if cause.group_without_quorum().is_some() {
+            return Err(cause);
+        }
         self.failures = self.failures.saturating_add(1);
         let now = Instant::now();
         if self.warn_at.is_some_and(|at| at <= now) {
@@ -154,20 +158,6 @@ fn jittered(pause: Duration, random: u64) -> Duration {
 fn deadline_in(timeout: Duration) -> Instant {
     const YEAR: Duration = Duration::from_secs(365 * 24 * 3_600);
     Instant::now() + timeout.min(YEAR)
-}
-
-/// Runs one step of a bulk transfer and fails if it stalls for `timeout`.
-pub(crate) async fn with_stall_timeout<T>(
-    timeout: Duration,
-    step: impl Future<Output = Result<T>>,
-) -> Result<T> {
-    match tokio::time::timeout(timeout, step).await {
-        Ok(done) => done,
-        Err(_) => Err(Error::unavailable(format!(
-            "the transfer timed out (no progress for {} s)",
-            timeout.as_secs_f32()
-        ))),
-    }
 }
 
 #[cfg(test)]

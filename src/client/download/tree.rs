@@ -10,8 +10,8 @@ use crate::local::Entry;
 use crate::transfer::progress::Progress;
 use crate::transfer::report::{GetReport, TreeReport};
 use crate::version::OpenVersion;
-use dfs_core::error::{Code, Error, Result};
-use dfs_core::types::{DfsPath, Kind};
+use dfs_core::error::{Code, Error, Reason, Result};
+use dfs_core::types::{DfsPath, Kind, ReadLevel};
 use futures::future::{BoxFuture, try_join_all};
 use futures::{FutureExt, StreamExt, TryStreamExt, stream};
 use parking_lot::Mutex;
@@ -174,8 +174,12 @@ impl<'a> TreeGet<'a> {
 
     /// Reports the failure of one entry. Returns it instead if the next would fail too: the retries
     /// of a transient error are used up, or the disk is full.
+    ///
+    /// Stale reads rescue what is left, so they go on after a lost shard or chunk.
     fn fail(&self, error: Error) -> Result<()> {
-        if is_transient(&error) || error.code == Code::NoSpace {
+        let is_lost = error.is(Reason::OwnersDown) || error.group_without_quorum().is_some();
+        let is_skipped = is_lost && self.download.options.level == ReadLevel::Stale;
+        if is_transient(&error) && !is_skipped || error.code == Code::NoSpace {
             return Err(error);
         }
         self.download.progress.failed(&error);

@@ -4,11 +4,9 @@
 use crate::client::Client;
 use crate::conn::connection::NodeConnection;
 use crate::conn::retry::{Backoff, Retry};
-use crate::conn::transport::transfer_time_max;
 use crate::error::{is_transient, user_error};
 use dfs_core::codec;
 use dfs_core::error::{Code, Error, Reason, Result};
-use dfs_core::limits::PAGE_BYTES_MAX;
 use dfs_core::types::{DfsPath, GroupId, NodeId, ReadLevel};
 use dfs_proto::{ClientRequest, ClientResponse};
 use std::borrow::Cow;
@@ -34,6 +32,8 @@ pub(crate) enum Destination<'a> {
     Replica(&'a DfsPath),
     /// Any node.
     Any,
+    /// Only this node.
+    Node(NodeId),
 }
 
 /// The recipient of one attempt.
@@ -56,7 +56,13 @@ impl Client {
             ReadLevel::Linearizable => Destination::Path(path),
             _ => Destination::Replica(path),
         };
-        (to, self.core.watermarks.level(self.shard_of(path), level))
+        (
+            to,
+            self.core
+                .watermarks
+                .of(self.core.pool.incarnation.get())
+                .level(self.shard_of(path), level),
+        )
     }
 
     /// Sends a read-only request, retrying until the client's timeout.
@@ -65,14 +71,7 @@ impl Client {
         to: Destination<'_>,
         request: &ClientRequest,
     ) -> Result<ClientResponse> {
-        // These responses can be large, so allow time to transfer them over a slow network.
-        let transfer_time = match request {
-            ClientRequest::List { .. } | ClientRequest::Resolve { .. } => {
-                transfer_time_max(PAGE_BYTES_MAX)
-            }
-            _ => Duration::ZERO,
-        };
-        let attempt_timeout = (READ_ATTEMPT_TIMEOUT + transfer_time).min(self.core.timeout);
+        let attempt_timeout = READ_ATTEMPT_TIMEOUT.min(self.core.timeout);
         self.call_with_timeout(to, request, attempt_timeout).await
     }
 
@@ -111,6 +110,7 @@ impl Client {
         // shard's leader.
         let is_of_shard = !matches!(to, Destination::Any);
         let (mut to, mut maybe_executed, mut last_error) = (to, false, None);
+        let (first_to, mut tried) = (to, Vec::new());
         loop {
             let limit = match attempt_timeout > timeout {
                 true => attempt_timeout,
@@ -120,7 +120,9 @@ impl Client {
                 frame = codec::encode(&moved);
                 request = Cow::Owned(moved);
             }
-            let (recipient, result) = self.attempt(to, &frame, limit).await;
+            let survivor = self.survivor_for(first_to, &request, &tried);
+            let next = survivor.map_or(to, Destination::Node);
+            let (recipient, result) = self.attempt(next, &frame, limit).await;
             let accepted =
                 result.and_then(|response| self.core.watermarks.accept(&request, response));
             let cause = match accepted.map(fail_if_first_is_transient) {
@@ -139,6 +141,14 @@ impl Client {
             };
             if !is_transient(&cause) {
                 return Err(cause);
+            }
+            if cause.code != Code::Busy {
+                tried.extend(survivor);
+            }
+            if cause.group_without_quorum().is_some()
+                && self.survivor_for(first_to, &request, &tried).is_some()
+            {
+                continue;
             }
             if cause.code == Code::Redirect {
                 to = match to {
@@ -163,6 +173,21 @@ impl Client {
         }
     }
 
+    /// Returns the next node to ask for what any replica can serve, if the shard has no quorum.
+    fn survivor_for(
+        &self,
+        to: Destination<'_>,
+        request: &ClientRequest,
+        tried: &[NodeId],
+    ) -> Option<NodeId> {
+        let shard = match (to, request) {
+            (Destination::Replica(_), _) => request.since()?.shard,
+            (_, ClientRequest::Extents { ticket, .. }) => ticket.right.origin.shard,
+            _ => return None,
+        };
+        self.core.pool.routes(|it| it.survivor(shard, tried))
+    }
+
     /// Converts the last error of a request into the user-facing error, naming the shard that did
     /// not respond.
     pub(crate) fn user_error_for_shard(&self, shard: Option<GroupId>, error: Error) -> Error {
@@ -177,7 +202,12 @@ impl Client {
             return None;
         };
         let (since, shard) = (request.since()?, self.shard_of(path));
-        let level = || self.core.watermarks.level(shard, ReadLevel::Stale);
+        let level = || {
+            self.core
+                .watermarks
+                .of(self.core.pool.incarnation.get())
+                .level(shard, ReadLevel::Stale)
+        };
         (since.shard != shard).then(|| request.clone().at_level(level()))
     }
 
@@ -213,27 +243,52 @@ impl Client {
         let shard = match to {
             Destination::Shard(shard) => Some(shard),
             Destination::Path(path) => Some(self.shard_of(path)),
-            Destination::Replica(_) | Destination::Any => None,
+            Destination::Replica(_) | Destination::Any | Destination::Node(_) => None,
         };
-        let leader = match shard {
-            Some(shard) => self.core.pool.find_leader(shard).await,
-            None => None,
-        };
+        let pool = &self.core.pool;
+        let mut leader = None;
+        if let Some(id) = shard {
+            if let Err(error) = pool.ensure_quorum(id).await {
+                return (Recipient { node: None, shard }, Err(error));
+            }
+            leader = pool.find_leader(id).await;
+        }
         let mut node = leader;
-        let result = match leader.zip(shard) {
+        let mut result = match leader.zip(shard) {
             Some((leader, shard)) => {
                 self.call_leader(leader, shard, frame, attempt_timeout)
                     .await
             }
-            None => match self.core.pool.connect_any(None, attempt_timeout).await {
-                Ok(conn) => {
+            None => match self.connect_for(to, attempt_timeout).await {
+                Ok(mut conn) => {
+                    if matches!(to, Destination::Replica(_)) {
+                        conn = Box::pin(self.core.pool.nearer_than(conn)).await;
+                    }
                     node = Some(conn.node);
                     self.call_any(&conn, frame, attempt_timeout).await
                 }
                 Err(error) => Err(error),
             },
         };
+        if let (Ok(ClientResponse::Failed(error)), Some(node)) = (&mut result, node)
+            && let Some(group) = error.group_without_quorum()
+            && Box::pin(pool.check_quorum(group, node)).await.is_ok()
+        {
+            // Only that node lacks the quorum, so the request is retried like any other.
+            error.reason = None;
+        }
         (Recipient { node, shard }, result)
+    }
+
+    async fn connect_for(
+        &self,
+        to: Destination<'_>,
+        timeout: Duration,
+    ) -> Result<Arc<NodeConnection>> {
+        match to {
+            Destination::Node(node) => self.core.pool.connect_to(node, timeout).await,
+            _ => self.core.pool.connect_any(None, timeout).await,
+        }
     }
 
     async fn call_leader(
@@ -253,10 +308,10 @@ impl Client {
         tokio::select! {
             biased;
             response = attempt => response,
-            () = pool.wait_for_new_leader(shard, leader) => {
-                let error = Error::unavailable(format!(
+            waited = pool.wait_for_new_leader(shard, leader) => {
+                let error = waited.err().unwrap_or_else(|| Error::unavailable(format!(
                     "node {leader} did not respond, and shard {shard} has a new leader"
-                ));
+                )));
                 Err(Error { may_have_happened: sent.into_inner(), ..error })
             }
         }
@@ -281,7 +336,7 @@ impl Client {
     /// how soon to retry.
     pub(crate) async fn fail_over(&self, recipient: Recipient, cause: &Error) -> Backoff {
         let pool = &self.core.pool;
-        let Some(node) = recipient.node else {
+        let (Some(node), None) = (recipient.node, cause.group_without_quorum()) else {
             return Backoff::Normal;
         };
         let Some(shard) = recipient.shard else {
@@ -330,9 +385,9 @@ fn decode_response(reply: Result<bytes::Bytes>) -> Result<ClientResponse> {
 }
 
 /// Prefixes the error of an attempt that got no response with the last error that a node returned,
-/// which is more informative than a timeout.
+/// which is more informative than a timeout. A lost quorum says it all.
 pub(crate) fn with_previous_error(last_error: Option<&str>, mut error: Error) -> Error {
-    if let Some(last_error) = last_error {
+    if let (Some(last_error), None) = (last_error, error.group_without_quorum()) {
         error.message = format!("{last_error}; then {}", error.message);
     }
     error
@@ -343,7 +398,10 @@ pub(crate) fn with_previous_error(last_error: Option<&str>, mut error: Error) ->
 /// participant.
 fn name_shard(known: &[(DfsPath, GroupId)], shard: Option<GroupId>, error: Error) -> Error {
     let route = known.iter().find(|(_, one)| Some(*one) == shard);
-    let is_named = matches!(error.reason, Some(Reason::ShardUnreachable { .. }));
+    let is_named = matches!(
+        error.reason,
+        Some(Reason::ShardUnreachable { .. } | Reason::NoQuorum { .. })
+    );
     match route {
         Some((at, shard)) if known.len() > 1 && error.code == Code::Unavailable => {
             let message = match is_named {

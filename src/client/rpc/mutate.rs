@@ -4,7 +4,6 @@
 
 use crate::client::Client;
 use crate::conn::retry::{Backoff, Retry};
-use crate::conn::transport::transfer_time_max;
 use crate::error::{is_transient, unexpected_response};
 use crate::in_flight::PendingChange;
 use crate::rpc::busy::BusyWait;
@@ -21,6 +20,11 @@ use tokio::time::Instant;
 
 /// Timeout of one attempt, in addition to the time needed to transmit the request.
 const CHANGE_ATTEMPT_TIMEOUT: Duration = Duration::from_secs(10);
+/// Half of the slowest supported line, in bytes per second. It bounds how much of a rejected attempt
+/// is put down to transmission.
+const RATE_BYTES_MIN: u64 = 64 << 10;
+/// Transmissions of one large request that do not count against the deadline.
+const LATE_ATTEMPTS_MAX: u32 = 3;
 /// Maximum number of sessions tried if the shard reports that the session has expired.
 const SESSIONS_TRIED_MAX: u32 = 3;
 
@@ -164,23 +168,24 @@ impl Client {
     async fn send_with_retries(&self, request: Request<'_>) -> Result<Option<Reply>> {
         let Request { shard, change, .. } = request;
         let frame = encode(request);
-        let transfer_time = transfer_time_max(frame.len());
-        // Transmission time does not count against the deadline. Allow it twice, in case the leader
-        // changes.
-        let mut allowance = transfer_time * 2;
+        let transfer_time = Duration::from_secs(frame.len() as u64 / RATE_BYTES_MIN);
         let mut retry = Retry::within(self.core.timeout).with_warning();
         let (has_files, mut busy_wait) = (has_embedded_files(change), BusyWait::begin(&self.core));
-        let (mut attempts, mut maybe_executed) = (0u32, false);
+        let (mut attempts, mut late_attempts, mut maybe_executed) = (0u32, 0, false);
         // The last error that a node returned.
         let mut last_error = None;
         loop {
             let limit = retry.attempt_timeout(CHANGE_ATTEMPT_TIMEOUT);
             let started = Instant::now();
-            let attempt = self.attempt(Destination::Shard(shard), &frame, limit + transfer_time);
+            let attempt = self.attempt(Destination::Shard(shard), &frame, limit);
             let (recipient, result) = attempt.await;
-            let late = started.elapsed().saturating_sub(limit).min(allowance);
-            retry.extend_deadline(late);
-            allowance -= late;
+            // Transmission time does not count against the deadline. An attempt outlasts its limit
+            // only while it moves, and one that got a response did not stall at all.
+            let (took, stalled) = (started.elapsed(), limit * u32::from(result.is_err()));
+            if took > limit && !transfer_time.is_zero() && late_attempts < LATE_ATTEMPTS_MAX {
+                late_attempts += 1;
+                retry.extend_deadline(took - stalled);
+            }
             // A node responds `busy` without reading the request when this user's other requests
             // have used up the user's budget.
             let was_read = result.is_ok();
@@ -275,6 +280,7 @@ impl Client {
             if let Some(time) = known() {
                 return Ok(Some(time));
             }
+            pool.ensure_quorum(shard).await?;
             let cause = match pool
                 .refresh(shard, retry.attempt_timeout(Duration::MAX))
                 .await
@@ -344,7 +350,8 @@ fn has_embedded_files(change: &Change) -> bool {
 
 fn unknown_outcome_error(id: OpId, cause: Error) -> Error {
     let message = format!("the outcome is unknown ({})", cause.message);
-    let error = Error::unavailable(message).unknown_outcome();
+    let mut error = Error::unavailable(message).unknown_outcome();
+    error.reason = cause.group_without_quorum().and(cause.reason);
     error.hint(op_status_hint(&id.to_string()))
 }
 

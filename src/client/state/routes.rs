@@ -20,6 +20,9 @@ pub(crate) struct Routes {
     leaders: BTreeMap<GroupId, Leader>,
     /// The latest known time of each shard, and when it was received, by the client's clock.
     times: BTreeMap<GroupId, (ShardTime, Duration)>,
+    /// The shards that a node has reported to have no quorum, with that node and the surviving
+    /// voters.
+    lost: BTreeMap<GroupId, (NodeId, Vec<NodeId>)>,
 }
 
 /// The leader of a shard according to the nodes. A node's report about itself is the most reliable.
@@ -48,6 +51,7 @@ impl Routes {
         let kept: std::collections::BTreeSet<GroupId> = routes.iter().map(|r| r.1).collect();
         self.times.retain(|shard, _| kept.contains(shard));
         self.leaders.retain(|shard, _| kept.contains(shard));
+        self.lost.retain(|shard, _| kept.contains(shard));
         self.routes = routes;
         for info in infos.iter().filter(|info| kept.contains(&info.shard)) {
             self.update_shard(by, info, now);
@@ -74,9 +78,30 @@ impl Routes {
         } else if leader.confirmed == Some(by) {
             leader.confirmed = None;
         }
+        // A node without a replica notices later, so it cannot retract the report of another.
+        if let Some(lost) = &info.no_quorum {
+            self.lost.insert(info.shard, (by, lost.survivors.clone()));
+        } else if info.leader == Some(by) || self.reporter_of_lost_quorum(info.shard) == Some(by) {
+            self.forget_lost_quorum(info.shard);
+        }
         if info.time != ShardTime::UNKNOWN {
             self.record_time(info.shard, info.time, now);
         }
+    }
+
+    /// Returns the node that has reported that a shard has no quorum.
+    pub(crate) fn reporter_of_lost_quorum(&self, shard: GroupId) -> Option<NodeId> {
+        self.lost.get(&shard).map(|(by, _)| *by)
+    }
+
+    /// Returns a surviving voter of a shard that has no quorum, other than those in `except`.
+    pub(crate) fn survivor(&self, shard: GroupId, except: &[NodeId]) -> Option<NodeId> {
+        let (_, survivors) = self.lost.get(&shard)?;
+        survivors.iter().copied().find(|it| !except.contains(it))
+    }
+
+    pub(crate) fn forget_lost_quorum(&mut self, shard: GroupId) {
+        self.lost.remove(&shard);
     }
 
     /// Records a shard's time, unless a later one is known.
@@ -159,6 +184,7 @@ mod tests {
             shard: GroupId(shard),
             leader: Some(NodeId(shard)),
             time: ShardTime(time),
+            no_quorum: None,
         }
     }
 

@@ -3,6 +3,7 @@
 pub(crate) mod exactly_once;
 pub(crate) mod leaders;
 pub(crate) mod owners;
+mod quorum;
 mod writes;
 
 use crate::client::Client;

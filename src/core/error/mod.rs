@@ -17,3 +17,4 @@ mod wording;
 pub use code::Code;
 pub use reason::{Invalid, Reason};
 pub use report::{Error, Result};
+pub use wording::nodes_are_down;

@@ -170,6 +170,14 @@ pub enum Reason {
     OtherCluster,
     /// The node at an address speaks another version of the protocol.
     OtherProtocol,
+    /// A majority of this group's voters has been down for some seconds, so a retry is futile.
+    NoQuorum {
+        group: GroupId,
+    },
+    /// Every node that may have a chunk is down.
+    OwnersDown,
+    /// The cluster was recovered from a lost quorum without this node.
+    NodeLost,
 }
 
 /// How a request is malformed.
@@ -247,8 +255,10 @@ impl Reason {
             | R::OtherUsersUpload
             | R::OtherUsersSession
             | R::OtherCluster
+            | R::NodeLost
             | R::NodeRemoved => Code::Denied,
             R::SessionExpired | R::ShardUnreachable { .. } | R::OtherProtocol => Code::Unavailable,
+            R::NoQuorum { .. } | R::OwnersDown => Code::Unavailable,
             R::WrongShard => Code::Redirect,
             R::NameLocked
             | R::ShardFrozen

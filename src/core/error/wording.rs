@@ -6,6 +6,47 @@ use crate::limits::{
     ATOMIC_BATCH_SHARDS_MAX, DEPTH_MAX, LINK_TARGET_BYTES_MAX, XATTR_NAME_BYTES_MAX,
     XATTRS_BYTES_MAX,
 };
+use crate::values::{GroupId, NodeId};
+
+/// Nodes that a message names; further ones are only counted.
+const NODES_NAMED_MAX: usize = 8;
+
+impl Error {
+    /// Returns the error for a group that has no quorum without the nodes that are `down`.
+    pub fn no_quorum(group: GroupId, down: &[NodeId]) -> Error {
+        let name = match group {
+            GroupId::ROOT => "the root group".to_owned(),
+            shard => format!("shard {shard}"),
+        };
+        let down = nodes_are_down(down);
+        Error {
+            message: format!("no quorum: {down} ({name} needs a majority of its voters)"),
+            ..Reason::NoQuorum { group }.into()
+        }
+    }
+
+    /// Returns the group that has no quorum, if that is the cause.
+    pub fn group_without_quorum(&self) -> Option<GroupId> {
+        match self.reason? {
+            Reason::NoQuorum { group } => Some(group),
+            _ => None,
+        }
+    }
+}
+
+/// Returns a sentence such as "nodes 1, 2 and 5 are down".
+pub fn nodes_are_down(nodes: &[NodeId]) -> String {
+    let (named, others) = nodes.split_at(nodes.len().min(NODES_NAMED_MAX));
+    let mut names: Vec<String> = named.iter().map(NodeId::to_string).collect();
+    if !others.is_empty() {
+        names.push(format!("{} more", others.len()));
+    }
+    match names.split_last() {
+        None => "no node is down".to_owned(),
+        Some((only, [])) => format!("node {only} is down"),
+        Some((last, first)) => format!("nodes {} and {last} are down", first.join(", ")),
+    }
+}
 
 impl Reason {
     /// Returns the error for this reason about a remote path.
@@ -156,9 +197,12 @@ fn message(reason: Reason, path: Option<&str>) -> String {
              cannot be merged"
         }
         R::TooManyPins => "too many versions are being read in this shard",
+        R::NoQuorum { group } => return format!("no quorum in group {group}"),
+        R::OwnersDown => "the nodes that store a part of the file are down",
         R::OtherCluster => "the node belongs to another cluster",
         R::OtherProtocol => "the node uses another version of the protocol",
         R::NodeRemoved => "this node was removed from the cluster",
+        R::NodeLost => "the cluster was recovered without this node, which was declared lost",
         R::ShardUnreachable { shard } => return format!("shard {shard} cannot be reached"),
     };
     text.to_owned()
@@ -228,7 +272,16 @@ fn hint(reason: Reason) -> Option<String> {
         }
         R::TooManyShards { .. } => "split it into several batches, or merge shards",
         R::DependsAcrossShards => "put those operations in separate batches",
+        R::NoQuorum { .. } => {
+            "start or reconnect the missing nodes; until then `--read stale` works, and if they are \
+             lost for good, see `dfs recover --help`"
+        }
+        R::OwnersDown => "start or reconnect one of them",
         R::NotShardRoot => "`dfs shard ls` shows where shards begin",
+        R::NodeLost => {
+            "its data is left in place; to use the machine again, join with an empty directory and \
+             a new token"
+        }
         R::NodeRemoved => "to use the machine again, join with an empty directory and a new token",
         _ => return None,
     };

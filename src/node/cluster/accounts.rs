@@ -3,22 +3,22 @@
 
 use crate::caller::Caller;
 use crate::cluster::component::Cluster;
-use dfs_core::error::{Code, Error, Result};
+use dfs_core::codec;
+use dfs_core::error::{Code, Error, Reason, Result};
+use dfs_core::types::GroupId;
 use dfs_net::{Account, AdmissionError, Peer};
-use dfs_proto::{Accounts, HelloResponse, NodeAddress, NodeState, RouteInfo};
+use dfs_proto::{Accounts, ClientRequest, HelloResponse, NodeAddress, NodeState, RouteInfo};
 use std::sync::Arc;
-use std::time::Duration;
-
-/// A node admits no new user connections if its last heartbeat response is older than this.
-const TRUSTED_FOR: Duration = Duration::from_secs(5);
+use std::sync::atomic::Ordering;
 
 impl Cluster {
-    /// Admits nodes and users that have not been removed. Admits no users while this node's
-    /// revocation list may be stale.
+    /// Admits nodes and users that have not been removed. A starting node admits no users until it
+    /// has the routes and revocations of the root leader or, failing that, of its peers.
     pub(crate) fn admits(&self, peer: &Peer) -> Result<(), AdmissionError> {
         let view = self.view();
         match peer {
             Peer::Anonymous => Ok(()),
+            Peer::Node { id, .. } if self.is_lost(*id) => Err(AdmissionError::NodeLost),
             Peer::Node { id, .. } => match view.node(*id) {
                 Some(info) if info.state == NodeState::Removed => Err(AdmissionError::NodeRemoved),
                 // A node that has just joined may not be in this view yet.
@@ -28,8 +28,8 @@ impl Cluster {
                 if view.cluster.accounts.is_revoked(name) {
                     return Err(AdmissionError::Denied(user_removed(name)));
                 }
-                if !self.has_fresh_revocations() {
-                    let why = "no quorum: this node cannot reach the cluster's root group";
+                if self.views.last_response().is_none() && !self.has_started_without_root() {
+                    let why = "this node is starting, and has not reached the root group yet";
                     return Err(AdmissionError::Unavailable(why.into()));
                 }
                 Ok(())
@@ -37,26 +37,65 @@ impl Cluster {
         }
     }
 
-    /// Returns true if the last heartbeat response is recent enough for revocations to be current.
-    pub(crate) fn has_fresh_revocations(&self) -> bool {
-        let last_response = self.views.last_response();
-        last_response.is_some_and(|at| self.env.clock.now().saturating_sub(at) <= TRUSTED_FOR)
+    /// Returns whether this node has a view, and has asked its peers for a newer one.
+    pub(crate) fn has_started_without_root(&self) -> bool {
+        self.view().cluster.version > 0 && self.has_probed.load(Ordering::Relaxed)
     }
 
-    /// Returns the user behind a connection.
+    /// Checks that the cached users are recent enough for a request. After an hour without the root
+    /// group, the caller may have been removed long ago. Administrators may still do anything but
+    /// change files, because they have to inspect and recover the cluster and rescue its data.
     ///
     /// # Errors
-    /// `denied` for a removed user and for any peer that is not a user; `unavailable` if the user
+    /// `Reason::NoQuorum` for the root group.
+    pub(crate) fn ensure_trusted(&self, caller: &Caller, request: &ClientRequest) -> Result<()> {
+        let is_exempt = match request {
+            // Routes let a client find a node that has the root group.
+            ClientRequest::Hello { .. } => true,
+            ClientRequest::ForShard { request, .. } if !caller.admin => {
+                matches!(codec::decode(request), Ok(ClientRequest::Hello { .. }))
+            }
+            ClientRequest::Mutate { .. } | ClientRequest::PutChunk { .. } => false,
+            _ => caller.admin,
+        };
+        if is_exempt || self.views.are_users_trusted(&self.env) {
+            return Ok(());
+        }
+        let cause = match self.ensure_quorum(GroupId::ROOT) {
+            Err(error) => error.message,
+            Ok(()) => "the root group does not respond".into(),
+        };
+        let error = Error::unavailable(format!(
+            "{cause}, and node {} has not been able to check for removed users within the last hour",
+            self.local.id
+        ));
+        let error = error.because(Reason::NoQuorum {
+            group: GroupId::ROOT,
+        });
+        Err(error.hint("until the root group is back, only administrators can read files"))
+    }
+
+    /// Returns the user behind a connection. A node acts as the first administrator.
+    ///
+    /// # Errors
+    /// `denied` for a removed user and for a peer without a certificate; `unavailable` if the user
     /// is not in the newest view that this node can get.
     pub(crate) async fn identify(
         &self,
         peer: &Peer,
         account: Option<Arc<Account>>,
     ) -> Result<Caller> {
-        let Peer::User {
-            name, group, admin, ..
-        } = peer
-        else {
+        let accounts = self.view().cluster.accounts.clone();
+        let first_admin = || accounts.first_administrator().map(|user| &user.name);
+        let user = match peer {
+            Peer::User {
+                name, group, admin, ..
+            } => Some((name, group, admin)),
+            // From `dfs login --data` on a node that cannot sign. A node can issue tokens anyway.
+            Peer::Node { .. } => first_admin().map(|name| (name, name, &true)),
+            Peer::Anonymous => None,
+        };
+        let Some((name, group, admin)) = user else {
             let error = Error::new(Code::Denied, "this identity does not belong to a user");
             return Err(error.hint("use a user's identity file"));
         };
@@ -67,7 +106,13 @@ impl Cluster {
         let view = self.view();
         let Some(user) = view.cluster.accounts.user(name) else {
             let error = Error::unavailable(format!("this node does not know user {name} yet"));
-            return Err(error.hint("try another node"));
+            return Err(match self.ensure_quorum(GroupId::ROOT) {
+                Err(cause) => Error {
+                    message: format!("{}; {}", error.message, cause.message),
+                    ..cause
+                },
+                Ok(()) => error.hint("try another node"),
+            });
         };
         if user.revoked {
             return Err(Error::new(Code::Denied, user_removed(name)));
@@ -128,6 +173,7 @@ impl Cluster {
             version: env!("CARGO_PKG_VERSION").into(),
             routes,
             nodes,
+            down: self.peers.down().into_iter().collect(),
         }
     }
 }

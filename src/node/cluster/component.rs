@@ -2,8 +2,9 @@
 
 use crate::cluster::liveness::Liveness;
 use crate::cluster::locations::LocationLog;
+use crate::cluster::reports::Reports;
 use crate::cluster::tickets::{Signer, Tickets};
-use crate::cluster::view::{ClusterState, ViewCache, ticket_keys};
+use crate::cluster::view::{ClusterState, SavedTimes, ViewCache, ticket_keys};
 use crate::local::Local;
 use crate::peers::Peers;
 use crate::replica::handle::Group;
@@ -14,11 +15,12 @@ use dfs_core::limits::ADVERTISED_NODES_MAX;
 use dfs_core::types::{ClusterIncarnation, GroupId, NodeId, ReadLevel, ReplicaId, ShardTime, Uid};
 use dfs_env::Env;
 use dfs_net::Endpoint;
-use dfs_proto::{ClusterView, NodeAddress, NodeInfo};
+use dfs_proto::{ClusterView, GroupLocation, NodeAddress, NodeInfo};
 use dfs_shard::schema::command::Command;
 use dfs_shard::{STATE_MACHINE_VERSION, read};
 use parking_lot::Mutex;
 use std::collections::BTreeSet;
+use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -46,6 +48,12 @@ pub(crate) struct Cluster {
     /// count as fresh and the term they belong to.
     pub(super) location_log: Mutex<(Option<(Duration, u64)>, LocationLog)>,
     pub(super) tickets: Tickets,
+    /// Start time, on the monotonic clock.
+    started: Duration,
+    /// What the nodes have reported since the root group became unreachable.
+    pub(super) reports: Mutex<Reports>,
+    /// A round of probes has ended while the root group was unreachable.
+    pub(super) has_probed: AtomicBool,
 }
 
 impl Cluster {
@@ -59,6 +67,9 @@ impl Cluster {
     ) -> Arc<Cluster> {
         Arc::new(Cluster {
             env: local.env.clone(),
+            started: local.env.clock.now(),
+            reports: Mutex::default(),
+            has_probed: AtomicBool::new(false),
             local,
             peers,
             replicas,
@@ -81,6 +92,44 @@ impl Cluster {
     /// Returns how often the cluster has been recovered from a lost quorum.
     pub(crate) fn incarnation(&self) -> ClusterIncarnation {
         self.view().cluster.incarnation
+    }
+
+    /// Returns the time since the root leader's last heartbeat response, or since the start.
+    pub(crate) fn since_root_contact(&self) -> Duration {
+        let last = self.views.last_response().unwrap_or(self.started);
+        self.env.clock.now().saturating_sub(last)
+    }
+
+    /// Returns the location of a group, for routing requests: the root leader's or, while that is
+    /// unreachable, a newer one from the group's own replicas.
+    pub(crate) fn location(&self, group: GroupId) -> Option<Arc<GroupLocation>> {
+        let reported = self.reports.lock().get(group);
+        let known = self.view().groups.get_shared(group).into_iter();
+        known.chain(reported).max_by_key(|location| location.term)
+    }
+
+    /// Returns the groups that have a [`location`](Self::location).
+    pub(crate) fn located_groups(&self) -> BTreeSet<GroupId> {
+        let mut groups: BTreeSet<GroupId> = self.reports.lock().groups().collect();
+        groups.extend(self.view().groups.iter().map(|location| location.group));
+        groups
+    }
+
+    /// Records that the current view has all revocations so far.
+    pub(crate) fn confirm_view(&self) {
+        self.views.confirm(&self.env);
+        self.save_view_if_due();
+    }
+
+    /// Saves the view from time to time, for the times that are stored with it.
+    pub(super) fn save_view_if_due(&self) {
+        self.views.save_if_due(&self.env, self.ticket_time());
+    }
+
+    /// Continues from the times that an earlier incarnation saved.
+    pub(crate) fn restore_times(&self, saved: SavedTimes) {
+        self.peers.clock().advance_to(saved.cluster);
+        self.views.restore(&self.env, saved);
     }
 
     /// Returns the cache that heartbeat responses update.
@@ -138,7 +187,9 @@ impl Cluster {
     pub(crate) fn propagate_view(&self, more: &[dfs_proto::NodeAddress]) {
         let view = self.view();
         self.tickets.set_keys(ticket_keys(&view.cluster));
-        self.peers.set_cluster_incarnation(view.cluster.incarnation);
+        let ban = self.ban();
+        let is_known = view.cluster.version > 0;
+        (self.peers).set_cluster_incarnation(is_known.then_some(ban.incarnation));
         self.peers.clock().advance_to(view.cluster.time);
         let mut addresses = more.to_vec();
         for info in view.members() {
@@ -152,6 +203,7 @@ impl Cluster {
             }
         }
         addresses.retain(|known| known.node != self.local.id && !known.address.is_empty());
+        addresses.retain(|known| !ban.lost.contains(&known.node));
         self.peers.set_addresses(&addresses);
         if let Some(endpoint) = self.endpoint.get() {
             endpoint.recheck();

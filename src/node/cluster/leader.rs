@@ -1,7 +1,7 @@
 //! Finds the leader of a group and sends requests to it.
 
 use crate::cluster::component::Cluster;
-use crate::cluster::hedge::first_response;
+use crate::cluster::hedge::{HEDGE_AFTER, first_response};
 use dfs_core::codec;
 use dfs_core::error::{Code, Error, Result};
 use dfs_core::limits::REQUEST_TIMEOUT;
@@ -30,7 +30,7 @@ impl Cluster {
                 };
                 status.voters.iter().find_map(leads)
             }
-            None => self.view().location(group).and_then(|place| place.leader),
+            None => self.location(group).and_then(|place| place.leader),
         }
     }
 
@@ -39,7 +39,8 @@ impl Cluster {
     /// that first and runs the operation directly.
     ///
     /// # Errors
-    /// The last error, with `may_have_happened` set if any node may have executed the request.
+    /// `Reason::NoQuorum` or the last error, with `may_have_happened` set if any node may have
+    /// executed the request.
     pub(crate) async fn call_leader<C: PeerCall>(
         &self,
         group: GroupId,
@@ -49,27 +50,37 @@ impl Cluster {
         let request = call.into_request();
         let no_leader = Error::unavailable(format!("group {group} has no known leader"));
         let send = |node| self.peers.call_untyped(node, &request, timeout);
-        C::response(call_in_order(self.leader_candidates(group), send, no_leader).await?)
+        let sent = call_in_order(self.leader_candidates(group), send, no_leader);
+        C::response(self.while_quorum(group, sent).await?)
     }
 
     /// Returns the other nodes that may lead a group, most likely first.
     fn leader_candidates(&self, group: GroupId) -> Vec<NodeId> {
-        let own = self
-            .replicas
-            .raft(group)
-            .and_then(|raft| last_known_leader(&raft));
-        let view = self.view();
-        let location = view.location(group);
-        let mut candidates: Vec<NodeId> = own.into_iter().collect();
-        candidates.extend(location.and_then(|location| location.leader));
-        candidates.extend(
-            location
-                .into_iter()
-                .flat_map(|location| location.voters.iter().map(|(_, node)| *node)),
-        );
-        let mut seen = BTreeSet::from([self.local.id]);
-        candidates.retain(|node| seen.insert(*node));
-        candidates
+        self.in_calling_order(self.likely_leaders(group))
+    }
+
+    /// Returns the last known leaders of a group and then its voters, with duplicates.
+    fn likely_leaders(&self, group: GroupId) -> Vec<NodeId> {
+        let (raft, location) = (self.replicas.raft(group), self.location(group));
+        let mut nodes = Vec::from_iter(raft.as_deref().and_then(last_known_leader));
+        if group == GroupId::ROOT {
+            nodes.extend(*self.root_hint.lock());
+        }
+        if let Some(location) = location {
+            nodes.extend(location.leader);
+            nodes.extend(location.voters.iter().map(|(_, node)| *node));
+        }
+        let voters = raft.into_iter().flat_map(|raft| raft.status().voters);
+        nodes.extend(voters.map(|(_, node)| node));
+        nodes
+    }
+
+    /// Removes this node and duplicates, and moves the nodes that are down to the end.
+    fn in_calling_order(&self, mut nodes: Vec<NodeId>) -> Vec<NodeId> {
+        let (mut seen, down) = (BTreeSet::from([self.local.id]), self.peers.down());
+        nodes.retain(|node| seen.insert(*node));
+        nodes.sort_by_key(|node| down.contains(node));
+        nodes
     }
 
     /// Calls the root leader on another node. Unlike [`Self::call_leader`], this works without a
@@ -91,30 +102,23 @@ impl Cluster {
         );
         let send = |node| self.peers.call_untyped(node, &request, timeout);
         let none = Error::unavailable("this node knows of no leader of the root group");
-        let sent = first_response(self.root_candidates(), hedge, send, none);
-        let (node, result) = sent.await?;
+        let hedge_after = hedge.then(|| self.peers.with_round_trips(HEDGE_AFTER));
+        let sent = first_response(self.root_candidates(), hedge_after, send, none);
+        let (node, result) = match request {
+            // Heartbeats go on, because they notice when the root group is back.
+            PeerRequest::NodeHeartbeat(_) => sent.await?,
+            _ => self.while_quorum(GroupId::ROOT, sent).await?,
+        };
         *self.root_hint.lock() = Some(node);
         C::response(result?)
     }
 
     /// Returns the nodes that may lead the root group, most likely first.
     fn root_candidates(&self) -> Vec<NodeId> {
-        let view = self.view();
-        let known = self
-            .replicas
-            .root()
-            .and_then(|root| last_known_leader(&root.raft));
-        let mut candidates: Vec<NodeId> = known.into_iter().collect();
-        candidates.extend(*self.root_hint.lock());
-        if let Some(location) = view.location(GroupId::ROOT) {
-            candidates.extend(location.leader);
-            candidates.extend(location.voters.iter().map(|(_, node)| *node));
-        }
+        let mut nodes = self.likely_leaders(GroupId::ROOT);
         // A node that has just joined has addresses but no view.
-        candidates.extend(self.peers.addresses().into_iter().map(|node| node.node));
-        let mut seen = BTreeSet::new();
-        candidates.retain(|node| *node != self.local.id && seen.insert(*node));
-        candidates
+        nodes.extend(self.peers.addresses().into_iter().map(|node| node.node));
+        self.in_calling_order(nodes)
     }
 
     /// Proposes a command to the root group, forwarding to its leader if necessary.
@@ -122,6 +126,7 @@ impl Cluster {
     /// # Errors
     /// The command's rejection, or the reason why it could not be proposed.
     pub(crate) async fn root_command(&self, command: RootCommand) -> Result<RootOutput> {
+        self.ensure_quorum(GroupId::ROOT)?;
         // Skip a local replica that stopped because of corruption and is waiting for a restart.
         let root = self.replicas.root();
         if let Some(root) = root.filter(|root| !root.raft.has_stopped()) {

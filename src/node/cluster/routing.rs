@@ -2,9 +2,10 @@
 //! children.
 
 use crate::cluster::component::Cluster;
+use crate::cluster::liveness::prefix_of;
 use dfs_core::error::{Error, Result};
 use dfs_core::limits::REQUEST_TIMEOUT;
-use dfs_core::types::{DfsPath, GroupId, ReadLevel, ShardTime};
+use dfs_core::types::{DfsPath, GroupId, NodeId, ReadLevel, ShardTime};
 use dfs_proto::{RouteInfo, call};
 use dfs_shard::read;
 use dfs_shard::state::transactions;
@@ -41,7 +42,7 @@ impl Cluster {
     /// # Errors
     /// `not_found` if this node does not know the group.
     pub(crate) fn ensure_group_known(&self, group: GroupId) -> Result<()> {
-        if self.view().location(group).is_some() || self.replicas.raft(group).is_some() {
+        if self.location(group).is_some() || self.replicas.raft(group).is_some() {
             return Ok(());
         }
         let error = Error::not_found(format!("there is no shard {group}"));
@@ -50,36 +51,44 @@ impl Cluster {
 
     /// Returns the routes to all shards that this node knows.
     pub(crate) fn routes(&self) -> Vec<RouteInfo> {
-        let all = self.known_shards().into_iter();
-        let routes = all.filter_map(|shard| self.route_to(shard));
+        let (all, down) = (self.known_shards().into_iter(), self.peers.down());
+        let routes = all.filter_map(|shard| self.route(shard, &down));
         routes.take(ROUTES_MAX).collect()
     }
 
-    /// Returns the route to one shard, if this node knows it.
+    /// Returns the route to one shard, if this node knows it. That of the root group matches no
+    /// path, and tells a client whether the group has a quorum.
     pub(crate) fn route_to(&self, shard: GroupId) -> Option<RouteInfo> {
+        self.route(shard, &self.peers.down())
+    }
+
+    fn route(&self, shard: GroupId, down: &BTreeSet<NodeId>) -> Option<RouteInfo> {
         let prefix = self.shard_prefix(shard)?;
         let here = self.replicas.local_shard(shard);
         let here = here.filter(|here| here.machine.prefix().is_some());
-        let view = self.view();
-        // Use the cluster view unless a local replica knows its prefix; an uninitialized one knows
-        // less.
-        let from_view = view.location(shard).filter(|_| here.is_none());
-        let from_view = from_view.and_then(|location| location.leader);
+        // Use the location unless a local replica knows its prefix; an uninitialized one knows less.
+        let located = self.location(shard).filter(|_| here.is_none());
+        let leader = located.and_then(|location| location.leader);
+        let no_quorum = self.lost_quorum(shard, down);
+        // A replica remembers its last leader, even itself, until another is elected.
+        let may_lead = |node: &NodeId| match *node == self.local.id {
+            true => no_quorum.is_none(),
+            false => !down.contains(node),
+        };
         Some(RouteInfo {
             prefix,
             names: None,
             shard,
-            leader: from_view.or_else(|| self.leader_of(shard)),
+            leader: leader.or_else(|| self.leader_of(shard)).filter(may_lead),
             // Use the applied time, because the next leader would not know of any time beyond it.
             time: here.map_or(ShardTime::UNKNOWN, |here| here.applied_time()),
+            no_quorum,
         })
     }
 
     fn known_shards(&self) -> BTreeSet<GroupId> {
-        let view = self.view();
-        let from_view = view.groups.iter().map(|location| location.group);
-        let here = self.replicas.shards().into_iter().map(|shard| shard.id);
-        let mut all: BTreeSet<GroupId> = from_view.chain(here).collect();
+        let mut all = self.located_groups();
+        all.extend(self.replicas.shards().into_iter().map(|shard| shard.id));
         all.remove(&GroupId::ROOT);
         all.insert(GroupId::FIRST);
         all
@@ -97,9 +106,9 @@ impl Cluster {
                 None => {}
             }
         }
-        match self.view().location(shard) {
-            Some(location) if shard != GroupId::ROOT => Some(location.prefix.clone()),
-            _ => (shard == GroupId::FIRST).then(|| "/".into()),
+        match self.location(shard) {
+            Some(location) => Some(location.prefix.clone()),
+            None => GroupId::BUILTIN.contains(&shard).then(|| prefix_of(shard)),
         }
     }
 

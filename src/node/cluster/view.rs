@@ -235,8 +235,9 @@ impl ViewCache {
         [online, offline]: [Vec<NodeId>; 2],
         (cursor, delta): (LocationCursor, LocationDelta),
     ) {
-        *self.last_response.write() = Some(at);
         let mut current = self.current.write();
+        // Under the lock, so that a reader who sees this time also gets the new state.
+        *self.last_response.write() = Some(at);
         let mut groups = current.groups.clone();
         groups.apply_delta(cursor, delta);
         *current = Arc::new(ClusterState {

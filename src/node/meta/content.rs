@@ -40,7 +40,7 @@ impl Meta {
         let Some((first, _)) = files.first() else {
             return Ok(ClientResponse::Resolved(Vec::new()));
         };
-        let shard = self.replicas.shard_of(first)?;
+        let shard = self.shard_to_read(first, level)?;
         (shard.load).record(files.len() as u64, |at| files[at as usize].0.parent());
         let read = move |view: &dyn KeyspaceRead| resolve_first(view, &files);
         let found = shard.read_names(level, read).await?;

@@ -16,17 +16,28 @@ impl Meta {
             Some(shard) => {
                 let route: Vec<_> = self.cluster.route_to(shard).into_iter().collect();
                 let leader = route.iter().flat_map(|route| &route.leader);
-                let nodes = addresses_of(&self.cluster.view(), leader);
+                let lost = route.iter().flat_map(|route| &route.no_quorum);
+                let voters = lost.flat_map(|lost| lost.down.iter().chain(&lost.survivors));
+                let nodes = addresses_of(&self.cluster.view(), leader.chain(voters));
                 (route, nodes)
             }
         };
         ClientResponse::Hello(self.cluster.hello(caller, routes, nodes))
     }
 
-    /// Returns the current acting set of each chunk.
+    /// Returns the current acting set of each chunk, followed by its handoff nodes if all of it is
+    /// down. Without the root group, no node is declared offline and replaced in the acting set.
     pub(crate) fn locate_chunks_for_write(&self, hashes: &[ChunkHash]) -> ClientResponse {
         let view = self.cluster.view();
-        let owners: Vec<Vec<NodeId>> = hashes.iter().map(|hash| view.acting_set(hash)).collect();
+        let down = self.cluster.peers().down();
+        let writers = hashes.iter().map(|hash| {
+            let mut writers = view.acting_set(hash);
+            if writers.iter().all(|node| down.contains(node)) {
+                writers.extend(view.handoff_nodes(hash, &writers));
+            }
+            writers
+        });
+        let owners: Vec<Vec<NodeId>> = writers.collect();
         let nodes = addresses_of(&view, owners.iter().flatten());
         ClientResponse::Owners { owners, nodes }
     }

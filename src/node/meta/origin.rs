@@ -136,6 +136,7 @@ impl Meta {
     ) -> Result<SearchStep<T>> {
         let shard = origin.shard;
         let step = async {
+            self.cluster.ensure_quorum(shard)?;
             match self
                 .replicas
                 .raft(shard)
@@ -161,7 +162,7 @@ impl Meta {
     /// Returns true if the root group confirms that a shard is destroyed. The root group is not
     /// asked about a shard whose location it still reports.
     pub(super) async fn is_destroyed(&self, shard: GroupId) -> bool {
-        if self.cluster.view().location(shard).is_some() {
+        if self.cluster.location(shard).is_some() {
             return false;
         }
         let destroyed = self.coordinator.is_shard_destroyed(shard);

@@ -1,16 +1,35 @@
 //! Handlers for client requests that read the namespace.
 
 use crate::meta::component::Meta;
-use dfs_core::error::{Code, Result};
+use crate::replica::handle::Group;
+use dfs_core::error::{Code, Reason, Result};
 use dfs_core::types::{DfsPath, DirTag, Name, ReadLevel};
 use dfs_proto::ClientResponse;
 use dfs_shard::read::{ListQuery, Listing};
 use dfs_store::KeyspaceRead;
+use std::sync::Arc;
 
 impl Meta {
+    /// Returns the local replica that serves a read of a path.
+    ///
+    /// # Errors
+    /// `redirect` if there is none; `Reason::NoQuorum` unless the read may be stale.
+    pub(super) fn shard_to_read(&self, path: &DfsPath, level: ReadLevel) -> Result<Arc<Group>> {
+        let shard = self.replicas.shard_of(path)?;
+        let is_stale = matches!(level, ReadLevel::Stale | ReadLevel::Since(_));
+        if !is_stale && let Err(error) = self.cluster.ensure_quorum(shard.id) {
+            // A child shard without a local replica may own the path, and have a quorum.
+            return Err(match self.cluster.shard_id_for_path(path) == shard.id {
+                true => error,
+                false => Reason::WrongShard.at(path),
+            });
+        }
+        Ok(shard)
+    }
+
     /// Returns the entry at a path.
     pub(crate) async fn stat(&self, path: DfsPath, level: ReadLevel) -> Result<ClientResponse> {
-        let shard = self.replicas.shard_of(&path)?;
+        let shard = self.shard_to_read(&path, level)?;
         shard.load.record(1, |_| path.parent());
         let entry = shard
             .read_names(level, move |view| dfs_shard::read::stat(view, &path))
@@ -25,7 +44,7 @@ impl Meta {
         level: ReadLevel,
     ) -> Result<ClientResponse> {
         let shard = match paths.first() {
-            Some(first) => self.replicas.shard_of(first)?,
+            Some(first) => self.shard_to_read(first, level)?,
             None => return Ok(ClientResponse::StatMany(Vec::new())),
         };
         (shard.load).record(paths.len() as u64, |at| paths[at as usize].parent());
@@ -53,7 +72,7 @@ impl Meta {
         known: Option<DirTag>,
         level: ReadLevel,
     ) -> Result<ClientResponse> {
-        let shard = self.replicas.shard_of(&path)?;
+        let shard = self.shard_to_read(&path, level)?;
         shard.load.record(1, |_| Some(path.clone()));
         let read = move |view: &dyn KeyspaceRead| {
             let query = ListQuery {
@@ -106,7 +125,7 @@ impl Meta {
         level: ReadLevel,
         query: fn(&dyn KeyspaceRead, &DfsPath) -> Result<T>,
     ) -> Result<T> {
-        let shard = self.replicas.shard_of(&path)?;
+        let shard = self.shard_to_read(&path, level)?;
         let read = move |view: &dyn KeyspaceRead| query(view, &path);
         shard.read_names(level, read).await
     }

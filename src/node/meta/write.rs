@@ -12,7 +12,7 @@ use dfs_core::codec;
 use dfs_core::error::{Code, Error, Result};
 use dfs_core::types::{Ack, ChunkHash, Epoch, GroupId, SessionId, ShardTime, UploadId};
 use dfs_proto::{ClientResponse, Mutation, Op, OpResult, Proof};
-use dfs_shard::schema::command::Request;
+use dfs_shard::schema::command::{CHUNK_PIN_MS, Request};
 use dfs_shard::schema::cross_shard::CrossShard;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -22,6 +22,9 @@ use std::time::Duration;
 /// delay, and so on. After the last retry the client is told to try again.
 const BUSY_RETRY_DELAY_MS: u64 = 2;
 const BUSY_RETRIES_MAX: u32 = 8;
+/// Embedded content that took this long to store is confirmed like any other chunk. Its own arrival
+/// protects it from GC only for `CHUNK_PIN_MS`, however slow the line is.
+const CONFIRM_EMBEDDED_AFTER: Duration = Duration::from_millis(CHUNK_PIN_MS / 4);
 
 /// The result of each operation of a request, and the shard time.
 type Applied = (Vec<OpResult>, ShardTime);
@@ -49,6 +52,7 @@ impl Meta {
         proofs: &[Proof],
         ack: Ack,
     ) -> Result<ClientResponse> {
+        self.cluster.ensure_quorum(shard)?;
         let shard = self.replicas.shard(shard)?;
         ensure_leader(&shard)?;
         validate_mutation(&mutation)?;
@@ -129,14 +133,20 @@ impl Meta {
         let ops = &mut request.mutation.ops;
         let parents = self.weight_of_parents(shard, ops).await?;
         let leadership = shard.proposer.leadership();
-        let to_confirm = referenced_chunks(ops)?;
+        let mut to_confirm = referenced_chunks(ops)?;
         let embedded = cut_embedded(shard, ops)?;
         let weight = parents + count_extents(ops)?;
         let mut stored_under = None;
         if !embedded.is_empty() {
             stored_under = Some(self.cluster.view().newest_epoch());
-            request.pinned_at = Some(shard.proposer.time());
+            let (time, started) = (shard.proposer.time(), self.env.clock.now());
+            let lengths = (embedded.iter()).map(|(hash, data)| (*hash, data.len() as u64));
+            let lengths = Vec::from_iter(lengths);
             self.store_embedded(embedded, ack).await?;
+            match self.env.clock.now().saturating_sub(started) < CONFIRM_EMBEDDED_AFTER {
+                true => request.pinned_at = Some(time),
+                false => to_confirm.extend(lengths),
+            }
         }
         Ok(Attempt {
             request,

@@ -6,7 +6,8 @@
 //! handshakes, heartbeats and their responses raise the receiver's count to the sender's.
 //!
 //! Cluster time thus follows the fastest clock, which can only make a ticket expire early; the
-//! client then renews it. It goes back only if all nodes are down at once, to the root group's time.
+//! client then renews it. It goes back only if all nodes are down at once, to the time that was
+//! last saved with the cluster view.
 
 use dfs_core::types::ShardTime;
 use dfs_env::Env;

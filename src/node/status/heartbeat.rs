@@ -11,6 +11,7 @@ use crate::cluster::root_leader::LastHeartbeat;
 use crate::status::component::Status;
 use crate::worker::{Errors, Worker};
 use dfs_core::error::{Code, Result};
+use dfs_core::types::GroupId;
 use dfs_proto::{GroupLocation, call};
 use std::sync::Arc;
 use std::time::Duration;
@@ -53,12 +54,7 @@ impl Worker for DiscoveryWorker {
 
     async fn work(&mut self, _: &Errors) {
         let status = &self.status;
-        let heard = status
-            .cluster
-            .views()
-            .last_response()
-            .unwrap_or(status.started);
-        let unreachable = status.env.clock.now().saturating_sub(heard) >= ROOT_UNREACHABLE_AFTER;
+        let unreachable = status.cluster.since_root_contact() >= ROOT_UNREACHABLE_AFTER;
         status.cluster.peers().set_root_unreachable(unreachable);
         if unreachable {
             status.cluster.probe_join_addresses().await;
@@ -71,8 +67,6 @@ pub(crate) struct HeartbeatWorker {
     status: Arc<Status>,
     /// Heartbeats denied since the latest success.
     denied: u32,
-    /// Other failures since the latest success.
-    failures: usize,
     /// Time until the next heartbeat.
     pause: Duration,
 }
@@ -82,7 +76,6 @@ impl HeartbeatWorker {
         Self {
             status,
             denied: 0,
-            failures: 0,
             pause: HEARTBEAT_INTERVAL,
         }
     }
@@ -102,7 +95,7 @@ impl Worker for HeartbeatWorker {
         let status = &self.status;
         self.pause = match status.send_heartbeat().await {
             Ok(()) => {
-                (self.denied, self.failures) = (0, 0);
+                self.denied = 0;
                 HEARTBEAT_INTERVAL
             }
             Err(error) if error.code == Code::Denied => {
@@ -116,11 +109,10 @@ impl Worker for HeartbeatWorker {
             Err(error) => {
                 tracing::debug!(%error, "node heartbeat failed");
                 errors.record(&error);
-                if let Err(error) = status.cluster.discover_root_leader(self.failures).await {
+                if let Err(error) = status.cluster.refresh_view_from_replica().await {
                     tracing::warn!(%error, "cannot install a newer cluster view");
                     errors.record(&error);
                 }
-                self.failures = self.failures.wrapping_add(1);
                 HEARTBEAT_RETRY_INTERVAL
             }
         };
@@ -158,11 +150,14 @@ impl Status {
             .views()
             .last_response()
             .map(|at| now.saturating_sub(at));
+        // An unreachable node is offline although its heartbeats are answered.
+        let id = self.local.id;
+        let is_back = self.cluster.view().offline.contains(&id) && !response.offline.contains(&id);
         let heard = [response.online, response.offline];
         self.cluster
             .views()
             .apply_heartbeat_response(now, heard, (sent, response.groups));
-        if away.is_some_and(|away| away >= self.cluster.offline_after() / 2) {
+        if is_back || away.is_some_and(|away| away >= self.cluster.offline_after() / 2) {
             // This node may have missed chunk writes meanwhile, and the nodes that have them may
             // consider it offline.
             self.chunks.repair_queue().request_scan();
@@ -170,11 +165,15 @@ impl Status {
         if response.view > self.cluster.view().cluster.version {
             self.cluster.fetch_view(response.view).await?;
         }
+        if self.cluster.view().cluster.version >= response.view {
+            self.cluster.confirm_view();
+        }
         Ok(())
     }
 
     /// Returns the last heartbeat of every node, from the root group's leader.
     pub(crate) async fn last_heartbeats(&self) -> Result<Vec<LastHeartbeat>> {
+        self.cluster.ensure_quorum(GroupId::ROOT)?;
         if let Ok(root) = self.replicas.ensure_root_leader() {
             root.raft.read_barrier().await?;
             let own = self.build_heartbeat().await;

@@ -3,7 +3,7 @@
 use crate::status::component::{CachedShardStats, Status};
 use dfs_core::error::Result;
 use dfs_core::types::{Extensions, GroupId, LogIndex, ReplicaId};
-use dfs_proto::{NodeHeartbeat, ReplicaReport};
+use dfs_proto::{NodeHeartbeat, NodeReport, ReplicaReport};
 use std::time::Duration;
 
 /// A disk that has not reported its free space for this long is considered hung rather than slow.
@@ -48,6 +48,9 @@ impl Status {
             if is_leader {
                 (replica.voters, replica.learners) = (status.voters, status.learners);
                 replica.stable_voter_ids = status.stable_voters;
+            }
+            // Without the root group, `dfs status` takes them from any replica.
+            if is_leader || self.cluster.is_cut_off() {
                 self.fill_shard_stats(group, &mut replica).await;
             }
             replicas.push(replica);
@@ -76,6 +79,7 @@ impl Status {
             incarnation: self.cluster.peers().incarnation(),
             disk_total,
             disk_available,
+            chunk_space: self.storage.chunk_space(),
             chunks,
             chunk_bytes,
             uptime_ms: u64::try_from(uptime.as_millis()).unwrap_or(u64::MAX),
@@ -85,12 +89,22 @@ impl Status {
             has_ca_kek: self.auth.identity().has_ca_kek(),
             corruption: self.corruption_reports(),
             reasons: self.health_warnings(),
+            is_unreachable: false,
             awaiting_repair: (self.replicas.awaiting_repair().into_iter())
                 .map(|(group, ..)| group)
                 .collect(),
             location_cursor: self.cluster.view().groups.cursor(),
             time: self.cluster.ticket_time(),
             extensions: Extensions::default(),
+        }
+    }
+
+    /// Builds the response to a probe.
+    pub(crate) async fn build_report(&self) -> NodeReport {
+        NodeReport {
+            heartbeat: self.build_heartbeat().await,
+            view: self.cluster.view().cluster.version,
+            groups: self.cluster.local_locations(),
         }
     }
 
@@ -159,10 +173,12 @@ impl Status {
     /// Describes the corruption on this node, one message per problem.
     pub(crate) fn corruption_reports(&self) -> Vec<String> {
         let mut corruption = self.storage.corruption_found_at_startup();
-        for (group, _, why) in self.replicas.broken() {
-            corruption.push(format!(
-                "its replica of group {group} must be replaced ({why})"
-            ));
+        for (group, replica, why) in self.replicas.broken() {
+            if self.replicas.is_broken(group, replica) {
+                corruption.push(format!(
+                    "its replica of group {group} must be replaced ({why})"
+                ));
+            }
         }
         for (group, running) in self.replicas.all() {
             let (members, reverted) =
@@ -209,8 +225,16 @@ impl Status {
                     .into(),
             );
         }
+        for (group, replica, _) in self.replicas.broken() {
+            if self.replicas.is_set_aside(group, replica) {
+                reasons.push(format!(
+                    "a recovery has set its replica of group {group} aside"
+                ));
+            }
+        }
         reasons.extend(self.coordinator.in_doubt_warnings());
-        if let Err(error) = self.storage.ensure_free_space() {
+        reasons.extend(self.storage.chunk_store().warnings());
+        if let Err(error) = self.storage.ensure_chunk_space() {
             reasons.push(format!("it accepts no new data ({})", error.message));
         }
         for (group, running) in self.replicas.all() {

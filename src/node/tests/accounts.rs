@@ -1,11 +1,13 @@
 //! What a node takes from the root group and keeps without it: users, and cluster time.
 
+use crate::caller::Caller;
+use crate::tests::support::ops::mutation;
 use crate::tests::{TestProcess, run};
 use dfs_core::error::Code;
-use dfs_core::types::{NodeId, ShardTime, Uid};
+use dfs_core::types::{Ack, DfsPath, GroupId, NodeId, ReadLevel, ShardTime, Uid};
 use dfs_env::sim::SimDisk;
 use dfs_net::Peer;
-use dfs_proto::{HandshakeRequest, NewUser};
+use dfs_proto::{ClientRequest, HandshakeRequest, NewUser};
 use dfs_root::RootCommand;
 use std::time::Duration;
 
@@ -87,6 +89,43 @@ fn cluster_time_follows_the_highest_count_that_a_node_hears() {
         assert!(response.await.unwrap().time >= ShardTime(2 * hour));
         assert!(node.cluster.ticket_time() >= ShardTime(2 * hour));
         process.assert_no_failures();
+        process.stop();
+    });
+}
+
+#[test]
+fn after_an_hour_without_the_root_group_only_administrators_are_served_and_change_no_files() {
+    run(async {
+        // No worker runs, so the registration has sent the only heartbeat.
+        let process = TestProcess::start(&SimDisk::new(9)).await.unwrap();
+        let (node, admin) = (process.node.clone(), Caller::first_admin());
+        let user = Caller {
+            admin: false,
+            ..admin.clone()
+        };
+        let hello = ClientRequest::Hello {
+            version: String::new(),
+        };
+        let stat = ClientRequest::Stat {
+            path: DfsPath::root(),
+            level: ReadLevel::Stale,
+        };
+        let change = ClientRequest::Mutate {
+            shard: GroupId::FIRST,
+            mutation: mutation(1, Vec::new()),
+            proofs: Vec::new(),
+            ack: Ack::default(),
+        };
+        let served = |caller| {
+            [&hello, &stat, &change].map(|it| node.cluster.ensure_trusted(caller, it).is_ok())
+        };
+        tokio::time::sleep(Duration::from_secs(59 * 60)).await;
+        assert_eq!((served(&user), served(&admin)), ([true; 3], [true; 3]));
+        tokio::time::sleep(Duration::from_secs(2 * 60)).await;
+        assert_eq!(served(&user), [true, false, false]);
+        assert_eq!(served(&admin), [true, true, false]);
+        node.status.send_heartbeat().await.unwrap();
+        assert_eq!(served(&user), [true; 3]);
         process.stop();
     });
 }

@@ -116,6 +116,7 @@ impl Coordinator {
         let is_child = |group: GroupId| !GroupId::BUILTIN.contains(&group);
         let view = self.cluster.view();
         view.groups.iter().any(|location| is_child(location.group))
+            || self.cluster.located_groups().into_iter().any(is_child)
             || self.replicas.shards().iter().any(|one| is_child(one.id))
     }
 

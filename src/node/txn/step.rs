@@ -57,6 +57,7 @@ impl Coordinator {
         step: TxnStep,
         timeout: Duration,
     ) -> Result<TxnStepResult> {
+        self.cluster.ensure_quorum(group)?;
         if self.leads(group) {
             return self.execute_txn_step(group, step).await;
         }
@@ -68,6 +69,7 @@ impl Coordinator {
     /// Has a group's leader serve a query.
     pub(crate) async fn send_query(&self, group: GroupId, query: Query) -> Result<QueryResult> {
         let sent = async {
+            self.cluster.ensure_quorum(group)?;
             if self.leads(group) {
                 return self.serve_query(group, query).await;
             }
@@ -151,7 +153,10 @@ fn before_decision(shard: GroupId, error: Error) -> Error {
             Code::Redirect => Code::Busy,
             code => code,
         },
-        message: format!("shard {shard}: {}", error.message),
+        message: match error.group_without_quorum() {
+            Some(_) => error.message.clone(),
+            None => format!("shard {shard}: {}", error.message),
+        },
         reason: error
             .reason
             .or(unreachable.filter(|_| error.code == Code::Unavailable)),
