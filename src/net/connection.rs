@@ -1,15 +1,16 @@
 //! An authenticated connection to a node, for calls and streams. Created by `Endpoint`; used by
 //! `client` and `node`.
 
+use crate::congestion::delivered;
 use crate::error::{self, close};
 use crate::peer::Peer;
-use crate::settings::OPEN_TIMEOUT;
+use crate::stall::{Awaited, StallDetector};
 use crate::stream::Stream;
 use bytes::Bytes;
 use dfs_core::error::{Error, Result};
 use std::net::SocketAddr;
+use std::sync::Arc;
 use std::time::Duration;
-use tokio::time::timeout;
 
 /// A connection, cheap to clone. It ends when all clones and streams are dropped, either side
 /// closes it, or the peer becomes unresponsive.
@@ -17,7 +18,7 @@ use tokio::time::timeout;
 pub struct Connection {
     inner: quinn::Connection,
     peer: Peer,
-    remote: SocketAddr,
+    detector: Arc<StallDetector>,
     stall_timeout: Duration,
 }
 
@@ -25,65 +26,55 @@ impl Connection {
     pub(crate) fn new(
         inner: quinn::Connection,
         peer: Peer,
-        remote: SocketAddr,
+        detector: Arc<StallDetector>,
         stall_timeout: Duration,
     ) -> Connection {
         Connection {
             inner,
             peer,
-            remote,
+            detector,
             stall_timeout,
         }
     }
 
     /// Sends one request frame on a new stream and returns the response frame.
     ///
+    /// `limit` is a stall timeout: the time that the peer has for its work. Transmission in either
+    /// direction does not count, and a few round trips are added. A caller that must not wait longer
+    /// in any case needs a timeout of its own.
+    ///
     /// # Errors
     /// `usage` if the request exceeds the frame limit, `busy` if it was certainly not executed,
     /// otherwise `unavailable`. `may_have_happened` is set if QUIC had accepted the complete
     /// request.
-    pub async fn call(&self, request: &[u8], deadline: Duration) -> Result<Bytes> {
-        let mut sent = false;
-        let result = match timeout(deadline, self.exchange(request, &mut sent)).await {
-            Ok(result) => result,
-            Err(_) => Err(Error::unavailable(format!(
-                "no response from {} within {deadline:.1?}",
-                self.remote
-            ))),
-        };
-        result.map_err(|e| match sent && !e.code.is_retryable() {
-            true => e.unknown_outcome(),
-            false => e,
+    pub async fn call(&self, request: &[u8], limit: Duration) -> Result<Bytes> {
+        let mut stream = self.open_with_stall_timeout(limit).await?;
+        stream.send_frame(request).await?;
+        let result = stream.recv_response().await;
+        result.map_err(|e| match e.code.is_retryable() {
+            true => e,
+            false => e.unknown_outcome(),
         })
     }
 
-    async fn exchange(&self, request: &[u8], sent: &mut bool) -> Result<Bytes> {
-        let mut stream = self.open_without_timeout().await?;
-        stream.send_frame(request).await?;
-        *sent = true;
-        stream.finish()?;
-        let reply = stream.recv_frame().await?;
-        reply.ok_or_else(|| error::malformed(self.remote, "the stream ended without a response"))
-    }
-
-    /// Opens a stream for bulk data. Waits up to 30 s if the peer's stream limit is reached.
+    /// Opens a stream with the endpoint's stall timeout. Waits if the peer's stream limit is
+    /// reached.
     ///
     /// # Errors
     /// `unavailable` on a timeout or if the connection has ended.
     pub async fn open(&self) -> Result<Stream> {
-        match timeout(OPEN_TIMEOUT, self.open_without_timeout()).await {
-            Ok(stream) => stream,
-            Err(_) => Err(Error::unavailable(format!(
-                "cannot send to {} (too many requests at once)",
-                self.remote
-            ))),
-        }
+        self.open_with_stall_timeout(self.stall_timeout).await
     }
 
-    async fn open_without_timeout(&self) -> Result<Stream> {
-        match self.inner.open_bi().await {
-            Ok(halves) => Ok(Stream::new(halves, self.remote, self.stall_timeout, None)),
-            Err(e) => Err(error::from_connection_error(&e, self.remote)),
+    /// Like [`Connection::open`], with another stall timeout.
+    pub async fn open_with_stall_timeout(&self, limit: Duration) -> Result<Stream> {
+        let (detector, remote) = (&self.detector, self.remote());
+        match (detector.wait(Awaited::Space, limit, self.inner.open_bi())).await {
+            Some(Ok(halves)) => Ok(Stream::new(halves, detector, limit, None)),
+            Some(Err(e)) => Err(error::from_connection_error(&e, remote)),
+            None => Err(Error::unavailable(format!(
+                "cannot send to {remote} (too many requests at once)"
+            ))),
         }
     }
 
@@ -107,12 +98,22 @@ impl Connection {
 
     /// Returns the address that was dialed.
     pub fn remote(&self) -> SocketAddr {
-        self.remote
+        self.detector.remote
     }
 
     /// Returns the smoothed round-trip time.
     pub fn rtt(&self) -> Duration {
         self.inner.rtt()
+    }
+
+    /// Returns the shortest round-trip time so far: the distance of the peer, without any queue.
+    pub fn min_rtt(&self) -> Duration {
+        self.inner.min_rtt()
+    }
+
+    /// Returns whether the peer has acknowledged bulk data within this time.
+    pub fn has_delivered_within(&self, time: Duration) -> bool {
+        (delivered(&self.inner).at).is_some_and(|at| at.elapsed() < time)
     }
 
     /// Returns the number of datagrams received so far. A live peer sends at least
@@ -128,7 +129,7 @@ impl Connection {
 
     /// Waits until the connection has ended and returns the reason.
     pub async fn closed(&self) -> Error {
-        error::from_connection_error(&self.inner.closed().await, self.remote)
+        error::from_connection_error(&self.inner.closed().await, self.remote())
     }
 
     /// Closes the connection immediately. Requests in flight fail on both sides.

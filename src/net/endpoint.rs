@@ -4,13 +4,16 @@
 use crate::connection::Connection;
 use crate::error::{self, close, malformed};
 use crate::greeting::send_greeting;
+use crate::line::Line;
 use crate::options::EndpointOptions;
 use crate::peer::{ALPN_JOIN, ALPN_NODE, Peer, peer_of};
+use crate::resolve::resolve_all;
 use crate::runtime::YieldingRuntime;
 use crate::server::accept::Server;
 use crate::server::service::ServerParts;
 use crate::settings::{DATAGRAM_BYTES_MAX, INCOMING_MAX, LINGER_TIMEOUT, Role, transport};
-use crate::socket;
+use crate::socket::{self, ListenSocket};
+use crate::stall::StallDetector;
 use crate::stream::Stream;
 use crate::tls::config::{ClientTls, SERVER_NAME, ServerTls};
 use dfs_core::error::{Error, Result};
@@ -32,6 +35,7 @@ pub struct Endpoint {
     env: Env,
     local: SocketAddr,
     stall_timeout: Duration,
+    line: Line,
     listener: Option<Listener>,
 }
 
@@ -63,19 +67,42 @@ impl Endpoint {
         server: Option<ServerParts>,
         options: EndpointOptions,
     ) -> Result<Endpoint> {
-        let runtime = Arc::new(YieldingRuntime::current());
-        let socket = runtime
-            .wrap_udp_socket(socket::open(listen)?)
-            .map_err(|e| Error::io("listen on UDP", listen.to_string(), &e))?;
-        Self::on_socket(env, socket, runtime, server, options)
+        Self::on_listen_socket(env, &ListenSocket::bind(listen)?, server, options)
     }
 
-    /// Checks that an address can be bound, so that a start can fail before it creates any files.
+    /// Starts serving on a socket that is bound already. Close the endpoint before another one uses
+    /// the socket.
     ///
     /// # Errors
-    /// As [`Endpoint::bind`].
-    pub fn check_bind(listen: SocketAddr) -> Result<()> {
-        socket::check_bind(listen)
+    /// `corrupt` for unusable credentials.
+    pub fn serve(env: &Env, socket: &ListenSocket, server: ServerParts) -> Result<Endpoint> {
+        Self::on_listen_socket(env, socket, Some(server), EndpointOptions::default())
+    }
+
+    fn on_listen_socket(
+        env: &Env,
+        socket: &ListenSocket,
+        server: Option<ServerParts>,
+        options: EndpointOptions,
+    ) -> Result<Endpoint> {
+        let runtime = Arc::new(YieldingRuntime::current());
+        let wrapped = socket
+            .duplicate()
+            .and_then(|it| runtime.wrap_udp_socket(it));
+        let failed = |e| Error::io("listen on UDP", socket.local_addr().to_string(), &e);
+        Self::on_socket(env, wrapped.map_err(failed)?, runtime, server, options)
+    }
+
+    /// Resolves a `HOST:PORT` to its first address, preferably of an IP version that this endpoint
+    /// can send to.
+    ///
+    /// # Errors
+    /// As for [`resolve_all`].
+    pub async fn resolve(&self, address: &str) -> Result<SocketAddr> {
+        let found = resolve_all(&self.env, address, usize::MAX).await?;
+        let is_dual_stack = self.local.is_ipv6() && self.local.ip().is_unspecified();
+        let is_usable = |to: &&SocketAddr| is_dual_stack || to.is_ipv6() == self.local.is_ipv6();
+        Ok(*found.iter().find(is_usable).unwrap_or(&found[0]))
     }
 
     /// Returns the local address of the route to `to`, or `None` if there is no route. Sends
@@ -105,6 +132,11 @@ impl Endpoint {
             .transpose()?;
         let config = listener.as_ref().map(|listener| (*listener.config).clone());
         let endpoint_config = endpoint_config(&secret, env);
+        let line = Line::default();
+        let socket = match &listener {
+            Some(_) => socket,
+            None => line.meter(socket),
+        };
         let quic =
             quinn::Endpoint::new_with_abstract_socket(endpoint_config, config, socket, runtime)
                 .map_err(failed)?;
@@ -117,6 +149,7 @@ impl Endpoint {
             env: env.clone(),
             local,
             stall_timeout: options.stall_timeout,
+            line,
             listener,
         })
     }
@@ -150,6 +183,11 @@ impl Endpoint {
         self.local
     }
 
+    /// Returns the meter of this endpoint's bulk data.
+    pub fn line(&self) -> Line {
+        self.line.clone()
+    }
+
     /// Connects using one of the ALPN protocols. Returns once the node has accepted the identity.
     ///
     /// # Errors
@@ -167,7 +205,8 @@ impl Endpoint {
             .quic
             .connect_with(config, to, SERVER_NAME)
             .map_err(|e| connect_failed(&e, to))?;
-        let handshake = client_handshake(connecting, to, tls.is_pinned(), self.stall_timeout);
+        let line = self.listener.is_none().then(|| self.line());
+        let handshake = client_handshake(connecting, to, tls.is_pinned(), self.stall_timeout, line);
         match timeout(deadline, handshake).await {
             Ok(result) => result,
             Err(_) => Err(Error::unavailable(format!(
@@ -188,7 +227,7 @@ impl Endpoint {
             Role::Client
         };
         let mut config = quinn::ClientConfig::new(Arc::new(tls.quic(alpn, &self.env.clock)?));
-        config.transport_config(Arc::new(transport(role)));
+        config.transport_config(Arc::new(transport(role, Some(self.line()))));
         let rng = self.env.rng.clone();
         config.initial_dst_cid_provider(Arc::new(move || ConnectionId::new(&rng.bytes16())));
         Ok(config)
@@ -211,7 +250,7 @@ impl Endpoint {
 impl Listener {
     fn new(env: &Env, parts: ServerParts, options: EndpointOptions) -> Result<Listener> {
         let mut config = quinn::ServerConfig::with_crypto(Arc::new(parts.tls.quic(&env.clock)?));
-        config.transport_config(Arc::new(transport(Role::Server)));
+        config.transport_config(Arc::new(transport(Role::Server, None)));
         config.max_incoming(INCOMING_MAX);
         let server = Server::new(env.clone(), parts.service, parts.admission, options);
         Ok(Listener {
@@ -227,6 +266,7 @@ async fn client_handshake(
     to: SocketAddr,
     pinned: bool,
     stall_timeout: Duration,
+    line: Option<Line>,
 ) -> Result<Connection> {
     let failed = |e| match pinned {
         true => error::from_join_error(&e, to),
@@ -238,8 +278,9 @@ async fn client_handshake(
         _ => return Err(malformed(to, "a certificate that is not a node's")),
     };
     let halves = connection.open_bi().await.map_err(failed)?;
-    send_greeting(Stream::new(halves, to, stall_timeout, None), to).await?;
-    Ok(Connection::new(connection, peer, to, stall_timeout))
+    let detector = StallDetector::new(&connection, to, line);
+    send_greeting(Stream::new(halves, &detector, stall_timeout, None), to).await?;
+    Ok(Connection::new(connection, peer, detector, stall_timeout))
 }
 
 fn connect_failed(error: &ConnectError, to: SocketAddr) -> Error {

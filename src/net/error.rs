@@ -7,7 +7,6 @@
 use dfs_core::error::{Code, Error, Reason};
 use quinn::{ConnectionError, ReadError, VarInt, WriteError};
 use std::net::SocketAddr;
-use std::time::Duration;
 
 /// Connection close codes.
 pub(crate) mod close {
@@ -27,6 +26,8 @@ pub(crate) mod close {
     pub(crate) const UNAVAILABLE: VarInt = VarInt::from_u32(5);
     /// The peer is a node that was removed from the cluster.
     pub(crate) const NODE_REMOVED: VarInt = VarInt::from_u32(6);
+    /// The peer is a node that a recovery declared lost.
+    pub(crate) const NODE_LOST: VarInt = VarInt::from_u32(7);
 }
 
 /// Maximum length of a close reason, sent or shown: one sentence that fits in a packet.
@@ -87,6 +88,7 @@ pub(crate) fn from_connection_error(error: &ConnectionError, remote: SocketAddr)
                 .hint("use a node identity for nodes and a user identity for clients"),
             },
             close::NODE_REMOVED => Reason::NodeRemoved.into(),
+            close::NODE_LOST => Reason::NodeLost.into(),
             close::UNAVAILABLE => match sanitize_reason(&closed.reason) {
                 Some(why) => unavailable(&why),
                 None => unavailable("the node accepts no new connections"),
@@ -217,14 +219,6 @@ fn from_abort_code(code: VarInt, remote: SocketAddr) -> Error {
 /// Returns the error for a peer that violated the framing.
 pub(crate) fn malformed(remote: SocketAddr, why: &str) -> Error {
     Error::unavailable(format!("{remote} sent malformed bytes ({why})"))
-}
-
-/// Returns the error for a peer that sent or read nothing for too long.
-pub(crate) fn stalled(remote: SocketAddr, stall_timeout: Duration) -> Error {
-    Error::unavailable(format!(
-        "{remote} stalled (no progress for {} seconds)",
-        stall_timeout.as_secs()
-    ))
 }
 
 #[cfg(test)]

@@ -8,6 +8,7 @@
 //! | `server/` | accepts and admits peers, and passes their streams to a [`Service`] |
 //! | `tls/`, `peer`, `greeting` | authentication, and the start of a connection |
 //! | `options`, `settings` | the limits that a caller can change, and the fixed parameters |
+//! | `stall`, `line`, `congestion` | timeouts that count progress, and congestion control |
 //! | `budget`, `rate` | hierarchical budgets and a rate limiter |
 //! | `socket`, `udp`, `runtime` | the UDP socket and the tasks that QUIC runs on |
 //! | `resolve` | host name resolution |
@@ -45,6 +46,9 @@
 //! frame:  length u32 little-endian (at most FRAME_BYTES_MAX) │ bytes
 //! raw:    bytes, as many as the frames before them announced
 //! ```
+//! Before its response, a node may send **progress reports**: the length `0xffff_fffe` alone. Each
+//! restarts the requester's stall timeout.
+//!
 //! A sender ends its direction with `finish`. A stream dropped without it is reset, so a truncated
 //! response never looks complete. One of the reset codes states that the request was certainly not
 //! executed.
@@ -54,7 +58,7 @@
 //! authenticated. The frames of all requests being served share one memory budget with their
 //! responses and are charged as they arrive; a request that exceeds the budget is rejected as not
 //! executed. A stream is aborted if its peer stalls for the stall timeout, or trickles data for
-//! longer than [`transfer_timeout`] (a few times that when reading). An ordinary user gets at most
+//! longer than [`transfer_timeout`]. An ordinary user gets at most
 //! a quarter of the connections and frame memory across all connections ([`Account`]), and some of
 //! each is reserved for administrators.
 //!
@@ -68,10 +72,12 @@
 //! and that one time they wait for the idle timeout.
 
 mod budget;
+mod congestion;
 mod connection;
 mod endpoint;
 mod error;
 mod greeting;
+mod line;
 mod options;
 mod peer;
 mod rate;
@@ -80,6 +86,7 @@ mod runtime;
 mod server;
 mod settings;
 mod socket;
+mod stall;
 mod stream;
 mod tls;
 mod udp;
@@ -89,6 +96,7 @@ mod tests;
 
 pub use connection::Connection;
 pub use endpoint::Endpoint;
+pub use line::Line;
 pub use options::{EndpointOptions, transfer_timeout};
 pub use peer::{ALPN_CLIENT, ALPN_JOIN, ALPN_NODE, Peer};
 pub use rate::RateLimiter;
@@ -98,6 +106,7 @@ pub use runtime::YieldingRuntime;
 pub use server::account::Account;
 pub use server::admission::{AdmissionCheck, AdmissionError};
 pub use server::service::{Incoming, ServerParts, Service};
+pub use socket::ListenSocket;
 pub use stream::Stream;
 pub use stream::recv::RecvHalf;
 pub use stream::send::SendHalf;

@@ -4,8 +4,11 @@
 //! Unless stated otherwise, the values were measured on loopback. The datagram size matters most by
 //! far: 1.0 GiB/s at 1,452 bytes, 3.4 GiB/s at 6,500.
 
+use crate::congestion;
+use crate::line::Line;
 use dfs_core::limits::MIB;
 use quinn::{IdleTimeout, MtuDiscoveryConfig, TransportConfig, VarInt};
+use std::sync::Arc;
 use std::time::Duration;
 
 /// Upper bound for path MTU discovery; a 1,500-byte network stays at 1,452. Ten datagrams go out in
@@ -56,21 +59,22 @@ pub(crate) const JOINER_FRAME_BYTES_MAX: usize = 4 * 1024;
 pub(crate) const JOINER_FRAMES_KIB_MAX: usize = 16;
 /// Minimum bytes per second at which a frame or chunk must arrive, after an allowance of
 /// the stall timeout. Otherwise a peer could hold memory and a permit by trickling bytes.
-pub(crate) const RATE_BYTES_MIN: u64 = 64 * 1024;
-/// Number of responses assumed to share a peer's bandwidth. The peer may read each one this many
-/// times more slowly.
-pub(crate) const CONCURRENT_RESPONSES: u64 = 8;
+/// A hundred streams on a line of 1 Mbit/s each get more.
+pub(crate) const RATE_BYTES_MIN: u64 = 1024;
 
 /// Time limit from the first datagram to the greeting.
 pub(crate) const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
-/// Time limit for obtaining a stream on a connection if the caller sets no deadline.
-pub(crate) const OPEN_TIMEOUT: Duration = Duration::from_secs(30);
 /// Time limit for sending the last packets of a closed endpoint.
 pub(crate) const LINGER_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Round-trip estimate before the first measurement. A lost first datagram is retransmitted after
 /// three times this. quinn's default of 333 ms is meant for the Internet.
 const INITIAL_RTT: Duration = Duration::from_millis(100);
+
+/// A packet is lost once a later one is acknowledged and it is this many round trips old. The count
+/// of later packets is ignored. Jitter reorders packets, and with the defaults of RFC 9002 (9/8, or
+/// three packets) many that are merely late would be sent twice.
+const LOST_AFTER_ROUND_TRIPS: f32 = 1.5;
 
 /// The local role on a connection, which determines its timers.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -100,8 +104,9 @@ impl Role {
     }
 }
 
-/// Returns the QUIC transport configuration for a role.
-pub(crate) fn transport(role: Role) -> TransportConfig {
+/// Returns the QUIC transport configuration for a role. Its connections add their progress to
+/// `line`.
+pub(crate) fn transport(role: Role, line: Option<Line>) -> TransportConfig {
     let mut mtu = MtuDiscoveryConfig::default();
     mtu.upper_bound(DATAGRAM_BYTES_MAX);
     let (window, streams) = match role {
@@ -111,8 +116,11 @@ pub(crate) fn transport(role: Role) -> TransportConfig {
     };
     let idle = IdleTimeout::try_from(role.idle_timeout()).expect("well below 2^62 ms");
     let mut config = TransportConfig::default();
-    // Congestion control stays Cubic and segmentation offload stays on: quinn's defaults.
+    // Segmentation offload stays on, which is quinn's default.
     config
+        .congestion_controller_factory(Arc::new(congestion::Factory(line)))
+        .time_threshold(LOST_AFTER_ROUND_TRIPS)
+        .packet_threshold(u32::MAX)
         .mtu_discovery_config(Some(mtu))
         .stream_receive_window(VarInt::from_u32(STREAM_WINDOW_BYTES))
         .receive_window(VarInt::from_u32(window))

@@ -16,6 +16,7 @@ use crate::settings::{
     JOINER_FRAME_BYTES_MAX, JOINER_FRAMES_KIB_MAX, JOINER_LIFETIME_MAX, JOINER_STREAMS_MAX,
     JOINERS_MAX, JOINS_PER_SECOND_MAX, RAISE_LIMIT_AFTER_STREAMS, WINDOW_BYTES,
 };
+use crate::stall::StallDetector;
 use crate::stream::Stream;
 use crate::stream::recv::FrameLimits;
 use dfs_core::limits::{FRAME_BYTES_MAX, STREAMS_MAX};
@@ -160,8 +161,8 @@ impl Server {
         let mut closed = 0;
         for (connection, admitted) in self.open.all() {
             let verdict = self.admission.admits(&admitted.peer);
-            if let Err(rejection @ (AdmissionError::Denied(_) | AdmissionError::NodeRemoved)) =
-                verdict
+            if let Err(rejection) = verdict
+                && !matches!(rejection, AdmissionError::Unavailable(_))
             {
                 reject(&connection, &admitted, &rejection);
                 closed += 1;
@@ -371,6 +372,7 @@ impl Server {
         let permits = Arc::new(Semaphore::new(max));
         let limits = self.frame_limits(admitted);
         let stall_timeout = self.options.stall_timeout;
+        let detector = StallDetector::new(connection, admitted.remote, None);
         let mut accepted = 0u32;
         loop {
             let Ok(permit) = permits.clone().acquire_owned().await else {
@@ -386,7 +388,7 @@ impl Server {
             if accepted == RAISE_LIMIT_AFTER_STREAMS && admitted.peer != Peer::Anonymous {
                 connection.set_max_concurrent_bi_streams(VarInt::from_u32(STREAMS_MAX));
             }
-            let stream = Stream::new(halves, admitted.remote, stall_timeout, Some(limits.clone()));
+            let stream = Stream::new(halves, &detector, stall_timeout, Some(limits.clone()));
             // Count the stream before checking `stopping`, so that `wait_idle` cannot miss it.
             let guard = self.begin_stream(usage);
             if *self.stopping.borrow() || !self.is_within_rate_limit(admitted) {
@@ -408,6 +410,7 @@ fn reject(connection: &quinn::Connection, admitted: &AdmittedPeer, rejection: &A
     let (code, why) = match rejection {
         AdmissionError::Denied(why) => (close::DENIED, why.as_str()),
         AdmissionError::NodeRemoved => (close::NODE_REMOVED, "the node was removed"),
+        AdmissionError::NodeLost => (close::NODE_LOST, "the node was declared lost"),
         AdmissionError::Unavailable(why) => (close::UNAVAILABLE, why.as_str()),
     };
     tracing::debug!(%remote, %peer, reason = why, "rejected");
@@ -427,7 +430,8 @@ async fn greet(
             connection_kib_max: GREETING_KIB,
             frame_bytes_max: GREETING_BYTES_MAX,
         };
-        let stream = Stream::new(halves, remote, stall_timeout, Some(limits));
+        let detector = StallDetector::new(connection, remote, None);
+        let stream = Stream::new(halves, &detector, stall_timeout, Some(limits));
         respond_to_greeting(stream).await.ok()
     };
     matches!(timeout(HANDSHAKE_TIMEOUT, greeting).await, Ok(Some(())))

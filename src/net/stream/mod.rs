@@ -4,32 +4,111 @@
 pub(crate) mod recv;
 pub(crate) mod send;
 
-use crate::error::abort;
-use crate::stream::recv::{FrameLimits, RecvHalf};
+use crate::error::{abort, malformed};
+use crate::line::Line;
+use crate::stall::{Awaited, StallDetector};
+use crate::stream::recv::{FrameLimits, PROGRESS_REPORT, RecvHalf};
 use crate::stream::send::SendHalf;
 use bytes::{Bytes, BytesMut};
 use dfs_core::error::{Code, Error, Result};
+use futures::future::{Either, select};
 use quinn::{RecvStream, SendStream, VarInt};
-use std::net::SocketAddr;
+use std::pin::pin;
+use std::sync::Arc;
 use std::time::Duration;
+use tokio::time::timeout;
+
+/// Interval between progress reports: well below any stall timeout of a request.
+const REPORT_INTERVAL: Duration = Duration::from_millis(500);
+/// For this fraction of the stall timeout, a request waits for its response with a plain timer. Most
+/// responses arrive by then, and need no record of when the request was delivered.
+const PLAIN_WAIT_DIVISOR: u32 = 8;
 
 /// Both directions of a stream. Any error leaves the affected direction unusable.
 pub struct Stream {
     send: SendHalf,
     recv: RecvHalf,
+    detector: Arc<StallDetector>,
 }
 
 impl Stream {
     /// Wraps a QUIC stream. An inbound stream has `limits`, and its frames are charged to a budget.
     pub(crate) fn new(
         (send, recv): (SendStream, RecvStream),
-        remote: SocketAddr,
+        detector: &Arc<StallDetector>,
         stall_timeout: Duration,
         limits: Option<FrameLimits>,
     ) -> Stream {
         Stream {
-            send: SendHalf::new(send, remote, stall_timeout),
-            recv: RecvHalf::new(recv, remote, stall_timeout, limits),
+            send: SendHalf::new(send, detector.clone(), stall_timeout, limits.is_some()),
+            recv: RecvHalf::new(recv, detector.clone(), stall_timeout, limits),
+            detector: detector.clone(),
+        }
+    }
+
+    /// Sets how long any further operation may make no progress. Returns the previous limit.
+    pub fn set_stall_timeout(&mut self, limit: Duration) -> Duration {
+        self.send.stall_timeout = limit;
+        std::mem::replace(&mut self.recv.stall_timeout, limit)
+    }
+
+    /// Ends the request and receives the response frame. The stall timeout restarts while the
+    /// request is being delivered, and with each progress report.
+    ///
+    /// # Errors
+    /// As [`RecvHalf::recv_frame`]; `unavailable` if there is no response.
+    pub async fn recv_response(&mut self) -> Result<Bytes> {
+        self.send.finish_request()?;
+        let (remote, limit) = (self.detector.remote, self.recv.stall_timeout);
+        loop {
+            self.wait_for_response().await.unwrap_or_else(|| {
+                let why = format!("no response from {remote} within {limit:.1?}");
+                Err(Error::unavailable(why))
+            })?;
+            match self.recv.recv_length().await? {
+                None => return Err(malformed(remote, "the stream ended without a response")),
+                Some(length) if self.recv.is_progress_report(length) => {}
+                Some(length) => return self.recv.recv_frame_of(length).await,
+            }
+        }
+    }
+
+    /// Waits until the peer sends something. `None`: it has stalled.
+    async fn wait_for_response(&mut self) -> Option<Result<()>> {
+        let (detector, limit) = (&self.detector, self.recv.stall_timeout);
+        let (plain, mut readable) = (limit / PLAIN_WAIT_DIVISOR, pin!(self.recv.readable()));
+        if let Ok(readable) = timeout(plain, &mut readable).await {
+            return Some(readable);
+        }
+        let (delivered, rest) = (self.send.delivered(), limit - plain);
+        // Boxed, so that the future of every request stays small.
+        let slow = Box::pin(async move {
+            let first = select(readable, Box::pin(delivered));
+            match detector.wait(Awaited::Delivery, rest, first).await? {
+                Either::Left((readable, _)) => Some(readable),
+                Either::Right((_, readable)) => detector.wait(Awaited::Frame, rest, readable).await,
+            }
+        });
+        slow.await
+    }
+
+    /// Runs `work`, which waits for other nodes, before the response to an inbound request. While
+    /// `line` is busy, sends progress reports, so that the requester does not give up and send its
+    /// data again. The work needs a timeout of its own.
+    pub async fn report_progress<T>(&mut self, line: &Line, work: impl Future<Output = T>) -> T {
+        let mut work = pin!(work);
+        loop {
+            if let Ok(done) = timeout(REPORT_INTERVAL, &mut work).await {
+                return done;
+            }
+            if line.is_busy() {
+                let report = Box::pin(self.send.send_bytes(Bytes::from_static(&PROGRESS_REPORT)));
+                // Never cut a report short. If it fails, so does the response.
+                if let Either::Left((done, report)) = select(work.as_mut(), report).await {
+                    let _ = report.await;
+                    return done;
+                }
+            }
         }
     }
 
@@ -61,6 +140,13 @@ impl Stream {
     /// See [`SendHalf::send_bytes`].
     pub async fn send_bytes(&mut self, bytes: Bytes) -> Result<()> {
         self.send.send_bytes(bytes).await
+    }
+
+    /// Like [`Stream::send_bytes`], for the raw bytes of a request. A peer that does not read them
+    /// has not stalled while it reports progress.
+    pub async fn send_request_bytes(&mut self, bytes: Bytes) -> Result<()> {
+        let was_reported = || self.recv.take_progress_reports();
+        self.send.send_parts(&mut [bytes], was_reported).await
     }
 
     /// Charges a response to the budget for the lifetime of the stream, since it stays in memory

@@ -4,13 +4,13 @@
 use crate::budget::{Budget, Permit};
 use crate::error::{self, abort};
 use crate::options::transfer_timeout_with;
+use crate::stall::{Awaited, StallDetector};
 use bytes::{Bytes, BytesMut};
 use dfs_core::error::{Code, Error, Result};
 use dfs_core::limits::FRAME_BYTES_MAX;
 use futures::FutureExt;
 use quinn::{RecvStream, VarInt};
 use std::collections::VecDeque;
-use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::timeout;
@@ -25,12 +25,14 @@ const BUDGET_POLL_INTERVAL: Duration = Duration::from_millis(10);
 const BUDGET_POLLS_MAX: u32 = 15;
 /// Packets taken from a stream in one read.
 const PACKETS_PER_READ: usize = 32;
+/// A length prefix that no frame follows: the peer is still working on the request.
+pub(super) const PROGRESS_REPORT: [u8; 4] = 0xffff_fffe_u32.to_le_bytes();
 
 /// The receiving direction. Dropping it before its end tells the peer to stop sending.
 pub struct RecvHalf {
     stream: RecvStream,
-    remote: SocketAddr,
-    stall_timeout: Duration,
+    detector: Arc<StallDetector>,
+    pub(super) stall_timeout: Duration,
     /// Data read from the stream but not yet returned, in order. No element is empty.
     unread: VecDeque<Bytes>,
     /// The budget charged for the frames received so far, held until the stream is dropped. `None`
@@ -60,13 +62,13 @@ impl RecvHalf {
     /// Wraps a direction. With `limits`, its frames are charged to a budget.
     pub(super) fn new(
         stream: RecvStream,
-        remote: SocketAddr,
+        detector: Arc<StallDetector>,
         stall_timeout: Duration,
         limits: Option<FrameLimits>,
     ) -> RecvHalf {
         RecvHalf {
             stream,
-            remote,
+            detector,
             stall_timeout,
             unread: VecDeque::new(),
             charge: limits.map(|limits| FrameCharge {
@@ -99,20 +101,56 @@ impl RecvHalf {
     /// `FRAME_BYTES_MAX`; `busy` if the peer did not accept the request or the frame budget is
     /// exhausted.
     pub async fn recv_frame(&mut self) -> Result<Option<Bytes>> {
-        let Some(length) = self.recv_length().await? else {
-            return Ok(None);
+        loop {
+            match self.recv_length().await? {
+                None => return Ok(None),
+                Some(length) if self.is_progress_report(length) => {}
+                Some(length) => return self.recv_frame_of(length).await.map(Some),
+            }
+        }
+    }
+
+    /// Only the side that serves a stream reports progress, so a client cannot keep one open so.
+    pub(super) fn is_progress_report(&self, length: usize) -> bool {
+        self.charge.is_none() && length == u32::from_le_bytes(PROGRESS_REPORT) as usize
+    }
+
+    /// Consumes the progress reports that have arrived, without waiting. Returns true if there were
+    /// any. The stream must be at the start of a frame.
+    pub(super) fn take_progress_reports(&mut self) -> bool {
+        let mut found = false;
+        loop {
+            let buffered: usize = self.unread.iter().map(Bytes::len).sum();
+            if buffered < PROGRESS_REPORT.len() {
+                match self.stream.read_chunk(usize::MAX, true).now_or_never() {
+                    Some(Ok(Some(chunk))) => self.unread.push_back(chunk.bytes),
+                    // After an error or the end, the next read fails or ends too.
+                    _ => return found,
+                }
+                continue;
+            }
+            let head = self.unread.iter().flat_map(|part| part.iter());
+            if !head.take(PROGRESS_REPORT.len()).eq(&PROGRESS_REPORT) {
+                return found;
+            }
+            for _ in PROGRESS_REPORT {
+                self.take_unread(1);
+            }
+            found = true;
+        }
+    }
+
+    /// Receives the body of a frame whose length has been read.
+    pub(super) async fn recv_frame_of(&mut self, length: usize) -> Result<Bytes> {
+        let (max, total) = match &self.charge {
+            Some(charge) => (charge.frame_bytes_max, self.transfer_timeout(length as u64)),
+            None => (FRAME_BYTES_MAX, Duration::MAX),
         };
-        let max = (self.charge.as_ref()).map_or(FRAME_BYTES_MAX, |charge| charge.frame_bytes_max);
         if length > max {
             return Err(self.malformed(&format!("a frame of {length} bytes")));
         }
-        match timeout(self.transfer_timeout(length as u64), self.recv_body(length)).await {
-            Ok(frame) => frame.map(Some),
-            Err(_) => {
-                self.stop(abort::STALLED);
-                Err(error::stalled(self.remote, self.stall_timeout))
-            }
-        }
+        let frame = timeout(total, self.recv_body(length)).await;
+        frame.unwrap_or_else(|_| Err(self.stalled()))
     }
 
     /// Receives a frame body, charging and allocating memory as it arrives, so that merely
@@ -151,7 +189,7 @@ impl RecvHalf {
         {
             if retries == 0 {
                 self.stop(abort::NOT_SERVED);
-                let from = self.remote;
+                let from = self.detector.remote;
                 let why =
                     format!("too many large requests at once (a request from {from} was rejected)");
                 return Err(Error::new(Code::Busy, why));
@@ -168,12 +206,18 @@ impl RecvHalf {
     /// # Errors
     /// `unavailable` if the peer is gone or sends nothing for the stall timeout.
     pub async fn recv_bytes(&mut self, max: usize) -> Result<Option<Bytes>> {
-        match timeout(self.stall_timeout, self.recv_some(max)).await {
-            Ok(result) => result,
-            Err(_) => {
-                self.stop(abort::STALLED);
-                Err(error::stalled(self.remote, self.stall_timeout))
-            }
+        if let Some(part) = self.take_unread(max) {
+            return Ok(Some(part));
+        }
+        let reading = self.stream.read_chunk(max, true);
+        match (self
+            .detector
+            .wait(Awaited::Frame, self.stall_timeout, reading))
+        .await
+        {
+            Some(Ok(chunk)) => Ok(chunk.map(|chunk| chunk.bytes)),
+            Some(Err(e)) => Err(error::from_read_error(&e, self.detector.remote)),
+            None => Err(self.stalled()),
         }
     }
 
@@ -196,14 +240,18 @@ impl RecvHalf {
     async fn recv_many(&mut self, max: usize, mut put: impl FnMut(Bytes)) -> Result<usize> {
         if self.unread.is_empty() {
             let mut packets: [Bytes; PACKETS_PER_READ] = Default::default();
-            match timeout(self.stall_timeout, self.stream.read_chunks(&mut packets)).await {
-                Ok(Ok(_)) => {}
-                Ok(Err(e)) => return Err(error::from_read_error(&e, self.remote)),
-                Err(_) => {
-                    self.stop(abort::STALLED);
-                    return Err(error::stalled(self.remote, self.stall_timeout));
-                }
+            let reading = self.stream.read_chunks(&mut packets);
+            match (self
+                .detector
+                .wait(Awaited::RawBytes, self.stall_timeout, reading))
+            .await
+            {
+                Some(Ok(_)) => {}
+                Some(Err(e)) => return Err(error::from_read_error(&e, self.detector.remote)),
+                None => return Err(self.stalled()),
             }
+            self.detector
+                .record_received(packets.iter().map(Bytes::len).sum());
             let filled = packets.into_iter().filter(|packet| !packet.is_empty());
             self.unread.extend(filled);
         }
@@ -237,7 +285,16 @@ impl RecvHalf {
         Ok(!self.unread.is_empty())
     }
 
-    async fn recv_length(&mut self) -> Result<Option<usize>> {
+    /// Waits until a frame starts or the stream ends. Cancel-safe.
+    pub(super) async fn readable(&mut self) -> Result<()> {
+        if self.unread.is_empty() {
+            let first = self.recv_some(4).await?;
+            self.unread.extend(first);
+        }
+        Ok(())
+    }
+
+    pub(super) async fn recv_length(&mut self) -> Result<Option<usize>> {
         let mut head = [0; 4];
         let mut have = 0;
         while have < head.len() {
@@ -264,7 +321,7 @@ impl RecvHalf {
         }
         match self.stream.read_chunk(max, true).await {
             Ok(chunk) => Ok(chunk.map(|chunk| chunk.bytes)),
-            Err(e) => Err(error::from_read_error(&e, self.remote)),
+            Err(e) => Err(error::from_read_error(&e, self.detector.remote)),
         }
     }
 
@@ -275,7 +332,12 @@ impl RecvHalf {
 
     fn malformed(&mut self, why: &str) -> Error {
         self.stop(abort::MALFORMED);
-        error::malformed(self.remote, why)
+        error::malformed(self.detector.remote, why)
+    }
+
+    fn stalled(&mut self) -> Error {
+        self.stop(abort::STALLED);
+        self.detector.stalled(self.stall_timeout)
     }
 
     pub(super) fn stop(&mut self, code: VarInt) {

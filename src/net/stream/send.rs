@@ -3,34 +3,51 @@
 
 use crate::error::{self, abort};
 use crate::options::transfer_timeout_with;
-use crate::settings::CONCURRENT_RESPONSES;
+use crate::stall::{Awaited, StallDetector};
 use bytes::{Bytes, BytesMut};
 use dfs_core::error::{Error, Result};
 use dfs_core::limits::FRAME_BYTES_MAX;
 use quinn::{SendStream, VarInt};
-use std::net::SocketAddr;
+use std::sync::Arc;
 use std::time::Duration;
-use tokio::time::{Instant, timeout_at};
+use tokio::time::timeout;
 
 /// Frames of at least this size are sent without being copied after their length prefix.
 const ZERO_COPY_BYTES_MIN: usize = 16 * 1024;
+/// A stream that has sent more than this is bulk data. It yields to all smaller ones, so that
+/// control requests do not wait behind it.
+const BULK_BYTES_MIN: u64 = 16 * 1024;
+const BULK_PRIORITY: i32 = -1;
 
 /// The sending direction. Dropping it without [`SendHalf::finish`] resets it, so the peer sees an
 /// error instead of an early end.
 pub struct SendHalf {
     stream: SendStream,
-    remote: SocketAddr,
-    stall_timeout: Duration,
+    detector: Arc<StallDetector>,
+    pub(super) stall_timeout: Duration,
+    /// The peer opened the stream, and must read at a minimum rate.
+    is_inbound: bool,
+    sent_bytes: u64,
     finished: bool,
+    /// The stream carries a complete request, which is useless once the stream is dropped.
+    is_request: bool,
 }
 
 impl SendHalf {
-    pub(super) fn new(stream: SendStream, remote: SocketAddr, stall_timeout: Duration) -> SendHalf {
+    pub(super) fn new(
+        stream: SendStream,
+        detector: Arc<StallDetector>,
+        stall_timeout: Duration,
+        is_inbound: bool,
+    ) -> SendHalf {
         SendHalf {
             stream,
-            remote,
+            detector,
             stall_timeout,
+            is_inbound,
+            sent_bytes: 0,
             finished: false,
+            is_request: false,
         }
     }
 
@@ -47,7 +64,7 @@ impl SendHalf {
         let mut framed = BytesMut::with_capacity(head.len() + frame.len());
         framed.extend_from_slice(&head);
         framed.extend_from_slice(frame);
-        self.send_parts(&mut [framed.freeze()]).await
+        self.send_bytes(framed.freeze()).await
     }
 
     /// Like [`SendHalf::send_frame`], but takes ownership so that a large frame is not copied.
@@ -59,7 +76,7 @@ impl SendHalf {
             return self.send_frame(&frame).await;
         }
         let head = Bytes::copy_from_slice(&length_prefix(&frame)?);
-        self.send_parts(&mut [head, frame.into()]).await
+        self.send_parts(&mut [head, frame.into()], || false).await
     }
 
     /// Sends raw bytes without copying them.
@@ -67,26 +84,71 @@ impl SendHalf {
     /// # Errors
     /// As [`SendHalf::send_frame`].
     pub async fn send_bytes(&mut self, bytes: Bytes) -> Result<()> {
-        self.send_parts(&mut [bytes]).await
+        self.send_parts(&mut [bytes], || false).await
     }
 
-    async fn send_parts(&mut self, parts: &mut [Bytes]) -> Result<()> {
+    /// Sends all parts. A stall is not one if `was_reported` finds a new progress report.
+    pub(super) async fn send_parts(
+        &mut self,
+        parts: &mut [Bytes],
+        mut was_reported: impl FnMut() -> bool,
+    ) -> Result<()> {
         let bytes: u64 = parts.iter().map(|part| part.len() as u64).sum();
-        // The data waits in memory, so limit the total time that a slow reader can hold it.
-        let shared_bytes = bytes.saturating_mul(CONCURRENT_RESPONSES);
-        let end = Instant::now() + transfer_timeout_with(self.stall_timeout, shared_bytes);
-        while parts.iter().any(|part| !part.is_empty()) {
-            let stalled = end.min(Instant::now() + self.stall_timeout);
-            match timeout_at(stalled, self.stream.write_chunks(parts)).await {
-                Ok(Ok(_)) => {}
-                Ok(Err(e)) => return Err(error::from_write_error(&e, self.remote)),
-                Err(_) => {
-                    self.reset(abort::STALLED);
-                    return Err(error::stalled(self.remote, self.stall_timeout));
+        let was_bulk = self.is_bulk();
+        self.sent_bytes += bytes;
+        if self.is_bulk() && !was_bulk {
+            // Fails only if the direction has ended, which the write reports.
+            let _ = self.stream.set_priority(BULK_PRIORITY);
+        }
+        let (stream, detector, limit) = (&mut self.stream, &self.detector, self.stall_timeout);
+        let sending = async {
+            while parts.iter().any(|part| !part.is_empty()) {
+                match (detector.wait(Awaited::Space, limit, stream.write_chunks(parts))).await {
+                    Some(Ok(_)) => {}
+                    Some(Err(e)) => return Some(Err(error::from_write_error(&e, detector.remote))),
+                    None if was_reported() => {}
+                    None => return None,
                 }
             }
+            Some(Ok(()))
+        };
+        // The data waits in memory, so limit the total time that a slow reader can hold it.
+        let total = match self.is_inbound {
+            true => transfer_timeout_with(limit, bytes),
+            false => Duration::MAX,
+        };
+        let sent = timeout(total, sending).await.ok().flatten();
+        sent.unwrap_or_else(|| {
+            self.reset(abort::STALLED);
+            Err(self.detector.stalled(limit))
+        })
+    }
+
+    fn is_bulk(&self) -> bool {
+        self.sent_bytes > BULK_BYTES_MIN
+    }
+
+    /// Ends a request, unless the direction was aborted.
+    pub(super) fn finish_request(&mut self) -> Result<()> {
+        self.is_request = true;
+        self.finish()
+    }
+
+    /// Resolves once nothing more will be delivered. Returns true if that is because the peer has
+    /// acknowledged the end of the stream.
+    pub(super) fn delivered(&self) -> impl Future<Output = bool> + use<> {
+        let stopped = self.stream.stopped();
+        async { matches!(stopped.await, Ok(None)) }
+    }
+
+    /// Waits until a finished direction is delivered, and discards the rest if the peer stops
+    /// reading. quinn would send all that it has buffered.
+    pub async fn linger(mut self) {
+        let delivered = self.delivered();
+        let waiting = (self.detector).wait(Awaited::Delivery, self.stall_timeout, delivered);
+        if waiting.await != Some(true) {
+            self.reset(abort::ABANDONED);
         }
-        Ok(())
     }
 
     /// Ends the sending direction. Data already sent is still delivered. Idempotent.
@@ -95,7 +157,8 @@ impl SendHalf {
     /// `failed` if the direction was aborted earlier.
     pub fn finish(&mut self) -> Result<()> {
         if !self.finished {
-            let closed = |_| Error::failed(format!("the stream to {} was aborted", self.remote));
+            let remote = self.detector.remote;
+            let closed = |_| Error::failed(format!("the stream to {remote} was aborted"));
             self.stream.finish().map_err(closed)?;
             self.finished = true;
         }
@@ -127,7 +190,8 @@ fn length_prefix(frame: &[u8]) -> Result<[u8; 4]> {
 
 impl Drop for SendHalf {
     fn drop(&mut self) {
-        if !self.finished {
+        // The rest of a rejected or abandoned request must not share the line with its retry.
+        if !self.finished || self.is_request && self.is_bulk() {
             self.reset(abort::ABANDONED);
         }
     }

@@ -118,6 +118,29 @@ async fn call_without_a_response_may_have_happened() {
 }
 
 #[tokio::test]
+async fn progress_reports_restart_the_timeout_of_a_call() {
+    let (_server, connection, _) = pair().await;
+    let response = connection.call(b"report", Duration::from_secs(2)).await;
+    assert_eq!(&response.unwrap()[..], b"done");
+}
+
+#[tokio::test]
+async fn a_hung_request_times_out_although_its_connection_is_busy() {
+    let (_server, connection, _) = pair().await;
+    let busy = async {
+        loop {
+            connection.call(&vec![7; 1 << 20], WAIT).await.unwrap();
+        }
+    };
+    let hung = connection.call(b"never", Duration::from_millis(300));
+    let error = tokio::select! {
+        response = tokio::time::timeout(2 * WAIT, hung) => response.unwrap().unwrap_err(),
+        () = busy => unreachable!(),
+    };
+    assert!(error.may_have_happened, "{error}");
+}
+
+#[tokio::test]
 async fn a_call_on_a_dead_connection_certainly_did_not_happen() {
     let (_server, connection, _) = pair().await;
     connection.close();

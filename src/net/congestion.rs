@@ -1,0 +1,227 @@
+//! Congestion control: quinn's Cubic, except that random loss does not shrink the window. The
+//! controller sees every acknowledgement, so it also records the progress that `stall` counts.
+//!
+//! Cubic takes every loss for congestion. At 2 % loss its window stays near ten packets, which at
+//! 200 ms is about 60 KB/s on any line. Like TCP Veno, this controller ignores a loss while the round
+//! trip shows no queue. A bottleneck with a very short queue never shows one, so like BBRv2 it also
+//! limits the share of packets that may be lost. quinn's own BBR is experimental, and draws random
+//! numbers that a simulation cannot control.
+
+use crate::line::Line;
+use quinn::congestion::{Controller, ControllerFactory, ControllerMetrics, CubicConfig};
+use quinn_proto::RttEstimator;
+use std::any::Any;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+/// 32 packets, as in Chromium's QUIC. quinn's 10 cost a new connection almost two more round trips.
+const INITIAL_WINDOW_BYTES: u64 = 32 * 1_200;
+/// A smoothed round trip of more than this percentage of the base shows a queue. Cubic then keeps
+/// 70 % of its window, which still fills the line.
+const QUEUE_PERCENT: u32 = 150;
+/// If more than this percentage of the recent packets is lost, the cause is congestion.
+const RANDOM_LOSS_PERCENT_MAX: u64 = 5;
+/// The packet counts are halved at this total. They start at a quarter of it without any loss, so
+/// that one early loss is not a high rate.
+const RECENT_PACKETS_MAX: u64 = 512;
+/// A packet of this size carries bulk data, not only a keep-alive or a small request.
+const BULK_PACKET_BYTES_MIN: u64 = 1_000;
+
+/// The bulk data that a connection has moved in one direction.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Progress {
+    pub(crate) bytes: u64,
+    /// When the last of them moved; `None`: there were none.
+    pub(crate) at: Option<tokio::time::Instant>,
+}
+
+/// Returns the bulk data that the peer has acknowledged.
+pub(crate) fn delivered(connection: &quinn::Connection) -> Progress {
+    let controller = connection.congestion_state().into_any();
+    (controller.downcast_ref::<LossTolerantCubic>())
+        .map_or_else(Progress::default, |it| it.delivered)
+}
+
+/// Builds the controllers. They add their progress to the line, if there is one.
+pub(crate) struct Factory(pub(crate) Option<Line>);
+
+impl ControllerFactory for Factory {
+    fn build(self: Arc<Self>, now: Instant, mtu: u16) -> Box<dyn Controller> {
+        let mut cubic = CubicConfig::default();
+        cubic.initial_window(INITIAL_WINDOW_BYTES);
+        Box::new(LossTolerantCubic {
+            cubic: Arc::new(cubic).build(now, mtu),
+            signals: Signals::new(),
+            mtu,
+            delivered: Progress::default(),
+            unmetered_bytes: 0,
+            line: self.0.clone(),
+        })
+    }
+}
+
+/// The signals that tell congestion from random loss.
+#[derive(Clone, Copy, Debug)]
+struct Signals {
+    /// The shortest round trip since the connection was last idle. The path may have changed since
+    /// an earlier one.
+    base: Duration,
+    latest: Duration,
+    smoothed: Duration,
+    /// Recent packets, and the lost ones among them.
+    packets: u64,
+    lost: u64,
+}
+
+impl Signals {
+    fn new() -> Signals {
+        Signals {
+            base: Duration::MAX,
+            latest: Duration::MAX,
+            smoothed: Duration::ZERO,
+            packets: RECENT_PACKETS_MAX / 4,
+            lost: 0,
+        }
+    }
+
+    fn record_ack(&mut self, round_trip: Duration, smoothed: Duration) {
+        (self.latest, self.smoothed) = (round_trip, smoothed);
+        self.base = self.base.min(round_trip);
+        self.packets += 1;
+        if self.packets >= RECENT_PACKETS_MAX {
+            (self.packets, self.lost) = (self.packets / 2, self.lost / 2);
+        }
+    }
+
+    fn record_idle(&mut self) {
+        self.base = self.latest;
+    }
+
+    /// Records lost packets, and returns whether congestion is the likely cause.
+    fn record_loss(&mut self, packets: u64) -> bool {
+        self.packets += packets;
+        self.lost += packets;
+        let has_queue = self.smoothed.saturating_mul(100) > self.base.saturating_mul(QUEUE_PERCENT);
+        has_queue || self.lost * 100 > self.packets * RANDOM_LOSS_PERCENT_MAX
+    }
+}
+
+struct LossTolerantCubic {
+    cubic: Box<dyn Controller>,
+    signals: Signals,
+    mtu: u16,
+    delivered: Progress,
+    /// Bulk bytes of the acknowledgement that is being processed.
+    unmetered_bytes: u64,
+    line: Option<Line>,
+}
+
+impl Controller for LossTolerantCubic {
+    fn on_sent(&mut self, now: Instant, bytes: u64, last_packet: u64) {
+        self.cubic.on_sent(now, bytes, last_packet);
+    }
+
+    fn on_ack(
+        &mut self,
+        now: Instant,
+        sent: Instant,
+        bytes: u64,
+        app_limited: bool,
+        rtt: &RttEstimator,
+    ) {
+        let round_trip = now.saturating_duration_since(sent);
+        self.signals.record_ack(round_trip, rtt.get());
+        if bytes >= BULK_PACKET_BYTES_MIN {
+            self.unmetered_bytes += bytes;
+        }
+        self.cubic.on_ack(now, sent, bytes, app_limited, rtt);
+    }
+
+    fn on_end_acks(&mut self, now: Instant, in_flight: u64, app_limited: bool, last: Option<u64>) {
+        let bytes = std::mem::take(&mut self.unmetered_bytes);
+        if bytes > 0 {
+            self.delivered.bytes += bytes;
+            self.delivered.at = Some(now.into());
+            if let Some(line) = self.line.as_ref().filter(|_| !app_limited) {
+                line.add(bytes);
+            }
+        }
+        if app_limited && in_flight == 0 {
+            self.signals.record_idle();
+        }
+        self.cubic.on_end_acks(now, in_flight, app_limited, last);
+    }
+
+    fn on_congestion_event(&mut self, now: Instant, sent: Instant, persistent: bool, lost: u64) {
+        let is_congested = self.signals.record_loss(lost.div_ceil(self.mtu.into()));
+        // Without lost bytes, a router has signalled congestion explicitly (ECN).
+        if is_congested || persistent || lost == 0 {
+            self.cubic.on_congestion_event(now, sent, persistent, lost);
+        }
+    }
+
+    fn on_mtu_update(&mut self, mtu: u16) {
+        self.mtu = mtu;
+        self.cubic.on_mtu_update(mtu);
+    }
+
+    fn window(&self) -> u64 {
+        self.cubic.window()
+    }
+
+    fn metrics(&self) -> ControllerMetrics {
+        self.cubic.metrics()
+    }
+
+    fn clone_box(&self) -> Box<dyn Controller> {
+        Box::new(LossTolerantCubic {
+            cubic: self.cubic.clone_box(),
+            line: self.line.clone(),
+            ..*self
+        })
+    }
+
+    fn initial_window(&self) -> u64 {
+        self.cubic.initial_window()
+    }
+
+    fn into_any(self: Box<Self>) -> Box<dyn Any> {
+        self
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Loses every `one_in`th of 5,000 packets, and returns whether a loss counted as congestion.
+    fn sees_congestion(signals: &mut Signals, round_trip_ms: u64, one_in: u64) -> bool {
+        let round_trip = Duration::from_millis(round_trip_ms);
+        let mut seen = false;
+        for packet in 1..=5_000u64 {
+            match packet.is_multiple_of(one_in) {
+                true => seen |= signals.record_loss(1),
+                false => signals.record_ack(round_trip, round_trip),
+            }
+        }
+        seen
+    }
+
+    #[test]
+    fn loss_is_congestion_only_with_a_queue_or_at_a_high_rate() {
+        let mut signals = Signals::new();
+        assert!(!sees_congestion(&mut signals, 200, 50));
+        assert!(!sees_congestion(&mut signals, 260, 50), "jitter");
+        assert!(sees_congestion(&mut signals, 320, 1_000), "a queue");
+        assert!(sees_congestion(&mut signals, 200, 12), "a short queue");
+    }
+
+    #[test]
+    fn a_longer_path_is_no_queue_once_the_connection_has_been_idle() {
+        let mut signals = Signals::new();
+        assert!(!sees_congestion(&mut signals, 1, 50));
+        assert!(sees_congestion(&mut signals, 200, 51));
+        signals.record_idle();
+        assert!(!sees_congestion(&mut signals, 200, 50));
+    }
+}

@@ -1,0 +1,199 @@
+//! Stall timeouts: every wait on a stream ends once nothing has moved *for it* for a time limit.
+//! Used by `Connection` and by both halves of a `Stream`.
+//!
+//! What counts as movement depends on what is [`Awaited`]. Bytes that were only handed to QUIC never
+//! count. Neither do the acknowledgements of a peer that has the whole request, so a hung peer is
+//! detected although it acknowledges packets, however busy the connection is.
+//!
+//! Two allowances follow the limit. One is a few round trips. The other applies to clients, whose
+//! connections share one line: a packet may be queued there behind those of other connections, which
+//! an idle connection's round trip does not show.
+
+use crate::congestion::{Progress, delivered};
+use crate::line::{BACKLOG_BYTES_MAX, Line};
+use dfs_core::error::Error;
+use dfs_core::limits::{MIB, with_round_trips};
+use parking_lot::Mutex;
+use std::net::SocketAddr;
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::{Instant, timeout_at};
+
+/// Most bytes that are queued in the network ahead of a packet: 8 s at 1 Mbit/s. A fast line carries
+/// them within any limit, and so gets no allowance.
+const QUEUED_BYTES_MAX: u64 = MIB;
+/// Longer limits are cut to this, so that they cannot overflow the clock.
+const LIMIT_MAX: Duration = Duration::from_secs(365 * 24 * 3_600);
+
+/// What a stream waits for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Awaited {
+    /// Space in the send buffer or under the stream limit. Sibling streams free it, so their
+    /// acknowledged bytes count, up to the largest backlog. After that the peer is not reading.
+    Space,
+    /// The acknowledgement of bytes that QUIC has accepted. It sends them in turn with those of the
+    /// siblings, so all acknowledged bytes count.
+    Delivery,
+    /// A frame. Nothing counts but its own bytes.
+    Frame,
+    /// Raw bytes. They may wait for `Space` on the peer, so the raw bytes of siblings count, up to
+    /// the largest backlog.
+    RawBytes,
+}
+
+/// The state that the streams of one connection share.
+#[derive(Debug)]
+pub(crate) struct StallDetector {
+    connection: quinn::Connection,
+    pub(crate) remote: SocketAddr,
+    /// The line of a client. `None` on a node, whose line is always busy with other peers.
+    line: Option<Line>,
+    received: Mutex<Progress>,
+}
+
+impl StallDetector {
+    pub(crate) fn new(
+        connection: &quinn::Connection,
+        remote: SocketAddr,
+        line: Option<Line>,
+    ) -> Arc<StallDetector> {
+        Arc::new(StallDetector {
+            connection: connection.clone(),
+            remote,
+            line,
+            received: Mutex::default(),
+        })
+    }
+
+    /// Records that raw bytes have arrived on a stream.
+    pub(crate) fn record_received(&self, bytes: usize) {
+        let mut received = self.received.lock();
+        received.bytes += bytes as u64;
+        received.at = Some(Instant::now());
+    }
+
+    /// Runs `work`. Returns `None` once it has stalled for `limit`.
+    pub(crate) async fn wait<T>(
+        &self,
+        awaited: Awaited,
+        limit: Duration,
+        work: impl Future<Output = T>,
+    ) -> Option<T> {
+        let mut work = pin!(work);
+        let mut timer = Timer::new(awaited, limit, Instant::now(), self.line.as_ref());
+        let mut expiry = timer.since + timer.limit;
+        loop {
+            if let Ok(done) = timeout_at(expiry, &mut work).await {
+                return Some(done);
+            }
+            let progress = match awaited {
+                Awaited::Space | Awaited::Delivery => delivered(&self.connection),
+                Awaited::RawBytes => *self.received.lock(),
+                Awaited::Frame => Progress::default(),
+            };
+            expiry = timer.expiry(progress, self.connection.rtt());
+            if expiry <= Instant::now() {
+                return None;
+            }
+        }
+    }
+
+    /// Returns the error for a wait that has stalled.
+    pub(crate) fn stalled(&self, limit: Duration) -> Error {
+        let remote = self.remote;
+        Error::unavailable(format!("{remote} stalled (no progress for {limit:.1?})"))
+    }
+}
+
+/// The deadline of one wait. It is recomputed only when it expires, so a wait that ends in time
+/// costs no more than a plain timeout.
+struct Timer<'a> {
+    awaited: Awaited,
+    limit: Duration,
+    /// The start of the wait, or the last progress that counted.
+    since: Instant,
+    /// The connection's byte count at the first expiry.
+    first_bytes: Option<u64>,
+    /// The line, and its byte count when `since` was set.
+    line: Option<(&'a Line, u64)>,
+}
+
+impl<'a> Timer<'a> {
+    fn new(awaited: Awaited, limit: Duration, now: Instant, line: Option<&'a Line>) -> Timer<'a> {
+        Timer {
+            awaited,
+            limit: limit.min(LIMIT_MAX),
+            since: now,
+            first_bytes: None,
+            line: line.map(|line| (line, line.bytes())),
+        }
+    }
+
+    fn expiry(&mut self, progress: Progress, round_trip: Duration) -> Instant {
+        let first_bytes = *self.first_bytes.get_or_insert(progress.bytes);
+        let counts = self.awaited == Awaited::Delivery
+            || progress.bytes.saturating_sub(first_bytes) <= BACKLOG_BYTES_MAX;
+        if let Some(at) = progress.at.filter(|at| counts && *at > self.since) {
+            self.since = at;
+            self.line = self.line.map(|(line, _)| (line, line.bytes()));
+        }
+        let expiry = self.since + with_round_trips(self.limit, round_trip);
+        let queued = (self.line).filter(|(line, first)| line.bytes() - first <= QUEUED_BYTES_MAX);
+        let busy_until = queued.and_then(|(line, _)| line.busy_until());
+        busy_until.map_or(expiry, |until| until.max(expiry))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const SECOND: Duration = Duration::from_secs(1);
+    const SLOW: u64 = 125_000;
+    const FAST: u64 = 100 * MIB;
+
+    /// Returns after how many seconds a wait with a limit of 2 s stalls, while for 100 s its
+    /// connection and its line move these bytes per second.
+    async fn stalls_after(awaited: Awaited, connection: u64, on_line: u64, rtt_ms: u64) -> u64 {
+        let (line, started) = (Line::default(), Instant::now());
+        let mut timer = Timer::new(awaited, 2 * SECOND, started, Some(&line));
+        let mut progress = Progress::default();
+        loop {
+            tokio::time::advance(SECOND).await;
+            let now = Instant::now();
+            if now - started <= 100 * SECOND {
+                line.add(on_line);
+                progress.bytes += connection;
+                progress.at = (connection > 0).then_some(now);
+            }
+            if timer.expiry(progress, Duration::from_millis(rtt_ms)) <= now {
+                return (now - started).as_secs();
+            }
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_wait_lasts_while_the_bytes_ahead_of_it_move() {
+        for awaited in [Awaited::Space, Awaited::Delivery, Awaited::RawBytes] {
+            assert_eq!(stalls_after(awaited, SLOW, SLOW, 0).await, 102);
+            assert_eq!(stalls_after(awaited, 0, 0, 0).await, 2);
+        }
+        assert_eq!(stalls_after(Awaited::Delivery, FAST, FAST, 0).await, 102);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn siblings_do_not_hide_a_stuck_stream_beyond_the_largest_backlog() {
+        for awaited in [Awaited::Space, Awaited::RawBytes] {
+            assert_eq!(stalls_after(awaited, FAST, FAST, 0).await, 4);
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_silent_connection_gets_round_trips_and_the_queue_of_a_slow_line() {
+        assert_eq!(stalls_after(Awaited::Frame, 0, 0, 500).await, 4);
+        assert_eq!(stalls_after(Awaited::Frame, 0, SLOW, 0).await, 9);
+        assert_eq!(stalls_after(Awaited::Frame, 0, FAST, 0).await, 2);
+        assert_eq!(stalls_after(Awaited::Frame, 0, 1_000, 0).await, 2);
+    }
+}
