@@ -66,14 +66,19 @@ impl NodeConnection {
 
     /// Opens a bulk stream. The caller must call [`NodeConnection::record_response`] whenever it
     /// receives data.
-    pub(crate) async fn open(&self) -> Result<Box<dyn BulkStream>> {
+    pub(crate) async fn open(&self, stall_timeout: Duration) -> Result<Box<dyn BulkStream>> {
         self.record_request();
-        self.transport.open().await
+        self.transport.open(stall_timeout).await
     }
 
     /// Returns the current round-trip time estimate.
     pub(crate) fn round_trip(&self) -> Duration {
         self.transport.round_trip()
+    }
+
+    /// Returns the round-trip time without any queue.
+    pub(crate) fn distance(&self) -> Duration {
+        self.transport.distance()
     }
 
     fn record_request(&self) {
@@ -87,9 +92,11 @@ impl NodeConnection {
         self.liveness.lock().record_response();
     }
 
-    /// Returns true if a request was sent a while ago and nothing has been received since.
+    /// Returns true if a request was sent a while ago and nothing has been received since. A node that
+    /// is receiving bulk data need not have responded yet.
     pub(crate) fn is_unresponsive(&self) -> bool {
-        self.liveness.lock().is_unresponsive(self.clock.now())
+        let (now, round_trip) = (self.clock.now(), self.distance());
+        self.liveness.lock().is_unresponsive(now, round_trip) && !self.transport.is_delivering()
     }
 
     /// Returns the error for a node that did not respond.

@@ -15,6 +15,8 @@ const EWMA_WEIGHT: f64 = 0.25;
 /// Fraction added to a node's estimated time for each position that it is down the preference
 /// order.
 const RANK_PENALTY: f64 = 0.25;
+/// Round trips that differ by less than this are equally near: it is a few syncs of a disk.
+pub(crate) const NEAR: Duration = Duration::from_millis(10);
 
 /// The traffic between this client and one node.
 #[derive(Debug)]
@@ -35,6 +37,8 @@ pub(crate) struct Candidate {
     pub(crate) node: NodeId,
     /// The node appears to be down and is used only as a last resort.
     pub(crate) suspect: bool,
+    /// The round-trip time without any queue; `None`: unknown, so that the node gets tried.
+    pub(crate) distance: Option<Duration>,
     /// Estimated duration of the transfer on this node, in seconds.
     pub(crate) seconds: f64,
 }
@@ -83,15 +87,24 @@ impl Load {
     }
 }
 
-/// Sorts nodes best first: live before suspect, then by estimated time. A node that is later in the
-/// given order must be clearly faster to move ahead.
+/// Sorts nodes best first: live before suspect, then near before far, then by estimated time. A far
+/// node has more than twice the distance of the nearest live one. A node that is later in the given
+/// order must be clearly faster to move ahead.
 pub(crate) fn rank_candidates(candidates: Vec<Candidate>) -> Vec<NodeId> {
+    let live = candidates.iter().filter(|one| !one.suspect);
+    let nearest = live.filter_map(|one| one.distance).min();
+    let near_max = nearest
+        .unwrap_or_default()
+        .saturating_mul(2)
+        .min(Duration::MAX / 2)
+        + NEAR;
     let mut ranked: Vec<_> = candidates
         .into_iter()
         .enumerate()
         .map(|(rank, one)| {
             let cost = one.seconds * (1.0 + RANK_PENALTY * rank as f64);
-            (one.suspect, cost, rank, one.node)
+            let is_far = one.distance.is_some_and(|distance| distance > near_max);
+            ((one.suspect, is_far), cost, rank, one.node)
         })
         .collect();
     ranked.sort_by(|a, b| {
@@ -111,6 +124,7 @@ mod tests {
         let candidates = loads.iter().map(|(node, load)| Candidate {
             node: NodeId(*node),
             suspect: false,
+            distance: None,
             seconds: load.estimate_seconds(CHUNK),
         });
         let ordered = rank_candidates(candidates.collect());
@@ -144,10 +158,32 @@ mod tests {
     }
 
     #[test]
+    fn far_nodes_rank_after_near_ones_whatever_their_load() {
+        let order = |nodes: [(Option<u64>, f64); 3]| {
+            let candidates = (1..).zip(nodes).map(|(node, (ms, seconds))| Candidate {
+                node: NodeId(node),
+                suspect: false,
+                distance: ms.map(Duration::from_millis),
+                seconds,
+            });
+            Vec::from_iter(rank_candidates(candidates.collect()).iter().map(|it| it.0))
+        };
+        assert_eq!(
+            order([(Some(200), 0.1), (Some(1), 9.0), (Some(8), 1.0)]),
+            [3, 2, 1]
+        );
+        assert_eq!(
+            order([(Some(250), 0.1), (Some(200), 9.0), (None, 1.0)]),
+            [1, 3, 2]
+        );
+    }
+
+    #[test]
     fn suspect_nodes_rank_last() {
         let one = |node, suspect, seconds| Candidate {
             node: NodeId(node),
             suspect,
+            distance: None,
             seconds,
         };
         let ordered = rank_candidates(vec![one(1, true, 0.0), one(2, false, 9.0)]);

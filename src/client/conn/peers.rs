@@ -21,7 +21,7 @@ pub(crate) const CONNECTIONS_MAX: usize = 64;
 /// How long a node is not dialled again after a failed dial.
 const REDIAL_DELAY: Duration = Duration::from_millis(500);
 
-/// How long a node ranks last after a failed dial.
+/// How long a node ranks last after a failed dial, or a report that it is down.
 const SUSPECT_DURATION: Duration = Duration::from_secs(10);
 
 pub(crate) struct Peer {
@@ -32,6 +32,10 @@ pub(crate) struct Peer {
     conn: Option<Arc<NodeConnection>>,
     /// Time and cause of the last failed dial.
     pub(crate) last_failure: Option<(Duration, Error)>,
+    /// When another node last reported this one as down; `None`: not since the last connection.
+    reported_down_at: Option<Duration>,
+    /// When a dial last lost a race against a nearer node.
+    slow_dial_at: Option<Duration>,
     /// Locked by the one task that dials the node.
     pub(crate) dial_lock: Arc<tokio::sync::Mutex<()>>,
     /// Outlives the node's connections.
@@ -45,6 +49,8 @@ impl Peer {
             last_address: None,
             conn: None,
             last_failure: None,
+            reported_down_at: None,
+            slow_dial_at: None,
             dial_lock: Arc::default(),
             load: Arc::new(Mutex::new(Load::new())),
         }
@@ -52,6 +58,17 @@ impl Peer {
 
     pub(crate) fn open_conn(&self) -> Option<&Arc<NodeConnection>> {
         self.conn.as_ref().filter(|conn| !conn.is_closed())
+    }
+
+    /// Returns the round-trip time without any queue, if the node is connected.
+    pub(crate) fn distance(&self) -> Option<Duration> {
+        self.open_conn().map(|conn| conn.distance())
+    }
+
+    /// Returns true if the node is not connected, and a dial has recently lost a race.
+    pub(crate) fn was_slow_to_dial(&self, now: Duration) -> bool {
+        let is_recent = |at| now.saturating_sub(at) < SUSPECT_DURATION;
+        self.slow_dial_at.is_some_and(is_recent) && self.open_conn().is_none()
     }
 
     /// Returns the error of the last dial, if it failed within `REDIAL_DELAY`.
@@ -63,10 +80,11 @@ impl Peer {
     /// Returns true if the node appears to be down: its connection is unresponsive, or the last
     /// dial failed.
     pub(crate) fn is_suspect(&self, now: Duration) -> bool {
-        let failed = |(at, _): &(Duration, Error)| now.saturating_sub(*at) < SUSPECT_DURATION;
+        let is_recent = |at: Duration| now.saturating_sub(at) < SUSPECT_DURATION;
+        let failed_at = self.last_failure.as_ref().map(|(at, _)| *at);
         match self.open_conn() {
             Some(conn) => conn.is_unresponsive(),
-            None => self.last_failure.as_ref().is_some_and(failed),
+            None => failed_at.max(self.reported_down_at).is_some_and(is_recent),
         }
     }
 }
@@ -156,7 +174,7 @@ impl Peers {
         let Some(peer) = self.entry(conn.node) else {
             return conn;
         };
-        peer.last_failure = None;
+        (peer.last_failure, peer.reported_down_at) = (None, None);
         match peer.open_conn() {
             Some(existing) if !existing.is_unresponsive() => Arc::clone(existing),
             _ => {
@@ -182,10 +200,42 @@ impl Peers {
         oldest.and_then(|peer| peer.conn.take()).is_some()
     }
 
+    /// Records a node's report that these others are down, unless they are connected.
+    pub(crate) fn record_down(&mut self, nodes: &[NodeId], now: Duration) {
+        for node in nodes {
+            let peer = self.peers.get_mut(node);
+            if let Some(peer) = peer.filter(|peer| peer.open_conn().is_none()) {
+                peer.reported_down_at = Some(now);
+            }
+        }
+    }
+
+    /// Returns the nodes that were reported down, and have not been connected since.
+    pub(crate) fn reported_down(&self) -> Vec<NodeId> {
+        let peers = self.peers.iter();
+        let down = peers.filter(|(_, peer)| peer.reported_down_at.is_some());
+        down.map(|(node, _)| *node).collect()
+    }
+
+    /// Directs the requests that any node can serve to this one.
+    pub(crate) fn prefer(&mut self, node: NodeId) {
+        self.preferred = Some(node);
+    }
+
     pub(crate) fn record_failure(&mut self, node: NodeId, now: Duration, error: Error) {
         if let Some(peer) = self.peers.get_mut(&node) {
             peer.last_failure = Some((now, error));
         }
+    }
+
+    pub(crate) fn record_slow_dial(&mut self, node: NodeId, now: Duration) {
+        if let Some(peer) = self.peers.get_mut(&node) {
+            peer.slow_dial_at = Some(now);
+        }
+    }
+
+    pub(crate) fn others(&self, except: NodeId) -> impl Iterator<Item = NodeId> {
+        (self.peers.keys().copied()).filter(move |node| *node != except)
     }
 
     pub(crate) fn may_reach(&self, node: NodeId, now: Duration) -> bool {

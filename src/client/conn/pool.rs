@@ -21,10 +21,12 @@
 use crate::conn::address_cache::AddressCache;
 
 use crate::conn::endpoints::HostPort;
-use crate::conn::load::{Candidate, rank_candidates};
+use crate::conn::incarnation::KnownIncarnation;
+use crate::conn::load::{Candidate, Load, rank_candidates};
 use crate::conn::peers::Peers;
 use crate::conn::transport::Dialer;
 use crate::state::routes::Routes;
+use dfs_core::limits::with_round_trips;
 use dfs_core::types::{GroupId, NodeId};
 use dfs_env::Env;
 use dfs_net::ClientTls;
@@ -49,6 +51,7 @@ pub(crate) struct ConnectionPool {
     /// The endpoints that the user configured.
     pub(crate) endpoints: Vec<HostPort>,
     address_cache: Option<AddressCache>,
+    pub(crate) incarnation: KnownIncarnation,
     pub(crate) state: Mutex<State>,
     /// Locked by the one task that searches for any node.
     pub(crate) dialling: tokio::sync::Mutex<()>,
@@ -78,6 +81,7 @@ impl ConnectionPool {
             dialer,
             endpoints,
             address_cache,
+            incarnation: KnownIncarnation::default(),
             state: Mutex::default(),
             dialling: tokio::sync::Mutex::default(),
             last_lookup: tokio::sync::Mutex::default(),
@@ -138,31 +142,34 @@ impl ConnectionPool {
     /// Sorts nodes that have the same data, best first for a read of `bytes`. Omits nodes without a
     /// known address.
     pub(crate) fn rank_by_load(&self, nodes: &[NodeId], bytes: u64) -> Vec<NodeId> {
+        self.rank(nodes, |load| load.estimate_seconds(bytes))
+    }
+
+    /// Returns the nodes in the given order, with far and then suspect ones last. Omits nodes
+    /// without a known address.
+    pub(crate) fn rank_by_liveness(&self, nodes: &[NodeId]) -> Vec<NodeId> {
+        self.rank(nodes, |_| 0.0)
+    }
+
+    fn rank(&self, nodes: &[NodeId], seconds: impl Fn(&Load) -> f64) -> Vec<NodeId> {
         let now = self.env.clock.now();
         let state = self.state.lock();
         let known = nodes.iter().filter_map(|node| {
             let peer = state.peers.get(*node)?;
+            let slow_to_dial = peer.was_slow_to_dial(now).then_some(Duration::MAX);
             Some(Candidate {
                 node: *node,
                 suspect: peer.is_suspect(now),
-                seconds: peer.load.lock().estimate_seconds(bytes),
+                distance: peer.distance().or(slow_to_dial),
+                seconds: seconds(&peer.load.lock()),
             })
         });
         rank_candidates(known.collect())
     }
 
-    /// Returns the nodes in the given order, with suspect ones last. Omits nodes without a known
-    /// address.
-    pub(crate) fn rank_by_liveness(&self, nodes: &[NodeId]) -> Vec<NodeId> {
-        let now = self.env.clock.now();
-        let state = self.state.lock();
-        let known = nodes.iter().filter_map(|node| {
-            let peer = state.peers.get(*node)?;
-            Some((peer.is_suspect(now), *node))
-        });
-        let mut known: Vec<_> = known.collect();
-        known.sort_by_key(|(suspect, _)| *suspect);
-        known.into_iter().map(|(_, node)| node).collect()
+    /// Returns `time` plus the round trips that a dial takes, if its node is as far as any other.
+    pub(crate) fn dial_timeout(&self, time: Duration) -> Duration {
+        with_round_trips(time, self.state.lock().peers.slowest_round_trip())
     }
 
     #[cfg(test)]
@@ -171,20 +178,24 @@ impl ConnectionPool {
     }
 
     pub(crate) fn learn(&self, hello: &HelloResponse, address: SocketAddr) {
+        self.incarnation.observe(hello);
         let now = self.env.clock.now();
         let mut state = self.state.lock();
         state.routes.learn(hello.node, &hello.routes, now);
         state.peers.set_last_address(hello.node, address);
         state.peers.set_advertised(&hello.nodes);
+        state.peers.record_down(&hello.down, now);
         state.hello = Some(hello.clone());
     }
 
     /// Applies a single-shard hello response. Returns false if all routes should be fetched.
     pub(crate) fn learn_shard(&self, hello: &HelloResponse, address: SocketAddr) -> bool {
+        self.incarnation.observe(hello);
         let now = self.env.clock.now();
         let mut state = self.state.lock();
         state.peers.set_last_address(hello.node, address);
         state.peers.set_advertised(&hello.nodes);
+        state.peers.record_down(&hello.down, now);
         let route = hello.routes.first();
         route.is_some_and(|route| state.routes.learn_shard(hello.node, route, now))
     }

@@ -4,7 +4,7 @@
 use bytes::Bytes;
 use dfs_core::error::Result;
 use dfs_env::Env;
-use dfs_net::{ALPN_CLIENT, ClientTls, Connection, Endpoint, Stream, transfer_timeout};
+use dfs_net::{ALPN_CLIENT, ClientTls, Connection, Endpoint, Stream};
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use parking_lot::RwLock;
@@ -12,6 +12,9 @@ use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::OnceCell;
+
+/// A node that has acknowledged bulk data within this time, plus a round trip, is receiving.
+const DELIVERING_WITHIN: Duration = Duration::from_millis(250);
 
 /// Opens connections.
 pub(crate) trait Dialer: Send + Sync {
@@ -24,23 +27,29 @@ pub(crate) trait Dialer: Send + Sync {
 
 /// One connection to one node.
 pub(crate) trait Transport: Send + Sync {
-    /// Sends one request frame and returns the response frame.
+    /// Sends one request frame and returns the response frame. The timeout is a stall timeout: the
+    /// transmission does not count.
     fn call<'a>(&'a self, request: &'a [u8], timeout: Duration) -> BoxFuture<'a, Result<Bytes>>;
-    /// Opens a stream for bulk data.
-    fn open(&self) -> BoxFuture<'_, Result<Box<dyn BulkStream>>>;
+    /// Opens a stream for bulk data. Its operations fail once they have stalled for the timeout.
+    fn open(&self, stall_timeout: Duration) -> BoxFuture<'_, Result<Box<dyn BulkStream>>>;
     /// Returns true if the connection is permanently closed.
     fn is_closed(&self) -> bool;
     /// Returns a counter that changes whenever a packet arrives, even a bare acknowledgement.
     fn received(&self) -> u64;
     /// Returns the current round-trip time estimate.
     fn round_trip(&self) -> Duration;
+    /// Returns the round-trip time without any queue.
+    fn distance(&self) -> Duration;
+    /// Returns whether the node has acknowledged bulk data just now.
+    fn is_delivering(&self) -> bool;
 }
 
 /// A bidirectional stream of frames and raw bytes.
 pub(crate) trait BulkStream: Send {
     fn send_frame<'a>(&'a mut self, frame: &'a [u8]) -> BoxFuture<'a, Result<()>>;
-    fn recv_frame(&mut self) -> BoxFuture<'_, Result<Option<Bytes>>>;
     fn send_bytes(&mut self, bytes: Bytes) -> BoxFuture<'_, Result<()>>;
+    /// Ends the request and receives the response frame.
+    fn recv_response(&mut self) -> BoxFuture<'_, Result<Bytes>>;
     /// Appends at most `max` received bytes to `into`. Returns their number, or 0 at the end of the
     /// stream.
     fn recv_packets<'a>(
@@ -48,14 +57,6 @@ pub(crate) trait BulkStream: Send {
         into: &'a mut Vec<Bytes>,
         max: usize,
     ) -> BoxFuture<'a, Result<usize>>;
-    fn finish(&mut self) -> Result<()>;
-}
-
-/// Returns the longest time that `bytes` may take to transmit. Nodes do not wait for a slower
-/// network either.
-pub(crate) fn transfer_time_max(bytes: usize) -> Duration {
-    // Subtract the fixed allowance that every message gets.
-    transfer_timeout(bytes as u64).saturating_sub(transfer_timeout(0))
 }
 
 /// Binds the client's local QUIC endpoint.
@@ -121,9 +122,9 @@ impl Transport for Connection {
         Connection::call(self, request, timeout).boxed()
     }
 
-    fn open(&self) -> BoxFuture<'_, Result<Box<dyn BulkStream>>> {
+    fn open(&self, stall_timeout: Duration) -> BoxFuture<'_, Result<Box<dyn BulkStream>>> {
         async move {
-            let stream = Connection::open(self).await?;
+            let stream = self.open_with_stall_timeout(stall_timeout).await?;
             Ok(Box::new(stream) as Box<dyn BulkStream>)
         }
         .boxed()
@@ -140,17 +141,25 @@ impl Transport for Connection {
     fn round_trip(&self) -> Duration {
         Connection::rtt(self)
     }
+
+    fn distance(&self) -> Duration {
+        self.min_rtt()
+    }
+
+    fn is_delivering(&self) -> bool {
+        self.has_delivered_within(DELIVERING_WITHIN + self.rtt())
+    }
 }
 
 impl BulkStream for Stream {
     fn send_frame<'a>(&'a mut self, frame: &'a [u8]) -> BoxFuture<'a, Result<()>> {
         Stream::send_frame(self, frame).boxed()
     }
-    fn recv_frame(&mut self) -> BoxFuture<'_, Result<Option<Bytes>>> {
-        Stream::recv_frame(self).boxed()
+    fn recv_response(&mut self) -> BoxFuture<'_, Result<Bytes>> {
+        Stream::recv_response(self).boxed()
     }
     fn send_bytes(&mut self, bytes: Bytes) -> BoxFuture<'_, Result<()>> {
-        Stream::send_bytes(self, bytes).boxed()
+        self.send_request_bytes(bytes).boxed()
     }
     fn recv_packets<'a>(
         &'a mut self,
@@ -158,8 +167,5 @@ impl BulkStream for Stream {
         max: usize,
     ) -> BoxFuture<'a, Result<usize>> {
         Stream::recv_packets(self, into, max).boxed()
-    }
-    fn finish(&mut self) -> Result<()> {
-        Stream::finish(self)
     }
 }

@@ -4,7 +4,7 @@
 
 use crate::client::Client;
 use crate::conn::connection::NodeConnection;
-use crate::conn::retry::{Backoff, Retry, with_stall_timeout};
+use crate::conn::retry::{Backoff, Retry};
 use crate::download::piece::ChunkSource;
 use crate::download::sink::{MemorySink, Sink};
 use crate::error::{is_transient, unexpected_response, user_error};
@@ -14,7 +14,7 @@ use crate::transfer::window::Window;
 use crate::version::OpenVersion;
 use bytes::Bytes;
 use dfs_core::codec;
-use dfs_core::error::{Code, Error, Result};
+use dfs_core::error::{Code, Error, Reason, Result, nodes_are_down};
 use dfs_core::limits::GROUP_BYTES;
 use dfs_core::types::{ChunkHash, ChunkRange, NodeId};
 use dfs_proto::{ClientRequest, ClientResponse, LocatedExtent};
@@ -110,6 +110,7 @@ impl Fetcher<'_> {
             advanced: false,
             missed: false,
         };
+        let _transmission = self.window.gate.admit(source.range.len.into()).await;
         fetch.run().await
     }
 }
@@ -128,6 +129,14 @@ impl<S: Sink> ChunkFetch<'_, S> {
                 Err(error) if is_transient(&error) || is_bad_copy(&error) => error,
                 Err(error) => return Err(error),
             };
+            if cause.is(Reason::OwnersDown) {
+                // Only a handoff node can have the chunk now.
+                if std::mem::replace(&mut refreshed, true) {
+                    return Err(cause);
+                }
+                self.refresh_owners().await?;
+                continue;
+            }
             let was_busy = busy_wait.extend_if_busy(&cause, true, &mut retry);
             // The cluster eventually replaces owners that are down.
             let owner_down = is_transient(&cause) && !was_busy && rounds > 0;
@@ -183,12 +192,18 @@ impl<S: Sink> ChunkFetch<'_, S> {
     /// the last error.
     async fn try_owners(&mut self) -> Result<()> {
         let len = u64::from(self.source.range.len);
-        let order = self.client.core.pool.rank_by_load(&self.candidates(), len);
+        let mut order = self.client.core.pool.rank_by_load(&self.candidates(), len);
+        self.client.core.pool.put_nearest_first(&mut order).await;
         // No owner has a known address, so the owners must be refreshed.
         self.missed |= order.is_empty();
         let mut transient: Option<Error> = None;
         let mut bad_copy = Error::unavailable("no owner of the chunk can be reached");
+        let mut down = Vec::new();
         for (position, node) in order.iter().enumerate() {
+            if Box::pin(self.client.core.pool.is_down(*node)).await {
+                down.push(*node);
+                continue;
+            }
             let timeout = self.client.core.timeout;
             let stall_timeout = match (order.len(), position + 1 == order.len()) {
                 (1, _) => timeout,
@@ -211,6 +226,21 @@ impl<S: Sink> ChunkFetch<'_, S> {
             } else {
                 return Err(error);
             }
+        }
+        if !down.is_empty() && transient.is_none() {
+            let is_final = down.len() == order.len();
+            down.sort_unstable();
+            let why = format!(
+                "a part of the file is not available: {}",
+                nodes_are_down(&down)
+            );
+            return Err(match is_final {
+                true => Error {
+                    message: why,
+                    ..Reason::OwnersDown.into()
+                },
+                false => Error::unavailable(why),
+            });
         }
         Err(transient.unwrap_or(bad_copy))
     }
@@ -248,6 +278,7 @@ impl<S: Sink> ChunkFetch<'_, S> {
     async fn fetch_from(&mut self, node: NodeId, stall_timeout: Duration) -> Result<()> {
         let (core, range) = (&self.client.core, self.source.range);
         let connect_timeout = stall_timeout.max(CONNECT_TIMEOUT.min(core.timeout));
+        let connect_timeout = core.pool.dial_timeout(connect_timeout);
         let conn = core.pool.connect_to(node, connect_timeout).await?;
         self.sink.restart();
         let part_bytes = self.part_bytes();
@@ -313,11 +344,9 @@ impl<S: Sink> ChunkFetch<'_, S> {
         });
         let wanted = u64::from(part.len);
         let mut transfer = conn.track_transfer(wanted);
-        let mut stream = with_stall_timeout(stall_timeout, conn.open()).await?;
-        with_stall_timeout(stall_timeout, stream.send_frame(&frame)).await?;
-        stream.finish()?;
-        let reply = with_stall_timeout(stall_timeout, stream.recv_frame()).await?;
-        let reply = reply.ok_or_else(|| Error::unavailable("the node closed the stream"))?;
+        let mut stream = conn.open(stall_timeout).await?;
+        stream.send_frame(&frame).await?;
+        let reply = stream.recv_response().await?;
         conn.record_response();
         let outboard = match codec::decode(&reply)? {
             ClientResponse::Chunk { len, outboard } if len == part.len => outboard,
@@ -328,7 +357,7 @@ impl<S: Sink> ChunkFetch<'_, S> {
         while got < wanted {
             let most = usize::try_from(wanted - got).unwrap_or(RECV_BYTES);
             let more = stream.recv_packets(&mut packets, most.min(RECV_BYTES));
-            let more = with_stall_timeout(stall_timeout, more).await? as u64;
+            let more = more.await? as u64;
             if more == 0 {
                 return Err(Error::unavailable(
                     "the node ended the stream before the end of the chunk",

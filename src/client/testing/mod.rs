@@ -53,6 +53,8 @@ pub(crate) struct Faults {
     pub(crate) chunks_until_down: Option<u32>,
     /// Nodes accept chunk streams but never respond.
     pub(crate) chunk_streams_stall: bool,
+    /// The one-way latencies of nodes that are farther than the others.
+    pub(crate) far_nodes: BTreeMap<NodeId, Duration>,
     /// Chunk reads and writes that are rejected with `busy`.
     pub(crate) chunks_busy: u32,
     /// All disks are full.
@@ -65,6 +67,8 @@ pub(crate) struct Faults {
     pub(crate) stale_owners: bool,
     /// Chunks that each node serves before it freezes in the middle of one.
     pub(crate) gets_until_death: BTreeMap<NodeId, u32>,
+    /// The nodes that report a lost quorum in their routes.
+    pub(crate) lost_quorums: BTreeMap<NodeId, dfs_proto::LostQuorum>,
 }
 
 /// Counts of what the cluster has received.

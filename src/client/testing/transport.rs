@@ -10,6 +10,7 @@ use dfs_net::ClientTls;
 use dfs_proto::{ClientRequest, ClientResponse};
 use futures::FutureExt;
 use futures::future::BoxFuture;
+use parking_lot::Mutex;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -23,7 +24,7 @@ impl Dialer for TestCluster {
                 let mut state = self.state();
                 *state.counts.dials.entry(node).or_insert(0) += 1;
                 (
-                    state.latency,
+                    state.latency_of(node),
                     state.nodes.get(&node).map(|node| node.incarnation),
                 )
             };
@@ -61,8 +62,14 @@ struct TestTransport {
 }
 
 impl TestTransport {
-    /// Serves a request of `bytes` bytes, whether or not the caller still waits for it.
-    async fn serve(self, request: ClientRequest, bytes: usize) -> Result<Bytes> {
+    /// Serves a request of `bytes` bytes, whether or not the caller still waits for it. Adds the
+    /// transmission times to `moving`.
+    async fn serve(
+        self,
+        request: ClientRequest,
+        bytes: usize,
+        moving: Arc<Mutex<Duration>>,
+    ) -> Result<Bytes> {
         let lost = || Error::unavailable("the connection was lost").unknown_outcome();
         let (latency, work) = {
             let state = self.cluster.state();
@@ -72,9 +79,10 @@ impl TestTransport {
                 | ClientRequest::Gc { .. } => state.processing_time,
                 _ => Duration::ZERO,
             };
-            (state.latency, work)
+            (state.latency_of(self.node), work)
         };
         let transmission_time = self.cluster.transmission_time(bytes);
+        *moving.lock() += transmission_time;
         tokio::task::yield_now().await;
         tokio::time::sleep(latency + transmission_time).await;
         if !self
@@ -102,6 +110,7 @@ impl TestTransport {
         };
         let response: Bytes = codec::encode(&response).into();
         let transmission_time = self.cluster.transmission_time(response.len());
+        *moving.lock() += transmission_time;
         tokio::time::sleep(latency + transmission_time).await;
         if !self
             .cluster
@@ -118,21 +127,31 @@ impl TestTransport {
 impl Transport for TestTransport {
     fn call<'a>(&'a self, request: &'a [u8], timeout: Duration) -> BoxFuture<'a, Result<Bytes>> {
         async move {
-            let served = self.clone().serve(codec::decode(request)?, request.len());
+            let (request_bytes, moving) = (request.len(), Arc::new(Mutex::new(Duration::ZERO)));
+            let served =
+                (self.clone()).serve(codec::decode(request)?, request_bytes, moving.clone());
             // A request that was sent is delivered even if the sender abandons it.
             #[allow(clippy::disallowed_methods)]
-            let served = tokio::spawn(served);
-            let response = tokio::time::timeout(timeout, served).await;
-            response
-                .map_err(|_| Error::unavailable("timed out").unknown_outcome())?
-                .expect("a test node does not panic")
+            let mut served = tokio::spawn(served);
+            // The transmission does not count against the timeout.
+            let mut limit = timeout;
+            loop {
+                if let Ok(response) = tokio::time::timeout(limit, &mut served).await {
+                    return response.expect("a test node does not panic");
+                }
+                limit = std::mem::take(&mut *moving.lock());
+                if limit.is_zero() {
+                    return Err(Error::unavailable("timed out").unknown_outcome());
+                }
+            }
         }
         .boxed()
     }
 
-    fn open(&self) -> BoxFuture<'_, Result<Box<dyn BulkStream>>> {
+    fn open(&self, stall_timeout: Duration) -> BoxFuture<'_, Result<Box<dyn BulkStream>>> {
         let stream = TestStream {
             transport: self.clone(),
+            stall_timeout,
             request: None,
             bytes: BytesMut::new(),
             reset: false,
@@ -150,12 +169,21 @@ impl Transport for TestTransport {
     }
 
     fn round_trip(&self) -> Duration {
-        self.cluster.state().latency * 2
+        self.cluster.state().latency_of(self.node) * 2
+    }
+
+    fn distance(&self) -> Duration {
+        self.round_trip()
+    }
+
+    fn is_delivering(&self) -> bool {
+        false
     }
 }
 
 struct TestStream {
     transport: TestTransport,
+    stall_timeout: Duration,
     request: Option<ClientRequest>,
     /// The bytes received for a chunk write, or still to send for a chunk read.
     bytes: BytesMut,
@@ -168,11 +196,9 @@ impl TestStream {
     /// Waits until the node is running, and counts one packet from it.
     async fn receive_packet(&self) -> Result<()> {
         let transport = &self.transport;
-        if !transport
-            .cluster
-            .wait_until_running(transport.node, transport.incarnation)
-            .await
-        {
+        let running = (transport.cluster).wait_until_running(transport.node, transport.incarnation);
+        let running = tokio::time::timeout(self.stall_timeout, running).await;
+        if !running.map_err(|_| stalled())? {
             return Err(Error::unavailable("the connection was lost"));
         }
         transport.received.fetch_add(1, Ordering::Relaxed);
@@ -236,6 +262,10 @@ impl TestStream {
 }
 
 impl State {
+    fn latency_of(&self, node: NodeId) -> Duration {
+        *self.faults.far_nodes.get(&node).unwrap_or(&self.latency)
+    }
+
     /// Rejects a chunk transfer with `busy` if that fault is set.
     fn admit_chunk(&mut self) -> Result<()> {
         if self.faults.chunks_busy == 0 {
@@ -319,17 +349,18 @@ impl BulkStream for TestStream {
         .boxed()
     }
 
-    fn recv_frame(&mut self) -> BoxFuture<'_, Result<Option<Bytes>>> {
+    fn recv_response(&mut self) -> BoxFuture<'_, Result<Bytes>> {
         async move {
             if self.request.is_none() {
                 return Err(Error::unavailable("the stream was reset"));
             }
             if self.transport.cluster.state().faults.chunk_streams_stall {
-                std::future::pending::<()>().await;
+                tokio::time::sleep(self.stall_timeout).await;
+                return Err(stalled());
             }
             self.receive_packet().await?;
             let response = self.reply().unwrap_or_else(ClientResponse::Failed);
-            Ok(Some(codec::encode(&response).into()))
+            Ok(codec::encode(&response).into())
         }
         .boxed()
     }
@@ -370,8 +401,8 @@ impl BulkStream for TestStream {
         }
         .boxed()
     }
+}
 
-    fn finish(&mut self) -> Result<()> {
-        Ok(())
-    }
+fn stalled() -> Error {
+    Error::unavailable("the node stalled")
 }

@@ -272,6 +272,28 @@ async fn chunk_is_not_lost_while_a_dead_owner_may_have_it() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn reads_avoid_a_far_node_even_if_the_client_starts_there() {
+    let cluster = TestCluster::new(3).with_uploads();
+    let data = bytes(20 * CHUNK, 1);
+    let writer = cluster.client(None).await;
+    put(&writer, &data, "/d/f", &PutOptions::default())
+        .await
+        .unwrap();
+    cluster.faults(|faults| faults.far_nodes = BTreeMap::from([(NodeId(3), ms(200))]));
+    for start in [1, 3] {
+        let client = cluster.client_at(&[start], None).await;
+        cluster.counts();
+        assert!(cat(&client, "/d/f", &GetOptions::default()).await.unwrap() == data);
+        assert_eq!(cluster.counts().gets.get(&NodeId(3)), None);
+    }
+    let client = cluster.client_at(&[3], None).await;
+    let started = Instant::now();
+    let stale = dfs_core::types::ReadLevel::Stale;
+    client.stat(&path("/d/f"), stale).await.unwrap();
+    assert!(started.elapsed() < ms(100), "{:?}", started.elapsed());
+}
+
+#[tokio::test(start_paused = true)]
 async fn unresponsive_sole_owner_is_retried() {
     let cluster = TestCluster::one().with_uploads();
     let client = cluster.client(None).await;

@@ -9,6 +9,7 @@
 
 pub(crate) mod buffers;
 pub(crate) mod exclude;
+pub(crate) mod gate;
 pub(crate) mod local;
 pub(crate) mod progress;
 mod rate;

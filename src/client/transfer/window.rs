@@ -2,6 +2,7 @@
 //! window is shared by all files of the transfer.
 
 use crate::transfer::buffers::BufferPool;
+use crate::transfer::gate::Gate;
 use crate::transfer::rate::RateLimit;
 use dfs_core::limits::{KIB, MIB};
 use std::sync::Arc;
@@ -16,6 +17,8 @@ pub(crate) struct Window {
     units: u32,
     free: Semaphore,
     rate: Option<RateLimit>,
+    /// Admits those of these bytes that are on the network.
+    pub(crate) gate: Gate,
     /// The buffers that hold these bytes.
     pub(crate) buffers: Arc<BufferPool>,
 }
@@ -29,6 +32,7 @@ impl Window {
             units,
             free: Semaphore::new(units as usize),
             rate: None,
+            gate: Gate::new(u64::from(units) * PERMIT_BYTES),
             buffers: Arc::default(),
         }
     }

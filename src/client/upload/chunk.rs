@@ -157,6 +157,7 @@ impl Upload<'_> {
         bytes: &Bytes,
         on_progress: &(dyn Fn(u64) + Sync),
     ) -> Result<Proof> {
+        let _transmission = self.writer.window.gate.admit(range.len.into()).await;
         let mut rejected = None;
         loop {
             let ticket = self.ticket(rejected).await?;

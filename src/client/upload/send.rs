@@ -8,7 +8,7 @@
 //! occasionally accept a chunk from this client.
 
 use crate::conn::connection::NodeConnection;
-use crate::conn::retry::{Backoff, Retry, with_stall_timeout};
+use crate::conn::retry::{Backoff, Retry};
 use crate::conn::transport::BulkStream;
 use crate::error::{is_transient, unexpected_response, user_error};
 use crate::rpc::busy::BusyWait;
@@ -20,16 +20,18 @@ use dfs_core::error::{Code, Error, Result};
 use dfs_core::types::{ChunkHash, NodeId};
 use dfs_proto::{ClientRequest, ClientResponse, Proof};
 use std::time::Duration;
+use tokio::time::Instant;
 
 /// Maximum rounds over a chunk's owners, even if each makes progress.
 const ROUNDS_MAX: u32 = 32;
 /// Delay between the request and the data after a node was busy. A node that is still busy rejects
-/// the request sooner (`PERMIT_TIMEOUT` on the node), so no bandwidth is wasted.
+/// the request sooner (`PERMIT_TIMEOUT` on the node), so no bandwidth is wasted. A round trip is
+/// added.
 const DATA_DELAY_AFTER_BUSY: Duration = Duration::from_millis(300);
 /// How long an owner may send no packets at all before the next is tried.
 const UNRESPONSIVE_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a responsive owner may make no progress. It may be waiting for another owner or for its
-/// disk.
+/// disk. Acknowledged bytes are progress, and so is the owner's report that it is forwarding them.
 const STALL_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long to wait for the error response after a node has stopped reading.
 const REASON_TIMEOUT: Duration = Duration::from_secs(2);
@@ -57,6 +59,7 @@ impl Writer<'_> {
             on_progress,
             high_water_bytes: 0,
             advanced: false,
+            moving_time: Duration::ZERO,
             was_busy: false,
         };
         let mut owners = client.owners_of(hash, false).await?;
@@ -74,6 +77,7 @@ impl Writer<'_> {
             if rounds > ROUNDS_MAX {
                 return Err(user_error(cause));
             }
+            retry.extend_deadline(std::mem::take(&mut chunk_send.moving_time));
             if std::mem::take(&mut chunk_send.advanced) {
                 retry.reset(timeout);
             }
@@ -97,6 +101,8 @@ struct ChunkSend<'a> {
     high_water_bytes: u64,
     /// A responsive node accepted more bytes than in any earlier attempt.
     advanced: bool,
+    /// How long the attempts of this round outlasted their stall timeouts, because they moved.
+    moving_time: Duration,
     /// An owner was busy in the last round.
     was_busy: bool,
 }
@@ -104,7 +110,9 @@ struct ChunkSend<'a> {
 impl ChunkSend<'_> {
     /// Tries each owner once, until one succeeds.
     async fn try_owners(&mut self, owners: &[NodeId]) -> Result<Proof> {
-        let order = self.writer.client.core.pool.rank_by_liveness(owners);
+        let pool = &self.writer.client.core.pool;
+        let mut order = pool.rank_by_liveness(owners);
+        pool.put_nearest_first(&mut order).await;
         let mut cause = Error::unavailable("no owner of the chunk can be reached");
         let mut full = 0;
         for node in &order {
@@ -133,16 +141,17 @@ impl ChunkSend<'_> {
         let (connect_timeout, stall_timeout) = match is_sole_owner {
             true => (core.timeout, core.timeout),
             false => (
-                UNRESPONSIVE_TIMEOUT.min(core.timeout),
+                core.pool
+                    .dial_timeout(UNRESPONSIVE_TIMEOUT.min(core.timeout)),
                 STALL_TIMEOUT.min(core.timeout),
             ),
         };
+        let conn = core.pool.connect_to(node, connect_timeout).await?;
         let data_delay = match self.was_busy {
-            true => DATA_DELAY_AFTER_BUSY,
+            true => DATA_DELAY_AFTER_BUSY + conn.round_trip(),
             false => Duration::ZERO,
         };
-        let conn = core.pool.connect_to(node, connect_timeout).await?;
-        let mut sent = 0;
+        let (mut sent, started) = (0, Instant::now());
         let done = {
             let mut transfer = conn.track_transfer(self.bytes.len() as u64);
             let mut report = |now: u64| {
@@ -164,6 +173,7 @@ impl ChunkSend<'_> {
                 () = core.pool.wait_until_unresponsive(&conn, UNRESPONSIVE_TIMEOUT) => Err(conn.no_response_error()),
             }
         };
+        self.moving_time += started.elapsed().saturating_sub(stall_timeout);
         if sent > self.high_water_bytes && !conn.is_unresponsive() {
             self.high_water_bytes = sent;
             self.advanced = true;
@@ -190,20 +200,19 @@ impl Attempt<'_> {
         conn: &NodeConnection,
         report: &mut (dyn FnMut(u64) + Send),
     ) -> Result<Proof> {
-        let mut stream = with_stall_timeout(self.stall_timeout, conn.open()).await?;
+        let mut stream = conn.open(self.stall_timeout).await?;
         if let Err(error) = self.send(&mut *stream, report).await {
             // A node that rejects the chunk stops reading and sends the reason.
-            let reason = with_stall_timeout(REASON_TIMEOUT, stream.recv_frame()).await;
+            let reason = tokio::time::timeout(REASON_TIMEOUT, stream.recv_response()).await;
             return match reason.map(|reason| reason.map(|frame| codec::decode(&frame))) {
-                Ok(Some(Ok(ClientResponse::Failed(reason)))) => {
+                Ok(Ok(Ok(ClientResponse::Failed(reason)))) => {
                     conn.record_response();
                     Err(reason)
                 }
                 _ => Err(error),
             };
         }
-        let reply = with_stall_timeout(self.stall_timeout, stream.recv_frame()).await?;
-        let reply = reply.ok_or_else(|| Error::unavailable("the node closed the stream"))?;
+        let reply = stream.recv_response().await?;
         conn.record_response();
         match codec::decode(&reply)? {
             ClientResponse::PutChunk { proof, .. } => Ok(proof),
@@ -217,7 +226,7 @@ impl Attempt<'_> {
         stream: &mut dyn BulkStream,
         report: &mut (dyn FnMut(u64) + Send),
     ) -> Result<()> {
-        with_stall_timeout(self.stall_timeout, stream.send_frame(self.frame)).await?;
+        stream.send_frame(self.frame).await?;
         if !self.data_delay.is_zero() {
             tokio::time::sleep(self.data_delay).await;
         }
@@ -225,9 +234,9 @@ impl Attempt<'_> {
         while !rest.is_empty() {
             let piece = rest.split_to(rest.len().min(self.window.piece_bytes()));
             self.window.throttle(piece.len() as u64).await;
-            with_stall_timeout(self.stall_timeout, stream.send_bytes(piece)).await?;
+            stream.send_bytes(piece).await?;
             report((self.bytes.len() - rest.len()) as u64);
         }
-        stream.finish()
+        Ok(())
     }
 }

@@ -6,10 +6,15 @@ use dfs_core::error::Result;
 use dfs_env::WRITE_ALIGN;
 use dfs_net::Stream;
 use std::collections::VecDeque;
+use std::time::Duration;
+use tokio::time::Instant;
 
 /// Bytes collected before they are passed on: an efficient size for one hash update, write and
 /// send.
 pub(super) const SLICE_BYTES: usize = 1 << 20;
+/// On a slow line a slice is passed on after this time, however small it is. The nodes that it is
+/// forwarded to would otherwise see a stalled stream.
+const SLICE_TIME_MAX: Duration = Duration::from_secs(2);
 /// Slices kept for reuse. This covers the distance by which a slow node may lag.
 const RECYCLED_MAX: usize = 8;
 
@@ -40,16 +45,19 @@ impl SliceBuffers {
         &mut self.current
     }
 
-    /// Reads from a stream until the current slice has `wanted` bytes. Returns its length, which is
-    /// smaller only at the end of the stream.
-    pub async fn fill(&mut self, wanted: usize, stream: &mut Stream) -> Result<usize> {
-        while self.current().len() < wanted {
+    /// Reads from a stream until the current slice has `wanted` bytes, or is due to be passed on.
+    /// Returns its length; `None` if the stream ends first.
+    pub async fn fill(&mut self, wanted: usize, stream: &mut Stream) -> Result<Option<usize>> {
+        let due = Instant::now() + SLICE_TIME_MAX;
+        loop {
             let capacity = wanted - self.current().len();
             if stream.recv_into(self.current(), capacity).await? == 0 {
-                break;
+                return Ok(None);
+            }
+            if self.current().len() == wanted || Instant::now() >= due {
+                return Ok(Some(self.current().len()));
             }
         }
-        Ok(self.current().len())
     }
 
     /// Finishes the current slice and returns it.

@@ -10,6 +10,8 @@ use std::time::Duration;
 
 /// Timeout for a node to locate a chunk.
 const FIND_TIMEOUT: Duration = Duration::from_secs(2);
+/// Nodes within this round trip are equally near. Beyond it, each doubling counts.
+const NEAR_MS: u128 = 10;
 
 impl Chunks {
     /// Fetches a complete chunk from any node that has it and stores it locally.
@@ -18,7 +20,7 @@ impl Chunks {
     /// `not_found` or `corrupt` if every node of the cluster reported that ([`is_lost`]); otherwise
     /// the error of a node that could not serve it.
     pub(crate) async fn fetch(&self, hash: ChunkHash, len: u32) -> Result<()> {
-        self.storage.ensure_free_space()?;
+        self.storage.ensure_chunk_space()?;
         if self.repair_in_place(hash).await? {
             return Ok(());
         }
@@ -29,6 +31,10 @@ impl Chunks {
         // Skip removed nodes. They stay in open epochs until backfill ends, and never respond.
         readers.retain(|node| view.address(*node).is_some());
         // Try all other nodes last, in case a copy was written elsewhere.
+        // Prefer near nodes. The sort is stable, so those of one site keep the order of the ring.
+        let peers = self.cluster.peers();
+        let distance = |node| (peers.round_trip(node).as_millis() / NEAR_MS).checked_ilog2();
+        readers.sort_by_cached_key(|node| (view.is_down(*node), distance(*node)));
         let likely = readers.len();
         readers.extend(view.members().map(|node| node.node));
         let mut seen = BTreeSet::from([self.local.id]);
@@ -57,7 +63,7 @@ impl Chunks {
         self.storage.chunk_store().repair_locally(hash).await
     }
 
-    async fn fetch_from(&self, node: NodeId, hash: ChunkHash, len: u32) -> Result<()> {
+    pub(super) async fn fetch_from(&self, node: NodeId, hash: ChunkHash, len: u32) -> Result<()> {
         let (is_down, now) = (self.cluster.view().is_down(node), self.env.clock.now());
         if is_down && self.repair_queue.was_recently_unreachable(node, now) {
             // The node may have the chunk, so this error must not mark it as lost.
@@ -68,23 +74,24 @@ impl Chunks {
             offset: 0,
             len,
         };
-        let opened = with_timeout(STALL_TIMEOUT, self.cluster.peers().open(node)).await;
+        let peers = self.cluster.peers();
+        let opened = with_timeout(peers.with_round_trips(STALL_TIMEOUT), peers.open(node)).await;
         if opened.is_err() {
             self.repair_queue
                 .mark_unreachable(node, self.env.clock.now());
         }
         let mut stream = opened?;
-        with_timeout(STALL_TIMEOUT, stream.send_frame(&request.encode())).await?;
-        stream.finish()?;
-        let frame = with_timeout(FIND_TIMEOUT, stream.recv_frame()).await?;
-        let frame = frame.ok_or_else(|| Error::unavailable("the node closed the stream"))?;
+        let stall_timeout = stream.set_stall_timeout(FIND_TIMEOUT);
+        stream.send_frame(&request.encode()).await?;
+        let frame = stream.recv_response().await?;
+        stream.set_stall_timeout(stall_timeout);
         let announced = call::GetChunk::decode_response(&frame)?;
         if announced != len {
             return Err(Error::failed(format!(
                 "unexpected response from the node ({announced} bytes instead of {len})"
             )));
         }
-        self.store_from_stream(hash, len, &mut stream, &mut [])
+        self.store_from_stream(hash, len, &mut stream, &mut [], 0)
             .await
     }
 }

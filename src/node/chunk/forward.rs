@@ -10,9 +10,8 @@ use dfs_proto::call::{self, PeerCall};
 use std::time::Duration;
 use tokio::sync::mpsc;
 
-/// A node that accepts no data for this long is dropped from the write.
+/// A node that acknowledges no data for this long is dropped from the write.
 pub(super) const STALL_TIMEOUT: Duration = Duration::from_secs(1);
-
 /// Timeout for a node to make a received chunk durable.
 pub(super) const SYNC_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -28,11 +27,12 @@ pub(super) async fn forward_chunk(
     // Wait for the first piece before sending the request, because the other node holds a write
     // permit from then on.
     let mut next = Some(pieces.recv().await.ok_or_else(ended)?);
-    let mut stream = with_timeout(STALL_TIMEOUT, peers.open(node)).await?;
-    with_timeout(STALL_TIMEOUT, stream.send_frame(&request.encode())).await?;
+    let mut stream = with_timeout(peers.with_round_trips(STALL_TIMEOUT), peers.open(node)).await?;
+    stream.set_stall_timeout(STALL_TIMEOUT);
+    stream.send_frame(&request.encode()).await?;
     while let Some(bytes) = next {
         left = left.saturating_sub(bytes.len());
-        if let Err(error) = with_timeout(STALL_TIMEOUT, stream.send_bytes(bytes)).await {
+        if let Err(error) = stream.send_bytes(bytes).await {
             // A node that rejects the chunk stops reading and sends the reason.
             return match with_timeout(STALL_TIMEOUT, stream.recv_frame()).await {
                 Ok(Some(frame)) => match codec::decode(&frame)? {
@@ -48,11 +48,11 @@ pub(super) async fn forward_chunk(
         // Returning resets the stream, so the other node discards the partial chunk.
         return Err(ended());
     }
-    let frame = with_timeout(SYNC_TIMEOUT, stream.recv_frame()).await?;
-    let frame = frame.ok_or_else(|| Error::unavailable("the node closed the stream"))?;
-    call::PutChunk::decode_response(&frame)
+    stream.set_stall_timeout(SYNC_TIMEOUT);
+    call::PutChunk::decode_response(&stream.recv_response().await?)
 }
 
+/// Runs a step that moves no bulk data, within a fixed time.
 pub(crate) async fn with_timeout<T>(
     limit: Duration,
     work: impl Future<Output = Result<T>>,

@@ -22,7 +22,7 @@ use std::time::Duration;
 
 /// Chunks of one request that are stored concurrently.
 const WRITE_CONCURRENCY: usize = 16;
-/// Timeout for all chunks of one request. The client retries.
+/// Timeout for all chunks of one request, unless they wait for a slow line. The client retries.
 const STORE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The chunks that were cut from a request's embedded content.
@@ -38,8 +38,9 @@ impl Meta {
             .map(|(hash, data)| self.chunks.replicate(hash, data, ack))
             .buffer_unordered(WRITE_CONCURRENCY)
             .try_collect::<()>();
-        let stored = tokio::time::timeout(STORE_TIMEOUT, stored).await;
-        stored.unwrap_or_else(|_| {
+        let peers = self.cluster.peers();
+        let (line, limit) = (peers.line(), peers.with_round_trips(STORE_TIMEOUT));
+        line.timeout(limit, stored).await.unwrap_or_else(|| {
             let why = format!("the content was not stored within {STORE_TIMEOUT:.1?}");
             Err(Error::unavailable(why).hint("try again"))
         })

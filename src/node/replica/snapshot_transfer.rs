@@ -18,7 +18,7 @@ use std::time::Duration;
 
 /// Bytes read, sent and written at a time.
 const PIECE_BYTES: usize = 512 << 10;
-/// Timeout for transferring one piece.
+/// How long the receiver may acknowledge nothing.
 const STALL_MAX: Duration = Duration::from_secs(10);
 /// A larger Raft snapshot is rejected before any of it is received.
 const RAFT_SNAPSHOT_BYTES_MAX: u64 = 16_384 * GIB;
@@ -46,7 +46,8 @@ pub async fn send(
         header,
         len,
     };
-    with_timeout(STALL_MAX, stream.send_frame(&request.encode())).await?;
+    stream.set_stall_timeout(STALL_MAX);
+    stream.send_frame(&request.encode()).await?;
     let mut at = 0;
     while at < len {
         let piece = file.read_at(at, PIECE_BYTES).await.map_err(failed)?;
@@ -54,28 +55,18 @@ pub async fn send(
             return Err(Error::corrupt("the Raft snapshot file is truncated").at(path.display()));
         }
         at += piece.len() as u64;
-        if let Err(error) = with_timeout(STALL_MAX, stream.send_bytes(piece)).await {
+        if let Err(error) = stream.send_bytes(piece).await {
             // A receiver that rejects the snapshot sends the reason and stops reading.
-            let response = with_timeout(STALL_MAX, stream.recv_frame()).await;
-            return match response.map(|frame| frame.map(|frame| codec::decode(&frame))) {
-                Ok(Some(Ok(PeerResponse::Failed(why)))) => Err(why),
+            let response = stream.recv_response().await;
+            return match response.and_then(|frame| codec::decode(&frame)) {
+                Ok(PeerResponse::Failed(why)) => Err(why),
                 _ => Err(error),
             };
         }
     }
     let install = INSTALL_TIMEOUT_BASE + Duration::from_secs(len / INSTALL_BYTES_PER_SECOND);
-    let frame = with_timeout(install, stream.recv_frame()).await?;
-    let frame = frame.ok_or_else(|| Error::unavailable("the node closed the stream"))?;
-    call::RaftSnapshot::decode_response(&frame)
-}
-
-async fn with_timeout<T>(limit: Duration, work: impl Future<Output = Result<T>>) -> Result<T> {
-    match tokio::time::timeout(limit, work).await {
-        Ok(done) => done,
-        Err(_) => Err(Error::unavailable(format!(
-            "no progress within {limit:.1?}"
-        ))),
-    }
+    stream.set_stall_timeout(install);
+    call::RaftSnapshot::decode_response(&stream.recv_response().await?)
 }
 
 /// Returns true if there is space for a Raft snapshot twice: in the spool and in the store.
@@ -117,16 +108,17 @@ impl Replicas {
 
 /// Writes exactly `len` bytes from the stream to the file.
 async fn spool_stream(file: &dyn DiskFile, len: u64, stream: &mut Stream) -> Result<()> {
-    let mut at = 0;
+    stream.set_stall_timeout(STALL_MAX);
+    let (mut at, mut packets) = (0, Vec::new());
     while at < len {
         let max = usize::try_from(len - at)
             .unwrap_or(PIECE_BYTES)
             .min(PIECE_BYTES);
-        let Some(bytes) = with_timeout(STALL_MAX, stream.recv_bytes(max)).await? else {
+        let count = stream.recv_packets(&mut packets, max).await? as u64;
+        if count == 0 {
             return Err(Error::unavailable("the Raft snapshot stream ended early"));
-        };
-        let count = bytes.len() as u64;
-        let written = file.write_behind(at, vec![bytes]).await;
+        }
+        let written = file.write_behind(at, std::mem::take(&mut packets)).await;
         written.map_err(|e| Error::failed(format!("cannot write the Raft snapshot ({e})")))?;
         at += count;
     }

@@ -9,6 +9,7 @@ use crate::replica::handle::Group;
 use crate::rpc::peer;
 use dfs_core::codec;
 use dfs_core::error::{Error, Result};
+use dfs_core::limits::PACK_CHUNK_BYTES_MAX;
 use dfs_core::types::{ChunkRange, GroupId};
 use dfs_net::{ALPN_JOIN, ALPN_NODE, Incoming, Peer, Service, Stream};
 use dfs_proto::{ClientRequest, ClientResponse};
@@ -70,6 +71,7 @@ async fn serve(node: Arc<Node>, incoming: Incoming) -> Result<()> {
     let call = caller.and_then(|caller| {
         let call = codec::decode::<ClientRequest>(&frame)
             .map_err(|e| Error::usage(format!("cannot decode the request ({})", e.message)))?;
+        node.cluster.ensure_trusted(&caller, &call)?;
         Ok((caller, call))
     });
     let (caller, call) = match call {
@@ -97,7 +99,13 @@ async fn serve(node: Arc<Node>, incoming: Incoming) -> Result<()> {
             failed
         }
         ClientRequest::GetChunk { proof, range } => {
-            Box::pin(node.chunks.get(&caller, &proof, range, &mut stream)).await?
+            let failed = Box::pin(node.chunks.get(&caller, &proof, range, &mut stream)).await?;
+            if !failed && u64::from(range.len) >= PACK_CHUNK_BYTES_MAX {
+                // In a task of its own, so that a client that has gone does not delay a shutdown.
+                let linger = Box::pin(stream.split().0.linger());
+                node.env.spawn.spawn("deliver chunk", linger);
+            }
+            failed
         }
         call => {
             let is_admin_request = matches!(
@@ -107,7 +115,13 @@ async fn serve(node: Arc<Node>, incoming: Incoming) -> Result<()> {
             // Capture the replica now: if it is replaced meanwhile, it is unknown which one served
             // the read.
             let replica = call.since().map(|since| node.replicas.shard(since.shard));
-            let response = node.handle_client_request(&caller, call).await;
+            let line =
+                matches!(call, ClientRequest::Mutate { .. }).then(|| node.cluster.peers().line());
+            let handling = std::pin::pin!(node.handle_client_request(&caller, call));
+            let response = match line {
+                Some(line) => stream.report_progress(&line, handling).await,
+                None => handling.await,
+            };
             let response = response.unwrap_or_else(|error| {
                 let error = node.cluster.peers().error_for_caller(error);
                 match is_admin_request {
@@ -285,6 +299,9 @@ impl Node {
         shard: GroupId,
         request: ClientRequest,
     ) -> Result<ClientResponse> {
+        if !matches!(request, ClientRequest::Hello { .. }) {
+            self.cluster.ensure_quorum(shard)?;
+        }
         match request {
             ClientRequest::UploadTicket(upload) => {
                 self.meta.upload_ticket(caller, shard, upload).await
