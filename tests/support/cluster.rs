@@ -1,6 +1,7 @@
 //! A cluster of real node processes on loopback. Each node has its own data directory and address,
 //! which it keeps across restarts. All nodes and commands share one user's home directory.
 
+use crate::support::relay::{Line, Relay};
 use crate::support::{CommandResult, command_result, program, until};
 use std::io::{BufRead, BufReader};
 use std::path::{Path, PathBuf};
@@ -22,6 +23,8 @@ pub struct Member {
     args: Vec<String>,
     env: Vec<(String, String)>,
     child: Option<Child>,
+    /// The relay at `address`, if the node itself listens elsewhere.
+    relay: Option<Relay>,
 }
 
 /// A test cluster. Dropping it kills all its nodes.
@@ -81,6 +84,21 @@ impl Cluster {
         index
     }
 
+    /// Like `join`, for a node that clients and other nodes reach through a relay on `line`.
+    pub fn join_behind(&mut self, line: &Line) -> usize {
+        self.join_behind_at(&free_address(), line)
+    }
+
+    /// Like `join_behind`, with the node's own listen address.
+    pub fn join_behind_at(&mut self, listen: &str, line: &Line) -> usize {
+        let (index, relay) = (self.members.len(), Relay::start(listen, line));
+        let advertise = [("DFS_ADVERTISE", relay.address.as_str())];
+        self.add(&format!("n{index}"), &relay.address, &advertise);
+        self.members[index].relay = Some(relay);
+        self.first_start(index);
+        index
+    }
+
     /// Adds a node without starting it. Returns its index.
     pub fn add(&mut self, data: &str, address: &str, env: &[(&str, &str)]) -> usize {
         let own = |(key, value): &(&str, &str)| (key.to_string(), value.to_string());
@@ -91,6 +109,7 @@ impl Cluster {
             args: Vec::new(),
             env: env.iter().map(own).collect(),
             child: None,
+            relay: None,
         });
         self.members.len() - 1
     }
@@ -183,7 +202,8 @@ impl Cluster {
             .append(true)
             .open(self.log_file(index))
             .unwrap();
-        let mut command = self.command(&["serve", "--listen", &member.address, "--data"]);
+        let listen = (member.relay.as_ref()).map_or(&member.address, |relay| &relay.target);
+        let mut command = self.command(&["serve", "--listen", listen, "--data"]);
         command
             .arg(&member.data)
             .args(&member.args)
@@ -349,7 +369,7 @@ impl Cluster {
             let reasons = status["reasons"].as_array().cloned().unwrap_or_default();
             let is_disk = |reason: &serde_json::Value| {
                 let text = reason.as_str().unwrap_or_default();
-                text.ends_with("% of the disk is used")
+                text.contains(" % of the ") && text.ends_with(" is used")
             };
             let only_disk = health == "green" && reasons.iter().all(is_disk);
             ran.status == 0 && (status["health"] == health || only_disk)

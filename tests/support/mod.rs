@@ -4,6 +4,7 @@
 pub mod cluster;
 pub mod dialer;
 pub mod host;
+pub mod relay;
 
 use std::io::{BufRead, BufReader};
 use std::path::{Path, PathBuf};

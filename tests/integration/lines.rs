@@ -1,0 +1,125 @@
+//! Tests of transfers over slow, far and lossy lines, which a relay provides.
+
+use crate::support::bytes;
+use crate::support::cluster::{Cluster, free_address};
+use crate::support::relay::{Line, Shape};
+use std::net::SocketAddr;
+
+const MIB: usize = 1 << 20;
+
+/// Starts three nodes behind `line`, which must still be fast.
+fn cluster_behind(line: &Line) -> Cluster {
+    let mut cluster = Cluster::empty(&[]);
+    for _ in 0..3 {
+        cluster.join_behind(line);
+    }
+    cluster.until_clean();
+    cluster
+}
+
+#[track_caller]
+fn assert_crossed_once(carried: u64, payload: usize) {
+    let ratio = carried as f64 / payload as f64;
+    assert!((1.0..=1.15).contains(&ratio), "{ratio} times the payload");
+}
+
+/// Each transfer takes more than twice the timeout.
+#[test]
+fn a_file_crosses_a_slow_line_once_and_outlasts_the_timeout() {
+    let line = Line::of_clients(Shape::default());
+    let (cluster, data) = (cluster_behind(&line), bytes(1, MIB));
+    cluster.write("file", &data);
+    line.set(Shape::megabits(1));
+    line.carried();
+    cluster.dfs(&["--timeout=4s", "put", "file", "/file"]).ok();
+    assert_crossed_once(line.carried().up, MIB);
+    cluster.dfs(&["--timeout=4s", "get", "/file", "back"]).ok();
+    assert_crossed_once(line.carried().down, MIB);
+    assert!(std::fs::read(cluster.path("back")).unwrap() == data);
+}
+
+#[test]
+fn a_batch_of_small_files_outlasts_the_timeout_on_a_slow_line() {
+    let line = Line::of_clients(Shape::default());
+    let cluster = cluster_behind(&line);
+    for number in 0..512 {
+        cluster.write(&format!("tree/{number}"), &bytes(number, 2_048));
+    }
+    line.set(Shape::megabits(1));
+    line.carried();
+    cluster
+        .dfs(&["--timeout=4s", "put", "-r", "tree", "/tree"])
+        .ok();
+    // Names and attributes add a tenth.
+    let carried = line.carried().up;
+    assert!(carried < MIB as u64 * 13 / 10, "{carried}");
+    cluster
+        .dfs(&["--timeout=4s", "get", "-r", "/tree", "back"])
+        .ok();
+    let tree = |name| crate::support::tree(&cluster.path(name));
+    assert!(tree("tree") == tree("back"));
+}
+
+/// The client's own line is fast, so it hears only the progress reports of the node.
+#[test]
+fn a_put_waits_for_a_slow_line_between_the_nodes() {
+    let line = Line::of_nodes(Shape::default());
+    let cluster = cluster_behind(&line);
+    cluster.write("file", &bytes(1, 6 * MIB));
+    line.set(Shape::megabits(8));
+    line.carried();
+    let put = ["--timeout=4s", "put", "--ack=all", "file", "/file"];
+    cluster.dfs(&put).ok();
+    assert_crossed_once(line.carried().up, 2 * 6 * MIB);
+}
+
+/// With quinn's congestion control, the large file alone would take two minutes each way.
+#[test]
+fn a_far_client_on_a_lossy_line_puts_and_gets() {
+    let line = Line::of_clients(Shape::default());
+    let cluster = cluster_behind(&line);
+    cluster.write("tree/large", &bytes(1, 6 * MIB));
+    for number in 0..20 {
+        let size = 1_000 + 5_000 * number as usize;
+        cluster.write(&format!("tree/dir/{number}"), &bytes(number + 2, size));
+    }
+    let payload = 6 * MIB + 970_000;
+    line.set(Shape::far());
+    line.carried();
+    cluster.dfs(&["put", "-r", "tree", "/tree"]).ok();
+    assert_crossed_once(line.carried().up, payload);
+    cluster.assert_same_tree(0, "tree", "/tree");
+    assert_crossed_once(line.carried().down, payload);
+}
+
+#[test]
+fn reads_prefer_a_near_copy() {
+    let far: SocketAddr = free_address().parse().unwrap();
+    let is_far = move |from: SocketAddr, to| from.ip() != far.ip() && to == far;
+    let line = Line::between(Shape::default(), is_far);
+    let mut cluster = Cluster::empty(&[]);
+    cluster.join();
+    cluster.join();
+    cluster.join_behind_at(&far.to_string(), &line);
+    cluster.until_clean();
+    for number in 0..12 {
+        cluster.write(&format!("tree/{number}"), &bytes(number, MIB / 2));
+    }
+    cluster
+        .dfs(&["put", "-r", "--ack=all", "tree", "/tree"])
+        .ok();
+    line.set(Shape {
+        round_trip: std::time::Duration::from_millis(400),
+        ..Shape::default()
+    });
+    // The client starts at a near node, and then at the far one.
+    for index in [0, 2] {
+        line.carried();
+        cluster.assert_same_tree(index, "tree", "/tree");
+        let carried = line.carried().down;
+        assert!(
+            carried < MIB as u64 / 2,
+            "{carried} bytes from the far node"
+        );
+    }
+}
