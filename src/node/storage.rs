@@ -9,13 +9,13 @@ use dfs_env::{Env, Space};
 use dfs_shard::schema::keys;
 use dfs_shard::state::subtree::next_keys;
 use dfs_store::KeyspaceRead;
-use dfs_store::chunks::ChunkStore;
+use dfs_store::chunks::ChunkDisks;
 use dfs_store::meta::{MetaStore, ReadView};
-use dfs_store::reserve::{LOW_SPACE_BYTES, Reserve};
+use dfs_store::reserve::{LOW_SPACE_BYTES, Reserve, SCARCE_SPACE_BYTES};
 use dfs_store::wal::Wal;
 use parking_lot::Mutex;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 /// Pause between two batches of background work, to yield to user requests.
@@ -33,10 +33,12 @@ pub(crate) struct Storage {
     local: Arc<Local>,
     store: Arc<MetaStore>,
     wal: Arc<Wal>,
-    chunks: Arc<ChunkStore>,
+    chunks: Arc<ChunkDisks>,
     reserve: Reserve,
     /// Free space is too low for new data; deletes are still accepted.
     low_space: AtomicBool,
+    /// Bytes of free pages in the databases, which the file system counts as used.
+    free_page_bytes: AtomicU64,
     /// When the data disk's space was last measured, and the result; `None`: unknown.
     space: Mutex<(Duration, Option<Space>)>,
 }
@@ -46,7 +48,7 @@ impl Storage {
         local: Arc<Local>,
         store: Arc<MetaStore>,
         wal: Arc<Wal>,
-        chunks: Arc<ChunkStore>,
+        chunks: Arc<ChunkDisks>,
         reserve: Reserve,
     ) -> Arc<Storage> {
         Arc::new(Storage {
@@ -57,6 +59,7 @@ impl Storage {
             chunks,
             reserve,
             low_space: AtomicBool::new(false),
+            free_page_bytes: AtomicU64::new(0),
             space: Mutex::default(),
         })
     }
@@ -72,7 +75,7 @@ impl Storage {
     }
 
     /// Returns the store with the local chunks.
-    pub(crate) fn chunk_store(&self) -> &Arc<ChunkStore> {
+    pub(crate) fn chunk_store(&self) -> &Arc<ChunkDisks> {
         &self.chunks
     }
 
@@ -85,6 +88,8 @@ impl Storage {
     /// regardless of the disk. Returns `None` if the disk cannot be queried.
     pub(crate) async fn measure_space(&self, is_low: bool) -> Option<Space> {
         let space = self.env.disk.space(&self.local.data).await;
+        let free_pages = self.free_page_bytes.load(Ordering::Relaxed);
+        let space = space.map(|space| with_free_pages(space, free_pages));
         *self.space.lock() = (self.env.clock.now(), space.as_ref().ok().copied());
         let space = match space {
             Ok(space) => space,
@@ -99,6 +104,11 @@ impl Storage {
             tracing::warn!(available = space.available, low, "low-space state changed");
         }
         Some(space)
+    }
+
+    /// Sets how many bytes of the databases are free, from the next measurement on.
+    pub(crate) fn set_free_page_bytes(&self, bytes: u64) {
+        self.free_page_bytes.store(bytes, Ordering::Relaxed);
     }
 
     /// Returns the time and the result of the last measurement; `None` if it failed.
@@ -136,6 +146,25 @@ impl Storage {
         .hint("delete files, or give the node a larger disk"))
     }
 
+    /// Checks that this node accepts new chunks. They need space on a chunk disk, and for their
+    /// index in the data directory.
+    ///
+    /// # Errors
+    /// `no_space` if either is full, or if all chunk disks have failed.
+    pub(crate) fn ensure_chunk_space(&self) -> Result<()> {
+        self.ensure_free_space()?;
+        self.chunks.ensure_writable()
+    }
+
+    /// Returns the space of the chunk disks; `None` if all chunks are in the data directory.
+    pub(crate) fn chunk_space(&self) -> Option<dfs_proto::ChunkSpace> {
+        self.chunks.space().map(|space| dfs_proto::ChunkSpace {
+            total: space.total,
+            available: space.available,
+            is_full: self.chunks.ensure_writable().is_err(),
+        })
+    }
+
     /// Describes the corruption found in the chunk store at startup. It is reported until the next
     /// restart.
     pub(crate) fn corruption_found_at_startup(&self) -> Vec<String> {
@@ -153,6 +182,16 @@ impl Storage {
         }
         listed
     }
+}
+
+/// Counts the free pages of the databases as available, unless the disk itself is nearly exhausted.
+/// The log and the chunks cannot use them until they are released, which a file system may refuse.
+fn with_free_pages(space: Space, free_page_bytes: u64) -> Space {
+    let available = match space.available >= SCARCE_SPACE_BYTES {
+        true => space.available.saturating_add(free_page_bytes),
+        false => space.available,
+    };
+    Space { available, ..space }
 }
 
 /// Deletes keyspaces that no replica uses any more, in batches.
@@ -209,4 +248,17 @@ pub(crate) fn has_rows(view: &ReadView, table: u8) -> Result<bool, Error> {
         Ok(false)
     })?;
     Ok(any)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn free_pages_count_as_available_but_cannot_hide_an_exhausted_disk() {
+        let total = 10 * LOW_SPACE_BYTES;
+        let counted = |available| with_free_pages(Space { total, available }, total / 2).available;
+        assert!(counted(LOW_SPACE_BYTES - 1) > LOW_SPACE_BYTES);
+        assert_eq!(counted(MIB), MIB);
+    }
 }

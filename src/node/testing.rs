@@ -28,7 +28,7 @@ use dfs_shard::read::{header, is_removed, parent_link};
 use dfs_shard::schema::records::ParentLink;
 use dfs_shard::state::subtree::SubtreeIter;
 use dfs_store::KeyspaceRead;
-use dfs_store::chunks::ChunkOptions;
+use dfs_store::chunks::{ChunkOptions, DiskAccess, DiskOwner, DiskPlan};
 use dfs_store::meta::{FlushOptions, ReadView, TREE_TABLES};
 use dfs_store::record::record_hash;
 use dfs_store::wal::WalOptions;
@@ -172,6 +172,7 @@ pub async fn join(
         rack: String::new(),
         weight: 1,
         version: "0".into(),
+        pin: None,
     };
     let (credentials, joined) =
         enroll_on_endpoint(env, endpoint, addresses, &token, (kind, None)).await?;
@@ -183,6 +184,19 @@ pub async fn join(
 }
 
 impl Opened {
+    /// Gives the node chunk directories, as `--chunks` does. Call it on every start.
+    ///
+    /// # Errors
+    /// The same as at a production start.
+    pub async fn attach_disks(&self, access: Arc<dyn DiskAccess>, named: &[PathBuf]) -> Result<()> {
+        let owner = DiskOwner {
+            cluster: self.start.cluster,
+            node: node_of(&self.start.identity)?,
+        };
+        let plan = DiskPlan::new(&self.start.env, access, &self.start.dir, named, Some(owner));
+        self.core.chunks.attach(plan.await?, owner).await
+    }
+
     /// Starts serving on the endpoint that `bind` creates, in the same order as production.
     pub async fn serve(
         self,
@@ -210,6 +224,7 @@ impl Opened {
             join_addresses: Vec::new(),
             offline_after: OFFLINE_AFTER,
             lease_reads: true,
+            max_failures: dfs_core::limits::FAILURES_MAX,
             limits: WorkLimits {
                 piece_bytes: PIECE_BYTES,
                 ids_per_range: IDS_PER_RANGE,

@@ -50,8 +50,11 @@ pub struct HandshakeResponse {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NodeHeartbeat {
     pub incarnation: Incarnation,
+    /// Size in bytes of the file system that holds the data directory; 0 if it is unknown.
     pub disk_total: u64,
     pub disk_available: u64,
+    /// `None` if all chunks are in the data directory.
+    pub chunk_space: Option<ChunkSpace>,
     pub chunks: u64,
     pub chunk_bytes: u64,
     pub uptime_ms: u64,
@@ -65,6 +68,8 @@ pub struct NodeHeartbeat {
     pub corruption: Vec<String>,
     /// Descriptions of other health problems of the node.
     pub reasons: Vec<String>,
+    /// The root leader cannot connect to the node's address. Set by the root leader.
+    pub is_unreachable: bool,
     /// Groups whose local replica is waiting for log repair.
     pub awaiting_repair: Vec<GroupId>,
     /// How far the node has received the group locations.
@@ -72,6 +77,38 @@ pub struct NodeHeartbeat {
     /// Cluster time on this node.
     pub time: ShardTime,
     pub extensions: Extensions,
+}
+
+/// What a node tells a peer that probes it. While the root group is unreachable, this takes the
+/// place of the root leader's heartbeat responses.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct NodeReport {
+    /// Version of the node's cluster view.
+    pub view: u64,
+    pub heartbeat: NodeHeartbeat,
+    /// The group of each replica that the node runs, as that replica knows it. A root replica adds
+    /// the other registered shards, without voters.
+    pub groups: Vec<GroupLocation>,
+}
+
+/// The space of a node's working chunk disks, with each file system counted once.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ChunkSpace {
+    /// Bytes; 0 if all disks have failed.
+    pub total: u64,
+    pub available: u64,
+    /// No disk takes new chunks.
+    pub is_full: bool,
+}
+
+impl NodeHeartbeat {
+    /// Returns the total and the available bytes of the file systems that hold the node's chunks.
+    pub fn space_for_chunks(&self) -> (u64, u64) {
+        match self.chunk_space {
+            Some(space) => (space.total, space.available),
+            None => (self.disk_total, self.disk_available),
+        }
+    }
 }
 
 /// A node's position in the stream of group location changes that the root leader publishes.

@@ -3,7 +3,7 @@
 
 use crate::output::error::Outcome;
 use crate::support::context::{Context, env_var};
-use dfs_core::config::{ServerConfig, address, capacity, failure_domain, listen};
+use dfs_core::config::{ServerConfig, address, advertise, capacity, failure_domain, listen};
 use dfs_core::error::{Code, Error, Result};
 use dfs_core::types::{ClusterId, NodeId};
 use dfs_node::Ready;
@@ -18,6 +18,9 @@ dfs serve --data /var/lib/dfs
 
 # Add a node on another machine, with a token from `dfs token create`
 dfs serve --data /var/lib/dfs --join 10.0.0.1:7440 --token \"$TOKEN\"
+
+# Keep metadata on an SSD and chunks on two other disks
+dfs serve --data /var/lib/dfs --chunks /mnt/disk1/dfs --chunks /mnt/disk2/dfs
 
 # Start a node for local experiments, on a free port
 dfs serve --data /tmp/dfs-test --listen 127.0.0.1:0";
@@ -35,13 +38,19 @@ pub struct Args {
     /// Data directory of the node (default: ~/.local/share/dfs)
     #[arg(long, value_name = "DIR")]
     data: Option<PathBuf>,
-    /// UDP address to listen on (default: 0.0.0.0:7440); port 0 picks a free port
+    /// Store chunks in this directory instead of the data directory; repeat it for each disk. A
+    /// restart without this flag keeps the directories. One that is left out of the list has its
+    /// chunks moved to the others
+    #[arg(long, value_name = "DIR")]
+    chunks: Vec<PathBuf>,
+    /// UDP address to listen on (default: [::]:7440, all interfaces with IPv4 and IPv6). An address
+    /// without a port has port 7440, here and everywhere; port 0 picks a free port
     #[arg(long, value_name = "ADDR:PORT", value_parser = listen)]
     listen: Option<SocketAddr>,
     /// Address at which other nodes and clients reach this node. Defaults to the listen address. If
     /// that is a wildcard, defaults to the local address that routes to the other nodes (for the
     /// first node, that of the default route)
-    #[arg(long, value_name = "HOST:PORT", value_parser = address)]
+    #[arg(long, value_name = "HOST:PORT", value_parser = advertise)]
     advertise: Option<String>,
     /// Zone (failure domain) that the node is in
     #[arg(long, value_name = "Z", value_parser = failure_domain)]
@@ -49,11 +58,12 @@ pub struct Args {
     /// Rack that the node is in
     #[arg(long, value_name = "R", value_parser = failure_domain)]
     rack: Option<String>,
-    /// Space that the node offers for chunks (default: the size of its file system). Applies only
+    /// Space that the node offers for chunks (default: the size of its disks). Applies only
     /// when the node first joins; change it later with `dfs node weight`
     #[arg(long, value_name = "SIZE", value_parser = capacity)]
     capacity: Option<u64>,
-    /// Start even if the tail of the write-ahead log is corrupt; the changes in it are discarded
+    /// Start even if the tail of the write-ahead log is corrupt; the changes in it are discarded.
+    /// A group with an earlier corrupt entry and no other replica stays closed until `dfs recover`
     #[arg(long)]
     accept_lost_tail: bool,
     /// Nodes of the cluster to join. On a restart, needed only if all nodes have changed address:
@@ -80,7 +90,13 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
             .hint("add --join HOST:PORT")
             .into());
     }
-    let settings = apply_flags(args, cx.config.server.clone()).settings(&env_var)?;
+    let config = apply_flags(args, cx.config.server.clone());
+    let has_default_dir = config.data.is_none();
+    let settings = config.settings(&env_var)?;
+    if has_default_dir {
+        let dir = settings.data.display();
+        tracing::warn!("using the default data directory {dir}; choose another with --data");
+    }
     // Install the handlers first, so that from here on a signal cannot kill the process directly.
     let mut signals = Signals::new()?;
     let (stop_tx, stop_rx) = tokio::sync::oneshot::channel::<()>();
@@ -110,6 +126,10 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
 fn apply_flags(args: Args, settings: ServerConfig) -> ServerConfig {
     ServerConfig {
         data: args.data.or(settings.data),
+        chunks: match args.chunks.is_empty() {
+            true => settings.chunks,
+            false => args.chunks,
+        },
         listen: args.listen.or(settings.listen),
         advertise: args.advertise.or(settings.advertise),
         zone: args.zone.or(settings.zone),

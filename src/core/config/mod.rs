@@ -19,7 +19,7 @@ pub mod units;
 mod values;
 
 pub use dirs::{config_dir, state_dir};
-pub use values::{address, addresses, capacity, failure_domain, listen};
+pub use values::{address, addresses, advertise, capacity, failure_domain, listen};
 
 use crate::error::{Error, Result};
 use crate::limits as l;
@@ -35,8 +35,8 @@ use values::{count, count_up_to, millis, positive_duration, size_between, value_
 const SYSTEM_FILE: &str = "/etc/dfs/dfs.toml";
 /// Size limit of a settings file.
 const FILE_BYTES_MAX: u64 = 1 << 20;
-/// Default listen address of a node.
-const LISTEN_DEFAULT: &str = "0.0.0.0:7440";
+/// Default listen address of a node: all interfaces, with IPv6 and IPv4.
+const LISTEN_DEFAULT: &str = "::";
 
 /// The settings that were set explicitly, merged from all sources.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -65,6 +65,8 @@ pub struct ClientConfig {
 pub struct ServerConfig {
     /// `data`: the node's data directory.
     pub data: Option<PathBuf>,
+    /// `chunks`: the directories that hold chunks, one for each disk; empty if not set.
+    pub chunks: Vec<PathBuf>,
     /// `listen`: UDP address; port 0 picks a free port.
     pub listen: Option<SocketAddr>,
     /// `advertise`: the `HOST:PORT` at which others reach this node.
@@ -85,6 +87,8 @@ pub struct ServerConfig {
     pub offline_after: Option<Duration>,
     /// `lease_reads`: whether a leader with a valid lease serves reads without contacting a quorum.
     pub lease_reads: Option<bool>,
+    /// `max_failures`: the most node failures that the cluster is to tolerate.
+    pub max_failures: Option<u32>,
     /// `split_entries`: entry count at which a shard is split automatically.
     pub split_entries: Option<u32>,
     /// `split_rate`: operations per second at which a shard is split automatically.
@@ -104,6 +108,9 @@ pub struct ServerConfig {
 pub struct ServerSettings {
     /// The node's data directory.
     pub data: PathBuf,
+    /// The directories that hold chunks. If empty, those of the previous start are used; on a first
+    /// start, the data directory.
+    pub chunks: Vec<PathBuf>,
     pub listen: SocketAddr,
     /// The `HOST:PORT` at which others reach this node. `None` uses the listen address or, if that
     /// is a wildcard, the local address of the route to the other nodes.
@@ -127,6 +134,9 @@ pub struct ServerSettings {
     /// Whether a leader with a valid lease serves reads without contacting a quorum. Disable it if
     /// the machine's clock can be paused externally, as some hypervisors do.
     pub lease_reads: bool,
+    /// The most node failures that the cluster is to tolerate, 1 or 2. The highest value of all
+    /// nodes applies.
+    pub max_failures: u32,
     /// A shard that this node leads is split automatically at this many entries. 0 disables this.
     pub split_entries: u64,
     /// A shard that this node leads is split automatically when it sustains this many operations
@@ -152,7 +162,7 @@ type Key = (
 );
 
 /// All settings. Names are unique across both tables, so environment variables need no table name.
-const KEYS: [Key; 23] = [
+const KEYS: [Key; 25] = [
     ("client", "cluster", |c, text| {
         c.client.cluster = addresses(text)?;
         Ok(())
@@ -170,11 +180,15 @@ const KEYS: [Key; 23] = [
     ("server", "data", |c, text| {
         set(&mut c.server.data, Ok(text.into()))
     }),
+    ("server", "chunks", |c, text| {
+        c.server.chunks = values::directories(text)?;
+        Ok(())
+    }),
     ("server", "listen", |c, text| {
         set(&mut c.server.listen, listen(text))
     }),
     ("server", "advertise", |c, text| {
-        set(&mut c.server.advertise, address(text))
+        set(&mut c.server.advertise, advertise(text))
     }),
     ("server", "zone", |c, text| {
         set(&mut c.server.zone, failure_domain(text))
@@ -192,7 +206,7 @@ const KEYS: [Key; 23] = [
         )
     }),
     ("server", "chunk_size", |c, text| {
-        let size = size_between(text, l::INLINE_BYTES_MAX, l::CHUNK_BYTES_MAX);
+        let size = size_between(text, l::CHUNK_BYTES_MIN, l::CHUNK_BYTES_MAX);
         set(&mut c.server.policy.chunk_bytes, size)
     }),
     ("server", "grace", |c, text| {
@@ -230,6 +244,9 @@ const KEYS: [Key; 23] = [
     }),
     ("server", "offline_after", |c, text| {
         set(&mut c.server.offline_after, positive_duration(text))
+    }),
+    ("server", "max_failures", |c, text| {
+        set(&mut c.server.max_failures, values::failures(text))
     }),
     ("server", "lease_reads", |c, text| {
         set(&mut c.server.lease_reads, yes_or_no(text))
@@ -350,6 +367,7 @@ impl ServerConfig {
         })?;
         Ok(ServerSettings {
             data,
+            chunks: self.chunks,
             listen: match self.listen {
                 Some(listen) => listen,
                 None => listen(LISTEN_DEFAULT)?,
@@ -363,6 +381,7 @@ impl ServerConfig {
             flush_after: self.flush_after.unwrap_or(l::FLUSH_AFTER),
             offline_after: self.offline_after.unwrap_or(l::OFFLINE_AFTER),
             lease_reads: self.lease_reads.unwrap_or(true),
+            max_failures: self.max_failures.unwrap_or(l::FAILURES_MAX),
             split_entries: self
                 .split_entries
                 .map_or(l::SPLIT_ENTRIES_DEFAULT, u64::from),

@@ -166,7 +166,7 @@ fn defaults_come_from_limits() {
     let env = |name: &str| (name == "HOME").then(|| "/home/u".to_string());
     let settings = Config::default().server.settings(&env).unwrap();
     assert_eq!(settings.data, PathBuf::from("/home/u/.local/share/dfs"));
-    assert_eq!(settings.listen.to_string(), "0.0.0.0:7440");
+    assert_eq!(settings.listen.to_string(), "[::]:7440");
     assert_eq!(settings.flush_after, limits::FLUSH_AFTER);
     assert_eq!(settings.policy, Default::default());
     assert_eq!(settings.capacity, None);
@@ -175,10 +175,30 @@ fn defaults_come_from_limits() {
 }
 
 #[test]
-fn addresses_need_host_and_port() {
+fn a_host_without_a_port_has_the_default_port() {
+    for (text, full) in [
+        ("10.0.0.1", "10.0.0.1:7440"),
+        ("fd00::1", "[fd00::1]:7440"),
+        ("[fd00::1]", "[fd00::1]:7440"),
+        ("[fd00::1]:9", "[fd00::1]:9"),
+    ] {
+        assert_eq!(super::address(text).unwrap(), full);
+        assert_eq!(super::advertise(text).unwrap(), full);
+        assert_eq!(super::listen(text).unwrap().to_string(), full);
+    }
+    assert_eq!(addresses("a,b.c:1").unwrap(), ["a:7440", "b.c:1"]);
+    assert_eq!(super::listen("127.0.0.1:0").unwrap().port(), 0);
+    assert!(super::listen("localhost").is_err());
+    for wildcard in ["0.0.0.0", "::", "[::]:7440"] {
+        assert!(super::advertise(wildcard).is_err(), "{wildcard}");
+    }
+}
+
+#[test]
+fn malformed_addresses_are_rejected() {
     assert_eq!(addresses("a:1, [::1]:7440").unwrap(), ["a:1", "[::1]:7440"]);
     for bad in [
-        "", "a", "a:", ":1", "a:0", "a:70000", "::1:7440", "a:1,,b:2",
+        "", "7440", "a:", ":1", "a:0", "a:70000", "a:b:1", "[a]", "[::1", "http://a", "a:1,,b:2",
     ] {
         assert_eq!(addresses(bad).unwrap_err().code, Code::Usage, "{bad}");
     }

@@ -3,11 +3,14 @@
 
 use crate::config::units::{exact_size, parse_duration, parse_size};
 use crate::error::{Error, Result};
-use crate::limits::FAILURE_DOMAIN_BYTES_MAX;
-use std::net::SocketAddr;
+use crate::limits::{FAILURE_DOMAIN_BYTES_MAX, FAILURES_MAX};
+use std::net::{Ipv6Addr, SocketAddr};
 use std::time::Duration;
 
-/// Parses `HOST:PORT[,HOST:PORT…]`.
+/// The port of an address that names none.
+const PORT_DEFAULT: u16 = 7440;
+
+/// Parses `HOST[:PORT][,HOST[:PORT]…]`.
 ///
 /// # Errors
 /// `usage` if the list is empty or an item is not an address.
@@ -15,36 +18,75 @@ pub fn addresses(text: &str) -> Result<Vec<String>> {
     text.split(',').map(|one| address(one.trim())).collect()
 }
 
-/// Validates `HOST:PORT`. The host name is resolved later, when it is used.
+/// Parses `HOST[:PORT]` and returns `HOST:PORT`. The host name is resolved later, when it is used.
+///
+/// # Errors
+/// `usage`, saying why the text is not an address.
 pub fn address(text: &str) -> Result<String> {
-    let reject = |why: &str| {
-        Err(Error::usage(format!("bad address `{text}` ({why})"))
-            .hint("write it as HOST:PORT, an IPv6 address as [::1]:7440"))
+    let why = match split_address(text) {
+        Ok((_, 0)) => BAD_PORT,
+        Ok((host, port)) => return Ok(format!("{host}:{port}")),
+        Err(why) => why,
     };
-    let Some((host, port)) = text.rsplit_once(':') else {
-        return reject("no port");
-    };
-    if host.is_empty() || host.contains(char::is_whitespace) {
-        return reject("no host");
-    }
-    if host.contains(':') && !(host.starts_with('[') && host.ends_with(']')) {
-        return reject("an IPv6 address needs brackets");
-    }
-    match port.parse::<u16>() {
-        Ok(port) if port > 0 => Ok(text.into()),
-        _ => reject("the port is not a number from 1 to 65535"),
+    Err(Error::usage(format!("bad address `{text}` ({why})"))
+        .hint("write it as HOST or HOST:PORT, an IPv6 address as ::1 or [::1]:7440"))
+}
+
+/// Parses the address at which others reach a node.
+///
+/// # Errors
+/// `usage` if the text is not an address, or is a wildcard.
+pub fn advertise(text: &str) -> Result<String> {
+    let address = address(text)?;
+    match address.parse::<SocketAddr>() {
+        Ok(at) if at.ip().is_unspecified() => Err(Error::usage(format!(
+            "bad address `{text}` (others cannot connect to a wildcard)"
+        ))
+        .hint("advertise one address of this machine; wildcards are for --listen")),
+        _ => Ok(address),
     }
 }
 
 /// Parses the listen address. It must be numeric, so that startup does not need a resolver.
 ///
 /// # Errors
-/// `usage` if the text is not `ADDR:PORT`.
+/// `usage` if the text is not `ADDR[:PORT]`.
 pub fn listen(text: &str) -> Result<SocketAddr> {
-    text.parse().map_err(|_| {
-        Error::usage(format!("bad listen address `{text}` (not ADDR:PORT)"))
-            .hint("write it as 0.0.0.0:7440, [::]:7440 or 127.0.0.1:0 for a free port")
+    let parsed = split_address(text).and_then(|(host, port)| {
+        let numeric = format!("{host}:{port}").parse();
+        numeric.map_err(|_| "not an IP address")
+    });
+    parsed.map_err(|why| {
+        Error::usage(format!("bad listen address `{text}` ({why})"))
+            .hint("write it as 10.0.0.1, [::]:7440, or 127.0.0.1:0 for a free port")
     })
+}
+
+const BAD_PORT: &str = "the port is not a number from 1 to 65535";
+
+/// Splits an address into its host, with brackets if it is IPv6, and its port. The error is the
+/// cause.
+fn split_address(text: &str) -> Result<(String, u16), &'static str> {
+    if text.parse::<Ipv6Addr>().is_ok() {
+        return Ok((format!("[{text}]"), PORT_DEFAULT));
+    }
+    let (host, port) = match text.rsplit_once(':').filter(|_| !text.ends_with(']')) {
+        Some((host, port)) => (host, port.parse().map_err(|_| BAD_PORT)?),
+        None => (text, PORT_DEFAULT),
+    };
+    // The resolver would take a lone number for an IPv4 address, but it is meant as a port.
+    if host.bytes().all(|byte| byte.is_ascii_digit()) {
+        return Err("no host");
+    }
+    let is_valid = match host.strip_prefix('[').and_then(|it| it.strip_suffix(']')) {
+        // An interface may follow a link-local address.
+        Some(inner) => (inner.split('%').next()).is_some_and(|ip| ip.parse::<Ipv6Addr>().is_ok()),
+        None => !host.contains([':', '[', ']', '/']),
+    };
+    match is_valid && !host.contains(char::is_whitespace) {
+        true => Ok((host.to_owned(), port)),
+        false => Err("not a host name or IP address"),
+    }
 }
 
 /// Converts a TOML value to its command-line form. Lists become comma-separated.
@@ -59,6 +101,19 @@ pub fn value_text(value: &toml::Value) -> Result<String> {
         other => Err(Error::usage(format!("bad value ({})", other.type_str()))
             .hint("write a string or an integer")),
     }
+}
+
+/// Parses a list of absolute paths, separated by commas.
+pub fn directories(text: &str) -> Result<Vec<std::path::PathBuf>> {
+    let parse = |path: &str| match path.starts_with('/') {
+        true => Ok(path.into()),
+        false => Err(
+            Error::usage(format!("bad directory `{path}` (not an absolute path)"))
+                .hint("write a list of absolute paths that contain no comma"),
+        ),
+    };
+    let paths = text.split(',').map(str::trim);
+    paths.filter(|path| !path.is_empty()).map(parse).collect()
 }
 
 /// Parses a size within inclusive bounds.
@@ -114,6 +169,14 @@ pub fn count_up_to(text: &str, max: u32) -> Result<u32> {
             Error::usage(format!("bad number `{text}` (more than {max})"))
                 .hint("choose a smaller one"),
         ),
+    }
+}
+
+/// Parses a number of node failures to tolerate.
+pub fn failures(text: &str) -> Result<u32> {
+    match count(text)? {
+        count @ 1..=FAILURES_MAX => Ok(count),
+        _ => Err(Error::usage(format!("bad number of failures `{text}`")).hint("write 1 or 2")),
     }
 }
 

@@ -24,7 +24,7 @@ use dfs_net::ClientTls;
 use dfs_proto::{ClusterView, Incarnation, NodeInfo, NodeState};
 use dfs_raft::{Members, bootstrap_members, members_in_log, members_of};
 use dfs_root::{BootstrapParams, CaRecord};
-use dfs_store::chunks::{ChunkOptions, ChunkStore};
+use dfs_store::chunks::{ChunkDisks, ChunkOptions, ChunkStore};
 use dfs_store::meta::{
     FlushOptions, MetaStore, ReplicaApplyState, ReplicaKeyspaces, ReplicaRecord,
 };
@@ -90,7 +90,7 @@ pub(crate) struct Core {
     pub incarnation: Incarnation,
     pub wal: Arc<Wal>,
     pub store: Arc<MetaStore>,
-    pub chunks: Arc<ChunkStore>,
+    pub chunks: Arc<ChunkDisks>,
     pub reserve: Reserve,
     /// Replicas whose state does not match their log and that peers can replace, with the reason.
     broken: Vec<InactiveReplica>,
@@ -132,6 +132,7 @@ impl Core {
             }
         };
         let chunks = ChunkStore::open_with(env.clone(), dir, engines.index, options.chunks).await?;
+        let chunks = ChunkDisks::new(dir, chunks);
         let reserve = Reserve::new(env.disk.clone(), dir);
         spool::clear(&*env.disk, &dir.join(SPOOL_DIR)).await?;
         if let Some(first) = first {
@@ -230,9 +231,11 @@ impl Core {
         };
         let replicas = Replicas::new(local.clone(), storage.clone(), peers.clone(), context);
         replicas.mark_inactive(self.broken, self.needs_repair);
+        replicas.load_recovery().await?;
         let replicated = replicated_groups(&self.wal, &self.store).await?;
         replicas.start_all(&replicated).await?;
-        let view = newest_view(env, &config, &replicas).await?;
+        let (saved, times) = view::load_with_times(env, &config.data).await?.unzip();
+        let view = newest_view(saved, &config, &replicas)?;
         let views = ViewCache::new(view, &config.data)?;
         let cluster = Cluster::new(
             local.clone(),
@@ -242,6 +245,7 @@ impl Core {
             config.join_addresses.clone(),
             config.offline_after,
         );
+        cluster.restore_times(times.unwrap_or_default());
         cluster.propagate_view(&config.nodes);
         let node = Arc::new(Node::new(local, storage, replicas, cluster, config));
         node.replicas.check_free_space().await;
@@ -251,8 +255,11 @@ impl Core {
 
 /// Returns the cluster view to start with: the newer of the local root replica's view and the saved
 /// one. A node that has just joined knows only peer addresses.
-async fn newest_view(env: &Env, config: &NodeConfig, replicas: &Replicas) -> Result<ClusterView> {
-    let saved = view::load(env, &config.data).await?;
+fn newest_view(
+    saved: Option<ClusterView>,
+    config: &NodeConfig,
+    replicas: &Replicas,
+) -> Result<ClusterView> {
     let own = match replicas.root() {
         Some(root) if root.machine.has_state() => match root.cluster_view() {
             // The local replica is corrupt; other nodes have the view.

@@ -8,15 +8,17 @@
 //! the partial state and starts over. A directory with `DIR/node` is never bootstrapped, and one
 //! with stores but neither file is rejected: missing metadata is an error, not a new file system.
 //!
-//! A joining node redeems its token before its first start completes. Its marker therefore holds
-//! the secret from which its first key is derived, so that a retry presents the same key and
-//! becomes the same node.
+//! A joining node redeems its token once its stores are open, but before its first start completes.
+//! Its marker therefore holds the secret from which its first key is derived, so that a retry
+//! presents the same key and becomes the same node.
 
 use crate::auth::ca::serial;
+use crate::auth::dial_back;
 use crate::auth::enroll::enroll;
+use crate::boot::advertise::address_before_joining;
 use crate::boot::assemble::{Core, CoreOptions, FirstNodeParams, KvEngines};
-use crate::boot::lost_db;
-use crate::boot::settings_check::ensure_joined_cluster_is_own;
+use crate::boot::settings_check::{ensure_joined_cluster_is_own, update_failure_domains};
+use crate::boot::{chunk_disks, lost_db, preflight};
 use crate::caller::ADMIN;
 use crate::cluster::view;
 use bytes::Bytes;
@@ -29,7 +31,7 @@ use dfs_identity::{
     ADMIN_DAYS, Authority, CA_DAYS, DirLock, Identity, JoinToken, KeyEncryptionKey, KeyRequest,
     NODE_DAYS, NodeFiles, NodeMeta, Validity,
 };
-use dfs_net::Endpoint;
+use dfs_net::ListenSocket;
 use dfs_proto::{JoinKind, NodeAddress};
 use dfs_ring::weight_of;
 use dfs_root::CaRecord;
@@ -38,9 +40,8 @@ use dfs_store::replace::replace;
 use dfs_store::reserve::Reserve;
 use std::path::Path;
 use std::sync::Arc;
+use std::time::Duration;
 
-/// Address space reserved for the pack index's memory map; sparse and never resized.
-const INDEX_MAP_BYTES: usize = 1 << 38;
 /// Marker file that exists from before the first write of a first start until `DIR/node` is
 /// written.
 const FIRST_START: &str = "first-start";
@@ -79,61 +80,84 @@ pub(crate) struct Opened {
 /// Opens `settings.data`, initializing it if it is empty. If the disk is full, releases the
 /// reserved space, so that the node can start and accept deletes. A lost database is quarantined if
 /// other nodes have its contents.
-pub(crate) async fn open(env: &Env, raft_env: &Env, settings: &ServerSettings) -> Result<Opened> {
-    match open_once(env, raft_env, settings).await {
+pub(crate) async fn open(
+    env: &Env,
+    raft_env: &Env,
+    settings: &ServerSettings,
+    socket: &ListenSocket,
+) -> Result<Opened> {
+    let dir = &settings.data;
+    // This also refuses a directory of another format, before even its lock file is written.
+    let is_new = !dir.is_dir() || NodeMeta::load(dir).map_err(with_access_hint)?.is_none();
+    if is_new {
+        join_token(settings)?;
+        preflight::check_mount(&chunk_disks::resolved(dir)?)?;
+        dfs_identity::prepare_dir(dir).map_err(with_access_hint)?;
+    }
+    let open = || open_once(env, raft_env, settings, socket);
+    match open().await {
         Err(error) if error.code == Code::Corrupt => {
-            lost_db::quarantine(env, &settings.data, error).await?;
-            open_once(env, raft_env, settings).await
+            lost_db::quarantine(env, dir, error).await?;
+            open().await
         }
-        Err(error) if error.code == Code::NoSpace => {
+        Err(error) if error.code == Code::NoSpace && !is_new => {
             tracing::warn!(%error, "not enough disk space to start; releasing the reserved space");
-            Reserve::new(env.disk.clone(), &settings.data)
-                .release()
-                .await?;
-            open_once(env, raft_env, settings).await
+            Reserve::new(env.disk.clone(), dir).release().await?;
+            open().await
         }
-        opened => opened,
+        opened => opened.map_err(with_access_hint),
     }
 }
 
-async fn open_once(env: &Env, raft_env: &Env, settings: &ServerSettings) -> Result<Opened> {
+/// Adds the remedy to a denied access to a local file.
+fn with_access_hint(error: Error) -> Error {
+    match error.code == Code::Denied && error.path.is_some() {
+        true => error.hint(
+            "run the node as the user who owns the directory, or change its owner with `chown -R`",
+        ),
+        false => error,
+    }
+}
+
+async fn open_once(
+    env: &Env,
+    raft_env: &Env,
+    settings: &ServerSettings,
+    socket: &ListenSocket,
+) -> Result<Opened> {
     let dir = &settings.data;
-    dfs_identity::prepare_dir(dir)?;
-    // Refuse a directory of another format before even its lock file is written.
-    NodeMeta::load(dir)?;
     let lock = DirLock::acquire(dir)?;
-    // Check the listen address first, so that no token or log segment is wasted on a start that
-    // fails.
-    Endpoint::check_bind(settings.listen)?;
     remove_incomplete_first_start(env, dir).await?;
-    let weight = weight(env, settings).await?;
     let known = NodeFiles::load(dir)?;
+    let disks = chunk_disks::check(env, settings, known.as_ref().map(|files| &files.meta)).await?;
+    let weight = weight(env, settings, disks.capacity()).await?;
     let new = known.is_none();
     if new {
+        preflight::check_space(env, dir).await?;
         mark_first_start(env, dir).await?;
     }
-    let (files, created, nodes) = match known {
-        Some(files) => {
+    let (files, created) = match known {
+        Some(mut files) => {
             ensure_joined_cluster_is_own(env, &files, settings).await?;
-            (files, None, Vec::new())
+            update_failure_domains(&mut files, settings);
+            (Some(files), None)
         }
         None if settings.join.is_empty() => {
+            ensure_no_join_started(dir)?;
             let (files, created) = new_cluster(env, settings)?;
-            (files, Some(created), Vec::new())
+            (Some(files), Some(created))
         }
-        None => {
-            let (files, nodes) = join(env, settings, weight).await?;
-            (files, None, nodes)
-        }
+        None => (None, None),
     };
     let engines = KvEngines {
         meta: Arc::new(LmdbEngine::open(
             &dir.join(lost_db::META_DIR),
             META_MAP_BYTES,
         )?),
-        index: Arc::new(open_index(&dir.join("index"))?),
+        index: Arc::new(chunk_disks::open_index(&dir.join("index"))?),
     };
-    let first = created.as_ref().map(|created| FirstNodeParams {
+    let founder = files.as_ref().zip(created.as_ref());
+    let first = founder.map(|(files, created)| FirstNodeParams {
         cluster: files.meta.cluster,
         node: files.meta.node,
         policy: settings.policy,
@@ -151,14 +175,26 @@ async fn open_once(env: &Env, raft_env: &Env, settings: &ServerSettings) -> Resu
     if core.is_intact() {
         lost_db::remove_quarantined(dir);
     }
+    // Join last: everything before can fail without the cluster knowing of this node.
+    let (files, nodes) = match files {
+        Some(files) => (files, Vec::new()),
+        None => join(env, settings, socket, weight).await?,
+    };
     if new {
         if let Some(created) = &created {
+            tracing::warn!(
+                "creating a new cluster, because {} holds no node and --join was not given",
+                dir.display()
+            );
             // Save it before `DIR/node`: it could not be recreated if it were lost.
             created.admin.save(&dir.join("admin.dfs"))?;
         }
         files.create(dir)?;
     }
     unmark_first_start(env, dir).await?;
+    // After `DIR/node`, because a first start that is repeated may give the node another id.
+    let owner = chunk_disks::owner(&files.meta);
+    core.chunks.attach(disks, owner).await?;
     Ok(Opened {
         files,
         core,
@@ -168,9 +204,9 @@ async fn open_once(env: &Env, raft_env: &Env, settings: &ServerSettings) -> Resu
     })
 }
 
-/// Returns the node's weight, from the configured capacity or else the size of its file system.
-async fn weight(env: &Env, settings: &ServerSettings) -> Result<u32> {
-    let bytes = match settings.capacity {
+/// Returns the node's weight, from the configured capacity or else the size of its disks.
+async fn weight(env: &Env, settings: &ServerSettings, chunk_disks: Option<u64>) -> Result<u32> {
+    let bytes = match settings.capacity.or(chunk_disks) {
         Some(bytes) => bytes,
         None => {
             let space = env.disk.space(&settings.data).await;
@@ -208,19 +244,6 @@ async fn remove_incomplete_first_start(env: &Env, dir: &Path) -> Result<()> {
     Ok(())
 }
 
-/// Opens the KV engine of the pack index. A corrupt one is deleted: it is only a cache, and the
-/// chunk store rebuilds it.
-fn open_index(path: &Path) -> Result<LmdbEngine> {
-    match LmdbEngine::open(path, INDEX_MAP_BYTES) {
-        Err(error) if error.code == Code::Corrupt => {
-            tracing::error!(%error, "rebuilding the pack index from packs and chunk files");
-            std::fs::remove_dir_all(path).map_err(|e| Error::io("remove", path, &e))?;
-            LmdbEngine::open(path, INDEX_MAP_BYTES)
-        }
-        opened => opened,
-    }
-}
-
 async fn mark_first_start(env: &Env, dir: &Path) -> Result<()> {
     let path = dir.join(FIRST_START);
     let failed = |e: std::io::Error| Error::io("create", &path, &e);
@@ -231,6 +254,19 @@ async fn mark_first_start(env: &Env, dir: &Path) -> Result<()> {
             .map_err(failed)?;
     }
     env.disk.sync_dir(dir).await.map_err(failed)
+}
+
+/// Ensures that a directory in which a join has failed does not become a cluster of its own, as it
+/// would when a service manager starts the node without `--join`.
+fn ensure_no_join_started(dir: &Path) -> Result<()> {
+    match dir.join(FIRST_START).metadata() {
+        Ok(marker) if marker.len() > 0 => Err(Error::usage(
+            "an earlier start in this directory tried to join a cluster, and did not finish",
+        )
+        .at(dir.display())
+        .hint("repeat it with --join and --token, or empty the directory to create a new cluster")),
+        _ => Ok(()),
+    }
 }
 
 /// Returns the key for which the token is redeemed. It is durable on return, and stays the same
@@ -315,27 +351,42 @@ fn new_cluster(env: &Env, settings: &ServerSettings) -> Result<(NodeFiles, NewCl
     Ok((files, created))
 }
 
+/// Returns the token of a first start; `None` if it creates a cluster.
+fn join_token(settings: &ServerSettings) -> Result<Option<JoinToken>> {
+    match &settings.token {
+        Some(token) => JoinToken::parse(token).map(Some),
+        None if settings.join.is_empty() => Ok(None),
+        None => Err(no_token()),
+    }
+}
+
+fn no_token() -> Error {
+    Error::usage("joining a cluster requires a token")
+        .hint("create one with `dfs token create` and pass it with --token")
+}
+
 /// Joins the configured cluster as a new node.
 async fn join(
     env: &Env,
     settings: &ServerSettings,
+    socket: &ListenSocket,
     weight: u32,
 ) -> Result<(NodeFiles, Vec<NodeAddress>)> {
-    let token = settings.token.as_deref().ok_or_else(|| {
-        Error::usage("joining a cluster requires a token")
-            .hint("create one with `dfs token create` and pass it with --token")
-    })?;
-    let token = JoinToken::parse(token)?;
+    let token = join_token(settings)?.ok_or_else(no_token)?;
+    let key = join_key(env, &settings.data, &token).await?;
+    let address = address_before_joining(env, settings, socket.local_addr()).await;
+    let (answering, pin) = dial_back::answer(env, socket)?;
     let kind = JoinKind::Node {
-        // If not configured, the address is registered once the node is listening.
-        address: settings.advertise.clone().unwrap_or_default(),
+        pin: address.is_some().then_some(pin),
+        address: address.unwrap_or_default(),
         zone: settings.zone.clone(),
         rack: settings.rack.clone(),
         weight,
         version: env!("CARGO_PKG_VERSION").into(),
     };
-    let key = join_key(env, &settings.data, &token).await?;
-    let (credentials, joined) = enroll(env, &settings.join, &token, key, kind, None).await?;
+    let enrolled = enroll(env, &settings.join, &token, key, kind, None).await;
+    answering.close(Duration::ZERO).await;
+    let (credentials, joined) = enrolled?;
     let node = joined
         .node
         .ok_or_else(|| Error::failed("the join response contains no node id"))?;
@@ -370,6 +421,7 @@ fn flush_options(settings: &ServerSettings) -> FlushOptions {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::boot::chunk_disks::open_index;
     use dfs_env::kv::{KvEngine, KvOp};
     use dfs_env::real;
     use dfs_identity::request_key_hash;

@@ -2,6 +2,7 @@
 //!
 //! - `serve`: the entry point; starts, registers and stops the node.
 //! - `data_dir`: opens or initializes the data directory.
+//! - `preflight`, `chunk_disks`: check the file system of a new node, and the chunk directories.
 //! - `settings_check`: compares the settings of a restart with the cluster.
 //! - `lost_db`, `wal_tail`: recovery from a lost metadata database and from a corrupt log.
 //! - `advertise`: determines the address at which other nodes reach this one.
@@ -10,10 +11,12 @@
 
 pub(crate) mod advertise;
 pub(crate) mod assemble;
+mod chunk_disks;
 mod components;
 pub(crate) mod config;
 mod data_dir;
 mod lost_db;
+mod preflight;
 pub(crate) mod serve;
 mod settings_check;
 pub(crate) mod tasks;

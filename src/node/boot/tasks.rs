@@ -4,7 +4,10 @@
 //! The outcome of a simulation seed depends on the order in which the workers are spawned.
 
 use crate::auth::ca::IdentityWorker;
+use crate::auth::unfinished_joins::UnfinishedJoinWorker;
 use crate::cluster::discovery::RootViewWorker;
+use crate::cluster::probe::ProbeWorker;
+use crate::cluster::reachability::ReachabilityWorker;
 use crate::meta::maintenance::MaintenanceWorker;
 use crate::node::Node;
 use crate::placement::autosplit::AutosplitWorker;
@@ -13,6 +16,7 @@ use crate::placement::disk_pressure::{DiskPressureWorker, RaftSnapshotSpaceWorke
 use crate::placement::epochs::EpochWorker;
 use crate::placement::membership::{MembershipWorker, StaleReplicaWorker};
 use crate::repair::backfill::BackfillWorker;
+use crate::repair::disks::{DiskCheckWorker, DiskDrainWorker};
 use crate::repair::gc::GcWorker;
 use crate::repair::log::LogRepairWorker;
 use crate::repair::records::RecordRepairWorker;
@@ -20,6 +24,7 @@ use crate::repair::scrub::ScrubWorker;
 use crate::replica::flush::{CompactionWorker, FlushWorker};
 use crate::replica::new_shard::SplitReplicaWorker;
 use crate::replica::quiesce::CoalescedHeartbeatWorker;
+use crate::replica::reclaim::ReclaimWorker;
 use crate::replica::space::FreeSpaceWorker;
 use crate::status::heartbeat::{DiscoveryWorker, HeartbeatWorker};
 use crate::storage::KeyspaceGcWorker;
@@ -59,6 +64,7 @@ pub(crate) fn start(node: &Arc<Node>) {
         HeartbeatWorker::new(node.status.clone()),
         DiscoveryWorker::new(node.status.clone()),
     );
+    runner.spawn(spawn, ProbeWorker::new(node.cluster.clone()));
     runner.spawn(spawn, RootViewWorker::new(node.cluster.clone()));
     runner.spawn(spawn, EpochWorker::new(node.placement.clone()));
     runner.spawn_pair(
@@ -83,4 +89,11 @@ pub(crate) fn start(node: &Arc<Node>) {
     );
     runner.spawn(spawn, KeyspaceGcWorker::new(node.storage.clone()));
     runner.spawn(spawn, GcWorker::new(node.repair.clone()));
+    runner.spawn(spawn, ReclaimWorker::new(node.replicas.clone()));
+    runner.spawn(spawn, ReachabilityWorker::new(node.cluster.clone()));
+    runner.spawn(spawn, UnfinishedJoinWorker::new(node.auth.clone()));
+    if node.storage.chunk_store().has_chunk_dirs() {
+        runner.spawn(spawn, DiskCheckWorker::new(node.repair.clone()));
+        runner.spawn(spawn, DiskDrainWorker::new(node.repair.clone()));
+    }
 }

@@ -10,7 +10,7 @@ use dfs_core::limits::PACK_CHUNK_BYTES_MAX;
 use dfs_core::types::{ChunkHash, ChunkRange};
 use dfs_net::Stream;
 use dfs_proto::{ClientResponse, PeerResponse, Proof};
-use dfs_store::chunks::{ChunkReader, ChunkStore};
+use dfs_store::chunks::{ChunkDisks, ChunkReader};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -189,7 +189,7 @@ enum PieceReader {
     /// The entire chunk, read sequentially once.
     Full(ChunkReader),
     Range {
-        store: Arc<ChunkStore>,
+        store: Arc<ChunkDisks>,
         hash: ChunkHash,
         at: u64,
         end: u64,
@@ -202,7 +202,7 @@ impl PieceReader {
     /// # Errors
     /// `not_found`, `corrupt`; `usage` if the range extends beyond the chunk.
     async fn open(
-        store: &Arc<ChunkStore>,
+        store: &Arc<ChunkDisks>,
         hash: ChunkHash,
         range: (u64, u64),
         piece_bytes_max: usize,
@@ -255,6 +255,7 @@ impl PieceReader {
 mod tests {
     use super::*;
     use dfs_env::sim;
+    use dfs_store::chunks::ChunkStore;
     use std::path::Path;
 
     #[tokio::test(start_paused = true)]
@@ -262,7 +263,7 @@ mod tests {
         let (env, handles) = sim::env(1);
         let engine = handles.engine(Path::new("/node/index"));
         let store = ChunkStore::open(env, Path::new("/node"), engine);
-        let store = store.await.unwrap();
+        let store = ChunkDisks::new(Path::new("/node"), store.await.unwrap());
         for len in [100_000, PACK_CHUNK_BYTES_MAX as usize + 100_000] {
             let bytes: Bytes = (0..len).map(|at| (at / 7) as u8).collect();
             let hash = ChunkHash::of(&bytes);

@@ -1,5 +1,8 @@
 //! Pure: the root leader's in-memory record of each node's latest heartbeat. Only changes of node
 //! state are written to the log, and not by this module.
+//!
+//! A node that sends heartbeats but cannot be reached at its address counts as unresponsive since
+//! the first failed attempt to reach it.
 
 use dfs_core::types::{GroupId, LogIndex, NodeId, ReplicaId};
 use dfs_proto::{GroupLocation, NodeHeartbeat, ReplicaReport};
@@ -10,6 +13,12 @@ use std::time::Duration;
 
 /// A node with a heartbeat within this time is online and receives new work.
 pub const ONLINE_WITHIN: Duration = Duration::from_secs(5);
+
+/// A node is unreachable once the attempts to reach it have failed for this long. That takes three
+/// dials.
+const UNREACHABLE_AFTER: Duration = Duration::from_secs(4);
+/// A node that was reached is tried again after this long.
+const RECHECK_AFTER: Duration = Duration::from_secs(5);
 
 /// Shown instead of the path of a shard that was deleted with the directory it was mounted under.
 pub const REMOVED_PREFIX: &str = "(removed)";
@@ -23,6 +32,16 @@ pub struct Liveness {
     /// unresponsive since then.
     since: Duration,
     latest: BTreeMap<NodeId, (Duration, NodeHeartbeat)>,
+    checks: BTreeMap<NodeId, Check>,
+}
+
+/// The attempts to reach a node during its current series of heartbeats.
+#[derive(Clone, Copy)]
+struct Check {
+    /// When the latest one ended.
+    at: Duration,
+    /// When the first one since the last success failed; `None` if the latest one succeeded.
+    failing_since: Option<Duration>,
 }
 
 impl Liveness {
@@ -33,7 +52,7 @@ impl Liveness {
             *self = Liveness {
                 term,
                 since: now,
-                latest: BTreeMap::new(),
+                ..Liveness::default()
             };
         }
         self
@@ -41,13 +60,64 @@ impl Liveness {
 
     /// Records a node's latest heartbeat.
     pub fn record(&mut self, node: NodeId, heartbeat: NodeHeartbeat, now: Duration) {
+        let last = self.last(node, now);
+        if last.is_none_or(|(age, last)| {
+            age > ONLINE_WITHIN || last.incarnation != heartbeat.incarnation
+        }) {
+            // The node was down, which explains the failures.
+            self.checks.remove(&node);
+        }
         self.latest.insert(node, (now, heartbeat));
+    }
+
+    /// Returns the nodes that send heartbeats and are due for an attempt to reach them.
+    pub fn due_for_check(&self, now: Duration) -> Vec<NodeId> {
+        let is_due = |node: &NodeId| {
+            self.checks.get(node).is_none_or(|check| {
+                check.failing_since.is_some() || now.saturating_sub(check.at) >= RECHECK_AFTER
+            })
+        };
+        self.heard(now).filter(is_due).collect()
+    }
+
+    /// Records the result of an attempt to reach a node.
+    pub fn record_check(&mut self, node: NodeId, reached: bool, now: Duration) {
+        let earlier = self.checks.get(&node).and_then(|check| check.failing_since);
+        let check = Check {
+            at: now,
+            failing_since: (!reached).then(|| earlier.unwrap_or(now)),
+        };
+        self.checks.insert(node, check);
+    }
+
+    /// Returns whether a node sends heartbeats but cannot be reached.
+    pub fn is_unreachable(&self, node: NodeId, now: Duration) -> bool {
+        let last = self.last(node, now);
+        last.is_some_and(|(age, _)| age <= ONLINE_WITHIN) && self.unreachable_since(node).is_some()
+    }
+
+    /// Returns whether the leader has had time to get heartbeats from other nodes, and gets none.
+    pub fn hears_no_other(&self, leader: NodeId, now: Duration) -> bool {
+        now.saturating_sub(self.since) > ONLINE_WITHIN && self.heard(now).all(|it| it == leader)
+    }
+
+    fn unreachable_since(&self, node: NodeId) -> Option<Duration> {
+        let check = self.checks.get(&node)?;
+        (check.failing_since).filter(|since| check.at.saturating_sub(*since) >= UNREACHABLE_AFTER)
+    }
+
+    /// Returns the nodes with a heartbeat within [`ONLINE_WITHIN`].
+    fn heard(&self, now: Duration) -> impl Iterator<Item = NodeId> {
+        let latest = self.latest.iter();
+        let fresh = latest.filter(move |(_, (at, _))| now.saturating_sub(*at) <= ONLINE_WITHIN);
+        fresh.map(|(node, _)| *node)
     }
 
     /// Returns how long a node has been unresponsive, at most the age of this leadership.
     pub fn unresponsive_for(&self, node: NodeId, now: Duration) -> Duration {
         let last = self.latest.get(&node).map_or(self.since, |(at, _)| *at);
-        now.saturating_sub(last)
+        let unreachable = self.unreachable_since(node);
+        now.saturating_sub(unreachable.map_or(last, |since| since.min(last)))
     }
 
     /// Returns a node's latest heartbeat and its age; `None`: there was none during this
@@ -57,11 +127,10 @@ impl Liveness {
         Some((now.saturating_sub(*at), heartbeat))
     }
 
-    /// Returns the nodes with a heartbeat within [`ONLINE_WITHIN`].
+    /// Returns the nodes with a heartbeat within [`ONLINE_WITHIN`], except unreachable ones.
     pub fn online(&self, now: Duration) -> BTreeSet<NodeId> {
-        let fresh = |(at, _): &(Duration, NodeHeartbeat)| now.saturating_sub(*at) <= ONLINE_WITHIN;
-        let entry = self.latest.iter().filter(|(_, entry)| fresh(entry));
-        entry.map(|(node, _)| *node).collect()
+        let is_reachable = |node: &NodeId| self.unreachable_since(*node).is_none();
+        self.heard(now).filter(is_reachable).collect()
     }
 
     /// Returns those of `nodes` that have been unresponsive for at least `offline_after`.
@@ -158,7 +227,7 @@ fn broken_members(
 }
 
 /// Returns the location of a group that no leader has reported.
-fn unknown_location(group: GroupId) -> GroupLocation {
+pub(super) fn unknown_location(group: GroupId) -> GroupLocation {
     GroupLocation {
         group,
         prefix: prefix_of(group),
@@ -189,6 +258,11 @@ pub fn prefix_of(group: GroupId) -> String {
 /// Returns whether a node's heartbeat reports too little space for new data.
 pub(crate) fn is_full(heartbeat: &NodeHeartbeat) -> bool {
     heartbeat.disk_total > 0 && heartbeat.disk_available < LOW_SPACE_BYTES
+}
+
+/// Returns whether a node's heartbeat reports that it takes no new chunks.
+pub(crate) fn rejects_chunks(heartbeat: &NodeHeartbeat) -> bool {
+    is_full(heartbeat) || heartbeat.chunk_space.is_some_and(|space| space.is_full)
 }
 
 #[cfg(test)]
@@ -230,5 +304,39 @@ mod tests {
             offline(heard.in_term(5, late), late),
             [NodeId(1), NodeId(2)].into()
         );
+    }
+
+    /// Node 1 sends a heartbeat, and an attempt to reach it ends, in each of these seconds.
+    fn run(heard: &mut Liveness, seconds: std::ops::Range<u32>, reached: bool) -> Duration {
+        for second in seconds.clone() {
+            heard.record(NodeId(1), NodeHeartbeat::default(), second * SECOND);
+            heard.record_check(NodeId(1), reached, second * SECOND);
+        }
+        (seconds.end - 1) * SECOND
+    }
+
+    #[test]
+    fn a_node_that_sends_heartbeats_but_cannot_be_reached_is_unresponsive() {
+        let mut heard = Liveness::default();
+        let now = run(&mut heard, 0..3, false);
+        assert_eq!(heard.online(now), [NodeId(1)].into(), "one bad moment");
+        let now = run(&mut heard, 3..6, false);
+        assert!(heard.is_unreachable(NodeId(1), now) && heard.online(now).is_empty());
+        assert_eq!(heard.due_for_check(now), [NodeId(1)]);
+        let now = run(&mut heard, 6..32, false);
+        assert!(offline(&heard, now).contains(&NodeId(1)));
+        let now = run(&mut heard, 32..33, true);
+        assert_eq!(heard.online(now), [NodeId(1)].into());
+        assert!(!offline(&heard, now).contains(&NodeId(1)) && heard.due_for_check(now).is_empty());
+    }
+
+    #[test]
+    fn attempts_that_failed_while_a_node_was_down_are_forgotten() {
+        let mut heard = Liveness::default();
+        run(&mut heard, 0..1, false);
+        heard.record_check(NodeId(1), false, 6 * SECOND);
+        assert!(!heard.is_unreachable(NodeId(1), 6 * SECOND));
+        let now = run(&mut heard, 7..8, false);
+        assert_eq!(heard.online(now), [NodeId(1)].into());
     }
 }

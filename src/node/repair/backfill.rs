@@ -7,6 +7,8 @@
 //! or fetches everything makes the epoch **clean** on this node. The root group's leader closes
 //! older epochs once all nodes report that.
 //!
+//! The failure of a disk withdraws that report at once, and starts a new scan.
+//!
 //! A **lost** chunk does not keep an epoch open. Lost means that every node of the cluster,
 //! including owners in older epochs and offline nodes, was queried under the newest epoch and
 //! reported no intact copy. Readers thus gain nothing from the older epochs, and a rewritten chunk
@@ -97,13 +99,15 @@ impl Worker for BackfillWorker {
         let now = repair.env.clock.now();
         // A full node gets a hint for every copy that it rejects. Defer the scan until there is
         // space.
-        if repair.storage.ensure_free_space().is_ok()
+        if repair.storage.ensure_chunk_space().is_ok()
             && repair.chunks.repair_queue().take_scan_request()
         {
             self.next = self.next.min(now + HINT_DELAY);
         }
         let topology = ScanTopology::of(&repair.cluster.view());
-        let topology_changed = self.done.as_ref() != Some(&topology);
+        let disks = repair.storage.chunk_store().changes();
+        let disks_changed = repair.backfill.lock().reset_if_disks_changed(disks);
+        let topology_changed = disks_changed || self.done.as_ref() != Some(&topology);
         if !topology_changed && now < self.next && !self.sample.has_improved(repair).await {
             return;
         }
@@ -114,7 +118,7 @@ impl Worker for BackfillWorker {
             Ok(scan) => {
                 let pause = self.backoff.after_scan(&scan, topology_changed);
                 self.sample = MissingSample {
-                    had_space: repair.storage.ensure_free_space().is_ok(),
+                    had_space: repair.storage.ensure_chunk_space().is_ok(),
                     chunks: scan.missing_sample,
                 };
                 pause
@@ -145,7 +149,7 @@ impl MissingSample {
         if self.chunks.is_empty() {
             return false;
         }
-        if !self.had_space && repair.storage.ensure_free_space().is_ok() {
+        if !self.had_space && repair.storage.ensure_chunk_space().is_ok() {
             return true;
         }
         let missing = repair.filter_missing_chunks(self.chunks.clone()).await;
@@ -209,6 +213,9 @@ impl Repair {
     }
 
     fn ensure_scan_topology(&self, topology: &ScanTopology) -> Result<()> {
+        if self.backfill.lock().disk_changes != self.storage.chunk_store().changes() {
+            return Err(Error::new(Code::Busy, "a disk has failed or was replaced"));
+        }
         match ScanTopology::of(&self.cluster.view()) == *topology {
             true => Ok(()),
             false => Err(Error::new(Code::Busy, "the ring has changed")),

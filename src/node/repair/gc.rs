@@ -60,7 +60,7 @@ use dfs_env::Clock;
 use dfs_proto::call;
 use dfs_shard::schema::command::CHUNK_PIN_MS;
 use dfs_shard::schema::txn_record::EXPORT_RETENTION_MS;
-use dfs_store::chunks::{self, ChunkStore};
+use dfs_store::chunks::{self, ChunkDisks};
 use futures::future::{BoxFuture, try_join_all};
 use futures::stream::{self, FuturesUnordered, StreamExt};
 use std::collections::BTreeSet;
@@ -261,7 +261,7 @@ impl Repair {
 
 /// One GC cycle.
 struct GcCycle<'a> {
-    chunks: &'a Arc<ChunkStore>,
+    chunks: &'a Arc<ChunkDisks>,
     pins: &'a Arc<Pins>,
     references: &'a dyn ReferenceSource,
     clock: &'a dyn Clock,

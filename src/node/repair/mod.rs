@@ -3,6 +3,7 @@
 //! - `component`: the component's state.
 //! - `backfill`: fetches the chunks that belong here; `scan` and `progress` hold its results.
 //! - `queue`: repairs single chunks between scans; `excess`: deletes copies that belong elsewhere.
+//! - `disks`: checks, replaces and drains the chunk disks.
 //! - `gc`: deletes unreferenced chunks.
 //! - `references`: the shard leader's side of backfill and garbage collection.
 //! - `scrub`: verifies all stored chunks and records.
@@ -10,6 +11,7 @@
 
 pub(crate) mod backfill;
 pub(crate) mod component;
+pub(crate) mod disks;
 mod excess;
 pub(crate) mod gc;
 pub(crate) mod log;

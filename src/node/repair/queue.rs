@@ -114,7 +114,7 @@ impl Repair {
             return Ok(());
         }
         // Check first, because querying other nodes extends the grace period of their copies.
-        self.storage.ensure_free_space()?;
+        self.storage.ensure_chunk_space()?;
         if self.chunks.repair_in_place(hash).await? {
             return Ok(());
         }

@@ -38,6 +38,11 @@ impl Status {
             chunk_bytes,
         );
         gauge(
+            "disks_failed",
+            "Chunk disks of this node that have failed or are missing",
+            self.storage.chunk_store().failed_count(),
+        );
+        gauge(
             "memtable_bytes",
             "Metadata in memtables that awaits the next flush",
             meta_store.active_bytes() as u64,

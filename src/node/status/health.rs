@@ -2,10 +2,13 @@
 //! Health is measured against what should exist: each node reports the chunks that belong on it and
 //! are missing.
 
-use crate::cluster::liveness::{ONLINE_WITHIN, is_full, prefix_of};
+use crate::cluster::liveness::{ONLINE_WITHIN, prefix_of, rejects_chunks};
+use crate::cluster::quorum::count_voters;
 use crate::cluster::root_leader::LastHeartbeat;
 use crate::status::component::Status;
-use dfs_core::error::Result;
+use crate::status::observe::Observed;
+use crate::status::redundancy::Redundancy;
+use dfs_core::error::{Result, nodes_are_down};
 use dfs_core::limits::COPIES;
 use dfs_core::types::{Epoch, GroupId, NodeId, ReplicaId};
 use dfs_proto::{
@@ -50,18 +53,26 @@ impl Status {
     /// Returns the cluster's health, nodes, groups and chunk counts.
     pub(crate) async fn overview(&self) -> Result<Overview> {
         let mut health = Health::default();
-        // Status works without a quorum too, and then shows what this node knows.
-        let from_leader = tokio::try_join!(self.last_heartbeats(), self.current_locations());
-        let (heartbeats, locations) = match from_leader {
-            Ok(current) => current,
-            Err(error) => {
-                health.red(format!("the root group is unavailable ({})", error.message));
-                let own = vec![(self.local.id, 0, self.build_heartbeat().await)];
-                (own, self.cluster.view().groups.iter().cloned().collect())
-            }
-        };
+        let Observed {
+            root_error,
+            heartbeats,
+            locations,
+            offline,
+            unreachable,
+        } = self.observe().await;
+        if let Some(error) = root_error {
+            let (node, why) = (self.local.id, error.message);
+            health.red(format!(
+                "the root group is unavailable, so this is what node {node} sees: {why}"
+            ));
+        }
         let view = self.cluster.view();
         let members: Vec<&NodeInfo> = view.members().collect();
+        if self.cluster.is_recovering() {
+            let why = "a recovery is open, so no chunk is deleted; check the files with `dfs fsck`, \
+                       then run `dfs recover --finish`";
+            health.yellow(why.into());
+        }
         check_node_count(members.len(), &mut health);
         check_duplicate_addresses(&members, &mut health);
         let mut nodes = Vec::with_capacity(members.len());
@@ -70,12 +81,17 @@ impl Status {
             nodes.push(summarize_node(
                 info,
                 last,
-                view.offline.contains(&info.node),
+                offline.contains(&info.node),
                 &mut health,
             ));
         }
-        let wanted = members.len().min(crate::cluster::locations::VOTERS);
-        check_quorums(&locations, &heartbeats, &view.offline, &mut health);
+        let wanted = view.tolerance.voters();
+        check_quorums(
+            &locations,
+            &heartbeats,
+            &(&offline | &unreachable),
+            &mut health,
+        );
         let groups: Vec<GroupInfo> = locations
             .iter()
             .map(|location| summarize_group(location, &members, wanted, &mut health))
@@ -111,7 +127,18 @@ impl Status {
             ));
         }
         check_unscanned_nodes(&heartbeats, &available, &mut health);
+        let redundancy = Redundancy {
+            view: &view,
+            locations: &locations,
+            heartbeats: &heartbeats,
+            offline_after: self.cluster.offline_after(),
+        };
+        for warning in redundancy.warnings() {
+            health.yellow(warning);
+        }
         let status = StatusInfo {
+            notes: redundancy.notes(),
+            failures_tolerated: redundancy.failures_tolerated(),
             cluster: self.local.cluster,
             health: health.colour().into(),
             reasons: health.reasons,
@@ -156,23 +183,25 @@ fn summarize_node(
     health: &mut Health,
 ) -> NodeStatusInfo {
     let heartbeat = last.map(|(_, _, heartbeat)| heartbeat);
-    let (total, available) = heartbeat.map_or((0, 0), |heartbeat| {
-        (heartbeat.disk_total, heartbeat.disk_available)
-    });
-    let free = (available.saturating_mul(100))
-        .checked_div(total)
-        .unwrap_or(100);
-    let used = 100 - free.min(100);
+    let (total, available) = heartbeat.map_or((0, 0), NodeHeartbeat::space_for_chunks);
+    let (used, disk) = heartbeat.map_or((0, ""), fullest_disk);
     let mut state = "healthy";
-    if offline || !last.is_some_and(is_online) {
+    if heartbeat.is_some_and(|heartbeat| heartbeat.is_unreachable) {
+        state = "unreachable";
+        health.yellow(format!(
+            "node {} is running, but cannot be reached at {}; correct its --advertise, or let UDP \
+             traffic pass to that address",
+            info.node, info.address
+        ));
+    } else if offline || !last.is_some_and(is_online) {
         state = if offline { "offline" } else { "silent" };
         health.yellow(format!("node {} is {state}", info.node));
     } else if used > DISK_CRITICAL_PERCENT {
         state = "critical";
-        health.red(format!("node {}: {used} % of the disk is used", info.node));
+        health.red(format!("node {}: {used} % of {disk} is used", info.node));
     } else if used > DISK_WARNING_PERCENT {
         state = "warning";
-        health.yellow(format!("node {}: {used} % of the disk is used", info.node));
+        health.yellow(format!("node {}: {used} % of {disk} is used", info.node));
     }
     if info.state == NodeState::Draining {
         state = "draining";
@@ -200,7 +229,22 @@ fn summarize_node(
     }
 }
 
-/// Reports groups that have a leader but no quorum. A node from which a new root group leader has
+/// Returns the percentage in use of the chunk disks together or of the data directory's disk,
+/// whichever is higher, and what to call it.
+fn fullest_disk(heartbeat: &NodeHeartbeat) -> (u64, &'static str) {
+    let used = |(total, available): (u64, u64)| {
+        let free = available.saturating_mul(100).checked_div(total);
+        100 - free.unwrap_or(100).min(100)
+    };
+    let chunks = used(heartbeat.space_for_chunks());
+    match used((heartbeat.disk_total, heartbeat.disk_available)) {
+        data if data > chunks => (data, "the data directory's disk"),
+        data if data < chunks => (chunks, "the space for chunks"),
+        data => (data, "the disk"),
+    }
+}
+
+/// Reports groups that have no quorum. A node from which a new root group leader has
 /// no heartbeat yet counts as alive.
 fn check_quorums(
     locations: &[GroupLocation],
@@ -211,20 +255,11 @@ fn check_quorums(
     let mut gone = offline.clone();
     let unresponsive = heartbeats.iter().filter(|last| !is_online(last));
     gone.extend(unresponsive.map(|(node, ..)| *node));
-    for location in locations
-        .iter()
-        .filter(|location| location.leader.is_some())
-    {
-        let lost = location
-            .voters
-            .iter()
-            .filter(|(_, node)| gone.contains(node));
-        let (lost, all) = (lost.count(), location.voters.len());
-        if 2 * lost >= all {
-            health.red(format!(
-                "group {} ({}) has no majority: {lost} of its {all} nodes do not respond",
-                location.group, location.prefix
-            ));
+    for location in locations {
+        if let Some(lost) = count_voters(&location.voters, &location.stable_voter_ids, &gone) {
+            let (group, prefix, down) = (location.group, &location.prefix, lost.down);
+            let down = nodes_are_down(&down);
+            health.red(format!("group {group} ({prefix}) has no quorum: {down}"));
         }
     }
 }
@@ -364,7 +399,7 @@ fn check_full_nodes(
 ) {
     let newest = epochs.iter().max().filter(|_| epochs.len() > 1);
     let lacks = |heartbeat: &NodeHeartbeat| {
-        is_full(heartbeat) && newest.is_some_and(|newest| heartbeat.clean_epoch < *newest)
+        rejects_chunks(heartbeat) && newest.is_some_and(|newest| heartbeat.clean_epoch < *newest)
     };
     let heartbeats = heartbeats
         .iter()

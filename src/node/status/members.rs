@@ -32,8 +32,10 @@ impl Status {
             let heartbeat = latest.map(|(_, _, heartbeat)| heartbeat);
             let state = match info.state {
                 NodeState::Removed => "removed",
+                NodeState::Joining => "joining",
                 NodeState::Draining if drained(info.node) => "drained",
                 NodeState::Draining => "draining",
+                NodeState::Member if heartbeat.is_some_and(|it| it.is_unreachable) => "unreachable",
                 NodeState::Member if view.offline.contains(&info.node) => "offline",
                 NodeState::Member if view.online.contains(&info.node) => "online",
                 NodeState::Member => "silent",
@@ -56,8 +58,8 @@ impl Status {
                             .collect()
                     })
                     .unwrap_or_default(),
-                disk_total: heartbeat.map_or(0, |heartbeat| heartbeat.disk_total),
-                disk_available: heartbeat.map_or(0, |heartbeat| heartbeat.disk_available),
+                disk_total: heartbeat.map_or(0, |heartbeat| heartbeat.space_for_chunks().0),
+                disk_available: heartbeat.map_or(0, |heartbeat| heartbeat.space_for_chunks().1),
                 chunks: heartbeat.map_or(0, |heartbeat| heartbeat.chunks),
                 chunk_bytes: heartbeat.map_or(0, |heartbeat| heartbeat.chunk_bytes),
             }

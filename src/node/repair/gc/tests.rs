@@ -13,6 +13,7 @@ use dfs_shard::read;
 use dfs_shard::schema::command::MaintenanceTask;
 use dfs_shard::schema::keys;
 use dfs_shard::testing::{TestShard, remove};
+use dfs_store::chunks::ChunkStore;
 use parking_lot::Mutex;
 use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -35,7 +36,7 @@ const CONTENTS: u64 = 20;
 struct Fixture {
     handles: SimHandles,
     clock: Arc<dyn Clock>,
-    chunks: Arc<ChunkStore>,
+    chunks: Arc<ChunkDisks>,
     pins: Arc<Pins>,
     shard: Mutex<TestShard>,
     random: AtomicU64,
@@ -50,7 +51,7 @@ impl Fixture {
             .unwrap();
         Arc::new(Fixture {
             clock: env.clock.clone(),
-            chunks,
+            chunks: ChunkDisks::new(Path::new("/node"), chunks),
             pins: Pins::new(env.clock.clone()),
             shard: Mutex::new(TestShard::default()),
             random: AtomicU64::new(seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1),
@@ -418,7 +419,7 @@ async fn a_failed_deletion_releases_no_other_delete_lock() {
     let pin = fixture.pins.pin(hash).await;
     let reported = fixture.chunks.have(hash).await.unwrap();
     // Wait for everything that was queued earlier.
-    fixture.chunks.roll().await.unwrap();
+    fixture.chunks.data_store().roll().await.unwrap();
     assert_eq!(fixture.chunks.have(hash).await.unwrap(), reported);
     drop(pin);
     let again = fixture.try_gc(NO_GRACE).await.unwrap();

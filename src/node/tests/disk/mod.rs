@@ -1,7 +1,9 @@
 //! Tests of power cuts, disk errors and corruption.
 
+mod chunk_disks;
 mod crash;
 mod failed_sync;
 mod faults;
 mod flush_order;
 mod log_corruption;
+mod recovery;

@@ -150,8 +150,20 @@ impl Client {
                         .remove(ChunkHash::of(bytes))
                         .await?;
                 }
-                process.node.storage.chunk_store().roll().await?;
-                process.node.storage.chunk_store().compact().await?;
+                process
+                    .node
+                    .storage
+                    .chunk_store()
+                    .data_store()
+                    .roll()
+                    .await?;
+                process
+                    .node
+                    .storage
+                    .chunk_store()
+                    .data_store()
+                    .compact()
+                    .await?;
                 process.node.storage.chunk_store().flush_index().await
             }
             Step::Flush => process.node.replicas.flush_and_compact().await,

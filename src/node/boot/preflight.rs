@@ -1,0 +1,110 @@
+//! Checks the file system of a data directory before a first start writes to it. A restart is not
+//! refused for these reasons: a node on a full disk must start, so that files can be deleted.
+
+use dfs_core::error::{Code, Error, Result};
+use dfs_core::limits::MIB;
+use dfs_env::Env;
+use dfs_store::reserve::LOW_SPACE_BYTES;
+use std::path::{Path, PathBuf};
+
+/// File systems whose contents do not survive a reboot.
+const VOLATILE: [&str; 2] = ["tmpfs", "ramfs"];
+
+/// Checks that a new data or chunk directory would not hide under a mount point, and warns if it is in
+/// memory. `dir` is absolute and free of symbolic links; it need not exist.
+///
+/// # Errors
+/// `failed` if `/etc/fstab` has a file system for it that is not mounted.
+pub(super) fn check_mount(dir: &Path) -> Result<()> {
+    // Without these files, as in some containers, there is nothing to compare.
+    let read = |path| mount_points(&std::fs::read_to_string(path).unwrap_or_default());
+    let (configured, mounted) = (read("/etc/fstab"), read("/proc/self/mounts"));
+    let Some((at, kind)) = innermost(&mounted, dir) else {
+        return Ok(());
+    };
+    if let Some(missing) = unmounted(&configured, at, dir) {
+        let why = format!(
+            "there is no data here, and {} is in /etc/fstab but is not mounted",
+            missing.display()
+        );
+        let hint = "mount it; to do without it, remove it from /etc/fstab";
+        return Err(Error::failed(why).at(dir.display()).hint(hint));
+    }
+    if VOLATILE.contains(&kind.as_str()) {
+        let dir = dir.display();
+        tracing::warn!("{dir} is in memory ({kind}), so a reboot loses its data");
+    }
+    Ok(())
+}
+
+/// Checks that a new node would accept data.
+///
+/// # Errors
+/// `no_space` if it would be full from the start.
+pub(super) async fn check_space(env: &Env, dir: &Path) -> Result<()> {
+    let space = env.disk.space(dir).await;
+    let space = space.map_err(|e| Error::io("get the free space of", dir, &e))?;
+    if space.available >= LOW_SPACE_BYTES {
+        return Ok(());
+    }
+    let (free, needed) = (space.available / MIB, LOW_SPACE_BYTES / MIB);
+    let why = format!("only {free} MiB are free, and a node accepts no data below {needed} MiB");
+    let hint = "free space, or name a directory on a larger disk with --data";
+    Err(Error::new(Code::NoSpace, why).at(dir.display()).hint(hint))
+}
+
+/// A mount point and the type of its file system.
+type Mount = (PathBuf, String);
+
+/// Parses a table in the format of fstab(5).
+fn mount_points(table: &str) -> Vec<Mount> {
+    let entry = |line: &str| {
+        let mut fields = line.split_whitespace();
+        fields.next().filter(|source| !source.starts_with('#'))?;
+        let at = fields.next().filter(|at| at.starts_with('/'))?;
+        Some((at.replace("\\040", " ").into(), fields.next()?.to_owned()))
+    };
+    table.lines().filter_map(entry).collect()
+}
+
+/// Returns the mount that holds `dir`. Of several at one point, the last hides the others.
+fn innermost<'a>(mounts: &'a [Mount], dir: &Path) -> Option<&'a Mount> {
+    let above = mounts.iter().filter(|(at, _)| dir.starts_with(at));
+    above.max_by_key(|(at, _)| at.components().count())
+}
+
+/// Returns the configured mount point for `dir`, if that is below the one in effect.
+fn unmounted<'a>(configured: &'a [Mount], in_effect: &Path, dir: &Path) -> Option<&'a Path> {
+    let (at, _) = innermost(configured, dir)?;
+    (!in_effect.starts_with(at)).then_some(at)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_directory_below_a_configured_but_absent_mount_is_found() {
+        let configured = mount_points(
+            "UUID=1 / ext4 defaults 0 1\n#UUID=2 /old ext4 defaults\nUUID=3 none swap sw\n\
+             UUID=4 /mnt/a\\040b/ xfs nofail\nUUID=5 /srv xfs defaults\n",
+        );
+        let mounted = mount_points("a / ext4 rw\nb /srv xfs rw\nc /srv/fast tmpfs rw\n");
+        let missing = |dir: &str| {
+            let (at, _) = innermost(&mounted, dir.as_ref()).unwrap();
+            unmounted(&configured, at, dir.as_ref())
+        };
+        for dir in ["/mnt/a b", "/mnt/a b/dfs"] {
+            assert_eq!(missing(dir), Some(Path::new("/mnt/a b")));
+        }
+        for dir in [
+            "/var/dfs",
+            "/old/dfs",
+            "/mnt/a bc",
+            "/srv/dfs",
+            "/srv/fast/dfs",
+        ] {
+            assert_eq!(missing(dir), None, "{dir}");
+        }
+    }
+}
