@@ -59,6 +59,16 @@ fn voters(cluster: &Cluster, prefix: &str) -> Vec<usize> {
     (0..cluster.members.len()).filter(is_voter).collect()
 }
 
+/// Returns the voters of the root group, `/` and `/a`, once all of five nodes have one.
+fn balanced_voters(cluster: &Cluster) -> [Vec<usize>; 3] {
+    let all = || ["(root group)", "/", "/a"].map(|prefix| voters(cluster, prefix));
+    until(HEALTHY_WITHIN, "the balancer has used all nodes", || {
+        let used = all().concat();
+        used.len() == 9 && (0..5).all(|index| used.contains(&index))
+    });
+    all()
+}
+
 fn transfer(cluster: &Cluster, prefix: &str, index: usize) {
     let number = shard(&cluster.status(), prefix)["shard"].to_string();
     let to = cluster.members[index].id.to_string();
@@ -138,12 +148,7 @@ fn a_shard_with_a_majority_serves_while_the_root_group_has_none() {
     cluster.dfs(&["shard", "split", "/a"]).ok();
     cluster.write("small", b"small");
     cluster.dfs(&["put", "-q", "small", "/small"]).ok();
-    let layout = || ["(root group)", "/", "/a"].map(|prefix| voters(&cluster, prefix));
-    until(HEALTHY_WITHIN, "the balancer has used all nodes", || {
-        let used = layout().concat();
-        used.len() == 9 && (0..5).all(|index| used.contains(&index))
-    });
-    let [root, first, a] = layout();
+    let [root, first, a] = balanced_voters(&cluster);
     // The balancer decides whether the shard of `/` can be lost too, and the leader of `/a`.
     let among = |pair: &[usize; 2], nodes: &[usize]| {
         pair.iter().filter(|index| nodes.contains(index)).count()
@@ -195,6 +200,28 @@ fn a_shard_with_a_majority_serves_while_the_root_group_has_none() {
             cluster.run_all(&survivors);
         }
     }
+}
+
+#[test]
+fn a_shard_without_a_majority_fails_fast_on_every_node_while_the_root_group_has_one() {
+    let mut cluster = Cluster::start_with(5, &[("DFS_MAX_FAILURES", "1")]);
+    cluster.dfs(&["mkdir", "-p", "/a/d"]).ok();
+    cluster.dfs(&["shard", "split", "/a"]).ok();
+    let [root, first, a] = balanced_voters(&cluster);
+    let (path, mut voters) = if a == root { ("/", first) } else { ("/a", a) };
+    voters.sort_by_key(|index| root.contains(index));
+    let lost = [voters[0], voters[1]];
+    lost.iter().for_each(|index| cluster.kill(*index));
+    for index in (0..5).filter(|index| !lost.contains(index)) {
+        assert_no_quorum(&cluster, index, &["ls", path], lost);
+        assert_no_quorum(&cluster, index, &["chmod", "700", path], lost);
+        assert_ne!(
+            run_at(&cluster, index, &["ls", "--read", "stale", path]).ok(),
+            ""
+        );
+        run_at(&cluster, index, &["token", "create"]).ok();
+    }
+    assert_eq!(cluster.status()["health"], "red");
 }
 
 #[test]

@@ -128,7 +128,7 @@ fn a_node_without_a_quorum_does_not_list_users() {
     others
         .iter()
         .for_each(|index| cluster.signal(*index, "STOP"));
-    // Send the request at once, while the node still admits clients.
+    // Send the request at once, before the node has noticed.
     let ran = cluster.dfs_at(queried, &["--timeout", "3s", "user", "ls"]);
     others
         .iter()

@@ -434,7 +434,7 @@ pub(crate) fn test_state(nodes: Vec<NodeInfo>, offline: &[u64]) -> Arc<ClusterSt
     let ids = nodes.iter().map(|info| info.node);
     let (offline, online) = ids.partition(|node| offline.contains(&node.0));
     view.nodes = nodes;
-    let views = ViewCache::new(view, Path::new("/node")).unwrap();
+    let views = ViewCache::new(view, Path::new("/node")).expect("the nodes form a ring");
     views.apply_heartbeat_response(Duration::ZERO, [online, offline], Default::default());
     views.current()
 }
