@@ -39,6 +39,15 @@ pub trait KvEngine: Send + Sync + 'static {
     fn commit(&self, ops: Vec<KvOp>) -> Result<()>;
     /// Returns the bytes in use on disk.
     fn used_bytes(&self) -> Result<u64>;
+    /// Returns the bytes on disk that hold no record any more.
+    fn free_bytes(&self) -> Result<u64> {
+        Ok(0)
+    }
+    /// Returns those bytes to the file system, except what open read transactions still see. Reads
+    /// go on meanwhile, and commits wait briefly. An error leaves the records as they are.
+    fn release_free_space(&self) -> Result<()> {
+        Ok(())
+    }
 }
 
 /// Rejects a commit with a key that LMDB cannot store, before anything is changed.

@@ -7,6 +7,8 @@
 //! - `transport`, `inbound`: send and receive Raft messages; `quiesce`: keeps idle groups quiet.
 //! - `snapshot_transfer`, `spool`: send and receive Raft snapshots.
 //! - `flush`: flushes the metadata and purges the logs; `space`: monitors free disk space.
+//! - `reclaim`: returns the free pages of the databases to the file system.
+//! - `recovery`: sets replicas aside and forces a sole voter, after a lost quorum.
 //! - `suspects`: the groups in whose records a read found corruption.
 
 pub(crate) mod apply;
@@ -22,6 +24,8 @@ pub(crate) mod pipeline;
 pub(crate) mod proposer;
 pub(crate) mod quiesce;
 mod reader;
+pub(crate) mod reclaim;
+pub(crate) mod recovery;
 pub(crate) mod snapshot_transfer;
 pub(crate) mod space;
 pub(crate) mod spool;

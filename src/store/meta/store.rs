@@ -442,6 +442,11 @@ impl MetaStore {
         self.options
     }
 
+    /// Returns the engine, for managing its disk space.
+    pub fn engine(&self) -> Arc<dyn KvEngine> {
+        self.engine.clone()
+    }
+
     /// Returns the bytes that the engine uses.
     pub fn used_bytes(&self) -> Result<u64> {
         self.engine.used_bytes()

@@ -1,6 +1,7 @@
 //! The LMDB implementation of `KvEngine`: one environment, one database, every commit synced.
 //! Created by `node`. LMDB trusts its file, so `fault` notes when a corrupt page kills the process,
-//! and `pages` validates the file before the next open.
+//! and `pages` validates the file before the next open. LMDB never shrinks its file, so `release`
+//! returns its free pages to the file system.
 //!
 //! Invariants:
 //! 1. A commit that has returned survives a power loss: the data pages, the meta page and the
@@ -12,9 +13,11 @@
 
 mod fault;
 mod pages;
+mod release;
 
 use crate::engine::{KvEngine, KvOp, KvRead, Visit, check_ops, check_range};
 use crate::real::disk::{create_dir_durably, sync_dir};
+use crate::real::lmdb::release::{Reader, Readers};
 use bytes::Bytes;
 use dfs_core::error::{Code, Error, Result};
 use heed::types::Bytes as Raw;
@@ -22,7 +25,7 @@ use heed::{Database, Env, EnvOpenOptions, MdbError, RoTxn, WithoutTls};
 use std::fs::{File, OpenOptions};
 use std::io;
 use std::ops::Bound;
-use std::os::unix::fs::FileExt;
+use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -45,6 +48,12 @@ const PAGE_BYTES_MAX: u64 = 64 << 10;
 /// version, address and map size (24 bytes).
 const PAGE_SIZE_OFFSET: u64 = 40;
 
+/// Size of the allocation that tells a full disk from a failed one. A short write leaves less than
+/// one large page free.
+const PROBE_BYTES: u64 = 4 << 20;
+/// The file that is allocated for that.
+const PROBE_FILE: &str = "probe";
+
 /// A KV engine backed by the LMDB environment in one directory.
 pub struct LmdbEngine {
     env: Env<WithoutTls>,
@@ -52,6 +61,7 @@ pub struct LmdbEngine {
     path: PathBuf,
     /// Set once a commit has failed (invariant 2).
     failed: AtomicBool,
+    readers: Readers,
     _fault_watch: fault::FaultWatch,
 }
 
@@ -94,6 +104,7 @@ impl LmdbEngine {
             db,
             path: path.to_owned(),
             failed: AtomicBool::new(false),
+            readers: Readers::default(),
             _fault_watch: fault::watch(&path.join(FAULT_MARKER)),
         })
     }
@@ -132,20 +143,21 @@ impl LmdbEngine {
 impl KvEngine for LmdbEngine {
     fn begin_read(&self) -> Result<Box<dyn KvRead>> {
         self.check_alive()?;
-        let txn = self
-            .env
-            .clone()
-            .static_read_txn()
-            .map_err(|error| match error {
-                heed::Error::Mdb(MdbError::ReadersFull) => Error::new(
-                    Code::Busy,
-                    format!("too many concurrent reads (at most {READERS_MAX})"),
-                ),
-                error => read_error(&error),
-            });
+        let txn = self.readers.begin(&self.env).map_err(|error| match error {
+            heed::Error::Mdb(MdbError::ReadersFull) => Error::new(
+                Code::Busy,
+                format!("too many concurrent reads (at most {READERS_MAX})"),
+            ),
+            error => read_error(&error),
+        });
         let (db, path) = (self.db, self.path.clone());
         match txn {
-            Ok(txn) => Ok(Box::new(LmdbRead { txn, db, path })),
+            Ok((txn, _reader)) => Ok(Box::new(LmdbRead {
+                txn,
+                _reader,
+                db,
+                path,
+            })),
             Err(error) => Err(error.at(self.path.display())),
         }
     }
@@ -155,6 +167,10 @@ impl KvEngine for LmdbEngine {
         self.check_alive()?;
         let Err(error) = self.apply(&ops) else {
             return Ok(());
+        };
+        let error = match is_short_write(&error, &self.path) {
+            true => io::Error::from(io::ErrorKind::StorageFull).into(),
+            false => error,
         };
         if is_full(&error) && self.can_still_write() {
             return Err(
@@ -172,14 +188,30 @@ impl KvEngine for LmdbEngine {
     }
 
     fn used_bytes(&self) -> Result<u64> {
-        let size = self.env.real_disk_size();
-        size.map_err(|error| read_error(&error).at(self.path.display()))
+        let data = self.path.join(DATA_FILE);
+        let found = (data.metadata()).map_err(|error| Error::io("inspect", &data, &error))?;
+        // Blocks have 512 bytes here. Some file systems allocate beyond the end of a file.
+        Ok(found.len().min(found.blocks() * 512))
+    }
+
+    fn free_bytes(&self) -> Result<u64> {
+        let tree = self.env.stat();
+        let pages = (2 + tree.branch_pages + tree.leaf_pages + tree.overflow_pages) as u64;
+        Ok((self.used_bytes()?).saturating_sub(pages * u64::from(tree.page_size)))
+    }
+
+    fn release_free_space(&self) -> Result<()> {
+        self.check_alive()?;
+        let data = self.path.join(DATA_FILE);
+        release::release(&self.env, &self.readers, &data)
+            .map_err(|error| Error::io("release the free pages", &data, &error))
     }
 }
 
 /// A read transaction of the environment.
 struct LmdbRead {
     txn: RoTxn<'static, WithoutTls>,
+    _reader: Reader,
     db: Database<Raw, Raw>,
     path: PathBuf,
 }
@@ -282,6 +314,22 @@ fn is_full(error: &heed::Error) -> bool {
     }
 }
 
+/// Returns true if the error is a write that a full disk or quota cut short. LMDB reports that as
+/// EIO, like a failed disk. It too happens before the meta page is written.
+fn is_short_write(error: &heed::Error, path: &Path) -> bool {
+    if !matches!(error, heed::Error::Io(error) if pages::is_media_error(error)) {
+        return false;
+    }
+    let probe = path.join(PROBE_FILE);
+    let allocated = File::create(&probe).and_then(|file| {
+        let flags = rustix::fs::FallocateFlags::empty();
+        Ok(rustix::fs::fallocate(&file, flags, 0, PROBE_BYTES)?)
+    });
+    // A file that stays is replaced by the next probe.
+    let _ = std::fs::remove_file(&probe);
+    allocated.is_err_and(|error| is_full(&error.into()))
+}
+
 /// Writes the corruption marker. The next open relies on it, because an open does not check all
 /// pages.
 fn write_corruption_marker(path: &Path, why: &str) {
@@ -357,6 +405,10 @@ fn resync_error(path: &Path, error: &io::Error) -> Error {
 
 fn open_error(path: &Path, error: &heed::Error) -> Error {
     let error = match error {
+        heed::Error::Io(io) if io.kind() == io::ErrorKind::OutOfMemory => Error::failed(format!(
+            "cannot map the database, which needs terabytes of address space but no memory ({io})"
+        ))
+        .hint("lift the limit with `ulimit -v unlimited`, or LimitAS=infinity for systemd"),
         heed::Error::Io(io) => Error::io("open the database", path, io),
         heed::Error::Mdb(MdbError::Invalid | MdbError::Corrupted) => {
             Error::corrupt(format!("not a readable database ({error})")).hint(REJOIN_HINT)

@@ -1,6 +1,6 @@
 //! Validates the page structure of an LMDB file. LMDB trusts every offset in a page, and a corrupt
 //! one makes it read outside the file, which kills the process. `LmdbEngine` runs this check before
-//! an open if the previous process died that way.
+//! an open if the previous process died that way. It also reads the free list, for `release`.
 //!
 //! The check walks both trees of the newest committed state: records and free pages. It does not
 //! verify values, which have their own checksums. It does read them, because LMDB reads through a
@@ -24,6 +24,7 @@
 
 use std::fs::File;
 use std::io;
+use std::ops::Range;
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::Path;
 use std::time::Duration;
@@ -58,36 +59,78 @@ pub(super) fn find_corruption(path: &Path) -> io::Result<Option<String>> {
 }
 
 fn find_corruption_in(file: impl FileExt, len: u64) -> io::Result<Option<String>> {
-    let (mut metas, mut retries_left) = (Vec::new(), READ_RETRIES);
-    let mut head = [0; 152];
-    // The second meta page follows the first, which gives the page size.
-    let mut at = 0;
-    for _ in 0..2 {
-        if read_with_retries(&file, &mut head, at, &mut retries_left).is_err() {
-            break;
-        }
-        let meta = Meta::read(&head);
-        at = meta.as_ref().map_or(4_096, |meta| meta.page_bytes as u64);
-        metas.extend(meta);
-    }
-    let Some(newest) = metas.into_iter().max_by_key(|meta| meta.transaction) else {
+    let mut retries_left = READ_RETRIES;
+    let Some(newest) = newest_meta(&file, &mut retries_left) else {
         return Ok(Some("both meta pages".to_owned()));
     };
-    let mut walk = Walk {
-        file_pages: len.div_ceil(newest.page_bytes as u64),
-        file,
-        page_bytes: newest.page_bytes,
-        last_page: newest.last_page,
-        visited: 0,
-        retries_left,
-        unreadable: Vec::new(),
-    };
+    let mut walk = Walk::new(file, len, &newest, retries_left);
     for tree in newest.trees {
         if let Some(corruption) = walk.check_tree(tree)? {
             return Ok(Some(corruption));
         }
     }
     walk.zero_unreadable_pages()
+}
+
+/// A set of pages of one file.
+pub(super) struct PageSet {
+    pub page_bytes: u64,
+    /// One bit for each page.
+    bits: Vec<u64>,
+}
+
+impl PageSet {
+    /// Adds a page. Returns false if it is out of range or in the set already.
+    fn insert(&mut self, page: u64) -> bool {
+        let (word, bit) = (self.bits.get_mut((page / 64) as usize), 1 << (page % 64));
+        word.is_some_and(|word| std::mem::replace(word, *word | bit) & bit == 0)
+    }
+
+    /// Returns the first run of consecutive pages from `from` on.
+    pub fn next_run(&self, from: u64) -> Option<Range<u64>> {
+        let end = self.bits.len() as u64 * 64;
+        let contains = |page: &u64| self.bits[(page / 64) as usize] & (1 << (page % 64)) != 0;
+        let first = (from..end).find(contains)?;
+        Some(first..(first..end).find(|page| !contains(page)).unwrap_or(end))
+    }
+}
+
+/// Returns the pages that are free in the state of `transaction` and in all later ones. No commit
+/// may run meanwhile.
+///
+/// # Errors
+/// Any I/O error; `InvalidData` if the free list is corrupt.
+pub(super) fn free_pages(file: File, transaction: u64) -> io::Result<PageSet> {
+    let corrupt = |what| io::Error::new(io::ErrorKind::InvalidData, format!("corrupt: {what}"));
+    let (len, mut retries_left) = (file.metadata()?.len(), READ_RETRIES);
+    let newest = newest_meta(&file, &mut retries_left).filter(|it| it.transaction >= transaction);
+    let newest = newest.ok_or_else(|| corrupt("the newest meta page".to_owned()))?;
+    let mut walk = Walk::new(file, len, &newest, retries_left);
+    let pages = PageSet {
+        page_bytes: newest.page_bytes as u64,
+        bits: vec![0; (newest.last_page / 64 + 1) as usize],
+    };
+    walk.collect = Some((transaction, pages));
+    match (walk.check_tree(newest.trees[0])?, walk.collect) {
+        (None, Some((_, pages))) => Ok(pages),
+        (what, _) => Err(corrupt(what.unwrap_or_default())),
+    }
+}
+
+fn newest_meta(file: &impl FileExt, retries_left: &mut u32) -> Option<Meta> {
+    let mut metas = Vec::new();
+    let mut head = [0; 152];
+    // The second meta page follows the first, which gives the page size.
+    let mut at = 0;
+    for _ in 0..2 {
+        if read_with_retries(file, &mut head, at, retries_left).is_err() {
+            break;
+        }
+        let meta = Meta::read(&head);
+        at = meta.as_ref().map_or(4_096, |meta| meta.page_bytes as u64);
+        metas.extend(meta);
+    }
+    metas.into_iter().max_by_key(|meta| meta.transaction)
 }
 
 /// Reads part of a file. After a disk error, pauses and retries while `retries_left` is not used
@@ -130,7 +173,8 @@ fn u64_at(bytes: &[u8], at: usize) -> Option<u64> {
 struct Tree {
     root: u64,
     depth: u16,
-    /// True for the free tree, whose values are page lists: a count, then page numbers.
+    /// True for the free tree, whose values are page lists: a count, then page numbers. The key is
+    /// the transaction that freed them, or an earlier one once no reader sees them.
     holds_page_lists: bool,
 }
 
@@ -176,9 +220,24 @@ struct Walk<F> {
     retries_left: u32,
     /// Overflow pages without a header that the disk could not read.
     unreadable: Vec<u64>,
+    /// If set, receives the pages that were freed up to this transaction.
+    collect: Option<(u64, PageSet)>,
 }
 
 impl<F: FileExt> Walk<F> {
+    fn new(file: F, len: u64, meta: &Meta, retries_left: u32) -> Self {
+        Walk {
+            file_pages: len.div_ceil(meta.page_bytes as u64),
+            file,
+            page_bytes: meta.page_bytes,
+            last_page: meta.last_page,
+            visited: 0,
+            retries_left,
+            unreadable: Vec::new(),
+            collect: None,
+        }
+    }
+
     fn check_tree(&mut self, tree: Tree) -> io::Result<Option<String>> {
         let mut left = match tree.root {
             NO_PAGE => Vec::new(),
@@ -226,14 +285,15 @@ impl<F: FileExt> Walk<F> {
         for node in nodes {
             let data = &node.rest[node.key_bytes..];
             let len = node.low_high as usize;
+            let freed_by = u64_at(node.rest, 0).filter(|_| holds_page_lists);
             let valid = match node.flags {
                 BIG_DATA => match u64_at(data, 0) {
-                    Some(first) => self.check_overflow(first, len, holds_page_lists)?,
+                    Some(first) => self.check_overflow(first, len, freed_by)?,
                     None => false,
                 },
                 0 => data
                     .get(..len)
-                    .is_some_and(|data| !holds_page_lists || self.is_valid_page_list(data)),
+                    .is_some_and(|data| freed_by.is_none_or(|by| self.check_page_list(by, data))),
                 // dfs uses no sub-databases, so any other flag is corruption.
                 _ => false,
             };
@@ -244,8 +304,14 @@ impl<F: FileExt> Walk<F> {
         Ok(Some(()))
     }
 
-    /// Validates a value of `len` bytes that is stored on overflow pages.
-    fn check_overflow(&mut self, first: u64, len: usize, is_page_list: bool) -> io::Result<bool> {
+    /// Validates a value of `len` bytes that is stored on overflow pages. `freed_by` is its key if
+    /// it is a page list.
+    fn check_overflow(
+        &mut self,
+        first: u64,
+        len: usize,
+        freed_by: Option<u64>,
+    ) -> io::Result<bool> {
         let mut head = vec![0; self.page_bytes];
         if !self.read(first, &mut head)? || u16_at(&head, 10) != Some(OVERFLOW) {
             return Ok(false);
@@ -255,15 +321,15 @@ impl<F: FileExt> Walk<F> {
         if pages < needed || first + pages > self.file_pages {
             return Ok(false);
         }
-        if !is_page_list {
+        let Some(freed_by) = freed_by else {
             for rest in first + 1..first + needed {
                 self.probe_data_page(rest, &mut head)?;
             }
             return Ok(true);
-        }
+        };
         let mut data = vec![0; len];
         let at = first * self.page_bytes as u64 + HEADER_BYTES as u64;
-        Ok(self.read_fully(&mut data, at)? && self.is_valid_page_list(&data))
+        Ok(self.read_fully(&mut data, at)? && self.check_page_list(freed_by, &data))
     }
 
     /// Reads an overflow page that has no header, and records it if it is unreadable.
@@ -309,13 +375,22 @@ impl<F: FileExt> Walk<F> {
     }
 
     /// Returns true if a page list has as many entries as its count says, all of them valid page
-    /// numbers.
-    fn is_valid_page_list(&self, data: &[u8]) -> bool {
+    /// numbers. Collects them if that is wanted.
+    fn check_page_list(&mut self, freed_by: u64, data: &[u8]) -> bool {
         let number = |at: usize| u64_at(data, 8 * at).unwrap_or_default();
         let count = number(0);
         let capacity = data.len() as u64 / 8;
-        count < capacity
-            && (1..=count as usize).all(|at| (2..=self.last_page).contains(&number(at)))
+        let mut pages = (1..=count as usize).map(number);
+        if count >= capacity || !(pages.clone()).all(|page| (2..=self.last_page).contains(&page)) {
+            return false;
+        }
+        match &mut self.collect {
+            // A list descends, so most corrupt page numbers show here.
+            Some((newest, set)) if freed_by <= *newest => {
+                pages.clone().is_sorted_by(|a, b| a > b) && pages.all(|page| set.insert(page))
+            }
+            _ => true,
+        }
     }
 }
 
