@@ -14,6 +14,7 @@ use clap::error::ErrorKind;
 use clap::{CommandFactory, Parser};
 use dfs_client::remove_part_files;
 use dfs_core::error::{Code, Error};
+use dfs_env::real::limits;
 use std::ffi::OsString;
 use std::sync::Arc;
 
@@ -70,6 +71,10 @@ fn start(cli: Cli) -> Outcome {
         _ => {}
     }
     init_logging(&cli.globals, matches!(cli.verb, Verb::Serve(_)));
+    match cli.verb {
+        Verb::Serve(_) => limits::prepare_server()?,
+        _ => limits::prepare_client()?,
+    }
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .enable_all()
         .build()

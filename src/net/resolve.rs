@@ -1,11 +1,12 @@
 //! Resolves `HOST:PORT` to socket addresses, for clients and nodes. Host names go to the system's
 //! resolver on the blocking pool; IP addresses need no lookup.
 
+use crate::socket::local_ip_for;
 use dfs_core::error::{Error, Result};
 use dfs_env::Env;
 use std::net::{SocketAddr, ToSocketAddrs};
 
-/// Resolves a `HOST:PORT` to its first address, preferring IPv4.
+/// Resolves a `HOST:PORT` to the first address of [`resolve_all`].
 ///
 /// # Errors
 /// As for [`resolve_all`].
@@ -13,8 +14,8 @@ pub async fn resolve(env: &Env, address: &str) -> Result<SocketAddr> {
     Ok(resolve_all(env, address, usize::MAX).await?[0])
 }
 
-/// Resolves a `HOST:PORT` to at least one and at most `limit` addresses. IPv4 addresses come first,
-/// because most clusters use IPv4.
+/// Resolves a `HOST:PORT` to at least one and at most `limit` addresses. Those to which this
+/// machine has a route come first, and among them IPv4 addresses, because most clusters use IPv4.
 ///
 /// # Errors
 /// `unavailable`, naming `address`, if the lookup fails or finds no address.
@@ -27,8 +28,9 @@ pub async fn resolve_all(env: &Env, address: &str, limit: usize) -> Result<Vec<S
         let found = name.to_socket_addrs().map_err(|e| {
             Error::unavailable(format!("cannot resolve the host name ({e})")).at(&name)
         })?;
-        let mut found: Vec<_> = found.take(limit).collect();
-        found.sort_by_key(SocketAddr::is_ipv6);
+        let mut found: Vec<_> = found.collect();
+        found.sort_by_cached_key(|to| (local_ip_for(*to).is_none(), to.is_ipv6()));
+        found.truncate(limit);
         if found.is_empty() {
             return Err(Error::unavailable("the host name has no addresses").at(&name));
         }

@@ -3,27 +3,53 @@
 
 use crate::settings::SOCKET_BUFFER_BYTES;
 use dfs_core::error::{Error, Result};
+use rustix::io::Errno;
 use rustix::net::sockopt;
 use socket2::{Domain, Protocol, Socket, Type};
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 
-/// Binds `listen` with large buffers. An IPv6 socket also accepts IPv4 if the system supports it.
-///
-/// # Errors
-/// `failed` or `denied`, naming the address.
-pub(crate) fn open(listen: SocketAddr) -> Result<UdpSocket> {
-    let socket = bind(listen).map_err(|e| bind_failed(listen, &e))?;
-    enlarge_buffers(&socket);
-    Ok(socket)
+/// A bound UDP socket that is not served yet. A node binds its address before it changes anything,
+/// and keeps it from then on.
+pub struct ListenSocket {
+    socket: UdpSocket,
+    local: SocketAddr,
 }
 
-/// Checks that `listen` can be bound, then releases it.
-///
-/// # Errors
-/// As [`open`].
-pub(crate) fn check_bind(listen: SocketAddr) -> Result<()> {
-    bind(listen).map(drop).map_err(|e| bind_failed(listen, &e))
+impl ListenSocket {
+    /// Binds `listen` with large buffers. The IPv6 wildcard also accepts IPv4, and becomes the IPv4
+    /// wildcard on a system without IPv6.
+    ///
+    /// # Errors
+    /// `failed` or `denied`, naming the address and the remedy.
+    pub fn bind(listen: SocketAddr) -> Result<ListenSocket> {
+        let bound = match bind(listen) {
+            Err(e) if listen.ip() == Ipv6Addr::UNSPECIFIED && lacks_ipv6(&e) => {
+                tracing::info!("this system has no IPv6; using IPv4 only");
+                bind((Ipv4Addr::UNSPECIFIED, listen.port()).into())
+            }
+            bound => bound,
+        };
+        let socket = bound.map_err(|e| bind_failed(listen, &e))?;
+        let local = socket.local_addr().map_err(|e| bind_failed(listen, &e))?;
+        enlarge_buffers(&socket);
+        Ok(ListenSocket { socket, local })
+    }
+
+    /// Returns the bound address, with the actual port if port 0 was requested.
+    pub fn local_addr(&self) -> SocketAddr {
+        self.local
+    }
+
+    /// Returns another descriptor of the socket, for an endpoint to own.
+    pub(crate) fn duplicate(&self) -> io::Result<UdpSocket> {
+        self.socket.try_clone()
+    }
+}
+
+fn lacks_ipv6(error: &io::Error) -> bool {
+    let errno = Errno::from_io_error(error);
+    matches!(errno, Some(Errno::AFNOSUPPORT | Errno::ADDRNOTAVAIL))
 }
 
 fn bind(listen: SocketAddr) -> io::Result<UdpSocket> {
@@ -66,9 +92,9 @@ fn enlarge_buffers(socket: &UdpSocket) {
     let got = sockopt::socket_recv_buffer_size(socket).unwrap_or(0) / 2;
     if send.is_err() || receive.is_err() || got < size {
         tracing::info!(
-            wanted = size,
             got,
-            "small UDP socket buffers; raise net.core.rmem_max and net.core.wmem_max for speed"
+            "small UDP socket buffers limit the speed; raise them with `sysctl -w \
+             net.core.rmem_max={size} net.core.wmem_max={size}`"
         );
     }
 }
@@ -80,11 +106,17 @@ fn bind_failed(listen: SocketAddr, error: &io::Error) -> Error {
             code: dfs_core::error::Code::Failed,
             ..failed
         }
-        .hint("another process has this port: stop it, or use another --listen"),
-        io::ErrorKind::AddrNotAvailable => {
-            failed.hint("use an address of this machine, or 0.0.0.0 for all of them")
+        .hint(
+            "another process has this port (`ss -ulpn` names it): stop it, or use another --listen",
+        ),
+        io::ErrorKind::AddrNotAvailable => failed.hint(
+            "listen on an address of this machine (`ip address` lists them), or on :: for all of \
+                 them; behind NAT, give the outer address with --advertise",
+        ),
+        io::ErrorKind::PermissionDenied => {
+            failed.hint("use a port above 1023, or grant the capability CAP_NET_BIND_SERVICE")
         }
-        io::ErrorKind::PermissionDenied => failed.hint("use a port above 1023"),
+        _ if lacks_ipv6(error) => failed.hint("enable IPv6 on this system, or use an IPv4 address"),
         _ => failed,
     }
 }

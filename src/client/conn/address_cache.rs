@@ -74,7 +74,8 @@ fn format_lines(nodes: &[NodeAddress]) -> String {
 fn parse(text: &str) -> Vec<NodeAddress> {
     let line = |line: &str| {
         let (node, address) = line.split_once(' ')?;
-        HostPort::parse(address).ok()?;
+        // An address without its port is a line that was cut short.
+        (HostPort::parse(address).ok()).filter(|parsed| parsed.to_string() == address)?;
         Some(NodeAddress {
             node: NodeId(node.parse().ok()?),
             address: address.to_owned(),

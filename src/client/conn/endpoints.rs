@@ -24,26 +24,13 @@ impl std::fmt::Display for HostPort {
 }
 
 impl HostPort {
-    /// Parses one `HOST:PORT`.
+    /// Parses one `HOST[:PORT]`.
     ///
     /// # Errors
     /// `usage`, saying why it is malformed.
     pub(crate) fn parse(text: &str) -> Result<HostPort> {
-        if let Ok(address) = text.parse() {
-            return Ok(HostPort::Address(address));
-        }
-        let reject = |why: &str| {
-            Err(Error::usage(format!("bad address ({why})"))
-                .at(text)
-                .hint("write HOST:PORT, [IPV6]:PORT or 192.0.2.1:PORT"))
-        };
-        match text.rsplit_once(':') {
-            Some(("", _)) => reject("the host is missing"),
-            Some((host, _)) if host.contains([':', '[', ']', '/', ' ']) => reject("not an address"),
-            Some((_, port)) if port.parse::<u16>().is_err() => reject("the port is not a number"),
-            Some(_) => Ok(HostPort::Name(text.to_owned())),
-            None => reject("the port is missing"),
-        }
+        let address = dfs_core::config::address(text)?;
+        Ok((address.parse()).map_or(HostPort::Name(address), HostPort::Address))
     }
 
     /// Returns the socket addresses to try, in order.
@@ -100,15 +87,7 @@ mod tests {
 
     #[test]
     fn malformed_addresses_are_rejected() {
-        for bad in [
-            "",
-            "node",
-            ":7400",
-            "node:x",
-            "node:70000",
-            "::1:7400",
-            "a b:1",
-        ] {
+        for bad in ["", ":7400", "node:x", "node:70000", "a b:1"] {
             let error = all(&[bad]).unwrap_err();
             assert_eq!(error.code, dfs_core::error::Code::Usage, "{bad}");
         }

@@ -105,7 +105,8 @@ impl Error {
         self.at(path)
     }
 
-    /// Wraps an I/O error with the failed action and the file.
+    /// Wraps an I/O error with the failed action and the file. A limit of the operating system gets
+    /// its remedy as the hint.
     pub fn io(verb: &str, path: impl AsRef<std::path::Path>, source: &std::io::Error) -> Self {
         use std::io::ErrorKind as K;
         let code = match source.kind() {
@@ -115,8 +116,39 @@ impl Error {
             K::StorageFull | K::QuotaExceeded => Code::NoSpace,
             _ => Code::Failed,
         };
-        Self::new(code, format!("cannot {verb} ({source})")).at(path.as_ref().display())
+        Error {
+            hint: remedy(source).map(str::to_owned),
+            ..Self::new(code, format!("cannot {verb} ({source})")).at(path.as_ref().display())
+        }
     }
+}
+
+/// Linux's numbers for the errors that have no `ErrorKind`.
+const ENFILE: i32 = 23;
+const EMFILE: i32 = 24;
+const ENOLCK: i32 = 37;
+
+/// Returns what lifts the limit that an I/O error stands for, if it stands for one.
+fn remedy(error: &std::io::Error) -> Option<&'static str> {
+    use std::io::ErrorKind as K;
+    Some(match (error.kind(), error.raw_os_error()?) {
+        (_, EMFILE) => "raise the limit on open files (`ulimit -n`, or LimitNOFILE= for systemd)",
+        (_, ENFILE) => "raise the system's limit on open files (`sysctl fs.file-max`)",
+        (_, ENOLCK) => "use a local file system, because this one grants no file locks",
+        (K::OutOfMemory, _) => {
+            "free memory, or raise the limit on address space (`ulimit -v`, or LimitAS= for systemd)"
+        }
+        (K::FileTooLarge, _) => {
+            "raise the limit on file size (`ulimit -f`, or LimitFSIZE= for systemd), or use a file \
+             system that allows larger files"
+        }
+        (K::ReadOnlyFilesystem, _) => {
+            "mount it read-write (`dmesg` tells whether disk errors made it read-only), or add the \
+             path to ReadWritePaths= for systemd"
+        }
+        (K::QuotaExceeded, _) => "delete files, or raise this user's disk quota (`edquota`)",
+        _ => return None,
+    })
 }
 
 impl std::fmt::Display for Error {
@@ -157,5 +189,20 @@ mod tests {
             error.to_string(),
             "/a: the name is taken (version 3); use --overwrite"
         );
+    }
+
+    #[test]
+    fn a_limit_of_the_operating_system_has_its_remedy() {
+        let hint = |errno| Error::io("open", "/f", &std::io::Error::from_raw_os_error(errno)).hint;
+        for (errno, part) in [
+            (EMFILE, "ulimit -n"),
+            (ENOLCK, "file locks"),
+            (12, "ulimit -v"),
+            (27, "ulimit -f"),
+            (30, "read-write"),
+        ] {
+            assert!(hint(errno).unwrap().contains(part), "{errno}");
+        }
+        assert_eq!(hint(2), None);
     }
 }

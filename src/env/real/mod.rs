@@ -2,13 +2,15 @@
 //! threads. Used by the process's entry points; all other code sees an [`Env`].
 //!
 //! `clock`, `rng`, `spawn`, `disk` and `lmdb` implement one trait each. `pool` is the thread pool
-//! of `spawn` and `disk`, and `file` holds the system calls on an open file.
+//! of `spawn` and `disk`, and `file` holds the system calls on an open file. `limits` checks the
+//! limits of the process.
 
 mod clock;
 mod disk;
 #[cfg(test)]
 mod disk_tests;
 mod file;
+pub mod limits;
 pub(crate) mod lmdb;
 mod pool;
 mod rng;

@@ -1,0 +1,91 @@
+//! The operating system's limits on this process. `cmd` checks them before it starts a runtime, so
+//! that a limit is reported with its remedy, and not as a panic or a signal in the middle of work.
+
+use dfs_core::config::units::exact_size;
+use dfs_core::error::{Error, Result};
+use dfs_core::limits::MIB;
+use parking_lot::RwLock;
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+
+/// Open files that a node needs: 256 each for chunk writers, chunks and packs, and the rest for the
+/// log, the databases and Raft snapshots.
+const OPEN_FILES_MIN: u64 = 1_024;
+/// Threads that a node needs besides one per processor. Its pools can work with one thread each,
+/// and use more if they get them.
+const EXTRA_THREADS_MIN: usize = 16;
+/// The size of the largest file that every node writes, the reserve.
+const FILE_BYTES_MIN: u64 = 256 * MIB;
+
+/// Prepares the process of a client.
+///
+/// # Errors
+/// `failed` if it cannot start a thread.
+pub fn prepare_client() -> Result<()> {
+    ignore_file_size_signal();
+    ensure_threads(1)
+}
+
+/// Prepares the process of a node, and raises its limit on open files as far as it may.
+///
+/// # Errors
+/// `failed`, with the remedy, if a limit is too low for a node.
+pub fn prepare_server() -> Result<()> {
+    ignore_file_size_signal();
+    raise_open_files()?;
+    check_file_size()?;
+    let processors = std::thread::available_parallelism().map_or(2, usize::from);
+    ensure_threads(processors + EXTRA_THREADS_MIN)
+}
+
+/// Makes a write beyond the limit on file size fail, instead of killing the process.
+fn ignore_file_size_signal() {
+    // SAFETY: ignoring a signal installs no handler.
+    unsafe { libc::signal(libc::SIGXFSZ, libc::SIG_IGN) };
+}
+
+fn raise_open_files() -> Result<()> {
+    let maximum = getrlimit(Resource::Nofile).maximum;
+    let current = maximum;
+    // If this fails, the current limit may still suffice.
+    let _ = setrlimit(Resource::Nofile, Rlimit { current, maximum });
+    match getrlimit(Resource::Nofile).current {
+        Some(limit) if limit < OPEN_FILES_MIN => Err(Error::failed(format!(
+            "the limit on open files is {limit}, and a node needs at least {OPEN_FILES_MIN}"
+        ))
+        .hint("raise it with `ulimit -n 65536`, or LimitNOFILE=65536 for systemd")),
+        _ => Ok(()),
+    }
+}
+
+fn check_file_size() -> Result<()> {
+    let Some(limit) = getrlimit(Resource::Fsize).current else {
+        return Ok(());
+    };
+    let limit_text = format!("the limit on file size is {}", exact_size(limit));
+    let remedy = "lift it with `ulimit -f unlimited`, or LimitFSIZE=infinity for systemd";
+    if limit < FILE_BYTES_MIN {
+        return Err(Error::failed(format!("{limit_text}, too low for a node")).hint(remedy));
+    }
+    tracing::warn!("{limit_text}, and the node stops when its database reaches it; {remedy}");
+    Ok(())
+}
+
+/// Checks that this many threads can run at once, by starting them. Several limits apply, and not
+/// all of them can be queried.
+fn ensure_threads(count: usize) -> Result<()> {
+    let gate = RwLock::new(());
+    std::thread::scope(|scope| {
+        let closed = gate.write();
+        let start = |_| std::thread::Builder::new().spawn_scoped(scope, || drop(gate.read()));
+        let started: std::io::Result<Vec<_>> = (0..count).map(start).collect();
+        drop(closed);
+        // Unlike the end of the scope, a join waits until the thread has exited.
+        started.map(|threads| threads.into_iter().for_each(|thread| drop(thread.join())))
+    })
+    .map_err(|e| {
+        Error::failed(format!("cannot start threads ({e})")).hint(
+            "raise the limit on processes (`ulimit -u`, or TasksMax= and LimitNPROC= for systemd) \
+             or on address space (`ulimit -v`, or LimitAS=)",
+        )
+    })
+}
