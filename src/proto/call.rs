@@ -122,6 +122,12 @@ peer_calls! {
         PeerResponse::Quiesced(quiesced) => quiesced,
     }
 
+    /// Has a survivor execute one step of a recovery. Returns the encoded response.
+    Recovery { request: Bytes } -> Bytes {
+        PeerRequest::Recovery(request),
+        PeerResponse::Recovery(response) => response,
+    }
+
     // The root group and the cluster view.
 
     /// Reports the sender's state to the root leader.
@@ -140,6 +146,12 @@ peer_calls! {
     ListGroups -> Vec<heartbeat::GroupLocation> {
         PeerRequest::ListGroups,
         PeerResponse::Groups(locations) => locations,
+    }
+
+    /// Returns the receiver's state and that of its replicas.
+    Probe -> heartbeat::NodeReport {
+        PeerRequest::Probe,
+        PeerResponse::Report(report) => *report,
     }
 
     /// Returns the receiver's cluster view if its version is newer than `known`.
@@ -292,6 +304,19 @@ peer_calls! {
     PinChunks { hashes: Vec<ChunkHash>, check: ChunkCheck } -> Vec<Option<u64>> {
         PeerRequest::PinChunks { hashes, check },
         PeerResponse::Pinned(lengths) => lengths,
+    }
+
+    /// Has the receiver connect to the sender's registered address. The code `failed` means that
+    /// the sender does not answer there.
+    DialBack -> () {
+        PeerRequest::DialBack,
+        PeerResponse::Done => (),
+    }
+
+    /// Has the receiver fetch a chunk from `source`. Returns once the copy is durable.
+    CopyChunk { hash: ChunkHash, len: u32, source: NodeId } -> () {
+        PeerRequest::CopyChunk { hash, len, source },
+        PeerResponse::Done => (),
     }
 
     /// Returns which of these chunks a shard references.

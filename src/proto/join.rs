@@ -40,6 +40,9 @@ pub enum JoinKind {
         rack: String,
         weight: u32,
         version: String,
+        /// The pin of the temporary certificate with which the joiner answers at `address`. `None`:
+        /// the address is not known yet, and is not checked.
+        pin: Option<dfs_core::types::CaPin>,
     },
     User,
 }

@@ -241,6 +241,19 @@ pub enum PeerRequest {
     },
     /// Returns the locations of all groups. Sent to the root leader.
     ListGroups,
+    /// Has the receiver fetch a chunk from another node and pin it. The copying goes on if the
+    /// sender stops waiting.
+    CopyChunk {
+        hash: ChunkHash,
+        len: u32,
+        source: NodeId,
+    },
+    /// Asks any node for its state. Needs no quorum.
+    Probe,
+    /// An encoded request of the node that drives a recovery from a lost quorum.
+    Recovery(Bytes),
+    /// Has the receiver open a new connection to the sender's registered address.
+    DialBack,
 }
 
 /// The response to a [`PeerRequest`]. Any request may get `Failed`.
@@ -313,6 +326,10 @@ pub enum PeerResponse {
     FoundDir(SearchStep<DfsPath>),
     PinnedVersion(SearchStep<()>),
     Groups(Vec<GroupLocation>),
+    /// Response to `Probe`.
+    Report(Box<crate::heartbeat::NodeReport>),
+    /// The encoded response to `PeerRequest::Recovery`.
+    Recovery(Bytes),
 }
 
 /// One shard's part in a search for something that the shard had at an [`Origin`].

@@ -9,7 +9,7 @@ use dfs_core::types::NodeId;
 use dfs_proto::{NodeInfo, NodeState};
 
 impl RootBatch<'_> {
-    /// Registers a node's incarnation (rules 3 and 4).
+    /// Registers a node's incarnation (rules 3 and 4). The first one makes it a member.
     pub(crate) fn node_started(&mut self, info: NodeInfo) -> CommandResult {
         let Some(known) = node(self.view, info.node)? else {
             return reject(
@@ -38,10 +38,14 @@ impl RootBatch<'_> {
             let hint = "use the newest copy, or an empty directory and join again";
             return reject(Code::Denied, why, hint);
         }
-        let updated = NodeInfo {
-            state: known.state,
+        let (state, weight) = match known.state {
+            NodeState::Joining => (NodeState::Member, info.weight),
             // Only the operator changes the weight once the node has joined.
-            weight: known.weight,
+            state => (state, known.weight),
+        };
+        let updated = NodeInfo {
+            state,
+            weight,
             ..info
         };
         if updated != known {
@@ -77,6 +81,10 @@ impl RootBatch<'_> {
         if info.state == NodeState::Removed {
             let why = format!("node {id} was removed from the cluster");
             return reject(Code::Conflict, why, "join the machine as a new node");
+        }
+        if info.state == NodeState::Joining && state != NodeState::Removed {
+            let why = format!("node {id} has not finished joining");
+            return reject(Code::Conflict, why, "start it, or remove it");
         }
         if let Some(rejection) = self.reject_if_view_changed(view_version) {
             return rejection;

@@ -8,6 +8,7 @@ use crate::records::{
     NODES, Role, Spent, TICKET_KEYS, TOKENS, TicketKey, TokenRecord, encoded, key,
 };
 use dfs_core::error::{Code, Error};
+use dfs_core::types::{NodeId, ShardTime};
 use dfs_proto::{NodeInfo, NodeState};
 
 impl RootBatch<'_> {
@@ -104,7 +105,7 @@ impl RootBatch<'_> {
                 return reject(Code::Denied, "the token was used already", new_token_hint);
             }
             return match (spent.node, &token.role) {
-                (Some(node), _) => Ok(Ok(RootOutput::Joined(node))),
+                (Some(node), _) => self.readmit_node(node),
                 (None, Role::User { name, admin, .. }) => self.readmit_user(name, *admin),
                 (None, Role::Node) => Err(Error::corrupt("a spent node token names no node")),
             };
@@ -135,7 +136,16 @@ impl RootBatch<'_> {
         Ok(reply)
     }
 
-    /// Registers a joining node under the next id.
+    /// Answers a node that presents its token again.
+    fn readmit_node(&self, node: NodeId) -> CommandResult {
+        if read::node(self.view, node)?.is_some_and(|info| info.state == NodeState::Removed) {
+            let why = format!("the token was used for node {node}, which has been removed");
+            return reject(Code::Denied, why, "make a new one with `dfs token create`");
+        }
+        Ok(Ok(RootOutput::Joined(node)))
+    }
+
+    /// Registers a joining node under the next id. It becomes a member when it starts.
     fn admit_node(&mut self, info: NodeInfo) -> CommandResult {
         if read::nodes(self.view)?.len() >= NODES_MAX {
             let hint = "removed nodes count too, because node ids are never reused";
@@ -145,11 +155,22 @@ impl RootBatch<'_> {
         self.cluster.next_node = node.next();
         let info = NodeInfo {
             node,
-            state: NodeState::Member,
+            state: NodeState::Joining,
             ..info
         };
         self.put_and_bump_view(key(NODES, node.0), encoded(&info));
         Ok(Ok(RootOutput::Joined(node)))
+    }
+}
+
+impl TokenRecord {
+    /// Returns whether a node may redeem this token for `key` at the time `now`. `secret` is the
+    /// hash of the secret that it presents.
+    pub fn admits_node(&self, secret: &[u8; 32], key: &[u8; 32], now: ShardTime) -> bool {
+        secrets_match(&self.secret, secret)
+            && self.role == Role::Node
+            && self.expires > now
+            && self.spent.as_ref().is_none_or(|spent| spent.key == *key)
     }
 }
 

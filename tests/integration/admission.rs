@@ -519,7 +519,13 @@ fn a_duplicate_advertised_address_is_detected_and_harmless() {
     let index = cluster.add("third", &free_address(), &[]);
     let to = cluster.members[0].address.clone();
     let advertised = ["--join", &to, "--token", &token, "--advertise", &taken];
-    cluster.run_with(index, &advertised);
+    let error = cluster.serve_fails(index, &advertised, 1);
+    assert!(error.contains("another node answers there"), "{error}");
+    // Only a join is checked in advance; a restart may change the address.
+    cluster.run_with(index, &advertised[..4]);
+    cluster.until_health("green", HEALTHY_WITHIN);
+    assert_eq!(cluster.stop(index), 0);
+    cluster.run_with(index, &advertised[4..]);
     until(
         HEALTHY_WITHIN,
         "the status reports the duplicate address",
@@ -537,9 +543,7 @@ fn a_duplicate_advertised_address_is_detected_and_harmless() {
         cluster.dfs_at(reader, &["get", "-f", "/f", "back"]).ok();
         assert!(std::fs::read(cluster.path("back")).unwrap() == bytes(3, 200_000));
     }
-    let replicas = cluster.status()["shards"][1]["replicas"].clone();
-    assert!(!replicas.to_string().contains('3'), "{replicas}");
-    // With its own address, the node becomes a normal member.
+    // With its own address, the node is a normal member again.
     assert_eq!(cluster.stop(index), 0);
     cluster.run(index);
     cluster.until_health("green", HEALTHY_WITHIN);

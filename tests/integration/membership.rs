@@ -468,7 +468,7 @@ fn reads_and_writes_continue_while_nodes_join_and_leave() {
         }
         cluster.until_health("green", MOVED_WITHIN);
         for index in 0..nodes {
-            // Most nodes have no replica of the root group and do not know where all of its
+            // Some nodes have no replica of the root group and do not know where all of its
             // replicas are.
             cluster.dfs_at(index, &["user", "ls"]).ok();
         }
@@ -550,9 +550,11 @@ fn an_interrupted_join_can_be_retried_with_the_same_token() {
     let (first, token) = (cluster.members[0].address.clone(), cluster.token(&[]));
     let join = ["--join", &first, "--token", &token];
     // A directory blocks the identity file, so the start fails after the token is spent.
-    let obstacle = cluster.members[index].data.join("node.dfs");
+    let obstacle = cluster.members[index].data.join("node.dfs.tmp");
     std::fs::create_dir_all(&obstacle).unwrap();
     cluster.serve_fails(index, &join, 1);
+    assert_eq!(state_of(&cluster, 2), "joining");
+    assert_eq!(cluster.status()["nodes"].as_array().unwrap().len(), 1);
     std::fs::remove_dir(&obstacle).unwrap();
     cluster.run_with(index, &join);
     assert_eq!(cluster.members[index].id, 2);

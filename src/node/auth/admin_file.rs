@@ -4,12 +4,11 @@
 
 use crate::auth::ca::serial;
 use crate::auth::component::Auth;
-use crate::peers::loopback;
 use bytes::Bytes;
 use dfs_core::error::Result;
 use dfs_core::types::{Credentials, Subject};
 use dfs_identity::{ADMIN_DAYS, Identity, IdentityRenewal, Installed};
-use std::net::SocketAddr;
+use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 
 const NAME: &str = "admin.dfs";
@@ -83,7 +82,8 @@ impl Auth {
     /// use it whatever network the machine is in.
     fn loopback_address(&self) -> Option<String> {
         let listen = self.cluster.endpoint()?.local_addr();
-        let loopback_address = SocketAddr::new(loopback(listen), listen.port());
+        // The IPv6 wildcard accepts IPv4 too, and containers often lack `::1`.
+        let loopback_address = SocketAddr::from((Ipv4Addr::LOCALHOST, listen.port()));
         listen
             .ip()
             .is_unspecified()

@@ -8,7 +8,7 @@ use dfs_env::Env;
 use dfs_identity::{JoinToken, KeyRequest};
 use dfs_net::{ALPN_JOIN, ClientTls, Endpoint};
 use dfs_proto::{JoinKind, JoinRequest, JoinResponse, Joined};
-use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::net::Ipv6Addr;
 use std::time::Duration;
 
 /// Timeout of one attempt at one address.
@@ -34,11 +34,7 @@ pub async fn enroll(
     what: JoinKind,
     within: Option<Duration>,
 ) -> Result<(Credentials, Joined)> {
-    let v6 = |address: &String| address.starts_with('[');
-    let listen: SocketAddr = match addresses.iter().all(v6) {
-        true => (Ipv6Addr::UNSPECIFIED, 0).into(),
-        false => (Ipv4Addr::UNSPECIFIED, 0).into(),
-    };
+    let listen = (Ipv6Addr::UNSPECIFIED, 0).into();
     let endpoint = Endpoint::bind(env, listen, None).await?;
     let enrolled = redeem_token(env, &endpoint, addresses, (token, key), (what, within)).await;
     endpoint.close(Duration::ZERO).await;
@@ -83,7 +79,7 @@ async fn redeem_token(
                 Some(_) => ATTEMPT_TIMEOUT.min(left().div_f64((addresses.len() - tried) as f64)),
                 None => ATTEMPT_TIMEOUT,
             };
-            match send_join_request(env, endpoint, address, token.pin(), (&frame, within)).await {
+            match send_join_request(endpoint, address, token.pin(), (&frame, within)).await {
                 Ok(joined) => {
                     if CaPin::of(&joined.ca) != token.pin() {
                         return Err(Error::new(
@@ -124,14 +120,13 @@ async fn redeem_token(
 }
 
 async fn send_join_request(
-    env: &Env,
     endpoint: &Endpoint,
     address: &str,
     pin: CaPin,
     (frame, within): (&[u8], Duration),
 ) -> Result<Joined> {
     let resolve_timeout = || Error::unavailable("resolving the host name timed out");
-    let to = tokio::time::timeout(within, dfs_net::resolve(env, address));
+    let to = tokio::time::timeout(within, endpoint.resolve(address));
     let to = to.await.map_err(|_| resolve_timeout())??;
     let tls = ClientTls::pinned(pin)?;
     let connection = endpoint.connect(to, ALPN_JOIN, &tls, within).await?;

@@ -77,8 +77,22 @@ impl Auth {
         // node.
         self.authority()?;
         let key = request_key_hash(&request.request)?;
-        if let JoinKind::Node { version, .. } = &request.kind {
+        let secret = join_secret_hash(request.token, &request.secret);
+        if let JoinKind::Node {
+            version,
+            address,
+            pin,
+            ..
+        } = &request.kind
+        {
             ensure_version_supported(version, &root.cluster_view()?.nodes)?;
+            root.raft.read_barrier().await?;
+            // An invalid token is rejected below, with the reason.
+            let token = root.read(|view| dfs_root::token(view, request.token))?;
+            let is_valid = token.is_some_and(|it| it.admits_node(&secret, &key, root.time()));
+            if let (true, Some(pin)) = (is_valid, pin) {
+                self.dial_back(address, *pin).await?;
+            }
         }
         let node = match request.kind {
             JoinKind::User => None,
@@ -88,6 +102,7 @@ impl Auth {
                 rack,
                 weight,
                 version,
+                pin: _,
             } => Some(NodeInfo {
                 node: NodeId(0),
                 address,
@@ -96,13 +111,13 @@ impl Auth {
                 incarnation: Incarnation::default(),
                 version,
                 weight,
-                state: NodeState::Member,
+                state: NodeState::Joining,
                 extensions: Extensions::default(),
             }),
         };
         let spend = RootCommand::SpendToken {
             token: request.token,
-            secret: join_secret_hash(request.token, &request.secret),
+            secret,
             key,
             node,
         };
@@ -137,7 +152,7 @@ impl Auth {
 /// # Errors
 /// `failed` if the version is older than that of the oldest member.
 fn ensure_version_supported(version: &str, nodes: &[NodeInfo]) -> Result<()> {
-    let members = nodes.iter().filter(|info| info.state != NodeState::Removed);
+    let members = nodes.iter().filter(|info| info.state.is_in_cluster());
     let known = members.filter_map(|info| Some((parse_version(&info.version)?, &info.version)));
     match (known.min(), parse_version(version)) {
         (Some((oldest, name)), Some(own)) if own < oldest => {

@@ -5,19 +5,18 @@
 
 use crate::cluster::view;
 use crate::node::Node;
-use crate::peers::loopback;
 use dfs_core::config::ServerSettings;
 use dfs_core::error::Result;
 use dfs_core::types::NodeId;
 use dfs_env::Env;
 use dfs_net::Endpoint;
-use dfs_proto::{NodeAddress, NodeInfo, NodeState};
+use dfs_proto::{NodeAddress, NodeInfo};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
 /// Documentation addresses (RFC 5737, RFC 3849): no host has them, so they select the default
-/// route.
+/// route. That of IPv4 is preferred, because a machine's IPv6 source address is often temporary.
 const DEFAULT_ROUTE_PROBE_V6: IpAddr = IpAddr::V6(Ipv6Addr::new(0x2001, 0xdb8, 0, 0, 0, 0, 0, 1));
 const DEFAULT_ROUTE_PROBE_V4: IpAddr = IpAddr::V4(Ipv4Addr::new(192, 0, 2, 1));
 /// The port is arbitrary, since nothing is sent.
@@ -61,22 +60,58 @@ pub(super) async fn advertised_address(
         address,
         peers_to_monitor: None,
     };
-    let advertised = match &settings.advertise {
-        Some(configured) => fixed(configured.clone()),
-        None if !listen.ip().is_unspecified() => fixed(listen.to_string()),
-        None => {
-            let saved = view::load(env, &settings.data).await?;
-            let saved = saved.map(|view| view.nodes).unwrap_or_default();
-            let others = peer_addresses(&settings.join, reported, listen, (me, &saved));
-            detect_address(env, listen, others, previous_address(listen, me, &saved)).await
-        }
+    let saved = view::load(env, &settings.data).await?;
+    let saved = saved.map(|view| view.nodes).unwrap_or_default();
+    let others = peer_addresses(&settings.join, reported, listen, (me, &saved));
+    let has_remote_peer = others.iter().any(|other| !is_loopback_address(other));
+    let fixed_address = fixed_address(settings, listen);
+    let (is_guess, how) = match fixed_address {
+        Some(_) => (false, "advertising this address to other nodes"),
+        None => (
+            true,
+            "advertising the address of the route to other machines; --advertise overrides it",
+        ),
     };
-    tracing::info!(
-        address = %advertised.address,
-        %listen,
-        "advertising this address to other nodes"
-    );
+    let advertised = match fixed_address {
+        Some(address) => fixed(address),
+        None => detect_address(env, listen, others, previous_address(listen, me, &saved)).await,
+    };
+    let address = &advertised.address;
+    tracing::info!(%address, %listen, "{how}");
+    if is_loopback_address(address) && (is_guess || has_remote_peer) {
+        tracing::warn!(
+            %address,
+            "other machines cannot reach this node at a loopback address; set a reachable one \
+             with --advertise HOST:PORT"
+        );
+    }
+    let registered = saved.iter().find(|info| info.node == me);
+    if let Some(old) = registered.filter(|it| !it.address.is_empty() && it.address != *address) {
+        let old = &old.address;
+        tracing::warn!("the address of this node changes from {old} to {address}");
+    }
     Ok(advertised)
+}
+
+/// Returns the address that the settings determine; `None` if it has to be detected.
+fn fixed_address(settings: &ServerSettings, listen: SocketAddr) -> Option<String> {
+    let bound = (!listen.ip().is_unspecified()).then(|| listen.to_string());
+    settings.advertise.clone().or(bound)
+}
+
+/// Returns the address that a joining node will advertise. `None` if that depends on the addresses
+/// of the other nodes, because it joins through a node on the same machine.
+pub(super) async fn address_before_joining(
+    env: &Env,
+    settings: &ServerSettings,
+    listen: SocketAddr,
+) -> Option<String> {
+    if let Some(address) = fixed_address(settings, listen) {
+        return Some(address);
+    }
+    let targets = resolve_peers(env, &settings.join).await;
+    let ip = source_ip(listen, &targets, Endpoint::local_ip_for)?;
+    (!ip.is_loopback()).then(|| SocketAddr::new(ip, listen.port()).to_string())
 }
 
 /// Detects the address of a node that listens on all interfaces. `previous` is the address of its
@@ -93,13 +128,6 @@ async fn detect_address(
         tracing::warn!("no route to other machines was found; polling until there is one");
     }
     let (address, is_final) = initial_address(listen, ip, previous);
-    if is_loopback_address(&address) {
-        tracing::warn!(
-            %address,
-            "other machines cannot reach this node at a loopback address; set a reachable one \
-             with --advertise HOST:PORT"
-        );
-    }
     Advertised {
         address,
         peers_to_monitor: (!is_final).then_some(others),
@@ -119,7 +147,7 @@ fn initial_address(
     let is_final = detected.is_some() && (previous.is_none() || previous == detected);
     let address = detected
         .or(previous)
-        .unwrap_or_else(|| at(loopback(listen)));
+        .unwrap_or_else(|| at(Ipv4Addr::LOCALHOST.into()));
     (address, is_final)
 }
 
@@ -180,7 +208,7 @@ fn peer_addresses(
     (me, saved): (NodeId, &[NodeInfo]),
 ) -> Vec<String> {
     let saved = saved.iter();
-    let saved = saved.filter(|node| node.node != me && node.state != NodeState::Removed);
+    let saved = saved.filter(|node| node.node != me && node.state.is_in_cluster());
     let reported = reported.iter().map(|node| node.address.clone());
     let all = configured.iter().cloned().chain(reported);
     let all = all.chain(saved.map(|node| node.address.clone()));
@@ -206,7 +234,7 @@ fn previous_address(listen: SocketAddr, me: NodeId, saved: &[NodeInfo]) -> Optio
 /// Returns true if the address is reachable only from this machine.
 fn is_loopback_address(address: &str) -> bool {
     let at = address.parse::<SocketAddr>();
-    at.is_ok_and(|at| at.ip().is_loopback())
+    at.is_ok_and(|at| at.ip().is_loopback()) || address.starts_with("localhost:")
 }
 
 /// Returns the numeric addresses or, if there are none, resolves the first few host names.
@@ -246,7 +274,7 @@ fn source_ip(
     let all_local = others.iter().all(|to| to.ip().is_loopback());
     let loopback_route = routes.first().filter(|_| all_local);
     let default_probes =
-        [DEFAULT_ROUTE_PROBE_V6, DEFAULT_ROUTE_PROBE_V4].map(|ip| SocketAddr::new(ip, ANY_PORT));
+        [DEFAULT_ROUTE_PROBE_V4, DEFAULT_ROUTE_PROBE_V6].map(|ip| SocketAddr::new(ip, ANY_PORT));
     let found = external.or(loopback_route).copied();
     found.or_else(|| default_probes.iter().find_map(source_for))
 }
@@ -269,7 +297,7 @@ fn needs_no_scope_id(ip: IpAddr) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use dfs_proto::Incarnation;
+    use dfs_proto::{Incarnation, NodeState};
 
     const ALL_V4: &str = "0.0.0.0:7440";
     const ALL_V6: &str = "[::]:7440";
@@ -300,9 +328,10 @@ mod tests {
         assert_eq!(detected(ALL_V4, &[], &ROUTES), "10.0.0.7");
         assert_eq!(detected(ALL_V6, &[], &ROUTES), "10.0.0.7");
         let v6 = [("[2001:db8::1]:", "2001:db8:9::7"), ROUTES[3]];
-        assert_eq!(detected(ALL_V6, &[], &v6), "2001:db8:9::7");
+        assert_eq!(detected(ALL_V6, &[], &v6), "10.0.0.7");
+        assert_eq!(detected(ALL_V6, &[], &v6[..1]), "2001:db8:9::7");
         // An IPv4 socket is unreachable at the IPv6 address.
-        assert_eq!(detected(ALL_V4, &[], &v6), "10.0.0.7");
+        assert_eq!(detected(ALL_V4, &[], &v6[..1]), "none");
     }
 
     #[test]

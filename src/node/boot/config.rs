@@ -21,6 +21,7 @@ pub(crate) struct NodeConfig {
     pub zone: String,
     pub rack: String,
     pub weight: u32,
+    pub max_failures: u32,
     pub data: PathBuf,
     pub identity: Identity,
     /// Peer addresses for a node that has no cluster view yet.
@@ -51,6 +52,7 @@ impl NodeConfig {
             zone: self.zone.clone(),
             rack: self.rack.clone(),
             weight: self.weight,
+            max_failures: self.max_failures,
             data: self.data.clone(),
             on_exit: self.on_exit.clone(),
             heartbeat_now: Arc::default(),

@@ -14,11 +14,12 @@ use crate::work_limits::WorkLimits;
 use dfs_core::config::ServerSettings;
 use dfs_core::error::{Code, Error, Result};
 use dfs_core::limits::MERGE_AFTER;
-use dfs_core::types::{ClusterId, Extensions, NodeId};
+use dfs_core::types::{ClusterId, Extensions, GroupId, NodeId};
 use dfs_env::Env;
-use dfs_identity::DirLock;
+use dfs_identity::{DirLock, NodeMeta};
 use dfs_net::{
-    AdmissionCheck, AdmissionError, Endpoint, Incoming, Peer, ServerParts, ServerTls, Service,
+    AdmissionCheck, AdmissionError, Endpoint, Incoming, ListenSocket, Peer, ServerParts, ServerTls,
+    Service,
 };
 use dfs_proto::{NodeInfo, NodeState};
 use dfs_raft::GroupOptions;
@@ -160,7 +161,8 @@ async fn start(
     settings: &ServerSettings,
     on_exit: OnExit,
 ) -> Result<Server> {
-    let opened = open(&env, &raft_env, settings).await?;
+    let socket = bind(settings)?;
+    let opened = open(&env, &raft_env, settings, &socket).await?;
     let Opened {
         files,
         core,
@@ -171,7 +173,7 @@ async fn start(
     let tls = ServerTls::new(&files.credentials)?;
     let deferred = Arc::new(DeferredService::default());
     let parts = ServerParts::new(tls, deferred.clone()).with_admission_check(deferred.clone());
-    let endpoint = Endpoint::bind(&env, settings.listen, Some(parts)).await?;
+    let endpoint = Endpoint::serve(&env, &socket, parts)?;
     let listen = endpoint.local_addr();
     let Advertised {
         address,
@@ -181,9 +183,8 @@ async fn start(
         id: files.meta.node,
         cluster: files.meta.cluster,
         address,
-        // The current configuration overrides the stored values.
-        zone: configured_or(&settings.zone, &files.meta.zone),
-        rack: configured_or(&settings.rack, &files.meta.rack),
+        zone: files.meta.zone.clone(),
+        rack: files.meta.rack.clone(),
         weight,
         data: settings.data.clone(),
         identity: NodeIdentity::in_files(files, settings.data.clone()),
@@ -191,6 +192,7 @@ async fn start(
         join_addresses: settings.join.clone(),
         offline_after: settings.offline_after,
         lease_reads: settings.lease_reads,
+        max_failures: settings.max_failures,
         limits: WorkLimits::default(),
         raft: GroupOptions::default(),
         split_thresholds: SplitThresholds {
@@ -209,8 +211,8 @@ async fn start(
         let monitor = monitor_address(node.clone(), listen, others, Endpoint::local_ip_for);
         env.spawn.spawn("address", Box::pin(monitor));
     }
-    node.register().await?;
-    if settings.capacity.is_some() {
+    node.register_unless_cut_off().await?;
+    if settings.capacity.is_some() || node.storage.chunk_store().has_chunk_dirs() {
         node.warn_on_weight_mismatch();
     }
     node.warn_on_policy_mismatch(&settings.policy).await;
@@ -225,11 +227,14 @@ async fn start(
     })
 }
 
-fn configured_or(configured: &str, stored: &str) -> String {
-    match configured.is_empty() {
-        true => stored.to_owned(),
-        false => configured.to_owned(),
-    }
+/// Binds the listen address. A node that is started twice fails on its port and on its directory,
+/// and the directory's error says more.
+fn bind(settings: &ServerSettings) -> Result<ListenSocket> {
+    ListenSocket::bind(settings.listen).map_err(|error| {
+        let node = NodeMeta::load(&settings.data).ok().flatten();
+        let locked = node.and_then(|_| DirLock::acquire(&settings.data).err());
+        locked.filter(|it| it.code == Code::Locked).unwrap_or(error)
+    })
 }
 
 /// Logs a fatal error and terminates the process.
@@ -294,6 +299,8 @@ impl Server {
 impl Node {
     /// Returns the record with which this node registers.
     fn own_node_info(&self) -> NodeInfo {
+        let mut extensions = Extensions::default();
+        extensions.set(&dfs_proto::MaxFailures(self.local.max_failures));
         NodeInfo {
             node: self.local.id,
             address: self.cluster.peers().address.read().clone(),
@@ -303,7 +310,7 @@ impl Node {
             version: env!("CARGO_PKG_VERSION").into(),
             weight: self.local.weight,
             state: NodeState::Member,
-            extensions: Extensions::default(),
+            extensions,
         }
     }
 
@@ -334,6 +341,37 @@ impl Node {
         }
     }
 
+    /// Like [`Self::register`], but goes on in the background once the root group is known to have
+    /// no quorum. The node must then serve what it can, and an administrator may have to recover the
+    /// cluster through it. A rejection that comes later stops the node.
+    ///
+    /// # Errors
+    /// The root group rejected this incarnation.
+    pub(crate) async fn register_unless_cut_off(self: &Arc<Self>) -> Result<()> {
+        let node = self.clone();
+        let mut registration = Box::pin(async move { node.register().await });
+        let cause = loop {
+            let waited = tokio::time::timeout(REGISTER_RETRY_INTERVAL, &mut registration);
+            if let Ok(registered) = waited.await {
+                return registered;
+            }
+            if let Err(cause) = self.cluster.ensure_quorum(GroupId::ROOT)
+                && self.cluster.has_started_without_root()
+            {
+                break cause;
+            }
+        };
+        tracing::warn!(cause = %cause.message, "serving without the root group");
+        let on_exit = self.local.on_exit.clone();
+        let task = async move {
+            if let Err(error) = registration.await {
+                on_exit(&error);
+            }
+        };
+        self.env.spawn.spawn("registration", Box::pin(task));
+        Ok(())
+    }
+
     /// Registers this incarnation and waits for the newest cluster view.
     ///
     /// # Errors
@@ -355,8 +393,8 @@ impl Node {
     }
 }
 
-/// Forwards to the node once it exists. The endpoint is bound before the node is assembled, so that
-/// a port in use is reported early. Until then streams are closed, and clients retry.
+/// Forwards to the node once it exists. The endpoint serves before the node is assembled.
+/// Until then streams are closed, and clients retry.
 #[derive(Default)]
 pub(crate) struct DeferredService {
     node: OnceLock<Arc<Node>>,

@@ -32,7 +32,12 @@ pub(super) async fn ensure_joined_cluster_is_own(
         None if finds_only_other_cluster(env, files, &settings.join).await? => {
             "the node given with --join"
         }
-        _ => return Ok(()),
+        Some(_) => {
+            let node = files.meta.node;
+            tracing::info!("ignoring --token, because this is a restart of node {node}");
+            return Ok(());
+        }
+        None => return Ok(()),
     };
     let why = format!(
         "the data directory belongs to node {} of another cluster ({}) than {named_by} does",
@@ -42,6 +47,30 @@ pub(super) async fn ensure_joined_cluster_is_own(
         "pass an empty directory with --data, or omit --join and --token to start the existing \
          node",
     ))
+}
+
+/// Takes over a configured zone and rack that differ from the stored ones, and stores them for
+/// later starts without these settings.
+pub(super) fn update_failure_domains(files: &mut NodeFiles, settings: &ServerSettings) {
+    let before = files.meta.clone();
+    for (name, stored, configured) in [
+        ("zone", &mut files.meta.zone, &settings.zone),
+        ("rack", &mut files.meta.rack, &settings.rack),
+    ] {
+        if !configured.is_empty() && configured != stored {
+            tracing::warn!(
+                "the {name} of this node changes from `{stored}` to `{configured}`; chunks and \
+                 replicas may move as a result"
+            );
+            stored.clone_from(configured);
+        }
+    }
+    if files.meta != before
+        && let Err(error) = files.write_meta(&settings.data)
+    {
+        // For example, the disk is full. The node must still start.
+        tracing::warn!(%error, "cannot store the zone and rack; configure them at each start");
+    }
 }
 
 /// Returns whether a node of another cluster responds at one of the addresses, and none of this

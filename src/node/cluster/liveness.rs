@@ -96,11 +96,6 @@ impl Liveness {
         last.is_some_and(|(age, _)| age <= ONLINE_WITHIN) && self.unreachable_since(node).is_some()
     }
 
-    /// Returns whether the leader has had time to get heartbeats from other nodes, and gets none.
-    pub fn hears_no_other(&self, leader: NodeId, now: Duration) -> bool {
-        now.saturating_sub(self.since) > ONLINE_WITHIN && self.heard(now).all(|it| it == leader)
-    }
-
     fn unreachable_since(&self, node: NodeId) -> Option<Duration> {
         let check = self.checks.get(&node)?;
         (check.failing_since).filter(|since| check.at.saturating_sub(*since) >= UNREACHABLE_AFTER)

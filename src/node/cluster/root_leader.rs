@@ -32,7 +32,12 @@ impl Cluster {
             let version = dfs_root::cluster(view)?.view;
             Ok((dfs_root::node(view, from)?, version))
         })?;
-        if known.is_none_or(|node| node.state == NodeState::Removed) {
+        let state = known.map(|node| node.state);
+        if state == Some(NodeState::Joining) {
+            let why = format!("node {from} has not registered its first start yet");
+            return Err(Error::new(Code::Busy, why));
+        }
+        if state.is_none_or(|state| state == NodeState::Removed) {
             let error = Error::new(Code::Denied, format!("node {from} is not in the cluster"));
             let error = error.because(Reason::NodeRemoved);
             return Err(error.hint("the node was removed; join again with an empty directory"));
@@ -125,7 +130,11 @@ impl Cluster {
         let heartbeats = view.members().filter_map(|info| {
             let (age, heartbeat) = liveness.last(info.node, now)?;
             let age = u64::try_from(age.as_millis()).unwrap_or(u64::MAX);
-            Some((info.node, age, heartbeat.clone()))
+            let heartbeat = NodeHeartbeat {
+                is_unreachable: liveness.is_unreachable(info.node, now),
+                ..heartbeat.clone()
+            };
+            Some((info.node, age, heartbeat))
         });
         heartbeats.collect()
     }

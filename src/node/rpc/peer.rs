@@ -13,6 +13,7 @@ use std::sync::Arc;
 
 /// Serves one stream from another node. Returns an error only if the stream itself fails.
 pub(crate) async fn serve(node: Arc<Node>, from: NodeId, stream: &mut Stream) -> Result<()> {
+    node.cluster.peers().record_request_from(from);
     let Some(frame) = stream.recv_frame().await? else {
         return Ok(());
     };
@@ -82,10 +83,11 @@ impl Node {
                 self.serve_node_heartbeat(from, *heartbeat).await
             }
             PeerRequest::View { known } => {
-                let view = match self.replicas.root() {
-                    Some(root) => root.cluster_view()?,
-                    None => self.cluster.view().cluster.clone(),
-                };
+                let own = self.replicas.initialized_root();
+                let own = own.and_then(|root| root.cluster_view().ok());
+                let cached = &self.cluster.view().cluster;
+                let view = own.filter(|own| own.version >= cached.version);
+                let view = view.unwrap_or_else(|| cached.clone());
                 let newer = view.version > known;
                 Ok(PeerResponse::View(newer.then(|| Box::new(view))))
             }
@@ -114,6 +116,10 @@ impl Node {
             PeerRequest::PinChunks { hashes, check } => Ok(PeerResponse::Pinned(
                 self.chunks.confirm_locally(hashes, check).await?,
             )),
+            PeerRequest::CopyChunk { hash, len, source } => {
+                self.chunks.copy_from(source, hash, len).await?;
+                Ok(PeerResponse::Done)
+            }
             PeerRequest::Referenced { group, hashes } => {
                 let References {
                     referenced,
@@ -211,6 +217,13 @@ impl Node {
                     .spawn("requested GC cycle", Box::pin(gc_cycle));
                 Ok(PeerResponse::Done)
             }
+            PeerRequest::DialBack => {
+                self.cluster.dial_back(from).await?;
+                Ok(PeerResponse::Done)
+            }
+            PeerRequest::Probe => Ok(PeerResponse::Report(Box::new(
+                self.status.build_report().await,
+            ))),
             PeerRequest::ListGroups => {
                 let root = self.replicas.ensure_root_leader()?;
                 root.raft.read_barrier().await?;
@@ -304,6 +317,10 @@ impl Node {
             PeerRequest::HasFreeSpace => Ok(PeerResponse::HasFreeSpace(
                 self.storage.ensure_free_space().is_ok(),
             )),
+            PeerRequest::Recovery(request) => {
+                let response = self.recovery.handle_peer_request(&request).await?;
+                Ok(PeerResponse::Recovery(response))
+            }
             PeerRequest::LogEnd(group) => Ok(PeerResponse::LogEnd(self.repair.log_end(group)?)),
             PeerRequest::PutChunk { .. }
             | PeerRequest::GetChunk { .. }

@@ -1,5 +1,6 @@
 //! Node addresses and joining: a machine that boots before its network, and a node that joins.
 
+use crate::auth::unfinished_joins::{JOIN_TIMEOUT, UnfinishedJoinWorker};
 use crate::boot::advertise::monitor_address;
 use crate::cluster::view::{self, ViewCache};
 use crate::tests::{CLUSTER, DIR, TestProcess, run};
@@ -7,7 +8,7 @@ use bytes::Bytes;
 use dfs_core::types::NodeId;
 use dfs_env::sim::{self, SimDisk};
 use dfs_identity::{JoinToken, KeyRequest};
-use dfs_proto::{JoinKind, JoinRequest, JoinResponse, NodeAddress};
+use dfs_proto::{JoinKind, JoinRequest, JoinResponse, NodeAddress, NodeState};
 use dfs_root::{Role, RootCommand};
 use std::net::{IpAddr, SocketAddr};
 use std::path::Path;
@@ -93,9 +94,42 @@ async fn join(
             rack: String::new(),
             weight: 1,
             version: version.to_owned(),
+            pin: None,
         },
     };
     process.node.auth.handle_join_as_leader(request).await
+}
+
+async fn create_token(process: &TestProcess) -> JoinToken {
+    let rng = &*process.node.env.rng;
+    let token = JoinToken::create(rng, 5, &process.node.cluster.view().cluster.ca);
+    let add = RootCommand::AddToken {
+        id: token.id(),
+        secret: token.secret_hash(),
+        role: Role::Node,
+        ttl_ms: 60_000,
+    };
+    process.node.cluster.root_command(add).await.unwrap();
+    token
+}
+
+#[test]
+fn a_node_that_never_starts_is_no_member_and_is_removed() {
+    run(async {
+        let process = TestProcess::start(&SimDisk::new(8)).await.unwrap();
+        let (node, token) = (&process.node, create_token(&process).await);
+        let key = KeyRequest::new(&*node.env.rng).unwrap();
+        join(&process, &token, &key, env!("CARGO_PKG_VERSION")).await;
+        let worker = UnfinishedJoinWorker::new(node.auth.clone());
+        node.status.runner().spawn(&*node.env.spawn, worker);
+        for state in [NodeState::Joining, NodeState::Removed] {
+            tokio::time::sleep(JOIN_TIMEOUT.mul_f32(0.55)).await;
+            assert_eq!(process.root().cluster_view().unwrap().nodes[1].state, state);
+            assert_eq!(node.cluster.view().members().count(), 1);
+        }
+        process.assert_no_failures();
+        process.stop();
+    });
 }
 
 #[test]
@@ -103,14 +137,7 @@ fn a_node_older_than_all_members_is_rejected_and_keeps_its_token() {
     run(async {
         let process = TestProcess::start(&SimDisk::new(8)).await.unwrap();
         let rng = &*process.node.env.rng;
-        let token = JoinToken::create(rng, 5, &process.node.cluster.view().cluster.ca);
-        let add = RootCommand::AddToken {
-            id: token.id(),
-            secret: token.secret_hash(),
-            role: Role::Node,
-            ttl_ms: 60_000,
-        };
-        process.node.cluster.root_command(add).await.unwrap();
+        let token = create_token(&process).await;
         let old = KeyRequest::new(rng).unwrap();
         let JoinResponse::Failed(rejected) = join(&process, &token, &old, "0.0.1").await else {
             panic!("the node was admitted");

@@ -1,0 +1,85 @@
+//! Checks that a joining node can be reached at its address, before its token is spent.
+//!
+//! The joiner has no certificate yet. It answers on its listen socket with one from a temporary CA,
+//! whose pin is in its join request. A handshake under that pin proves that this very process is at
+//! the address. The request itself comes from another socket, so it opens no way through a firewall.
+
+use crate::auth::ca::serial;
+use crate::auth::component::Auth;
+use dfs_core::error::{Code, Error, Result};
+use dfs_core::types::{CaPin, ClusterId, NodeId, Subject};
+use dfs_env::Env;
+use dfs_identity::{Authority, CA_DAYS, NODE_DAYS, Validity};
+use dfs_net::{
+    ALPN_JOIN, ClientTls, Endpoint, Incoming, ListenSocket, ServerParts, ServerTls, Service,
+};
+use futures::future::BoxFuture;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// Time for resolving the address and connecting: enough to resend a lost packet twice, and half of
+/// what the joiner waits for its response.
+const DIAL_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Answers handshakes on the joiner's socket until the endpoint is closed. Returns it with the pin
+/// for the join request.
+///
+/// # Errors
+/// The socket cannot be used.
+pub(crate) fn answer(env: &Env, socket: &ListenSocket) -> Result<(Endpoint, CaPin)> {
+    let (now, cluster) = (env.clock.wall(), ClusterId(env.rng.bytes16()));
+    let authority = Authority::create(&*env.rng, cluster, Validity::days(now, CA_DAYS))?;
+    let (subject, validity) = (
+        Subject::Node(NodeId(1)),
+        authority.validity(now, NODE_DAYS)?,
+    );
+    let credentials = authority.issue(&*env.rng, &subject, serial(env), validity, &[])?;
+    let parts = ServerParts::new(ServerTls::new(&credentials)?, Arc::new(NoService));
+    let endpoint = Endpoint::serve(env, socket, parts)?;
+    Ok((endpoint, CaPin::of(&credentials.ca)))
+}
+
+struct NoService;
+
+impl Service for NoService {
+    fn serve(&self, _: Incoming) -> BoxFuture<'static, ()> {
+        Box::pin(std::future::ready(()))
+    }
+}
+
+impl Auth {
+    /// Connects to a joiner. Call it only for the bearer of a valid token, so that no one else can
+    /// make this node send packets to an address.
+    ///
+    /// # Errors
+    /// `failed`, naming the address, if the joiner does not answer there.
+    pub(super) async fn dial_back(&self, address: &str, pin: CaPin) -> Result<()> {
+        let starting = || Error::unavailable("this node is still starting");
+        let endpoint = self.cluster.endpoint().ok_or_else(starting)?;
+        let tls = ClientTls::pinned(pin)?;
+        let dial = async {
+            let to = endpoint.resolve(address).await?;
+            endpoint
+                .connect(to, ALPN_JOIN, &tls, 2 * DIAL_TIMEOUT)
+                .await
+        };
+        let cause = match tokio::time::timeout(DIAL_TIMEOUT, dial).await {
+            Ok(Ok(connection)) => {
+                connection.close();
+                return Ok(());
+            }
+            Ok(Err(error)) if error.code == Code::Denied => {
+                "another node answers there, or this machine's clock is wrong".to_owned()
+            }
+            Ok(Err(error)) => error.message,
+            Err(_) => format!("no response within {DIAL_TIMEOUT:?}"),
+        };
+        let (id, own) = (self.local.id, endpoint.local_addr());
+        let why =
+            format!("node {id}, listening on {own}, cannot reach this node at {address} ({cause})");
+        Err(Error::failed(why).hint(
+            "give a reachable address with --advertise, or let UDP traffic pass to this one; the \
+             token is still valid",
+        ))
+    }
+}

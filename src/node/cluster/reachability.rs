@@ -1,0 +1,146 @@
+//! Finds nodes that run but cannot be reached at the address that they advertise, because it is
+//! wrong or behind a firewall. Heartbeats do not show that, since their sender opens the connection.
+//!
+//! The root leader calls every node that sends heartbeats, and records the results in `liveness`.
+//! It has its followers connect to its own address. A node that
+//! learns that it is unreachable gives up its leaderships, because clients cannot get to it either.
+
+use crate::cluster::component::{Cluster, HEARTBEAT_TIMEOUT};
+use crate::replica::handle::RootGroup;
+use crate::worker::{Errors, Worker};
+use dfs_core::error::{Code, Error, Result};
+use dfs_core::types::NodeId;
+use dfs_proto::call;
+use futures::future::join_all;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// Pause between two rounds of calls.
+const ROUND_PAUSE: Duration = Duration::from_secs(1);
+/// Time that a follower has to connect and to exchange a handshake.
+const DIAL_BACK_TIMEOUT: Duration = Duration::from_secs(5);
+/// Timeout of a leadership transfer.
+const TRANSFER_TIMEOUT: Duration = Duration::from_secs(2);
+/// With fewer voters, no other replica can be elected without reaching this one.
+const TRANSFER_VOTERS_MIN: usize = 3;
+
+/// Checks the other nodes as root leader, and reacts if this node is unreachable.
+pub(crate) struct ReachabilityWorker {
+    cluster: Arc<Cluster>,
+    was_unreachable: bool,
+}
+
+impl ReachabilityWorker {
+    pub(crate) fn new(cluster: Arc<Cluster>) -> Self {
+        Self {
+            cluster,
+            was_unreachable: false,
+        }
+    }
+}
+
+impl Worker for ReachabilityWorker {
+    const NAME: &'static str = "reachability";
+
+    async fn wait(&mut self) {
+        self.cluster.env.wait_for_tick(ROUND_PAUSE).await;
+    }
+
+    async fn work(&mut self, errors: &Errors) {
+        let cluster = &self.cluster;
+        if let Some(root) = cluster.replicas.leading_root() {
+            let due = cluster
+                .liveness(&root)
+                .due_for_check(cluster.env.clock.now());
+            join_all(due.into_iter().map(|node| cluster.check(&root, node))).await;
+        }
+        // The response to a heartbeat lists its sender as online, unless that is unreachable.
+        let is_unreachable =
+            cluster.has_fresh_response() && !cluster.view().online.contains(&cluster.local.id);
+        if is_unreachable {
+            let address = cluster.peers.address.read().clone();
+            let problem = format!(
+                "other nodes cannot reach this node at {address}; correct --advertise, or let UDP \
+                 traffic pass to that address"
+            );
+            if !self.was_unreachable {
+                tracing::error!("{problem}");
+            }
+            errors.record(&problem);
+            cluster.give_up_leaderships().await;
+        }
+        self.was_unreachable = is_unreachable;
+    }
+}
+
+impl Cluster {
+    /// Tries to reach a node, and records the result.
+    async fn check(&self, root: &RootGroup, node: NodeId) {
+        let reached = match node == self.local.id {
+            true => !self.is_unreachable_for_followers(root).await,
+            false => {
+                let nothing = call::Raft {
+                    messages: Vec::new(),
+                };
+                let response = self.peers.call(node, nothing, HEARTBEAT_TIMEOUT).await;
+                response.is_ok()
+            }
+        };
+        let now = self.env.clock.now();
+        self.liveness(root).record_check(node, reached, now);
+    }
+
+    /// Returns whether a follower has tried to reach this root leader, and none has succeeded.
+    async fn is_unreachable_for_followers(&self, root: &RootGroup) -> bool {
+        let (voters, down) = (root.raft.status().voters, self.peers.down());
+        let mut has_failed = false;
+        for (_, node) in voters {
+            if node == self.local.id || down.contains(&node) {
+                continue;
+            }
+            match self
+                .peers
+                .call(node, call::DialBack, DIAL_BACK_TIMEOUT)
+                .await
+            {
+                Ok(()) => return false,
+                Err(error) => has_failed |= error.code == Code::Failed,
+            }
+        }
+        has_failed
+    }
+
+    /// Opens a new connection to a node's registered address.
+    ///
+    /// # Errors
+    /// `failed` if the node does not answer there; `unavailable` if its address is unknown.
+    pub(crate) async fn dial_back(&self, node: NodeId) -> Result<()> {
+        let known = self.view().address(node);
+        let known = known.ok_or_else(|| Error::unavailable(format!("node {node} is unknown")))?;
+        match self.peers.probe(&known.address).await {
+            Ok(found) if found == node => Ok(()),
+            _ => Err(Error::failed(format!(
+                "cannot reach node {node} at {}",
+                known.address
+            ))),
+        }
+    }
+
+    /// Returns whether the latest heartbeat was answered.
+    fn has_fresh_response(&self) -> bool {
+        self.views.last_response().is_some() && self.since_root_contact() < HEARTBEAT_TIMEOUT
+    }
+
+    async fn give_up_leaderships(&self) {
+        let replicas = self.replicas.all().into_iter();
+        let transfers = replicas.map(|(group, running)| async move {
+            let raft = running.raft();
+            if raft.status().voters.len() >= TRANSFER_VOTERS_MIN
+                && let Err(error) = raft.step_down(TRANSFER_TIMEOUT).await
+            {
+                tracing::debug!(%group, %error, "leadership transfer failed");
+            }
+        });
+        join_all(transfers).await;
+    }
+}
