@@ -18,13 +18,14 @@
 //! | `Status`      | `status`    | all from `Storage` to `Repair`                            |
 //! | `Placement`   | `placement` | `Storage`, `Replicas`, `Cluster`, `Coordinator`, `Status` |
 //! | `Meta`        | `meta`      | `Replicas`, `Cluster`, `Chunks`, `Coordinator`            |
+//! | `Recovery`    | `recovery`  | `Storage`, `Replicas`, `Cluster`, `Coordinator`           |
 //!
 //! `Local` is the node's identity and `Peers` its connections. `Storage` has the stores, `Replicas`
 //! the local Raft replicas, and `Cluster` the cluster view, the routes and the way to any leader.
 //! `Chunks` and `Meta` serve file contents and the namespace; `Auth` signs certificates;
 //! `Coordinator` runs cross-shard transactions, splits and merges. `Repair` backfills, scrubs and
 //! collects garbage; `Status` sends heartbeats and reports health; `Placement` moves replicas and
-//! leaders and maintains the ring.
+//! leaders and maintains the ring; `Recovery` serves `dfs recover`.
 //!
 //! `Node` is the set of components. Only two modules see it: `boot` builds it and starts the
 //! background tasks, and `rpc` dispatches requests to the components. `caller` and `user_limits`
@@ -49,6 +50,7 @@ mod meta;
 mod node;
 mod peers;
 pub mod placement;
+mod recovery;
 mod repair;
 mod replica;
 mod rpc;
@@ -64,4 +66,7 @@ mod work_limits;
 mod worker;
 
 pub use auth::enroll::enroll;
+pub use auth::local_login::identity_from_data_dir;
 pub use boot::serve::{Ready, Server, serve};
+pub use cluster::domains::Domains;
+pub use cluster::tolerance::Tolerance;

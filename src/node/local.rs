@@ -21,6 +21,8 @@ pub(crate) struct Local {
     pub rack: String,
     /// The capacity that this node declares, in units of weight.
     pub weight: u32,
+    /// The `max_failures` setting.
+    pub max_failures: u32,
     /// The data directory.
     pub data: PathBuf,
     /// Terminates the process after a fatal error.

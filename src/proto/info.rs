@@ -158,6 +158,8 @@ pub struct HelloResponse {
     /// Addresses of the nodes in the routes, and of other nodes up to
     /// `limits::ADVERTISED_NODES_MAX`.
     pub nodes: Vec<NodeAddress>,
+    /// The nodes that have not responded to this one for some seconds.
+    pub down: Vec<NodeId>,
 }
 
 /// The shard that owns a prefix, and its current time, for sessions that start using it.
@@ -170,6 +172,17 @@ pub struct RouteInfo {
     pub leader: Option<NodeId>,
     /// [`ShardTime::UNKNOWN`] if the responding node has no replica.
     pub time: ShardTime,
+    /// Present if the responding node has seen no majority of the shard for some seconds.
+    pub no_quorum: Option<LostQuorum>,
+}
+
+/// The voters of a group without a quorum, as one node sees them.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LostQuorum {
+    /// The nodes that do not respond, in order of id. Every majority includes one of them.
+    pub down: Vec<NodeId>,
+    /// The others, which can serve stale reads. The reporting node comes first if it is one.
+    pub survivors: Vec<NodeId>,
 }
 
 /// The health of the cluster, its nodes and its groups.
@@ -180,6 +193,10 @@ pub struct StatusInfo {
     pub health: String,
     /// Why the health is not green.
     pub reasons: Vec<String>,
+    /// What an operator should know, although it does not affect the health.
+    pub notes: Vec<String>,
+    /// Any this many more nodes can fail now, without a loss of data or of a quorum.
+    pub failures_tolerated: u32,
     pub nodes: Vec<NodeStatusInfo>,
     pub groups: Vec<GroupInfo>,
 }
@@ -217,7 +234,7 @@ pub struct NodeStatusInfo {
     pub zone: String,
     pub rack: String,
     pub version: String,
-    /// Size in bytes of the file system that holds the data directory.
+    /// Size in bytes of the file systems that hold the node's chunks.
     pub disk_total: u64,
     pub disk_available: u64,
     pub chunks: u64,

@@ -34,6 +34,10 @@ struct StatusJson<'a> {
     cluster: ClusterId,
     health: &'a str,
     reasons: &'a [String],
+    /// Remarks that do not affect the health.
+    notes: &'a [String],
+    /// Any this many more nodes can fail now, without a loss of data or of a quorum.
+    failures_tolerated: u32,
     nodes: Vec<NodeJson<'a>>,
     shards: Vec<ShardJson<'a>>,
     ring: RingJson,
@@ -65,10 +69,10 @@ struct NodeJson<'a> {
     zone: &'a str,
     rack: &'a str,
     version: &'a str,
-    /// Size in bytes of the file system that holds the data directory.
+    /// Size in bytes of the file systems that hold the node's chunks.
     disk_total: u64,
     disk_available: u64,
-    /// Bytes used on that file system, by dfs and by everything else.
+    /// Bytes used on them, by dfs and by everything else.
     used: u64,
     chunks: u64,
     chunk_bytes: u64,
@@ -106,6 +110,8 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
             cluster: status.cluster,
             health: &status.health,
             reasons: &status.reasons,
+            notes: &status.notes,
+            failures_tolerated: status.failures_tolerated,
             nodes: status.nodes.iter().map(node_json).collect(),
             shards: status.groups.iter().map(shard_json).collect(),
             ring: ring_json(overview.ring),

@@ -43,9 +43,9 @@ pub struct RateFlag {
 /// `--ack`.
 #[derive(clap::Args, Clone, Copy, Debug, Default)]
 pub struct AckFlag {
-    /// Copies of each chunk that must be on disk before it counts as stored: one, a majority of
-    /// those that can be written now (quorum), or all. The remaining copies are written in the
-    /// background
+    /// Copies of each chunk that must be on disk before it counts as stored: one; one more than
+    /// the node failures that the cluster tolerates (quorum), which is 2, or 3 from five nodes on;
+    /// or all. The remaining copies are written in the background
     #[arg(long, value_name = "one|quorum|all", value_parser = parse_ack, default_value = "quorum")]
     pub ack: Ack,
 }

@@ -15,6 +15,13 @@ pub fn render_status(overview: &Overview) -> String {
     for reason in &status.reasons {
         text.push_str(&format!("  {}\n", safe(reason)));
     }
+    for note in &status.notes {
+        text.push_str(&format!("  note: {}\n", safe(note)));
+    }
+    let tolerated = status.failures_tolerated;
+    text.push_str(&format!(
+        "node failures that it survives now: {tolerated}\n"
+    ));
     let head = [
         "NODE", "ADDRESS", "STATE", "ZONE", "RACK", "DISK", "CHUNKS", "LEADS", "UP",
     ];

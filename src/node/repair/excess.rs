@@ -81,7 +81,7 @@ impl Repair {
         }
         let count = match self
             .chunks
-            .confirm_on_acting_sets(&old, ChunkCheck::Present, None)
+            .confirm_on_acting_sets(&old, ChunkCheck::Present)
             .await
         {
             Ok(count) => count,

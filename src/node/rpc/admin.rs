@@ -105,6 +105,10 @@ impl Node {
                     false => Ok(AdminResponse::Moving),
                 }
             }
+            AdminRequest::Recover(request) => {
+                let outcome = Box::pin(self.recovery.serve(request)).await?;
+                Ok(AdminResponse::Recovery(outcome))
+            }
             AdminRequest::AddUser(user) => self.auth.add_user(user).await,
             AdminRequest::RemoveUser(name) => {
                 self.cluster
@@ -179,6 +183,7 @@ impl Node {
                 weight: *weight,
                 zone: String::new(),
                 rack: String::new(),
+                host: node,
             });
         }
         let current = view.rings.newest();
@@ -272,6 +277,7 @@ impl Node {
 
     /// Returns all admitted users, as known to the root leader.
     async fn list_users(&self) -> Result<Vec<UserInfo>> {
+        self.cluster.ensure_quorum(GroupId::ROOT)?;
         if let Ok(root) = self.replicas.ensure_root_leader() {
             return self.list_users_as_leader(&root).await;
         }

@@ -210,6 +210,8 @@ async fn accept_chunk(mut stream: Stream) -> Result<()> {
             }
             PeerResponse::Done
         }
+        // A probe of a node whose write takes long.
+        PeerRequest::PinChunks { .. } => PeerResponse::Pinned(Vec::new()),
         other => panic!("{other:?}"),
     };
     stream.send_frame(&codec::encode(&response)).await?;

@@ -101,6 +101,7 @@ async fn install_three_zone_view(process: &TestProcess) {
         .map(|node| RingMember {
             node: NodeId(node),
             zone: format!("zone-{}", node % 3),
+            host: NodeId(node),
             ..member.clone()
         })
         .collect();

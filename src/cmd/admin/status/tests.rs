@@ -10,6 +10,8 @@ fn status() -> StatusInfo {
         cluster: ClusterId([0xab; 16]),
         health: "yellow".into(),
         reasons: vec!["one node: no copy survives its loss".into()],
+        notes: vec!["all nodes are on loopback".into()],
+        failures_tolerated: 0,
         nodes: vec![NodeStatusInfo {
             node: NodeId(1),
             address: "127.0.0.1:7440".into(),
@@ -52,6 +54,8 @@ fn the_status_text_shows_health_nodes_shards_and_ring() {
     let expected = "\
 cluster abababababababababababababababab is yellow
   one node: no copy survives its loss
+  note: all nodes are on loopback
+node failures that it survives now: 0
 
 NODE  ADDRESS         STATE    ZONE  RACK  DISK               CHUNKS       LEADS  UP
 1     127.0.0.1:7440  healthy  -     r1    6.0GiB of 10.0GiB  12 (3.0MiB)  2      1h1m
