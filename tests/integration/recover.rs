@@ -1,11 +1,12 @@
 //! Tests of `dfs recover` and `dfs login --data`, after nodes are lost for good.
 
 use crate::support::cluster::{Cluster, HEALTHY_WITHIN, READY_WITHIN};
-use crate::support::{bytes, find, flip, until};
+use crate::support::{bytes, flip, until};
 use serde_json::Value;
 use std::collections::BTreeSet;
+use std::io::Read;
+use std::path::PathBuf;
 use std::process::Stdio;
-use std::time::Duration;
 
 /// Starts a cluster with the local `tree` at `/t`, of which `/t/s` is a shard.
 fn with_files(nodes: usize, settings: &[(&str, &str)]) -> Cluster {
@@ -23,23 +24,31 @@ fn with_files(nodes: usize, settings: &[(&str, &str)]) -> Cluster {
     cluster
 }
 
-/// Waits until each of these nodes has applied all that was acknowledged in `/` and `/t/s`.
+/// Waits until each of these nodes has logged all that was acknowledged in `/` and `/t/s`.
 fn until_replicated(cluster: &Cluster, nodes: &[usize]) {
-    for mark in ["/mark", "/t/s/mark"] {
+    for mark in ["/first-mark", "/t/s/mark"] {
         cluster.dfs(&["mkdir", mark]).ok();
     }
     std::fs::create_dir(cluster.path("tree/s/mark")).unwrap();
     for node in nodes {
-        let logs = cluster.members[*node].files("log");
-        let count = |log: &std::path::PathBuf| {
-            let bytes = std::fs::read(log).unwrap_or_default();
-            let text = String::from_utf8_lossy(&bytes[..bytes.len().min(4 << 20)]).into_owned();
-            text.matches("/mark").count()
-        };
         until(READY_WITHIN, "the node has both entries", || {
-            logs.iter().map(count).sum::<usize>() >= 2
+            let has = |mark| locate(cluster, *node, mark).is_some();
+            has("/first-mark") && has("/t/s/mark")
         });
     }
+}
+
+/// Returns the offset and file of a text in the first MiB of one of a node's log segments.
+fn locate(cluster: &Cluster, node: usize, text: &str) -> Option<(u64, PathBuf)> {
+    let mut logs = cluster.members[node].files("log").into_iter();
+    logs.find_map(|log| {
+        let (file, mut head) = (std::fs::File::open(&log).ok()?, Vec::new());
+        file.take(1 << 20).read_to_end(&mut head).ok()?;
+        let at = head
+            .windows(text.len())
+            .position(|it| it == text.as_bytes());
+        Some((at? as u64, log))
+    })
 }
 
 fn erase(cluster: &mut Cluster, nodes: &[usize]) {
@@ -264,10 +273,6 @@ fn a_log_that_is_corrupt_on_all_replicas_is_opened() {
     for dir in ["/before", "/the-corrupt-entry", "/after", "/the-last-entry"] {
         cluster.dfs(&["mkdir", dir]).ok();
     }
-    let locate = |cluster: &Cluster, node: usize, text: &str| {
-        let mut logs = cluster.members[node].files("log").into_iter();
-        logs.find_map(|log| Some((find(&log, text.as_bytes())?, log)))
-    };
     for node in 0..3 {
         until(READY_WITHIN, "the node has all entries", || {
             locate(&cluster, node, "the-last-entry").is_some()
@@ -284,6 +289,6 @@ fn a_log_that_is_corrupt_on_all_replicas_is_opened() {
     assert_eq!(outcome["shards"][0]["prefix"], "/", "{outcome}");
     assert_eq!(cluster.dfs(&["ls", "/"]).ok(), "before/\n");
     cluster.dfs(&["recover", "--finish"]).ok();
-    cluster.until_health("green", Duration::from_secs(90));
+    cluster.until_health("green", HEALTHY_WITHIN);
     cluster.dfs(&["fsck"]).ok();
 }

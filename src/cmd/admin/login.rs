@@ -16,10 +16,10 @@ dfs login 10.0.0.1:7440 --token \"$TOKEN\"
 # Keep the identity for a second cluster in its own file
 dfs login 10.1.0.1:7440 --token \"$TOKEN\" --identity staging.dfs
 
-# On a machine that runs a node: become the administrator, even without a quorum
+# Become the administrator on the machine of a node, without a quorum
 dfs login --data /var/lib/dfs";
 
-/// Log in to a cluster with a token, or as the administrator from a node's data directory
+/// Log in to a cluster with a token, or from a node's data directory
 ///
 /// Saves the new identity to the default location (or to the file given with --identity), so that
 /// later commands use this cluster. If that file holds an identity for another cluster or user, the
@@ -38,8 +38,8 @@ pub struct Args {
     /// Token from `dfs token create --client --user NAME`
     #[arg(long, value_name = "TOKEN", required_unless_present = "data")]
     token: Option<String>,
-    /// Data directory of a node on this machine, running or not. If the node does not have the
-    /// CA's key, the identity is the node's own, and works until that node is removed
+    /// Become the administrator from the data directory of a node, running or not. If the node
+    /// does not have the CA's key, the identity is the node's own, and works until it is removed
     #[arg(long, value_name = "DIR", conflicts_with = "token")]
     data: Option<PathBuf>,
 }

@@ -27,7 +27,14 @@ impl Placement {
                 return Err(Error::new(Code::Conflict, why));
             }
             if replaces != Some(here) {
-                self.remove_replica(group, here).await?;
+                // A recovered group's leader may be faster than the news of it. `busy` keeps it from
+                // choosing another node for that.
+                let is_set_aside = self.replicas.is_set_aside(group, here);
+                let removed = self.remove_replica(group, here).await;
+                removed.map_err(|error| match error.code {
+                    Code::Unavailable if is_set_aside => Error::new(Code::Busy, error.message),
+                    _ => error,
+                })?;
             }
         }
         self.replicas.create(group, replica, replaces).await

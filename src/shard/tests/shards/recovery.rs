@@ -9,7 +9,7 @@ use crate::tests::shards::shard_set::{FIRST, ShardSet, policy};
 use crate::txn::recovery::empty_shard;
 use crate::txn::survey::{ShardSurvey, survey};
 use dfs_core::error::Reason;
-use dfs_core::types::Precondition::{Absent, Any, Matches};
+use dfs_core::types::Precondition::{Absent, Matches};
 use dfs_core::types::Replacement::Never;
 use dfs_core::types::{ClusterIncarnation, FileId, GroupId, Inode, ShardTime};
 use dfs_proto::Removal;
@@ -56,11 +56,14 @@ fn a_recovered_shard_issues_nothing_that_its_lost_entries_have_issued() {
     for shard in [&mut lost, &mut survivor] {
         shard.put("/f", "old", Absent);
     }
-    let lost_version = lost.put("/f", "lost", Any).etag;
+    let old = Matches(lost.etag("/f"));
+    let lost_version = lost.put("/f", "lost", old).etag;
     let lost_file = lost.put("/g", "lost", Absent).etag;
     run(&mut survivor, RAISE);
-    let version = run_new(&mut survivor, put("/f", "new", Any)).unwrap().etag;
-    let file = run_new(&mut survivor, put("/g", "new", Any)).unwrap().etag;
+    let version = run_new(&mut survivor, put("/f", "new", old)).unwrap().etag;
+    let file = run_new(&mut survivor, put("/g", "new", Absent))
+        .unwrap()
+        .etag;
     assert_eq!(version.version, lost_version.version);
     let stale = run_new(&mut survivor, put("/f", "x", Matches(lost_version)));
     assert_eq!(
