@@ -2,6 +2,7 @@
 
 use crate::conn::address_cache::AddressCache;
 use crate::conn::endpoints;
+use crate::conn::incarnation::KnownIncarnation;
 use crate::conn::pool::ConnectionPool;
 use crate::conn::retry::{Backoff, Retry};
 use crate::conn::transport::{Bind, OsSockets, QuicDialer};
@@ -84,8 +85,10 @@ impl Client {
         let dialer = Box::new(QuicDialer::new(env.clone(), options.tls, sockets));
         let cached = options.state_dir.as_deref().zip(options.cluster);
         let cached = cached.map(|(dir, cluster)| AddressCache::new(dir, cluster));
+        let mut pool = ConnectionPool::new(env.clone(), dialer, targets, cached);
+        pool.incarnation = KnownIncarnation::new(options.state_dir);
         let core = Core {
-            pool: ConnectionPool::new(env.clone(), dialer, targets, cached),
+            pool,
             env,
             timeout: options.timeout,
             embedded_bytes_max: EMBEDDED_BYTES_MAX,

@@ -308,14 +308,16 @@ impl ConnectionPool {
         if self.state.lock().hello.is_some() {
             let frame = shard_hello_frame(GroupId::FIRST);
             let reply = transport.call(&frame, DIAL_TIMEOUT).await?;
-            if let Ok(hello) = decode_hello(&reply)
-                && self.learn_shard(&hello, address)
-            {
-                return Ok(hello);
+            if let Ok(hello) = decode_hello(&reply) {
+                self.incarnation.check(&self.env, &hello).await?;
+                if self.learn_shard(&hello, address) {
+                    return Ok(hello);
+                }
             }
         }
         let reply = transport.call(&hello_frame(), DIAL_TIMEOUT).await?;
         let hello = decode_hello(&reply)?;
+        self.incarnation.check(&self.env, &hello).await?;
         self.learn(&hello, address);
         // Cache only a full node list: a single-shard response lists just that shard's leader.
         self.save_address_cache(&hello.nodes).await;

@@ -3,7 +3,7 @@
 
 use crate::peers::{DIAL_TIMEOUT, Peers};
 use dfs_core::config;
-use dfs_core::error::{Code, Error, Result};
+use dfs_core::error::{Code, Error, Reason, Result};
 use dfs_core::types::{Extensions, NodeId};
 use dfs_net::Connection;
 use dfs_proto::call::{self, PeerCall};
@@ -28,7 +28,7 @@ impl Peers {
         HandshakeResponse {
             incarnation: self.incarnation,
             requester_incarnation: self.newest_incarnation(node),
-            cluster_incarnation: *self.cluster_incarnation.lock(),
+            cluster_incarnation: self.cluster_incarnation.lock().unwrap_or_default(),
             time: self.clock.now(),
             extensions: Extensions::default(),
         }
@@ -110,6 +110,20 @@ impl Peers {
         }
     }
 
+    /// Stops this node if the cluster was recovered without it. Nodes that were declared lost are not
+    /// even admitted; this is for a node whose join the survivors had not heard of.
+    fn check_cluster_incarnation(&self, response: &HandshakeResponse) -> Result<()> {
+        let own = *self.cluster_incarnation.lock();
+        let is_behind = own.is_some_and(|own| own < response.cluster_incarnation);
+        // A member may be behind for a moment, while a recovery goes from node to node.
+        if !is_behind || response.requester_incarnation.start > 0 {
+            return Ok(());
+        }
+        let error = Error::from(Reason::NodeLost);
+        (self.on_superseded)(&error);
+        Err(error)
+    }
+
     pub(super) async fn send_handshake(
         &self,
         node: NodeId,
@@ -117,7 +131,7 @@ impl Peers {
     ) -> Result<Incarnation> {
         let request = HandshakeRequest {
             incarnation: self.incarnation,
-            cluster_incarnation: *self.cluster_incarnation.lock(),
+            cluster_incarnation: self.cluster_incarnation.lock().unwrap_or_default(),
             address: self.address.read().clone(),
             time: self.clock.now(),
             extensions: Extensions::default(),
@@ -127,6 +141,7 @@ impl Peers {
         let response = call::Handshake::decode_response(&frame)?;
         self.clock.advance_to(response.time);
         self.check_own_incarnation(response.requester_incarnation);
+        self.check_cluster_incarnation(&response)?;
         // A superseded peer must not look like a denial of this node.
         self.validate_incarnation(node, response.incarnation)
             .map_err(|error| Error {

@@ -206,6 +206,20 @@ async fn the_first_of_two_copies_of_a_node_keeps_its_address() {
     wait_for_incarnation(&caller, 2).await;
 }
 
+/// The callback of these peers panics.
+#[tokio::test]
+#[should_panic(expected = "recovered without this node")]
+async fn an_unknown_node_stops_when_it_hears_a_higher_cluster_incarnation() {
+    let env = real::env(Handle::current());
+    let certificates = TestCredentials::new(&env);
+    let caller = TestPeer::new(&env, &certificates, CALLER, 1).await;
+    let survivor = TestPeer::new(&env, &certificates, MOVED, 1).await;
+    let incarnation = |number| Some(dfs_core::types::ClusterIncarnation(number));
+    survivor.peers.set_cluster_incarnation(incarnation(1));
+    caller.peers.set_cluster_incarnation(incarnation(0));
+    let _ = caller.peers.probe(&survivor.at.address).await;
+}
+
 /// A caller that received `denied` would conclude that it was rejected itself, and exit.
 #[tokio::test]
 async fn a_superseded_node_is_treated_as_unavailable() {

@@ -245,7 +245,8 @@ impl LogRepair {
             return RepairOutcome::Replace(why);
         }
         RepairOutcome::Retry(format!(
-            "{why}; the group does not work without this replica"
+            "{why}; the group does not work without this replica; if no other copy will return, \
+             see `dfs recover --help`"
         ))
     }
 }
