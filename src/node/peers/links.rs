@@ -16,32 +16,8 @@ use tokio::time::{Instant, MissedTickBehavior, interval_at};
 /// A probe checks for packets at this interval. A step counts the same however late it ends, so time
 /// in which this node could not receive is not held against the peer.
 const PROBE_STEP: Duration = Duration::from_millis(10);
-/// How long a slow response to a probe extends later probes. An overloaded node pauses briefly many
-/// times before it pauses for long.
-const SLOW_RESPONSE_TTL: Duration = Duration::from_secs(60);
-/// A probe waits for this multiple of that response time in addition.
+/// A probe waits for this multiple of the slowest recent response in addition.
 const SLOW_RESPONSE_FACTOR: u32 = 3;
-
-/// The measurements for one peer.
-#[derive(Default)]
-pub(super) struct Link {
-    /// QUIC's smoothed estimate after the latest call. Cached, because reading it locks the
-    /// connection, which the Raft thread must not wait for.
-    round_trip: Duration,
-    /// Number of requests received from the peer.
-    requests: u64,
-    /// The result of the running probe.
-    probe: Option<Shared<oneshot::Receiver<bool>>>,
-    /// The slowest recent response to a probe: how long it took, and when it arrived.
-    slow_response: Option<(Duration, Instant)>,
-}
-
-impl Link {
-    fn slowest_response(&self) -> Duration {
-        let recent = (self.slow_response).filter(|(_, at)| at.elapsed() < SLOW_RESPONSE_TTL);
-        recent.map_or(Duration::ZERO, |(took, _)| took)
-    }
-}
 
 impl Peers {
     /// Returns the smoothed round-trip time to a node; zero if it was never connected.

@@ -19,11 +19,12 @@
 
 mod clock;
 mod handshake;
+mod link_state;
 mod links;
 pub(crate) mod unanswered;
 
 use crate::peers::clock::ClusterClock;
-use crate::peers::links::Link;
+use crate::peers::link_state::Link;
 use crate::peers::unanswered::Unanswered;
 use dfs_core::codec;
 use dfs_core::error::{Code, Error, Reason, Result};
