@@ -35,7 +35,11 @@ impl Status {
     }
 
     async fn observe_through_root(&self) -> Result<Observed> {
-        let both = async { tokio::try_join!(self.last_heartbeats(), self.current_locations()) };
+        let both = async {
+            // In this order, so that the locations are no older than the heartbeats.
+            let heartbeats = self.last_heartbeats().await?;
+            Ok::<_, Error>((heartbeats, self.current_locations().await?))
+        };
         let timeout = self.cluster.peers().with_round_trips(ROOT_TIMEOUT);
         let late = |_| Error::unavailable("no leader responds");
         let (heartbeats, locations) = tokio::time::timeout(timeout, both).await.map_err(late)??;

@@ -164,7 +164,10 @@ impl Redundancy<'_> {
 fn spare_voters(location: &GroupLocation, live: &Live<'_>) -> usize {
     let working = location.stable_voters().filter(|(replica, node)| {
         let is_open = |(_, heartbeat): &(u64, &NodeHeartbeat)| {
-            !heartbeat.awaiting_repair.contains(&location.group)
+            let NodeHeartbeat {
+                awaiting_repair, ..
+            } = heartbeat;
+            !awaiting_repair.contains(&location.group)
         };
         live.get(node).is_some_and(is_open) && !location.broken.contains(replica)
     });
