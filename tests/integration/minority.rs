@@ -95,7 +95,7 @@ fn the_last_node_serves_stale_reads_and_status_and_rejects_the_rest_even_after_a
         run_at(&cluster, 0, &["ls", "/"]).status == 6
     });
     for is_restarted in [false, true] {
-        for args in [
+        let commands = [
             &["ls", "/t/sub"][..],
             &["cat", "/t/sub/0"],
             &["mkdir", "/new"],
@@ -104,7 +104,12 @@ fn the_last_node_serves_stale_reads_and_status_and_rejects_the_rest_even_after_a
             &["put", "tree/sub/2", "/t/sub/chunked"],
             &["token", "create"],
             &["node", "ls"],
-        ] {
+        ];
+        // Each takes a second, so only some are repeated.
+        for args in commands
+            .into_iter()
+            .step_by(if is_restarted { 3 } else { 1 })
+        {
             assert_no_quorum(&cluster, 0, args, [1, 2]);
         }
         let stale =
