@@ -412,6 +412,7 @@ impl State {
             shard,
             leader: self.nodes[&node].leader_hint,
             time,
+            no_quorum: self.faults.lost_quorums.get(&node).cloned(),
         };
         let mut routes = vec![route("/", GroupId::FIRST)];
         if let Some(second) = &self.second {
@@ -428,6 +429,8 @@ impl State {
             version: "0".into(),
             routes,
             nodes: self.addresses(),
+            down: (self.faults.lost_quorums.get(&node))
+                .map_or(Vec::new(), |lost| lost.down.clone()),
         }
     }
 }
