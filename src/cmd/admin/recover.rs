@@ -20,7 +20,7 @@ dfs recover --corrupt-logs
 dfs fsck
 dfs recover --finish";
 
-/// Recover the cluster after a majority of its nodes is lost for good
+/// Recover the cluster after a majority is lost for good
 ///
 /// Each group without a majority continues from its newest surviving replica. Acknowledged changes
 /// that only the lost nodes had are lost, and a shard without a surviving replica restarts empty.
