@@ -18,7 +18,7 @@ use tokio::time::{Instant, timeout};
 const STEP_BYTES: u64 = 32 << 10;
 const BUSY_FOR: Duration = Duration::from_secs(1);
 /// Most bytes that a sender may have to wait behind: twice the send window of a connection.
-pub(crate) const BACKLOG_BYTES_MAX: u64 = 2 * crate::settings::WINDOW_BYTES as u64;
+pub(crate) const BACKLOG_BYTES_MAX: u64 = 128 << 20;
 
 /// A meter of the bulk data that an endpoint moves, cheap to clone. It counts what peers acknowledge
 /// on dialled connections while more is waiting to be sent. On an endpoint that does not serve, it

@@ -5,7 +5,7 @@
 //! far: 1.0 GiB/s at 1,452 bytes, 3.4 GiB/s at 6,500.
 
 use crate::congestion;
-use crate::line::Line;
+use crate::line::{BACKLOG_BYTES_MAX, Line};
 use dfs_core::limits::MIB;
 use quinn::{IdleTimeout, MtuDiscoveryConfig, TransportConfig, VarInt};
 use std::sync::Arc;
@@ -22,6 +22,7 @@ pub(crate) const SOCKET_BUFFER_BYTES: usize = 8 * MIB as usize;
 const STREAM_WINDOW_BYTES: u32 = 16 * MIB as u32;
 /// Flow-control window of one connection: unread or unacknowledged bytes in each direction.
 pub(crate) const WINDOW_BYTES: u32 = 64 * MIB as u32;
+const _: () = assert!(BACKLOG_BYTES_MAX == 2 * WINDOW_BYTES as u64);
 /// The connection window before authentication, and for users beyond
 /// `LARGE_WINDOW_CONNECTIONS_MAX`.
 const SMALL_WINDOW_BYTES: u32 = 2 * MIB as u32;

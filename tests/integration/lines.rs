@@ -4,6 +4,7 @@ use crate::support::bytes;
 use crate::support::cluster::{Cluster, free_address};
 use crate::support::relay::{Line, Shape};
 use std::net::SocketAddr;
+use std::time::Duration;
 
 const MIB: usize = 1 << 20;
 
@@ -73,6 +74,51 @@ fn a_put_waits_for_a_slow_line_between_the_nodes() {
     assert_crossed_once(line.carried().up, 2 * 6 * MIB);
 }
 
+/// The inline files make a log entry, and the others embedded chunks, that each take longer to send
+/// than the leader's timeouts for them.
+#[test]
+fn small_files_cross_a_slow_line_between_the_nodes_once() {
+    let line = Line::of_nodes(Shape::default());
+    let cluster = cluster_behind(&line);
+    for number in 0..80 {
+        let size = if number < 70 { 16 << 10 } else { 200 << 10 };
+        cluster.write(&format!("tree/{number}"), &bytes(number, size));
+    }
+    line.set(Shape::megabits(4));
+    line.carried();
+    let put = ["--timeout=5s", "put", "-r", "--ack=all", "tree", "/tree"];
+    cluster.dfs(&put).ok();
+    let (carried, payload) = (line.carried().up, (70 * 16 + 10 * 200) << 10);
+    // Two copies, and the heartbeats of that time.
+    assert!(carried < 2 * payload * 5 / 4, "{carried}");
+    cluster.assert_same_tree(0, "tree", "/tree");
+}
+
+#[test]
+#[ignore = "takes more than a minute; run with --ignored"]
+fn a_new_node_gets_its_replicas_and_chunks_over_a_slow_line() {
+    let line = Line::of_nodes(Shape::default());
+    let mut cluster = Cluster::empty(&[]);
+    cluster.join_behind(&line);
+    cluster.join_behind(&line);
+    cluster.write("tree/large", &bytes(0, 4 * MIB));
+    for number in 1..=640 {
+        cluster.write(&format!("tree/{number}"), &bytes(number, 16 << 10));
+    }
+    cluster
+        .dfs(&["put", "-r", "--ack=all", "tree", "/tree"])
+        .ok();
+    line.set(Shape::megabits(1));
+    line.carried();
+    let new = cluster.join_behind(&line);
+    cluster.until_health("green", Duration::from_secs(300));
+    let carried = line.carried();
+    // The heartbeats of two minutes are counted too.
+    let (carried, payload) = (carried.up + carried.down, 14 * MIB as u64);
+    assert!((payload..payload * 3 / 2).contains(&carried), "{carried}");
+    assert!(cluster.log(new).contains("installed a Raft snapshot"));
+}
+
 /// With quinn's congestion control, the large file alone would take two minutes each way.
 #[test]
 fn a_far_client_on_a_lossy_line_puts_and_gets() {
@@ -109,7 +155,7 @@ fn reads_prefer_a_near_copy() {
         .dfs(&["put", "-r", "--ack=all", "tree", "/tree"])
         .ok();
     line.set(Shape {
-        round_trip: std::time::Duration::from_millis(400),
+        round_trip: Duration::from_millis(400),
         ..Shape::default()
     });
     // The client starts at a near node, and then at the far one.

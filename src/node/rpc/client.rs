@@ -115,12 +115,14 @@ async fn serve(node: Arc<Node>, incoming: Incoming) -> Result<()> {
             // Capture the replica now: if it is replaced meanwhile, it is unknown which one served
             // the read.
             let replica = call.since().map(|since| node.replicas.shard(since.shard));
-            let line =
-                matches!(call, ClientRequest::Mutate { .. }).then(|| node.cluster.peers().line());
-            let handling = std::pin::pin!(node.handle_client_request(&caller, call));
-            let response = match line {
-                Some(line) => stream.report_progress(&line, handling).await,
-                None => handling.await,
+            let response = match call {
+                // A change may wait for a slow line to the other replicas.
+                ClientRequest::Mutate { .. } => {
+                    let line = node.cluster.peers().line();
+                    let handling = Box::pin(node.handle_client_request(&caller, call));
+                    Box::pin(stream.report_progress(&line, handling)).await
+                }
+                _ => node.handle_client_request(&caller, call).await,
             };
             let response = response.unwrap_or_else(|error| {
                 let error = node.cluster.peers().error_for_caller(error);
