@@ -19,7 +19,7 @@ use rand::{Rng, SeedableRng};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-/// Timeout for all nodes to join and all groups to reach three replicas.
+/// Timeout for all nodes to join and all groups to get their voters.
 const START_TIMEOUT: Duration = Duration::from_secs(40);
 /// Time for the operations in flight to finish after clients are told to stop.
 const WIND_DOWN: Duration = Duration::from_secs(40);
@@ -82,6 +82,7 @@ pub fn run(seed: u64, size: Size) -> Report {
         } else {
             0
         },
+        has_chunk_disks: schedule.has(FaultKind::ChunkDiskLoss),
     };
     if schedule.has(FaultKind::PowerCutAll) && seed.is_multiple_of(2) {
         // Slower than a round trip, so that a response sent before its sync reaches the client.
@@ -106,6 +107,7 @@ pub fn run(seed: u64, size: Size) -> Report {
         violations: Vec::new(),
         faulty_disks: BTreeSet::new(),
         corrupted: BTreeSet::new(),
+        pulled_disks: BTreeSet::new(),
         leaving: BTreeMap::new(),
         owners: BTreeMap::new(),
         elections: BTreeMap::new(),
@@ -144,7 +146,7 @@ impl Run {
         recovery_time
     }
 
-    /// Starts all nodes, waits until all groups have three replicas, and starts the clients.
+    /// Starts all nodes, waits until all groups have their voters, and starts the clients.
     /// Returns false on timeout.
     fn start_cluster(&mut self) -> bool {
         for node in self.cluster.nodes_in_use() {
@@ -216,6 +218,9 @@ impl Run {
             self.cluster.start_node(node);
         }
         self.faulty_disks.clear();
+        for (node, dir) in std::mem::take(&mut self.pulled_disks) {
+            self.cluster.node(node).replace_chunk_disk(dir);
+        }
         invariants::served::check(self)
     }
 

@@ -59,6 +59,19 @@ impl Run {
             }
             FaultAction::Jitter(jitter) => network.update_faults(|faults| faults.jitter = *jitter),
             FaultAction::Mtu(mtu) => network.update_faults(|faults| faults.mtu = *mtu),
+            FaultAction::Distance { host, latency } => network.update_faults(|faults| {
+                faults.distances.insert(*host, *latency);
+            }),
+            FaultAction::Uplink {
+                host,
+                bits_per_second,
+            } => network.update_faults(|faults| {
+                faults.uplinks.insert(*host, *bits_per_second);
+            }),
+            FaultAction::PullChunkDisk { node, dir } => {
+                self.pulled_disks.insert((*node, dir));
+                self.cluster.node(*node).pull_chunk_disk(dir);
+            }
             FaultAction::WallSkew { node, ms } => self.cluster.node(*node).set_wall_skew(*ms),
             FaultAction::ClockRate { host, rate } => self.cluster.world.set_rate(*host, *rate),
             FaultAction::KillClient { client } => {

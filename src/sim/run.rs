@@ -49,6 +49,8 @@ pub struct Run {
     pub faulty_disks: BTreeSet<usize>,
     /// Nodes whose files were corrupted on purpose.
     pub corrupted: BTreeSet<usize>,
+    /// Chunk directories that are lost. The operator replaces them when the faults end.
+    pub pulled_disks: BTreeSet<(usize, &'static str)>,
     /// Hosts that the operator was asked to decommission, with their node ids at that time.
     pub leaving: BTreeMap<usize, NodeId>,
     /// The node that each replica belongs to.

@@ -1,7 +1,7 @@
 //! A simulated cluster: node hosts and client hosts in one world, with identities from one
 //! in-memory CA. Used by seeded runs and by the scenario tests.
 
-use crate::harness::config::{PORT, SimConfig};
+use crate::harness::config::{CHUNK_DIRS, PORT, SimConfig};
 use crate::harness::connector::Connector;
 use crate::harness::host::{CrashKind, SimHost, wall_at_start};
 use crate::harness::network::{HostId, Network, address_of};
@@ -225,6 +225,8 @@ impl SimCluster {
         }
         let credentials = node.credentials.clone();
         let (config, cluster, ca) = (self.config.clone(), self.cluster, self.ca.clone());
+        let chunk_dirs = CHUNK_DIRS.iter().filter(|_| config.has_chunk_disks);
+        let chunk_dirs: Vec<_> = chunk_dirs.map(Into::into).collect();
         let join_config = JoinConfig {
             tls: self.client_tls.clone(),
             addresses,
@@ -244,6 +246,7 @@ impl SimCluster {
                 join_config,
                 &sockets,
                 initialized,
+                &chunk_dirs,
             )
             .await
             {
@@ -426,10 +429,13 @@ impl SimCluster {
         }
     }
 
-    /// Returns whether all groups have three voters, according to this node.
+    /// Returns whether all groups have their three or five voters, according to this node.
     pub fn is_fully_replicated(&self, number: usize) -> bool {
         match &*self.nodes[number].state.lock() {
-            ProcessState::Serving(node) => node.voters().iter().all(|voters| *voters == 3),
+            ProcessState::Serving(node) => {
+                let wanted = if self.nodes_in_use().len() >= 5 { 5 } else { 3 };
+                node.voters().iter().all(|voters| *voters == wanted)
+            }
             _ => false,
         }
     }

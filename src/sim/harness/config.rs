@@ -5,6 +5,8 @@ use std::time::Duration;
 /// A node's data directory.
 pub const DIR: &str = "/node";
 
+/// A node's chunk directories, in a cluster with [`SimConfig::has_chunk_disks`].
+pub const CHUNK_DIRS: [&str; 2] = ["/disk1", "/disk2"];
 /// The UDP port of every node.
 pub const PORT: u16 = 7_400;
 
@@ -37,4 +39,26 @@ pub struct SimConfig {
     pub upload_ttl_ms: u64,
     /// Entry count at which a shard splits automatically; 0 disables that.
     pub split_entries: u64,
+    /// Nodes store their chunks in [`CHUNK_DIRS`] instead of the data directory.
+    pub has_chunk_disks: bool,
+}
+
+impl SimConfig {
+    /// Returns a cluster on a LAN, with one client, in which nothing expires during a test.
+    pub fn lan(seed: u64, nodes: usize) -> SimConfig {
+        SimConfig {
+            seed,
+            nodes,
+            extra_hosts: 0,
+            clients: 1,
+            segment_bytes: 256 << 10,
+            flush_after: Duration::from_millis(100),
+            latency: Duration::from_millis(1),
+            sync_latency: Duration::from_millis(1),
+            grace_ms: 3_600_000,
+            upload_ttl_ms: 3_600_000,
+            split_entries: 0,
+            has_chunk_disks: false,
+        }
+    }
 }

@@ -7,6 +7,7 @@ use dfs_core::error::Result;
 use dfs_env::kv::{KvEngine, KvOp, ModelEngine};
 use dfs_env::sim::{self, Fault, SimDisk, SimHandles};
 use dfs_env::{Clock, Env};
+use dfs_store::chunks::SimDisks;
 use parking_lot::Mutex;
 use std::path::Path;
 use std::sync::Arc;
@@ -214,6 +215,16 @@ impl SimHost {
         engine.commit(all)
     }
 
+    /// Durably deletes everything in a chunk directory, as if its disk were pulled.
+    pub fn pull_chunk_disk(&self, dir: &str) {
+        at_once(SimDisks::erase(&self.disk, dir));
+    }
+
+    /// Declares a chunk directory the replacement of the disk that was pulled.
+    pub fn replace_chunk_disk(&self, dir: &str) {
+        at_once(SimDisks::mark_replacement(&self.disk, dir));
+    }
+
     /// Clears all disk faults, and restores the normal latency and size.
     pub fn restore_disk(&mut self) {
         self.disk.clear_faults();
@@ -225,6 +236,13 @@ impl SimHost {
 /// Returns the initial time of every wall clock.
 pub fn wall_at_start() -> dfs_core::types::WallTime {
     sim::SimClock::manual().wall()
+}
+
+/// Runs disk operations between two steps, without their latency.
+fn at_once(operations: impl Future<Output = ()>) {
+    let mut builder = tokio::runtime::Builder::new_current_thread();
+    let runtime = builder.enable_time().start_paused(true).build();
+    (runtime.expect("a runtime without I/O cannot fail to build")).block_on(operations);
 }
 
 fn millis(time: Duration) -> i64 {

@@ -16,6 +16,9 @@ use std::time::Duration;
 /// Datagrams that a socket buffers. Further ones are dropped, as with a full socket buffer.
 const INBOX_MAX: usize = 2_048;
 
+/// A limited uplink drops the datagrams that would wait longer than this, like a router.
+const QUEUE_DELAY_MAX: Duration = Duration::from_millis(200);
+
 /// A host's number, from which its address is derived.
 pub type HostId = usize;
 
@@ -34,6 +37,10 @@ pub struct NetworkFaults {
     pub mtu: Option<usize>,
     /// Directed pairs of hosts (from, to) whose datagrams are dropped.
     pub blocked_links: BTreeSet<(HostId, HostId)>,
+    /// Additional one-way latency of the links of a host. A link has the higher value of its ends.
+    pub distances: BTreeMap<HostId, Duration>,
+    /// The rate at which a host can send, in bits per second. Other hosts have no limit.
+    pub uplinks: BTreeMap<HostId, u32>,
 }
 
 /// A datagram in flight.
@@ -58,6 +65,8 @@ struct State {
     /// Ordered by arrival time, then by send order.
     in_flight: BTreeMap<(Duration, u64), Datagram>,
     sent: u64,
+    /// When each limited uplink will have sent its queue, and the bytes that it has accepted.
+    queues: BTreeMap<HostId, (Duration, u64)>,
     inboxes: BTreeMap<SocketAddr, Inbox>,
     trace: Trace,
 }
@@ -76,6 +85,7 @@ impl Network {
             faults: NetworkFaults::default(),
             in_flight: BTreeMap::new(),
             sent: 0,
+            queues: BTreeMap::new(),
             inboxes: BTreeMap::new(),
             trace,
         })))
@@ -89,6 +99,11 @@ impl Network {
     /// Modifies the network faults.
     pub fn update_faults(&self, change: impl FnOnce(&mut NetworkFaults)) {
         change(&mut self.0.lock().faults);
+    }
+
+    /// Returns the bytes that a host has sent while its uplink was limited.
+    pub fn carried_bytes(&self, host: HostId) -> u64 {
+        self.0.lock().queues.get(&host).map_or(0, |queue| queue.1)
     }
 
     /// Creates a socket. An existing socket at that address is discarded with its buffered
@@ -150,6 +165,11 @@ impl State {
         if cut || large || lost {
             return;
         }
+        let Some(departure) = self.enqueue(link.0, bytes.len()) else {
+            return;
+        };
+        let distance = |host| self.faults.distances.get(host).copied().unwrap_or_default();
+        let arrival = departure + self.latency + distance(&link.0).max(distance(&link.1));
         let copies = 1 + u32::from(self.rng.random_range(0..1_000) < self.faults.duplication);
         for _ in 0..copies {
             let mut bytes = bytes.to_vec();
@@ -160,9 +180,23 @@ impl State {
             let jitter = self.faults.jitter.as_micros() as u64;
             let late = Duration::from_micros(self.rng.random_range(0..=jitter));
             self.sent += 1;
-            let key = (self.now + self.latency + late, self.sent);
+            let key = (arrival + late, self.sent);
             self.in_flight.insert(key, Datagram { from, to, bytes });
         }
+    }
+
+    /// Returns when a datagram has left its host; `None` if the uplink's queue is full.
+    fn enqueue(&mut self, host: HostId, bytes: usize) -> Option<Duration> {
+        let Some(rate) = self.faults.uplinks.get(&host) else {
+            return Some(self.now);
+        };
+        let (idle_at, carried) = self.queues.entry(host).or_default();
+        if *idle_at > self.now + QUEUE_DELAY_MAX {
+            return None;
+        }
+        *idle_at = self.now.max(*idle_at) + Duration::from_secs(8 * bytes as u64) / *rate;
+        *carried += bytes as u64;
+        Some(*idle_at)
     }
 
     fn arrive(&mut self, datagram: Datagram) -> Option<Waker> {

@@ -12,11 +12,11 @@ use dfs_net::ClientTls;
 use dfs_node::testing::{self, NodeCredentials, SimNode, Sizes, StartParams};
 use dfs_proto::{AdminRequest, AdminResponse, TokenRole};
 use dfs_root::CaRecord;
-use dfs_store::chunks::ChunkOptions;
+use dfs_store::chunks::{ChunkOptions, SimDisks};
 use dfs_store::meta::FlushOptions;
 use dfs_store::wal::WalOptions;
 use parking_lot::Mutex;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -61,6 +61,7 @@ pub async fn run_node(
     join_config: JoinConfig,
     sockets: &Sockets,
     initialized: Arc<Mutex<bool>>,
+    chunk_dirs: &[PathBuf],
 ) -> Result<SimNode> {
     let first = !*initialized.lock();
     let disk = &process.env.disk;
@@ -68,6 +69,9 @@ pub async fn run_node(
     let failed = |e: std::io::Error| Error::io("create", marker, &e);
     if first {
         disk.create_dir(dir).await.map_err(failed)?;
+        for chunk_dir in chunk_dirs {
+            disk.create_dir(chunk_dir).await.map_err(failed)?;
+        }
     } else if !disk.exists(marker).await.map_err(failed)? {
         return Err(Error::corrupt("the data directory of an initialized node is missing").at(DIR));
     }
@@ -85,6 +89,8 @@ pub async fn run_node(
         *credentials.lock() = Some(own);
         *initialized.lock() = true;
     }
+    let disks = Arc::new(SimDisks::new(process.handles.clone()));
+    opened.attach_disks(disks, chunk_dirs).await?;
     let bind = |env: &dfs_env::Env, parts| sockets.endpoint(env, Some(parts));
     opened.serve(bind).await
 }

@@ -43,6 +43,21 @@ pub enum FaultAction {
     Corruption(u32),
     Jitter(Duration),
     Mtu(Option<usize>),
+    /// Sets the additional one-way latency of a host's links.
+    Distance {
+        host: HostId,
+        latency: Duration,
+    },
+    /// Limits the rate at which a host sends.
+    Uplink {
+        host: HostId,
+        bits_per_second: u32,
+    },
+    /// Erases one of a node's chunk directories while the node runs.
+    PullChunkDisk {
+        node: usize,
+        dir: &'static str,
+    },
     WallSkew {
         node: usize,
         ms: i64,

@@ -50,6 +50,14 @@ pub enum FaultKind {
     ClockStrobe,
     /// A node loses its metadata database and nothing else.
     MetadataLoss,
+    /// One host or all move away, to unequal round trips of up to 200 ms.
+    Distance,
+    /// A host's uplink is limited to a few Mbit/s.
+    SlowLine,
+    /// Two of five nodes lose their disks at the same moment.
+    DoubleLoss,
+    /// Nodes have two chunk directories, and one node loses one of them.
+    ChunkDiskLoss,
 }
 
 pub const KINDS: [FaultKind; 28] = [

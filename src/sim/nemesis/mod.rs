@@ -9,3 +9,4 @@ pub(crate) mod garbage;
 pub(crate) mod kind;
 pub(crate) mod operator;
 pub(crate) mod schedule;
+mod site;

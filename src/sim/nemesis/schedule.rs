@@ -6,6 +6,7 @@
 use crate::harness::network::HostId;
 use crate::nemesis::fault::FaultAction;
 use crate::nemesis::kind::{FaultKind, KINDS, LATER_KINDS, LATER_ONE_IN};
+use crate::nemesis::site;
 use rand::rngs::StdRng;
 use rand::seq::SliceRandom;
 use rand::{Rng, SeedableRng};
@@ -114,6 +115,12 @@ pub fn generate(seed: u64, size: Size) -> Schedule {
             let at = builder.random_millis(last / 4, last.max(200));
             builder.push(at, FaultAction::MergeShard { shard });
         }
+    }
+    builder.rng = StdRng::seed_from_u64(seed ^ 0x7369_7465);
+    if let Some(kind) = site::choose(&kinds, size.nodes, &mut builder.rng) {
+        kinds.push(kind);
+        let at = builder.random_millis(200, last.max(200));
+        builder.add_fault(kind, at);
     }
     let mut actions = builder.actions;
     actions.sort_by_key(|(at, _)| *at);
@@ -295,6 +302,15 @@ impl ScheduleBuilder {
                         at + Duration::from_secs(second),
                         FaultAction::KillLeader { down },
                     );
+                }
+            }
+            FaultKind::Distance
+            | FaultKind::SlowLine
+            | FaultKind::DoubleLoss
+            | FaultKind::ChunkDiskLoss => {
+                let (host, hosts) = (self.random_host(), self.host_count());
+                for action in site::actions(kind, (host, hosts), self.size.nodes, &mut self.rng) {
+                    self.push(at, action);
                 }
             }
             FaultKind::RingPartition => self.add_ring_partition(at),

@@ -1,11 +1,12 @@
-//! The three-node cluster, the files and the client tasks that the scenarios share.
+//! The clusters, the files and the client tasks that the scenarios share.
 
 use crate::harness::cluster::SimCluster;
 use crate::harness::config::SimConfig;
 use crate::harness::connector::Connector;
 use crate::harness::host::CrashKind;
 use bytes::Bytes;
-use dfs_client::{GetOptions, NoProgress, PutOptions};
+use dfs_client::{Client, GetOptions, NoProgress, PutOptions, PutReport};
+use dfs_core::error::Result;
 use dfs_core::types::{DfsPath, GroupId, ReplicaId};
 use parking_lot::Mutex;
 use std::sync::Arc;
@@ -15,6 +16,8 @@ pub(crate) const NODES: usize = 3;
 
 pub(crate) const START_TIMEOUT: Duration = Duration::from_secs(20);
 
+/// Allows for joins over long round trips.
+const FORM_TIMEOUT: Duration = Duration::from_secs(120);
 const CLIENT_TIMEOUT: Duration = Duration::from_secs(15);
 
 pub(crate) const FILES: usize = 12;
@@ -60,7 +63,7 @@ where
             *done_flag.lock() = true;
         }
     });
-    let ended = cluster.run_until(CLIENT_TIMEOUT * 3, |_| *done.lock());
+    let ended = cluster.run_until(CLIENT_TIMEOUT * 10, |_| *done.lock());
     cluster.stop_client(0);
     assert_eq!(cluster.take_panics(), Vec::<String>::new());
     assert!(ended, "the client did not finish");
@@ -101,20 +104,66 @@ pub(crate) async fn read_and_check(connector: Connector, files: std::ops::Range<
     assert_eq!(found, Vec::<String>::new());
 }
 
+/// Returns content that is unique to the seed.
+pub(crate) fn noise(seed: usize, len: usize) -> Bytes {
+    let mut out = vec![0; len];
+    let mut hasher = blake3::Hasher::new();
+    hasher
+        .update(&seed.to_le_bytes())
+        .finalize_xof()
+        .fill(&mut out);
+    out.into()
+}
+
+/// Stores a file, and asserts that this succeeds.
+pub(crate) async fn write_file(client: &Client, path: &str, content: Bytes) -> PutReport {
+    let (path, options) = (DfsPath::parse(path).unwrap(), PutOptions::default());
+    client.put_bytes(content, &path, &options).await.unwrap()
+}
+
+/// Returns the content of a file.
+pub(crate) async fn read_file(client: &Client, path: &str) -> Result<Bytes> {
+    let (path, mut bytes) = (DfsPath::parse(path)?, Vec::new());
+    let options = GetOptions::default();
+    client.cat(&path, &mut bytes, &options, &NoProgress).await?;
+    Ok(bytes.into())
+}
+
+/// Starts all nodes, and waits until all groups have their voters and the cluster is green.
+pub(crate) fn form(cluster: &mut SimCluster) {
+    let nodes = cluster.nodes_in_use();
+    nodes.iter().for_each(|node| cluster.start_node(*node));
+    let is_formed =
+        |cluster: &SimCluster| nodes.iter().all(|node| cluster.is_fully_replicated(*node));
+    assert!(
+        cluster.run_until(FORM_TIMEOUT, is_formed),
+        "the first start"
+    );
+    run_client(cluster, until_green);
+}
+
+/// Polls the status until it is green.
+pub(crate) async fn until_green(connector: Connector) {
+    let client = connector.connect().await;
+    while !client
+        .status()
+        .await
+        .is_ok_and(|status| status.health == "green")
+    {
+        tokio::time::sleep(Duration::from_millis(500)).await;
+    }
+}
+
+/// Lets simulated time pass.
+pub(crate) fn pass(cluster: &mut SimCluster, time: Duration) {
+    cluster.run_until(time, |_| false);
+}
+
 /// Returns a three-node cluster that acknowledged all files and was killed a little later.
 pub(crate) fn killed_cluster(seed: u64, flush_after: Duration) -> (SimCluster, ReplicasByNode) {
     let mut cluster = SimCluster::new(&SimConfig {
-        seed,
-        nodes: NODES,
-        extra_hosts: 0,
-        clients: 1,
-        segment_bytes: 256 << 10,
         flush_after,
-        latency: Duration::from_millis(1),
-        sync_latency: Duration::from_millis(1),
-        grace_ms: 3_600_000,
-        upload_ttl_ms: 3_600_000,
-        split_entries: 0,
+        ..SimConfig::lan(seed, NODES)
     });
     (0..NODES).for_each(|node| cluster.start_node(node));
     assert!(
@@ -123,8 +172,7 @@ pub(crate) fn killed_cluster(seed: u64, flush_after: Duration) -> (SimCluster, R
     );
     run_client(&mut cluster, |connector| put(connector, 0..FILES));
     // Wait until every replica has all entries and its log has recorded the sync.
-    let end = cluster.world.now() + Duration::from_secs(3);
-    cluster.run_until(NEVER, |cluster| cluster.world.now() >= end);
+    pass(&mut cluster, Duration::from_secs(3));
     let before = replicas(&cluster);
     (0..NODES).for_each(|node| cluster.stop_node(node, CrashKind::Killed, None));
     (cluster, before)

@@ -95,19 +95,7 @@ async fn read_all(connector: Connector) {
 
 #[test]
 fn handoff_copies_satisfy_writes_while_owners_are_full() {
-    let mut cluster = SimCluster::new(&SimConfig {
-        seed: 12,
-        nodes: NODES,
-        extra_hosts: 0,
-        clients: 1,
-        segment_bytes: 256 << 10,
-        flush_after: Duration::from_millis(100),
-        latency: Duration::from_millis(1),
-        sync_latency: Duration::from_millis(1),
-        grace_ms: 3_600_000,
-        upload_ttl_ms: 3_600_000,
-        split_entries: 0,
-    });
+    let mut cluster = SimCluster::new(&SimConfig::lan(12, NODES));
     (0..NODES).for_each(|node| cluster.start_node(node));
     let serve = |cluster: &SimCluster| (0..NODES).all(|node| cluster.is_serving(node));
     assert!(cluster.run_until(START_TIMEOUT, serve), "the start");

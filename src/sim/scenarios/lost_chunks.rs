@@ -5,7 +5,7 @@ use crate::harness::cluster::SimCluster;
 use crate::harness::config::{DIR, SimConfig};
 use crate::harness::connector::Connector;
 use crate::harness::host::CrashKind;
-use crate::scenarios::fixture::{NODES, all_open, run_client, start};
+use crate::scenarios::fixture::{NODES, all_open, noise, run_client, start};
 use bytes::Bytes;
 use dfs_client::PutOptions;
 use dfs_core::types::{ChunkHash, DfsPath};
@@ -24,12 +24,7 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Returns content too large for a record or a pack, so that it is one chunk in its own file.
 fn content(file: usize) -> Bytes {
-    let mut out = vec![0; 3_500];
-    blake3::Hasher::new()
-        .update(&file.to_le_bytes())
-        .finalize_xof()
-        .fill(&mut out);
-    out.into()
+    noise(file, 3_500)
 }
 
 async fn put_all(connector: Connector) {
@@ -45,17 +40,8 @@ async fn put_all(connector: Connector) {
 /// Returns a cluster whose nodes have all lost the chunk of the first file.
 fn with_a_lost_chunk() -> SimCluster {
     let mut cluster = SimCluster::new(&SimConfig {
-        seed: 3,
-        nodes: NODES,
         extra_hosts: 1,
-        clients: 1,
-        segment_bytes: 256 << 10,
-        flush_after: Duration::from_millis(100),
-        latency: Duration::from_millis(1),
-        sync_latency: Duration::from_millis(1),
-        grace_ms: 3_600_000,
-        upload_ttl_ms: 3_600_000,
-        split_entries: 0,
+        ..SimConfig::lan(3, NODES)
     });
     start(&mut cluster);
     assert!(

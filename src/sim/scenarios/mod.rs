@@ -3,6 +3,9 @@
 
 mod corrupt_logs;
 mod corrupt_records;
+mod distance;
+mod double_loss;
 mod fixture;
 mod full_disks;
 mod lost_chunks;
+mod lost_quorum;
