@@ -211,7 +211,7 @@ fn a_batch_copies_across_shards_and_sees_its_earlier_lines() {
 
 #[test]
 fn purge_of_a_file_in_the_trash_says_how_to_erase_it() {
-    let node = Cluster::start(1);
+    let node = Node::start();
     node.write("secret", b"secret");
     node.dfs(&["put", "secret", "/secret"]).ok();
     node.dfs(&["rm", "/secret"]).ok();
