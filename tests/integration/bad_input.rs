@@ -427,10 +427,10 @@ fn a_wrong_identity_or_address_is_reported() {
                 "junk.dfs: malformed file",
             ),
             (
-                &["--cluster", "junk", "ls", "/"],
+                &["--cluster", "junk:port", "ls", "/"],
                 2,
                 "usage",
-                "write it as HOST:PORT",
+                "write it as HOST or HOST:PORT",
             ),
         ],
     );

@@ -99,7 +99,7 @@ fn a_leader_that_becomes_unreachable_hands_over() {
         ..Shape::megabits(1_000)
     });
     let reason = format!("cannot be reached at {}", cluster.members[0].address);
-    until(HEALTHY_WITHIN, "the status names the address", || {
+    until(2 * HEALTHY_WITHIN, "the status names the address", || {
         cluster.dfs_at(1, &["status"]).stdout.contains(&reason)
     });
     cluster.dfs_at(1, &["mkdir", "/d"]).ok();

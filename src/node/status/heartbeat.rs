@@ -124,12 +124,15 @@ impl Status {
     pub(crate) async fn send_heartbeat(&self) -> Result<()> {
         let heartbeat = self.build_heartbeat().await;
         let sent = heartbeat.location_cursor;
-        let response = match self.replicas.leading_root() {
-            Some(root) => {
-                self.cluster
-                    .handle_node_heartbeat(&root, self.local.id, heartbeat)
-                    .await?
-            }
+        let mut handled = None;
+        if let Some(root) = self.replicas.leading_root() {
+            let (id, own) = (self.local.id, heartbeat.clone());
+            handled = Some(self.cluster.handle_node_heartbeat(&root, id, own).await);
+        }
+        // A leader that has handed over learns of its successor only if that can reach it.
+        let is_redirect = |it: &Result<_>| it.as_ref().is_err_and(|e| e.code == Code::Redirect);
+        let response = match handled.filter(|it| !is_redirect(it)) {
+            Some(response) => response?,
             None => {
                 let request = call::NodeHeartbeat {
                     heartbeat: Box::new(heartbeat),
