@@ -12,9 +12,13 @@ use dfs_shard::state::transactions;
 use dfs_store::meta::ReadView;
 use std::collections::{BTreeSet, HashMap};
 use std::iter::successors;
+use std::time::Duration;
 
 /// Most routes sent to a client. A client that lacks a route is redirected.
 const ROUTES_MAX: usize = 10_000;
+/// Together these exceed the heartbeat interval of a new shard's leader.
+const LOCATION_POLLS_MAX: u32 = 15;
+const LOCATION_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Maps the paths of one request to their shards. It caches the prefixes, because there may be
 /// thousands of paths and of shards.
@@ -37,12 +41,21 @@ impl PathRouter<'_> {
 }
 
 impl Cluster {
-    /// Checks that a group exists.
+    /// Checks that a group exists. Waits briefly for one that this node cannot locate, because a
+    /// shard that was just split off becomes known only through the node heartbeats.
     ///
     /// # Errors
     /// `not_found` if this node does not know the group.
-    pub(crate) fn ensure_group_known(&self, group: GroupId) -> Result<()> {
-        if self.location(group).is_some() || self.replicas.raft(group).is_some() {
+    pub(crate) async fn ensure_group_known(&self, group: GroupId) -> Result<()> {
+        for _ in 0..LOCATION_POLLS_MAX {
+            let has_voters = self.location(group).is_some_and(|it| !it.voters.is_empty());
+            if has_voters || self.replicas.raft(group).is_some() {
+                return Ok(());
+            }
+            self.local.heartbeat_now.notify_one();
+            tokio::time::sleep(self.peers.with_round_trips(LOCATION_POLL_INTERVAL)).await;
+        }
+        if self.location(group).is_some() {
             return Ok(());
         }
         let error = Error::not_found(format!("there is no shard {group}"));

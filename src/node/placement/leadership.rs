@@ -46,7 +46,7 @@ impl Placement {
     /// Like [`Self::transfer_leadership_as_leader`], but forwards to the group's leader if
     /// necessary.
     pub(crate) async fn transfer_leadership(&self, group: GroupId, to: NodeId) -> Result<()> {
-        self.cluster.ensure_group_known(group)?;
+        self.cluster.ensure_group_known(group).await?;
         if self
             .replicas
             .raft(group)

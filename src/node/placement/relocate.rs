@@ -136,7 +136,7 @@ impl Placement {
         to: &BTreeSet<NodeId>,
         first: bool,
     ) -> Result<bool> {
-        self.cluster.ensure_group_known(group)?;
+        self.cluster.ensure_group_known(group).await?;
         if self
             .replicas
             .raft(group)
