@@ -174,7 +174,7 @@ fn an_upload_is_not_repeated_after_it_has_followed_its_directory() {
 }
 
 #[test]
-fn a_run_finds_the_result_of_another_that_has_overtaken_it() {
+fn a_run_finds_the_result_of_a_later_one_that_has_finished_first() {
     let node = start();
     // The first size is embedded in the request, and the second is uploaded.
     for (number, size) in [200_000, 2_000_000].into_iter().enumerate() {

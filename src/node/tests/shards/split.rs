@@ -210,9 +210,9 @@ fn a_hello_for_one_shard_returns_only_its_route() {
             assert_eq!(one.routes, [route]);
             assert_eq!(one.nodes.len(), 1, "only the leader's address");
         }
-        for other in [GroupId::ROOT, GroupId(99)] {
-            assert_eq!(greeting(Some(other)).routes, []);
-        }
+        assert_eq!(greeting(Some(GroupId(99))).routes, []);
+        let root = greeting(Some(GroupId::ROOT)).routes;
+        assert!(!root[0].prefix.starts_with('/'), "it must match no path");
         assert_eq!(
             process.node.cluster.shard_id_for_path(&path("/a/b")),
             second
