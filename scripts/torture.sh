@@ -128,6 +128,8 @@ run_test "$torture_tests" torture
 if [ -z "$quick" ]; then
     run_test "$integration_tests" admission::ten_thousand_idle_connections_do_no_harm
     run_test "$integration_tests" lost_chunks::chunks_of_removed_files_go_after_gc_now
+    run_test "$integration_tests" five_nodes::each_of_the_ten_pairs_may_be_lost
+    run_test "$integration_tests" lines::a_new_node_gets_its_replicas_and_chunks_over_a_slow_line
     run_test "$integration_tests" shards::removed_shards_end_on_all_nodes
     run_test "$integration_tests" op_ids::commands_are_not_executed_again_after_their_shard_was_destroyed
 fi
