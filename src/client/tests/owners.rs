@@ -289,7 +289,7 @@ async fn reads_avoid_a_far_node_even_if_the_client_starts_there() {
     let client = cluster.client_at(&[3], None).await;
     let started = Instant::now();
     let stale = dfs_core::types::ReadLevel::Stale;
-    client.stat(&path("/d/f"), stale).await.unwrap();
+    client.stat(path("/d/f"), stale).await.unwrap();
     assert!(started.elapsed() < ms(100), "{:?}", started.elapsed());
 }
 

@@ -44,13 +44,13 @@ async fn a_new_client_fails_within_two_seconds_and_reads_stale_without_waiting()
     lose_majority(&cluster);
     let started = Instant::now();
     let client = cluster.client_at(&[3], None).await;
-    client.stat(&path("/d"), ReadLevel::Stale).await.unwrap();
+    client.stat(path("/d"), ReadLevel::Stale).await.unwrap();
     assert!(started.elapsed() < Duration::from_millis(100));
     let made = client.mkdir(path("/d/a"), 0o755, false, &OpIds::Automatic);
     let error = made.await.unwrap_err();
     assert!(!error.may_have_happened);
     assert_no_quorum(&error, started);
-    let read = client.stat(&path("/d"), ReadLevel::Linearizable).await;
+    let read = client.stat(path("/d"), ReadLevel::Linearizable).await;
     assert_no_quorum(&read.unwrap_err(), started);
 }
 
