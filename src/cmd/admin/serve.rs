@@ -43,8 +43,8 @@ pub struct Args {
     /// chunks moved to the others
     #[arg(long, value_name = "DIR")]
     chunks: Vec<PathBuf>,
-    /// UDP address to listen on (default: [::]:7440, all interfaces with IPv4 and IPv6). An address
-    /// without a port has port 7440, here and everywhere; port 0 picks a free port
+    /// UDP address to listen on (default: `[::]:7440`, all interfaces with IPv4 and IPv6). An
+    /// address without a port has port 7440, here and everywhere; port 0 picks a free port
     #[arg(long, value_name = "ADDR:PORT", value_parser = listen)]
     listen: Option<SocketAddr>,
     /// Address at which other nodes and clients reach this node. Defaults to the listen address. If
