@@ -42,6 +42,14 @@ pub(crate) fn delivered(connection: &quinn::Connection) -> Progress {
         .map_or_else(Progress::default, |it| it.delivered)
 }
 
+/// Returns the smoothed round-trip time, without what a past pause has added to it.
+pub(crate) fn round_trip(connection: &quinn::Connection) -> Duration {
+    let smoothed = connection.rtt();
+    let controller = connection.congestion_state().into_any();
+    (controller.downcast_ref::<LossTolerantCubic>())
+        .map_or(smoothed, |it| it.signals.without_pauses(smoothed))
+}
+
 /// Builds the controllers. They add their progress to the line, if there is one.
 pub(crate) struct Factory(pub(crate) Option<Line>);
 
@@ -91,6 +99,13 @@ impl Signals {
         if self.packets >= RECENT_PACKETS_MAX {
             (self.packets, self.lost) = (self.packets / 2, self.lost / 2);
         }
+    }
+
+    /// Limits a smoothed round trip to twice the latest sample. A peer that was paused for seconds
+    /// acknowledges old packets, and the average needs dozens of samples to forget that. Distance
+    /// and queues show in every sample.
+    fn without_pauses(&self, smoothed: Duration) -> Duration {
+        smoothed.min(self.latest.saturating_mul(2))
     }
 
     fn record_idle(&mut self) {
@@ -214,6 +229,18 @@ mod tests {
         assert!(!sees_congestion(&mut signals, 260, 50), "jitter");
         assert!(sees_congestion(&mut signals, 320, 1_000), "a queue");
         assert!(sees_congestion(&mut signals, 200, 12), "a short queue");
+    }
+
+    #[test]
+    fn one_fast_sample_ends_the_effect_of_a_pause_but_jitter_has_none() {
+        let ms = Duration::from_millis;
+        let mut signals = Signals::new();
+        assert_eq!(signals.without_pauses(ms(200)), ms(200), "no sample yet");
+        signals.record_ack(ms(150), ms(200));
+        assert_eq!(signals.without_pauses(ms(200)), ms(200), "jitter");
+        signals.record_ack(ms(4_000), ms(500));
+        signals.record_ack(ms(1), ms(440));
+        assert_eq!(signals.without_pauses(ms(440)), ms(2));
     }
 
     #[test]

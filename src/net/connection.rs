@@ -1,7 +1,7 @@
 //! An authenticated connection to a node, for calls and streams. Created by `Endpoint`; used by
 //! `client` and `node`.
 
-use crate::congestion::delivered;
+use crate::congestion::{delivered, round_trip};
 use crate::error::{self, close};
 use crate::peer::Peer;
 use crate::stall::{Awaited, StallDetector};
@@ -101,9 +101,10 @@ impl Connection {
         self.detector.remote
     }
 
-    /// Returns the smoothed round-trip time.
+    /// Returns the smoothed round-trip time. It includes queues, but not a pause of the peer that
+    /// has ended.
     pub fn rtt(&self) -> Duration {
-        self.inner.rtt()
+        round_trip(&self.inner)
     }
 
     /// Returns the shortest round-trip time so far: the distance of the peer, without any queue.
