@@ -2,10 +2,10 @@
 //! `PeerRequest::Recovery`. Each request is safe to repeat.
 
 use crate::replica::recovery::ForceVoter;
-use dfs_core::types::{ClusterIncarnation, FileId, GroupId, NodeId, ReplicaId};
+use dfs_core::types::{ClusterIncarnation, GroupId, NodeId, ReplicaId};
 use dfs_proto::ClusterView;
 use dfs_shard::schema::steps::RecoveryStep;
-use dfs_shard::txn::survey::ShardSurvey;
+use dfs_shard::txn::survey::{MoveId, ShardSurvey};
 use dfs_store::recovery_file::Ban;
 use dfs_store::wal::LogPosition;
 use serde::{Deserialize, Serialize};
@@ -28,8 +28,8 @@ pub(super) struct Questions {
     pub view: u64,
     /// The nodes that the survivor tries to reach.
     pub probe: BTreeSet<NodeId>,
-    /// The entries of which shard leaders report whether they arrived.
-    pub moved: BTreeSet<FileId>,
+    /// The moves of which shard leaders report whether they arrived.
+    pub moved: BTreeSet<MoveId>,
 }
 
 /// A change to a survivor's replicas.

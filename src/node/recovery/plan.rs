@@ -13,8 +13,9 @@ use crate::recovery::mounts;
 use crate::recovery::survey::Survey;
 use dfs_core::types::{ClusterIncarnation, FileId, GroupId, Inode, NodeId, ReplicaId};
 use dfs_shard::schema::steps::RecoveryStep;
+use dfs_shard::txn::survey::ShardSurvey;
 use dfs_store::recovery_file::Ban;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// One step of a recovery.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -113,13 +114,8 @@ fn restart_missing_shards(survey: &Survey, incarnation: ClusterIncarnation) -> O
 fn repair_namespace(survey: &Survey) -> Option<Step> {
     let shards = survey.shards();
     let mut changes = mounts::repairs(&shards);
-    for (group, shard) in &shards {
-        for (id, key) in &shard.exports {
-            let mut others = shards.iter().filter(|(other, _)| *other != group);
-            if !others.any(|(_, other)| other.imports.contains(id)) {
-                changes.push((*group, RecoveryStep::SalvageExport(key.clone())));
-            }
-        }
+    if changes.is_empty() {
+        changes = salvage_exports(&shards);
     }
     if changes.is_empty() {
         return None;
@@ -129,6 +125,26 @@ fn repair_namespace(survey: &Survey) -> Option<Step> {
         Some((group, _)) => Step::Wait(format!("shard {group} has cross-shard changes in flight")),
         None => Step::Change(changes),
     })
+}
+
+/// Returns the steps for the entries that left a shard and arrived in no other. The mount points
+/// must have been repaired.
+fn salvage_exports(shards: &BTreeMap<GroupId, &ShardSurvey>) -> Vec<(GroupId, RecoveryStep)> {
+    let arrived: BTreeSet<_> = shards.values().flat_map(|it| &it.imports).collect();
+    let mut changes = Vec::new();
+    for (group, shard) in shards {
+        let mut lost = (shard.exports.iter()).filter(|(id, _)| !arrived.contains(id));
+        if *group == GroupId::FIRST || shard.link.is_some() {
+            changes.extend(lost.map(|(_, key)| (*group, RecoveryStep::SalvageExport(key.clone()))));
+        } else if lost.next().is_some() {
+            // The shard was removed or merged, and would be destroyed with the entry. Without a
+            // parent it is adopted.
+            let is_parent = |it: &ShardSurvey| it.mounts.iter().any(|one| one.shard == *group);
+            let parents = shards.iter().filter(|(_, it)| is_parent(it));
+            changes.extend(parents.map(|(parent, _)| (*parent, RecoveryStep::Unmount(*group))));
+        }
+    }
+    changes
 }
 
 /// Returns the next step towards a sole voter for each of these groups (rule 3).

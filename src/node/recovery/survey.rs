@@ -2,9 +2,9 @@
 
 use crate::cluster::liveness::{REMOVED_PREFIX, prefix_of};
 use crate::recovery::messages::{Contents, NodeSurvey, ReplicaState, ReplicaSurvey, RootSurvey};
-use dfs_core::types::{FileId, GroupId, LogIndex, NodeId, ReplicaId};
+use dfs_core::types::{GroupId, LogIndex, NodeId, ReplicaId};
 use dfs_proto::RecoveredGroup;
-use dfs_shard::txn::survey::{MountSurvey, ShardSurvey};
+use dfs_shard::txn::survey::{MountSurvey, MoveId, ShardSurvey};
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -142,8 +142,8 @@ impl Survey {
         groups.into_iter().map(describe).collect()
     }
 
-    /// Returns the entries that have recently left a shard.
-    pub fn exported(&self) -> BTreeSet<FileId> {
+    /// Returns the recent moves out of any shard.
+    pub fn exported(&self) -> BTreeSet<MoveId> {
         let exports = self.shards().into_values().flat_map(|it| &it.exports);
         exports.map(|(id, _)| *id).collect()
     }

@@ -9,11 +9,11 @@ use crate::recovery::messages::{
 use bytes::Bytes;
 use dfs_core::codec;
 use dfs_core::error::{Code, Error, Result};
-use dfs_core::types::{FileId, GroupId, NodeId, ReplicaId};
+use dfs_core::types::{GroupId, NodeId, ReplicaId};
 use dfs_proto::call;
 use dfs_raft::{AppliedMark, intact_end, term_of_vote, voter_sets};
 use dfs_shard::schema::steps::TxnStep;
-use dfs_shard::txn::survey::survey;
+use dfs_shard::txn::survey::{MoveId, survey};
 use dfs_store::meta::ReadView;
 use dfs_store::wal::CorruptEntry;
 use futures::future::join_all;
@@ -114,7 +114,7 @@ impl Recovery {
         (group, replica): (GroupId, ReplicaId),
         awaits_repair: bool,
         corrupt: &[CorruptEntry],
-        moved: &BTreeSet<FileId>,
+        moved: &BTreeSet<MoveId>,
     ) -> Result<(GroupId, ReplicaSurvey)> {
         let is_broken = self.replicas.is_broken(group, replica);
         let state = match self.replicas.raft(group) {

@@ -7,7 +7,7 @@ use crate::recovery::survey::Survey;
 use dfs_core::types::{ClusterIncarnation, FileId, GroupId, Inode, LogIndex, NodeId, ReplicaId};
 use dfs_shard::schema::records::ParentLink;
 use dfs_shard::schema::steps::RecoveryStep;
-use dfs_shard::txn::survey::{MountSurvey, ShardSurvey};
+use dfs_shard::txn::survey::{MountSurvey, MoveId, ShardSurvey};
 use dfs_store::recovery_file::Ban;
 use dfs_store::wal::LogPosition;
 use proptest::collection::vec;
@@ -165,11 +165,31 @@ fn an_export_is_salvaged_only_while_no_transaction_is_in_doubt() {
     }
     assert_eq!(next_step(&survey, &ban()), Step::Done);
     let shard = first_shard(&mut survey);
-    (shard.exports, shard.in_doubt) = (vec![(FileId(5), "key".into())], vec![FIRST]);
+    (shard.exports, shard.in_doubt) = (vec![(MoveId(5), "key".into())], vec![FIRST]);
     assert!(matches!(next_step(&survey, &ban()), Step::Wait(_)));
     first_shard(&mut survey).in_doubt.clear();
     let salvage = (FIRST, RecoveryStep::SalvageExport("key".into()));
     assert_eq!(next_step(&survey, &ban()), Step::Change(vec![salvage]));
+}
+
+#[test]
+fn a_removed_shard_is_kept_if_it_has_the_last_copy_of_an_entry() {
+    let mut survey = survivors(&[1, 2, 3]);
+    for group in [ROOT, FIRST] {
+        replica(&mut survey, 1, group).state = ReplicaState::Leader;
+    }
+    let mut child = replica(&mut survey, 1, FIRST).clone();
+    child.contents = Some(Contents::Shard(ShardSurvey {
+        exports: vec![(MoveId(5), "key".into())],
+        ..first_shard(&mut survey).clone()
+    }));
+    let node = survey.nodes.get_mut(&NodeId(1)).unwrap();
+    node.replicas.insert(CHILD, child);
+    first_shard(&mut survey).mounts.push(mount(FIRST, CHILD, 2));
+    let unmount = (FIRST, RecoveryStep::Unmount(CHILD));
+    assert_eq!(next_step(&survey, &ban()), Step::Change(vec![unmount]));
+    first_shard(&mut survey).imports.push(MoveId(5));
+    assert_eq!(next_step(&survey, &ban()), Step::Done);
 }
 
 fn link(parent: GroupId) -> ParentLink {

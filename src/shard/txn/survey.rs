@@ -10,14 +10,29 @@ use crate::state::write_batch::WriteBatch;
 use crate::state::{mounts, resolve};
 use bytes::Bytes;
 use dfs_core::error::Result;
-use dfs_core::types::{ClusterIncarnation, FileId, GroupId, Inode, Revision};
+use dfs_core::types::{ClusterIncarnation, FileId, GroupId, Inode, Revision, TxnId};
 use dfs_store::KeyspaceRead;
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
-/// Number of the newest change rows that are searched for imports. An older import counts as lost,
-/// which leaves a needless copy in `lost+found`.
+/// Number of the newest change rows that are searched for the halves of moves. An older move counts
+/// as lost, which leaves a needless copy in `lost+found`.
 const CHANGES_SEARCHED_MAX: usize = 100_000;
+
+/// Identifies one move of one entry between two shards, both of which compute it. The file id would
+/// not do: the target may remember an earlier arrival of the entry, and have lost the latest.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct MoveId(pub u64);
+
+impl MoveId {
+    /// Stands for a move whose change row was not found. It matches no arrival.
+    const UNKNOWN: MoveId = MoveId(0);
+
+    fn new(txn: TxnId, entry: FileId) -> MoveId {
+        let hash = xxhash_rust::xxh3::xxh3_64_with_seed(&entry.0.to_le_bytes(), txn.0);
+        MoveId(hash.max(1))
+    }
+}
 
 /// One state of a shard, as far as it concerns other shards.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -33,10 +48,10 @@ pub struct ShardSurvey {
     pub mounts: Vec<MountSurvey>,
     /// The other shard of each transaction that is not finished.
     pub in_doubt: Vec<GroupId>,
-    /// The entries that recently moved to another shard, each with the key of its hidden row.
-    pub exports: Vec<(FileId, Bytes)>,
-    /// Those of the requested entries that arrived from another shard.
-    pub imports: Vec<FileId>,
+    /// The recent moves to another shard, each with the key of the entry's hidden row.
+    pub exports: Vec<(MoveId, Bytes)>,
+    /// Those of the requested moves that arrived in this shard.
+    pub imports: Vec<MoveId>,
 }
 
 /// A child shard, as its parent knows it.
@@ -51,11 +66,11 @@ pub struct MountSurvey {
     pub link: Option<ParentLink>,
 }
 
-/// Surveys a shard. `moved` are the entries whose arrival is in question.
+/// Surveys a shard. `moved` are the moves whose arrival is in question.
 ///
 /// # Errors
 /// `corrupt` for a corrupt record.
-pub fn survey(view: &dyn KeyspaceRead, moved: &BTreeSet<FileId>) -> Result<ShardSurvey> {
+pub fn survey(view: &dyn KeyspaceRead, moved: &BTreeSet<MoveId>) -> Result<ShardSurvey> {
     let header = read::header(view)?;
     let is_removed = read::is_removed(view)?;
     let unfinished = transactions(view)?.into_iter();
@@ -104,14 +119,30 @@ pub(super) fn is_export(row: &Deleted) -> bool {
     row.is_hidden() && row.due == row.at.plus_ms(EXPORT_RETENTION_MS)
 }
 
-fn exports(view: &dyn KeyspaceRead, header: &Header) -> Result<Vec<(FileId, Bytes)>> {
+fn exports(view: &dyn KeyspaceRead, header: &Header) -> Result<Vec<(MoveId, Bytes)>> {
     let (prefix, mut found) = (keys::rows_of(keys::DELETED, header.root), Vec::new());
+    // A hidden row has the time of the change row that names its transaction.
+    let mut unmatched = BTreeMap::new();
     view.scan(&prefix, keys::after(&prefix).as_deref(), &mut |key, row| {
         let row: Deleted = decode(row)?;
         if is_export(&row) {
-            found.push((row.entry.id(), Bytes::copy_from_slice(key)));
+            unmatched.insert((row.entry.id(), row.at), found.len());
+            found.push((MoveId::UNKNOWN, Bytes::copy_from_slice(key)));
         }
         Ok(true)
+    })?;
+    visit_changes(view, header, |row| {
+        let left = match row.change {
+            Change::Removed => Some(row.id),
+            Change::Exchanged { other, .. } => Some(other),
+            _ => None,
+        };
+        if let Some((txn, id)) = row.txn.zip(left)
+            && let Some(at) = unmatched.remove(&(id, row.time))
+        {
+            found[at].0 = MoveId::new(txn, id);
+        }
+        !unmatched.is_empty()
     })?;
     Ok(found)
 }
@@ -119,27 +150,37 @@ fn exports(view: &dyn KeyspaceRead, header: &Header) -> Result<Vec<(FileId, Byte
 fn imports(
     view: &dyn KeyspaceRead,
     header: &Header,
-    moved: &BTreeSet<FileId>,
-) -> Result<Vec<FileId>> {
-    let (mut revision, mut found) = (header.revision, Vec::new());
-    let rows = if moved.is_empty() {
-        0
-    } else {
-        CHANGES_SEARCHED_MAX
-    };
-    for _ in 0..rows {
+    moved: &BTreeSet<MoveId>,
+) -> Result<Vec<MoveId>> {
+    let mut found = Vec::new();
+    visit_changes(view, header, |row| {
+        let arrived = matches!(row.change, Change::Created(_) | Change::Exchanged { .. });
+        let id = row.txn.map(|txn| MoveId::new(txn, row.id));
+        found.extend(id.filter(|id| arrived && moved.contains(id)));
+        found.len() < moved.len()
+    })?;
+    Ok(found)
+}
+
+/// Visits the change rows from the newest backwards, for as long as `visit` returns true.
+fn visit_changes(
+    view: &dyn KeyspaceRead,
+    header: &Header,
+    mut visit: impl FnMut(&ChangeRow) -> bool,
+) -> Result<()> {
+    let mut revision = header.revision;
+    for _ in 0..CHANGES_SEARCHED_MAX {
         let Some(row) = view.get(&keys::change(revision))? else {
             break;
         };
         let row: ChangeRow = decode(&row)?;
-        let arrived = matches!(row.change, Change::Created(_) | Change::Exchanged { .. });
-        if arrived && row.txn.is_some() && moved.contains(&row.id) {
-            found.push(row.id);
+        if !visit(&row) {
+            break;
         }
         revision = match row.change {
             Change::Recovered { after } => after,
             _ => Revision(revision.0.saturating_sub(1)),
         };
     }
-    Ok(found)
+    Ok(())
 }

@@ -10,7 +10,7 @@ use crate::txn::recovery::empty_shard;
 use crate::txn::survey::{ShardSurvey, survey};
 use dfs_core::error::Reason;
 use dfs_core::types::Precondition::{Absent, Matches};
-use dfs_core::types::Replacement::Never;
+use dfs_core::types::Replacement::{Exchange, Never};
 use dfs_core::types::{ClusterIncarnation, FileId, GroupId, Inode, ShardTime};
 use dfs_proto::Removal;
 use std::collections::BTreeSet;
@@ -150,14 +150,39 @@ fn a_prepared_move_whose_decision_is_lost_goes_to_lost_and_found() {
 fn an_export_is_matched_with_its_import_or_salvaged() {
     let mut set = ShardSet::with(&[], &["/s"]);
     let (target, id) = (set.at("/s"), set.op(put("/f", "text", Absent)).etag.id);
-    let imports = |set: &ShardSet| survey(&set.state(target), &[id].into()).unwrap().imports;
-    assert_eq!(imports(&set), []);
     set.op(rename("/f", "/s/f", Never));
     set.recover(target, RAISE);
-    assert_eq!(imports(&set), [id]);
-    let (exported, key) = set.survey(FIRST).exports.remove(0);
-    assert_eq!(exported, id);
+    let (moved, key) = set.survey(FIRST).exports.remove(0);
+    let found = survey(&set.state(target), &[moved].into()).unwrap();
+    assert_eq!(found.imports, [moved]);
     set.recover(FIRST, RecoveryStep::SalvageExport(key));
     assert_eq!(set.survey(FIRST).exports, []);
     assert!(set.has(FIRST, &format!("/lost+found/inode-{id}")));
+}
+
+#[test]
+fn an_earlier_arrival_of_an_entry_does_not_stand_for_a_lost_one() {
+    for replace in [Never, Exchange] {
+        let mut set = ShardSet::with(&[], &["/s"]);
+        let target = set.at("/s");
+        set.op(put("/f", "text", Absent));
+        if replace == Exchange {
+            set.op(put("/s/f", "other", Absent));
+        }
+        for (from, to) in [("/f", "/s/f"), ("/s/f", "/f")] {
+            set.op(rename(from, to, replace));
+            set.client.time += 1;
+        }
+        let exports = |set: &ShardSet| -> BTreeSet<_> {
+            let all = set.survey(FIRST).exports.into_iter();
+            all.map(|(id, _)| id).collect()
+        };
+        let earlier = exports(&set);
+        set.op(rename("/f", "/s/f", replace));
+        let all = exports(&set);
+        // A target that has lost the last move reports only the earlier ones.
+        assert_eq!(all.difference(&earlier).count(), 1);
+        let arrived = survey(&set.state(target), &all).unwrap().imports;
+        assert_eq!(BTreeSet::from_iter(arrived), all);
+    }
 }
