@@ -143,6 +143,12 @@ impl Run {
             invariants::links::check(self);
             invariants::epochs::check(self);
         }
+        if schedule.has(FaultKind::LostQuorum)
+            && self.violations.is_empty()
+            && let Err(error) = self.lose_quorum_and_recover()
+        {
+            self.violations.push(error.to_string());
+        }
         recovery_time
     }
 

@@ -6,6 +6,7 @@
 //!  ├─ inject ─ nemesis      fault schedule, operator, garbage traffic
 //!  ├─ workload              clients at work; records the history
 //!  ├─ invariants ─ checker  is the history linearizable?
+//!  ├─ disaster              the last phase of some runs: a lost quorum and its recovery
 //!  └─ harness               cluster ─ process ─ host (disk, clocks, incarnations)
 //!                                   └ world (time) ─ network ─ socket (for quinn)
 //! scenarios ─ directed tests of one fault each, on the same harness
@@ -25,6 +26,7 @@
 #![cfg(test)]
 
 mod checker;
+mod disaster;
 mod driver;
 mod harness;
 mod inject;

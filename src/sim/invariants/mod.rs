@@ -15,6 +15,7 @@
 //! | `links` | what a shard has stored about its ancestors equals their records | at the end |
 //! | `epochs` | a chunk sent under a closed ring epoch is rejected | at the end |
 //! | `histories` | each directory's history is linearizable | at the end |
+//! | `recovered` | what the survivors had is kept, and nothing is issued twice | after a recovery |
 //!
 //! In addition, the harness reports every panic, and the file workload checks that every read
 //! returns content that a client wrote.
@@ -26,6 +27,7 @@ pub mod histories;
 pub mod links;
 pub mod members;
 pub mod owners;
+pub mod recovered;
 pub mod renames;
 pub mod replicas;
 pub mod served;

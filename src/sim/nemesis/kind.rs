@@ -58,6 +58,8 @@ pub enum FaultKind {
     DoubleLoss,
     /// Nodes have two chunk directories, and one node loses one of them.
     ChunkDiskLoss,
+    /// After all other checks, a majority is lost for good and the operator recovers the cluster.
+    LostQuorum,
 }
 
 pub const KINDS: [FaultKind; 28] = [

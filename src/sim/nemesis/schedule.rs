@@ -14,6 +14,8 @@ use std::time::Duration;
 
 /// One in this many seeds splits shards, in addition to its other faults.
 const SPLITS_ONE_IN: u32 = 3;
+/// One in this many seeds ends with a lost quorum: 1, 5, 9 and so on.
+const LOST_QUORUM_ONE_IN: u64 = 4;
 
 /// The faults of one run.
 #[derive(Clone, Debug, PartialEq)]
@@ -121,6 +123,9 @@ pub fn generate(seed: u64, size: Size) -> Schedule {
         kinds.push(kind);
         let at = builder.random_millis(200, last.max(200));
         builder.add_fault(kind, at);
+    }
+    if seed % LOST_QUORUM_ONE_IN == 1 {
+        kinds.push(FaultKind::LostQuorum);
     }
     let mut actions = builder.actions;
     actions.sort_by_key(|(at, _)| *at);
@@ -293,8 +298,8 @@ impl ScheduleBuilder {
                 };
                 self.push(at, action);
             }
-            // The quiet phase runs after the fault phase.
-            FaultKind::Quiet => {}
+            // These have their own phases, after the fault phase.
+            FaultKind::Quiet | FaultKind::LostQuorum => {}
             FaultKind::LeaderKills => {
                 for second in 0..self.rng.random_range(3..8) {
                     let down = self.random_millis(1, 1_500);

@@ -93,20 +93,41 @@ async fn read_all(connector: Connector) {
     }
 }
 
-#[test]
-fn handoff_copies_satisfy_writes_while_owners_are_full() {
+/// Returns a cluster in which these nodes have no space for chunks.
+fn with_full(nodes: Range<usize>) -> SimCluster {
     let mut cluster = SimCluster::new(&SimConfig::lan(12, NODES));
     (0..NODES).for_each(|node| cluster.start_node(node));
     let serve = |cluster: &SimCluster| (0..NODES).all(|node| cluster.is_serving(node));
     assert!(cluster.run_until(START_TIMEOUT, serve), "the start");
     run_client(&mut cluster, wait_for_full_ring);
-    for node in FULL {
+    for node in nodes {
         let left = (LOW_SPACE_BYTES + SCARCE_SPACE_BYTES) / 2;
         cluster.node(node).fill_up(left);
     }
     // Wait until the nodes notice and transfer leadership away.
     let seen = cluster.world.now() + Duration::from_secs(5);
     cluster.run_until(NEVER, |cluster| cluster.world.now() >= seen);
+    cluster
+}
+
+/// A commit that names stored chunks needs as many copies of them as an upload does.
+#[test]
+fn a_chunk_with_too_few_copies_is_not_acknowledged_by_reference() {
+    run_client(&mut with_full(2..5), |connector| async move {
+        let (client, from, to) = (connector.connect().await, path(0), path(1));
+        let [one, quorum] = [Ack::One, Ack::Quorum].map(|ack| PutOptions {
+            ack,
+            ..PutOptions::default()
+        });
+        client.put_bytes(content(0), &from, &one).await.unwrap();
+        client.copy(&from, None, &to, &quorum).await.unwrap_err();
+        client.copy(&from, None, &to, &one).await.unwrap();
+    });
+}
+
+#[test]
+fn handoff_copies_satisfy_writes_while_owners_are_full() {
+    let mut cluster = with_full(FULL);
     run_client(&mut cluster, put_all);
     run_client(&mut cluster, read_all);
 

@@ -3,6 +3,7 @@
 //! - `files`: file operations for the checker, with their `content` and the `recorder`
 //! - `edits`, `appends`, `long_read`: changes to parts of files, and reads that outlive them
 //! - `cross_shard_rename`, `subtree_rename`, `batch`: operations that span shards
+//! - `witnesses`: changes around a lost quorum
 
 pub(crate) mod appends;
 pub(crate) mod batch;
@@ -13,3 +14,4 @@ pub(crate) mod files;
 pub(crate) mod long_read;
 pub(crate) mod recorder;
 pub(crate) mod subtree_rename;
+pub(crate) mod witnesses;

@@ -1,0 +1,256 @@
+//! The last phase of a run with a lost quorum: a majority of the root group's voters is lost for
+//! good, and the operator follows the procedure for that. Called by the driver.
+//!
+//! A recovery may lose acknowledged changes, so the histories end before this phase. It starts from
+//! a cluster that has passed all other checks, in which the replicas of each group are equal.
+
+use crate::harness::host::CrashKind;
+use crate::invariants::{self, recovered};
+use crate::run::Run;
+use crate::workload::witnesses::{self, Issued};
+use dfs_client::Client;
+use dfs_core::error::{Error, Result};
+use dfs_core::limits::COPIES;
+use dfs_core::types::{GroupId, NodeId};
+use dfs_proto::RecoveryRequest;
+use futures::future::join_all;
+use parking_lot::Mutex;
+use rand::rngs::StdRng;
+use rand::seq::SliceRandom;
+use rand::{Rng, SeedableRng};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// Timeout for one request.
+const TIMEOUT: Duration = Duration::from_secs(15);
+/// Timeout for one task of the operator.
+const TASK_TIMEOUT: Duration = Duration::from_secs(300);
+/// How often the operator tries a command of the recovery, and the pause in between.
+const ATTEMPTS_MAX: u32 = 8;
+const RETRY_INTERVAL: Duration = Duration::from_secs(2);
+/// Time in which a lost node that returns must have stopped.
+const RETURN_TIMEOUT: Duration = Duration::from_secs(15);
+
+/// The lost hosts, with the ids of their nodes.
+type Lost = BTreeMap<usize, NodeId>;
+
+impl Run {
+    /// Runs the phase. An error is a violation after which it cannot go on.
+    pub fn lose_quorum_and_recover(&mut self) -> Result<()> {
+        self.rng = StdRng::seed_from_u64(self.seed ^ 0x6c6f_7374);
+        self.task("preparing", |client| async move {
+            witnesses::prepare(&client).await
+        })?;
+        invariants::health::check(self);
+        invariants::replicas::check(self);
+        let before = Arc::new(self.task("the first reading", |client| async move {
+            recovered::read_files(&client).await
+        })?);
+        let issued = Issued::default();
+        (issued.0.lock()).extend(before.values().map(|(etag, _)| *etag));
+
+        let lost = self.lose_quorum(&issued)?;
+        self.recover(&lost)?;
+        self.recorder.checked("recoveries");
+        let may_be_lost = lost.len() >= COPIES;
+        let kept = move |client: Client| async move {
+            recovered::check_kept(&client, &before, may_be_lost).await
+        };
+        self.check("after the recovery", kept.clone())?;
+        self.check("new writes", |client| async move {
+            recovered::check_new(&client, &issued).await
+        })?;
+
+        self.bring_back(&lost);
+        self.replace(&lost);
+        self.task("finishing the recovery", |client| async move {
+            repeat(&client, RecoveryRequest::Finish).await?;
+            client.gc(true).await
+        })?;
+        if !may_be_lost {
+            invariants::health::check(self);
+        }
+        self.check("at the end of the recovery", kept)?;
+        invariants::replicas::check(self);
+        invariants::links::check(self);
+        Ok(())
+    }
+
+    /// Cuts the lost nodes off from each survivor at a time of its own, so that the groups lose
+    /// different entries, and then stops them and the clients.
+    fn lose_quorum(&mut self, issued: &Issued) -> Result<Lost> {
+        let (issued, seed) = (issued.clone(), self.rng.random::<u64>());
+        (self.cluster).start_client(0, TIMEOUT, |connector| async move {
+            let client = connector.connect().await;
+            let work = |n| witnesses::work(client.clone(), issued.clone(), n, seed ^ n as u64);
+            join_all((0..witnesses::ITEMS).map(work)).await;
+        });
+        self.pass_up_to(2_500);
+        let lost = self.choose_majority()?;
+        let mut links = Vec::new();
+        for survivor in self.survivors(&lost) {
+            links.extend(lost.keys().map(|node| (*node, survivor)));
+        }
+        links.shuffle(&mut self.rng);
+        for (one, other) in links.iter().copied() {
+            let (one, other) = (self.cluster.host_of(one), self.cluster.host_of(other));
+            (self.cluster.world.network)
+                .update_faults(|faults| faults.blocked_links.extend([(one, other), (other, one)]));
+            self.pass_up_to(1_500 / links.len() as u64);
+        }
+        self.pass_up_to(1_000);
+        for node in lost.keys() {
+            self.cluster.set_in_use(*node, false);
+        }
+        self.cluster.stop_client(0);
+        (self.cluster.world.network).update_faults(|faults| faults.blocked_links.clear());
+        self.pass_up_to(8_000);
+        Ok(lost)
+    }
+
+    /// Returns a bare majority of the root group's voters. No group has fewer voters, so each keeps
+    /// a replica.
+    fn choose_majority(&mut self) -> Result<Lost> {
+        let mut replicas = self.cluster.replica_statuses().into_iter();
+        let root = replicas.find(|it| it.status.group == GroupId::ROOT && it.is_leader);
+        let root = root.ok_or_else(|| Error::failed("the root group has no leader"))?;
+        let mut voters: Vec<NodeId> = root.status.voters.iter().map(|it| it.1).collect();
+        voters.shuffle(&mut self.rng);
+        voters.truncate(voters.len() / 2 + 1);
+        let hosts = self.cluster.nodes_in_use().into_iter();
+        let nodes = hosts.filter_map(|host| Some((host, self.cluster.id_of(host)?)));
+        Ok(nodes.filter(|(_, id)| voters.contains(id)).collect())
+    }
+
+    fn survivors(&self, lost: &Lost) -> Vec<usize> {
+        let mut nodes = self.cluster.nodes_in_use();
+        nodes.retain(|node| !lost.contains_key(node));
+        nodes
+    }
+
+    /// Runs `dfs recover`. In half of the runs, a survivor loses power during a first attempt.
+    fn recover(&mut self, lost: &Lost) -> Result<()> {
+        let request = RecoveryRequest::Start {
+            lost: lost.values().copied().collect(),
+            dry_run: false,
+        };
+        if self.rng.random() {
+            let request = request.clone();
+            (self.cluster).start_client(0, TIMEOUT, |connector| async move {
+                // Ignore the result: the request is repeated below.
+                let _ = connector.connect().await.recover(request).await;
+            });
+            self.pass_up_to(5_000);
+            let survivors = self.survivors(lost);
+            let node = survivors[self.rng.random_range(0..survivors.len())];
+            let down = Duration::from_millis(self.rng.random_range(1..1_500));
+            (self.cluster).stop_node(node, CrashKind::PowerCut, Some(down));
+            self.cluster.stop_client(0);
+        }
+        self.task("the recovery", |client| async move {
+            repeat(&client, request).await
+        })
+    }
+
+    /// Starts the lost nodes together on their old disks. Each must stop without having served.
+    fn bring_back(&mut self, lost: &Lost) {
+        // This excuses their failed starts.
+        self.leaving.extend(lost);
+        for node in lost.keys() {
+            self.cluster.set_in_use(*node, true);
+            self.cluster.start_node(*node);
+        }
+        let (end, mut running) = (self.cluster.world.now() + RETURN_TIMEOUT, lost.clone());
+        while !running.is_empty() {
+            self.cluster.step();
+            self.check_step_invariants();
+            running.retain(|node, _| self.cluster.node(*node).is_alive());
+            let serving = lost.keys().find(|node| self.cluster.is_serving(**node));
+            if serving.is_some() || self.cluster.world.now() >= end {
+                let text = format!("lost nodes go on: {running:?}; serving: {serving:?}");
+                return self.violations.push(text);
+            }
+        }
+    }
+
+    /// Joins new nodes on the lost hosts. They must get new ids.
+    fn replace(&mut self, lost: &Lost) {
+        let known: Vec<NodeId> = self.owners.values().copied().collect();
+        for node in lost.keys() {
+            self.cluster.wipe(*node, Duration::from_millis(1));
+        }
+        invariants::members::check(self);
+        for id in lost.keys().filter_map(|node| self.cluster.id_of(*node)) {
+            if known.contains(&id) {
+                let text = format!("the node id {id} was issued twice");
+                self.violations.push(text);
+            }
+        }
+    }
+
+    /// Lets a random time pass.
+    fn pass_up_to(&mut self, ms: u64) {
+        let time = Duration::from_millis(self.rng.random_range(0..=ms));
+        self.run_checked(time, || false);
+    }
+
+    fn run_checked(&mut self, timeout: Duration, done: impl Fn() -> bool) {
+        let end = self.cluster.world.now() + timeout;
+        while self.cluster.world.now() < end && !done() {
+            self.cluster.step();
+            self.check_step_invariants();
+        }
+    }
+
+    /// Runs a task that returns violations.
+    fn check<F>(
+        &mut self,
+        what: &str,
+        work: impl FnOnce(Client) -> F + Send + 'static,
+    ) -> Result<()>
+    where
+        F: Future<Output = Result<Vec<String>>> + Send + 'static,
+    {
+        let found = self.task(what, work)?.into_iter();
+        (self.violations).extend(found.map(|text| format!("{what}: {text}")));
+        Ok(())
+    }
+
+    /// Runs a task of the operator in a new client.
+    fn task<T: Send + 'static, F>(
+        &mut self,
+        what: &str,
+        work: impl FnOnce(Client) -> F + Send + 'static,
+    ) -> Result<T>
+    where
+        F: Future<Output = Result<T>> + Send + 'static,
+    {
+        let (now, trace) = (self.cluster.world.now(), &self.cluster.trace);
+        trace.record(now, format_args!("operator: {what}"));
+        let (reader, result) = (self.hosts.reader_client(), Arc::new(Mutex::new(None)));
+        let slot = result.clone();
+        self.cluster
+            .start_client(reader, TIMEOUT, |connector| async move {
+                let client = connector.connect().await;
+                let done = work(client).await;
+                *slot.lock() = Some(done);
+            });
+        self.run_checked(TASK_TIMEOUT, || result.lock().is_some());
+        self.cluster.stop_client(reader);
+        let done = result.lock().take();
+        let done = done.unwrap_or_else(|| Err(Error::failed("it took too long")));
+        done.map_err(|error| Error::failed(format!("{what}: {error}")))
+    }
+}
+
+/// Repeats a request until it succeeds, as the operator is told to.
+async fn repeat(client: &Client, request: RecoveryRequest) -> Result<()> {
+    for _ in 1..ATTEMPTS_MAX {
+        if client.recover(request.clone()).await.is_ok() {
+            return Ok(());
+        }
+        tokio::time::sleep(RETRY_INTERVAL).await;
+    }
+    client.recover(request).await.map(drop)
+}

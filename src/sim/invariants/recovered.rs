@@ -1,0 +1,91 @@
+//! Invariant: a recovery from a lost quorum keeps every file that the survivors had, and issues no
+//! file id or ETag a second time. Checked by `disaster`.
+
+use crate::workload::cross_shard_rename::path;
+use crate::workload::witnesses::{self, HOT, Issued, TOP};
+use dfs_client::{Client, GetOptions, ListOptions, NoProgress};
+use dfs_core::error::Result;
+use dfs_core::types::{ChunkHash, DfsPath, ETag};
+use dfs_proto::EntryInfo;
+use futures::future::join_all;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// The current version of every file, and the hash of what reading it returned.
+pub type Files = BTreeMap<DfsPath, (ETag, Result<ChunkHash>)>;
+
+/// Reads all files.
+pub async fn read_files(client: &Client) -> Result<Files> {
+    let (mut pending, mut found) = (vec![DfsPath::root()], Vec::new());
+    while let Some(dir) = pending.pop() {
+        let options = ListOptions {
+            attrs: true,
+            ..ListOptions::default()
+        };
+        for (name, info) in client.list_all(&dir, options).await?.entries {
+            match info {
+                EntryInfo::File(file) => found.push((dir.join(&name)?, file.etag())),
+                EntryInfo::Dir(_) | EntryInfo::Bare { .. } => pending.push(dir.join(&name)?),
+            }
+        }
+    }
+    let read = |(file, etag): (DfsPath, ETag)| async move {
+        let (mut bytes, options) = (Vec::new(), GetOptions::default());
+        let done = client.cat(&file, &mut bytes, &options, &NoProgress).await;
+        (file, (etag, done.map(|_| ChunkHash::of(&bytes))))
+    };
+    Ok(join_all(found.into_iter().map(read))
+        .await
+        .into_iter()
+        .collect())
+}
+
+/// Compares the files with those that all replicas had `before`. If all copies of a chunk
+/// `may_be_lost`, a file may be unreadable, provided that fsck names a missing chunk of it.
+pub async fn check_kept(client: &Client, before: &Files, may_be_lost: bool) -> Result<Vec<String>> {
+    let (now, mut violations) = (read_files(client).await?, Vec::new());
+    let problems = match may_be_lost {
+        true => client.fsck(&DfsPath::root(), false).await?.problems,
+        false => Vec::new(),
+    };
+    // Other problems are of chunks too, as long as the survivors are still copying them.
+    let of_records = problems.iter().filter(|text| !text.contains(": chunk "));
+    violations.extend(of_records.map(|text| format!("fsck finds: {text}")));
+    for (file, (_, content)) in &now {
+        let names_it = |text: &String| text.contains(file.as_str()) && text.ends_with("is missing");
+        if let Err(error) = content
+            && !problems.iter().any(names_it)
+        {
+            violations.push(format!("{file} cannot be read: {error}"));
+        }
+    }
+    for (file, (etag, content)) in before {
+        let may_have_moved = file.is_at_or_below(&path(TOP));
+        let is_hot = may_have_moved && file.name().is_some_and(|name| name.as_str() == HOT);
+        let is_kept = now.iter().any(|(at, (found, read))| {
+            let is_same = found == etag && (read.is_err() || read == content);
+            (at == file || may_have_moved) && (is_same || is_hot && found.id == etag.id)
+        });
+        if !is_kept {
+            violations.push(format!("{file} is lost; it had the ETag {etag}"));
+        }
+    }
+    Ok(violations)
+}
+
+/// Creates one file and overwrites another in each directory of the workload. Compares their ETags
+/// with those that were issued before.
+pub async fn check_new(client: &Client, issued: &Issued) -> Result<Vec<String>> {
+    let (issued, mut violations) = (issued.0.lock().clone(), Vec::new());
+    let ids: BTreeSet<_> = issued.iter().map(|etag| etag.id).collect();
+    for dir in witnesses::dirs() {
+        let new = witnesses::write(client, &path(&format!("{dir}/recovered")), 0).await?;
+        if ids.contains(&new.id) {
+            violations.push(format!("{dir}: the file id {} was issued twice", new.id));
+        }
+        let hot = witnesses::write(client, &path(&format!("{dir}/{HOT}")), 0).await?;
+        if issued.contains(&hot) {
+            violations.push(format!("{dir}: the ETag {hot} was issued twice"));
+        }
+    }
+    Ok(violations)
+}
