@@ -95,22 +95,23 @@ impl PageSet {
     }
 }
 
-/// Returns the pages that are free in the state of `transaction` and in all later ones. No commit
-/// may run meanwhile.
+/// Returns the pages that are free in all states from the transaction `oldest` to `last`, which is
+/// the last one committed. No commit may run meanwhile.
 ///
 /// # Errors
-/// Any I/O error; `InvalidData` if the free list is corrupt.
-pub(super) fn free_pages(file: File, transaction: u64) -> io::Result<PageSet> {
+/// Any I/O error; `InvalidData` if the meta page of `last` or its free list is corrupt.
+pub(super) fn free_pages(file: File, oldest: u64, last: u64) -> io::Result<PageSet> {
     let corrupt = |what| io::Error::new(io::ErrorKind::InvalidData, format!("corrupt: {what}"));
     let (len, mut retries_left) = (file.metadata()?.len(), READ_RETRIES);
-    let newest = newest_meta(&file, &mut retries_left).filter(|it| it.transaction >= transaction);
+    // The other meta page will not do: its free list has pages that `last` has used again.
+    let newest = newest_meta(&file, &mut retries_left).filter(|it| it.transaction == last);
     let newest = newest.ok_or_else(|| corrupt("the newest meta page".to_owned()))?;
     let mut walk = Walk::new(file, len, &newest, retries_left);
     let pages = PageSet {
         page_bytes: newest.page_bytes as u64,
         bits: vec![0; (newest.last_page / 64 + 1) as usize],
     };
-    walk.collect = Some((transaction, pages));
+    walk.collect = Some((oldest, pages));
     match (walk.check_tree(newest.trees[0])?, walk.collect) {
         (None, Some((_, pages))) => Ok(pages),
         (what, _) => Err(corrupt(what.unwrap_or_default())),

@@ -8,7 +8,7 @@
 //!    transaction.** A page that transaction T freed is part of the states before T.
 //! 3. The newest state is durable, because every commit is synced and so are the meta pages on open.
 //!    A restart therefore never falls back to an older one, and it does not matter which holes
-//!    survive a power loss.
+//!    survive a power loss. Unlike LMDB, a release does not keep the state of the other meta page.
 
 use crate::real::lmdb::pages;
 use heed::{Env, RoTxn, WithoutTls};
@@ -81,7 +81,7 @@ pub(super) fn release(env: &Env<WithoutTls>, readers: &Readers, data: &Path) -> 
         let write_lock = env.write_txn().map_err(io::Error::other)?;
         let newest = write_lock.id() as u64 - 1;
         let oldest = readers.oldest().unwrap_or(newest);
-        let free = pages::free_pages(file.try_clone()?, oldest)?;
+        let free = pages::free_pages(file.try_clone()?, oldest, newest)?;
         match punch_batch(&file, &free, from)? {
             Some(next) => from = next,
             None => return Ok(()),
@@ -124,6 +124,7 @@ mod tests {
     use bytes::Bytes;
     use proptest::prelude::*;
     use std::collections::BTreeMap;
+    use std::os::unix::fs::FileExt;
 
     const MAP_BYTES: usize = 1 << 30;
     const MIB: u64 = 1 << 20;
@@ -169,6 +170,28 @@ mod tests {
             .commit((0..4_096).step_by(2).map(put).collect())
             .unwrap();
         assert!(contents(&*engine.begin_read().unwrap()) == before);
+    }
+
+    /// The free list of the previous state has pages that are in use again.
+    #[test]
+    fn nothing_is_released_if_the_newest_meta_page_is_corrupt() {
+        let dir = tempfile::tempdir().unwrap();
+        let engine = LmdbEngine::open(dir.path(), MAP_BYTES).unwrap();
+        let put = |number| KvOp::Put(key(number), vec![7; 100_000].into());
+        for op in [put(0), KvOp::Delete(key(0)), put(1)] {
+            engine.commit(vec![op]).unwrap();
+        }
+        let _reader = engine.begin_read().unwrap();
+        engine.commit(vec![put(2)]).unwrap();
+        let before = contents(&*engine.begin_read().unwrap());
+        let page = engine.env.info().last_txn_id as u64 % 2;
+        let magic = page * u64::from(engine.env.stat().page_size) + 16;
+        let data = dir.path().join("data.mdb");
+        let file = std::fs::File::options().write(true).open(data).unwrap();
+        file.write_all_at(&[0; 4], magic).unwrap();
+        let released = engine.release_free_space();
+        assert!(contents(&*engine.begin_read().unwrap()) == before);
+        released.unwrap_err();
     }
 
     #[test]
