@@ -239,7 +239,14 @@ impl ChunkDisks {
         let (dir, access) = (&failed.dir, &*setup.access);
         let new_disk = || WatchedDisk::new(access.disk(dir));
         let disk = Arc::clone(failed.replacement.lock().get_or_insert_with(new_disk));
-        if failed.is_draining || !disk.exists(&dir.join(REPLACE)).await.unwrap_or(false) {
+        // An error is expected while the failed disk is still mounted.
+        let is_declared = || async { disk.exists(&dir.join(REPLACE)).await.unwrap_or(false) };
+        if failed.is_draining || !is_declared().await {
+            if disk.health.has_failed() {
+                let why = "the directory hung, so the node no longer looks there; mount a new disk, \
+                           create the file `replace` on it and restart the node";
+                return Err(Error::failed(why));
+            }
             return Ok(());
         }
         match inspect(&*disk, dir, Some(setup.owner)).await {
@@ -252,12 +259,14 @@ impl ChunkDisks {
             Found::Foreign(other) => return Err(foreign_disk_error(dir, other, Some(setup.owner))),
             Found::Unreadable(error) => return Err(error),
         }
-        let planned = PlannedDisk {
-            dir: dir.clone(),
-            is_draining: false,
-            locked: Ok(LockedDir::lock(access, dir, None).await?),
-        };
-        let new = open(setup, planned).await;
+        let locked = LockedDir::lock(access, dir, None).await?;
+        let new = Arc::new(match ChunkDisk::open(setup, dir, false, locked).await {
+            Ok(new) => new,
+            // The next check tries again. Counting each attempt as a change would restart the
+            // backfill scan every second.
+            Err(error) if is_declared().await => return Err(error),
+            Err(error) => ChunkDisk::failed(dir, false, describe(&error)),
+        });
         new.check(true).await;
         {
             let mut members = self.members.write();

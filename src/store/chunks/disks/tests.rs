@@ -339,6 +339,36 @@ async fn a_disk_is_replaced_while_the_node_runs_or_is_stopped() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_replacement_that_cannot_be_written_is_reported_and_changes_nothing() {
+    let mut host = Host::new();
+    let set = host.start(&["/a", "/b"]).await;
+    SimDisks::erase(&host.disks["/b"], "/b").await;
+    set.check().await;
+    SimDisks::mark_replacement(&host.disks["/b"], "/b").await;
+    host.fail_all("/b", OpKind::Rename);
+    for _ in 0..3 {
+        set.check().await;
+        assert_eq!(set.changes(), 1);
+        assert_warns(&set, "its replacement cannot be used");
+    }
+    host.disks["/b"].clear_faults();
+    set.check().await;
+    assert_eq!((set.changes(), set.warnings()), (2, vec![]));
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_warning_asks_for_a_restart_once_the_search_for_a_replacement_has_hung() {
+    let mut host = Host::new();
+    let set = host.start(&["/a"]).await;
+    SimDisks::erase(&host.disks["/a"], "/a").await;
+    set.check().await;
+    let searched = set.disks()[0].replacement.lock().clone().unwrap();
+    searched.health.fail("it did not respond".to_owned());
+    set.check().await;
+    assert_warns(&set, "no longer looks there");
+}
+
+#[tokio::test(start_paused = true)]
 async fn an_old_disk_that_returns_leaves_one_intact_copy_of_each_chunk() {
     let mut host = Host::new();
     put_all(&*host.start(&["/a", "/b"]).await, 40).await;
