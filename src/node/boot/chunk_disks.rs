@@ -10,6 +10,7 @@ use dfs_env::{Disk, Env, KvEngine};
 use dfs_identity::{DirLock, NodeMeta};
 use dfs_store::chunks::{DISK_OPERATIONS_MAX, DiskAccess, DiskLock, DiskOwner, DiskPlan};
 use futures::future::BoxFuture;
+use std::collections::BTreeMap;
 use std::io::ErrorKind;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
@@ -24,7 +25,7 @@ const LINKS_MAX: u32 = 8;
 /// Checks and locks the chunk directories. `node` is `None` on a first start.
 ///
 /// # Errors
-/// As [`DiskPlan::new`].
+/// As [`DiskPlan::new`]; `usage` if two paths lead to one directory.
 pub(super) async fn check(
     env: &Env,
     settings: &ServerSettings,
@@ -32,8 +33,31 @@ pub(super) async fn check(
 ) -> Result<DiskPlan> {
     let data = resolved(&settings.data)?;
     let named: Result<Vec<PathBuf>> = settings.chunks.iter().map(|dir| resolved(dir)).collect();
+    let named = named?;
+    ensure_no_aliases(&data, &named)?;
     let access = Arc::new(RealDisks { env: env.clone() });
-    DiskPlan::new(env, access, &data, &named?, node.map(owner)).await
+    DiskPlan::new(env, access, &data, &named, node.map(owner)).await
+}
+
+/// Checks that different paths are different directories, which they need not be if a disk is
+/// mounted twice. The node would otherwise report its own lock as that of another process.
+fn ensure_no_aliases(data: &Path, named: &[PathBuf]) -> Result<()> {
+    let mut seen = BTreeMap::new();
+    for dir in [data].into_iter().chain(named.iter().map(PathBuf::as_path)) {
+        // The directory may not exist yet, so take the nearest one that does, and the rest.
+        let identity = dir.ancestors().find_map(|above| {
+            let found = above.metadata().ok()?;
+            Some((found.dev(), found.ino(), dir.strip_prefix(above).ok()?))
+        });
+        let other = identity.and_then(|identity| seen.insert(identity, dir));
+        if let Some(other) = other.filter(|other| *other != dir) {
+            let other = other.display();
+            let why = format!("this is the same directory as {other}, through another mount");
+            let hint = "give --chunks one separate directory for each disk";
+            return Err(Error::usage(why).at(dir.display()).hint(hint));
+        }
+    }
+    Ok(())
 }
 
 /// Returns what marks a disk as this node's.
@@ -151,5 +175,24 @@ mod tests {
             std::fs::create_dir_all(&expected).unwrap();
         }
         assert!(resolve(&top.join("cycle"), LINKS_MAX).starts_with(&top));
+    }
+
+    /// An unresolved symbolic link behaves like a second mount.
+    #[test]
+    fn two_paths_to_one_directory_are_rejected() {
+        let root = tempfile::tempdir().unwrap();
+        let path = |name: &str| root.path().join(name);
+        std::fs::create_dir(path("disk")).unwrap();
+        std::os::unix::fs::symlink(path("disk"), path("again")).unwrap();
+        let check = |data, named: [&str; 2]| ensure_no_aliases(&path(data), &named.map(path));
+        check("data", ["disk/a", "again/b"]).unwrap();
+        check("data", ["data", "disk"]).unwrap();
+        for (data, named) in [
+            ("data", ["disk", "again"]),
+            ("data", ["disk/new", "again/new"]),
+            ("disk", ["other", "again"]),
+        ] {
+            assert_eq!(check(data, named).unwrap_err().code, Code::Usage);
+        }
     }
 }

@@ -212,7 +212,9 @@ async fn start(
         env.spawn.spawn("address", Box::pin(monitor));
     }
     node.register_unless_cut_off().await?;
-    if settings.capacity.is_some() || node.storage.chunk_store().has_chunk_dirs() {
+    let disks = node.storage.chunk_store();
+    // The size of a failed disk is unknown, and the disk may come back.
+    if settings.capacity.is_some() || (disks.has_chunk_dirs() && disks.failed_count() == 0) {
         node.warn_on_weight_mismatch();
     }
     node.warn_on_policy_mismatch(&settings.policy).await;

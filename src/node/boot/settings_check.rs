@@ -108,13 +108,13 @@ async fn probe(env: &Env, tls: &ClientTls, address: &str) -> Result<()> {
 }
 
 impl Node {
-    /// Warns if the configured capacity differs from the registered weight. The cluster keeps the
+    /// Warns if the node's capacity differs from the registered weight. The cluster keeps the
     /// registered weight, because a restart would otherwise undo `dfs node weight`.
     pub(super) fn warn_on_weight_mismatch(&self) {
         let (id, given) = (self.local.id, self.local.weight);
         match self.cluster.view().node(id).map(|info| info.weight) {
             Some(known) if known != given => tracing::warn!(
-                "the configured capacity corresponds to weight {given}, but node {id} keeps its \
+                "this node's capacity corresponds to weight {given}, but node {id} keeps its \
                  registered weight {known}; run `dfs node weight {id} {given}` to change it"
             ),
             _ => {}

@@ -265,16 +265,22 @@ async fn lock(
 ) -> Result<Result<LockedDir, String>> {
     match LockedDir::lock(access, dir, id).await {
         Ok(locked) => Ok(Ok(locked)),
-        Err(error) if error.code == Code::Locked => {
-            Err(error.hint("stop it first, or give --chunks another directory"))
-        }
+        // The lock's own hint is about the data directory.
+        Err(error) if error.code == Code::Locked => Err(Error {
+            hint: Some("stop it first, or give --chunks another directory".to_owned()),
+            ..error
+        }),
         Err(error) if is_known => Ok(Err(describe(&error))),
         Err(error) => Err(unusable(error)),
     }
 }
 
 fn unusable(error: Error) -> Error {
-    error.hint("give --chunks a directory that the node's user can read and write")
+    let hint = match error.code {
+        Code::NoSpace => "free space on that disk, or leave it out of --chunks",
+        _ => "give --chunks a directory that the node's user can read and write",
+    };
+    error.hint(hint)
 }
 
 fn same_disk_error(dir: &Path, other: &Path) -> Error {
