@@ -20,7 +20,10 @@ impl Chunks {
     /// `not_found` or `corrupt` if every node of the cluster reported that ([`is_lost`]); otherwise
     /// the error of a node that could not serve it.
     pub(crate) async fn fetch(&self, hash: ChunkHash, len: u32) -> Result<()> {
-        self.storage.ensure_chunk_space()?;
+        // The only node has nothing to download, and must report a loss also when it is full.
+        if (self.cluster.view().members()).any(|member| member.node != self.local.id) {
+            self.storage.ensure_chunk_space()?;
+        }
         if self.repair_in_place(hash).await? {
             return Ok(());
         }

@@ -58,6 +58,9 @@ fn a_full_node_does_not_fetch_chunks() {
         assert_eq!(fetched.unwrap_err().code, Code::NotFound, "no node has it");
         process.node.storage.set_low_on_space(true);
         let fetched = process.node.chunks.fetch(hash, LEN as u32).await;
+        assert_eq!(fetched.unwrap_err().code, Code::NotFound, "it is alone");
+        install_three_zone_view(&process).await;
+        let fetched = process.node.chunks.fetch(hash, LEN as u32).await;
         assert_eq!(fetched.unwrap_err().code, Code::NoSpace);
         process.stop();
     });
