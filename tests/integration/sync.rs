@@ -2,7 +2,8 @@
 
 use crate::get_tree::{describe, set_mode, set_mtime, source_tree};
 use crate::handle::connect;
-use crate::support::{CommandResult, Node, bytes};
+use crate::support::cluster::HEALTHY_WITHIN;
+use crate::support::{CommandResult, Node, bytes, until};
 use dfs_client::types::DfsPath;
 use dfs_client::{Direction, Progress, SyncChange, SyncOptions, SyncProgress};
 use rustix::fs::{CWD, FileType, Mode, XattrFlags};
@@ -11,6 +12,7 @@ use std::ffi::OsStr;
 use std::fs;
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::{FileExt, MetadataExt, symlink};
+use std::time::{Duration, SystemTime};
 
 fn sync(node: &Node, flags: &[&str], source: &str, target: &str) -> CommandResult {
     node.dfs(&[&["--json", "sync"], flags, &[source, target]].concat())
@@ -375,8 +377,12 @@ async fn what_is_written_before_its_directory_is_listed_is_left_alone() {
             if path != "trigger" {
                 return;
             }
-            // Local times come from a clock that ticks at least every 10 ms.
-            std::thread::sleep(std::time::Duration::from_millis(30));
+            // File times come from a clock that lags, and the sync rounds its start to milliseconds.
+            let began = SystemTime::now() + Duration::from_millis(2);
+            until(HEALTHY_WITHIN, "file times are after the start", || {
+                let probe = fs::metadata(node.write("clock", b"x")).unwrap();
+                probe.modified().unwrap() > began
+            });
             for name in ["dir/changed", "dir/new"] {
                 let put = ["put", "--overwrite", "-", &format!("/t/{name}")];
                 match direction {

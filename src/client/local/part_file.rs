@@ -169,7 +169,8 @@ fn create(part: &Entry) -> Result<File> {
 }
 
 /// Opens the part file of an earlier run. Returns `None` if it is gone or must not be written: it
-/// is no regular file, is also linked to the target, or has a final mode that denies it.
+/// is no regular file, is also linked to the target, or has a final mode that denies it. After any
+/// other error the download also starts over, and [`create`] reports what persists.
 fn reopen(part: &Entry) -> Option<File> {
     let may_write = |stat| is_sole(&stat, FileType::RegularFile);
     let open = || part.open(OFlags::RDWR).ok();

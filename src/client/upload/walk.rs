@@ -172,6 +172,7 @@ impl LocalWalk {
 
     fn failed(&self, local: &Path, mut error: Error) -> Walked {
         error.path = Some(local.display().to_string());
+        // An invalid name has no remote path. The entry is reported as failed either way.
         let remote = self.remote_path(local).ok();
         Walked::Failed { remote, error }
     }
