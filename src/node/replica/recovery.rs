@@ -12,10 +12,11 @@ use crate::replica::manager::Replicas;
 use bytes::Bytes;
 use dfs_core::error::{Code, Error, Result};
 use dfs_core::types::{GroupId, ReplicaId};
+use dfs_env::OpenMode;
 use dfs_raft::{SoleVoter, bootstrap_members, force_sole_voter};
 use dfs_shard::state::subtree::SubtreeIter;
 use dfs_store::meta::ReplicaApplyState;
-use dfs_store::meta::snapshot::{self, RaftSnapshotMeta};
+use dfs_store::meta::snapshot::{self, RaftSnapshotMeta, SubtreeIterator};
 use dfs_store::recovery_file::{self, Ban, RecoveryRecord};
 use dfs_store::{Change, KeyspaceRead};
 use serde::{Deserialize, Serialize};
@@ -181,21 +182,45 @@ impl Replicas {
         }
         let applied = record.applied;
         let meta = RaftSnapshotMeta { group, applied };
-        // Used only for a shard that shares its keyspace.
-        let header = dfs_shard::read::header(&view).ok();
-        let mut subtree = header.map(|header| SubtreeIter::new(header.root));
-        let tree = Box::new(move |view: &dyn KeyspaceRead| match &mut subtree {
-            Some(subtree) => subtree.next(view),
-            None => Ok(None),
-        });
-        match snapshot::build_shared(&self.env, view, tree, &meta, &path).await {
+        match snapshot::build_shared(&self.env, view, shard_tree(), &meta, &path).await {
             Ok(_) => tracing::info!(path = %path.display(), "saved a replica that was set aside"),
             Err(error) if error.code == Code::Corrupt => {
                 tracing::warn!(%group, %error, "a replica that was set aside is saved only in part");
+                let file = disk.open(&path, OpenMode::Write).await.map_err(failed)?;
+                file.sync().await.map_err(failed)?;
             }
             Err(error) => return Err(error),
         }
         disk.sync_dir(&dir).await.map_err(failed)?;
         disk.sync_dir(&self.context.data).await.map_err(failed)
+    }
+}
+
+/// Returns the records of a shard's tree. Reads the shard's header only at the first call, which
+/// never comes for the root group or for a shard that has its keyspace to itself.
+fn shard_tree() -> SubtreeIterator {
+    let mut subtree: Option<SubtreeIter> = None;
+    Box::new(move |view: &dyn KeyspaceRead| {
+        if let Some(subtree) = &mut subtree {
+            return subtree.next(view);
+        }
+        let root = dfs_shard::read::header(view)?.root;
+        subtree.insert(SubtreeIter::new(root)).next(view)
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use dfs_core::types::WallTime;
+    use dfs_shard::testing::MemKeyspace;
+    use dfs_shard::txn::recovery::empty_shard;
+
+    #[test]
+    fn a_tree_whose_header_is_unreadable_does_not_pass_for_empty() {
+        let mut keyspace = MemKeyspace::default();
+        assert_eq!(shard_tree()(&keyspace).unwrap_err().code, Code::Corrupt);
+        keyspace.write(empty_shard(GroupId::FIRST, None, WallTime(1).into()));
+        assert!(shard_tree()(&keyspace).unwrap().is_some());
     }
 }
