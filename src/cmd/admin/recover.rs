@@ -96,12 +96,14 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
     for line in details(&outcome) {
         cx.out.line(line)?;
     }
-    cx.out.line(match (args.finish, args.dry_run, outcome.is_open) {
-        (true, ..) => "the recovery is finished; unused chunks are deleted again",
-        (_, true, _) if outcome.groups.is_empty() => "dry run: every group has a majority",
-        (_, true, _) => "dry run: nothing was changed",
-        (_, _, false) => "the cluster was already recovered without these nodes",
-        (_, _, true) => {
+    if args.finish {
+        return Ok(());
+    }
+    cx.out.line(match (args.dry_run, outcome.is_open) {
+        (true, _) if outcome.groups.is_empty() => "dry run: every group has a majority",
+        (true, _) => "dry run: nothing was changed",
+        (_, false) => "the cluster was already recovered without these nodes",
+        (_, true) => {
             "the cluster is recovered; check the files with `dfs fsck`, add nodes, and then run \
              `dfs recover --finish`"
         }

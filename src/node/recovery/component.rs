@@ -5,7 +5,10 @@ use crate::local::Local;
 use crate::replica::manager::Replicas;
 use crate::storage::Storage;
 use crate::txn::coordinator::Coordinator;
+use dfs_core::types::{GroupId, ReplicaId};
 use dfs_env::Env;
+use parking_lot::Mutex;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 /// Drives recoveries from a lost quorum, and takes part in those that other nodes drive.
@@ -18,6 +21,8 @@ pub(crate) struct Recovery {
     pub(super) coordinator: Arc<Coordinator>,
     /// Held while this node serves a request of the operator.
     pub(super) driving: tokio::sync::Mutex<()>,
+    /// The replicas whose corruption a survey has logged. Surveys repeat ten times a second.
+    pub(super) logged_corrupt: Mutex<BTreeSet<(GroupId, ReplicaId)>>,
 }
 
 impl Recovery {
@@ -36,6 +41,7 @@ impl Recovery {
             cluster,
             coordinator,
             driving: tokio::sync::Mutex::default(),
+            logged_corrupt: Mutex::default(),
         })
     }
 }

@@ -5,11 +5,11 @@ use crate::recovery::component::Recovery;
 use crate::recovery::messages::{Action, NodeSurvey, Questions, Request};
 use crate::recovery::plan::{NewVoter, Source, Step, next_step};
 use crate::recovery::survey::Survey;
+use crate::recovery::warnings;
 use crate::replica::recovery::{ForceVoter, SET_ASIDE_DIR};
 use dfs_core::codec;
 use dfs_core::error::{Code, Error, Result};
-use dfs_core::limits::COPIES;
-use dfs_core::types::{ChunkHash, ClusterIncarnation, GroupId, NodeId, ReplicaId, ShardTime};
+use dfs_core::types::{ClusterIncarnation, GroupId, NodeId, ReplicaId, ShardTime};
 use dfs_proto::{RecoveryOutcome, RecoveryRequest, call};
 use dfs_root::{Rollback, RootCommand, RootEntry, RootOutput};
 use dfs_shard::schema::command::{Command, Proposal};
@@ -32,8 +32,6 @@ const STALLED_AFTER: Duration = Duration::from_secs(90);
 const STEPS_MAX: u32 = 2_000;
 /// Most polls for the ring and the group locations to follow a recovery.
 const SETTLE_POLLS_MAX: u32 = 50;
-/// Number of hashes from which the share of lost chunks is estimated.
-const SAMPLED_HASHES: u32 = 10_000;
 
 impl Recovery {
     /// Serves a request of `dfs recover`.
@@ -80,7 +78,10 @@ impl Recovery {
             groups,
         };
         if !outcome.groups.is_empty() {
-            outcome.notes = self.warnings(&outcome, &ban);
+            outcome.notes = warnings::of_groups(&survey, &outcome.groups);
+            let view = self.cluster.view();
+            let chunks = warnings::of_chunks(view.rings.newest(), &ban.lost);
+            outcome.notes.extend(chunks);
         }
         if outcome.is_open && !dry_run {
             self.run(&ban, &mut outcome, true).await?;
@@ -106,6 +107,8 @@ impl Recovery {
         outcome.notes.push(format!(
             "the directory `{SET_ASIDE_DIR}` in the data directory of a node is no longer needed"
         ));
+        let finished = "the recovery is finished; unused chunks are deleted again";
+        outcome.notes.push(finished.to_owned());
         self.wait_until(|| !self.cluster.is_recovering()).await;
         Ok(outcome)
     }
@@ -143,7 +146,8 @@ impl Recovery {
             return Err(Error::new(Code::Conflict, why).hint(hint));
         }
         if let Some(error) = failures.into_iter().next() {
-            let hint = "start it or, if it is gone for good, name it with --lost";
+            let hint =
+                "start or repair it; if it is gone for good, leave it off and name it with --lost";
             return Err(Error::new(Code::Conflict, error.message).hint(hint));
         }
         Ok((survey, known))
@@ -164,7 +168,7 @@ impl Recovery {
         let calls: Vec<_> = nodes.iter().copied().map(ask).collect();
         let (mut survey, mut failures) = (Survey::default(), Vec::new());
         for (node, response) in nodes.iter().zip(join_all(calls).await) {
-            match response.and_then(|it| it.ok_or_else(|| Error::failed("it sent no report"))) {
+            match response.and_then(|it| it.ok_or_else(|| Error::failed("an empty response"))) {
                 Ok(report) => {
                     if let Some(view) = report.view.clone() {
                         self.cluster.install_view(view).await?;
@@ -172,7 +176,7 @@ impl Recovery {
                     survey.nodes.insert(*node, report);
                 }
                 Err(error) => failures.push(Error::unavailable(format!(
-                    "node {node} must take part, but does not respond ({})",
+                    "node {node} must take part, but sent no report ({})",
                     error.message
                 ))),
             }
@@ -382,33 +386,6 @@ impl Recovery {
                 break;
             }
         }
-    }
-
-    /// Says what may be lost besides the newest changes of the groups.
-    fn warnings(&self, outcome: &RecoveryOutcome, ban: &Ban) -> Vec<String> {
-        let mut warnings = Vec::new();
-        if outcome.groups.iter().any(|it| it.group == GroupId::ROOT) {
-            warnings.push(
-                "recent revocations of users and nodes may be undone, so check `dfs user ls` and \
-                 `dfs node ls`; all join tokens become invalid"
-                    .to_owned(),
-            );
-        }
-        let view = self.cluster.view();
-        let is_lost = |nth: &u32| {
-            let hash = ChunkHash::of(&nth.to_le_bytes());
-            let owners = view.rings.newest().owners(&hash, COPIES);
-            owners.iter().all(|node| ban.lost.contains(node))
-        };
-        let percent =
-            (100 * (0..SAMPLED_HASHES).filter(is_lost).count()).div_ceil(SAMPLED_HASHES as usize);
-        if !ban.lost.is_empty() {
-            warnings.push(format!(
-                "about {percent} % of the chunks belong only on lost nodes, and others may not \
-                 have reached a survivor yet; afterwards `dfs fsck` names the files that lack one"
-            ));
-        }
-        warnings
     }
 }
 

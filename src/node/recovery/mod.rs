@@ -7,6 +7,7 @@
 //! - `driver`: that loop, and the checks before it.
 //! - `survivor`: what each survivor does and reports; `messages`: what they exchange.
 //! - `survey`: questions about the reports; `plan` and `mounts`: the planner.
+//! - `warnings`: what the dry run says may be lost.
 
 pub(crate) mod component;
 mod driver;
@@ -17,3 +18,4 @@ mod survey;
 mod survivor;
 #[cfg(test)]
 mod tests;
+mod warnings;

@@ -9,7 +9,7 @@ use crate::recovery::messages::{
 use bytes::Bytes;
 use dfs_core::codec;
 use dfs_core::error::{Code, Error, Result};
-use dfs_core::types::{GroupId, NodeId, ReplicaId};
+use dfs_core::types::{GroupId, LogIndex, NodeId, ReplicaId};
 use dfs_proto::call;
 use dfs_raft::{AppliedMark, intact_end, term_of_vote, voter_sets};
 use dfs_shard::schema::steps::TxnStep;
@@ -155,9 +155,33 @@ impl Recovery {
             GroupId::ROOT => survey_root(&view).map(Contents::Root),
             _ => survey(&view, &moved).map(Contents::Shard),
         };
-        report.contents = self.env.run_blocking(read).await.ok();
+        let is_intact = !is_broken && report.last.index > LogIndex(0);
+        match self.env.run_blocking(read).await {
+            Ok(contents) => report.contents = Some(contents),
+            Err(error) if is_intact => {
+                let error = ensure_corruption(group, error)?;
+                if self.logged_corrupt.lock().insert((group, replica)) {
+                    tracing::warn!(%group, %replica, %error, "a recovery has found corrupt records");
+                }
+            }
+            // It is known to lack records.
+            Err(_) => {}
+        }
         Ok((group, report))
     }
+}
+
+/// Returns the error of a read if the records are corrupt. Any other error may pass, so it fails the
+/// survey: a replica without contents ranks last, and an older log would be chosen for good.
+pub(super) fn ensure_corruption(group: GroupId, error: Error) -> Result<Error> {
+    if error.code == Code::Corrupt {
+        return Ok(error);
+    }
+    let message = format!(
+        "cannot read the records of group {group}: {}",
+        error.message
+    );
+    Err(Error { message, ..error })
 }
 
 fn survey_root(view: &ReadView) -> Result<RootSurvey> {

@@ -1,9 +1,11 @@
 //! Tests the planner on made-up reports.
 
 use crate::recovery::messages::{Contents, NodeSurvey, ReplicaState, ReplicaSurvey, RootSurvey};
-use crate::recovery::mounts;
 use crate::recovery::plan::{NewVoter, Source, Step, next_step};
 use crate::recovery::survey::Survey;
+use crate::recovery::survivor::ensure_corruption;
+use crate::recovery::{mounts, warnings};
+use dfs_core::error::Error;
 use dfs_core::types::{ClusterIncarnation, FileId, GroupId, Inode, LogIndex, NodeId, ReplicaId};
 use dfs_shard::schema::records::ParentLink;
 use dfs_shard::schema::steps::RecoveryStep;
@@ -111,6 +113,36 @@ fn the_newest_intact_log_is_chosen_once_all_replicas_are_set_aside() {
     assert!(voter.term >= 1 << 32);
     replica(&mut survey, 2, ROOT).is_broken = true;
     assert_eq!(only_voter(&survey).node, NodeId(1));
+}
+
+#[test]
+fn only_corruption_makes_a_replica_rank_last() {
+    assert!(ensure_corruption(FIRST, Error::corrupt("bad checksum")).is_ok());
+    let error = ensure_corruption(FIRST, Error::failed("too many readers")).unwrap_err();
+    assert!(error.message.ends_with("group 1: too many readers"));
+}
+
+#[test]
+fn the_dry_run_warns_of_each_loss_only_where_it_is_possible() {
+    let warns = |survey: &Survey, text: &str| {
+        let all = warnings::of_groups(survey, &survey.without_quorum());
+        all.iter().any(|warning| warning.contains(text))
+    };
+    let mut survey = survivors(&[1, 2, 3, 4, 5]);
+    for text in ["corrupt", "ca.seal", "atomic batch"] {
+        assert!(!warns(&survey, text), "{text}");
+    }
+    first_shard(&mut survey).mounts.push(mount(FIRST, CHILD, 2));
+    assert!(warns(&survey, "atomic batch"));
+    replica(&mut survey, 2, FIRST).last = position(2, 11);
+    replica(&mut survey, 2, FIRST).contents = None;
+    assert!(warns(&survey, "node 2 has a newer log of group 1"));
+    replica(&mut survey, 1, FIRST).is_broken = true;
+    assert!(warns(&survey, "group 1 has no intact replica"));
+    for report in survey.nodes.values_mut() {
+        report.replicas.remove(&ROOT);
+    }
+    assert!(warns(&survey, "ca.seal"));
 }
 
 #[test]
