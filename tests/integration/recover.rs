@@ -208,6 +208,8 @@ fn a_survivor_without_the_root_group_and_the_cas_key_is_recovered() {
     let root = replicas_of(&cluster, "(root group)");
     let lost: Vec<usize> = root.iter().map(|id| *id as usize - 1).collect();
     let survivor = (0..4).find(|node| !lost.contains(node)).unwrap();
+    let (seal, backup) = (cluster.members[lost[0]].data.join("ca.seal"), "seal");
+    std::fs::copy(seal, cluster.path(backup)).unwrap();
     erase(&mut cluster, &lost);
     let data = cluster.members[survivor].data.clone();
     let _ = std::fs::remove_file(data.join("ca.seal"));
@@ -216,12 +218,25 @@ fn a_survivor_without_the_root_group_and_the_cas_key_is_recovered() {
         .dfs(&["login", "--data", data.to_str().unwrap()])
         .ok();
     assert!(said.starts_with("logged in as node"), "{said}");
-    recover(&cluster, &comma_separated(&root));
+    assert!(said.contains("contains the node's key"), "{said}");
+    let notes = recover(&cluster, &comma_separated(&root))["notes"].to_string();
+    assert!(notes.contains("ca.seal"), "{notes}");
     assert_writable(&cluster, "/new");
+    let token = cluster
+        .dfs(&["token", "create", "-q", "--user", "ann"])
+        .ok();
+    let (address, token) = (cluster.members[survivor].address.clone(), token.trim());
+    let login = ["--timeout", "5s", "login", &address, "--token", token];
+    let refused = cluster.dfs(&login).fails(6);
+    assert!(refused.contains("ca.seal"), "{refused}");
     cluster.kill(survivor);
+    std::fs::copy(cluster.path(backup), data.join("ca.seal")).unwrap();
     cluster.run(survivor);
     assert_writable(&cluster, "/after-restart");
-    cluster.dfs(&["recover", "--finish"]).ok();
+    let finish = || cluster.dfs(&["recover", "--finish"]).ok();
+    assert!(finish().contains("the recovery is finished"));
+    assert_eq!(finish(), "no recovery was open\n");
+    cluster.dfs(&["login", &address, "--token", token]).ok();
 }
 
 #[test]

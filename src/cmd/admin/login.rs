@@ -4,6 +4,7 @@ use crate::output::error::Outcome;
 use crate::support::context::Context;
 use dfs_client::PendingChange;
 use dfs_core::config::address;
+use dfs_core::types::Subject;
 use dfs_identity::{Identity, IdentityDestination, JoinToken, KeyRequest, default_identity_path};
 use dfs_proto::JoinKind;
 use serde::Serialize;
@@ -84,8 +85,15 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
         let kept = kept.display();
         format!("; the previous identity was moved to {kept} (use it with --identity)")
     });
+    let node_note = match identity.credentials.certificate_info()?.subject {
+        Subject::Node(_) => {
+            "\nthis identity has an administrator's rights and contains the node's key; once the \
+             cluster has a quorum, log in with a token from `dfs token create --user NAME --admin`"
+        }
+        Subject::User { .. } => "",
+    };
     cx.out.line(format_args!(
-        "logged in as {user} to cluster {cluster}; identity saved to {}{}",
+        "logged in as {user} to cluster {cluster}; identity saved to {}{}{node_note}",
         path.display(),
         kept_note.unwrap_or_default()
     ))

@@ -273,8 +273,8 @@ fn hint(reason: Reason) -> Option<String> {
         R::TooManyShards { .. } => "split it into several batches, or merge shards",
         R::DependsAcrossShards => "put those operations in separate batches",
         R::NoQuorum { .. } => {
-            "start or reconnect the missing nodes; until then `--read stale` works, and if they are \
-             lost for good, see `dfs recover --help`"
+            "start or reconnect the missing nodes; until then `--read stale` works where a replica \
+             is left, and if they are lost for good, see `dfs recover --help`"
         }
         R::OwnersDown => "start or reconnect one of them",
         R::NotShardRoot => "`dfs shard ls` shows where shards begin",

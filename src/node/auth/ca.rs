@@ -148,8 +148,10 @@ impl Auth {
         }
         let kek = self.identity.kek.lock().clone();
         let kek = kek.ok_or_else(|| {
-            Error::unavailable("this node cannot decrypt the CA's key yet")
-                .hint("try again in a moment")
+            Error::unavailable(
+                "this node cannot sign: it lacks the file `ca.seal`, see `dfs status`",
+            )
+            .hint("try again in a moment")
         })?;
         let opened = self.open_authority(&kek);
         if matches!(&opened, Err(error) if error.code == Code::Denied) {

@@ -71,7 +71,7 @@ async fn redeem_token(
             tokio::time::sleep(RETRY_DELAY.min(left())).await;
         }
         rounds += 1;
-        failures.clear();
+        let earlier = std::mem::take(&mut failures);
         for (tried, address) in addresses.iter().enumerate() {
             let within = match within {
                 // Divide the remaining time, so that no address uses up the share of the later
@@ -103,6 +103,10 @@ async fn redeem_token(
                 }
                 Err(error) => return Err(error),
             }
+        }
+        // The deadline has cut this round short, so its timeouts would hide the true reasons.
+        if left().is_zero() && !earlier.is_empty() {
+            failures = earlier;
         }
     }
     let error = Error::unavailable(format!(

@@ -246,7 +246,9 @@ fn tolerance_warning(view: &ClusterState, node: NodeId) -> &'static str {
     others.retain(|info| info.node != node);
     let after = Tolerance::of(&others, &view.domains);
     match view.tolerance.voters() == FIVE_VOTERS && after.voters() < FIVE_VOTERS {
-        true => "; until another node joins, the cluster tolerates one failure instead of two",
+        true => {
+            "; until another node joins, the cluster tolerates at most one failure instead of two"
+        }
         false => "",
     }
 }

@@ -69,8 +69,8 @@ impl Status {
         let view = self.cluster.view();
         let members: Vec<&NodeInfo> = view.members().collect();
         if self.cluster.is_recovering() {
-            let why = "a recovery is open, so no chunk is deleted; check the files with `dfs fsck`, \
-                       then run `dfs recover --finish`";
+            let why = "a recovery is open, so no chunk is deleted; repeat `dfs recover` if it was \
+                       interrupted, check the files with `dfs fsck`, then run `dfs recover --finish`";
             health.yellow(why.into());
         }
         check_node_count(members.len(), &mut health);

@@ -221,7 +221,8 @@ impl Status {
         if in_root && !self.auth.identity().has_ca_kek() {
             reasons.push(
                 "the key that decrypts the cluster's CA key (`ca.seal`) is missing from its \
-                 data directory; it is being fetched from the other members of the root group"
+                 data directory; it asks the root leader for it; if that lacks it too, no node or \
+                 user can join until you copy it from a backup or another node, and restart"
                     .into(),
             );
         }
