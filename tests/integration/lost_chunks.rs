@@ -53,6 +53,29 @@ fn a_lost_chunk_file_is_reported_and_repaired_by_a_put() {
     node.dfs(&["fsck"]).ok();
 }
 
+/// After a split, both shards see each other's records.
+#[test]
+fn fsck_names_a_file_of_a_nested_shard_once() {
+    let mut node = Node::start();
+    node.write("a", &bytes(1, 2_000_000));
+    node.dfs(&["put", "a", "/dir/"]).ok();
+    node.dfs(&["shard", "split", "/dir"]).ok();
+    assert_eq!(node.stop(), 0);
+    std::fs::remove_file(chunk_file(&node)).unwrap();
+    node.run();
+    let report = node.dfs(&["--json", "fsck", "--quick"]);
+    assert_eq!(report.status, 8);
+    let report: serde_json::Value = serde_json::from_str(&report.stdout).unwrap();
+    let problems = report["problems"].as_array().unwrap().iter();
+    let missing: Vec<_> = (problems.filter_map(|problem| problem.as_str()))
+        .filter(|problem| problem.ends_with("is missing"))
+        .collect();
+    assert!(
+        matches!(missing[..], [only] if only.starts_with("/dir/a: ")),
+        "{missing:?}"
+    );
+}
+
 /// GC deletes the chunks of removed files and no others. Slow, because a chunk is kept for at least
 /// a minute.
 #[test]

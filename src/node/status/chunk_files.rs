@@ -3,14 +3,15 @@
 
 use dfs_core::error::Result;
 use dfs_core::types::{ChunkHash, FileId, FileInfo, PageId, PageRef, Pages};
-use dfs_shard::read::{dir_path, page_index};
+use dfs_shard::read::{dir_path, header, is_own, page_index};
 use dfs_shard::schema::keys;
 use dfs_shard::schema::records::{Deleted, Entry, OldVersion, decode};
 use dfs_store::KeyspaceRead;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Names the files whose current, old or removed versions contain each chunk: by path or, for a
-/// removed file, by inode. A chunk that only uploads and released pages refer to is left out.
+/// removed file, by inode. A chunk that only uploads and released pages refer to is left out. A chunk
+/// has an empty set if its files belong to other shards in the same keyspace.
 pub(super) fn files_of(
     view: &dyn KeyspaceRead,
     chunks: &[ChunkHash],
@@ -33,30 +34,42 @@ pub(super) fn files_of(
             Ok(true)
         })?;
     }
-    let paths = paths_of(view, &files.values().flatten().copied().collect())?;
-    let name = |id: FileId| match paths.get(&id) {
-        Some(path) => path.to_string(),
-        None => format!("inode {id}"),
+    let names = names_of(view, &files.values().flatten().copied().collect())?;
+    let named = |(chunk, ids): (_, BTreeSet<FileId>)| {
+        let own = ids.iter().filter_map(|id| names.get(id).cloned());
+        (chunk, own.collect())
     };
-    let named = |(chunk, ids): (_, BTreeSet<_>)| (chunk, ids.into_iter().map(name).collect());
     Ok(files.into_iter().map(named).collect())
 }
 
-/// Returns the paths of those of these files that have one in this shard.
-fn paths_of(view: &dyn KeyspaceRead, ids: &BTreeSet<FileId>) -> Result<BTreeMap<FileId, String>> {
-    let (start, mut entries) = (keys::table(keys::ENTRIES), Vec::new());
-    view.scan(&start, keys::after(&start).as_deref(), &mut |key, value| {
-        let id = decode::<Entry>(value)?.id();
-        if ids.contains(&id) {
-            entries.push((id, keys::inode_of(key)?, keys::name_of(key)?));
+/// Names those of these files that belong to this shard.
+fn names_of(view: &dyn KeyspaceRead, ids: &BTreeSet<FileId>) -> Result<BTreeMap<FileId, String>> {
+    let (root, mut names) = (header(view)?.root, BTreeMap::new());
+    // The trash comes first, so that a path replaces the inode.
+    for table in [keys::DELETED, keys::ENTRIES] {
+        let (start, mut rows) = (keys::table(table), Vec::new());
+        view.scan(&start, keys::after(&start).as_deref(), &mut |key, value| {
+            let id = version_in(table, value)?.map(|file| file.attrs.id);
+            if let Some(id) = id.filter(|id| ids.contains(id)) {
+                rows.push((id, keys::inode_of(key)?, keys::name_of(key)?));
+            }
+            Ok(true)
+        })?;
+        for (id, dir, name) in rows {
+            if !is_own(view, root, dir)? {
+                continue;
+            }
+            // A frozen shard has no paths, but the finding must still be reported.
+            let name = match dir_path(view, dir) {
+                Ok(Some(dir)) if table == keys::ENTRIES => {
+                    format!("{}/{name}", dir.as_str().trim_end_matches('/'))
+                }
+                _ => format!("inode {id}"),
+            };
+            names.insert(id, name);
         }
-        Ok(true)
-    })?;
-    let with_path = entries.into_iter().filter_map(|(id, dir, name)| {
-        let dir = dir_path(view, dir).ok()??;
-        Some((id, format!("{}/{name}", dir.as_str().trim_end_matches('/'))))
-    });
-    Ok(with_path.collect())
+    }
+    Ok(names)
 }
 
 fn chunks_by_page(

@@ -236,7 +236,10 @@ fn has_expired_version(
 }
 
 /// Returns whether a directory is reachable from this shard's root, deleted or not.
-fn is_own(view: &dyn KeyspaceRead, root: Inode, dir: Inode) -> Result<bool> {
+///
+/// # Errors
+/// `corrupt` for a corrupt record.
+pub fn is_own(view: &dyn KeyspaceRead, root: Inode, dir: Inode) -> Result<bool> {
     if view.is_exclusive() {
         return Ok(true);
     }

@@ -27,7 +27,7 @@ pub use content::{
     ResolvedContent, has_live_pins, page_at, page_extents, page_index, resolve, splits_after,
     upload, versions, xattrs,
 };
-pub use due::{Due, VersionsWalk, deletions_due, pins_due, released_due, uploads_due};
+pub use due::{Due, VersionsWalk, deletions_due, is_own, pins_due, released_due, uploads_due};
 pub use list::{ListQuery, Listing, deleted, list};
 pub use paths::{LookupResult, dir_path, lookup, stat};
 pub use policy::{policies, settings_at, settings_in};
