@@ -53,9 +53,9 @@ impl Run {
         let lost = self.lose_quorum(&issued)?;
         self.recover(&lost)?;
         self.recorder.checked("recoveries");
-        let may_be_lost = lost.len() >= COPIES;
+        let (may_be_lost, recorder) = (lost.len() >= COPIES, self.recorder.clone());
         let kept = move |client: Client| async move {
-            recovered::check_kept(&client, &before, may_be_lost).await
+            recovered::check_kept(&client, &recorder, &before, may_be_lost).await
         };
         self.check("after the recovery", kept.clone())?;
         self.check("new writes", |client| async move {

@@ -2,18 +2,20 @@
 //! file id or ETag a second time. Checked by `disaster`.
 
 use crate::workload::cross_shard_rename::path;
-use crate::workload::witnesses::{self, HOT, Issued, TOP};
+use crate::workload::recorder::Recorder;
+use crate::workload::witnesses::{self, HOT, Issued, SMALL_MAX, TOP};
 use dfs_client::{Client, GetOptions, ListOptions, NoProgress};
 use dfs_core::error::Result;
-use dfs_core::types::{ChunkHash, DfsPath, ETag};
+use dfs_core::types::{ChunkHash, DfsPath, ETag, Kind};
 use dfs_proto::EntryInfo;
+use dfs_shard::txn::recovery::LOST_AND_FOUND;
 use futures::future::join_all;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The current version of every file, and the hash of what reading it returned.
 pub type Files = BTreeMap<DfsPath, (ETag, Result<ChunkHash>)>;
 
-/// Reads all files.
+/// Reads all regular files.
 pub async fn read_files(client: &Client) -> Result<Files> {
     let (mut pending, mut found) = (vec![DfsPath::root()], Vec::new());
     while let Some(dir) = pending.pop() {
@@ -23,6 +25,7 @@ pub async fn read_files(client: &Client) -> Result<Files> {
         };
         for (name, info) in client.list_all(&dir, options).await?.entries {
             match info {
+                EntryInfo::File(file) if file.kind() != Kind::File => {}
                 EntryInfo::File(file) => found.push((dir.join(&name)?, file.etag())),
                 EntryInfo::Dir(_) | EntryInfo::Bare { .. } => pending.push(dir.join(&name)?),
             }
@@ -41,7 +44,12 @@ pub async fn read_files(client: &Client) -> Result<Files> {
 
 /// Compares the files with those that all replicas had `before`. If all copies of a chunk
 /// `may_be_lost`, a file may be unreadable, provided that fsck names a missing chunk of it.
-pub async fn check_kept(client: &Client, before: &Files, may_be_lost: bool) -> Result<Vec<String>> {
+pub async fn check_kept(
+    client: &Client,
+    recorder: &Recorder,
+    before: &Files,
+    may_be_lost: bool,
+) -> Result<Vec<String>> {
     let (now, mut violations) = (read_files(client).await?, Vec::new());
     let problems = match may_be_lost {
         true => client.fsck(&DfsPath::root(), false).await?.problems,
@@ -51,6 +59,12 @@ pub async fn check_kept(client: &Client, before: &Files, may_be_lost: bool) -> R
     let of_records = problems.iter().filter(|text| !text.contains(": chunk "));
     violations.extend(of_records.map(|text| format!("fsck finds: {text}")));
     for (file, (_, content)) in &now {
+        if file.as_str().contains(LOST_AND_FOUND) {
+            recorder.checked("salvaged files");
+        }
+        if content.is_err() {
+            recorder.checked("incomplete files");
+        }
         let names_it = |text: &String| text.contains(file.as_str()) && text.ends_with("is missing");
         if let Err(error) = content
             && !problems.iter().any(names_it)
@@ -82,7 +96,7 @@ pub async fn check_new(client: &Client, issued: &Issued) -> Result<Vec<String>> 
         if ids.contains(&new.id) {
             violations.push(format!("{dir}: the file id {} was issued twice", new.id));
         }
-        let hot = witnesses::write(client, &path(&format!("{dir}/{HOT}")), 0).await?;
+        let hot = witnesses::write(client, &path(&format!("{dir}/{HOT}")), SMALL_MAX).await?;
         if issued.contains(&hot) {
             violations.push(format!("{dir}: the ETag {hot} was issued twice"));
         }

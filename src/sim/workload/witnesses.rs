@@ -23,6 +23,9 @@ pub const HOT: &str = "hot";
 const DIRS: usize = 4;
 /// Number of items, each with a task that moves it. The odd ones are directories.
 pub const ITEMS: usize = 6;
+/// Files that are written while the quorum is lost are shorter than this. They are inline, so no
+/// survivor has their entry without their content.
+pub const SMALL_MAX: usize = 500;
 /// The longest pause between two steps of a task.
 const PAUSE_MAX_MS: u64 = 200;
 
@@ -42,7 +45,8 @@ fn item_in(item: usize, number: usize) -> DfsPath {
     path(&format!("{}/item{item}", dir(number)))
 }
 
-/// Creates or overwrites a file, and its directory if necessary.
+/// Creates or overwrites a file, and its directory if necessary. A new version needs another `len`,
+/// because a put of equal content changes nothing.
 pub async fn write(client: &Client, to: &DfsPath, len: usize) -> Result<ETag> {
     let parent = to.parent().expect("the path has a parent");
     client
@@ -93,7 +97,8 @@ pub async fn work(client: Client, issued: Issued, item: usize, seed: u64) {
                     0 => HOT.to_owned(),
                     _ => format!("new{item}-{step}"),
                 };
-                let written = write(&client, &path(&format!("{}/{name}", dir(at))), 0).await;
+                let to = path(&format!("{}/{name}", dir(at)));
+                let written = write(&client, &to, rng.random_range(0..SMALL_MAX)).await;
                 issued.0.lock().extend(written.ok());
             }
             _ => {
