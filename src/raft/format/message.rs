@@ -41,6 +41,8 @@ pub(crate) enum Request {
     Snapshot(SnapshotHeader),
     /// Asks the replica to quiesce until there is activity.
     Quiesce(QuiesceRequest),
+    /// Asks the leader for a read index. Since version 0.16.
+    ReadIndex,
 }
 
 /// The state that the leader and all members must share in order to quiesce.
@@ -113,6 +115,8 @@ pub(crate) enum Response {
     Snapshot(StoredVote),
     /// Whether the replica is now quiesced.
     Quiesce(bool),
+    /// A committed entry at or after every one that was acknowledged before the request arrived.
+    ReadIndex(LogPosition),
 }
 
 impl Response {
@@ -125,6 +129,7 @@ impl Response {
             Response::SnapshotOffer(_) => "Raft snapshot offer",
             Response::Snapshot(_) => "Raft snapshot",
             Response::Quiesce(_) => "quiesce",
+            Response::ReadIndex(_) => "read index",
         }
     }
 }
@@ -355,7 +360,7 @@ pub fn fuzz_message(bytes: &[u8]) {
             Request::Transfer(transfer) => drop(TransferLeaderRequest::<Types>::from(transfer)),
             Request::SnapshotOffer(vote) => _ = Vote::from(vote),
             Request::Snapshot(header) => drop(stored::decode_members(&header.members)),
-            Request::Quiesce(_) => {}
+            Request::Quiesce(_) | Request::ReadIndex => {}
         }
     }
     match codec::decode::<Response>(bytes) {
@@ -365,7 +370,7 @@ pub fn fuzz_message(bytes: &[u8]) {
         Ok(Response::SnapshotOffer(OfferResponse { vote, .. }) | Response::Snapshot(vote)) => {
             _ = Vote::from(vote)
         }
-        Ok(Response::Quiesce(_)) | Err(_) => {}
+        Ok(Response::Quiesce(_) | Response::ReadIndex(_)) | Err(_) => {}
     }
     let _ = (stored::decode_members(bytes), stored::decode_vote(bytes));
     let payload = Bytes::copy_from_slice(bytes);
@@ -425,6 +430,13 @@ mod tests {
             80, // round trip
         ];
         assert_eq!(bytes, expected);
+    }
+
+    #[test]
+    fn golden_bytes_of_a_read_index() {
+        assert_eq!(codec::encode(&Request::ReadIndex), [2, 7]);
+        let response = Response::ReadIndex(position(&at(5)));
+        assert_eq!(codec::encode(&response), [2, 6, 2, 1, 5]);
     }
 
     #[test]

@@ -9,10 +9,11 @@ use crate::error;
 use crate::network::client::{NetworkFactory, ReadIndexPending};
 use crate::options::Timers;
 use crate::storage::state_machine::StateMachineAdapter;
-use crate::types::Types;
+use crate::types::{Types, position};
 use dfs_core::error::{Code, Error, Result};
 use dfs_core::limits;
 use dfs_env::Clock;
+use dfs_store::wal::LogPosition;
 use openraft::async_runtime::WatchReceiver;
 use openraft::errors::{LinearizableReadError, RaftError};
 use openraft::raft::linearizable_read::Linearizer;
@@ -30,7 +31,7 @@ const READERS_MAX: usize = limits::PROPOSALS_QUEUED_MAX;
 /// the delay between reading the two clocks.
 const SUSPEND_THRESHOLD: Duration = Duration::from_millis(1);
 
-type Reader = oneshot::Sender<Result<()>>;
+type Reader = oneshot::Sender<Result<LogPosition>>;
 type ReadIndexResult =
     std::result::Result<Linearizer<Types>, RaftError<Types, LinearizableReadError<Types>>>;
 
@@ -75,8 +76,9 @@ impl Barrier {
         (Barrier { queue }, worker.serve(readers))
     }
 
-    /// Waits until the state machine has reached a read index obtained after this call started.
-    pub(crate) async fn wait(&self) -> Result<()> {
+    /// Waits until the state machine has reached a read index obtained after this call started,
+    /// and returns it.
+    pub(crate) async fn wait(&self) -> Result<LogPosition> {
         let (reader, passed) = oneshot::channel();
         self.queue.try_send(reader).map_err(|e| match e {
             mpsc::error::TrySendError::Full(_) => {
@@ -114,7 +116,7 @@ impl BarrierWorker {
         }
     }
 
-    async fn wait_for_read_index(&mut self) -> Result<()> {
+    async fn wait_for_read_index(&mut self) -> Result<LogPosition> {
         let index = match self.lease_read_index().await {
             Some(index) => index,
             None => self.quorum_read_index().await.map_err(|e| match e {
@@ -128,7 +130,7 @@ impl BarrierWorker {
             })?,
         };
         match index.try_await_ready(&self.raft, Some(APPLY_TIMEOUT)).await {
-            Ok(Ok(_)) => Ok(()),
+            Ok(Ok(state)) => Ok(position(state.read_log_id().log_id())),
             Ok(Err(behind)) => Err(Error::unavailable(format!(
                 "the replica did not catch up within {APPLY_TIMEOUT:.1?} ({behind})"
             ))),

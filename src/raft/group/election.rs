@@ -181,7 +181,7 @@ impl RaftGroup {
         host: Host,
         request: &VoteRequest<Types>,
     ) -> Option<u64> {
-        let client = self.network.vote_client(ReplicaId(voter), host);
+        let client = self.network.immediate_client(ReplicaId(voter), host);
         let mut pause = PRE_VOTE_PAUSE_MIN;
         while self.election.lock().is_pre_voting() {
             if client.request_pre_vote(request).await {

@@ -7,6 +7,7 @@
 //! | `start` | starts a replica on its log and state machine |
 //! | `propose` | proposes commands |
 //! | `barrier` | lets readers share a lease check or ReadIndex round |
+//! | `follower_read`, `follower_read_state` | read barriers on followers; the requests that readers share |
 //! | `receive` | handles messages from other replicas |
 //! | `snapshot` | receives snapshots, and reports on those being sent |
 //! | `heartbeat` | the timer task, which sends a leader's heartbeats |
@@ -20,6 +21,8 @@ pub(crate) mod barrier;
 pub(crate) mod compaction;
 mod election;
 pub(crate) mod election_state;
+mod follower_read;
+mod follower_read_state;
 mod heartbeat;
 mod leadership;
 mod members;

@@ -68,6 +68,7 @@ impl RaftGroup {
                 self.hold_votes().await;
                 Response::SnapshotOffer(self.handle_offer())
             }
+            Request::ReadIndex => Response::ReadIndex(self.handle_read_index().await?),
             Request::Snapshot(_) => {
                 return Err(Error::corrupt(
                     "received a Raft snapshot header without its file",

@@ -4,6 +4,7 @@
 use crate::group::barrier::Barrier;
 use crate::group::compaction::LagTracker;
 use crate::group::election_state::ElectionState;
+use crate::group::follower_read_state::ReadIndexRequests;
 use crate::group::quiesce_state::Quiescence;
 use crate::network::client::NetworkFactory;
 use crate::network::progress::ProgressTracker;
@@ -52,6 +53,7 @@ pub struct RaftGroup {
     /// See [`GroupOptions::unapplied_entries_max`](crate::GroupOptions::unapplied_entries_max).
     pub(super) unapplied_entries_max: u64,
     pub(super) barrier: Barrier,
+    pub(super) read_index_requests: ReadIndexRequests,
     /// Monotonic time of the last contact with a leader.
     pub(super) last_leader_contact: Mutex<Duration>,
     /// Monotonic time of the last proposal, read or append, in milliseconds.
@@ -77,7 +79,7 @@ impl RaftGroup {
     /// within the maximum election timeout and four round trips), `busy` if too many readers are waiting.
     pub async fn read_barrier(&self) -> Result<()> {
         self.record_activity();
-        self.barrier.wait().await
+        self.barrier.wait().await.map(drop)
     }
 
     /// Like [`read_barrier`](Self::read_barrier), but does not count as activity. Meant for the
@@ -87,7 +89,7 @@ impl RaftGroup {
     /// As `read_barrier`.
     pub async fn background_read_barrier(&self) -> Result<()> {
         self.wake();
-        self.barrier.wait().await
+        self.barrier.wait().await.map(drop)
     }
 
     pub(crate) fn record_activity(&self) {

@@ -114,6 +114,7 @@ impl RaftGroup {
             proposals: Semaphore::new(limits::PROPOSALS_QUEUED_MAX),
             unapplied_entries_max,
             barrier,
+            read_index_requests: Default::default(),
             timers,
             network,
             rng: env.rng,

@@ -96,8 +96,8 @@ impl NetworkFactory {
         self.client(to.0, &host, ClientKind::Heartbeats)
     }
 
-    /// Returns a client for pre-votes.
-    pub(crate) fn vote_client(&self, to: ReplicaId, host: Host) -> ReplicaClient {
+    /// Returns a client for pre-votes and ReadIndex requests.
+    pub(crate) fn immediate_client(&self, to: ReplicaId, host: Host) -> ReplicaClient {
         self.client(to.0, &host, ClientKind::Entries)
     }
 
@@ -207,6 +207,8 @@ impl ReplicaClient {
             // The target responds only once it has all entries, and further entries are sent only
             // after the previous response.
             (_, Request::Transfer(_)) => SendMode::Unbatched,
+            // The response may wait for a quorum round, which needs other messages.
+            (_, Request::ReadIndex) => SendMode::Unbatched,
             (ClientKind::Heartbeats, _) if !self.factory.read_pending.get() => SendMode::Heartbeat,
             _ => SendMode::Immediate,
         };

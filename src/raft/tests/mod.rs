@@ -4,6 +4,7 @@
 pub(crate) mod chaos;
 pub(crate) mod distance;
 pub(crate) mod failover;
+mod follower_read;
 pub(crate) mod lease;
 pub(crate) mod members;
 pub(crate) mod model;

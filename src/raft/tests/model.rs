@@ -487,8 +487,8 @@ impl PeerTransport for ModelTransport {
     ) -> BoxFuture<'_, Result<Bytes>> {
         self.network.calls.fetch_add(1, Ordering::Relaxed);
         let envelope: Envelope = codec::decode(&message).unwrap();
-        let is_transfer = matches!(envelope.request, Request::Transfer(_));
-        assert_eq!(is_transfer, mode == SendMode::Unbatched);
+        let may_wait = matches!(envelope.request, Request::Transfer(_) | Request::ReadIndex);
+        assert_eq!(may_wait, mode == SendMode::Unbatched);
         if mode == SendMode::Heartbeat {
             self.network.heartbeats.fetch_add(1, Ordering::Relaxed);
         }
