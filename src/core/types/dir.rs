@@ -11,6 +11,24 @@ pub struct DirTag {
     pub version: DirVersion,
 }
 
+impl DirTag {
+    /// Parses exactly the text that `Display` writes: `dVERSION-ID`.
+    pub fn parse(text: &str) -> Option<DirTag> {
+        let (version, id) = text.strip_prefix('d')?.split_once('-')?;
+        let tag = DirTag {
+            id: FileId(id.parse().ok()?),
+            version: DirVersion(version.parse().ok()?),
+        };
+        (tag.to_string() == text).then_some(tag)
+    }
+}
+
+impl std::fmt::Display for DirTag {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "d{}-{}", self.version, self.id)
+    }
+}
+
 /// How a directory came to exist, which decides how S3 shows it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum DirOrigin {
@@ -50,8 +68,9 @@ pub struct RecursiveStats {
     pub owner_sum: u64,
     /// Reservations of uploads.
     pub uploads: u64,
-    /// Locks and directory snapshots. This build creates neither.
+    /// Locks, including expired ones that are not dropped yet. Advisory locks do not count.
     pub leases: u64,
+    /// Directory snapshots. This build creates none.
     pub snapshots: u64,
 }
 
