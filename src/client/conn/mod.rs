@@ -4,6 +4,7 @@
 //! - `connection`: one connection, with the `liveness` and `load` of its node
 //! - `endpoints`, `address_cache`: the addresses that were configured, and those of earlier runs
 //! - `quorum`: checks the reports of nodes that others are down
+//! - `replicas`: the nodes to which follower and bounded reads go
 //! - `transport`: the traits that hide QUIC
 //! - `retry`: deadlines and backoff
 
@@ -19,5 +20,6 @@ pub(crate) mod nearest;
 pub(crate) mod peers;
 pub(crate) mod pool;
 pub(crate) mod quorum;
+pub(crate) mod replicas;
 pub(crate) mod retry;
 pub(crate) mod transport;

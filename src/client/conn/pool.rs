@@ -24,6 +24,7 @@ use crate::conn::endpoints::HostPort;
 use crate::conn::incarnation::KnownIncarnation;
 use crate::conn::load::{Candidate, Load, rank_candidates};
 use crate::conn::peers::Peers;
+use crate::conn::replicas::ReplicaLists;
 use crate::conn::transport::Dialer;
 use crate::state::routes::Routes;
 use dfs_core::limits::with_round_trips;
@@ -41,6 +42,7 @@ pub(crate) struct State {
     /// The last hello response. Kept when connections are lost.
     pub(crate) hello: Option<HelloResponse>,
     pub(crate) routes: Routes,
+    pub(crate) replicas: ReplicaLists,
     /// The addresses in the cache file, or being written to it.
     saved: Vec<NodeAddress>,
 }

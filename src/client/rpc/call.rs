@@ -25,7 +25,8 @@ const ANY_NODE_UNRESPONSIVE_AFTER: Duration = Duration::from_millis(750);
 pub(crate) enum Destination<'a> {
     /// Only the leader of this shard.
     Shard(GroupId),
-    /// The leader of the shard that owns this path at the time of each attempt.
+    /// The leader of the shard that owns this path at the time of each attempt. A follower or
+    /// bounded read is offered to the shard's followers first.
     Path(&'a DfsPath),
     /// Any node with a replica of the shard that owns this path; the caller accepts stale data. A
     /// node without a replica redirects, and the request then goes to the leader.
@@ -53,16 +54,15 @@ impl Client {
         level: ReadLevel,
     ) -> (Destination<'a>, ReadLevel) {
         let to = match level {
-            ReadLevel::Linearizable => Destination::Path(path),
-            _ => Destination::Replica(path),
+            ReadLevel::Stale | ReadLevel::Since(_) => Destination::Replica(path),
+            _ => Destination::Path(path),
         };
-        (
-            to,
-            self.core
-                .watermarks
-                .of(self.core.pool.incarnation.get())
-                .level(self.shard_of(path), level),
-        )
+        (to, self.level_to_request(self.shard_of(path), level))
+    }
+
+    fn level_to_request(&self, shard: GroupId, level: ReadLevel) -> ReadLevel {
+        let watermarks = self.core.watermarks.of(self.core.pool.incarnation.get());
+        watermarks.level(shard, level)
     }
 
     /// Sends a read-only request, retrying until the client's timeout.
@@ -102,10 +102,31 @@ impl Client {
         request: &ClientRequest,
         attempt_timeout: Duration,
     ) -> Result<ClientResponse> {
+        let retry = Retry::within(self.core.timeout).with_warning();
+        let level = request.level().unwrap_or_default();
+        if let Destination::Path(path) = to
+            && level != ReadLevel::Linearizable
+        {
+            let asked = self.ask_followers(self.shard_of(path), request, &retry, attempt_timeout);
+            if let Some(result) = Box::pin(asked).await {
+                return result;
+            }
+        }
+        self.call_until_deadline(to, request, retry, attempt_timeout)
+            .await
+    }
+
+    async fn call_until_deadline(
+        &self,
+        to: Destination<'_>,
+        request: &ClientRequest,
+        mut retry: Retry,
+        attempt_timeout: Duration,
+    ) -> Result<ClientResponse> {
+        let has_watermark = request.since().is_some();
         let mut request = Cow::Borrowed(request);
         let mut frame = codec::encode(&*request);
         let timeout = self.core.timeout;
-        let mut retry = Retry::within(timeout).with_warning();
         // Errors of a request for any node name no shard, even after a redirect to the first
         // shard's leader.
         let is_of_shard = !matches!(to, Destination::Any);
@@ -123,6 +144,16 @@ impl Client {
             let survivor = self.survivor_for(first_to, &request, &tried);
             let next = survivor.map_or(to, Destination::Node);
             let (recipient, result) = self.attempt(next, &frame, limit).await;
+            if matches!(&result, Ok(ClientResponse::Failed(error)) if error.code == Code::Usage)
+                && let Some(older) = request.for_older_node()
+            {
+                frame = codec::encode(&older);
+                request = Cow::Owned(older);
+                continue;
+            }
+            if has_watermark && request.since().is_none() {
+                self.core.watermarks.record_read_without_index();
+            }
             let accepted =
                 result.and_then(|response| self.core.watermarks.accept(&request, response));
             let cause = match accepted.map(fail_if_first_is_transient) {
@@ -183,6 +214,10 @@ impl Client {
         let shard = match (to, request) {
             (Destination::Replica(_), _) => request.since()?.shard,
             (_, ClientRequest::Extents { ticket, .. }) => ticket.right.origin.shard,
+            (_, ClientRequest::RenewRead(ticket)) => match ticket.right.seen {
+                Some(seen) => seen.origin.shard,
+                None => self.shard_of(&ticket.right.path),
+            },
             _ => return None,
         };
         self.core.pool.routes(|it| it.survivor(shard, tried))
@@ -201,14 +236,13 @@ impl Client {
         let (Destination::Path(path) | Destination::Replica(path)) = to else {
             return None;
         };
-        let (since, shard) = (request.since()?, self.shard_of(path));
-        let level = || {
-            self.core
-                .watermarks
-                .of(self.core.pool.incarnation.get())
-                .level(shard, ReadLevel::Stale)
+        let (since, level, shard) = (request.since()?, request.level()?, self.shard_of(path));
+        let moved = || {
+            request
+                .clone()
+                .at_level(self.level_to_request(shard, level))
         };
-        (since.shard != shard).then(|| request.clone().at_level(level()))
+        (since.shard != shard).then(moved)
     }
 
     /// After a redirect, fetches that node's routes and returns true if the path now belongs to
@@ -335,6 +369,9 @@ impl Client {
     /// After a transient failure, looks up the current leader or switches to another node. Returns
     /// how soon to retry.
     pub(crate) async fn fail_over(&self, recipient: Recipient, cause: &Error) -> Backoff {
+        if cause.is(Reason::RateLimited) {
+            return Backoff::Normal;
+        }
         let pool = &self.core.pool;
         let (Some(node), None) = (recipient.node, cause.group_without_quorum()) else {
             return Backoff::Normal;
@@ -368,7 +405,7 @@ impl Client {
 
 /// A read of many paths is routed by the first. So a transient failure of that path is one of the
 /// entire request, and is retried like any other.
-fn fail_if_first_is_transient(response: ClientResponse) -> ClientResponse {
+pub(super) fn fail_if_first_is_transient(response: ClientResponse) -> ClientResponse {
     let first = match &response {
         ClientResponse::StatMany(results) => results.first().and_then(|one| one.as_ref().err()),
         ClientResponse::Resolved(results) => results.first().and_then(|one| one.as_ref().err()),

@@ -1,6 +1,7 @@
 //! Sends requests to the right shard or node, and retries them safely.
 //!
 //! - `call`: one attempt, failover, and the retry loop of reads
+//! - `followers`: offers follower and bounded reads to the followers
 //! - `change`: what a sender says about a change, and what it gets back
 //! - `mutate`: a change on one shard, exactly once; `fan_out`: changes on several shards
 //! - `route`: the shard of a path; `locate`: the owners of a chunk
@@ -12,6 +13,7 @@ pub(crate) mod busy;
 pub(crate) mod call;
 pub(crate) mod change;
 pub(crate) mod fan_out;
+mod followers;
 pub(crate) mod locate;
 pub(crate) mod mutate;
 pub(crate) mod renewal;

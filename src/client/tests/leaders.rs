@@ -16,11 +16,11 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
-const fn ms(ms: u64) -> Duration {
+pub(super) const fn ms(ms: u64) -> Duration {
     Duration::from_millis(ms)
 }
 
-async fn mkdir(client: &Client, at: &str) -> Result<crate::report::ChangeReport> {
+pub(super) async fn mkdir(client: &Client, at: &str) -> Result<crate::report::ChangeReport> {
     client
         .mkdir(path(at), 0o755, false, &OpIds::Automatic)
         .await

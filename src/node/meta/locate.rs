@@ -25,6 +25,18 @@ impl Meta {
         ClientResponse::Hello(self.cluster.hello(caller, routes, nodes))
     }
 
+    /// Returns the nodes with a voter of a shard, except those that are down; none if the shard is
+    /// unknown.
+    pub(crate) fn locate_replicas(&self, shard: GroupId) -> ClientResponse {
+        let local = self.replicas.raft(shard).map(|raft| raft.members().voters);
+        let located = || Some(self.cluster.location(shard)?.voters.clone());
+        let voters = local.filter(|voters| !voters.is_empty()).or_else(located);
+        let down = self.cluster.peers().down();
+        let nodes = voters.iter().flatten().map(|(_, node)| node);
+        let nodes = nodes.filter(|node| !down.contains(node));
+        ClientResponse::Replicas(addresses_of(&self.cluster.view(), nodes))
+    }
+
     /// Returns the current acting set of each chunk, followed by its handoff nodes if all of it is
     /// down. Without the root group, no node is declared offline and replaced in the acting set.
     pub(crate) fn locate_chunks_for_write(&self, hashes: &[ChunkHash]) -> ClientResponse {

@@ -24,6 +24,8 @@ use dfs_shard::state::intents::WithoutIntents;
 use dfs_store::KeyspaceRead;
 use dfs_store::meta::{MetaStore, ReadView};
 use dfs_store::wal::Wal;
+use prometheus_client::metrics::counter::Counter;
+use prometheus_client::metrics::family::Family;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -44,6 +46,9 @@ const OPERATION_BYTES: usize = 64;
 /// The wait for leadership is restarted after this long.
 const LEADER_WAIT: Duration = Duration::from_secs(3_600);
 
+/// Counts the reads of names that a node has served, by `level` and by the `role` of its replica.
+pub type ReadCounters = Family<[(&'static str, &'static str); 2], Counter>;
+
 /// The components of one running shard, shared by all request handlers of the node.
 pub struct Group {
     pub id: GroupId,
@@ -53,6 +58,7 @@ pub struct Group {
     /// The shard's load, measured while this replica is the leader.
     pub load: ShardLoad,
     reader: Reader,
+    reads: ReadCounters,
     /// Held shared while an entry is imported from another shard. A starved reader takes it
     /// exclusively to block further imports.
     import_lock: RwLock<()>,
@@ -86,6 +92,8 @@ pub struct GroupContext {
     pub in_flight: NodeInFlight,
     /// Notified when the records of the local root replica change.
     pub root_changed: Arc<Notify>,
+    /// Counts the reads at the levels that followers can serve.
+    pub reads: ReadCounters,
     /// This node.
     pub node: NodeId,
     /// Notified when a shard is split off one that has a local replica.
@@ -184,6 +192,7 @@ impl Group {
             proposer,
             load: ShardLoad::default(),
             reader,
+            reads: context.reads.clone(),
             import_lock: RwLock::default(),
             blocking_reader: Mutex::default(),
         });
@@ -237,6 +246,11 @@ impl Group {
         })
     }
 
+    /// Returns the header as this replica has applied it, without a read barrier.
+    pub fn applied_header(&self) -> Result<dfs_shard::schema::records::Header> {
+        dfs_shard::read::header(&self.machine.view()?)
+    }
+
     /// Runs `read` on a view that is as fresh as `level` requires.
     pub async fn read<T: Send + 'static>(
         &self,
@@ -266,13 +280,29 @@ impl Group {
             })
         });
         let first = read.clone();
-        match self.read(level, move |view| first(view)).await? {
+        let found = match self.read(level, move |view| first(view)).await? {
             // Boxed: few reads wait, but every read would reserve the memory for it.
             Err(error) if error.code == Code::Busy => {
                 Box::pin(self.read_decided(level, read)).await
             }
             found => found.map_err(|error| self.handle_read_error(error)),
+        };
+        let is_transient =
+            |error: &Error| error.code == Code::Unavailable || error.code.is_retryable();
+        if level != ReadLevel::Linearizable && !found.as_ref().is_err_and(is_transient) {
+            let role = match self.raft.is_leader() {
+                true => "leader",
+                false => "follower",
+            };
+            let labels = [("level", level.name()), ("role", role)];
+            self.reads.get_or_create(&labels).inc();
         }
+        found
+    }
+
+    /// Returns whether a read at this level needs no other replica.
+    pub fn can_serve_alone(&self, level: ReadLevel) -> bool {
+        self.reader.can_serve_alone(level)
     }
 
     /// Retries the read until it meets no pending transaction.
@@ -281,6 +311,11 @@ impl Group {
         level: ReadLevel,
         read: Arc<impl Fn(&ReadView) -> Result<Result<T>> + Send + Sync + 'static>,
     ) -> Result<T> {
+        // A new read index shows the decision sooner than the leader's commit notifications do.
+        let level = match level {
+            ReadLevel::BoundedSince { .. } => ReadLevel::Follower,
+            level => level,
+        };
         let (mut tries, mut guards) = (0, None);
         loop {
             tries += 1;

@@ -2,7 +2,7 @@
 
 use crate::local::Local;
 use crate::peers::Peers;
-use crate::replica::handle::{Group, GroupContext, RootGroup};
+use crate::replica::handle::{Group, GroupContext, ReadCounters, RootGroup};
 use crate::replica::state_machine::GroupStateMachine;
 use crate::replica::suspects::SuspectGroups;
 use crate::storage::Storage;
@@ -222,6 +222,11 @@ impl Replicas {
             let why = "this node has no replica of the shard that owns the path";
             Error::new(Code::Redirect, why).at(path)
         })
+    }
+
+    /// Returns the counters of the reads that the local replicas have served.
+    pub fn read_counters(&self) -> ReadCounters {
+        self.context.reads.clone()
     }
 
     /// Returns the local replica of a shard, if there is one.

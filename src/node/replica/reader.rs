@@ -1,8 +1,9 @@
 //! Batches the reads of one group: all queued reads share one read barrier and one view.
 //!
 //! A read is served from a view taken after a barrier that started after the read arrived, so it
-//! sees every write acknowledged before it (system invariant 2). Reads run on the blocking pool,
-//! because a page fault in the KV engine must not stall a thread that serves connections.
+//! sees every write acknowledged before it (system invariant 2). Follower and bounded reads pass
+//! their barrier first, and share only the view. Reads run on the blocking pool, because a page
+//! fault in the KV engine must not stall a thread that serves connections.
 
 use crate::replica::state_machine::GroupStateMachine;
 use dfs_core::error::{Code, Error, Result};
@@ -31,26 +32,35 @@ const STALE_MAX: usize = 2;
 
 /// The read queue of one group.
 pub struct Reader {
-    /// Limits the stale reads that are queued or running.
+    /// Limits the follower, bounded and stale reads that are queued or running.
     waiting: Semaphore,
     /// Limits the stale reads that are running.
     stale: Semaphore,
+    /// Reads that need the leader's barrier.
     fresh: mpsc::Sender<Job>,
+    /// Reads that have passed their barrier.
+    ready: mpsc::Sender<Job>,
     env: Env,
+    raft: Arc<RaftGroup>,
     machine: Arc<GroupStateMachine>,
 }
 
 impl Reader {
-    /// Creates the queue and spawns the task that serves it.
+    /// Creates the queues and spawns the tasks that serve them.
     pub fn start(env: &Env, raft: Arc<RaftGroup>, machine: Arc<GroupStateMachine>) -> Reader {
-        let (send, receive) = mpsc::channel(QUEUED_MAX);
-        let task = serve(env.clone(), raft, machine.clone(), receive);
-        env.spawn.spawn("reads", Box::pin(task));
+        let queue = |barrier| {
+            let (send, receive) = mpsc::channel(QUEUED_MAX);
+            let task = serve(env.clone(), barrier, machine.clone(), receive);
+            env.spawn.spawn("reads", Box::pin(task));
+            send
+        };
         Reader {
             waiting: Semaphore::new(QUEUED_MAX),
             stale: Semaphore::new(STALE_MAX),
-            fresh: send,
+            fresh: queue(Some(raft.clone())),
+            ready: queue(None),
             env: env.clone(),
+            raft,
             machine,
         }
     }
@@ -65,8 +75,6 @@ impl Reader {
         level: ReadLevel,
         read: impl FnOnce(&ReadView) -> Result<T> + Send + 'static,
     ) -> Result<T> {
-        // The age of a follower's state is unknown, so reads with bounded staleness go through the
-        // leader.
         if let ReadLevel::Stale | ReadLevel::Since(_) = level {
             let _queued = self.waiting.try_acquire().map_err(|_| too_many())?;
             if let ReadLevel::Since(since) = level {
@@ -76,6 +84,14 @@ impl Reader {
             let machine = self.machine.clone();
             return self.env.run_blocking(move || read(&machine.view()?)).await;
         }
+        let queue = match level {
+            ReadLevel::Linearizable => &self.fresh,
+            _ => {
+                // Boxed, so that linearizable reads do not reserve its memory.
+                Box::pin(self.pass_follower_barrier(level)).await?;
+                &self.ready
+            }
+        };
         let (send, receive) = oneshot::channel();
         let job: Job = Box::new(move |view| {
             let result = view.and_then(read);
@@ -84,10 +100,39 @@ impl Reader {
                 let _ = send.send(result);
             })
         });
-        self.fresh.try_send(job).map_err(|_| too_many())?;
+        queue.try_send(job).map_err(|_| too_many())?;
         receive
             .await
             .map_err(|_| Error::unavailable("the node is stopping"))?
+    }
+
+    /// Returns whether a read at this level needs no other replica.
+    pub fn can_serve_alone(&self, level: ReadLevel) -> bool {
+        match level {
+            ReadLevel::Linearizable => false,
+            ReadLevel::Stale | ReadLevel::Since(_) => true,
+            _ => self.raft.is_fresh_within(self.allowed_staleness(level)),
+        }
+    }
+
+    async fn pass_follower_barrier(&self, level: ReadLevel) -> Result<()> {
+        let _queued = self.waiting.try_acquire().map_err(|_| too_many())?;
+        let staleness = self.allowed_staleness(level);
+        self.raft.follower_read_barrier(staleness).await?;
+        match level.since() {
+            Some(since) => self.machine.catch_up(since).await,
+            None => Ok(()),
+        }
+    }
+
+    /// A replica that is behind what the client has seen gets there soonest with a new read index.
+    fn allowed_staleness(&self, level: ReadLevel) -> Duration {
+        match level {
+            ReadLevel::BoundedSince { ms, since } if self.raft.applied() >= since.index.0 => {
+                Duration::from_millis(ms)
+            }
+            _ => Duration::ZERO,
+        }
     }
 }
 
@@ -95,9 +140,10 @@ fn too_many() -> Error {
     Error::new(Code::Busy, "too many reads are queued on this node").hint("try again")
 }
 
+/// Serves a queue in batches, each after a read barrier of `raft` if that is given.
 async fn serve(
     env: Env,
-    raft: Arc<RaftGroup>,
+    raft: Option<Arc<RaftGroup>>,
     machine: Arc<GroupStateMachine>,
     mut queue: mpsc::Receiver<Job>,
 ) {
@@ -115,7 +161,10 @@ async fn serve(
         env.spawn.spawn(
             "read batch",
             Box::pin(async move {
-                let barrier = raft.read_barrier().await;
+                let barrier = match raft {
+                    Some(raft) => raft.read_barrier().await,
+                    None => Ok(()),
+                };
                 batch_env
                     .run_blocking(move || {
                         let open = || barrier.clone().and_then(|()| machine.view());

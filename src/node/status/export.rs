@@ -16,6 +16,8 @@ impl Status {
     pub(crate) fn metrics_text(&self, is_admin: bool) -> Result<String> {
         let mut registry = Registry::with_prefix("dfs");
         self.metrics.register(&mut registry);
+        let help = "Reads of names that were served at a level other than linearizable";
+        registry.register("replica_reads", help, self.replicas.read_counters());
         self.register_gauges(&mut registry)?;
         register_workers(&mut registry, self.runner.stats(), is_admin);
         let mut text = String::new();

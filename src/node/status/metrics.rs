@@ -8,7 +8,7 @@ use prometheus_client::registry::Registry;
 use std::time::Duration;
 
 /// Values of the `call` label, by index.
-const KINDS: [&str; 8] = [
+const KINDS: [&str; 9] = [
     "hello",
     "mutate",
     "stat",
@@ -16,6 +16,7 @@ const KINDS: [&str; 8] = [
     "resolve",
     "put_chunk",
     "get_chunk",
+    "watch",
     "other",
 ];
 
@@ -60,12 +61,16 @@ impl Metrics {
         match request {
             ClientRequest::Hello { .. } => 0,
             ClientRequest::Mutate { .. } => 1,
-            ClientRequest::Stat { .. } | ClientRequest::StatMany { .. } => 2,
-            ClientRequest::List { .. } => 3,
+            ClientRequest::Stat { .. }
+            | ClientRequest::StatUnless { .. }
+            | ClientRequest::StatMany { .. } => 2,
+            ClientRequest::List { .. } | ClientRequest::ListWithPosition { .. } => 3,
             ClientRequest::Resolve { .. } => 4,
             ClientRequest::PutChunk { .. } => 5,
             ClientRequest::GetChunk { .. } => 6,
-            _ => 7,
+            // Mostly waiting, which would distort the latency of the other requests.
+            ClientRequest::Watch(_) => 7,
+            _ => 8,
         }
     }
 

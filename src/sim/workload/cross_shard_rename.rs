@@ -145,7 +145,7 @@ pub async fn pause(rng: &mut StdRng, recorder: &Recorder, longest_ms: u64) {
 }
 
 /// Runs a rename while checking that it is atomic: once the source is gone, the destination must
-/// exist.
+/// exist. It reads from followers, which must wait for intents as the leader does.
 pub async fn check_atomic_rename<T>(
     client: &Client,
     recorder: &Recorder,
@@ -153,7 +153,7 @@ pub async fn check_atomic_rename<T>(
     moving: impl Future<Output = T>,
 ) -> T {
     let is_missing = async |at: &DfsPath| {
-        let found = client.stat(at, ReadLevel::Linearizable).await;
+        let found = client.stat(at, ReadLevel::Follower).await;
         found.is_err_and(|error| error.code == Code::NotFound)
     };
     let watching = async {

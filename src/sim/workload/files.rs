@@ -34,6 +34,8 @@ const GC_ONE_IN: u32 = 50;
 const ACK_ALL_ONE_IN: u32 = 7;
 /// One in this many steps does a stale read of a directory.
 const STALE_READ_ONE_IN: u32 = 20;
+/// The bound of the workers that read at the level `bounded` instead: several such reads long.
+const BOUND_MS: u64 = 10_000;
 
 /// Holds the second half of every directory. It is a shard in the runs that have shards.
 pub const FAR: &str = "/far";
@@ -89,10 +91,17 @@ impl Worker {
         }
     }
 
-    /// Checks that stale reads are monotonic, whichever node serves them.
+    /// Returns the level of the reads that are checked for linearizability. Every other worker
+    /// reads from followers.
+    fn linearizable_level(&self) -> ReadLevel {
+        [ReadLevel::Linearizable, ReadLevel::Follower][self.number % 2]
+    }
+
+    /// Checks that stale or bounded reads are monotonic, whichever node serves them.
     async fn check_stale_read(&mut self, directory: u32) {
         let path = path_of(directory);
-        let now = match self.client.stat(&path, ReadLevel::Stale).await {
+        let level = [ReadLevel::Stale, ReadLevel::Bounded(BOUND_MS)][self.number % 2];
+        let now = match self.client.stat(&path, level).await {
             Ok(EntryInfo::Dir(info)) => Some(info.version),
             Err(error) if error.code == Code::NotFound => None,
             _ => return,
@@ -218,11 +227,13 @@ impl Worker {
             }
             Operation::Get { name } => self.get(&at(name), None).await.map(Response::Entry),
             Operation::Stat { name } => {
-                let info = client.stat(&at(name), ReadLevel::Linearizable).await?;
+                let info = client.stat(&at(name), self.linearizable_level()).await?;
                 Ok(Response::Entry(self.observed_entry(&info)))
             }
             Operation::Versions { name } => {
-                let infos = client.versions(&at(name), ReadLevel::Linearizable).await?;
+                let infos = client
+                    .versions(&at(name), self.linearizable_level())
+                    .await?;
                 let version = |file: &FileInfo| (file.version.0, self.content_of(file));
                 Ok(Response::Versions(infos.iter().map(version).collect()))
             }
@@ -337,6 +348,7 @@ impl Worker {
     pub async fn get(&self, path: &DfsPath, version: Option<u64>) -> Result<Entry> {
         let options = GetOptions {
             version: version.map(FileVersion),
+            level: self.linearizable_level(),
             ..GetOptions::default()
         };
         let mut bytes = Vec::new();
@@ -361,6 +373,7 @@ impl Worker {
     async fn list(&self, directory: u32, half: u8) -> Result<Response> {
         let options = ListOptions {
             attrs: true,
+            level: self.linearizable_level(),
             ..ListOptions::default()
         };
         let path = path_of_half(directory, half);
