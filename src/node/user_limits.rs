@@ -1,6 +1,7 @@
 //! Per-user limits, across all of a user's connections: concurrent chunk writes, concurrent long
 //! reads, and new session slots in a shard whose slot table is full. They leave capacity for other
-//! users. Administrators are exempt. Called by the client request handlers.
+//! users. `rates` adds the rates that an administrator has set for a user. Administrators are
+//! exempt. Called by the client request handlers.
 //!
 //! # More chunks than permits
 //! If 128 clients of one user each put a large file, 384 chunks arrive at once and 64 get a permit.
@@ -12,9 +13,12 @@
 //! then belongs to chunks with a permit, and 64 of them saturate any disk and any network. More
 //! permits would come at other users' expense: see `SHARE_DIVISOR`.
 
+pub(crate) mod rates;
+
 use crate::caller::Caller;
 use crate::replica::handle::Group;
-use dfs_core::error::{Code, Error, Result};
+use crate::user_limits::rates::{Bill, Cost, Rates};
+use dfs_core::error::{Code, Error, Reason, Result, WatchEnd};
 use dfs_core::limits::{
     CHUNK_WRITERS_MAX, CHUNKS_QUEUED_BYTES_MAX, NEW_SLOTS_PER_SECOND_MAX, PACK_CHUNK_BYTES_MAX,
     SESSION_ROWS_MAX,
@@ -22,7 +26,7 @@ use dfs_core::limits::{
 use dfs_core::types::{GroupId, SessionId, SessionSlot};
 use dfs_env::Env;
 use dfs_net::RateLimiter;
-use dfs_proto::Mutation;
+use dfs_proto::{ClientRequest, Mutation, RateLimits};
 use dfs_shard::read;
 use parking_lot::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -37,6 +41,8 @@ const SHARE_DIVISOR: usize = 4;
 const PERMIT_TIMEOUT: Duration = Duration::from_millis(200);
 /// Maximum number of concurrent long reads per user; fewer than a shard's read threads.
 const LONG_READS_MAX: usize = 2;
+/// Maximum number of a user's watch requests on this node. A waiting one takes a few KiB.
+const WATCHES_MAX: usize = 10_000;
 /// Number of session slots cached per user; enough for several busy clients.
 const CACHED_SLOTS: usize = 1_024;
 
@@ -47,10 +53,12 @@ struct UserLimits {
     /// Permits for bytes of small chunks in flight.
     small: Semaphore,
     long_reads: Semaphore,
+    watches: Semaphore,
     /// Direct-mapped cache of the keys of the user's recently used session slots.
     recent_slots: Box<[AtomicU64]>,
     /// Rate limit for new session slots in shards whose slot table is full.
     new_slots: Mutex<RateLimiter>,
+    rates: Rates,
 }
 
 impl Default for UserLimits {
@@ -59,8 +67,10 @@ impl Default for UserLimits {
             large: Semaphore::new(CHUNK_WRITERS_MAX / SHARE_DIVISOR),
             small: Semaphore::new(CHUNKS_QUEUED_BYTES_MAX as usize / SHARE_DIVISOR),
             long_reads: Semaphore::new(LONG_READS_MAX),
+            watches: Semaphore::new(WATCHES_MAX),
             recent_slots: (0..CACHED_SLOTS).map(|_| AtomicU64::new(0)).collect(),
             new_slots: Mutex::new(RateLimiter::new(NEW_SLOTS_PER_SECOND_MAX)),
+            rates: Rates::default(),
         }
     }
 }
@@ -74,6 +84,21 @@ impl UserLimits {
 impl Caller {
     fn limits(&self) -> Option<&UserLimits> {
         self.account.as_ref().map(|account| account.service_state())
+    }
+
+    /// Admits a request under the user's rate limits. Pay the bill before responding.
+    ///
+    /// # Errors
+    /// `Reason::RateLimited`; the request must not be executed.
+    pub(crate) fn admit(&self, request: &ClientRequest) -> Result<Bill<'_>> {
+        let Some(UserLimits { rates, .. }) = self.limits() else {
+            return Ok(Bill::default());
+        };
+        if self.limits == RateLimits::default() {
+            rates.lift();
+            return Ok(Bill::default());
+        }
+        rates.admit(self.limits, Cost::of(request))
     }
 
     /// Waits briefly for a permit to write a chunk of `len` bytes. Hold it until the chunk is
@@ -98,6 +123,12 @@ impl Caller {
                 Err(Error::new(Code::Busy, why).hint("try again"))
             }
         }
+    }
+
+    /// Takes a permit for one request of a watcher, which no other limit of the user covers.
+    pub fn acquire_watch_permit(&self) -> Result<Option<SemaphorePermit<'_>>> {
+        let permit = self.limits().map(|limits| limits.watches.try_acquire());
+        (permit.transpose()).map_err(|_| Reason::Watch(WatchEnd::TooMany).into())
     }
 
     /// Waits for a permit for one long read.

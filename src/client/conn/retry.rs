@@ -1,6 +1,6 @@
 //! Retry timing for all client requests: exponential backoff with jitter, within one deadline.
 
-use dfs_core::error::{Error, Result};
+use dfs_core::error::{Error, Reason, Result};
 use dfs_env::Rng;
 use std::time::Duration;
 use tokio::time::Instant;
@@ -44,6 +44,8 @@ pub(crate) struct Retry {
     pub(crate) failures: u32,
     /// Number of consecutive retries without a pause.
     immediate_retries: u32,
+    /// When the current attempt started.
+    attempt_started: Instant,
 }
 
 impl Retry {
@@ -55,6 +57,7 @@ impl Retry {
             attempt_time_min: Duration::ZERO,
             failures: 0,
             immediate_retries: 0,
+            attempt_started: Instant::now(),
         }
     }
 
@@ -101,7 +104,30 @@ impl Retry {
 
     /// Waits before the next attempt. Returns `cause` as the error if no time is left for one, or
     /// if it is a lost quorum, for which the nodes have already waited.
+    ///
+    /// An attempt that hit the user's rate limit does not count against the deadline, and neither
+    /// does the pause after it: a limited client is slow, but does not fail.
     pub(crate) async fn pause(
+        &mut self,
+        rng: &dyn Rng,
+        cause: Error,
+        backoff: Backoff,
+    ) -> Result<()> {
+        if cause.is(Reason::RateLimited) {
+            tracing::debug!("{}; waiting", cause.message);
+            tokio::time::sleep(jittered(self.pause, rng.u64())).await;
+            self.pause = (self.pause * 2).min(PAUSE_MAX);
+            let waited = self.attempt_started.elapsed();
+            self.deadline += waited;
+            self.warn_at = self.warn_at.map(|at| at + waited);
+        } else {
+            self.pause_after_failure(rng, cause, backoff).await?;
+        }
+        self.attempt_started = Instant::now();
+        Ok(())
+    }
+
+    async fn pause_after_failure(
         &mut self,
         rng: &dyn Rng,
         cause: Error,
@@ -193,6 +219,18 @@ mod tests {
                 "{count}"
             );
         }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_rate_limit_does_not_use_up_the_deadline() {
+        let (rng, timeout) = (SeededRng::new(1), Duration::from_secs(2));
+        let mut retry = Retry::within(timeout);
+        for _ in 0..100 {
+            tokio::time::sleep(timeout / 4).await;
+            let paused = retry.pause(&rng, Reason::RateLimited.into(), Backoff::Normal);
+            paused.await.unwrap();
+        }
+        assert_eq!(retry.attempt_timeout(Duration::MAX), timeout);
     }
 
     #[tokio::test(start_paused = true)]

@@ -3,7 +3,7 @@
 
 use crate::client::Core;
 use crate::conn::retry::Retry;
-use dfs_core::error::{Code, Error};
+use dfs_core::error::{Code, Error, Reason};
 use tokio::time::Instant;
 
 /// How many client timeouts (half an hour by default) a transfer waits without progress for nodes
@@ -48,6 +48,10 @@ impl BusyWait<'_> {
         retry: &mut Retry,
     ) -> bool {
         let time = std::mem::replace(&mut self.last_failure, Instant::now()).elapsed();
+        if cause.is(Reason::RateLimited) {
+            // `Retry::pause` extends the deadline.
+            return true;
+        }
         let last_transfer = *self.core.last_transfer.lock();
         let (last, timeouts) = match same_user {
             true => (last_transfer.max(Some(self.started)), BUSY_TIMEOUTS_MAX),

@@ -102,7 +102,7 @@ impl Stream {
                 return done;
             }
             if line.is_busy() {
-                let report = Box::pin(self.send.send_bytes(Bytes::from_static(&PROGRESS_REPORT)));
+                let report = Box::pin(self.send_progress_report());
                 // Never cut a report short. If it fails, so does the response.
                 if let Either::Left((done, report)) = select(work.as_mut(), report).await {
                     let _ = report.await;
@@ -110,6 +110,13 @@ impl Stream {
                 }
             }
         }
+    }
+
+    /// Restarts the stall timeout of the requester. Valid only before the response to an inbound
+    /// request. Fails like [`SendHalf::send_bytes`].
+    pub async fn send_progress_report(&mut self) -> Result<()> {
+        let report = Bytes::from_static(&PROGRESS_REPORT);
+        self.send.send_bytes(report).await
     }
 
     /// Returns the total time allowed for `bytes` bytes to arrive on this stream.
@@ -147,6 +154,12 @@ impl Stream {
     pub async fn send_request_bytes(&mut self, bytes: Bytes) -> Result<()> {
         let was_reported = || self.recv.take_progress_reports();
         self.send.send_parts(&mut [bytes], was_reported).await
+    }
+
+    /// Stops charging a small request to the budget, because it may wait for a long time. The
+    /// service must bound the number of such requests itself.
+    pub fn release_request_charge(&mut self) {
+        self.recv.release_charge();
     }
 
     /// Charges a response to the budget for the lifetime of the stream, since it stays in memory

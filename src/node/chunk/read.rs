@@ -29,35 +29,39 @@ const BUDGET_POLL_INTERVAL: Duration = Duration::from_millis(20);
 const BUDGET_POLLS_MAX: u32 = 25;
 
 impl Chunks {
-    /// Sends a range of a chunk to a client, with the outboard that verifies it. Returns true if
-    /// the request failed; `Err` means that the stream itself failed.
-    pub(crate) async fn get(
+    /// Checks a client's right to read a range of a chunk. Returns the response that precedes the
+    /// bytes, with the outboard that verifies them.
+    pub(crate) async fn open_range(
         &self,
         caller: &Caller,
         proof: &Proof,
+        range: ChunkRange,
+    ) -> Result<ClientResponse> {
+        self.cluster
+            .signer(caller.uid)
+            .verify_range(proof, &range)?;
+        if !range.is_valid() {
+            return Err(Reason::Invalid(Invalid::Extent).into());
+        }
+        let (hash, len) = (range.chunk.hash, range.len);
+        let outboard = self.storage.chunk_store().outboard(range).await;
+        let outboard = outboard.inspect_err(|error| self.queue_unreadable_chunk(hash, error))?;
+        Ok(ClientResponse::Chunk { len, outboard })
+    }
+
+    /// Sends the response of [`Chunks::open_range`] and then the range. Returns true if the request
+    /// failed; `Err` means that the stream itself failed.
+    pub(crate) async fn send_to_client(
+        &self,
+        head: &ClientResponse,
         range: ChunkRange,
         stream: &mut Stream,
     ) -> Result<bool> {
         let failed =
             |error| codec::encode(&ClientResponse::Failed(local_failure_as_unavailable(error)));
-        let (hash, len) = (range.chunk.hash, range.len);
-        let head = async {
-            self.cluster
-                .signer(caller.uid)
-                .verify_range(proof, &range)?;
-            if !range.is_valid() {
-                return Err(Reason::Invalid(Invalid::Extent).into());
-            }
-            let outboard = self.storage.chunk_store().outboard(range).await;
-            let outboard =
-                outboard.inspect_err(|error| self.queue_unreadable_chunk(hash, error))?;
-            Ok(codec::encode(&ClientResponse::Chunk { len, outboard }))
-        };
-        let bytes = (u64::from(range.offset), u64::from(len));
-        match head.await {
-            Ok(head) => self.send_range(hash, bytes, head, failed, stream).await,
-            Err(error) => send_rejection(stream, &failed(error)).await,
-        }
+        let (head, bytes) = (codec::encode(head), (range.offset.into(), range.len.into()));
+        self.send_range(range.chunk.hash, bytes, head, failed, stream)
+            .await
     }
 
     /// Sends `head` followed by a range of a chunk, or an error response. Returns true if the

@@ -17,7 +17,7 @@ use dfs_core::error::{Code, Error, Result};
 use dfs_core::limits::CHUNK_BYTES_MAX;
 use dfs_core::types::{Ack, ChunkHash, ChunkRange, Epoch, NodeId, Redundancy};
 use dfs_net::Stream;
-use dfs_proto::{ClientResponse, WriteTicket, call};
+use dfs_proto::{WriteTicket, call};
 use dfs_store::chunks::DiskWriter;
 use std::sync::Arc;
 use std::time::Duration;
@@ -63,10 +63,10 @@ impl CopyWrite {
 }
 
 impl Chunks {
-    /// Receives one chunk from a client; its bytes follow the request on the stream. Responds once
-    /// as many copies are durable as `ack` requires.
+    /// Receives one chunk from a client; its bytes follow the request on the stream. Returns the
+    /// number of durable copies once there are as many as `ack` requires.
     ///
-    /// The response has a proof for the chunk, so this node must hash all bytes, even if it has the
+    /// The client then gets a proof for the chunk, so this node must hash all bytes, even if it has the
     /// chunk already.
     pub(crate) async fn put(
         self: &Arc<Self>,
@@ -75,7 +75,7 @@ impl Chunks {
         chunk: ChunkRange,
         ack: Ack,
         stream: &mut Stream,
-    ) -> Result<ClientResponse> {
+    ) -> Result<u32> {
         self.cluster.signer(caller.uid).verify(ticket)?;
         if chunk.chunk.redundancy != Redundancy::DEFAULT {
             return Err(Error::usage("only the default redundancy is supported"));
@@ -118,9 +118,7 @@ impl Chunks {
             self.cluster.peers().line(),
             self.await_quorum(&quorum, writes, None),
         );
-        let copies = stream.report_progress(&line, Box::pin(durable)).await?;
-        let proof = self.cluster.signer(caller.uid).sign(chunk)?;
-        Ok(ClientResponse::PutChunk { copies, proof })
+        stream.report_progress(&line, Box::pin(durable)).await
     }
 
     /// Stores in-memory content as a chunk on as many nodes of its acting set, or handoff nodes, as
