@@ -1,28 +1,38 @@
 //! Server side of enrollment: redeems a join token and signs a certificate. Any node accepts the
 //! request and forwards it to the root leader.
 
+use crate::auth::audit::event::{Action, Actor, Event};
+use crate::auth::audit::request::token_id;
 use crate::auth::component::Auth;
+use crate::cluster::accounts::parse_version;
 use crate::peers::reply_frame;
 use dfs_core::codec;
-use dfs_core::error::{Error, Result};
+use dfs_core::error::{Code, Error, Result};
 use dfs_core::limits::REQUEST_TIMEOUT;
 use dfs_core::types::{Extensions, NodeId, Subject};
 use dfs_identity::{ADMIN_DAYS, NODE_DAYS, join_secret_hash, request_key_hash};
-use dfs_net::Stream;
+use dfs_net::{Peer, Stream};
 use dfs_proto::{
     AdminResponse, Incarnation, JoinKind, JoinRequest, JoinResponse, Joined, NewUser, NodeInfo,
     NodeState, call,
 };
 use dfs_root::{Role, RootCommand, RootOutput};
+use serde_json::json;
+use std::net::SocketAddr;
 use std::sync::Arc;
 
 /// Serves one stream of an unauthenticated peer.
-pub(crate) async fn serve(auth: Arc<Auth>, stream: &mut Stream) -> Result<()> {
+pub(crate) async fn serve(auth: Arc<Auth>, remote: SocketAddr, stream: &mut Stream) -> Result<()> {
     let Some(frame) = stream.recv_frame().await? else {
         return Ok(());
     };
     let response = match codec::decode::<JoinRequest>(&frame) {
-        Ok(request) => auth.handle_join(request).await,
+        Ok(request) => {
+            let token = request.token;
+            let response = auth.handle_join(request).await;
+            auth.audit_join(remote, token, &response);
+            response
+        }
         Err(error) => {
             let why = format!("cannot decode the request ({})", error.message);
             JoinResponse::Failed(Error::usage(why))
@@ -49,6 +59,18 @@ impl Auth {
             RootOutput::User(user) => Ok(AdminResponse::UserAdded(user)),
             _ => Err(Error::failed("unexpected reply to adding a user")),
         }
+    }
+
+    /// Records that a token was redeemed or rejected.
+    fn audit_join(&self, remote: SocketAddr, token: u64, response: &JoinResponse) {
+        let (node, error) = match response {
+            JoinResponse::Joined(joined) => (joined.node, None),
+            JoinResponse::Failed(error) if error.code == Code::Denied => (None, Some(error)),
+            JoinResponse::Failed(_) => return,
+        };
+        let action = Action::act("join", json!({"token_id": token_id(token), "node": node}));
+        let actor = Actor::new(&Peer::Anonymous, Some(remote));
+        self.audit().record(&Event::new(actor, action, error));
     }
 
     async fn handle_join(&self, request: JoinRequest) -> JoinResponse {
@@ -163,15 +185,6 @@ fn ensure_version_supported(version: &str, nodes: &[NodeInfo]) -> Result<()> {
         }
         _ => Ok(()),
     }
-}
-
-/// Parses a version such as `1.12.3`, ignoring any suffix. Returns `None` for other formats, which
-/// are not compared.
-fn parse_version(version: &str) -> Option<[u64; 3]> {
-    let plain = version.split(['-', '+']).next()?;
-    let numbers = plain.split('.').map(|part| part.parse().ok());
-    let numbers: Vec<u64> = numbers.collect::<Option<_>>()?;
-    numbers.try_into().ok()
 }
 
 /// Validates the role of a token and converts it to the root group's type.

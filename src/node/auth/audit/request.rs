@@ -1,0 +1,268 @@
+//! Pure: decides what the audit log records about a client request.
+//!
+//! The matches have no wildcard arms, so that each new request has to be classified.
+
+use crate::auth::audit::event::Action;
+use bytes::Bytes;
+use dfs_core::codec;
+use dfs_core::error::{Code, Error, Reason};
+use dfs_core::types::DfsPath;
+use dfs_identity::{JoinToken, access_key_id};
+use dfs_proto::{
+    AccountRequest, AdminRequest, AdminResponse, ClientRequest, ClientResponse, LeaseOp, LockQuery,
+    Op, RecoveryRequest, TokenRole,
+};
+use serde_json::json;
+
+/// A frame of up to this size is kept while its request is served.
+const KEPT_FRAME_BYTES_MAX: usize = 64 << 10;
+
+/// What is remembered of a request until its response is known.
+pub(crate) enum Audited {
+    /// Most requests leave no record, so they are described only if they are denied.
+    Frame(Bytes),
+    /// One action for each result of the response.
+    Actions(Vec<Action>),
+}
+
+impl Audited {
+    pub(crate) fn new(frame: Bytes, request: &ClientRequest) -> Audited {
+        match frame.len() > KEPT_FRAME_BYTES_MAX || may_be_act(request) {
+            true => Audited::Actions(actions(request)),
+            false => Audited::Frame(frame),
+        }
+    }
+
+    /// Returns the actions to record, each with its error if it failed.
+    pub(crate) fn records(self, response: &ClientResponse) -> Vec<(Action, Option<Error>)> {
+        let actions = match self {
+            Audited::Actions(actions) => actions,
+            Audited::Frame(_) if !has_denial(response) => return Vec::new(),
+            Audited::Frame(frame) => describe_encoded(&frame),
+        };
+        let record = |(index, mut action): (usize, Action)| {
+            if let ClientResponse::Admin(AdminResponse::Token { token, .. }) = response {
+                let id = JoinToken::parse(token).ok().map(|it| token_id(it.id()));
+                action.args["token_id"] = id.into();
+            }
+            let error = error_at(response, index, action.path.as_ref());
+            let is_recorded = match &error {
+                Some(error) if is_denial(error.code, error.reason) => true,
+                // It was not executed, and the client sends it again.
+                Some(error) if error.code.is_retryable() && !error.may_have_happened => false,
+                _ => action.is_act,
+            };
+            is_recorded.then_some((action, error))
+        };
+        actions.into_iter().enumerate().filter_map(record).collect()
+    }
+}
+
+/// Two reasons are part of normal operation: a client renews its ticket, and removes a tree entry
+/// by entry.
+fn is_denial(code: Code, reason: Option<Reason>) -> bool {
+    code == Code::Denied && !matches!(reason, Some(Reason::TicketExpired | Reason::NotOwnerOfTree))
+}
+
+fn has_denial(response: &ClientResponse) -> bool {
+    let is_denied = |error: &Error| error.code == Code::Denied;
+    match response {
+        ClientResponse::Failed(error) => is_denied(error),
+        ClientResponse::Mutated { results, .. } => {
+            let mut rejections = results.iter().filter_map(|result| result.err());
+            rejections.any(|rejection| rejection.reason.code() == Code::Denied)
+        }
+        ClientResponse::StatMany(all) => all.iter().any(|it| it.as_ref().is_err_and(is_denied)),
+        ClientResponse::Resolved(all) => all.iter().any(|it| it.as_ref().is_err_and(is_denied)),
+        _ => false,
+    }
+}
+
+/// Returns the error of one operation or path of a request.
+fn error_at(response: &ClientResponse, index: usize, path: Option<&DfsPath>) -> Option<Error> {
+    match response {
+        ClientResponse::Failed(error) => Some(error.clone()),
+        ClientResponse::Mutated { results, .. } => {
+            let rejection = results.get(index)?.err()?;
+            // The wording may name an ancestor of the path.
+            let path = path.filter(|_| !rejection.at_target);
+            Some(path.map_or_else(|| rejection.reason.into(), |it| rejection.reason.at(it)))
+        }
+        ClientResponse::StatMany(results) => results.get(index)?.as_ref().err().cloned(),
+        ClientResponse::Resolved(results) => results.get(index)?.as_ref().err().cloned(),
+        _ => None,
+    }
+}
+
+/// Returns false only if none of the request's actions is an act. Does not allocate.
+fn may_be_act(request: &ClientRequest) -> bool {
+    match request {
+        ClientRequest::Admin(_) | ClientRequest::Account(_) => true,
+        ClientRequest::Gc { .. } | ClientRequest::ForShard { .. } => true,
+        ClientRequest::Mutate { mutation, .. } => mutation.ops.iter().any(is_forced_unlock),
+        _ => false,
+    }
+}
+
+fn is_forced_unlock(op: &Op) -> bool {
+    matches!(op, Op::Lease(lease) if matches!(**lease, LeaseOp::ForceRelease { .. }))
+}
+
+/// Returns a token's id as `dfs token ls` shows it.
+pub(crate) fn token_id(id: u64) -> String {
+    format!("{id:016x}")
+}
+
+/// Returns the text if it has the form of a key's id. Any other may be a secret typed by mistake.
+fn key_id(text: &str) -> Option<&str> {
+    let is_id_character = |c: char| c.is_ascii_digit() || c.is_ascii_uppercase();
+    let is_id = text.len() == access_key_id(&[0; 16]).len() && text.chars().all(is_id_character);
+    is_id.then_some(text)
+}
+
+fn describe_encoded(request: &[u8]) -> Vec<Action> {
+    match codec::decode(request) {
+        // A nested `ForShard` is invalid, and following it would recurse without a bound.
+        Ok(ClientRequest::ForShard { .. }) | Err(_) => vec![Action::new("request")],
+        Ok(request) => actions(&request),
+    }
+}
+
+fn actions(request: &ClientRequest) -> Vec<Action> {
+    use ClientRequest as R;
+    let named = Action::new;
+    let action = match request {
+        R::Mutate { mutation, .. } => return mutation.ops.iter().map(change).collect(),
+        R::StatMany { paths, .. } => return paths.iter().map(|it| named("stat").at(it)).collect(),
+        R::Resolve { files, .. } => {
+            let read = |(path, _): &(DfsPath, _)| named("read").at(path);
+            return files.iter().map(read).collect();
+        }
+        R::ForShard { request, .. } => return describe_encoded(request),
+        R::Admin(request) => administration(request),
+        R::Account(request) => account(request),
+        R::Gc { now } => Action::act("gc", json!({"now": now})),
+        R::Stat { path, .. } | R::StatUnless { path, .. } => named("stat").at(path),
+        R::List { path, .. } | R::ListWithPosition { path, .. } => named("ls").at(path),
+        R::Watch(request) => named("watch").at(&request.scope.path),
+        R::Xattrs { path, .. } => named("xattr get").at(path),
+        R::Policy { path, .. } => named("policy get").at(path),
+        R::Versions { path, .. } => named("versions").at(path),
+        R::Deleted { path, .. } => named("undelete list").at(path),
+        R::FsckPart { path, .. } => named("fsck").at(path),
+        R::Extents { .. } | R::Pin { .. } | R::RenewTicket(_) => named("read"),
+        R::RenewRead(ticket) => named("read").at(&ticket.right.path),
+        R::GetChunk { .. } | R::ReadCandidates { .. } => named("chunk read"),
+        R::PutChunk { .. } | R::Owners { .. } => named("chunk write"),
+        R::UploadTicket(_) | R::Known(_) | R::Confirm { .. } | R::FindDir { .. } => named("upload"),
+        R::Hello { .. } | R::Replicas { .. } => named("connect"),
+        R::Lock(LockQuery::Wait { op, .. } | LockQuery::Leave(op) | LockQuery::Blocker(op)) => {
+            named("lock").at(op.path())
+        }
+        R::Lock(LockQuery::Locate { .. }) | R::Locks { .. } => named("lock"),
+        R::Accounts => named("user ls"),
+        R::OpStatus { .. } => named("op status"),
+        R::Metrics | R::Overview => named("status"),
+        R::Renew { .. } => named("certificate renew"),
+    };
+    vec![action]
+}
+
+fn change(op: &Op) -> Action {
+    let named = Action::new;
+    let action = match op {
+        Op::Mkdir { .. } => named("mkdir"),
+        Op::Write(_) => named("write"),
+        Op::Reserve { .. } | Op::Stage { .. } | Op::Abort(_) => named("upload"),
+        Op::Remove { .. } => named("remove"),
+        Op::Rename { to, .. } => named("rename").with(json!({"to": to})),
+        Op::SetAttrs { .. } => named("attributes set"),
+        Op::SetPolicy { .. } => named("policy set"),
+        Op::Undelete { .. } => named("undelete"),
+        Op::Lease(_) if is_forced_unlock(op) => Action::act("unlock force", json!(null)),
+        Op::Lease(_) => named("lock"),
+        Op::Check { .. } | Op::Skip => named("check"),
+    };
+    match op.path() {
+        Some(path) => action.at(path),
+        None => action,
+    }
+}
+
+fn account(request: &AccountRequest) -> Action {
+    match request {
+        AccountRequest::WhoAmI => Action::new("whoami"),
+        AccountRequest::Groups => Action::new("group ls"),
+        AccountRequest::Keys { user } => Action::new("key ls").with(json!({"user": user})),
+        AccountRequest::CreateKey(key) => {
+            let args = json!({
+                "key": access_key_id(&key.nonce),
+                "user": key.user,
+                "read_only": key.read_only,
+                "ttl_ms": key.ttl_ms,
+            });
+            Action::act("key create", args).at(&key.prefix)
+        }
+        AccountRequest::RemoveKey(id) => Action::act("key rm", json!({"key": key_id(id)})),
+        AccountRequest::CheckKey { id, .. } => {
+            Action::new("key check").with(json!({"key": key_id(id)}))
+        }
+    }
+}
+
+/// Requests that change something are acts. The others are recorded only if they are denied.
+fn administration(request: &AdminRequest) -> Action {
+    use AdminRequest as R;
+    let (act, named) = (Action::act, Action::new);
+    match request {
+        R::CreateToken { role, ttl_ms } => match role {
+            TokenRole::Node => act("token create", json!({"node": true, "ttl_ms": ttl_ms})),
+            TokenRole::User { name, group, admin } => act(
+                "token create",
+                json!({"user": name, "group": group, "admin": admin, "ttl_ms": ttl_ms}),
+            ),
+        },
+        R::AddUser(user) => act(
+            "user add",
+            json!({"user": user.name, "uid": user.uid, "groups": user.groups}),
+        ),
+        R::RemoveUser(name) => act("user rm", json!({"user": name})),
+        R::SetUser(change) => {
+            let args = json!({
+                "user": change.name,
+                "groups": change.groups,
+                "add_groups": change.add_groups,
+                "remove_groups": change.remove_groups,
+                "requests_per_second": change.requests_per_second,
+                "bytes_per_second": change.bytes_per_second,
+            });
+            act("user set", args)
+        }
+        R::AddGroup { name, gid } => act("group add", json!({"group": name, "gid": gid})),
+        R::RemoveGroup(gid) => act("group rm", json!({"gid": gid})),
+        R::RemoveToken(id) => act("token rm", json!({"token_id": token_id(*id)})),
+        R::Drain(node) => act("node drain", json!({"node": node})),
+        R::Undrain(node) => act("node undrain", json!({"node": node})),
+        R::Remove { node, force } => act("node remove", json!({"node": node, "force": force})),
+        R::Weight { node, weight } => act("node weight", json!({"node": node, "weight": weight})),
+        R::SplitShard(path) => act("shard split", json!(null)).at(path),
+        R::MergeShard(path) => act("shard merge", json!(null)).at(path),
+        R::TransferShard { shard, to } => act("shard transfer", json!({"shard": shard, "to": to})),
+        // The client repeats the request until the move is complete.
+        R::MoveShard { first: false, .. } => named("shard move"),
+        R::MoveShard { shard, to, .. } => act("shard move", json!({"shard": shard, "to": to})),
+        R::Recover(RecoveryRequest::Start { dry_run: true, .. }) => named("recover"),
+        R::Recover(RecoveryRequest::Start { lost, .. }) => act("recover", json!({"lost": lost})),
+        R::Recover(RecoveryRequest::Finish) => act("recover", json!({"finish": true})),
+        R::Scrub { now: true } => act("scrub", json!({"now": true})),
+        R::Scrub { now: false } => named("scrub"),
+        R::Nodes => named("node ls"),
+        R::CheckRemove { .. } => named("node remove"),
+        R::Users | R::RateLimits => named("user ls"),
+        R::Tokens => named("token ls"),
+        R::Ring => named("ring show"),
+        R::Locate(path) => named("ring locate").at(path),
+        R::Plan(_) => named("ring plan"),
+        R::Repair => named("repair"),
+    }
+}

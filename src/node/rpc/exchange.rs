@@ -1,0 +1,237 @@
+//! Takes one client request from its frame to its response: identifies the caller, applies the rate
+//! limits, has the request executed, and audits it.
+
+use crate::auth::audit::event::{Actor, Event};
+use crate::auth::audit::request::Audited;
+use crate::caller::{Caller, local_failure_as_unavailable};
+use crate::node::Node;
+use crate::peers::reply_frame;
+use crate::replica::handle::Group;
+use crate::user_limits::rates::Bill;
+use dfs_core::codec;
+use dfs_core::error::{Error, Result};
+use dfs_core::limits::PACK_CHUNK_BYTES_MAX;
+use dfs_core::types::{Ack, ChunkRange};
+use dfs_net::{Incoming, Peer, Stream};
+use dfs_proto::{ClientRequest, ClientResponse, WriteTicket};
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+/// Serves one client stream. Returns an error only if the stream itself fails: a failed request is
+/// sent as a response.
+///
+/// The futures of large handlers are boxed. Otherwise every stream would allocate, and move, as
+/// much memory as the largest of them.
+pub(super) async fn serve(node: Arc<Node>, mut incoming: Incoming) -> Result<()> {
+    let (stream, from) = (&mut incoming.stream, (&incoming.peer, incoming.remote));
+    let (call, audited) = {
+        let Some(frame) = stream.recv_frame().await? else {
+            return Ok(());
+        };
+        match codec::decode::<ClientRequest>(&frame) {
+            Ok(call) => {
+                let audited = Audited::new(frame, &call);
+                (call, audited)
+            }
+            Err(error) => {
+                let why = format!("cannot decode the request ({})", error.message);
+                return reject(stream, Error::usage(why)).await;
+            }
+        }
+    };
+    let started = node.env.clock.now();
+    let caller = match node.cluster.identify(from.0, incoming.account).await {
+        Ok(caller) => caller,
+        Err(error) => {
+            node.audit(from, audited, &ClientResponse::Failed(error.clone()));
+            return reject(stream, error).await;
+        }
+    };
+    let trusted = node.cluster.ensure_trusted(&caller, &call);
+    let mut bill = match trusted.and_then(|()| caller.admit(&call)) {
+        Ok(bill) => bill,
+        Err(error) => return reject(stream, error).await,
+    };
+    let kind = node.status.metrics().kind_of(&call);
+    // Capture the replica now: if it is replaced meanwhile, it is unknown which one served the read.
+    let replica = call.since().map(|since| node.replicas.shard(since.shard));
+    let range = match &call {
+        ClientRequest::GetChunk { range, .. } => Some(*range),
+        _ => None,
+    };
+    let response = node.execute(&caller, call, &mut bill, stream).await;
+    node.audit(from, audited, &response);
+    let mut failed = matches!(response, ClientResponse::Failed(_));
+    if let (Some(range), false) = (range, failed) {
+        failed = Box::pin(node.send_chunk(response, range, bill, incoming.stream)).await?;
+    } else {
+        let has_content = matches!(response, ClientResponse::Resolved(_));
+        let response = encoded(response, replica);
+        if has_content {
+            bill.add_bytes(response.len());
+        }
+        reply(stream, response, &mut bill).await?;
+    }
+    let took = node.env.clock.now().saturating_sub(started);
+    node.status.metrics().record(kind, took, failed);
+    Ok(())
+}
+
+/// Wraps a response that was just read from a replica with that replica's applied index. The index
+/// may be ahead of the state that was read, but never behind it.
+pub(crate) fn with_applied_index(
+    replica: Result<Arc<Group>>,
+    response: &ClientResponse,
+) -> ClientResponse {
+    match replica.and_then(|replica| replica.machine.applied_index()) {
+        Ok(at) => ClientResponse::AsOf {
+            at,
+            response: codec::encode(response).into(),
+        },
+        Err(error) => ClientResponse::Failed(error),
+    }
+}
+
+/// Encodes a response and drops it, so that only the encoding is held while waiting for the peer.
+/// `replica` is the one that served a read which asks for its applied index.
+fn encoded(response: ClientResponse, replica: Option<Result<Arc<Group>>>) -> Vec<u8> {
+    match replica {
+        Some(replica) => codec::encode(&with_applied_index(replica, &response)),
+        None => codec::encode(&response),
+    }
+}
+
+/// Sends a response to a client once the bill is paid. If too many responses are buffered, drops it
+/// and sends an error that makes the client retry.
+async fn reply(stream: &mut Stream, response: Vec<u8>, bill: &mut Bill<'_>) -> Result<()> {
+    let failed = |error| encoded(ClientResponse::Failed(error), None);
+    let response = match stream.charge_response(response.len()) {
+        Ok(()) => response,
+        Err(error) => {
+            drop(response);
+            // The request has already been executed.
+            failed(error.unknown_outcome())
+        }
+    };
+    bill.pay_in_full(stream).await?;
+    reply_frame(stream, response, failed).await
+}
+
+/// Responds to a request that is not executed.
+async fn reject(stream: &mut Stream, error: Error) -> Result<()> {
+    let response = encoded(ClientResponse::Failed(error), None);
+    Box::pin(reply(stream, response, &mut Bill::default())).await
+}
+
+impl Node {
+    /// Records the denials and administrative acts of a request.
+    fn audit(
+        &self,
+        (peer, remote): (&Peer, SocketAddr),
+        request: Audited,
+        response: &ClientResponse,
+    ) {
+        for (action, error) in request.records(response) {
+            let event = Event::new(Actor::new(peer, Some(remote)), action, error.as_ref());
+            self.auth.audit().record(&event);
+        }
+    }
+
+    /// Executes a request. The bytes of a chunk follow a request or a response on the stream.
+    async fn execute(
+        &self,
+        caller: &Caller,
+        call: ClientRequest,
+        bill: &mut Bill<'_>,
+        stream: &mut Stream,
+    ) -> ClientResponse {
+        let is_admin_request = matches!(
+            call,
+            ClientRequest::Admin(_)
+                | ClientRequest::Account(_)
+                | ClientRequest::FsckPart { .. }
+                | ClientRequest::Gc { .. }
+        );
+        let response = match call {
+            ClientRequest::PutChunk {
+                ticket,
+                chunk,
+                len,
+                ack,
+            } => {
+                let chunk = ChunkRange::entire(chunk, len);
+                Box::pin(self.put_chunk(caller, (&ticket, chunk, ack), bill, stream)).await
+            }
+            ClientRequest::GetChunk { proof, range } => {
+                Box::pin(self.chunks.open_range(caller, &proof, range)).await
+            }
+            // A change may wait for a slow line to the other replicas.
+            ClientRequest::Mutate { .. } => {
+                let line = self.cluster.peers().line();
+                let handling = Box::pin(self.handle_client_request(caller, call));
+                Box::pin(stream.report_progress(&line, handling)).await
+            }
+            ClientRequest::Watch(_) => {
+                stream.release_request_charge();
+                Box::pin(self.handle_client_request(caller, call)).await
+            }
+            _ => self.handle_client_request(caller, call).await,
+        };
+        response.unwrap_or_else(|error| {
+            bill.waive_bytes();
+            let error = self.cluster.peers().error_for_caller(error);
+            match is_admin_request {
+                true => ClientResponse::Failed(error),
+                false => ClientResponse::Failed(local_failure_as_unavailable(error)),
+            }
+        })
+    }
+
+    /// Stores a chunk, and signs its proof once the bill is paid, so that the wait does not shorten
+    /// the proof's life.
+    async fn put_chunk(
+        &self,
+        caller: &Caller,
+        (ticket, chunk, ack): (&WriteTicket, ChunkRange, Ack),
+        bill: &mut Bill<'_>,
+        stream: &mut Stream,
+    ) -> Result<ClientResponse> {
+        let copies = self.chunks.put(caller, ticket, chunk, ack, stream).await?;
+        bill.pay_in_full(stream).await?;
+        let proof = self.cluster.signer(caller.uid).sign(chunk)?;
+        Ok(ClientResponse::PutChunk { copies, proof })
+    }
+
+    /// Sends a range of a chunk once the bill is paid. Returns true if the request failed.
+    async fn send_chunk(
+        &self,
+        head: ClientResponse,
+        range: ChunkRange,
+        mut bill: Bill<'_>,
+        mut stream: Stream,
+    ) -> Result<bool> {
+        bill.pay(&mut stream).await?;
+        let sending = self.chunks.send_to_client(&head, range, &mut stream);
+        let failed = sending.await?;
+        if !failed && u64::from(range.len) >= PACK_CHUNK_BYTES_MAX {
+            // In a task of its own, so that a client that has gone does not delay a shutdown.
+            let linger = Box::pin(stream.split().0.linger());
+            self.env.spawn.spawn("deliver chunk", linger);
+        }
+        Ok(failed)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_waiting_stream_takes_little_memory() {
+        fn bytes<A, B, F: Future>(_: fn(A, B) -> F) -> usize {
+            size_of::<F>()
+        }
+        let stream = bytes(serve);
+        assert!(stream <= 2_750, "{stream} bytes: box the handler that grew");
+    }
+}
