@@ -7,6 +7,7 @@
 //! |---|---|
 //! | `authority`, `kek` | the CA, and the key that encrypts it |
 //! | `token`, `request` | join tokens and certificate signing requests |
+//! | `access_key` | the ids and the encrypted secrets of access keys |
 //! | `identity`, `destination`, `renewal` | a client's identity file: reading, login, renewal |
 //! | `node_files`, `lock` | the identity files and the lock of a data directory |
 //! | `keys`, `files` | Ed25519 and file helpers for the other modules |
@@ -43,6 +44,7 @@
 //! The files are read once at startup with plain file I/O. A simulated node is given the values
 //! directly.
 
+mod access_key;
 mod authority;
 mod destination;
 mod files;
@@ -55,6 +57,7 @@ mod renewal;
 mod request;
 mod token;
 
+pub use access_key::{AccessKeyCipher, access_key_id};
 pub use authority::{ADMIN_DAYS, Authority, CA_DAYS, NODE_DAYS, Validity};
 pub use destination::IdentityDestination;
 pub use identity::{Identity, Installed, default_identity_path, install_for_user};

@@ -2,6 +2,7 @@
 //! wire format. The CLI prints the structs as JSON, so their serialized field names must not
 //! change.
 
+use crate::accounts::{RateLimits, UserChange};
 use crate::recovery::{RecoveryOutcome, RecoveryRequest};
 use dfs_core::error::Error;
 use dfs_core::types::{ChunkHash, DfsPath, Gid, GroupId, NodeId, Uid};
@@ -67,6 +68,27 @@ pub enum AdminRequest {
     MergeShard(DfsPath),
     /// Recovers the cluster from a lost quorum. Needs no quorum itself.
     Recover(RecoveryRequest),
+    /// Changes a user's groups or rate limits.
+    SetUser(UserChange),
+    /// Lists the users who have rate limits.
+    RateLimits,
+    /// Creates a group of users. Succeeds if just such a group exists.
+    AddGroup {
+        name: String,
+        /// `None`: the next automatic gid.
+        gid: Option<Gid>,
+    },
+    /// Removes a group that is no user's primary group. Succeeds if there is none.
+    RemoveGroup(Gid),
+    /// Lists the join tokens that have not expired.
+    Tokens,
+    /// Removes the join token with this id. Succeeds if there is none.
+    RemoveToken(u64),
+    /// Fails as [`AdminRequest::Remove`] would, but changes nothing.
+    CheckRemove {
+        node: NodeId,
+        force: bool,
+    },
 }
 
 /// The kind of member that a join token admits.
@@ -80,6 +102,17 @@ pub enum TokenRole {
         group: Option<String>,
         admin: bool,
     },
+}
+
+/// A join token without its secret.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TokenInfo {
+    pub id: u64,
+    pub role: TokenRole,
+    /// Milliseconds until it expires.
+    pub expires_in_ms: u64,
+    /// A node or user has redeemed it.
+    pub used: bool,
 }
 
 /// A user to be created.
@@ -116,6 +149,11 @@ pub enum AdminResponse {
     /// The move is in progress: repeat the request.
     Moving,
     Recovery(RecoveryOutcome),
+    /// The users who have any.
+    RateLimits(Vec<(Uid, RateLimits)>),
+    GroupAdded(Gid),
+    /// Those that expire first come first.
+    Tokens(Vec<TokenInfo>),
 }
 
 /// The responses of all cluster members to one request.

@@ -1,6 +1,7 @@
 //! The cluster view: the part of the root group's state that every node caches. The root group
 //! stores most of these types as they are, so they grow only through their [`Extensions`].
 
+use crate::accounts::{AccessKey, AccessKeys, RateLimits};
 use crate::heartbeat::Incarnation;
 use crate::recovery::RecoveryInfo;
 use bytes::Bytes;
@@ -37,7 +38,7 @@ pub struct ClusterView {
     pub extensions: Extensions,
 }
 
-/// All users and groups that the cluster has ever had.
+/// All users that the cluster has ever had, and its groups.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AccountTable {
     /// Sorted by name.
@@ -87,6 +88,18 @@ pub struct UserAccount {
     /// The user was removed, which revokes all of their certificates.
     pub revoked: bool,
     pub extensions: Extensions,
+}
+
+impl UserAccount {
+    /// Returns the user's rate limits.
+    pub fn limits(&self) -> RateLimits {
+        self.extensions.get().unwrap_or_default()
+    }
+
+    /// Decodes the user's access keys, oldest first. A removed user has none.
+    pub fn access_keys(&self) -> Vec<AccessKey> {
+        self.extensions.get::<AccessKeys>().unwrap_or_default().0
+    }
 }
 
 /// A group of users.

@@ -67,6 +67,14 @@ impl RootBatch<'_> {
             } => self.set_weight(node, weight, view_version),
             RootCommand::AddUser(user) => self.add_user(&user),
             RootCommand::RemoveUser(name) => self.remove_user(&name),
+            RootCommand::SetUser(change) => self.set_user(&change),
+            RootCommand::AddGroup { name, gid } => self.add_group(&name, gid),
+            RootCommand::RemoveGroup(gid) => self.remove_group(gid),
+            RootCommand::RemoveToken(id) => self.remove_token(id),
+            RootCommand::AddAccessKey { user, key } => self.add_access_key(&user, *key),
+            RootCommand::RemoveAccessKey { id, owner } => {
+                self.remove_access_key(&id, owner.as_deref())
+            }
             RootCommand::NextReplica => {
                 let allocated = self.cluster.next_replica;
                 self.cluster.next_replica = allocated.next();

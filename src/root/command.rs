@@ -3,9 +3,12 @@
 use crate::records::{CaRecord, Role, ShardRecord, TicketKey};
 use dfs_core::error::Error;
 use dfs_core::types::{
-    ClusterId, ClusterIncarnation, Epoch, GroupId, NodeId, ReplicaId, ShardTime, WallTime,
+    ClusterId, ClusterIncarnation, Epoch, Gid, GroupId, NodeId, ReplicaId, ShardTime, WallTime,
 };
-use dfs_proto::{ClusterView, Incarnation, NewUser, NodeInfo, NodeState, RingMember, UserInfo};
+use dfs_proto::{
+    AccessKey, ClusterView, Incarnation, NewUser, NodeInfo, NodeState, RingMember, UserChange,
+    UserInfo,
+};
 use serde::{Deserialize, Serialize};
 use std::ops::Range;
 
@@ -94,6 +97,27 @@ pub enum RootCommand {
     },
     /// Ends the recovery that raised the cluster to this incarnation.
     FinishRecovery(ClusterIncarnation),
+    /// Changes a user's groups or rate limits. This command and all later ones are proposed only
+    /// once every node runs dfs 0.16 or newer.
+    SetUser(UserChange),
+    /// Creates a group of users. Succeeds if just such a group exists.
+    AddGroup {
+        name: String,
+        /// `None`: the next automatic gid.
+        gid: Option<Gid>,
+    },
+    /// Removes a group of users and all its memberships, unless it is a user's primary group.
+    RemoveGroup(Gid),
+    /// Removes the join token with this id.
+    RemoveToken(u64),
+    /// Gives a user an access key.
+    AddAccessKey { user: String, key: Box<AccessKey> },
+    /// Removes an access key.
+    RemoveAccessKey {
+        id: String,
+        /// Change nothing unless the key is this user's; `None`: it may be any user's.
+        owner: Option<String>,
+    },
 }
 
 /// What the survivors know that a recovered root group may have forgotten.
@@ -130,6 +154,10 @@ pub enum RootOutput {
     /// Numbers for inodes, pages, blobs and transactions, above all that were allocated before.
     Ids(Range<u64>),
     Destroyed(bool),
+    /// The id of the group of users that was added, now or earlier.
+    Group(Gid),
+    /// The access key that was added, now or earlier.
+    AccessKey(Box<AccessKey>),
 }
 
 /// The root group's reply to a command: an output or a rejection.

@@ -19,8 +19,8 @@
 //! # Files
 //! `records`, `command` and `limits` define the stored types, the log entries and their bounds.
 //! `read` queries a state, and `bootstrap` builds the first one. `apply` runs each entry on a
-//! `batch`, through `nodes`, `tokens`, `users`, `epochs`, `shards` or `recovery`. `staged` lets
-//! several entries share one read view.
+//! `batch`, through `nodes`, `tokens`, `users`, `keys`, `epochs`, `shards` or `recovery`. `staged`
+//! lets several entries share one read view.
 //!
 //! # Time
 //! As in a shard, time is a counter in the replicated state: each entry carries its leader's count,
@@ -46,6 +46,8 @@
 //! 7. At least one and at most [`EPOCHS_OPEN_MAX`] ring epochs are open.
 //! 8. A user's name and uid are never given to another user, not even after the user's removal.
 //!    Files outlive their owners, and the next holder of the uid would own them.
+//! 9. An access key never creates a wider key. A key is removed with the key that created it, and
+//!    with its user.
 
 mod apply;
 mod batch;
@@ -54,6 +56,7 @@ mod command;
 mod epochs;
 #[cfg(test)]
 mod golden;
+mod keys;
 mod limits;
 mod nodes;
 mod read;
@@ -70,12 +73,13 @@ pub use apply::apply;
 pub use bootstrap::{bootstrap, bootstrap_for_recovery};
 pub use command::{BootstrapParams, Rollback, RootCommand, RootEntry, RootOutput, RootReply};
 pub use limits::{
-    EPOCHS_OPEN_MAX, ID_RANGE_LEN, NODES_MAX, SHARDS_MAX, SUPPLEMENTARY_GROUPS_MAX,
-    TICKET_KEYS_KEPT, TOKEN_MS_MAX, TOKENS_MAX, USER_GROUPS_MAX, USERS_MAX,
+    ACCESS_KEYS_MAX, EPOCHS_OPEN_MAX, ID_RANGE_LEN, KEY_PREFIX_BYTES_MAX, NODES_MAX, SHARDS_MAX,
+    SUPPLEMENTARY_GROUPS_MAX, TICKET_KEYS_KEPT, TOKEN_MS_MAX, TOKENS_MAX, USER_ACCESS_KEYS_MAX,
+    USER_GROUPS_MAX, USERS_MAX,
 };
 pub use read::{
     ca, cluster, destroyed_shards, is_destroyed, node, nodes, removed_shards, ring_epochs, shards,
-    ticket_keys, token, user, user_infos, view,
+    ticket_keys, token, token_infos, user, user_infos, view,
 };
 pub use records::{CaRecord, ClusterRecord, Role, ShardRecord, TicketKey, TokenRecord, UserRecord};
 pub use staged::StagedRecords;

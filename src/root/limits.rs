@@ -22,6 +22,16 @@ pub const USER_GROUPS_MAX: usize = 25_000;
 /// Maximum number of supplementary groups of one user. Each of the user's log entries lists them.
 pub const SUPPLEMENTARY_GROUPS_MAX: usize = 32;
 
+/// Maximum number of access keys of one user: one for each program, and some to rotate them.
+pub const USER_ACCESS_KEYS_MAX: usize = 32;
+
+/// Maximum number of access keys of all users. With the longest prefixes they take 2 MB of the
+/// cluster view.
+pub const ACCESS_KEYS_MAX: usize = 5_000;
+
+/// Maximum length of an access key's path prefix, in bytes.
+pub const KEY_PREFIX_BYTES_MAX: usize = 256;
+
 /// Maximum number of child shards. The heartbeats report all of them to all nodes.
 pub const SHARDS_MAX: usize = 10_000;
 

@@ -1,14 +1,16 @@
 //! Pure: read-only queries on the root group's records.
 
 use crate::records::{
-    CA, CLUSTER, CaRecord, ClusterRecord, DESTROYED_SHARDS, EPOCHS, NODES, REMOVED_SHARDS, SHARDS,
-    ShardRecord, TICKET_KEYS, TOKENS, TicketKey, TokenRecord, USER_GROUPS, USERS, UserRecord, key,
-    singleton_key, user_key,
+    CA, CLUSTER, CaRecord, ClusterRecord, DESTROYED_SHARDS, EPOCHS, NODES, REMOVED_SHARDS, Role,
+    SHARDS, ShardRecord, TICKET_KEYS, TOKENS, TicketKey, TokenRecord, USER_GROUPS, USERS,
+    UserRecord, key, singleton_key, user_key,
 };
 use dfs_core::codec;
 use dfs_core::error::{Error, Result};
-use dfs_core::types::{GroupId, NodeId};
-use dfs_proto::{AccountTable, ClusterView, GroupAccount, NodeInfo, RingEpoch, UserInfo};
+use dfs_core::types::{GroupId, NodeId, ShardTime};
+use dfs_proto::{
+    AccountTable, ClusterView, GroupAccount, NodeInfo, RingEpoch, TokenInfo, TokenRole, UserInfo,
+};
 use dfs_store::KeyspaceRead;
 use serde::de::DeserializeOwned;
 use std::sync::Arc;
@@ -47,6 +49,23 @@ pub fn token(view: &dyn KeyspaceRead, id: u64) -> Result<Option<TokenRecord>> {
 /// Returns all tokens, ordered by id.
 pub(crate) fn tokens(view: &dyn KeyspaceRead) -> Result<Vec<TokenRecord>> {
     scan_table(view, TOKENS)
+}
+
+/// Describes the tokens that have not expired at the time `now`, ordered by expiry.
+pub fn token_infos(view: &dyn KeyspaceRead, now: ShardTime) -> Result<Vec<TokenInfo>> {
+    let mut valid = tokens(view)?;
+    valid.retain(|token| token.expires > now);
+    valid.sort_by_key(|token| token.expires);
+    let infos = valid.into_iter().map(|token| TokenInfo {
+        id: token.id,
+        role: match token.role {
+            Role::Node => TokenRole::Node,
+            Role::User { name, group, admin } => TokenRole::User { name, group, admin },
+        },
+        expires_in_ms: token.expires.0 - now.0,
+        used: token.spent.is_some(),
+    });
+    Ok(infos.collect())
 }
 
 /// Returns a user's record, even if the user was removed.

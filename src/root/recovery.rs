@@ -104,6 +104,9 @@ impl RootBatch<'_> {
             };
             self.put(user_key(&account.name), encoded(&record));
         }
+        for old in read::user_groups(self.view)? {
+            self.put(key(USER_GROUPS, old.gid.0.into()), None);
+        }
         for group in &view.accounts.groups {
             self.cluster.next_gid = self.cluster.next_gid.max(group.gid);
             self.put(key(USER_GROUPS, group.gid.0.into()), encoded(group));

@@ -1,5 +1,7 @@
 //! Tests each command of the root group against in-memory records.
 
+mod accounts;
+
 use super::*;
 use crate::records::{Spent, TOKENS, encoded, key};
 use bytes::Bytes;

@@ -82,6 +82,12 @@ impl RootBatch<'_> {
         Ok(Ok(RootOutput::Nothing))
     }
 
+    /// Removes a token, if it exists. A node or user that has redeemed it is not affected.
+    pub(crate) fn remove_token(&mut self, id: u64) -> CommandResult {
+        self.put(key(TOKENS, id), None);
+        Ok(Ok(RootOutput::Nothing))
+    }
+
     /// Spends a token (rule 2 in the crate documentation). A wrong secret and an unknown token get
     /// the same rejection.
     pub(crate) fn spend_token(

@@ -1,5 +1,5 @@
-//! Pure: applies the root group's commands about users and their groups (rule 8). Records are never
-//! deleted, which is what keeps a name or an id from being used twice.
+//! Pure: applies the root group's commands about users and their groups (rule 8). A user's record
+//! is never deleted, which is what keeps a name or a uid from being used twice.
 
 use crate::batch::{CommandResult, RootBatch, reject};
 use crate::command::RootOutput;
@@ -7,8 +7,11 @@ use crate::limits::{SUPPLEMENTARY_GROUPS_MAX, USER_GROUPS_MAX, USERS_MAX};
 use crate::read;
 use crate::records::{USER_GROUPS, UserRecord, encoded, key, user_key};
 use dfs_core::error::{Code, Error, Result};
+use dfs_core::limits::AUTOMATIC_ID_MIN;
 use dfs_core::types::{Extensions, Gid, Uid};
-use dfs_proto::{AccountTable, GroupAccount, NewUser, UserAccount, UserInfo};
+use dfs_proto::{
+    AccessKeys, AccountTable, GroupAccount, NewUser, RateLimits, UserAccount, UserChange, UserInfo,
+};
 use std::collections::BTreeSet;
 
 /// `chown(2)` takes this uid to mean "no change".
@@ -19,6 +22,40 @@ impl RootBatch<'_> {
     pub(crate) fn add_user(&mut self, new: &NewUser) -> CommandResult {
         let added = self.edit_accounts()?.add(new);
         Ok(added.map(RootOutput::User))
+    }
+
+    /// Changes a user's groups or rate limits.
+    pub(crate) fn set_user(&mut self, change: &UserChange) -> CommandResult {
+        let changed = self.edit_accounts()?.change(change);
+        Ok(changed.map(RootOutput::User))
+    }
+
+    /// Creates a group without members.
+    pub(crate) fn add_group(&mut self, name: &str, gid: Option<Gid>) -> CommandResult {
+        let added = self.edit_accounts()?.add_group(name, gid);
+        Ok(added.map(RootOutput::Group))
+    }
+
+    /// Removes a group and its memberships, unless it is a user's primary group.
+    pub(crate) fn remove_group(&mut self, gid: Gid) -> CommandResult {
+        let groups = read::user_groups(self.view)?;
+        let Some(group) = groups.iter().find(|group| group.gid == gid) else {
+            return Ok(Ok(RootOutput::Nothing));
+        };
+        for mut user in read::users(self.view)? {
+            let account = &mut user.account;
+            if account.gid == gid && !account.revoked {
+                let why = format!("{} is the primary group of {}", group.name, account.name);
+                let hint = "give the user another with `dfs user set NAME --group GROUP`";
+                return reject(Code::Conflict, why, hint);
+            }
+            if account.groups.contains(&gid) {
+                account.groups.retain(|other| *other != gid);
+                self.put(user_key(&user.account.name), encoded(&user));
+            }
+        }
+        self.put_and_bump_view(key(USER_GROUPS, gid.0.into()), None);
+        Ok(Ok(RootOutput::Nothing))
     }
 
     /// Counts a new certificate of a user, and creates the user if necessary.
@@ -43,7 +80,7 @@ impl RootBatch<'_> {
         Ok(Ok(RootOutput::User(UserInfo { admin, ..user })))
     }
 
-    /// Revokes a user's certificates, unless the user is the only administrator.
+    /// Revokes a user's certificates and keys, unless the user is the only administrator.
     pub(crate) fn remove_user(&mut self, name: &str) -> CommandResult {
         let Some(mut user) = read::user(self.view, name)? else {
             let hint = "`dfs user ls` lists them";
@@ -58,6 +95,7 @@ impl RootBatch<'_> {
         }
         if !user.account.revoked {
             user.account.revoked = true;
+            (user.account.extensions).set_or_remove(&AccessKeys::default());
             self.put_and_bump_view(user_key(name), encoded(&user));
         }
         Ok(Ok(RootOutput::Nothing))
@@ -104,6 +142,56 @@ impl AccountEditor<'_, '_> {
         Ok(known.into_info(&self.names))
     }
 
+    fn change(&mut self, change: &UserChange) -> Result<UserInfo> {
+        let name = &change.name;
+        let is_named = |user: &&UserRecord| user.account.name == *name && !user.account.revoked;
+        let Some(mut user) = self.users.iter().find(is_named).cloned() else {
+            let error = Error::not_found(format!("there is no user {name}"));
+            return Err(error.hint("`dfs user ls` lists them"));
+        };
+        let account = &mut user.account;
+        if let Some((primary, others)) = self.existing_gids(&change.groups)?.split_first() {
+            (account.gid, account.groups) = (*primary, others.to_vec());
+        }
+        let left = self.existing_gids(&change.remove_groups)?;
+        if left.contains(&account.gid) {
+            let group = self.names.group_name(account.gid);
+            let why = format!("{group} is the primary group of {name}");
+            return Err(Error::new(Code::Conflict, why).hint("choose another with --group"));
+        }
+        let groups = &mut account.groups;
+        groups.extend(self.existing_gids(&change.add_groups)?);
+        groups.retain(|gid| *gid != account.gid && !left.contains(gid));
+        groups.sort_unstable();
+        groups.dedup();
+        ensure_few_groups(groups.len())?;
+        let old = account.limits();
+        account.extensions.set_or_remove(&RateLimits {
+            requests_per_second: (change.requests_per_second).unwrap_or(old.requests_per_second),
+            bytes_per_second: change.bytes_per_second.unwrap_or(old.bytes_per_second),
+        });
+        Ok(self.store(user))
+    }
+
+    fn add_group(&mut self, name: &str, gid: Option<Gid>) -> Result<Gid> {
+        let Some(gid) = gid else {
+            return self.gid_of(name);
+        };
+        let mut groups = self.names.groups.iter();
+        match groups.find(|group| group.name == name || group.gid == gid) {
+            Some(known) if known.name == name && known.gid == gid => Ok(gid),
+            Some(known) => {
+                let why = format!("group {} exists, with gid {}", known.name, known.gid);
+                Err(Error::new(Code::Exists, why).hint("`dfs group ls` lists them"))
+            }
+            None if gid.0 >= AUTOMATIC_ID_MIN => {
+                let why = format!("gids from {AUTOMATIC_ID_MIN} on are assigned automatically");
+                Err(Error::usage(why).hint("choose a lower --gid"))
+            }
+            None => self.create_group(name, gid),
+        }
+    }
+
     fn admit(&mut self, name: &str, group: Option<&str>, admin: bool) -> Result<UserInfo> {
         let known = self.find(name)?;
         let gid = match (group, &known) {
@@ -135,10 +223,7 @@ impl AccountEditor<'_, '_> {
     /// Returns the primary group and the supplementary groups of a new user.
     fn memberships(&mut self, new: &NewUser) -> Result<(Gid, Vec<Gid>)> {
         let (primary, others) = new.groups.split_first().unwrap_or((&new.name, &[]));
-        if others.len() > SUPPLEMENTARY_GROUPS_MAX {
-            let why = format!("a user has at most {SUPPLEMENTARY_GROUPS_MAX} supplementary groups");
-            return Err(Error::usage(why));
-        }
+        ensure_few_groups(others.len())?;
         let primary = self.gid_of(primary)?;
         let others = others.iter().map(|name| self.gid_of(name));
         let mut others: BTreeSet<Gid> = others.collect::<Result<_>>()?;
@@ -148,17 +233,37 @@ impl AccountEditor<'_, '_> {
 
     /// Returns the gid of a group, and creates the group if necessary.
     fn gid_of(&mut self, name: &str) -> Result<Gid> {
-        let groups = &mut self.names.groups;
-        if let Some(group) = groups.iter().find(|group| group.name == name) {
-            return Ok(group.gid);
+        if let Some(gid) = self.find_group(name) {
+            return Ok(gid);
         }
+        let gid = self.batch.cluster.next_gid;
+        self.batch.cluster.next_gid = gid.next();
+        self.create_group(name, gid)
+    }
+
+    fn find_group(&self, name: &str) -> Option<Gid> {
+        let group = self.names.groups.iter().find(|group| group.name == name);
+        group.map(|group| group.gid)
+    }
+
+    /// Returns the gids of groups that must exist.
+    fn existing_gids(&self, names: &[String]) -> Result<Vec<Gid>> {
+        let gids = names.iter().map(|name| {
+            self.find_group(name).ok_or_else(|| {
+                Error::not_found(format!("there is no group {name}"))
+                    .hint("create it with `dfs group add`")
+            })
+        });
+        gids.collect()
+    }
+
+    fn create_group(&mut self, name: &str, gid: Gid) -> Result<Gid> {
+        let groups = &mut self.names.groups;
         if groups.len() >= USER_GROUPS_MAX {
             return Err(Error::failed(format!(
                 "there are {USER_GROUPS_MAX} groups already"
             )));
         }
-        let gid = self.batch.cluster.next_gid;
-        self.batch.cluster.next_gid = gid.next();
         let group = GroupAccount {
             name: name.to_owned(),
             gid,
@@ -225,4 +330,12 @@ impl AccountEditor<'_, '_> {
         }
         user.into_info(&self.names)
     }
+}
+
+fn ensure_few_groups(supplementary: usize) -> Result<()> {
+    if supplementary > SUPPLEMENTARY_GROUPS_MAX {
+        let why = format!("a user has at most {SUPPLEMENTARY_GROUPS_MAX} supplementary groups");
+        return Err(Error::usage(why));
+    }
+    Ok(())
 }

@@ -6,10 +6,12 @@
 mod credentials;
 mod dir;
 mod path;
+mod secret_key;
 mod subject;
 
 pub use crate::values::*;
 pub use credentials::{CertificateInfo, Credentials, cluster_of, valid_from};
 pub use dir::{DirOrigin, DirTag, NameRange, RecursiveStats};
 pub use path::{DfsPath, Name};
+pub use secret_key::SecretKey;
 pub use subject::{Subject, SubjectKind};

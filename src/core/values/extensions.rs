@@ -28,10 +28,28 @@ impl Extensions {
         postcard::from_bytes(self.0.get(&T::TAG)?).ok()
     }
 
+    /// Like [`get`](Self::get), and removes the field.
+    pub fn take<T: Extension>(&mut self) -> Option<T> {
+        postcard::from_bytes(&self.0.remove(&T::TAG)?).ok()
+    }
+
+    /// Returns whether a field is present, even if it is malformed.
+    pub fn contains<T: Extension>(&self) -> bool {
+        self.0.contains_key(&T::TAG)
+    }
+
     /// Adds or replaces a field.
     pub fn set<T: Extension>(&mut self, field: &T) {
         let bytes = postcard::to_stdvec(field).expect("encoding to memory cannot fail");
         self.0.insert(T::TAG, bytes.into());
+    }
+
+    /// Like [`Self::set`], but removes a field that has its default value.
+    pub fn set_or_remove<T: Extension + Default + PartialEq>(&mut self, field: &T) {
+        match *field == T::default() {
+            true => drop(self.0.remove(&T::TAG)),
+            false => self.set(field),
+        }
     }
 
     /// Drops the fields that describe a file's content. Every change of content must call this, or

@@ -1,0 +1,198 @@
+//! Users, groups and access keys: the requests that manage them, and the fields that the root group
+//! stores in a user's extensions. Append variants, never reorder: the position is the wire format.
+
+use bytes::Bytes;
+use dfs_core::types::{DfsPath, Extension, Gid, SecretKey, Uid, WallTime};
+use serde::{Deserialize, Serialize};
+
+/// The rates that each node allows one user.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RateLimits {
+    /// Requests per second; 0: unlimited.
+    pub requests_per_second: u64,
+    /// Bytes per second; 0: unlimited.
+    pub bytes_per_second: u64,
+}
+
+impl Extension for RateLimits {
+    const TAG: u16 = 110;
+}
+
+/// The access keys of a user, oldest first.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct AccessKeys(pub Vec<AccessKey>);
+
+impl Extension for AccessKeys {
+    const TAG: u16 = 111;
+}
+
+/// A credential with which a program acts as a user, without a certificate.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct AccessKey {
+    /// Public, and unique in the cluster.
+    pub id: String,
+    /// The secret key, encrypted. A hash would not do, because S3 signatures are HMACs.
+    pub sealed_secret: Bytes,
+    pub scope: KeyScope,
+    pub created: WallTime,
+    /// The id of the key that created this one, and with which it is removed; `None`: the creator
+    /// had a certificate.
+    pub parent: Option<String>,
+}
+
+/// What an access key may do, within the permissions of its user.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct KeyScope {
+    /// The key works only at and below this path.
+    pub prefix: DfsPath,
+    pub read_only: bool,
+    /// The key has its user's rights as an administrator.
+    pub admin: bool,
+    /// `None`: never.
+    pub expires: Option<WallTime>,
+}
+
+impl KeyScope {
+    /// Returns whether `other` allows everything that this scope allows, for at least as long.
+    pub fn is_within(&self, other: &KeyScope) -> bool {
+        let ends_in_time = |end| self.expires.is_some_and(|own| own <= end);
+        self.prefix.is_at_or_below(&other.prefix)
+            && (self.read_only || !other.read_only)
+            && (other.admin || !self.admin)
+            && other.expires.is_none_or(ends_in_time)
+    }
+
+    /// Returns whether the key no longer works at the time `now`.
+    pub fn has_expired(&self, now: WallTime) -> bool {
+        self.expires.is_some_and(|end| end <= now)
+    }
+}
+
+/// A request about users, groups or access keys that any user may send, to any node.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum AccountRequest {
+    /// Describes the caller, as the responding node sees it now.
+    WhoAmI,
+    Groups,
+    /// Lists a user's access keys. `None`: the caller's, or for an administrator those of all users.
+    Keys {
+        user: Option<String>,
+    },
+    CreateKey(NewKey),
+    /// Removes the access key with this id. Succeeds if the caller has none to remove.
+    RemoveKey(String),
+    /// Verifies an access key, and describes the caller that it stands for.
+    CheckKey {
+        id: String,
+        secret: SecretKey,
+    },
+}
+
+impl AccountRequest {
+    /// Returns whether the request changes anything.
+    pub fn is_change(&self) -> bool {
+        matches!(self, Self::CreateKey(_) | Self::RemoveKey(_))
+    }
+}
+
+/// An access key to be created.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct NewKey {
+    /// Random. The key's id is a hash of it, so a retry gets the same key and its secret, while the
+    /// id alone gets neither.
+    pub nonce: [u8; 16],
+    /// `None`: the caller. Only an administrator may name another user.
+    pub user: Option<String>,
+    pub prefix: DfsPath,
+    pub read_only: bool,
+    /// Lifetime in milliseconds; `None`: unlimited.
+    pub ttl_ms: Option<u64>,
+}
+
+impl std::fmt::Debug for NewKey {
+    /// Omits the nonce, with which the secret can be obtained.
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("NewKey")
+            .field("user", &self.user)
+            .field("prefix", &self.prefix)
+            .field("read_only", &self.read_only)
+            .field("ttl_ms", &self.ttl_ms)
+            .finish_non_exhaustive()
+    }
+}
+
+/// The response to a successful [`AccountRequest`].
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum AccountResponse {
+    Caller(Box<CallerInfo>),
+    /// Sorted by gid.
+    Groups(Vec<GroupMembers>),
+    /// Sorted by user, then oldest first.
+    Keys(Vec<KeyInfo>),
+    KeyCreated(Box<KeyInfo>, SecretKey),
+    KeyRemoved,
+}
+
+/// The user behind a certificate or an access key.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CallerInfo {
+    pub user: String,
+    pub uid: Uid,
+    /// The primary group.
+    pub group: String,
+    pub gid: Gid,
+    /// The supplementary groups.
+    pub groups: Vec<String>,
+    pub admin: bool,
+    pub limits: RateLimits,
+    /// `None`: the caller has a certificate.
+    pub key: Option<KeyInfo>,
+}
+
+/// A group of users.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct GroupMembers {
+    pub name: String,
+    pub gid: Gid,
+    /// The users who have it as their primary group, without removed ones.
+    pub primary: Vec<String>,
+    /// The users who have it as a supplementary group, without removed ones.
+    pub supplementary: Vec<String>,
+}
+
+/// An access key without its secret.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct KeyInfo {
+    pub id: String,
+    pub user: String,
+    pub scope: KeyScope,
+    pub created: WallTime,
+}
+
+impl KeyInfo {
+    /// Describes a key of this user.
+    pub fn new(user: &str, key: &AccessKey) -> KeyInfo {
+        KeyInfo {
+            id: key.id.clone(),
+            user: user.to_owned(),
+            scope: key.scope.clone(),
+            created: key.created,
+        }
+    }
+}
+
+/// A change to a user. The default changes nothing. All groups must exist.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct UserChange {
+    pub name: String,
+    /// The new primary group, then all supplementary ones. Empty: as before.
+    pub groups: Vec<String>,
+    /// Supplementary groups to join, after `groups` is applied.
+    pub add_groups: Vec<String>,
+    /// Supplementary groups to leave, after `add_groups` is applied.
+    pub remove_groups: Vec<String>,
+    /// See [`RateLimits`]; `None`: as before.
+    pub requests_per_second: Option<u64>,
+    /// See [`RateLimits`]; `None`: as before.
+    pub bytes_per_second: Option<u64>,
+}
