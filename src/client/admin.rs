@@ -9,8 +9,8 @@ use crate::rpc::route::for_shard;
 use dfs_core::error::{Code, Error, Result};
 use dfs_core::types::{DfsPath, GroupId};
 use dfs_proto::{
-    AdminRequest, AdminResponse, ClientRequest, ClientResponse, FsckPart, FsckReport, Overview,
-    RecoveryOutcome, RecoveryRequest, StatusInfo,
+    AccountRequest, AccountResponse, AdminRequest, AdminResponse, ClientRequest, ClientResponse,
+    FsckPart, FsckReport, Overview, RecoveryOutcome, RecoveryRequest, StatusInfo,
 };
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -34,6 +34,20 @@ impl Client {
     /// `unavailable` if no node responds within the client's timeout.
     pub async fn status(&self) -> Result<StatusInfo> {
         Ok(self.overview().await?.status)
+    }
+
+    /// Returns the state of all groups.
+    ///
+    /// # Errors
+    /// As [`Client::status`], whose list of groups is empty for an ordinary user; here that is
+    /// `denied`.
+    pub async fn shards(&self) -> Result<Vec<dfs_proto::GroupInfo>> {
+        let groups = self.status().await?.groups;
+        if self.with_hello(|hello| hello.admin) {
+            return Ok(groups);
+        }
+        let error = Error::new(Code::Denied, "only an administrator may list the shards");
+        Err(error.hint("use an administrator's identity"))
     }
 
     /// Like [`Client::status`], with the state of the ring. Fails in the same way.
@@ -215,6 +229,23 @@ impl Client {
         }
     }
 
+    /// Sends a request about users, groups or access keys, which any node accepts. Each of these
+    /// requests is safe to repeat.
+    ///
+    /// # Errors
+    /// `denied` if an ordinary user names another user, or if a checked key is not valid;
+    /// `unavailable`, with `may_have_happened` set if a change may have been executed.
+    pub async fn account(&self, request: AccountRequest) -> Result<AccountResponse> {
+        let (changes, request) = (request.is_change(), ClientRequest::Account(request));
+        match self
+            .call_management(Destination::Any, &request, changes, self.core.timeout)
+            .await?
+        {
+            ClientResponse::Account(response) => Ok(response),
+            _ => Err(unexpected_response("an account response")),
+        }
+    }
+
     /// Recovers the cluster from a lost quorum, or finishes that. Needs no quorum, and may run longer
     /// than the client's timeout. It is safe to repeat, and then continues where it has stopped.
     ///
@@ -264,7 +295,14 @@ impl Client {
         if let Some(change) = change {
             self.core.in_flight.unregister(change);
         }
-        result
+        // A node cannot decode a request that is newer than the node.
+        let version = self.with_hello(|hello| hello.version.clone());
+        result.map_err(|error| match (error.code, &error.hint) {
+            (Code::Usage, None) if version != env!("CARGO_PKG_VERSION") => error.hint(format!(
+                "the node runs dfs {version}, and may need an upgrade"
+            )),
+            _ => error,
+        })
     }
 }
 
@@ -279,6 +317,10 @@ fn is_change(request: &AdminRequest) -> bool {
         | AdminRequest::Weight { .. }
         | AdminRequest::AddUser(_)
         | AdminRequest::RemoveUser(_)
+        | AdminRequest::SetUser(_)
+        | AdminRequest::AddGroup { .. }
+        | AdminRequest::RemoveGroup(_)
+        | AdminRequest::RemoveToken(_)
         | AdminRequest::SplitShard(_)
         | AdminRequest::MergeShard(_)
         | AdminRequest::TransferShard { .. }
@@ -289,6 +331,9 @@ fn is_change(request: &AdminRequest) -> bool {
         | AdminRequest::Plan(_)
         | AdminRequest::Scrub { .. }
         | AdminRequest::Repair
+        | AdminRequest::RateLimits
+        | AdminRequest::Tokens
+        | AdminRequest::CheckRemove { .. }
         | AdminRequest::Users => false,
     }
 }

@@ -5,7 +5,7 @@
 //! To add a call, append a variant to [`PeerRequest`] (and to [`PeerResponse`] if none fits), add
 //! an entry to the table in this file, and handle the request in the node's `rpc::peer`.
 
-use crate::admin::{RepairInfo, ScrubInfo, UserInfo};
+use crate::admin::{RepairInfo, ScrubInfo, TokenInfo, UserInfo};
 use crate::heartbeat::{self, HandshakeRequest, HandshakeResponse, HeartbeatResponse};
 use crate::join::{JoinRequest, JoinResponse};
 use crate::peer::{
@@ -196,6 +196,18 @@ peer_calls! {
     Users -> Vec<UserInfo> {
         PeerRequest::Users,
         PeerResponse::Users(users) => users,
+    }
+
+    /// Lists the join tokens.
+    Tokens -> Vec<TokenInfo> {
+        PeerRequest::Tokens,
+        PeerResponse::Tokens(tokens) => tokens,
+    }
+
+    /// Returns the key that decrypts the secrets of access keys.
+    AccessKeyCipher -> [u8; 32] {
+        PeerRequest::AccessKeyCipher,
+        PeerResponse::AccessKeyCipher(key) => key,
     }
 
     // Placement of replicas and leaders.

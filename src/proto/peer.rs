@@ -10,7 +10,7 @@
 //! Raft snapshot:  frame(RaftSnapshot) raw bytes   frame(PeerResponse)
 //! ```
 
-use crate::admin::{RepairInfo, ScrubInfo, UserInfo};
+use crate::admin::{RepairInfo, ScrubInfo, TokenInfo, UserInfo};
 use crate::heartbeat::{
     GroupLocation, HandshakeRequest, HandshakeResponse, HeartbeatResponse, NodeHeartbeat,
 };
@@ -254,6 +254,10 @@ pub enum PeerRequest {
     Recovery(Bytes),
     /// Has the receiver open a new connection to the sender's registered address.
     DialBack,
+    /// Lists the join tokens. Sent to the root leader.
+    Tokens,
+    /// Returns the key that decrypts the secrets of access keys. Sent to a member of the root group.
+    AccessKeyCipher,
 }
 
 /// The response to a [`PeerRequest`]. Any request may get `Failed`.
@@ -330,6 +334,8 @@ pub enum PeerResponse {
     Report(Box<crate::heartbeat::NodeReport>),
     /// The encoded response to `PeerRequest::Recovery`.
     Recovery(Bytes),
+    Tokens(Vec<TokenInfo>),
+    AccessKeyCipher([u8; 32]),
 }
 
 /// One shard's part in a search for something that the shard had at an [`Origin`].

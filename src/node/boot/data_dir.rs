@@ -362,7 +362,7 @@ fn join_token(settings: &ServerSettings) -> Result<Option<JoinToken>> {
 
 fn no_token() -> Error {
     Error::usage("joining a cluster requires a token")
-        .hint("create one with `dfs token create` and pass it with --token")
+        .hint("create one with `dfs token create` and pass it with --token or --token-file")
 }
 
 /// Joins the configured cluster as a new node.

@@ -7,9 +7,14 @@ use dfs_core::codec;
 use dfs_core::error::{Code, Error, Reason, Result};
 use dfs_core::types::GroupId;
 use dfs_net::{Account, AdmissionError, Peer};
-use dfs_proto::{Accounts, ClientRequest, HelloResponse, NodeAddress, NodeState, RouteInfo};
+use dfs_proto::{
+    Accounts, ClientRequest, HelloResponse, NodeAddress, NodeState, RouteInfo, UserAccount,
+};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+
+/// The first release that knows the root commands from `SetUser` on.
+const ACCOUNT_COMMANDS_SINCE: [u64; 3] = [0, 16, 0];
 
 impl Cluster {
     /// Admits nodes and users that have not been removed. A starting node admits no users until it
@@ -125,6 +130,8 @@ impl Cluster {
             admin: *admin,
             certificate_group: group.clone(),
             account,
+            limits: user.limits(),
+            key: None,
         })
     }
 
@@ -137,6 +144,37 @@ impl Cluster {
         if let Err(error) = fetched {
             tracing::debug!(user = name, %error, "cannot fetch the view that has a new user");
         }
+    }
+
+    /// Returns a user of this node's view.
+    ///
+    /// # Errors
+    /// `not_found` if there is none, or if the user was removed.
+    pub(crate) fn active_user(&self, name: &str) -> Result<UserAccount> {
+        let view = self.view();
+        let user = view.cluster.accounts.user(name);
+        user.filter(|user| !user.revoked).cloned().ok_or_else(|| {
+            Error::not_found(format!("there is no user {name}")).hint("`dfs user ls` lists them")
+        })
+    }
+
+    /// Checks that every node runs dfs 0.16 or newer. An older one would stop at a log entry that it
+    /// cannot decode. `what` names the action for the error message.
+    ///
+    /// # Errors
+    /// `conflict`, naming a node that has to be upgraded.
+    pub(crate) fn ensure_all_upgraded(&self, what: &str) -> Result<()> {
+        let view = self.view();
+        let mut nodes = view.cluster.nodes.iter();
+        let Some(old) = nodes.find(|info| {
+            info.state != NodeState::Removed
+                && parse_version(&info.version) < Some(ACCOUNT_COMMANDS_SINCE)
+        }) else {
+            return Ok(());
+        };
+        let (node, version) = (old.node, &old.version);
+        let why = format!("cannot {what} while node {node} runs dfs {version}");
+        Err(Error::new(Code::Conflict, why).hint("upgrade all nodes to 0.16 or newer first"))
     }
 
     /// Returns the names of all users and groups. Those of removed users stay, as their files do.
@@ -176,6 +214,14 @@ impl Cluster {
             down: self.peers.down().into_iter().collect(),
         }
     }
+}
+
+/// Parses a version such as `1.12.3`, ignoring any suffix. Returns `None` for other formats.
+pub(crate) fn parse_version(version: &str) -> Option<[u64; 3]> {
+    let plain = version.split(['-', '+']).next()?;
+    let numbers = plain.split('.').map(|part| part.parse().ok());
+    let numbers: Vec<u64> = numbers.collect::<Option<_>>()?;
+    numbers.try_into().ok()
 }
 
 fn user_removed(name: &str) -> String {

@@ -54,6 +54,9 @@ pub(crate) struct Cluster {
     pub(super) reports: Mutex<Reports>,
     /// A round of probes has ended while the root group was unreachable.
     pub(super) has_probed: AtomicBool,
+    /// Held while `catch_up_with_root` fetches the view. Holds the monotonic time at which the last
+    /// fetch started, and its result.
+    pub(super) last_catch_up: tokio::sync::Mutex<(Duration, Result<()>)>,
 }
 
 impl Cluster {
@@ -70,6 +73,7 @@ impl Cluster {
             started: local.env.clock.now(),
             reports: Mutex::default(),
             has_probed: AtomicBool::new(false),
+            last_catch_up: tokio::sync::Mutex::new((Duration::ZERO, Ok(()))),
             local,
             peers,
             replicas,

@@ -4,6 +4,7 @@
 use crate::cluster::component::{Cluster, HEARTBEAT_TIMEOUT};
 use crate::worker::{Errors, Worker};
 use dfs_core::error::Result;
+use dfs_core::types::GroupId;
 use dfs_proto::call;
 use futures::future::join_all;
 use std::sync::Arc;
@@ -58,6 +59,25 @@ impl Cluster {
             true => Ok(()),
             false => self.fetch_view_from_leader().await,
         }
+    }
+
+    /// Installs the changes that the root leader has made so far, without waiting for a heartbeat.
+    /// Concurrent callers share a fetch, so unknown access keys cannot flood the root leader.
+    ///
+    /// # Errors
+    /// `unavailable` if the root group has no quorum or cannot be reached.
+    pub(crate) async fn catch_up_with_root(&self) -> Result<()> {
+        self.ensure_quorum(GroupId::ROOT)?;
+        if self.replicas.leading_root().is_some() {
+            return self.refresh_view_from_replica().await;
+        }
+        let arrived = self.env.clock.now();
+        let mut last = self.last_catch_up.lock().await;
+        if last.0 <= arrived {
+            let started = self.env.clock.now();
+            *last = (started, self.fetch_view_from_leader().await);
+        }
+        last.1.clone()
     }
 
     /// Installs the root leader's cluster view, if it is newer.

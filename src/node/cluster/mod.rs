@@ -14,7 +14,7 @@
 //! - `ban`: the nodes that recoveries have declared lost, and whether a recovery is open.
 //! - `tickets`: issues and verifies the tickets that give access to chunks.
 
-mod accounts;
+pub(crate) mod accounts;
 mod acting_set;
 mod ban;
 pub(crate) mod component;

@@ -26,6 +26,8 @@ pub(crate) enum Decommission {
     Drain,
     Remove {
         force: bool,
+        /// Only check whether it can be removed.
+        dry_run: bool,
     },
     /// Set its weight to zero, which moves only its chunks.
     ZeroWeight,
@@ -55,7 +57,9 @@ impl Placement {
         loop {
             let attempt = match how {
                 Decommission::Drain => self.drain_node(node).await?,
-                Decommission::Remove { force } => self.remove_node(node, force).await?,
+                Decommission::Remove { force, dry_run } => {
+                    self.remove_node(node, force, dry_run).await?
+                }
                 Decommission::ZeroWeight => self.zero_node_weight(node).await?,
             };
             let now = self.env.clock.now();
@@ -131,7 +135,7 @@ impl Placement {
     }
 
     /// Removes a node. Succeeds if it is already removed.
-    async fn remove_node(&self, node: NodeId, force: bool) -> Result<Attempt> {
+    async fn remove_node(&self, node: NodeId, force: bool, dry_run: bool) -> Result<Attempt> {
         let view_version = self.cluster.view().cluster.version;
         let members = self.status.member_infos().await?;
         let found = members.into_iter().find(|member| member.node == node);
@@ -170,9 +174,13 @@ impl Placement {
                 };
             }
         }
+        let warning = tolerance_warning(&self.cluster.view(), node);
+        if dry_run {
+            let plan = format!("the cluster can do without it{warning}");
+            return Ok(Attempt::Done(plan));
+        }
         let done = format!(
-            "node {node} is removed; its data is re-replicated from the other nodes{}",
-            tolerance_warning(&self.cluster.view(), node)
+            "node {node} is removed; its data is re-replicated from the other nodes{warning}"
         );
         self.set_node_state_if_unchanged(node, NodeState::Removed, view_version, done)
             .await

@@ -46,9 +46,14 @@ impl Node {
             }
             AdminRequest::Undrain(node) => self.placement.undrain(node).await,
             AdminRequest::Remove { node, force } => {
-                self.placement
-                    .decommission(Decommission::Remove { force }, node)
-                    .await
+                let dry_run = false;
+                let how = Decommission::Remove { force, dry_run };
+                self.placement.decommission(how, node).await
+            }
+            AdminRequest::CheckRemove { node, force } => {
+                let dry_run = true;
+                let how = Decommission::Remove { force, dry_run };
+                self.placement.decommission(how, node).await
             }
             // A node with weight 0 stores no chunks, so this is checked like a drain of its chunks.
             AdminRequest::Weight { node, weight: 0 } => {
@@ -110,6 +115,25 @@ impl Node {
                 Ok(AdminResponse::Recovery(outcome))
             }
             AdminRequest::AddUser(user) => self.auth.add_user(user).await,
+            AdminRequest::SetUser(change) => {
+                let done = format!("changed user {}", change.name);
+                let command = RootCommand::SetUser(change);
+                self.change_accounts("change a user", command).await?;
+                Ok(AdminResponse::Done(done))
+            }
+            AdminRequest::RateLimits => self.list_rate_limits().await,
+            AdminRequest::AddGroup { name, gid } => self.add_group(name, gid).await,
+            AdminRequest::RemoveGroup(gid) => {
+                let command = RootCommand::RemoveGroup(gid);
+                self.change_accounts("remove a group", command).await?;
+                Ok(AdminResponse::Done(format!("removed group {gid}")))
+            }
+            AdminRequest::Tokens => self.list_tokens().await.map(AdminResponse::Tokens),
+            AdminRequest::RemoveToken(id) => {
+                let command = RootCommand::RemoveToken(id);
+                self.change_accounts("remove a token", command).await?;
+                Ok(AdminResponse::Done(format!("removed token {id:016x}")))
+            }
             AdminRequest::RemoveUser(name) => {
                 self.cluster
                     .root_command(RootCommand::RemoveUser(name.clone()))

@@ -3,6 +3,7 @@
 
 use crate::node::Node;
 use crate::peers::reply_frame;
+use crate::rpc::accounts::list_tokens_as_leader;
 use dfs_core::codec;
 use dfs_core::error::{Error, Result};
 use dfs_core::types::{NodeId, ReadLevel, Subject};
@@ -241,6 +242,14 @@ impl Node {
             PeerRequest::Users => {
                 let root = self.replicas.ensure_root_leader()?;
                 Ok(PeerResponse::Users(self.list_users_as_leader(&root).await?))
+            }
+            PeerRequest::Tokens => {
+                let root = self.replicas.ensure_root_leader()?;
+                list_tokens_as_leader(&root).await.map(PeerResponse::Tokens)
+            }
+            PeerRequest::AccessKeyCipher => {
+                let cipher = self.auth.derive_access_key_cipher()?;
+                Ok(PeerResponse::AccessKeyCipher(*cipher.key()))
             }
             PeerRequest::CheckRecords(group) => {
                 let checked = self.repair.check_records(group).await?;

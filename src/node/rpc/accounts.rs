@@ -1,0 +1,162 @@
+//! Handles the requests about users, groups, join tokens and access keys.
+
+use crate::auth::access_keys::invalid_key;
+use crate::caller::Caller;
+use crate::node::Node;
+use crate::replica::handle::RootGroup;
+use dfs_core::error::{Error, Result};
+use dfs_core::limits::REQUEST_TIMEOUT;
+use dfs_core::types::{Gid, GroupId, Subject};
+use dfs_proto::{
+    AccountRequest, AccountResponse, AccountTable, AdminResponse, CallerInfo, GroupMembers,
+    KeyInfo, TokenInfo, call,
+};
+use dfs_root::{RootCommand, RootOutput};
+use std::collections::BTreeMap;
+
+impl Node {
+    /// Executes a request that any user may send.
+    pub(super) async fn handle_account_request(
+        &self,
+        caller: &Caller,
+        request: AccountRequest,
+    ) -> Result<AccountResponse> {
+        match request {
+            AccountRequest::WhoAmI => Ok(self.describe(caller)),
+            AccountRequest::Groups => {
+                self.cluster.catch_up_with_root().await?;
+                let view = self.cluster.view();
+                Ok(AccountResponse::Groups(groups(&view.cluster.accounts)))
+            }
+            AccountRequest::Keys { user } => {
+                let keys = self.list_keys(caller, user).await;
+                keys.map(AccountResponse::Keys)
+            }
+            AccountRequest::CreateKey(new) => {
+                let (key, secret) = self.auth.create_access_key(caller, new).await?;
+                Ok(AccountResponse::KeyCreated(Box::new(key), secret))
+            }
+            AccountRequest::RemoveKey(id) => {
+                // Any user could otherwise fill the root group's log with long ids.
+                if id.len() > KEY_ID_BYTES_MAX {
+                    return Err(Error::usage("bad access key (it is too long)"));
+                }
+                let owner = (!caller.admin).then(|| caller.user.clone());
+                let command = RootCommand::RemoveAccessKey { id, owner };
+                self.change_accounts("remove a key", command).await?;
+                Ok(AccountResponse::KeyRemoved)
+            }
+            AccountRequest::CheckKey { id, secret } => {
+                let (expected, holder) = self.auth.open_access_key(&id, None).await?;
+                match secret == expected {
+                    true => Ok(self.describe(&holder)),
+                    false => Err(invalid_key()),
+                }
+            }
+        }
+    }
+
+    fn describe(&self, caller: &Caller) -> AccountResponse {
+        let view = self.cluster.view();
+        let name_of = |gid: &Gid| view.cluster.accounts.group_name(*gid);
+        AccountResponse::Caller(Box::new(CallerInfo {
+            user: caller.user.clone(),
+            uid: caller.uid,
+            group: name_of(&caller.gid),
+            gid: caller.gid,
+            groups: caller.groups.iter().map(name_of).collect(),
+            admin: caller.admin,
+            limits: caller.limits,
+            key: (caller.key.as_ref()).map(|key| KeyInfo::new(&caller.user, key)),
+        }))
+    }
+
+    async fn list_keys(&self, caller: &Caller, user: Option<String>) -> Result<Vec<KeyInfo>> {
+        let name = user.or_else(|| (!caller.admin).then(|| caller.user.clone()));
+        if name.as_ref() != Some(&caller.user) {
+            caller.ensure_admin("list the keys of another user")?;
+        }
+        self.cluster.catch_up_with_root().await?;
+        if let Some(name) = &name {
+            self.cluster.active_user(name)?;
+        }
+        let mut keys = Vec::new();
+        for user in &self.cluster.view().cluster.accounts.users {
+            if name.as_ref().is_none_or(|name| *name == user.name) {
+                let own = user.access_keys();
+                keys.extend(own.iter().map(|key| KeyInfo::new(&user.name, key)));
+            }
+        }
+        Ok(keys)
+    }
+
+    /// Proposes a command that needs all nodes to be upgraded. `what` names it for the error.
+    pub(super) async fn change_accounts(
+        &self,
+        what: &str,
+        command: RootCommand,
+    ) -> Result<RootOutput> {
+        self.cluster.catch_up_with_root().await?;
+        self.cluster.ensure_all_upgraded(what)?;
+        self.cluster.root_command(command).await
+    }
+
+    pub(super) async fn add_group(&self, name: String, gid: Option<Gid>) -> Result<AdminResponse> {
+        // A primary group becomes part of a certificate.
+        Subject::user("user", &name, false)?;
+        let command = RootCommand::AddGroup { name, gid };
+        match self.change_accounts("add a group", command).await? {
+            RootOutput::Group(gid) => Ok(AdminResponse::GroupAdded(gid)),
+            _ => Err(Error::failed("unexpected reply to adding a group")),
+        }
+    }
+
+    pub(super) async fn list_rate_limits(&self) -> Result<AdminResponse> {
+        self.cluster.catch_up_with_root().await?;
+        let view = self.cluster.view();
+        let users = view.cluster.accounts.users.iter();
+        let limits = users.filter_map(|user| Some((user.uid, user.extensions.get()?)));
+        Ok(AdminResponse::RateLimits(limits.collect()))
+    }
+
+    /// Returns the join tokens that have not expired, as known to the root leader.
+    pub(super) async fn list_tokens(&self) -> Result<Vec<TokenInfo>> {
+        self.cluster.ensure_quorum(GroupId::ROOT)?;
+        if let Ok(root) = self.replicas.ensure_root_leader() {
+            return list_tokens_as_leader(&root).await;
+        }
+        self.cluster.ensure_all_upgraded("list the tokens")?;
+        (self.cluster.call_root_leader(call::Tokens, REQUEST_TIMEOUT)).await
+    }
+}
+
+/// More than the length of any access key's id.
+const KEY_ID_BYTES_MAX: usize = 128;
+
+/// Implements [`Node::list_tokens`] on the root leader.
+pub(super) async fn list_tokens_as_leader(root: &RootGroup) -> Result<Vec<TokenInfo>> {
+    root.raft.read_barrier().await?;
+    let now = root.time();
+    root.read(|view| dfs_root::token_infos(view, now))
+}
+
+fn groups(accounts: &AccountTable) -> Vec<GroupMembers> {
+    let empty = accounts.groups.iter().map(|group| GroupMembers {
+        name: group.name.clone(),
+        gid: group.gid,
+        primary: Vec::new(),
+        supplementary: Vec::new(),
+    });
+    let mut groups: BTreeMap<Gid, GroupMembers> = empty.map(|it| (it.gid, it)).collect();
+    for user in accounts.users.iter().filter(|user| !user.revoked) {
+        if let Some(group) = groups.get_mut(&user.gid) {
+            group.primary.push(user.name.clone());
+        }
+        for gid in user.groups.iter().filter(|gid| **gid != user.gid) {
+            if let Some(group) = groups.get_mut(gid) {
+                group.supplementary.push(user.name.clone());
+            }
+        }
+    }
+    groups.into_values().collect()
+}

@@ -1,0 +1,114 @@
+//! Pure: keeps a caller with an access key within the key's scope. The permissions of the key's
+//! user are checked later, as for any caller.
+//!
+//! A request that names a ticket, a proof or an upload instead of a path passes. The holder of a
+//! key never sees those: a gateway obtains them by an earlier request, whose path was checked.
+
+use dfs_core::error::{Code, Error, Result};
+use dfs_core::types::DfsPath;
+use dfs_proto::{AccountRequest, AdminRequest, ClientRequest, KeyScope, LockQuery, Op};
+
+/// Checks that a key may send a request. A kind of request that is not listed needs a key without
+/// a prefix that may write.
+///
+/// # Errors
+/// `denied`.
+pub(super) fn ensure_in_scope(scope: &KeyScope, request: &ClientRequest) -> Result<()> {
+    match request {
+        ClientRequest::Stat { path, .. }
+        | ClientRequest::StatUnless { path, .. }
+        | ClientRequest::List { path, .. }
+        | ClientRequest::ListWithPosition { path, .. }
+        | ClientRequest::Xattrs { path, .. }
+        | ClientRequest::Policy { path, .. }
+        | ClientRequest::Versions { path, .. }
+        | ClientRequest::Deleted { path, .. } => ensure_in_prefix(scope, path),
+        ClientRequest::Watch(request) => ensure_in_prefix(scope, &request.scope.path),
+        ClientRequest::StatMany { paths, .. } => {
+            (paths.iter()).try_for_each(|path| ensure_in_prefix(scope, path))
+        }
+        ClientRequest::Locks { paths, .. } => {
+            (paths.iter()).try_for_each(|(path, _)| ensure_in_prefix(scope, path))
+        }
+        ClientRequest::Lock(LockQuery::Blocker(op)) => ensure_in_prefix(scope, op.path()),
+        ClientRequest::Lock(LockQuery::Wait { op, .. } | LockQuery::Leave(op)) => {
+            ensure_writable(scope).and_then(|()| ensure_in_prefix(scope, op.path()))
+        }
+        // It needs the secret id of a lease.
+        ClientRequest::Lock(LockQuery::Locate { .. }) => ensure_writable(scope),
+        ClientRequest::Resolve { files, .. } => {
+            (files.iter()).try_for_each(|(path, _)| ensure_in_prefix(scope, path))
+        }
+        ClientRequest::Mutate { mutation, .. } => {
+            ensure_writable(scope)?;
+            (mutation.ops.iter()).try_for_each(|op| ensure_op_in_prefix(scope, op))
+        }
+        ClientRequest::UploadTicket(_)
+        | ClientRequest::Known(_)
+        | ClientRequest::Confirm { .. }
+        | ClientRequest::OpStatus { .. } => ensure_writable(scope),
+        ClientRequest::Hello { .. }
+        | ClientRequest::Accounts
+        | ClientRequest::Extents { .. }
+        | ClientRequest::Pin { .. }
+        | ClientRequest::RenewTicket(_)
+        | ClientRequest::RenewRead(_)
+        | ClientRequest::Replicas { .. }
+        | ClientRequest::FindDir { .. }
+        | ClientRequest::Owners { .. }
+        | ClientRequest::ReadCandidates { .. }
+        // The request inside is checked once it is decoded.
+        | ClientRequest::ForShard { .. }
+        // The root group rejects a wider key.
+        | ClientRequest::Account(AccountRequest::WhoAmI | AccountRequest::CreateKey(_)) => Ok(()),
+        // A certificate would outlive the key.
+        ClientRequest::Renew { .. } | ClientRequest::Admin(AdminRequest::CreateToken { .. }) => {
+            Err(denied("an access key cannot obtain a certificate or a token"))
+        }
+        _ => ensure_writable(scope).and_then(|()| ensure_no_prefix(scope)),
+    }
+}
+
+fn ensure_op_in_prefix(scope: &KeyScope, op: &Op) -> Result<()> {
+    if let Op::Rename { to, .. } = op {
+        ensure_in_prefix(scope, to)?;
+    }
+    match (op.path(), op) {
+        (Some(path), _) => ensure_in_prefix(scope, path),
+        (None, Op::Stage { .. } | Op::Abort(_) | Op::Skip) => Ok(()),
+        // The upload was reserved for the same name.
+        (None, Op::Write(write)) if write.body.data().iter().any(|it| it.staged.is_some()) => {
+            Ok(())
+        }
+        (None, _) => ensure_no_prefix(scope),
+    }
+}
+
+fn ensure_in_prefix(scope: &KeyScope, path: &DfsPath) -> Result<()> {
+    match path.is_at_or_below(&scope.prefix) {
+        true => Ok(()),
+        false => Err(outside_prefix(scope).at(path)),
+    }
+}
+
+fn ensure_no_prefix(scope: &KeyScope) -> Result<()> {
+    match scope.prefix.is_root() {
+        true => Ok(()),
+        false => Err(outside_prefix(scope)),
+    }
+}
+
+fn ensure_writable(scope: &KeyScope) -> Result<()> {
+    match scope.read_only {
+        true => Err(denied("the access key is read-only")),
+        false => Ok(()),
+    }
+}
+
+fn outside_prefix(scope: &KeyScope) -> Error {
+    denied(format!("the access key is limited to {}", scope.prefix))
+}
+
+fn denied(why: impl Into<String>) -> Error {
+    Error::new(Code::Denied, why).hint("use another key, or an identity")
+}

@@ -1,0 +1,236 @@
+//! Access keys as a gateway uses them: from the id to the secret and a restricted caller.
+
+use crate::caller::Caller;
+use crate::node::Node;
+use crate::tests::support::ops::mutation;
+use crate::tests::{TestProcess, run};
+use dfs_core::codec;
+use dfs_core::error::{Code, Result};
+use dfs_core::types::{Ack, DfsPath, GroupId, NodeId, ReadLevel, Replacement, SecretKey};
+use dfs_env::sim::SimDisk;
+use dfs_net::Peer;
+use dfs_proto::{
+    AccountRequest, AccountResponse, AdminRequest, AttrChanges, ClientRequest, ClientResponse,
+    NewKey, NewUser, NodeInfo, Op, TokenRole, UserChange,
+};
+use dfs_root::RootCommand;
+use std::time::Duration;
+
+fn path(text: &str) -> DfsPath {
+    DfsPath::parse(text).unwrap()
+}
+
+fn new_key(nonce: u8, prefix: &str) -> NewKey {
+    NewKey {
+        nonce: [nonce; 16],
+        user: None,
+        prefix: path(prefix),
+        read_only: false,
+        ttl_ms: None,
+    }
+}
+
+async fn create(node: &Node, caller: &Caller, new: NewKey) -> Result<(String, SecretKey)> {
+    let request = ClientRequest::Account(AccountRequest::CreateKey(new));
+    match node.handle_client_request(caller, request).await? {
+        ClientResponse::Account(AccountResponse::KeyCreated(key, secret)) => Ok((key.id, secret)),
+        other => panic!("{other:?}"),
+    }
+}
+
+/// Returns the caller that a new key of the first administrator stands for.
+async fn holder(node: &Node, new: NewKey) -> Caller {
+    let (id, _) = create(node, &Caller::first_admin(), new).await.unwrap();
+    node.auth.open_access_key(&id, None).await.unwrap().1
+}
+
+async fn is_denied(node: &Node, caller: &Caller, request: ClientRequest) -> bool {
+    let response = node.handle_client_request(caller, request).await;
+    response.is_err_and(|error| error.code == Code::Denied)
+}
+
+async fn add_carol(process: &TestProcess) -> Caller {
+    let (name, uid, groups) = ("carol".to_owned(), None, Vec::new());
+    let carol = Peer::User {
+        name: name.clone(),
+        group: name.clone(),
+        admin: false,
+        serial: 1,
+    };
+    let add = RootCommand::AddUser(NewUser { name, uid, groups });
+    process.root().propose(add).await.unwrap();
+    process.node.cluster.identify(&carol, None).await.unwrap()
+}
+
+#[test]
+fn a_key_stands_for_its_user_until_it_expires_or_is_removed() {
+    run(async {
+        let process = TestProcess::start(&SimDisk::new(3)).await.unwrap();
+        let (node, carol) = (&process.node, add_carol(&process).await);
+        let open = async |id: &str| node.auth.open_access_key(id, None).await;
+        let (id, secret) = create(node, &carol, new_key(1, "/")).await.unwrap();
+        let retried = create(node, &carol, new_key(1, "/")).await.unwrap();
+        assert_eq!(retried, (id.clone(), secret.clone()));
+        let view = codec::encode(&node.cluster.view().cluster);
+        assert!(!String::from_utf8_lossy(&view).contains(secret.expose()));
+
+        let change = RootCommand::SetUser(UserChange {
+            name: "carol".into(),
+            add_groups: vec!["admin".into()],
+            requests_per_second: Some(9),
+            ..UserChange::default()
+        });
+        process.root().propose(change).await.unwrap();
+        node.status.send_heartbeat().await.unwrap();
+        let (opened, caller) = open(&id).await.unwrap();
+        assert_eq!(
+            (opened, caller.uid, caller.admin),
+            (secret, carol.uid, false)
+        );
+        assert_eq!(
+            (caller.groups.len(), caller.limits.requests_per_second),
+            (1, 9)
+        );
+
+        let mut short = new_key(2, "/");
+        short.ttl_ms = Some(60_000);
+        let (short, _) = create(node, &carol, short).await.unwrap();
+        let (last, _) = create(node, &carol, new_key(3, "/")).await.unwrap();
+        open(&short).await.unwrap();
+        tokio::time::sleep(Duration::from_secs(60)).await;
+        let remove = ClientRequest::Account(AccountRequest::RemoveKey(id.clone()));
+        node.handle_client_request(&carol, remove).await.unwrap();
+        node.status.send_heartbeat().await.unwrap();
+        for id in [&id, &short, ""] {
+            assert_eq!(open(id).await.unwrap_err().code, Code::Denied);
+        }
+
+        // No worker runs, so the root leader does not confirm the view again.
+        tokio::time::sleep(Duration::from_secs(3_600)).await;
+        assert_eq!(open(&last).await.unwrap_err().code, Code::Unavailable);
+        let remove = RootCommand::RemoveUser("carol".into());
+        process.root().propose(remove).await.unwrap();
+        node.status.send_heartbeat().await.unwrap();
+        assert_eq!(open(&last).await.unwrap_err().code, Code::Denied);
+        process.stop();
+    });
+}
+
+#[test]
+fn the_holder_of_a_key_stays_within_its_scope() {
+    run(async {
+        let process = TestProcess::start(&SimDisk::new(3)).await.unwrap();
+        let node = &process.node;
+        let mut read_only = new_key(1, "/");
+        read_only.read_only = true;
+        let callers = [
+            holder(node, read_only).await,
+            holder(node, new_key(2, "/a")).await,
+            holder(node, new_key(3, "/")).await,
+        ];
+        let stat = |at| ClientRequest::Stat {
+            path: path(at),
+            level: ReadLevel::Linearizable,
+        };
+        let change = |seq, op| ClientRequest::Mutate {
+            shard: GroupId::FIRST,
+            mutation: mutation(seq, vec![op]),
+            proofs: Vec::new(),
+            ack: Ack::default(),
+        };
+        let mkdir = |at| Op::Mkdir {
+            path: path(at),
+            parents: true,
+            attrs: AttrChanges::default(),
+        };
+        let rename = Op::Rename {
+            from: path("/a/b"),
+            to: path("/b"),
+            replace: Replacement::Never,
+        };
+        let resolve = ClientRequest::Resolve {
+            files: vec![(path("/a/f"), None), (path("/f"), None)],
+            level: ReadLevel::Linearizable,
+        };
+        let gc = ClientRequest::ForShard {
+            shard: GroupId::FIRST,
+            request: codec::encode(&ClientRequest::Gc { now: false }).into(),
+        };
+        let token = AdminRequest::CreateToken {
+            role: TokenRole::Node,
+            ttl_ms: 1_000,
+        };
+        let wider = AccountRequest::CreateKey(new_key(4, "/"));
+        for (request, denied) in [
+            (change(1, mkdir("/a/b")), [true, false, false]),
+            (change(2, mkdir("/ab")), [true, true, false]),
+            (change(3, rename), [true, true, false]),
+            (stat("/a"), [false, false, false]),
+            (stat("/"), [false, true, false]),
+            (resolve, [false, true, false]),
+            (gc, [true, true, false]),
+            (
+                ClientRequest::Admin(AdminRequest::Users),
+                [true, true, false],
+            ),
+            (ClientRequest::Admin(token), [true, true, true]),
+            (ClientRequest::Account(wider), [true, true, false]),
+        ] {
+            for (caller, denied) in callers.iter().zip(denied) {
+                let found = is_denied(node, caller, request.clone()).await;
+                assert_eq!(found, denied, "{request:?} with {:?}", caller.key);
+            }
+        }
+        process.stop();
+    });
+}
+
+#[test]
+fn a_key_has_no_rights_that_its_creator_or_its_user_lacks() {
+    run(async {
+        let process = TestProcess::start(&SimDisk::new(3)).await.unwrap();
+        let (node, carol) = (&process.node, add_carol(&process).await);
+        let for_user = |nonce, name: &str| NewKey {
+            user: Some(name.into()),
+            ..new_key(nonce, "/")
+        };
+        let foreign = create(node, &carol, for_user(1, "admin")).await;
+        assert_eq!(foreign.unwrap_err().code, Code::Denied);
+        assert!(!holder(node, for_user(2, "carol")).await.admin);
+        let lesser_certificate = Caller {
+            admin: false,
+            ..Caller::first_admin()
+        };
+        let (id, _) = (create(node, &lesser_certificate, new_key(3, "/")).await).unwrap();
+        let (_, caller) = node.auth.open_access_key(&id, None).await.unwrap();
+        assert!(!caller.admin);
+        process.stop();
+    });
+}
+
+#[test]
+fn no_new_command_is_proposed_while_a_node_is_too_old_for_it() {
+    run(async {
+        let process = TestProcess::start(&SimDisk::new(3)).await.unwrap();
+        let (node, admin) = (&process.node, Caller::first_admin());
+        let mut view = node.cluster.view().cluster.clone();
+        view.nodes.push(NodeInfo {
+            node: NodeId(2),
+            version: "0.15.1".into(),
+            ..view.nodes[0].clone()
+        });
+        view.version += 100;
+        node.cluster.install_view(view).await.unwrap();
+        for request in [
+            ClientRequest::Account(AccountRequest::CreateKey(new_key(1, "/"))),
+            ClientRequest::Account(AccountRequest::RemoveKey("A".into())),
+            ClientRequest::Admin(AdminRequest::RemoveToken(1)),
+            ClientRequest::Admin(AdminRequest::SetUser(UserChange::default())),
+        ] {
+            let refused = node.handle_client_request(&admin, request).await;
+            let error = refused.unwrap_err();
+            assert!(error.message.ends_with("node 2 runs dfs 0.15.1"), "{error}");
+        }
+        process.stop();
+    });
+}
