@@ -72,7 +72,7 @@ replace_follower() {
     # The drain is rejected until the new node is in the ring.
     poll 60 0.5 start_drain "$id" || fail "cannot drain node $id: $(<"$work/drain.err")"
     poll $((deadline + 300 - SECONDS)) 0.5 is_drained "$id" || fail "node $id did not finish draining"
-    "$dfs" node remove "$id" >/dev/null
+    "$dfs" node remove --yes "$id" >/dev/null
     wait_for_exit "$old"
     rm -rf "$work/nodes/$old" "$work/logs/$old"
 }

@@ -2,6 +2,7 @@
 
 use crate::output::error::Outcome;
 use crate::output::text::Count;
+use crate::support::confirm::ConfirmFlags;
 use crate::support::context::Context;
 use serde::Serialize;
 
@@ -19,6 +20,8 @@ pub struct Args {
     /// Purge now instead of after the grace period; purged entries cannot be undeleted
     #[arg(long)]
     now: bool,
+    #[command(flatten)]
+    confirm: ConfirmFlags,
 }
 
 #[derive(Serialize)]
@@ -28,7 +31,12 @@ struct GcJson {
 }
 
 pub async fn run(args: Args, cx: &Context) -> Outcome {
-    let left = cx.connect().await?.gc(args.now).await?;
+    let client = cx.connect().await?;
+    let action = "purge the removed files of all users, so that they cannot be undeleted";
+    if args.now && !args.confirm.allow(cx, action).await? {
+        return Ok(());
+    }
+    let left = client.gc(args.now).await?;
     if cx.json() {
         return cx.out.json(&GcJson { left });
     }

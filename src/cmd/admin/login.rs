@@ -1,14 +1,21 @@
 //! `dfs login`: gets a client identity for a token or from a data directory, and saves it.
 
-use crate::output::error::Outcome;
+use crate::output::error::{Outcome, print_note};
 use crate::support::context::Context;
-use dfs_client::PendingChange;
+use crate::support::home;
+use crate::support::secret::TokenFlags;
+use dfs_client::{Client, ClientTls, ConnectOptions, PendingChange};
 use dfs_core::config::address;
-use dfs_core::types::Subject;
+use dfs_core::error::{Error, Result};
+use dfs_core::types::{DfsPath, Subject};
 use dfs_identity::{Identity, IdentityDestination, JoinToken, KeyRequest, default_identity_path};
 use dfs_proto::JoinKind;
 use serde::Serialize;
 use std::path::PathBuf;
+use std::time::Duration;
+
+/// How long a login looks for the home directory. It has succeeded by then, so this is short.
+const HOME_TIMEOUT: Duration = Duration::from_secs(3);
 
 const EXAMPLES: &str = "\
 # Log in with a token from `dfs token create --user NAME`
@@ -36,12 +43,11 @@ pub struct Args {
         num_args = 1..
     )]
     nodes: Vec<String>,
-    /// Token from `dfs token create --client --user NAME`
-    #[arg(long, value_name = "TOKEN", required_unless_present = "data")]
-    token: Option<String>,
+    #[command(flatten)]
+    token: TokenFlags,
     /// Become the administrator from the data directory of a node, running or not. If the node
     /// does not have the CA's key, the identity is the node's own, and works until it is removed
-    #[arg(long, value_name = "DIR", conflicts_with = "token")]
+    #[arg(long, value_name = "DIR", conflicts_with_all = ["token", "token_file"])]
     data: Option<PathBuf>,
 }
 
@@ -55,7 +61,12 @@ struct LoginJson<'a> {
 }
 
 pub async fn run(args: Args, cx: &Context) -> Outcome {
-    let token = args.token.as_deref().map(JoinToken::parse).transpose()?;
+    let token = match args.data {
+        Some(_) => None,
+        None => Some(JoinToken::parse(
+            &args.token.read(cx).await?.ok_or_else(no_token)?,
+        )?),
+    };
     let path: PathBuf = match &cx.config.client.identity {
         Some(path) => path.clone(),
         None => default_identity_path()?,
@@ -66,7 +77,7 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
     let mut identity = match (&token, &args.data) {
         (Some(token), _) => redeem(cx, &args.nodes, token).await?,
         (None, Some(dir)) => dfs_node::identity_from_data_dir(&cx.env, dir).await?,
-        (None, None) => unreachable!("the command line requires one of them"),
+        (None, None) => unreachable!("there is a token unless there is a data directory"),
     };
     identity.addresses.retain(|it| !args.nodes.contains(it));
     identity.addresses.splice(..0, args.nodes);
@@ -96,7 +107,34 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
         "logged in as {user} to cluster {cluster}; identity saved to {}{}{node_note}",
         path.display(),
         kept_note.unwrap_or_default()
-    ))
+    ))?;
+    cx.out.flush()?;
+    let subject = identity.credentials.certificate_info()?.subject;
+    if matches!(subject, Subject::User { admin: false, .. }) && !cx.quiet() {
+        print_note(match find_home(cx, &identity).await {
+            Ok(found) => home::advice(&user, found.as_ref()),
+            Err(error) => {
+                let why = error.message;
+                format!("cannot look for your home directory ({why}); `dfs whoami` shows it")
+            }
+        });
+    }
+    Ok(())
+}
+
+fn no_token() -> Error {
+    Error::usage("logging in requires a token").hint(
+        "pass one from `dfs token create --user NAME` with --token, --token-file or DFS_TOKEN",
+    )
+}
+
+async fn find_home(cx: &Context, identity: &Identity) -> Result<Option<DfsPath>> {
+    let tls = ClientTls::new(&identity.credentials)?;
+    let mut options = ConnectOptions::new(identity.addresses.clone(), tls);
+    options.timeout = HOME_TIMEOUT;
+    let client = Client::connect(cx.env.clone(), options).await?;
+    let (uid, user) = client.who_am_i().user;
+    home::find(&client, &user, uid).await
 }
 
 async fn redeem(cx: &Context, nodes: &[String], token: &JoinToken) -> Outcome<Identity> {

@@ -2,6 +2,7 @@
 
 use crate::output::error::{Failure, Outcome};
 use crate::output::table::Table;
+use crate::support::confirm::ConfirmFlags;
 use crate::support::context::Context;
 use dfs_core::config::units::human_size;
 use dfs_core::types::NodeId;
@@ -64,6 +65,8 @@ enum Verb {
         /// Remove the node even if it was not drained; data that only this node holds is lost
         #[arg(long)]
         force: bool,
+        #[command(flatten)]
+        confirm: ConfirmFlags,
     },
     /// Set a node's weight, which determines its share of the chunks
     #[command(after_help = WEIGHT_EXAMPLES)]
@@ -82,20 +85,34 @@ struct DoneJson<'a> {
 }
 
 pub async fn run(args: Args, cx: &Context) -> Outcome {
+    let client = cx.connect().await?;
     let request = match args.verb {
         Verb::Ls => AdminRequest::Nodes,
         Verb::Drain { node } => AdminRequest::Drain(NodeId(node)),
         Verb::Undrain { node } => AdminRequest::Undrain(NodeId(node)),
-        Verb::Remove { node, force } => AdminRequest::Remove {
-            node: NodeId(node),
+        Verb::Remove {
+            node,
             force,
-        },
+            confirm,
+        } => {
+            let (node, mut action) = (NodeId(node), format!("remove node {node} for good"));
+            if confirm.dry_run
+                && let AdminResponse::Done(checked) =
+                    (client.admin(AdminRequest::CheckRemove { node, force })).await?
+            {
+                action += &format!("; {checked}");
+            }
+            if !confirm.allow(cx, &action).await? {
+                return Ok(());
+            }
+            AdminRequest::Remove { node, force }
+        }
         Verb::Weight { node, weight } => AdminRequest::Weight {
             node: NodeId(node),
             weight,
         },
     };
-    match cx.connect().await?.admin(request).await? {
+    match client.admin(request).await? {
         AdminResponse::Nodes(nodes) => show(cx, &nodes),
         AdminResponse::Done(text) => show_done(cx, &text),
         _ => Err(Failure::unexpected_response("node")),

@@ -1,8 +1,9 @@
 //! `dfs recover`: makes the survivors of a lost quorum a working cluster.
 
 use crate::output::error::{Outcome, print_note};
+use crate::support::confirm::ask;
 use crate::support::context::Context;
-use dfs_core::error::{Code, Error};
+use dfs_core::error::Error;
 use dfs_core::types::{GroupId, NodeId};
 use dfs_proto::{RecoveredGroup, RecoveryOutcome, RecoveryRequest};
 use serde::Serialize;
@@ -118,13 +119,8 @@ async fn confirm(cx: &Context, planned: &RecoveryOutcome) -> Outcome {
         return Err(error.hint(hint).into());
     }
     details(planned).into_iter().for_each(print_note);
-    print_note("type `yes` if the lost nodes are off and you accept this loss:");
-    let read = || std::io::stdin().lines().next()?.ok();
-    let answer: Option<String> = cx.env.run_blocking(read).await;
-    match answer.as_deref().map(str::trim) {
-        Some("yes") => Ok(()),
-        _ => Err(Error::new(Code::Failed, "not confirmed; nothing was changed").into()),
-    }
+    let question = "type `yes` if the lost nodes are off and you accept this loss:";
+    ask(cx, question).await
 }
 
 fn details(outcome: &RecoveryOutcome) -> Vec<String> {

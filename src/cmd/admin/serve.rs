@@ -3,6 +3,7 @@
 
 use crate::output::error::Outcome;
 use crate::support::context::{Context, env_var};
+use crate::support::secret::TokenFlags;
 use dfs_core::config::{ServerConfig, address, advertise, capacity, failure_domain, listen};
 use dfs_core::error::{Code, Error, Result};
 use dfs_core::types::{ClusterId, NodeId};
@@ -70,9 +71,8 @@ pub struct Args {
     /// give some of the new ones
     #[arg(long, value_name = "HOST:PORT", value_delimiter = ',', value_parser = address)]
     join: Vec<String>,
-    /// Join token from `dfs token create`
-    #[arg(long, value_name = "TOKEN")]
-    token: Option<String>,
+    #[command(flatten)]
+    token: TokenFlags,
 }
 
 #[derive(Serialize)]
@@ -85,12 +85,20 @@ struct ReadyJson {
 }
 
 pub async fn run(args: Args, cx: &Context) -> Outcome {
-    if args.token.is_some() && args.join.is_empty() {
+    if args.token.is_given() && args.join.is_empty() {
         return Err(Error::usage("--token was given without a node to join")
             .hint("add --join HOST:PORT")
             .into());
     }
-    let config = apply_flags(args, cx.config.server.clone());
+    // DFS_TOKEN may be meant for another command.
+    let token = match args.join.is_empty() {
+        true => None,
+        false => args.token.read(cx).await?,
+    };
+    let config = ServerConfig {
+        token,
+        ..apply_flags(args, cx.config.server.clone())
+    };
     let has_default_dir = config.data.is_none();
     let settings = config.settings(&env_var)?;
     if has_default_dir {
@@ -136,7 +144,6 @@ fn apply_flags(args: Args, settings: ServerConfig) -> ServerConfig {
         rack: args.rack.or(settings.rack),
         capacity: args.capacity.or(settings.capacity),
         join: args.join,
-        token: args.token,
         accept_lost_tail: args.accept_lost_tail,
         ..settings
     }

@@ -1,11 +1,17 @@
-//! `dfs token create`: creates a single-use token that enrolls a node or a user.
+//! `dfs token`: creates, lists and removes the single-use tokens that enroll a node or a user.
 
+use crate::admin::node::show_done;
 use crate::output::error::{Failure, Outcome, print_note};
+use crate::output::table::Table;
+use crate::output::text::Time;
+use crate::support::confirm::ConfirmFlags;
 use crate::support::context::Context;
+use dfs_client::Client;
 use dfs_core::config::units::{exact_duration, parse_duration};
 use dfs_core::error::{Error, Result};
-use dfs_core::types::Subject;
-use dfs_proto::{AdminRequest, AdminResponse, TokenRole};
+use dfs_core::types::{Subject, WallTime};
+use dfs_identity::JoinToken;
+use dfs_proto::{AdminRequest, AdminResponse, TokenInfo, TokenRole};
 use serde::Serialize;
 use std::time::Duration;
 
@@ -19,7 +25,15 @@ dfs token create --user ann --group staff --ttl 24h
 # Create a token to log in as yourself on another machine
 dfs token create --client";
 
-/// Create tokens that let a node join or a user log in
+const LS_EXAMPLES: &str = "\
+# List the tokens that have not expired
+dfs token ls";
+
+const RM_EXAMPLES: &str = "\
+# Revoke a token before it is used
+dfs token rm 5f0c2a9e11d4b7a3";
+
+/// Manage the tokens that let a node join or a user log in
 #[derive(clap::Args)]
 pub struct Args {
     #[command(subcommand)]
@@ -29,6 +43,17 @@ pub struct Args {
 #[derive(clap::Subcommand)]
 enum Verb {
     Create(Create),
+    /// List the tokens that have not expired, without their secrets
+    #[command(after_help = LS_EXAMPLES)]
+    Ls,
+    /// Remove a token, so that it cannot be used; a node or user that has used it stays
+    #[command(after_help = RM_EXAMPLES)]
+    Rm {
+        /// The id that `dfs token ls` shows, or the token itself
+        id: String,
+        #[command(flatten)]
+        confirm: ConfirmFlags,
+    },
 }
 
 /// Create a single-use token for a new node, or for a user with --client or --user
@@ -60,14 +85,106 @@ struct Create {
 
 #[derive(Serialize)]
 struct TokenJson<'a> {
+    id: String,
     token: &'a str,
     addresses: &'a [String],
     /// The command line that uses the token.
     command: &'a str,
 }
 
+#[derive(Serialize)]
+struct ListedJson<'a> {
+    id: String,
+    /// "node", "user" or "admin".
+    kind: &'static str,
+    user: Option<&'a str>,
+    expires: String,
+    used: bool,
+}
+
 pub async fn run(args: Args, cx: &Context) -> Outcome {
-    let Verb::Create(args) = args.verb;
+    match args.verb {
+        Verb::Create(args) => create(args, cx).await,
+        Verb::Ls => list(&tokens(&cx.connect().await?).await?, cx),
+        Verb::Rm { id, confirm } => remove(parse_id(&id)?, &confirm, cx).await,
+    }
+}
+
+/// Ids are hexadecimal, as in the token, because JSON readers round numbers above 2^53.
+fn id_text(id: u64) -> String {
+    format!("{id:016x}")
+}
+
+fn parse_id(text: &str) -> Result<u64> {
+    if text.starts_with("dfs") {
+        return Ok(JoinToken::parse(text)?.id());
+    }
+    u64::from_str_radix(text, 16).map_err(|_| {
+        Error::usage("bad token id (it is not 16 hexadecimal digits)")
+            .hint("`dfs token ls` lists them")
+    })
+}
+
+async fn tokens(client: &Client) -> Outcome<Vec<TokenInfo>> {
+    match client.admin(AdminRequest::Tokens).await? {
+        AdminResponse::Tokens(tokens) => Ok(tokens),
+        _ => Err(Failure::unexpected_response("token")),
+    }
+}
+
+fn list(tokens: &[TokenInfo], cx: &Context) -> Outcome {
+    let now = cx.env.clock.wall();
+    let time = if cx.json() { Time::exact } else { Time::human };
+    let rows = tokens.iter().map(|token| {
+        let (kind, user) = match &token.role {
+            TokenRole::Node => ("node", None),
+            TokenRole::User { name, admin, .. } => {
+                (if *admin { "admin" } else { "user" }, Some(name.as_str()))
+            }
+        };
+        let expires = WallTime(now.0.saturating_add_unsigned(token.expires_in_ms));
+        ListedJson {
+            id: id_text(token.id),
+            kind,
+            user,
+            expires: time(expires).to_string(),
+            used: token.used,
+        }
+    });
+    if cx.json() {
+        return cx.out.json(&rows.collect::<Vec<_>>());
+    }
+    let mut table = Table::new(&["ID", "KIND", "USER", "EXPIRES", "STATE"]);
+    for row in rows {
+        let (user, state) = (
+            row.user.unwrap_or("-"),
+            if row.used { "used" } else { "unused" },
+        );
+        table.row(vec![
+            row.id,
+            row.kind.into(),
+            user.into(),
+            row.expires,
+            state.into(),
+        ]);
+    }
+    cx.out.write(|out| write!(out, "{table}"))
+}
+
+async fn remove(id: u64, confirm: &ConfirmFlags, cx: &Context) -> Outcome {
+    let (client, shown) = (cx.connect().await?, id_text(id));
+    if !tokens(&client).await?.iter().any(|token| token.id == id) {
+        let error = Error::not_found(format!("there is no token {shown}, or it has expired"));
+        return Err(error.hint("`dfs token ls` lists them").into());
+    }
+    if !confirm.allow(cx, &format!("remove token {shown}")).await? {
+        return Ok(());
+    }
+    client.admin(AdminRequest::RemoveToken(id)).await?;
+    show_done(cx, &format!("removed token {shown}"))
+}
+
+async fn create(args: Create, cx: &Context) -> Outcome {
     let role = match (args.user, args.client) {
         (Some(name), _) => TokenRole::User {
             group: args.group,
@@ -94,6 +211,7 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
     };
     if cx.json() {
         return cx.out.json(&TokenJson {
+            id: id_text(JoinToken::parse(&token)?.id()),
             token: &token,
             addresses: &addresses,
             command: &command,

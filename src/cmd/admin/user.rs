@@ -1,16 +1,33 @@
-//! `dfs user`: adds, lists and revokes users.
+//! `dfs user`: adds, changes, lists and revokes users.
 
 use crate::admin::node::show_done;
 use crate::output::error::{Failure, Outcome};
 use crate::output::table::Table;
+use crate::support::confirm::ConfirmFlags;
 use crate::support::context::Context;
-use dfs_core::types::Uid;
-use dfs_proto::{AdminRequest, AdminResponse, NewUser, UserInfo};
+use crate::support::home;
+use dfs_client::Client;
+use dfs_core::config::units::{exact_size, parse_size};
+use dfs_core::error::{Code, Error};
+use dfs_core::types::{DfsPath, Uid};
+use dfs_proto::{AdminRequest, AdminResponse, NewUser, RateLimits, UserChange, UserInfo};
+use serde::Serialize;
+use std::collections::BTreeMap;
 
 const ADD_EXAMPLES: &str = "\
-# Add ann with the uid that she has on other machines, and let her log in
-dfs user add ann --uid 1000 --group staff --group dev
-dfs token create --user ann";
+# Add bob with the directory /home/bob, and create a token for the login
+dfs user add bob --home
+dfs token create --user bob
+
+# Add ann with the uid that she has on other machines
+dfs user add ann --uid 1000 --group staff --group dev";
+
+const SET_EXAMPLES: &str = "\
+# Move ann from the group dev to the group ops
+dfs user set ann --add-group ops --remove-group dev
+
+# Allow bob 500 requests and 50 MiB a second on each node
+dfs user set bob --requests 500 --bytes 50MiB";
 
 const LS_EXAMPLES: &str = "\
 # List the users and their state
@@ -20,7 +37,7 @@ const RM_EXAMPLES: &str = "\
 # Revoke the access of the user ann
 dfs user rm ann";
 
-/// Add, list or remove users
+/// Add, change, list or remove users
 #[derive(clap::Args)]
 pub struct Args {
     #[command(subcommand)]
@@ -29,58 +46,193 @@ pub struct Args {
 
 #[derive(clap::Subcommand)]
 enum Verb {
-    /// Add a user, to choose the uid or the groups
-    ///
-    /// The user then logs in with a token from `dfs token create --user NAME`. Such a token also
-    /// adds a user who does not exist yet, with an automatic uid.
-    #[command(after_help = ADD_EXAMPLES)]
-    Add {
-        /// Name of the user
-        name: String,
-        /// Numeric user id that no user has ever had (default: the next from 1073741824 on)
-        #[arg(long, value_name = "N")]
-        uid: Option<u32>,
-        /// The primary group; repeat it for supplementary groups. Missing groups are created
-        /// (default: a group of the user's name)
-        #[arg(long = "group", value_name = "NAME")]
-        groups: Vec<String>,
-    },
+    Add(Add),
+    Set(Set),
     /// List the users of the cluster
     #[command(after_help = LS_EXAMPLES)]
     Ls,
     /// Remove a user and permanently revoke all of their credentials
     ///
-    /// The user's connections are closed, and the name and uid can never be used again.
+    /// The user's connections are closed and access keys removed. The user's files stay, and the
+    /// name and uid can never be used again.
     #[command(after_help = RM_EXAMPLES)]
     Rm {
         /// Name of the user
         name: String,
+        #[command(flatten)]
+        confirm: ConfirmFlags,
     },
 }
 
+/// Add a user, with a home directory, a uid or groups
+///
+/// The user then logs in with a token from `dfs token create --user NAME`. Such a token also adds a
+/// user who does not exist yet, with an automatic uid and no home directory. The command is safe to
+/// repeat.
+#[derive(clap::Args)]
+#[command(after_help = ADD_EXAMPLES)]
+struct Add {
+    /// Name of the user
+    name: String,
+    /// Numeric user id that no user has ever had (default: the next from 1073741824 on)
+    #[arg(long, value_name = "N")]
+    uid: Option<u32>,
+    /// The primary group; repeat it for supplementary groups. Missing groups are created
+    /// (default: a group of the user's name)
+    #[arg(long = "group", value_name = "NAME")]
+    groups: Vec<String>,
+    /// Create /home/NAME, owned by the user and with mode 0755. Also works for an existing user
+    #[arg(long)]
+    home: bool,
+}
+
+/// Change a user's groups or rate limits
+///
+/// The change holds on all nodes within 5 seconds, also for open connections. Groups must exist.
+#[derive(clap::Args)]
+#[command(after_help = SET_EXAMPLES)]
+#[command(group(clap::ArgGroup::new("change").required(true).multiple(true)))]
+struct Set {
+    /// Name of the user
+    name: String,
+    /// Replace all groups: the primary group; repeat it for supplementary groups
+    #[arg(long = "group", value_name = "NAME", group = "change")]
+    groups: Vec<String>,
+    /// Add a supplementary group; may be repeated
+    #[arg(long, value_name = "NAME", group = "change")]
+    add_group: Vec<String>,
+    /// Remove a supplementary group; may be repeated
+    #[arg(long, value_name = "NAME", group = "change")]
+    remove_group: Vec<String>,
+    /// Requests per second that each node serves; 0 lifts the limit. Administrators are exempt
+    #[arg(long, value_name = "N", group = "change")]
+    requests: Option<u64>,
+    /// Bytes per second that each node transfers; 0 lifts the limit. Administrators are exempt
+    #[arg(long, value_name = "SIZE", group = "change", value_parser = parse_size)]
+    bytes: Option<u64>,
+}
+
+#[derive(Serialize)]
+struct AddedJson {
+    #[serde(flatten)]
+    user: UserInfo,
+    home: Option<String>,
+}
+
+#[derive(Serialize)]
+struct ListedJson {
+    #[serde(flatten)]
+    user: UserInfo,
+    #[serde(flatten)]
+    limits: RateLimits,
+}
+
 pub async fn run(args: Args, cx: &Context) -> Outcome {
+    let client = cx.connect().await?;
     let request = match args.verb {
-        Verb::Add { name, uid, groups } => {
-            let uid = uid.map(Uid);
-            AdminRequest::AddUser(NewUser { name, uid, groups })
+        Verb::Add(args) => return add(args, &client, cx).await,
+        Verb::Ls => return list(&client, cx).await,
+        Verb::Set(args) => AdminRequest::SetUser(UserChange {
+            name: args.name,
+            groups: args.groups,
+            add_groups: args.add_group,
+            remove_groups: args.remove_group,
+            requests_per_second: args.requests,
+            bytes_per_second: args.bytes,
+        }),
+        Verb::Rm { name, confirm } => {
+            ensure_removable(&users(&client).await?, &name)?;
+            let action = format!("remove user {name} for good, with all identities and keys");
+            if !confirm.allow(cx, &action).await? {
+                return Ok(());
+            }
+            AdminRequest::RemoveUser(name)
         }
-        Verb::Ls => AdminRequest::Users,
-        Verb::Rm { name } => AdminRequest::RemoveUser(name),
     };
-    match cx.connect().await?.admin(request).await? {
+    match client.admin(request).await? {
         AdminResponse::Done(text) => show_done(cx, &text),
-        AdminResponse::Users(users) if cx.json() => cx.out.json(&users),
-        AdminResponse::Users(users) => cx.out.write(|out| write!(out, "{}", table(users))),
-        AdminResponse::UserAdded(user) if cx.json() => cx.out.json(&user),
-        AdminResponse::UserAdded(UserInfo { name, uid, .. }) => {
-            let next = format!("`dfs token create --user {name}` lets the user log in");
-            show_done(cx, &format!("user {name} has uid {uid}; {next}"))
-        }
         _ => Err(Failure::unexpected_response("user")),
     }
 }
 
-fn table(users: Vec<UserInfo>) -> Table {
+async fn users(client: &Client) -> Outcome<Vec<UserInfo>> {
+    match client.admin(AdminRequest::Users).await? {
+        AdminResponse::Users(users) => Ok(users),
+        _ => Err(Failure::unexpected_response("user")),
+    }
+}
+
+/// Fails as the removal would, so that neither a question nor a dry run promises too much.
+fn ensure_removable(users: &[UserInfo], name: &str) -> Result<(), Error> {
+    let Some(user) = users.iter().find(|user| user.name == name) else {
+        let error = Error::not_found(format!("there is no user {name}"));
+        return Err(error.hint("`dfs user ls` lists them"));
+    };
+    let is_other_admin = |other: &UserInfo| other.admin && !other.revoked && other.name != name;
+    if user.admin && !users.iter().any(is_other_admin) {
+        let error = Error::new(Code::Conflict, format!("{name} is the only administrator"));
+        return Err(error.hint("add another administrator first"));
+    }
+    Ok(())
+}
+
+async fn add(args: Add, client: &Client, cx: &Context) -> Outcome {
+    let (name, uid, groups) = (args.name, args.uid.map(Uid), args.groups);
+    // An existing user gets a home whatever the user's groups are.
+    let mut known = None;
+    if args.home && uid.is_none() && groups.is_empty() {
+        let mut users = users(client).await?.into_iter();
+        known = users.find(|user| user.name == name && !user.revoked);
+    }
+    let request = AdminRequest::AddUser(NewUser { name, uid, groups });
+    let user = match known {
+        Some(user) => user,
+        None => match client.admin(request).await? {
+            AdminResponse::UserAdded(user) => user,
+            _ => return Err(Failure::unexpected_response("user")),
+        },
+    };
+    let home = match args.home {
+        true => Some(home::create(client, &user).await?),
+        false => None,
+    };
+    let home = home.as_ref().map(DfsPath::to_string);
+    if cx.json() {
+        return cx.out.json(&AddedJson { user, home });
+    }
+    let UserInfo { name, uid, .. } = user;
+    let home = home.map_or_else(String::new, |home| format!(" and the home {home}"));
+    let next = format!("`dfs token create --user {name}` lets the user log in");
+    show_done(cx, &format!("user {name} has uid {uid}{home}; {next}"))
+}
+
+async fn list(client: &Client, cx: &Context) -> Outcome {
+    let users = users(client).await?;
+    let limits: BTreeMap<Uid, RateLimits> = match client.admin(AdminRequest::RateLimits).await {
+        Ok(AdminResponse::RateLimits(limits)) => limits.into_iter().collect(),
+        Ok(_) => return Err(Failure::unexpected_response("user")),
+        // The node is older than 0.16, so no limits can be set yet.
+        Err(error) if error.code == Code::Usage => BTreeMap::new(),
+        Err(error) => return Err(error.into()),
+    };
+    let rows = users.into_iter().map(|user| ListedJson {
+        limits: limits.get(&user.uid).copied().unwrap_or_default(),
+        user,
+    });
+    match cx.json() {
+        true => cx.out.json(&rows.collect::<Vec<_>>()),
+        false => cx.out.write(|out| write!(out, "{}", table(rows))),
+    }
+}
+
+/// Returns the limits on requests and on bytes as text.
+pub(crate) fn limits_text(limits: RateLimits) -> [String; 2] {
+    let (requests, bytes) = (limits.requests_per_second, limits.bytes_per_second);
+    let texts = [(requests, requests.to_string()), (bytes, exact_size(bytes))];
+    texts.map(|(limit, text)| if limit == 0 { "unlimited".into() } else { text })
+}
+
+fn table(rows: impl Iterator<Item = ListedJson>) -> Table {
     let mut table = Table::new(&[
         "USER",
         "UID",
@@ -89,8 +241,11 @@ fn table(users: Vec<UserInfo>) -> Table {
         "ADMIN",
         "CERTIFICATES",
         "STATE",
+        "REQUESTS/S",
+        "BYTES/S",
     ]);
-    for user in users {
+    for ListedJson { user, limits } in rows {
+        let [requests, bytes] = limits_text(limits);
         table.row(vec![
             user.name,
             user.uid.to_string(),
@@ -99,6 +254,8 @@ fn table(users: Vec<UserInfo>) -> Table {
             if user.admin { "yes" } else { "no" }.into(),
             user.certificates.to_string(),
             if user.revoked { "removed" } else { "active" }.into(),
+            requests,
+            bytes,
         ]);
     }
     table

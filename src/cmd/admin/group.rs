@@ -1,0 +1,146 @@
+//! `dfs group`: adds, lists and removes groups of users.
+
+use crate::admin::node::show_done;
+use crate::output::error::{Failure, Outcome};
+use crate::output::table::Table;
+use crate::output::text::Count;
+use crate::support::confirm::ConfirmFlags;
+use crate::support::context::Context;
+use dfs_client::Client;
+use dfs_core::error::{Code, Error};
+use dfs_core::types::Gid;
+use dfs_proto::{AccountRequest, AccountResponse, AdminRequest, AdminResponse, GroupMembers};
+use serde::Serialize;
+
+const ADD_EXAMPLES: &str = "\
+# Add the group dev, and make ann a member
+dfs group add dev
+dfs user set ann --add-group dev";
+
+const LS_EXAMPLES: &str = "\
+# List the groups and their members
+dfs group ls";
+
+const RM_EXAMPLES: &str = "\
+# Remove the group dev
+dfs group rm dev";
+
+/// Add, list or remove groups of users
+#[derive(clap::Args)]
+pub struct Args {
+    #[command(subcommand)]
+    verb: Verb,
+}
+
+#[derive(clap::Subcommand)]
+enum Verb {
+    /// Add a group without members
+    #[command(after_help = ADD_EXAMPLES)]
+    Add {
+        /// Name of the group
+        name: String,
+        /// Numeric group id below 1073741824. The group gets all files that have it (default: one
+        /// that no group has ever had)
+        #[arg(long, value_name = "N")]
+        gid: Option<u32>,
+    },
+    /// List the groups and their members
+    #[command(after_help = LS_EXAMPLES)]
+    Ls,
+    /// Remove a group that is no user's primary group
+    ///
+    /// Its members leave it, and its files keep the numeric id. A new group of the same name gets
+    /// another id.
+    #[command(after_help = RM_EXAMPLES)]
+    Rm {
+        /// Name of the group
+        name: String,
+        #[command(flatten)]
+        confirm: ConfirmFlags,
+    },
+}
+
+#[derive(Serialize)]
+struct GroupJson {
+    name: String,
+    gid: Gid,
+    /// Absent after `add`, which may have found the group with members.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    members: Option<Vec<String>>,
+}
+
+pub async fn run(args: Args, cx: &Context) -> Outcome {
+    let client = cx.connect().await?;
+    match args.verb {
+        Verb::Add { name, gid } => add(&client, name, gid.map(Gid), cx).await,
+        Verb::Ls => list(groups(&client).await?, cx),
+        Verb::Rm { name, confirm } => remove(&client, &name, &confirm, cx).await,
+    }
+}
+
+async fn groups(client: &Client) -> Outcome<Vec<GroupMembers>> {
+    match client.account(AccountRequest::Groups).await? {
+        AccountResponse::Groups(groups) => Ok(groups),
+        _ => Err(Failure::unexpected_response("group")),
+    }
+}
+
+async fn add(client: &Client, name: String, gid: Option<Gid>, cx: &Context) -> Outcome {
+    let request = AdminRequest::AddGroup {
+        name: name.clone(),
+        gid,
+    };
+    let AdminResponse::GroupAdded(gid) = client.admin(request).await? else {
+        return Err(Failure::unexpected_response("group"));
+    };
+    let members = None;
+    match cx.json() {
+        true => cx.out.json(&GroupJson { name, gid, members }),
+        false => cx.out.line(format_args!("group {name} has gid {gid}")),
+    }
+}
+
+fn list(groups: Vec<GroupMembers>, cx: &Context) -> Outcome {
+    let rows = groups.into_iter().map(|group| {
+        let mut members = [group.primary, group.supplementary].concat();
+        members.sort_unstable();
+        GroupJson {
+            name: group.name,
+            gid: group.gid,
+            members: Some(members),
+        }
+    });
+    if cx.json() {
+        return cx.out.json(&rows.collect::<Vec<_>>());
+    }
+    let mut table = Table::new(&["GROUP", "GID", "MEMBERS"]);
+    for GroupJson { name, gid, members } in rows {
+        let members = members.unwrap_or_default().join(",");
+        table.row(vec![name, gid.to_string(), members]);
+    }
+    cx.out.write(|out| write!(out, "{table}"))
+}
+
+async fn remove(client: &Client, name: &str, confirm: &ConfirmFlags, cx: &Context) -> Outcome {
+    // These checks repeat the cluster's, so that a dry run fails as the removal would.
+    if !client.who_am_i().admin {
+        let error = Error::new(Code::Denied, "only an administrator may remove a group");
+        return Err(error.hint("use an administrator's identity").into());
+    }
+    let Some(group) = groups(client).await?.into_iter().find(|it| it.name == name) else {
+        let error = Error::not_found(format!("there is no group {name}"));
+        return Err(error.hint("`dfs group ls` lists them").into());
+    };
+    if let Some(user) = group.primary.first() {
+        let why = format!("{name} is the primary group of {user}");
+        let hint = format!("give the user another with `dfs user set {user} --group GROUP`");
+        return Err(Error::new(Code::Conflict, why).hint(hint).into());
+    }
+    let members = Count(group.supplementary.len() as u64, "member", "members");
+    let action = format!("remove group {name}, which has {members}");
+    if !confirm.allow(cx, &action).await? {
+        return Ok(());
+    }
+    client.admin(AdminRequest::RemoveGroup(group.gid)).await?;
+    show_done(cx, &format!("removed group {name}"))
+}

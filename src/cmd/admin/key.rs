@@ -1,0 +1,233 @@
+//! `dfs key`: creates, lists, checks and removes access keys.
+
+use crate::admin::node::show_done;
+use crate::output::error::{Failure, Outcome, print_note};
+use crate::output::table::Table;
+use crate::output::text::{Escaped, Time};
+use crate::support::confirm::ConfirmFlags;
+use crate::support::context::Context;
+use crate::support::secret::read_secret;
+use dfs_client::Client;
+use dfs_core::config::units::parse_duration;
+use dfs_core::error::Error;
+use dfs_core::types::{DfsPath, SecretKey, WallTime};
+use dfs_proto::{AccountRequest, AccountResponse, KeyInfo, NewKey};
+use serde::Serialize;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+const CREATE_EXAMPLES: &str = "\
+# Create a key with all your rights
+dfs key create
+
+# Create a key with which bob can read /reports for 30 days
+dfs key create --user bob --prefix /reports --read-only --ttl 720h";
+
+const LS_EXAMPLES: &str = "\
+# List your keys, or as an administrator those of all users
+dfs key ls";
+
+const CHECK_EXAMPLES: &str = "\
+# Check that a key still works, and show what it may do
+dfs key check DFS0123456789ABCDEF0 --secret-file secret.txt";
+
+const RM_EXAMPLES: &str = "\
+# Revoke a key
+dfs key rm DFS0123456789ABCDEF0";
+
+/// Create, list, check or remove access keys
+#[derive(clap::Args)]
+pub struct Args {
+    #[command(subcommand)]
+    verb: Verb,
+}
+
+#[derive(clap::Subcommand)]
+enum Verb {
+    Create(Create),
+    /// List access keys, without their secrets
+    #[command(after_help = LS_EXAMPLES)]
+    Ls {
+        /// List only this user's keys
+        #[arg(long, value_name = "NAME")]
+        user: Option<String>,
+    },
+    /// Have a node verify an access key and its secret; exits with 5 if they do not work
+    #[command(after_help = CHECK_EXAMPLES)]
+    Check {
+        /// The access key
+        access_key: String,
+        /// Read the secret key from this file; `-` is standard input
+        #[arg(long, value_name = "FILE", default_value = "-")]
+        secret_file: PathBuf,
+    },
+    /// Remove an access key; all nodes reject it within 5 seconds
+    #[command(after_help = RM_EXAMPLES)]
+    Rm {
+        /// The access key, as shown by `dfs key ls`
+        access_key: String,
+        #[command(flatten)]
+        confirm: ConfirmFlags,
+    },
+}
+
+/// Create an access key, and show its secret this one time
+///
+/// A key acts as its user, within the limits that are given here. A user has at most 32 keys.
+#[derive(clap::Args)]
+#[command(after_help = CREATE_EXAMPLES)]
+struct Create {
+    /// The user of the key; only an administrator may name another (default: you)
+    #[arg(long, value_name = "NAME")]
+    user: Option<String>,
+    /// Limit the key to this path and everything below it
+    #[arg(long, value_name = "PATH", default_value = "/")]
+    prefix: String,
+    /// Allow no changes with the key
+    #[arg(long)]
+    read_only: bool,
+    /// How long the key works (default: until it is removed)
+    #[arg(long, value_name = "DUR", value_parser = parse_duration)]
+    ttl: Option<Duration>,
+}
+
+#[derive(Serialize)]
+struct KeyJson<'a> {
+    access_key: &'a str,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    secret_key: Option<&'a str>,
+    user: &'a str,
+    prefix: &'a str,
+    read_only: bool,
+    admin: bool,
+    created: String,
+    expires: Option<String>,
+    /// By the clock of this machine.
+    expired: bool,
+}
+
+pub async fn run(args: Args, cx: &Context) -> Outcome {
+    match args.verb {
+        Verb::Create(args) => create(args, cx).await,
+        Verb::Ls { user } => {
+            let (keys, now) = (keys(&cx.connect().await?, user).await?, cx.env.clock.wall());
+            match cx.json() {
+                true => cx
+                    .out
+                    .json(&Vec::from_iter(keys.iter().map(|it| json(it, now)))),
+                false => cx.out.write(|out| write!(out, "{}", table(&keys, now))),
+            }
+        }
+        Verb::Check {
+            access_key,
+            secret_file,
+        } => check(access_key, &secret_file, cx).await,
+        Verb::Rm {
+            access_key,
+            confirm,
+        } => remove(&access_key, &confirm, cx).await,
+    }
+}
+
+async fn create(args: Create, cx: &Context) -> Outcome {
+    let request = AccountRequest::CreateKey(NewKey {
+        nonce: cx.env.rng.bytes16(),
+        user: args.user,
+        prefix: DfsPath::parse(&args.prefix)?,
+        read_only: args.read_only,
+        ttl_ms: (args.ttl).map(|ttl| u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX)),
+    });
+    let AccountResponse::KeyCreated(key, secret) = cx.connect().await?.account(request).await?
+    else {
+        return Err(Failure::unexpected_response("key"));
+    };
+    let (id, secret) = (&key.id, secret.expose());
+    if cx.json() {
+        return cx.out.json(&KeyJson {
+            secret_key: Some(secret),
+            ..json(&key, key.created)
+        });
+    }
+    (cx.out).line(format_args!("access key: {id}\nsecret key: {secret}"))?;
+    cx.out.flush()?;
+    if !cx.quiet() {
+        print_note("save the secret key now; it is not shown again");
+    }
+    Ok(())
+}
+
+async fn keys(client: &Client, user: Option<String>) -> Outcome<Vec<KeyInfo>> {
+    match client.account(AccountRequest::Keys { user }).await? {
+        AccountResponse::Keys(keys) => Ok(keys),
+        _ => Err(Failure::unexpected_response("key")),
+    }
+}
+
+async fn check(id: String, secret_file: &Path, cx: &Context) -> Outcome {
+    let secret = SecretKey::new(read_secret(cx, secret_file).await?);
+    let request = AccountRequest::CheckKey { id, secret };
+    let key = match cx.connect().await?.account(request).await? {
+        AccountResponse::Caller(holder) => holder.key,
+        _ => None,
+    };
+    let key = key.ok_or_else(|| Failure::unexpected_response("key"))?;
+    // The node has just found that it has not expired.
+    let now = key.created;
+    match cx.json() {
+        true => cx.out.json(&json(&key, now)),
+        false => cx.out.write(|out| write!(out, "{}", table(&[key], now))),
+    }
+}
+
+async fn remove(id: &str, confirm: &ConfirmFlags, cx: &Context) -> Outcome {
+    let client = cx.connect().await?;
+    let Some(key) = keys(&client, None)
+        .await?
+        .into_iter()
+        .find(|it| it.id == id)
+    else {
+        let error = Error::not_found(format!("there is no access key {id} that you may remove"));
+        return Err(error.hint("`dfs key ls` lists them").into());
+    };
+    let action = format!("remove access key {id} of {}", key.user);
+    if !confirm.allow(cx, &action).await? {
+        return Ok(());
+    }
+    client.account(AccountRequest::RemoveKey(key.id)).await?;
+    show_done(cx, &format!("removed access key {id}"))
+}
+
+fn json(key: &KeyInfo, now: WallTime) -> KeyJson<'_> {
+    KeyJson {
+        access_key: &key.id,
+        secret_key: None,
+        user: &key.user,
+        prefix: key.scope.prefix.as_str(),
+        read_only: key.scope.read_only,
+        admin: key.scope.admin,
+        created: Time::exact(key.created).to_string(),
+        expires: (key.scope.expires).map(|at| Time::exact(at).to_string()),
+        expired: key.scope.has_expired(now),
+    }
+}
+
+fn table(keys: &[KeyInfo], now: WallTime) -> Table {
+    let mut table = Table::new(&["KEY", "USER", "PREFIX", "ACCESS", "CREATED", "EXPIRES"]);
+    for key in keys {
+        let scope = &key.scope;
+        let access = if scope.read_only { "read" } else { "write" };
+        table.row(vec![
+            key.id.clone(),
+            key.user.clone(),
+            Escaped::always(scope.prefix.as_str()).to_string(),
+            format!("{access}{}", if scope.admin { ",admin" } else { "" }),
+            Time::human(key.created).to_string(),
+            match scope.expires {
+                None => "never".into(),
+                Some(_) if scope.has_expired(now) => "expired".into(),
+                Some(at) => Time::human(at).to_string(),
+            },
+        ]);
+    }
+    table
+}

@@ -1,0 +1,84 @@
+//! `dfs whoami`: shows the user that the cluster takes the caller for.
+
+use crate::admin::user::limits_text;
+use crate::output::error::{Failure, Outcome, print_note};
+use crate::support::context::Context;
+use crate::support::home;
+use dfs_core::types::{DfsPath, Gid, Uid};
+use dfs_proto::{AccountRequest, AccountResponse, RateLimits};
+use serde::Serialize;
+
+const EXAMPLES: &str = "\
+# Show your user, groups, home directory and rate limits
+dfs whoami";
+
+/// Show your user, groups and home directory
+#[derive(clap::Args)]
+#[command(after_help = EXAMPLES)]
+pub struct Args {}
+
+#[derive(Serialize)]
+struct WhoAmIJson<'a> {
+    user: &'a str,
+    uid: Uid,
+    group: &'a str,
+    gid: Gid,
+    /// The supplementary groups.
+    groups: &'a [String],
+    admin: bool,
+    home: Option<&'a str>,
+    #[serde(flatten)]
+    limits: RateLimits,
+    cluster: String,
+}
+
+pub async fn run(_: Args, cx: &Context) -> Outcome {
+    let client = cx.connect().await?;
+    let AccountResponse::Caller(me) = client.account(AccountRequest::WhoAmI).await? else {
+        return Err(Failure::unexpected_response("whoami"));
+    };
+    // The identity matters most when something is wrong, so an unavailable shard is no failure.
+    let found = home::find(&client, &me.user, me.uid).await;
+    if let Err(error) = &found {
+        print_note(format_args!(
+            "cannot look for your home directory ({})",
+            error.message
+        ));
+    }
+    let home = found
+        .as_ref()
+        .ok()
+        .and_then(|it| it.as_ref().map(DfsPath::as_str));
+    let cluster = client.who_am_i().cluster;
+    if cx.json() {
+        return cx.out.json(&WhoAmIJson {
+            user: &me.user,
+            uid: me.uid,
+            group: &me.group,
+            gid: me.gid,
+            groups: &me.groups,
+            admin: me.admin,
+            home,
+            limits: me.limits,
+            cluster: cluster.to_string(),
+        });
+    }
+    let [requests, bytes] = limits_text(me.limits);
+    let groups = [std::slice::from_ref(&me.group), &me.groups].concat();
+    for (name, value) in [
+        ("user", format!("{} (uid {})", me.user, me.uid)),
+        ("groups", format!("{} (gid {})", groups.join(","), me.gid)),
+        ("admin", if me.admin { "yes" } else { "no" }.into()),
+        ("home", home.unwrap_or("-").into()),
+        ("requests/s", requests),
+        ("bytes/s", bytes),
+        ("cluster", cluster.to_string()),
+    ] {
+        cx.out.line(format_args!("{name:<10}  {value}"))?;
+    }
+    cx.out.flush()?;
+    if found == Ok(None) && !me.admin && !cx.quiet() {
+        print_note(home::advice(&me.user, None));
+    }
+    Ok(())
+}
