@@ -4,8 +4,8 @@
 use crate::ticket::{Proof, ReadTicket};
 use bytes::Bytes;
 use dfs_core::types::{
-    Attrs, ChunkHash, ClusterId, ClusterIncarnation, DirTag, DirVersion, Extent, FileId, FileInfo,
-    Gid, GroupId, Kind, Name, NameRange, NodeId, RecursiveStats, ShardTime, Uid, Xattrs,
+    Attrs, ChunkHash, ClusterId, ClusterIncarnation, DirTag, DirVersion, Extension, Extent, FileId,
+    FileInfo, Gid, GroupId, Kind, Name, NameRange, NodeId, RecursiveStats, ShardTime, Uid, Xattrs,
 };
 use serde::{Deserialize, Serialize};
 
@@ -17,7 +17,26 @@ pub struct DirInfo {
     pub stats: RecursiveStats,
 }
 
+/// Marks a directory in a response whose `stats` are withheld. Never stored.
+#[derive(Serialize, Deserialize)]
+struct StatsWithheld;
+
+impl Extension for StatsWithheld {
+    const TAG: u16 = 101;
+}
+
 impl DirInfo {
+    /// Clears `stats`, for a user who may not read and search the directory.
+    pub fn withhold_stats(&mut self) {
+        self.stats = RecursiveStats::default();
+        self.attrs.extensions.set(&StatsWithheld);
+    }
+
+    /// Returns whether the user may read and search the directory. If not, `stats` is zero.
+    pub fn is_readable(&self) -> bool {
+        self.attrs.extensions.get::<StatsWithheld>().is_none()
+    }
+
     /// Returns the validator of this state of the directory.
     pub fn tag(&self) -> DirTag {
         DirTag {

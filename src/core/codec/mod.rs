@@ -56,6 +56,15 @@ fn encode_to<T: Serialize + ?Sized>(value: &T, mut out: Vec<u8>) -> Vec<u8> {
 
 /// Decodes the output of [`encode`]. Trailing bytes are an error.
 pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T> {
+    let (value, rest) = decode_start(bytes)?;
+    if !rest.is_empty() {
+        return Err(malformed(&format!("{} trailing bytes", rest.len())));
+    }
+    Ok(value)
+}
+
+/// Decodes only the first fields of an encoded struct, and also returns the remaining bytes.
+pub fn decode_start<'a, T: serde::Deserialize<'a>>(bytes: &'a [u8]) -> Result<(T, &'a [u8])> {
     let (&format, body) = bytes.split_first().ok_or_else(|| malformed("empty"))?;
     if format != FORMAT {
         return Err(
@@ -63,11 +72,7 @@ pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T> {
                 .hint("use a build that knows this format"),
         );
     }
-    let (value, rest) = postcard::take_from_bytes(body).map_err(|e| malformed(&e.to_string()))?;
-    if !rest.is_empty() {
-        return Err(malformed(&format!("{} trailing bytes", rest.len())));
-    }
-    Ok(value)
+    postcard::take_from_bytes(body).map_err(|e| malformed(&e.to_string()))
 }
 
 /// Deserializes a list of at most `MAX` items: `#[serde(deserialize_with = "codec::at_most::<_, _,

@@ -38,6 +38,12 @@ impl FileInfo {
         }
     }
 
+    /// Returns the ETag, unless it is withheld from a user who may neither read nor write the file.
+    /// `version` is then 0.
+    pub fn visible_etag(&self) -> Option<ETag> {
+        (self.version.0 > 0).then(|| self.etag())
+    }
+
     /// Returns the type of the file; never [`Kind::Dir`].
     pub fn kind(&self) -> Kind {
         match &self.content {

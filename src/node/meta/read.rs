@@ -1,11 +1,13 @@
-//! Handlers for client requests that read the namespace.
+//! Handlers for client requests that read the namespace. Each reads through a [`UserView`], which
+//! checks the caller's permissions in the same state.
 
+use crate::caller::Caller;
 use crate::meta::component::Meta;
 use crate::replica::handle::Group;
 use dfs_core::error::{Code, Reason, Result};
 use dfs_core::types::{DfsPath, DirTag, Name, ReadLevel};
 use dfs_proto::ClientResponse;
-use dfs_shard::read::{ListQuery, Listing};
+use dfs_shard::read::{ListQuery, Listing, UserView};
 use dfs_store::KeyspaceRead;
 use std::sync::Arc;
 
@@ -16,8 +18,9 @@ impl Meta {
     /// `redirect` if there is none; `Reason::NoQuorum` unless the read may be stale.
     pub(super) fn shard_to_read(&self, path: &DfsPath, level: ReadLevel) -> Result<Arc<Group>> {
         let shard = self.replicas.shard_of(path)?;
-        let is_stale = matches!(level, ReadLevel::Stale | ReadLevel::Since(_));
-        if !is_stale && let Err(error) = self.cluster.ensure_quorum(shard.id) {
+        if !shard.can_serve_alone(level)
+            && let Err(error) = self.cluster.ensure_quorum(shard.id)
+        {
             // A child shard without a local replica may own the path, and have a quorum.
             return Err(match self.cluster.shard_id_for_path(path) == shard.id {
                 true => error,
@@ -28,18 +31,24 @@ impl Meta {
     }
 
     /// Returns the entry at a path.
-    pub(crate) async fn stat(&self, path: DfsPath, level: ReadLevel) -> Result<ClientResponse> {
+    pub(crate) async fn stat(
+        &self,
+        caller: &Caller,
+        path: DfsPath,
+        level: ReadLevel,
+    ) -> Result<ClientResponse> {
         let shard = self.shard_to_read(&path, level)?;
         shard.load.record(1, |_| path.parent());
-        let entry = shard
-            .read_names(level, move |view| dfs_shard::read::stat(view, &path))
-            .await?;
+        let user = caller.principal();
+        let read = move |view: &dyn KeyspaceRead| UserView::new(view, &user).stat(&path);
+        let entry = shard.read_names(level, read).await?;
         Ok(ClientResponse::Stat(entry))
     }
 
     /// Returns the entry or the error for each path. The shard of the first path serves them all.
     pub(crate) async fn stat_many(
         &self,
+        caller: &Caller,
         paths: Vec<DfsPath>,
         level: ReadLevel,
     ) -> Result<ClientResponse> {
@@ -48,10 +57,11 @@ impl Meta {
             None => return Ok(ClientResponse::StatMany(Vec::new())),
         };
         (shard.load).record(paths.len() as u64, |at| paths[at as usize].parent());
+        let user = caller.principal();
         let read = move |view: &dyn KeyspaceRead| {
             paths
                 .iter()
-                .map(|path| match dfs_shard::read::stat(view, path) {
+                .map(|path| match UserView::new(view, &user).stat(path) {
                     Err(error) if matches!(error.code, Code::Corrupt | Code::Busy) => Err(error),
                     response => Ok(response),
                 })
@@ -65,15 +75,16 @@ impl Meta {
     /// Returns one page of a directory, unless it still has the `known` tag.
     pub(crate) async fn list(
         &self,
+        caller: &Caller,
         path: DfsPath,
-        after: Option<Name>,
-        limit: u32,
+        (after, limit): (Option<Name>, u32),
         attrs: bool,
         known: Option<DirTag>,
         level: ReadLevel,
     ) -> Result<ClientResponse> {
         let shard = self.shard_to_read(&path, level)?;
         shard.load.record(1, |_| Some(path.clone()));
+        let user = caller.principal();
         let read = move |view: &dyn KeyspaceRead| {
             let query = ListQuery {
                 after: after.as_ref(),
@@ -81,7 +92,7 @@ impl Meta {
                 attrs,
                 known,
             };
-            dfs_shard::read::list(view, &path, &query)
+            UserView::new(view, &user).list(&path, &query)
         };
         Ok(match shard.read_names(level, read).await? {
             Listing::NotModified => ClientResponse::NotModified,
@@ -95,38 +106,60 @@ impl Meta {
     }
 
     /// Returns the extended attributes of a file or directory.
-    pub(crate) async fn xattrs(&self, path: DfsPath, level: ReadLevel) -> Result<ClientResponse> {
-        let found = self.read_at(path, level, dfs_shard::read::xattrs);
+    pub(crate) async fn xattrs(
+        &self,
+        caller: &Caller,
+        path: DfsPath,
+        level: ReadLevel,
+    ) -> Result<ClientResponse> {
+        let found = self.read_at(caller, path, level, |view, path| view.xattrs(path));
         found.await.map(ClientResponse::Xattrs)
     }
 
     /// Returns the policies that apply to a path.
-    pub(crate) async fn policy(&self, path: DfsPath, level: ReadLevel) -> Result<ClientResponse> {
-        let found = self.read_at(path, level, dfs_shard::read::policies);
+    pub(crate) async fn policy(
+        &self,
+        caller: &Caller,
+        path: DfsPath,
+        level: ReadLevel,
+    ) -> Result<ClientResponse> {
+        let found = self.read_at(caller, path, level, |view, path| view.policies(path));
         found.await.map(ClientResponse::Policy)
     }
 
     /// Returns the retained versions of a file.
-    pub(crate) async fn versions(&self, path: DfsPath, level: ReadLevel) -> Result<ClientResponse> {
-        let found = self.read_at(path, level, dfs_shard::read::versions);
+    pub(crate) async fn versions(
+        &self,
+        caller: &Caller,
+        path: DfsPath,
+        level: ReadLevel,
+    ) -> Result<ClientResponse> {
+        let found = self.read_at(caller, path, level, |view, path| view.versions(path));
         found.await.map(ClientResponse::Versions)
     }
 
     /// Returns the deletions at a path that can still be restored.
-    pub(crate) async fn deleted(&self, path: DfsPath, level: ReadLevel) -> Result<ClientResponse> {
-        let found = self.read_at(path, level, dfs_shard::read::deleted);
+    pub(crate) async fn deleted(
+        &self,
+        caller: &Caller,
+        path: DfsPath,
+        level: ReadLevel,
+    ) -> Result<ClientResponse> {
+        let found = self.read_at(caller, path, level, |view, path| view.deleted(path));
         found.await.map(ClientResponse::Deleted)
     }
 
     /// Runs a query on the shard that owns its path.
     async fn read_at<T: Send + 'static>(
         &self,
+        caller: &Caller,
         path: DfsPath,
         level: ReadLevel,
-        query: fn(&dyn KeyspaceRead, &DfsPath) -> Result<T>,
+        query: fn(UserView<'_>, &DfsPath) -> Result<T>,
     ) -> Result<T> {
         let shard = self.shard_to_read(&path, level)?;
-        let read = move |view: &dyn KeyspaceRead| query(view, &path);
+        let user = caller.principal();
+        let read = move |view: &dyn KeyspaceRead| query(UserView::new(view, &user), &path);
         shard.read_names(level, read).await
     }
 }

@@ -1,6 +1,6 @@
 //! Reads from a replica that has not yet applied what the reader saw on another node.
 
-use crate::rpc::client::with_applied_index;
+use crate::rpc::exchange::with_applied_index;
 use crate::tests::{TestProcess, run};
 use dfs_core::codec;
 use dfs_core::error::Code;
@@ -20,7 +20,11 @@ fn a_read_waits_a_bounded_time_for_the_requested_index() {
             index: LogIndex(now.index.0 + 1),
             ..now
         };
-        let read = |since| node.meta.stat(DfsPath::root(), ReadLevel::Since(since));
+        let caller = crate::caller::Caller::first_admin();
+        let read = |since| {
+            node.meta
+                .stat(&caller, DfsPath::root(), ReadLevel::Since(since))
+        };
         read(now).await.unwrap();
 
         let began = Instant::now();

@@ -2,7 +2,7 @@
 
 use crate::read::records::header;
 use crate::schema::keys;
-use crate::schema::records::{ChangeRow, decode};
+use crate::schema::records::ChangeRow;
 use crate::schema::reject::corrupt_record;
 use dfs_core::error::Result;
 use dfs_core::types::{Revision, ShardTime};
@@ -24,7 +24,7 @@ pub fn changes_due(
     let end = keys::after(&keys::table(keys::CHANGES));
     let start = keys::change(header.changes_trimmed.next());
     view.scan(&start, end.as_deref(), &mut |key, value| {
-        let row: ChangeRow = decode(value)?;
+        let row = ChangeRow::decode(value)?;
         if scanned == rows || (now.since(row.time) <= keep_ms && left <= keep_bytes) {
             return Ok(false);
         }

@@ -1,20 +1,21 @@
 //! Pure: queries for file versions, their contents and their extended attributes.
 //!
-//! Only [`resolve`] depends on a name. It returns the ids of immutable records, which the other
-//! queries look up without asking who owns them: by then the file may have been renamed, removed or
+//! [`UserView::resolve`] returns the ids of immutable records, which the queries
+//! for pages look up without asking who owns them: by then the file may have been renamed, removed or
 //! split off, and its pages released.
 
-use crate::read::paths::{LookupResult, dir_path, file_at, lookup};
-use crate::read::records::header;
+use crate::read::paths::{LookupResult, UserView, dir_path, file_info, may_read};
+use crate::read::records::{header, parent_link};
 use crate::schema::keys;
 use crate::schema::records::{OldVersion, Page, PageIndex, Upload, decode};
+use crate::state::permission::READ;
 use crate::state::{blobs, draft, pages, released, versions};
 use dfs_core::error::{Reason, Result};
 use dfs_core::types::{
     BlobId, Content, DfsPath, Extent, FileInfo, FileVersion, GroupId, PageId, PageRef, Revision,
     ShardTime, Xattrs,
 };
-use dfs_proto::{Origin, UploadRef, VersionRef};
+use dfs_proto::{OpenFile, Origin, SeenAt, UploadRef, VersionRef};
 use dfs_store::KeyspaceRead;
 
 /// A file version with the start of its content, without proofs and tickets.
@@ -26,51 +27,113 @@ pub struct ResolvedContent {
     pub extents: Vec<Extent>,
     /// Where the pages are; `None` unless the content is paged.
     pub stored: Option<VersionRef>,
+    /// What the renewal of its ticket needs; `None` without `stored`, or if no check is needed.
+    pub open: Option<OpenFile>,
 }
 
-/// Opens a file version (`None`: the current one) for reading.
-///
-/// # Errors
-/// As [`lookup`]; `IsDir`; `NoSuchVersion` for a version that is not kept.
-pub fn resolve(
-    view: &dyn KeyspaceRead,
-    path: &DfsPath,
-    version: Option<FileVersion>,
-) -> Result<ResolvedContent> {
-    let (inode, mut file) = file_at(view, path)?;
-    let current = file.version;
-    if let Some(version) = version.filter(|version| *version != current) {
-        let missing = || Reason::NoSuchVersion { current }.at(path);
-        file = versions::find(view, inode, version)?
-            .ok_or_else(missing)?
-            .file;
-    }
-    let (mut extents, mut stored) = (Vec::new(), None);
-    match &file.content {
-        Content::Inline(id) => extents.push(Extent::Inline(blobs::get(view, *id)?)),
-        Content::Paged(paged) => {
-            if let Some(first) = pages::list(view, paged)?.first() {
-                extents = without_users(pages::get(view, first.id)?);
+impl UserView<'_> {
+    /// Opens a file version (`None`: the current one) for reading.
+    ///
+    /// # Errors
+    /// As [`lookup`](Self::lookup); `IsDir`; `NoSuchVersion` for a version that is not kept;
+    /// `NoReadPermission` unless the user may read both the current version and that one.
+    pub fn resolve(&self, path: &DfsPath, version: Option<FileVersion>) -> Result<ResolvedContent> {
+        let view = self.view;
+        let (inode, mut file, user) = self.readable_file(path)?;
+        let current = file.version;
+        if let Some(version) = version.filter(|version| *version != current) {
+            let missing = || Reason::NoSuchVersion { current }.at(path);
+            file = versions::find(view, inode, version)?
+                .ok_or_else(missing)?
+                .file;
+            if !may_read(user, &file) {
+                return Err(Reason::NoReadPermission.at(path));
             }
-            let header = header(view)?;
-            stored = Some(VersionRef {
-                origin: Origin {
-                    shard: header.group,
-                    revision: header.revision,
-                },
-                inode,
-                version: file.version,
-                pages: *paged,
-            });
         }
-        Content::Empty | Content::Special(_) | Content::DeleteMarker => {}
+        let (mut extents, mut stored) = (Vec::new(), None);
+        match &file.content {
+            Content::Inline(id) => extents.push(Extent::Inline(blobs::get(view, *id)?)),
+            Content::Paged(paged) => {
+                if let Some(first) = pages::list(view, paged)?.first() {
+                    extents = without_users(pages::get(view, first.id)?);
+                }
+                let header = header(view)?;
+                stored = Some(VersionRef {
+                    origin: Origin {
+                        shard: header.group,
+                        revision: header.revision,
+                    },
+                    inode,
+                    version: file.version,
+                    pages: *paged,
+                });
+            }
+            Content::Empty | Content::Special(_) | Content::DeleteMarker => {}
+        }
+        let open = match stored.filter(|_| !user.admin) {
+            Some(content) => Some(OpenFile {
+                content,
+                id: file.attrs.id,
+                path: path.clone(),
+                seen: Some(seen_at(view, content.origin)?),
+            }),
+            None => None,
+        };
+        Ok(ResolvedContent {
+            xattrs: blobs::xattrs(view, file.attrs.xattrs)?,
+            file,
+            extents,
+            stored,
+            open,
+        })
     }
-    Ok(ResolvedContent {
-        xattrs: blobs::xattrs(view, file.attrs.xattrs)?,
-        file,
-        extents,
-        stored,
-    })
+
+    /// Returns the kept versions of a file, newest (current) first.
+    ///
+    /// # Errors
+    /// As [`lookup`](Self::lookup); `IsDir`; `NoReadPermission`.
+    pub fn versions(&self, path: &DfsPath) -> Result<Vec<FileInfo>> {
+        let view = self.view;
+        let (inode, current, user) = self.readable_file(path)?;
+        let prefix = keys::rows_of(keys::VERSIONS, inode);
+        let mut all = Vec::new();
+        view.scan(&prefix, keys::after(&prefix).as_deref(), &mut |_, row| {
+            let file = decode::<OldVersion>(row)?.file;
+            // Its number follows from those of the others.
+            let version = file.version;
+            all.push(FileInfo {
+                version,
+                ..file_info(user, file)
+            });
+            Ok(true)
+        })?;
+        all.push(current);
+        all.reverse();
+        Ok(all)
+    }
+
+    /// Returns the extended attributes of a directory or of a file's current version.
+    ///
+    /// # Errors
+    /// As [`lookup`](Self::lookup); `NoReadPermission`.
+    pub fn xattrs(&self, path: &DfsPath) -> Result<Xattrs> {
+        let (found, user) = self.walk(path, |_| {})?;
+        let attrs = match found {
+            LookupResult::Dir { record, .. } => record.attrs,
+            LookupResult::File { file, .. } => file.attrs,
+            LookupResult::Mount { .. } => return Err(Reason::WrongShard.at(path)),
+        };
+        match user.may(&attrs, READ) {
+            true => blobs::xattrs(self.view, attrs.xattrs),
+            false => Err(Reason::NoReadPermission.at(path)),
+        }
+    }
+}
+
+/// Describes the present state of a shard, which is `origin`.
+pub(super) fn seen_at(view: &dyn KeyspaceRead, origin: Origin) -> Result<SeenAt> {
+    let root_depth = parent_link(view)?.map_or(0, |link| link.dirs.len() as u16);
+    Ok(SeenAt { origin, root_depth })
 }
 
 /// Returns the index with this id, if the shard has it.
@@ -116,36 +179,6 @@ pub fn splits_after(view: &dyn KeyspaceRead, revision: Revision) -> Result<Vec<G
 
 fn without_users(page: Page) -> Vec<Extent> {
     page.extents.into_iter().map(|(extent, _)| extent).collect()
-}
-
-/// Returns the kept versions of a file, newest (current) first.
-///
-/// # Errors
-/// As [`lookup`]; `IsDir`.
-pub fn versions(view: &dyn KeyspaceRead, path: &DfsPath) -> Result<Vec<FileInfo>> {
-    let (inode, current) = file_at(view, path)?;
-    let prefix = keys::rows_of(keys::VERSIONS, inode);
-    let mut all = Vec::new();
-    view.scan(&prefix, keys::after(&prefix).as_deref(), &mut |_, row| {
-        all.push(decode::<OldVersion>(row)?.file);
-        Ok(true)
-    })?;
-    all.push(current);
-    all.reverse();
-    Ok(all)
-}
-
-/// Returns the extended attributes of a directory or of a file's current version.
-///
-/// # Errors
-/// As [`lookup`].
-pub fn xattrs(view: &dyn KeyspaceRead, path: &DfsPath) -> Result<Xattrs> {
-    let attrs = match lookup(view, path)? {
-        LookupResult::Dir { record, .. } => record.attrs,
-        LookupResult::File { file, .. } => file.attrs,
-        LookupResult::Mount { .. } => return Err(Reason::WrongShard.at(path)),
-    };
-    blobs::xattrs(view, attrs.xattrs)
 }
 
 /// Returns an upload's reservation.

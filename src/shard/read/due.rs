@@ -7,9 +7,10 @@
 use crate::read::policy::settings_in;
 use crate::read::records::header;
 use crate::schema::keys;
+use crate::schema::leases::LeaseRow;
 use crate::schema::records::{Deleted, DirRecord, Entry, Pin, Released, Upload, decode};
 use crate::schema::reject::{WALK_MAX, unreachable_dir};
-use crate::state::{released, versions};
+use crate::state::{leases, released, versions};
 use bytes::Bytes;
 use dfs_core::error::Result;
 use dfs_core::limits::RELEASE_DELAY_MIN_MS;
@@ -152,6 +153,25 @@ pub fn pins_due(
     view.scan(&from, end.as_deref(), &mut |key, row| {
         Ok(scan.add(key, decode::<Pin>(row)?.expires))
     })?;
+    Ok(scan.due)
+}
+
+/// Returns the records of locks and advisory locks that have expired.
+pub fn leases_due(
+    view: &dyn KeyspaceRead,
+    from: Option<Bytes>,
+    time: ShardTime,
+    scan_limit: usize,
+) -> Result<Due> {
+    let mut scan = Scan::new(time, scan_limit);
+    for table in leases::TABLES.map(keys::table) {
+        let (start, end) = (from.as_ref().unwrap_or(&table), keys::after(&table));
+        if scan.rows_left > 0 && start.first() <= table.first() {
+            view.scan(start.max(&table), end.as_deref(), &mut |key, row| {
+                Ok(scan.add(key, LeaseRow::decode(key, row)?.expires()))
+            })?;
+        }
+    }
     Ok(scan.due)
 }
 

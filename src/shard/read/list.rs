@@ -1,10 +1,11 @@
 //! Pure: lists a directory's entries and its deletions.
 
-use crate::read::paths::{dir_at, dir_info};
+use crate::read::paths::{UserView, dir_info, file_info};
 use crate::read::records::{dir_record, header};
 use crate::schema::keys;
 use crate::schema::records::{Deleted, Entry, decode};
 use crate::schema::reject::corrupt_record;
+use crate::schema::steps::Principal;
 use crate::state::intents::first_locked_name;
 use dfs_core::error::{Reason, Result};
 use dfs_core::limits::{PAGE_BYTES_MAX, PAGE_ENTRIES_MAX};
@@ -46,93 +47,110 @@ pub struct ListQuery<'a> {
     pub known: Option<DirTag>,
 }
 
-/// Returns one page of a directory's entries in name order, bounded by `limit` and
-/// `PAGE_BYTES_MAX`. Errors as [`lookup`](crate::read::lookup), `conflict` for a file, `busy` while
-/// a name that would be on the page has an intent.
-pub fn list(view: &dyn KeyspaceRead, path: &DfsPath, query: &ListQuery<'_>) -> Result<Listing> {
-    let (inode, record) = dir_at(view, path)?;
-    let dir = DirTag {
-        id: record.attrs.id,
-        version: record.version,
-    };
-    let tag_suffices = !query.attrs || (record.stats.dirs, record.stats.mounts) == (0, 0);
-    // The answer stands for all pages, so no name at all may be locked.
-    if tag_suffices && query.known == Some(dir) && first_locked_name(view, inode, None)?.is_none() {
-        return Ok(Listing::NotModified);
-    }
-    let limit = match query.limit {
-        0 => PAGE_ENTRIES_MAX,
-        limit => limit.min(PAGE_ENTRIES_MAX),
-    };
-    let prefix = keys::rows_of(keys::ENTRIES, inode);
-    let from = match query.after {
-        Some(name) => keys::successor(&keys::entry(inode, name)),
-        None => prefix.clone(),
-    };
-    let mut page: Vec<(Name, Entry)> = Vec::new();
-    let (mut bytes, mut more) = (0, false);
-    view.scan(&from, keys::after(&prefix).as_deref(), &mut |key, value| {
-        more = page.len() == limit || bytes >= PAGE_BYTES_MAX;
-        if !more {
-            let entry = decode(value)?;
-            bytes += key.len();
-            bytes += match entry {
-                Entry::File { .. } if query.attrs => value.len(),
-                Entry::Dir { .. } if query.attrs => value.len() + DIR_INFO_BYTES,
-                _ => BARE_INFO_BYTES,
-            };
-            page.push((keys::name_of(key)?, entry));
+impl UserView<'_> {
+    /// Returns one page of a directory's entries in name order, bounded by `limit` and
+    /// `PAGE_BYTES_MAX`. Errors as [`lookup`](Self::lookup), `conflict` for a file, `busy`
+    /// while a name that would be on the page has an intent. Names need read permission on the
+    /// directory, and attributes also search permission.
+    pub fn list(&self, path: &DfsPath, query: &ListQuery<'_>) -> Result<Listing> {
+        let view = self.view;
+        let (inode, record, user) = self.readable_dir(path)?;
+        if query.attrs {
+            let searched = user.search(&record.attrs, path.depth());
+            searched.map_err(|reason| reason.at(path))?;
         }
-        Ok(!more)
-    })?;
-    let last = page.last().filter(|_| more).map(|(name, _)| name);
-    let locked = first_locked_name(view, inode, query.after)?;
-    if locked.is_some_and(|locked| last.is_none_or(|last| locked <= *last)) {
-        return Err(Reason::NameLocked.at(path));
+        let dir = DirTag {
+            id: record.attrs.id,
+            version: record.version,
+        };
+        let tag_suffices = !query.attrs || (record.stats.dirs, record.stats.mounts) == (0, 0);
+        // The answer stands for all pages, so no name at all may be locked.
+        if tag_suffices
+            && query.known == Some(dir)
+            && first_locked_name(view, inode, None)?.is_none()
+        {
+            return Ok(Listing::NotModified);
+        }
+        let limit = match query.limit {
+            0 => PAGE_ENTRIES_MAX,
+            limit => limit.min(PAGE_ENTRIES_MAX),
+        };
+        let prefix = keys::rows_of(keys::ENTRIES, inode);
+        let from = match query.after {
+            Some(name) => keys::successor(&keys::entry(inode, name)),
+            None => prefix.clone(),
+        };
+        let mut page: Vec<(Name, Entry)> = Vec::new();
+        let (mut bytes, mut more) = (0, false);
+        view.scan(&from, keys::after(&prefix).as_deref(), &mut |key, value| {
+            more = page.len() == limit || bytes >= PAGE_BYTES_MAX;
+            if !more {
+                let entry = decode(value)?;
+                bytes += key.len();
+                bytes += match entry {
+                    Entry::File { .. } if query.attrs => value.len(),
+                    Entry::Dir { .. } if query.attrs => value.len() + DIR_INFO_BYTES,
+                    _ => BARE_INFO_BYTES,
+                };
+                page.push((keys::name_of(key)?, entry));
+            }
+            Ok(!more)
+        })?;
+        let last = page.last().filter(|_| more).map(|(name, _)| name);
+        let locked = first_locked_name(view, inode, query.after)?;
+        if locked.is_some_and(|locked| last.is_none_or(|last| locked <= *last)) {
+            return Err(Reason::NameLocked.at(path));
+        }
+        let entries = page
+            .into_iter()
+            .map(|(name, entry)| Ok((name, entry_info(view, user, entry, query.attrs)?)))
+            .collect::<Result<_>>()?;
+        Ok(Listing::Page { dir, entries, more })
     }
-    let entries = page
-        .into_iter()
-        .map(|(name, entry)| Ok((name, entry_info(view, entry, query.attrs)?)))
-        .collect::<Result<_>>()?;
-    Ok(Listing::Page { dir, entries, more })
+
+    /// Returns the newest `PAGE_ENTRIES_MAX` deletions of a directory that can be undeleted, oldest
+    /// first. Errors as [`lookup`](Self::lookup), `conflict` for a file, `NoReadPermission`.
+    pub fn deleted(&self, path: &DfsPath) -> Result<Vec<DeletedInfo>> {
+        let view = self.view;
+        let (inode, ..) = self.readable_dir(path)?;
+        let time = header(view)?.time;
+        let prefix = keys::rows_of(keys::DELETED, inode);
+        let mut by_age = BTreeMap::new();
+        view.scan(&prefix, keys::after(&prefix).as_deref(), &mut |key, raw| {
+            let row: Deleted = decode(raw)?;
+            if row.due > time && !row.is_hidden() {
+                let inverted = key.last_chunk().copied().map(u64::from_be_bytes);
+                let inverted = inverted.ok_or_else(|| corrupt_record("a key is too short"))?;
+                let info = DeletedInfo {
+                    name: keys::name_of(key)?,
+                    kind: row.entry.kind(),
+                    at: row.at,
+                    left_ms: row.due.since(time),
+                };
+                by_age.insert((row.at, !inverted, info.name.clone()), info);
+                if by_age.len() > PAGE_ENTRIES_MAX {
+                    by_age.pop_first();
+                }
+            }
+            Ok(true)
+        })?;
+        Ok(by_age.into_values().collect())
+    }
 }
 
 /// A mount point is always bare. Only the child shard has its attributes, so they cannot be stale.
-fn entry_info(view: &dyn KeyspaceRead, entry: Entry, with_attrs: bool) -> Result<EntryInfo> {
+fn entry_info(
+    view: &dyn KeyspaceRead,
+    user: &Principal,
+    entry: Entry,
+    with_attrs: bool,
+) -> Result<EntryInfo> {
     Ok(match entry {
-        Entry::File { file, .. } if with_attrs => EntryInfo::File(file),
-        Entry::Dir { inode, .. } if with_attrs => dir_info(dir_record(view, inode)?),
+        Entry::File { file, .. } if with_attrs => EntryInfo::File(file_info(user, file)),
+        Entry::Dir { inode, .. } if with_attrs => dir_info(user, dir_record(view, inode)?),
         entry => EntryInfo::Bare {
             id: entry.id(),
             kind: entry.kind(),
         },
     })
-}
-
-/// Returns the newest `PAGE_ENTRIES_MAX` deletions of a directory that can be undeleted, oldest
-/// first. Errors as [`lookup`](crate::read::lookup), `conflict` for a file.
-pub fn deleted(view: &dyn KeyspaceRead, path: &DfsPath) -> Result<Vec<DeletedInfo>> {
-    let (inode, _) = dir_at(view, path)?;
-    let time = header(view)?.time;
-    let prefix = keys::rows_of(keys::DELETED, inode);
-    let mut by_age = BTreeMap::new();
-    view.scan(&prefix, keys::after(&prefix).as_deref(), &mut |key, raw| {
-        let row: Deleted = decode(raw)?;
-        if row.due > time && !row.is_hidden() {
-            let inverted = key.last_chunk().copied().map(u64::from_be_bytes);
-            let inverted = inverted.ok_or_else(|| corrupt_record("a key is too short"))?;
-            let info = DeletedInfo {
-                name: keys::name_of(key)?,
-                kind: row.entry.kind(),
-                at: row.at,
-                left_ms: row.due.since(time),
-            };
-            by_age.insert((row.at, !inverted, info.name.clone()), info);
-            if by_age.len() > PAGE_ENTRIES_MAX {
-                by_age.pop_first();
-            }
-        }
-        Ok(true)
-    })?;
-    Ok(by_age.into_values().collect())
 }

@@ -4,7 +4,9 @@
 //! the protocol's types.
 //!
 //! - `records`: the header and other single records.
-//! - `paths`: path lookup and `stat`.
+//! - `paths`: path lookup and `stat`, with the permission checks of [`UserView`].
+//! - `unchecked`: the same reads for the node itself.
+//! - `trace`: checks the permissions of what a client names by id, wherever it is by now.
 //! - `policy`: the policies and settings that apply to a path.
 //! - `list`: directory listings.
 //! - `content`: file versions, their contents and extended attributes.
@@ -21,22 +23,27 @@ mod policy;
 mod records;
 mod references;
 mod split_point;
+mod trace;
+mod unchecked;
 
 pub use changes::changes_due;
 pub use content::{
-    ResolvedContent, has_live_pins, page_at, page_extents, page_index, resolve, splits_after,
-    upload, versions, xattrs,
+    ResolvedContent, has_live_pins, page_at, page_extents, page_index, splits_after, upload,
 };
-pub use due::{Due, VersionsWalk, deletions_due, is_own, pins_due, released_due, uploads_due};
-pub use list::{ListQuery, Listing, deleted, list};
-pub use paths::{LookupResult, dir_path, lookup, stat};
-pub use policy::{policies, settings_at, settings_in};
+pub use due::{
+    Due, VersionsWalk, deletions_due, is_own, leases_due, pins_due, released_due, uploads_due,
+};
+pub use list::{ListQuery, Listing};
+pub use paths::{LookupResult, UserView, dir_path};
+pub use policy::{settings_at, settings_in};
 pub(crate) use records::dir_record;
 pub use records::{
     child_shards, deletions, header, parent_link, session_slot, shards_to_destroy, stats,
 };
 pub use references::{ReferencePage, are_referenced, known_chunks, references};
 pub use split_point::{nearest_half, split_point};
+pub use trace::{Trace, Traced, may_find_dir, trace};
+pub use unchecked::{deleted, list, lookup, policies, resolve, stat, versions, xattrs};
 
 pub use crate::state::intents::is_removed;
 pub use crate::state::resolve::strip_shard_prefix;

@@ -1,13 +1,18 @@
-//! Pure: resolves a path to a file, directory or mount point, and a directory to its path.
+//! Pure: resolves a path to a file, directory or mount point, checking the user's permissions on
+//! the way, and a directory to its path.
 
-use crate::read::records::{dir_record, header, prefix};
+use crate::read::records::{dir_record, header, parent_link};
 use crate::schema::keys;
-use crate::schema::records::{DirRecord, Entry, decode};
+use crate::schema::records::{DirRecord, Entry, ParentLink, decode};
+use crate::schema::reject::corrupt_record;
+use crate::schema::steps::Principal;
 use crate::state::intents::has_path;
+use crate::state::permission::{Permissions, READ, SEARCH};
 use crate::state::resolve::{self, strip_shard_prefix};
 use crate::state::write_batch::{WriteBatch, has_intents};
+use dfs_core::codec;
 use dfs_core::error::{Reason, Result};
-use dfs_core::types::{DfsPath, FileId, FileInfo, GroupId, Inode};
+use dfs_core::types::{DfsPath, FileId, FileInfo, FileVersion, Gid, GroupId, Inode, Kind, Uid};
 use dfs_proto::{DirInfo, EntryInfo};
 use dfs_store::KeyspaceRead;
 
@@ -34,73 +39,173 @@ pub enum LookupResult {
     },
 }
 
-/// Resolves a path.
-///
-/// # Errors
-/// `not_found`; `conflict` if a file is used as a directory; `redirect` below a mount point or
-/// outside the shard; `busy` while a component has an intent or the shard is frozen.
-pub fn lookup(view: &dyn KeyspaceRead, path: &DfsPath) -> Result<LookupResult> {
-    walk(view, path, |_| {})
+/// Passes every check. Stands for all users while a shard does not check permissions.
+static UNCHECKED: Principal = Principal {
+    uid: Uid(0),
+    gid: Gid(0),
+    groups: Vec::new(),
+    admin: true,
+};
+
+/// One state of a shard, as one user may see it. Every read on behalf of a client is a method of
+/// this type.
+#[derive(Clone, Copy)]
+pub struct UserView<'a> {
+    pub(super) view: &'a dyn KeyspaceRead,
+    user: &'a Principal,
 }
 
-/// Like [`lookup`], and passes each of the shard's directories on the path to `visit`, from its
-/// root down.
-pub(super) fn walk(
-    view: &dyn KeyspaceRead,
-    path: &DfsPath,
-    mut visit: impl FnMut(Inode),
-) -> Result<LookupResult> {
-    let intents = has_intents(view)?;
-    let prefix = prefix(view)?;
-    if intents && !has_path(view)? || strip_shard_prefix(path.as_str(), &prefix).is_none() {
-        return Err(Reason::WrongShard.at(path));
+impl<'a> UserView<'a> {
+    /// Returns the view of a user.
+    pub fn new(view: &'a dyn KeyspaceRead, user: &'a Principal) -> UserView<'a> {
+        UserView { view, user }
     }
-    let mut at = header(view)?.root;
-    visit(at);
-    let names = path.names().zip(1..).skip(prefix.matches('/').count());
-    let mut names = names.peekable();
-    while let Some((name, depth)) = names.next() {
-        if intents && view.get(&keys::intent(at, &name))?.is_some() {
-            return Err(Reason::NameLocked.at(path));
+
+    /// Returns the view of the node itself, from which nothing is hidden.
+    pub fn unchecked(view: &'a dyn KeyspaceRead) -> UserView<'a> {
+        UserView::new(view, &UNCHECKED)
+    }
+
+    /// Resolves a path.
+    ///
+    /// # Errors
+    /// `denied` unless the user may search every ancestor, in whichever shard; `not_found`;
+    /// `conflict` if a file is used as a directory; `redirect` below a mount point or outside the
+    /// shard; `busy` while a component has an intent or the shard is frozen.
+    pub fn lookup(&self, path: &DfsPath) -> Result<LookupResult> {
+        Ok(self.walk(path, |_| {})?.0)
+    }
+
+    /// Like [`lookup`](Self::lookup), and passes each of the shard's directories on the path to
+    /// `visit`, from its root down. Also returns the principal for any further checks.
+    pub(super) fn walk(
+        &self,
+        path: &DfsPath,
+        mut visit: impl FnMut(Inode),
+    ) -> Result<(LookupResult, &'a Principal)> {
+        let view = self.view;
+        let intents = has_intents(view)?;
+        let link = parent_link(view)?;
+        let prefix = link.as_ref().map_or(String::new(), ParentLink::prefix);
+        if intents && !has_path(view)? || strip_shard_prefix(path.as_str(), &prefix).is_none() {
+            return Err(Reason::WrongShard.at(path));
         }
-        let bytes = view.get(&keys::entry(at, &name))?;
-        let is_last = names.peek().is_none();
-        match decode(&bytes.ok_or_else(|| Reason::NoSuchEntry.at(path))?)? {
-            Entry::Dir { inode, .. } => at = inode,
-            Entry::File {
-                inode,
-                old_versions,
-                file,
-            } if is_last => {
-                return Ok(LookupResult::File {
+        let header = header(view)?;
+        let user = match header.checks_access() {
+            true => self.user,
+            false => &UNCHECKED,
+        };
+        let denied = |reason: Reason| reason.at(path);
+        user.search_above(link.as_ref()).map_err(denied)?;
+        let mut at = header.root;
+        visit(at);
+        let names = path.names().zip(1_u16..).skip(prefix.matches('/').count());
+        let mut names = names.peekable();
+        while let Some((name, depth)) = names.next() {
+            if !user.admin {
+                let dir = dir_permissions(view, at)?;
+                user.search(dir, usize::from(depth - 1)).map_err(denied)?;
+            }
+            if intents && view.get(&keys::intent(at, &name))?.is_some() {
+                return Err(Reason::NameLocked.at(path));
+            }
+            let bytes = view.get(&keys::entry(at, &name))?;
+            let is_last = names.peek().is_none();
+            match decode(&bytes.ok_or_else(|| Reason::NoSuchEntry.at(path))?)? {
+                Entry::Dir { inode, .. } => at = inode,
+                Entry::File {
                     inode,
-                    parent: at,
                     old_versions,
                     file,
-                });
+                } if is_last => {
+                    let found = LookupResult::File {
+                        inode,
+                        parent: at,
+                        old_versions,
+                        file,
+                    };
+                    return Ok((found, user));
+                }
+                Entry::Mount { inode, id, shard } if is_last => {
+                    return Ok((LookupResult::Mount { inode, id, shard }, user));
+                }
+                Entry::File { file, .. } => {
+                    let kind = file.kind();
+                    return Err(Reason::AncestorNotDir { depth, kind }.at(path));
+                }
+                Entry::Mount { .. } => return Err(Reason::WrongShard.at(path)),
             }
-            Entry::Mount { inode, id, shard } if is_last => {
-                return Ok(LookupResult::Mount { inode, id, shard });
-            }
-            Entry::File { file, .. } => {
-                let kind = file.kind();
-                return Err(Reason::AncestorNotDir { depth, kind }.at(path));
-            }
-            Entry::Mount { .. } => return Err(Reason::WrongShard.at(path)),
+            visit(at);
         }
-        visit(at);
+        let record = dir_record(view, at)?;
+        Ok((LookupResult::Dir { inode: at, record }, user))
     }
-    let record = dir_record(view, at)?;
-    Ok(LookupResult::Dir { inode: at, record })
+
+    /// Returns the attributes of the entry at a path, without those that describe content which the
+    /// user may not read. Errors as [`lookup`](Self::lookup).
+    pub fn stat(&self, path: &DfsPath) -> Result<EntryInfo> {
+        match self.walk(path, |_| {})? {
+            (LookupResult::Dir { record, .. }, user) => Ok(dir_info(user, record)),
+            (LookupResult::File { file, .. }, user) => Ok(EntryInfo::File(file_info(user, file))),
+            (LookupResult::Mount { .. }, _) => Err(Reason::WrongShard.at(path)),
+        }
+    }
+
+    /// Returns a directory that the user may list, and the principal for further checks. Errors as
+    /// [`lookup`](Self::lookup), `conflict` for a file.
+    pub(super) fn readable_dir(&self, path: &DfsPath) -> Result<(Inode, DirRecord, &'a Principal)> {
+        let reason = match self.walk(path, |_| {})? {
+            (LookupResult::Dir { inode, record }, user) if user.may(&record.attrs, READ) => {
+                return Ok((inode, record, user));
+            }
+            (LookupResult::Dir { .. }, _) => Reason::NoReadPermission,
+            (LookupResult::File { file, .. }, _) => Reason::NotDir { kind: file.kind() },
+            (LookupResult::Mount { .. }, _) => Reason::WrongShard,
+        };
+        Err(reason.at(path))
+    }
+
+    /// Returns a file whose current version the user may read, and the principal for further
+    /// checks. Errors as [`lookup`](Self::lookup), `conflict` for a directory.
+    pub(super) fn readable_file(&self, path: &DfsPath) -> Result<(Inode, FileInfo, &'a Principal)> {
+        let reason = match self.walk(path, |_| {})? {
+            (LookupResult::File { inode, file, .. }, user) if may_read(user, &file) => {
+                return Ok((inode, file, user));
+            }
+            (LookupResult::File { .. }, _) => Reason::NoReadPermission,
+            (LookupResult::Dir { .. } | LookupResult::Mount { .. }, _) => Reason::IsDir,
+        };
+        Err(reason.at(path))
+    }
 }
 
-/// Returns the attributes of the entry at a path. Errors as [`lookup`].
-pub fn stat(view: &dyn KeyspaceRead, path: &DfsPath) -> Result<EntryInfo> {
-    match lookup(view, path)? {
-        LookupResult::Dir { record, .. } => Ok(dir_info(record)),
-        LookupResult::File { file, .. } => Ok(EntryInfo::File(file)),
-        LookupResult::Mount { .. } => Err(Reason::WrongShard.at(path)),
+/// Reads the owner and mode of a directory. Each component of every path costs this, so the rest of
+/// the [`DirRecord`] is not decoded.
+fn dir_permissions(view: &dyn KeyspaceRead, dir: Inode) -> Result<Permissions> {
+    type Start<'a> = (Inode, Option<&'a str>, FileId, Uid, Gid, u16);
+    let raw = view.get(&keys::dir(dir))?;
+    let raw = raw.ok_or_else(|| corrupt_record(format!("directory {dir} has no record")))?;
+    let ((.., uid, gid, mode), _) = codec::decode_start::<Start<'_>>(&raw)?;
+    Ok(Permissions { uid, gid, mode })
+}
+
+/// Returns whether a version's own mode lets the user read it. That of a symbolic link is ignored,
+/// as in Linux.
+pub(super) fn may_read(user: &Principal, file: &FileInfo) -> bool {
+    user.may(&file.attrs, READ) || file.kind() == Kind::Symlink
+}
+
+/// Returns what the user may know about a version. A hash or checksum would let the user test a
+/// guess of the content.
+pub(super) fn file_info(user: &Principal, mut file: FileInfo) -> FileInfo {
+    if !may_read(user, &file) {
+        file.content_hash = None;
+        file.attrs.extensions.clear_content_fields();
+        if !user.may_see_etag(&file.attrs) {
+            (file.version, file.attr_changes) = (FileVersion(0), 0);
+        }
     }
+    file
 }
 
 /// Returns the path of a directory. Returns `None` if it belongs to another shard or was removed,
@@ -120,27 +225,15 @@ pub fn dir_path(view: &dyn KeyspaceRead, dir: Inode) -> Result<Option<DfsPath>> 
         .transpose()
 }
 
-pub(super) fn dir_info(record: DirRecord) -> EntryInfo {
-    EntryInfo::Dir(DirInfo {
+/// Returns what the user may know about a directory.
+pub(super) fn dir_info(user: &Principal, record: DirRecord) -> EntryInfo {
+    let mut dir = DirInfo {
         attrs: record.attrs,
         version: record.version,
         stats: record.stats,
-    })
-}
-
-/// Returns a directory's inode and record. Errors as [`lookup`], `conflict` for a file.
-pub(super) fn dir_at(view: &dyn KeyspaceRead, path: &DfsPath) -> Result<(Inode, DirRecord)> {
-    match lookup(view, path)? {
-        LookupResult::Dir { inode, record } => Ok((inode, record)),
-        LookupResult::File { file, .. } => Err(Reason::NotDir { kind: file.kind() }.at(path)),
-        LookupResult::Mount { .. } => Err(Reason::WrongShard.at(path)),
+    };
+    if !user.may(&dir.attrs, READ | SEARCH) {
+        dir.withhold_stats();
     }
-}
-
-/// Returns a file's inode and current version. Errors as [`lookup`], `conflict` for a directory.
-pub(super) fn file_at(view: &dyn KeyspaceRead, path: &DfsPath) -> Result<(Inode, FileInfo)> {
-    match lookup(view, path)? {
-        LookupResult::File { inode, file, .. } => Ok((inode, file)),
-        LookupResult::Dir { .. } | LookupResult::Mount { .. } => Err(Reason::IsDir.at(path)),
-    }
+    EntryInfo::Dir(dir)
 }

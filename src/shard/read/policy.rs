@@ -1,6 +1,6 @@
 //! Pure: reads the policies of directories, and the settings that result from them.
 
-use crate::read::paths::{LookupResult, walk};
+use crate::read::paths::{LookupResult, UserView};
 use crate::read::records::{dir_record, header, parent_link};
 use crate::schema::keys;
 use crate::schema::records::{Entry, decode};
@@ -10,21 +10,23 @@ use dfs_core::error::{Reason, Result};
 use dfs_core::types::{DfsPath, Inode, Policy, Settings};
 use dfs_store::KeyspaceRead;
 
-/// Returns the directories from `/` down to a path that set any field, each with its own policy.
-/// Errors as [`lookup`](crate::read::lookup).
-pub fn policies(view: &dyn KeyspaceRead, path: &DfsPath) -> Result<Vec<(DfsPath, Policy)>> {
-    let mut own = Vec::new();
-    if let LookupResult::Mount { .. } = walk(view, path, |dir| own.push(dir))? {
-        return Err(Reason::WrongShard.at(path));
+impl UserView<'_> {
+    /// Returns the directories from `/` down to a path that set any field, each with its own policy.
+    /// Errors as [`lookup`](Self::lookup).
+    pub fn policies(&self, path: &DfsPath) -> Result<Vec<(DfsPath, Policy)>> {
+        let (view, mut own) = (self.view, Vec::new());
+        if let (LookupResult::Mount { .. }, _) = self.walk(path, |dir| own.push(dir))? {
+            return Err(Reason::WrongShard.at(path));
+        }
+        let above = parent_link(view)?.map_or(Vec::new(), |link| link.dirs);
+        let mut policies: Vec<Policy> = above.iter().map(|step| step.within.policy).collect();
+        for dir in own {
+            policies.push(dir_record(view, dir)?.policy);
+        }
+        let paths: Vec<_> = std::iter::successors(Some(path.clone()), DfsPath::parent).collect();
+        let all = paths.into_iter().rev().zip(policies);
+        Ok(all.filter(|(_, own)| *own != Policy::default()).collect())
     }
-    let above = parent_link(view)?.map_or(Vec::new(), |link| link.dirs);
-    let mut policies: Vec<Policy> = above.iter().map(|step| step.within.policy).collect();
-    for dir in own {
-        policies.push(dir_record(view, dir)?.policy);
-    }
-    let paths: Vec<_> = std::iter::successors(Some(path.clone()), DfsPath::parent).collect();
-    let all = paths.into_iter().rev().zip(policies);
-    Ok(all.filter(|(_, own)| *own != Policy::default()).collect())
 }
 
 /// Returns the settings in the deepest directory on a path that this shard has, or else in its

@@ -1,0 +1,335 @@
+//! Pure: checks a user's permissions on what a request names by id instead of by path: a file that
+//! is being read, or the directory of an upload.
+//!
+//! No index leads from a file to its name. So a renewal ticket has the file's last known path and
+//! the revision at which it had that path. If the file is no longer there, a [`Trace`] follows it
+//! through the change rows since then, from shard to shard.
+//!
+//! 1. A trace grants access only after it has found the file's id at a path and checked that path,
+//!    or found the row that removed the file. If the rows that it needs are gone, it grants nothing.
+//! 2. A removed file has no mode to check. It stays readable unless its attributes changed between
+//!    the previous check and its removal, or the user may not search its last path.
+
+use crate::read::content::seen_at;
+use crate::read::paths::{LookupResult, UserView, dir_path};
+use crate::read::records::{dir_record, header, parent_link};
+use crate::read::unchecked::lookup;
+use crate::schema::keys;
+use crate::schema::records::{Change, ChangeRow, Header, ParentLink, Upload, decode};
+use crate::schema::reject::corrupt_record;
+use crate::schema::steps::Principal;
+use crate::state::intents::has_path;
+use crate::state::permission::{READ, SEARCH};
+use crate::state::resolve::strip_shard_prefix;
+use crate::state::versions;
+use dfs_core::error::{Code, Error, Reason, Result};
+use dfs_core::types::{DfsPath, FileId, GroupId, Inode, Revision, Timestamp, WallTime};
+use dfs_proto::{OpenFile, Origin, SeenAt};
+use dfs_store::KeyspaceRead;
+use serde::{Deserialize, Serialize};
+
+/// Change rows that one step reads, so that it delays other reads by milliseconds only.
+const STEP_ROWS_MAX: u64 = 8_192;
+/// How far the wall clocks of two leaders may differ for a trace to pair their rows.
+const CLOCK_SKEW_MS_MAX: i64 = 10 * 60_000;
+
+/// The state of a search for an open file.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Trace {
+    /// Its `path` and `seen` advance with the search.
+    pub file: OpenFile,
+    /// The file has left a shard, and its arrival in the next one is not found yet.
+    arrival: Option<Arrival>,
+    /// The search has passed a change of the file's attributes.
+    has_changed: bool,
+}
+
+/// A search, from the newest row back, for the row with which an entry arrived in a shard.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+struct Arrival {
+    of: Arrived,
+    /// The file's path below that entry: empty, or with a leading `/`.
+    rest: String,
+    /// When the entry left.
+    wall: Timestamp,
+    /// The rows after this revision have been read; `None`: none have.
+    upto: Option<Revision>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+enum Arrived {
+    /// The file or an ancestor, by a rename.
+    Entry(FileId),
+    /// The tree of a shard that has lost its path. It was merged if it has arrived, else removed.
+    Shard(GroupId),
+}
+
+/// The result of one step of a [`Trace`].
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Traced {
+    /// The user may go on reading. This is where the next trace starts.
+    Allowed(OpenFile),
+    /// The search goes on in [`Trace::shard`].
+    Next(Trace),
+}
+
+impl Trace {
+    /// Starts where the file was last seen.
+    pub fn new(file: OpenFile) -> Trace {
+        Trace {
+            file,
+            arrival: None,
+            has_changed: false,
+        }
+    }
+
+    /// Returns the shard for the next step; `None`: the one that owns the file's path.
+    pub fn shard(&self) -> Option<GroupId> {
+        self.file.seen.map(|seen| seen.origin.shard)
+    }
+
+    /// Goes on after [`Trace::shard`] was destroyed: it may have been merged into its parent.
+    pub fn without_shard(mut self) -> Trace {
+        self.arrival = Some(Arrival {
+            of: Arrived::Entry(self.file.id),
+            rest: String::new(),
+            wall: Timestamp::default(),
+            upto: Some(Revision(0)),
+        });
+        self.file.seen = None;
+        self
+    }
+
+    fn removed(mut self) -> Result<Traced> {
+        (self.file.seen, self.arrival) = (None, None);
+        match self.has_changed {
+            true => Err(Reason::ReadRevoked.into()),
+            false => Ok(Traced::Next(self)),
+        }
+    }
+
+    fn departed(mut self, of: Arrived, to: &str, rest: &str, wall: Timestamp) -> Result<Traced> {
+        (self.file.path, self.file.seen) = (joined(to, rest)?, None);
+        let (rest, upto) = (rest.to_owned(), None);
+        self.arrival = Some(Arrival {
+            of,
+            rest,
+            wall,
+            upto,
+        });
+        Ok(Traced::Next(self))
+    }
+}
+
+/// Runs one step of a trace.
+///
+/// # Errors
+/// `Reason::ReadRevoked`, `Reason::OpenFileLost`; `busy` while a transaction or a stale route is in
+/// the way; `unavailable` if the view is older than the trace.
+pub fn trace(view: &dyn KeyspaceRead, user: &Principal, mut trace: Trace) -> Result<Traced> {
+    let header = header(view)?;
+    let link = parent_link(view)?;
+    let prefix = link.as_ref().map_or(String::new(), ParentLink::prefix);
+    let origin = Origin {
+        shard: header.group,
+        revision: header.revision,
+    };
+    let now = seen_at(view, origin)?;
+    if let Some(seen) = &mut trace.file.seen {
+        if header.revision < seen.origin.revision {
+            return Err(Error::unavailable("this node's replica is behind"));
+        }
+        // An ancestor in another shard may have been renamed.
+        let below = trace.file.path.names().skip(seen.root_depth.into());
+        let below: String = below.map(|name| format!("/{name}")).collect();
+        (trace.file.path, seen.root_depth) = (joined(&prefix, &below)?, now.root_depth);
+    }
+    match lookup(view, &trace.file.path) {
+        Ok(LookupResult::File { inode, file, .. }) if file.attrs.id == trace.file.id => {
+            // A version that is no longer kept has only the mode of the file.
+            let version = trace.file.content.version;
+            let old = versions::find(view, inode, version)?;
+            let is_readable = old.is_none_or(|old| user.may(&old.file.attrs, READ));
+            revoke_if_denied(UserView::new(view, user).readable_file(&trace.file.path))?;
+            trace.file.seen = Some(now);
+            return match is_readable {
+                true => Ok(Traced::Allowed(trace.file)),
+                false => Err(Reason::ReadRevoked.into()),
+            };
+        }
+        Err(error) if matches!(error.code, Code::Corrupt | Code::Busy) => return Err(error),
+        Err(error) if error.code == Code::Redirect && trace.file.seen.is_none() => {
+            return Err(Reason::PreparationOutdated.into());
+        }
+        Ok(_) | Err(_) => {}
+    }
+    match (trace.file.seen, trace.arrival.take()) {
+        (Some(seen), _) => follow(view, &header, &prefix, seen, trace),
+        (None, Some(arrival)) => find_arrival(view, &header, (&prefix, now), arrival, trace),
+        (None, None) => {
+            revoke_if_denied(UserView::new(view, user).lookup(&trace.file.path))?;
+            Ok(Traced::Allowed(trace.file))
+        }
+    }
+}
+
+/// Ignores that a path leads nowhere, but not that the user may not follow it.
+fn revoke_if_denied<T>(checked: Result<T>) -> Result<()> {
+    match checked {
+        Ok(_) => Ok(()),
+        Err(error) => match error.code {
+            Code::NotFound | Code::Conflict => Ok(()),
+            Code::Denied => Err(Reason::ReadRevoked.into()),
+            _ => Err(error),
+        },
+    }
+}
+
+/// Applies the rows after `seen` to the file's path.
+fn follow(
+    view: &dyn KeyspaceRead,
+    header: &Header,
+    prefix: &str,
+    mut seen: SeenAt,
+    mut trace: Trace,
+) -> Result<Traced> {
+    if seen.origin.revision < header.changes_trimmed {
+        return Err(Reason::OpenFileLost.into());
+    }
+    let rows = rows_after(view, seen.origin.revision, header.revision)?;
+    if rows.is_empty() {
+        if has_path(view)? {
+            return Err(Reason::OpenFileLost.into());
+        }
+        let last = view.get(&keys::change(header.revision))?;
+        let last = ChangeRow::decode(&last.ok_or(Reason::OpenFileLost)?)?;
+        let rest = trace.file.path.as_str()[prefix.len()..].to_owned();
+        return trace.departed(Arrived::Shard(header.group), prefix, &rest, last.wall);
+    }
+    let absolute = |path: &str| format!("{prefix}/{path}");
+    for (revision, row) in rows {
+        seen.origin.revision = revision;
+        let at = trace.file.path.clone();
+        // The file's path below an entry of this shard, if it is that entry or below it.
+        let below = |path: &str| {
+            let rest = at.as_str().get(prefix.len() + 1..)?;
+            strip_shard_prefix(rest, path).filter(|_| !path.is_empty())
+        };
+        match (&row.change, below(&row.path)) {
+            (Change::Attributes, _) => trace.has_changed |= row.id == trace.file.id,
+            // Another entry has taken the name.
+            (Change::Removed | Change::Created(_) | Change::Renamed { .. }, Some(_)) => {
+                return trace.removed();
+            }
+            (Change::MovedOut { to }, Some(rest)) => {
+                return trace.departed(Arrived::Entry(row.id), to, rest, row.wall);
+            }
+            (Change::Exchanged { with, other }, Some(rest)) if with.starts_with('/') => {
+                return trace.departed(Arrived::Entry(*other), with, rest, row.wall);
+            }
+            (Change::Exchanged { with, .. }, Some(rest)) => {
+                trace.file.path = joined(&absolute(with), rest)?;
+            }
+            (Change::Renamed { from, .. } | Change::Exchanged { with: from, .. }, None) => {
+                if let Some(rest) = below(from) {
+                    trace.file.path = joined(&absolute(&row.path), rest)?;
+                }
+            }
+            (Change::Split(shard), Some(_)) => {
+                seen.origin.shard = *shard;
+                seen.root_depth += row.path.split('/').count() as u16;
+                break;
+            }
+            _ => {}
+        }
+    }
+    trace.file.seen = Some(seen);
+    Ok(Traced::Next(trace))
+}
+
+/// Reads some more rows, from the newest back, for the last arrival of an entry.
+fn find_arrival(
+    view: &dyn KeyspaceRead,
+    header: &Header,
+    (prefix, mut seen): (&str, SeenAt),
+    mut arrival: Arrival,
+    mut trace: Trace,
+) -> Result<Traced> {
+    let upto = arrival.upto.unwrap_or(header.revision);
+    let after = Revision(upto.0.saturating_sub(STEP_ROWS_MAX)).max(header.changes_trimmed);
+    let earliest = WallTime(arrival.wall.wall_time().0.saturating_sub(CLOCK_SKEW_MS_MAX));
+    let mut has_ended = after == header.changes_trimmed;
+    for (revision, row) in rows_after(view, after, upto)?.into_iter().rev() {
+        let has_arrived = match (&row.change, arrival.of) {
+            (Change::Created(_) | Change::Exchanged { .. }, Arrived::Entry(id)) => row.id == id,
+            (Change::Merged { shard, .. }, Arrived::Shard(left)) => *shard == left,
+            _ => false,
+        };
+        if has_arrived {
+            seen.origin.revision = revision;
+            trace.file.path = joined(&format!("{prefix}/{}", row.path), &arrival.rest)?;
+            trace.file.seen = Some(seen);
+            return Ok(Traced::Next(trace));
+        }
+        has_ended |= row.wall.wall_time().0 < earliest.0;
+    }
+    match (has_ended, arrival.of) {
+        (true, Arrived::Entry(_)) => Err(Reason::OpenFileLost.into()),
+        (true, Arrived::Shard(_)) => trace.removed(),
+        (false, _) => {
+            arrival.upto = Some(after);
+            trace.arrival = Some(arrival);
+            Ok(Traced::Next(trace))
+        }
+    }
+}
+
+/// Returns up to `STEP_ROWS_MAX` of the rows with `after < revision <= upto`, oldest first.
+fn rows_after(
+    view: &dyn KeyspaceRead,
+    after: Revision,
+    upto: Revision,
+) -> Result<Vec<(Revision, ChangeRow)>> {
+    let (from, to) = (keys::change(after.next()), keys::change(upto.next()));
+    let mut rows = Vec::new();
+    if after < upto {
+        view.scan(&from, Some(&to), &mut |key, row| {
+            let revision = keys::number_at(key, 1).map(Revision);
+            let revision = revision.ok_or_else(|| corrupt_record("a key is too short"))?;
+            rows.push((revision, ChangeRow::decode(row)?));
+            Ok((rows.len() as u64) < STEP_ROWS_MAX)
+        })?;
+    }
+    Ok(rows)
+}
+
+fn joined(ancestor: &str, rest: &str) -> Result<DfsPath> {
+    DfsPath::parse(&[ancestor, rest].concat()).map_err(|_| Reason::OpenFileLost.into())
+}
+
+/// Returns whether a user may learn the path of a directory: the user has an upload in it, or could
+/// find it by listing its ancestors. Inode numbers are easy to guess.
+///
+/// # Errors
+/// `denied` if the user has an upload but may no longer reach it; `busy` if the directory has left
+/// this shard.
+pub fn may_find_dir(view: &dyn KeyspaceRead, user: &Principal, dir: Inode) -> Result<bool> {
+    let path = dir_path(view, dir)?.ok_or(Reason::PreparationOutdated)?;
+    let (uploads, mut has_upload) = (keys::rows_of(keys::UPLOADS, dir), false);
+    view.scan(&uploads, keys::after(&uploads).as_deref(), &mut |_, row| {
+        has_upload = decode::<Upload>(row)?.user == user.uid;
+        Ok(!has_upload)
+    })?;
+    let wanted = if has_upload { SEARCH } else { READ | SEARCH };
+    let above = parent_link(view)?.map_or(Vec::new(), |link| link.dirs);
+    let mut is_allowed = above.iter().all(|step| user.may(&step.within, wanted));
+    let mut at = dir_record(view, dir)?;
+    for _ in above.len()..path.depth() {
+        at = dir_record(view, at.parent)?;
+        is_allowed &= user.may(&at.attrs, wanted);
+    }
+    match has_upload && !is_allowed {
+        true => Err(Reason::NoParentWritePermission.into()),
+        false => Ok(is_allowed),
+    }
+}
