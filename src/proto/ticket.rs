@@ -2,7 +2,9 @@
 //! issues and verifies them with a key that all nodes share. A chunk's hash alone grants nothing.
 
 use crate::reply::Origin;
-use dfs_core::types::{ChunkRange, FileVersion, Inode, Mac, Pages, ShardTime, UploadId};
+use dfs_core::types::{
+    ChunkRange, DfsPath, Extension, FileId, FileVersion, Inode, Mac, Pages, ShardTime, UploadId,
+};
 use serde::{Deserialize, Serialize};
 
 /// A node's statement that one user has a right until some time. The user is not part of the
@@ -35,4 +37,33 @@ pub struct VersionRef {
     pub inode: Inode,
     pub version: FileVersion,
     pub pages: Pages,
+}
+
+/// The right to have a [`ReadTicket`] renewed for as long as the user may read its file. It is a
+/// node's record of where it last saw the file, so that another can check the permissions again.
+///
+/// `Resolve` returns it in the extensions of the file's attributes, to ordinary users only.
+pub type RenewalTicket = Signed<OpenFile>;
+
+impl Extension for RenewalTicket {
+    const TAG: u16 = 100;
+}
+
+/// A file version that a user is reading.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct OpenFile {
+    pub content: VersionRef,
+    pub id: FileId,
+    /// The file's last known path.
+    pub path: DfsPath,
+    /// The state in which it had that path; `None`: it has been removed since.
+    pub seen: Option<SeenAt>,
+}
+
+/// A state of the shard that had a path.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SeenAt {
+    pub origin: Origin,
+    /// The number of the path's components that led to the shard's root.
+    pub root_depth: u16,
 }

@@ -109,7 +109,7 @@ impl Upload<'_> {
         }
     }
 
-    /// Renews the proof of a chunk. Returns whether the chunk had to be sent for that.
+    /// Makes sure that a chunk is stored and has a valid proof. Returns whether it had to be sent.
     async fn store_again(&self, chunk: &mut HeldChunk) -> Result<bool> {
         let confirmed = self.confirm(chunk.proof).await?;
         chunk.proof = match confirmed {
@@ -136,7 +136,7 @@ impl Upload<'_> {
         }
     }
 
-    /// Returns a fresh proof if the chunk has as many copies as the write requires.
+    /// Returns the proof if it is still valid and the chunk has as many copies as the write requires.
     async fn confirm(&self, proof: Proof) -> Result<Option<Proof>> {
         let request = ClientRequest::Confirm {
             proofs: vec![proof],

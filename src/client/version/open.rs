@@ -51,7 +51,7 @@ impl Client {
     /// Opens a version (`None`: the current one) of anything but a directory.
     ///
     /// # Errors
-    /// `not_found`; `conflict` for a directory.
+    /// `not_found`; `denied` without read permission; `conflict` for a directory.
     pub(crate) async fn open_version(
         &self,
         path: &DfsPath,
@@ -104,10 +104,11 @@ impl Client {
 }
 
 impl OpenVersion {
-    fn new(client: &Client, path: &DfsPath, resolved: Resolved) -> Result<OpenVersion> {
+    fn new(client: &Client, path: &DfsPath, mut resolved: Resolved) -> Result<OpenVersion> {
         let first = Page::new(client, resolved.first, resolved.file.size)?;
+        let renewal = resolved.file.attrs.extensions.take();
         let hold = resolved.ticket.map(|ticket| {
-            let ticket = Arc::new(Ticket::new(client.clone(), ticket));
+            let ticket = Arc::new(Ticket::new(client.clone(), ticket, renewal));
             (ticket.clone(), Pin::start(&client.core.env, ticket))
         });
         Ok(OpenVersion {
@@ -160,7 +161,8 @@ impl OpenVersion {
     /// this machine was suspended.
     ///
     /// # Errors
-    /// `conflict` with `Reason::VersionExpired` if the version was dropped before it was pinned.
+    /// `conflict` with `Reason::VersionExpired` if the version was dropped before it was pinned;
+    /// `denied` with `Reason::ReadRevoked` if the user may no longer read the file.
     pub(crate) async fn extent_at(&self, offset: u64) -> Result<PlacedExtent> {
         // Inline content has no proofs that could get old.
         let is_fresh = |page: &Page| self.hold.is_none() || page.received.elapsed() < RENEW_AFTER;

@@ -6,25 +6,40 @@ use crate::rpc::call::Destination;
 use dfs_core::error::{Reason, Result};
 use dfs_core::limits::TICKET_TTL_MS;
 use dfs_core::types::PinId;
-use dfs_proto::{ClientRequest, ClientResponse, ExtentPage, ReadTicket};
+use dfs_proto::{ClientRequest, ClientResponse, ExtentPage, ReadTicket, RenewalTicket};
 use std::time::Duration;
 use tokio::sync::Mutex;
 use tokio::time::Instant;
 
-/// Tickets and proofs of this age are replaced before they are used. So a proof that is issued for
-/// an old ticket, and then gets old itself, still has a third of its lifetime left.
+/// Tickets and proofs of this age are replaced before they are used. A proof expires with its
+/// ticket, so an old proof of an old ticket still has a third of the lifetime left.
 pub(super) const RENEW_AFTER: Duration = Duration::from_millis(TICKET_TTL_MS / 3);
 
 /// The read ticket of one version.
 pub(super) struct Ticket {
     client: Client,
-    /// The ticket, and when it was received. Locked during a renewal.
-    current: Mutex<(ReadTicket, Instant)>,
+    /// Locked during a renewal.
+    current: Mutex<Current>,
+}
+
+struct Current {
+    ticket: ReadTicket,
+    /// `None` if the cluster renews the ticket without a check, as for an administrator.
+    renewal: Option<Box<RenewalTicket>>,
+    received: Instant,
 }
 
 impl Ticket {
-    pub(super) fn new(client: Client, ticket: ReadTicket) -> Ticket {
-        let current = Mutex::new((ticket, Instant::now()));
+    pub(super) fn new(
+        client: Client,
+        ticket: ReadTicket,
+        renewal: Option<RenewalTicket>,
+    ) -> Ticket {
+        let current = Mutex::new(Current {
+            ticket,
+            renewal: renewal.map(Box::new),
+            received: Instant::now(),
+        });
         Ticket { client, current }
     }
 
@@ -44,7 +59,15 @@ impl Ticket {
             pin,
             release,
         };
-        match self.call(request).await? {
+        let response = match release {
+            // Needs no renewal, which may have been denied.
+            true => {
+                let ticket = self.current.lock().await.ticket;
+                self.client.call(Destination::Any, &request(ticket)).await
+            }
+            false => self.call(request).await,
+        };
+        match response? {
             ClientResponse::Pinned => Ok(()),
             _ => Err(unexpected_response("a pin")),
         }
@@ -65,14 +88,20 @@ impl Ticket {
     /// Returns the ticket, after renewing it if it is old or the one that a node has `rejected`.
     async fn fresh(&self, rejected: Option<ReadTicket>) -> Result<ReadTicket> {
         let mut current = self.current.lock().await;
-        let (ticket, received) = *current;
-        if received.elapsed() >= RENEW_AFTER || rejected == Some(ticket) {
-            let request = ClientRequest::RenewTicket(ticket);
+        if current.received.elapsed() >= RENEW_AFTER || rejected == Some(current.ticket) {
+            let request = match &current.renewal {
+                Some(renewal) => ClientRequest::RenewRead(renewal.clone()),
+                None => ClientRequest::RenewTicket(current.ticket),
+            };
             match self.client.call(Destination::Any, &request).await? {
-                ClientResponse::ReadTicket(renewed) => *current = (renewed, Instant::now()),
+                ClientResponse::ReadTicket(renewed) => current.ticket = renewed,
+                ClientResponse::ReadRenewed(renewed, renewal) => {
+                    (current.ticket, current.renewal) = (renewed, Some(renewal));
+                }
                 _ => return Err(unexpected_response("a ticket")),
             }
+            current.received = Instant::now();
         }
-        Ok(current.0)
+        Ok(current.ticket)
     }
 }

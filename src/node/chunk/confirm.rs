@@ -321,8 +321,9 @@ impl Chunks {
         Ok(Some(since))
     }
 
-    /// Returns a fresh proof for each of these chunks that is on as many nodes as `ack` requires,
-    /// and whose proof has not expired. The confirmation counts as their arrival.
+    /// Returns each proof that has not expired and whose chunk is on as many nodes as `ack`
+    /// requires. The confirmation counts as the chunks' arrival. It extends no proof, or a reader
+    /// could keep one for ever.
     ///
     /// # Errors
     /// `Reason::BadProof` if a proof was never the caller's.
@@ -346,13 +347,13 @@ impl Chunks {
             .map(|(_, range)| (range.chunk.hash, u64::from(range.chunk_len)))
             .collect();
         let shortfalls = self.confirm_quorums(&wanted, ChunkCheck::Read, ack).await?;
-        let mut fresh = vec![None; proofs.len()];
-        for ((at, range), shortfall) in valid.into_iter().zip(shortfalls) {
+        let mut confirmed = vec![None; proofs.len()];
+        for ((at, _), shortfall) in valid.into_iter().zip(shortfalls) {
             if shortfall.is_none() {
-                fresh[at] = Some(signer.sign(range)?);
+                confirmed[at] = Some(proofs[at]);
             }
         }
-        Ok(ClientResponse::Proofs(fresh))
+        Ok(ClientResponse::Proofs(confirmed))
     }
 }
 

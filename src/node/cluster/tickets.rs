@@ -8,7 +8,7 @@ use dfs_core::codec;
 use dfs_core::error::{Code, Error, Reason, Result};
 use dfs_core::limits::TICKET_TTL_MS;
 use dfs_core::types::{ChunkRange, Mac, ShardTime, Uid, UploadId};
-use dfs_proto::{Proof, Signed, VersionRef};
+use dfs_proto::{OpenFile, Proof, Signed, VersionRef};
 use dfs_root::TicketKey;
 use parking_lot::RwLock;
 use serde::Serialize;
@@ -32,6 +32,10 @@ impl Right for VersionRef {
     const KIND: &'static str = "version";
 }
 
+impl Right for OpenFile {
+    const KIND: &'static str = "open file";
+}
+
 /// The ticket keys of the last few days, newest last.
 #[derive(Default)]
 pub struct Tickets {
@@ -47,7 +51,13 @@ impl Tickets {
     /// Returns the signer for a user at a cluster time.
     pub(crate) fn signer(&self, user: Uid, now: ShardTime) -> Signer {
         let keys = self.keys.read().clone();
-        Signer { keys, user, now }
+        let expires = now.plus_ms(TICKET_TTL_MS);
+        Signer {
+            keys,
+            user,
+            now,
+            expires,
+        }
     }
 }
 
@@ -56,9 +66,18 @@ pub(crate) struct Signer {
     keys: Arc<[TicketKey]>,
     user: Uid,
     now: ShardTime,
+    /// When the rights that it grants expire.
+    expires: ShardTime,
 }
 
 impl Signer {
+    /// Makes the rights that it grants expire by `expires`. A right that is derived from another
+    /// must not outlive it.
+    pub fn until(mut self, expires: ShardTime) -> Signer {
+        self.expires = self.expires.min(expires);
+        self
+    }
+
     /// Grants a right for `TICKET_TTL_MS`.
     ///
     /// # Errors
@@ -66,7 +85,7 @@ impl Signer {
     pub fn sign<T: Right>(&self, right: T) -> Result<Signed<T>> {
         let no_key = || Error::unavailable("this node has no ticket key yet").hint("try again");
         let key = self.keys.last().ok_or_else(no_key)?;
-        let expires = self.now.plus_ms(TICKET_TTL_MS);
+        let expires = self.expires;
         Ok(Signed {
             mac: self.mac(key, &right, expires),
             right,

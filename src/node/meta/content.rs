@@ -1,8 +1,9 @@
 //! Handlers for reading the content of files.
 //!
 //! Only `Resolve` depends on names. It returns a ticket that names the version's pages by id, and
-//! pages never change, so a read goes on whatever happens to the file. Any node serves the requests
-//! that carry a ticket, by asking the shards of its [`origin`](super::origin).
+//! pages never change, so a read goes on whatever happens to the file's name, for as long as the
+//! ticket gets its [`renewal`](super::renewal). Any node serves the requests that carry a ticket,
+//! by asking the shards of its [`origin`](super::origin).
 
 use crate::caller::Caller;
 use crate::cluster::tickets::Signer;
@@ -15,7 +16,7 @@ use dfs_core::types::{Content, DfsPath, Extent, FileVersion, Pages, PinId, ReadL
 use dfs_proto::{
     ClientResponse, ExtentPage, LocatedExtent, ReadTicket, Resolved, VersionRef, call,
 };
-use dfs_shard::read::{self, ResolvedContent};
+use dfs_shard::read::{self, ResolvedContent, UserView};
 use dfs_shard::schema::keys;
 use dfs_shard::schema::records::{Page, PageIndex, decode};
 use dfs_store::KeyspaceRead;
@@ -42,25 +43,31 @@ impl Meta {
         };
         let shard = self.shard_to_read(first, level)?;
         (shard.load).record(files.len() as u64, |at| files[at as usize].0.parent());
-        let read = move |view: &dyn KeyspaceRead| resolve_first(view, &files);
+        let user = caller.principal();
+        let read = move |view: &dyn KeyspaceRead| resolve_first(UserView::new(view, &user), &files);
         let found = shard.read_names(level, read).await?;
         let signer = self.cluster.signer(caller.uid);
         let mut opened = Vec::with_capacity(found.len());
         for content in found {
             opened.push(match content {
-                Ok(content) => Ok(Resolved {
-                    first: self.locate_extents(&signer, 0, content.extents)?,
-                    ticket: content.stored.map(|at| signer.sign(at)).transpose()?,
-                    file: content.file,
-                    xattrs: content.xattrs,
-                }),
+                Ok(mut content) => {
+                    if let Some(open) = content.open {
+                        content.file.attrs.extensions.set(&signer.sign(open)?);
+                    }
+                    Ok(Resolved {
+                        first: self.locate_extents(&signer, 0, content.extents)?,
+                        ticket: content.stored.map(|at| signer.sign(at)).transpose()?,
+                        file: content.file,
+                        xattrs: content.xattrs,
+                    })
+                }
                 Err(error) => Err(error),
             });
         }
         Ok(ClientResponse::Resolved(opened))
     }
 
-    /// Returns the page of a version that contains an offset.
+    /// Returns the page of a version that contains an offset. Its proofs expire with the ticket.
     ///
     /// # Errors
     /// `Reason::VersionExpired` if the page has been dropped; `usage` for an offset beyond the end.
@@ -85,7 +92,7 @@ impl Meta {
         let (start, page) = read::page_at(&pages, offset).ok_or_else(beyond)?;
         let page: Page = self.content_record(version, keys::page(page.id)).await?;
         let extents = page.extents.into_iter().map(|(extent, _)| extent);
-        let signer = self.cluster.signer(caller.uid);
+        let signer = self.cluster.signer(caller.uid).until(ticket.expires);
         let located = self.locate_extents(&signer, start, extents)?;
         Ok(ClientResponse::Extents(located))
     }
@@ -116,17 +123,6 @@ impl Meta {
         })
         .await?;
         Ok(ClientResponse::Pinned)
-    }
-
-    /// Exchanges one of the caller's tickets, which may have expired, for a fresh one.
-    pub(crate) fn renew_ticket(
-        &self,
-        caller: &Caller,
-        ticket: &ReadTicket,
-    ) -> Result<ClientResponse> {
-        let signer = self.cluster.signer(caller.uid);
-        signer.authenticate(ticket)?;
-        signer.sign(ticket.right).map(ClientResponse::ReadTicket)
     }
 
     /// Returns a page or the page index of a version.
@@ -173,13 +169,10 @@ impl Meta {
 ///
 /// # Errors
 /// `corrupt`; `busy` or `redirect` if that is the result for the first file.
-fn resolve_first(
-    view: &dyn KeyspaceRead,
-    files: &[Wanted],
-) -> Result<Vec<Result<ResolvedContent>>> {
+fn resolve_first(view: UserView<'_>, files: &[Wanted]) -> Result<Vec<Result<ResolvedContent>>> {
     let (mut found, mut bytes) = (Vec::new(), 0);
     for (path, version) in files {
-        let content = match read::resolve(view, path, *version) {
+        let content = match view.resolve(path, *version) {
             Err(error) if error.code == Code::Corrupt => return Err(error),
             Err(error) if error.code.is_retryable() && found.is_empty() => return Err(error),
             Err(error) if error.code == Code::Busy => break,
@@ -204,5 +197,6 @@ fn content_bytes(content: &ResolvedContent) -> usize {
         Content::Special(_) => content.file.size as usize,
         _ => 0,
     };
-    extents.sum::<usize>() + special + content.xattrs.bytes()
+    let renewal = (content.open.as_ref()).map_or(0, |open| FILE_BYTES + open.path.as_str().len());
+    extents.sum::<usize>() + special + renewal + content.xattrs.bytes()
 }

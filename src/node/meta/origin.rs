@@ -10,6 +10,7 @@
 //! Frozen, removed and merged shards respond like any other. A destroyed shard has nothing left,
 //! and is skipped.
 
+use crate::caller::Caller;
 use crate::meta::component::Meta;
 use bytes::Bytes;
 use dfs_core::error::{Code, Error, Reason, Result};
@@ -18,6 +19,7 @@ use dfs_proto::call::{self, PeerCall};
 use dfs_proto::{ClientResponse, Origin, SearchStep};
 use dfs_shard::read;
 use dfs_shard::schema::command::MaintenanceTask;
+use dfs_shard::txn::query::{Query, Response};
 use dfs_store::KeyspaceRead;
 use dfs_store::meta::ReadView;
 use std::collections::VecDeque;
@@ -59,12 +61,31 @@ impl Meta {
     /// Returns the shard that now owns a directory, and the directory's path.
     ///
     /// # Errors
-    /// `Reason::DirRemoved`.
-    pub(crate) async fn find_dir(&self, origin: Origin, dir: Inode) -> Result<ClientResponse> {
+    /// `Reason::DirRemoved`, also if the caller may not learn the path.
+    pub(crate) async fn find_dir(
+        &self,
+        caller: &Caller,
+        origin: Origin,
+        dir: Inode,
+    ) -> Result<ClientResponse> {
         let local = |origin| self.read_dir_path(origin, dir);
         let ask = |origin| self.ask_leader(origin, local, call::FindDir { origin, dir });
         let (shard, path) = search(origin, ask).await?.ok_or(Reason::DirRemoved)?;
+        if !self.is_unchecked(caller) {
+            let user = caller.principal();
+            let query = Query::MayFindDir { user, dir };
+            if self.coordinator.send_query(shard, query).await? != Ok(Response::MayFindDir(true)) {
+                return Err(Reason::DirRemoved.into());
+            }
+        }
         Ok(ClientResponse::Dir { shard, path })
+    }
+
+    /// Returns whether requests by id need no permission check: the caller is an administrator, or
+    /// some node could not check yet, so that no shard does.
+    pub(super) fn is_unchecked(&self, caller: &Caller) -> bool {
+        let upgraded = || self.cluster.ensure_all_upgraded("check permissions");
+        caller.admin || upgraded().is_err()
     }
 
     /// Applies a pin to every shard that may have pages of its version. Later splits copy it.

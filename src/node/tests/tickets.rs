@@ -7,11 +7,12 @@ use crate::tests::{INLINE_BYTES, bob, run, sample};
 use bytes::Bytes;
 use dfs_core::error::{Code, Reason, Result};
 use dfs_core::limits::{BATCH_ITEMS_MAX, PAGE_BYTES_MAX, PAGE_EXTENTS_MAX, PIN_TTL_MS};
-use dfs_core::types::{Extent, Name, PinId, Precondition, ReadLevel, UploadId};
+use dfs_core::types::{Ack, Extent, Name, PinId, Precondition, ReadLevel, ShardTime, UploadId};
 use dfs_proto::{
-    Body, ClientRequest, ClientResponse, Edit, Effect, EntryRef, ReadTicket, Removal, UploadRef,
+    AttrChanges, Body, ClientRequest, ClientResponse, Edit, Effect, EntryRef, LocatedExtent, Op,
+    ReadTicket, Removal, RenewalTicket, UploadRef,
 };
-use dfs_shard::testing::{mkdir, mkdir_all, path, remove};
+use dfs_shard::testing::{mkdir, mkdir_all, path, remove, set_attrs};
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
@@ -301,6 +302,132 @@ fn the_directory_of_an_upload_is_found_after_splits_and_renames() {
                 .is_err_and(|it| it.is(Reason::DirRemoved))
         };
         assert!(removed().await);
+        ann.stop();
+    });
+}
+
+/// Runs `ops` as ann, and then renews bob's ticket.
+async fn renewal_after(
+    ann: &mut User,
+    ticket: &RenewalTicket,
+    ops: Vec<Op>,
+) -> Result<(ReadTicket, RenewalTicket)> {
+    for op in ops {
+        ann.change(op).await;
+    }
+    let owner = std::mem::replace(&mut ann.caller, bob());
+    let renewed = ann.call(ClientRequest::RenewRead(Box::new(ticket.clone())));
+    let renewed = renewed.await;
+    ann.caller = owner;
+    match renewed? {
+        ClientResponse::ReadRenewed(read, renewal) => Ok((read, *renewal)),
+        other => panic!("{other:?}"),
+    }
+}
+
+/// Creates `FILE` and opens it as bob.
+async fn opened_by_bob(ann: &mut User) -> (Read, RenewalTicket) {
+    let content = Read::start(ann).await.content;
+    let owner = std::mem::replace(&mut ann.caller, bob());
+    let opened = ann.open(FILE).await;
+    ann.caller = owner;
+    let ticket = opened.ticket.unwrap();
+    let renewal = opened.file.attrs.extensions.get().unwrap();
+    (Read { ticket, content }, renewal)
+}
+
+fn chmod(at: &str, mode: u16) -> Op {
+    set_attrs(at, AttrChanges::mode(mode))
+}
+
+#[test]
+fn a_renewal_checks_permission_after_any_moves_between_shards() {
+    run(async {
+        let mut ann = start(13).await;
+        let (_, first) = opened_by_bob(&mut ann).await;
+        // The oldest ticket has to follow all moves so far.
+        let assert_checked_at = async |ann: &mut User, at: &str, ops| {
+            let (_, newest) = renewal_after(ann, &first, ops).await.unwrap();
+            assert_eq!(newest.right.path, path(at));
+            let top = &at[..2];
+            for (entry, open) in [(at, 0o644), (top, 0o755)] {
+                for (ticket, ops) in [(&first, vec![chmod(entry, 0o700)]), (&newest, Vec::new())] {
+                    let denied = renewal_after(ann, ticket, ops).await.unwrap_err();
+                    assert!(denied.is(Reason::ReadRevoked), "{entry}: {denied}");
+                }
+                ann.change(chmod(entry, open)).await;
+            }
+        };
+        assert_checked_at(&mut ann, FILE, Vec::new()).await;
+        let moves = vec![rename("/a/d", "/b/d"), rename("/b/d/f", "/b/d/g")];
+        assert_checked_at(&mut ann, "/b/d/g", moves).await;
+        let moves = vec![rename("/b/d/g", "/b/d/h"), rename("/b", "/c")];
+        assert_checked_at(&mut ann, "/c/d/h", moves).await;
+        let (_, in_c) = renewal_after(&mut ann, &first, Vec::new()).await.unwrap();
+        ann.split("/c/d").await;
+        let moves = vec![rename("/c/d/h", "/c/d/i")];
+        let (_, in_d) = renewal_after(&mut ann, &in_c, moves).await.unwrap();
+        ann.merge("/c/d").await;
+        let moves = vec![rename("/c/d/i", "/c/j")];
+        let (_, merged) = renewal_after(&mut ann, &in_d, moves).await.unwrap();
+        assert_eq!(merged.right.path, path("/c/j"));
+        let removal = vec![remove("/c", Removal::Tree)];
+        let (_, removed) = renewal_after(&mut ann, &merged, removal).await.unwrap();
+        assert_eq!(removed.right.seen, None);
+
+        let clock = ann.process.node.cluster.peers().clock();
+        clock.advance_to(removed.expires);
+        let expired = renewal_after(&mut ann, &removed, Vec::new()).await;
+        assert!(expired.unwrap_err().is(Reason::OpenFileLost));
+        ann.stop();
+    });
+}
+
+#[test]
+fn no_right_outlives_the_ticket_once_permission_is_gone() {
+    run(async {
+        let mut ann = start(14).await;
+        let (mut read, renewal) = opened_by_bob(&mut ann).await;
+        ann.change(chmod(FILE, 0o600)).await;
+        let owner = std::mem::replace(&mut ann.caller, bob());
+        let (ticket, offset) = (read.ticket, 0);
+        let node = ann.process.node.clone();
+        let clock = node.cluster.peers().clock();
+        clock.advance_to(ShardTime(ticket.expires.0 - 60_000));
+        let renewed = ann.call(ClientRequest::RenewTicket(ticket)).await;
+        assert_eq!(renewed.unwrap(), ClientResponse::ReadTicket(ticket));
+        let page = ann.call(ClientRequest::Extents { ticket, offset }).await;
+        let Ok(ClientResponse::Extents(page)) = page else {
+            panic!("{page:?}");
+        };
+        let LocatedExtent::Chunk { proof, .. } = page.extents[0] else {
+            panic!("not a chunk");
+        };
+        assert_eq!(proof.expires, ticket.expires);
+        let (proofs, ack) = (vec![proof], Ack::All);
+        let confirmed = ann.call(ClientRequest::Confirm { proofs, ack }).await;
+        assert_eq!(
+            confirmed.unwrap(),
+            ClientResponse::Proofs(vec![Some(proof)])
+        );
+
+        clock.advance_to(ticket.expires);
+        let results = [
+            read.finish(&ann).await,
+            read.try_pin(&ann, false).await.map(drop),
+            ann.call(ClientRequest::RenewTicket(ticket)).await.map(drop),
+            ann.bytes_of(&page).await.map(drop),
+        ];
+        for result in results {
+            assert!(result.unwrap_err().is(Reason::TicketExpired));
+        }
+        ann.caller = owner;
+        let denied = renewal_after(&mut ann, &renewal, Vec::new()).await;
+        assert!(denied.unwrap_err().is(Reason::ReadRevoked));
+        let reopen = vec![chmod(FILE, 0o644)];
+        read.ticket = renewal_after(&mut ann, &renewal, reopen).await.unwrap().0;
+        ann.caller = bob();
+        read.finish(&ann).await.unwrap();
         ann.stop();
     });
 }
