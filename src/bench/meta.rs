@@ -16,19 +16,41 @@ use std::time::Duration;
 const FILES: u64 = 100_000;
 const CLIENTS: usize = 128;
 /// Number of creates in the single-client phase.
-const SINGLE_CLIENT_CREATES: u64 = 2_000;
+pub(crate) const SINGLE_CLIENT_CREATES: u64 = 2_000;
 /// How long to wait for the background purge after `rm -r`.
 const PURGE_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// The files of a phase: `top/dN/fM`.
-struct Files {
+pub(crate) struct Files {
     client: Client,
     dirs: Vec<DfsPath>,
     content: Bytes,
 }
 
 impl Files {
-    fn path(&self, number: u64) -> Result<DfsPath> {
+    /// Creates `dirs` directories in `top`, for files of `size` random bytes.
+    pub(crate) async fn new(
+        env: &Env,
+        client: &Client,
+        top: &DfsPath,
+        dirs: usize,
+        size: u64,
+    ) -> Result<Arc<Files>> {
+        let mut content = vec![0; size as usize];
+        env.rng.fill(&mut content);
+        let mut files = Files {
+            client: client.clone(),
+            dirs: Vec::new(),
+            content: content.into(),
+        };
+        for at in 0..dirs {
+            let dir = subdirectory(client, top, &format!("d{at}")).await?;
+            files.dirs.push(dir);
+        }
+        Ok(Arc::new(files))
+    }
+
+    pub(crate) fn path(&self, number: u64) -> Result<DfsPath> {
         let dir = &self.dirs[number as usize % self.dirs.len()];
         dir.join(&Name::parse(&format!("f{number:08}"))?)
     }
@@ -52,17 +74,8 @@ pub(crate) async fn run(
         bytes: 0,
         ..create_limits
     };
-    let mut content = vec![0; size as usize];
-    env.rng.fill(&mut content);
-    let mut dirs = Vec::new();
-    for at in 0..if options.one_directory { 1 } else { clients } {
-        dirs.push(subdirectory(client, top, &format!("d{at}")).await?);
-    }
-    let files = Arc::new(Files {
-        client: client.clone(),
-        dirs,
-        content: content.into(),
-    });
+    let dirs = if options.one_directory { 1 } else { clients };
+    let files = Files::new(env, client, top, dirs, size).await?;
 
     let mut measured = Vec::new();
     let single_client = single_client_files(client, top, &files.content).await?;
@@ -88,18 +101,7 @@ pub(crate) async fn run(
         count: file_count.max(1) * 2,
         ..names_only
     };
-    let stats = files.clone();
-    let stat = move |_: usize, number: u64| -> futures::future::BoxFuture<'static, Result<()>> {
-        let files = stats.clone();
-        Box::pin(async move {
-            let path = files.path(number % file_count)?;
-            files
-                .client
-                .stat(&path, ReadLevel::Linearizable)
-                .await
-                .map(drop)
-        })
-    };
+    let stat = stats(files.clone(), file_count, ReadLevel::Linearizable);
     measured.push(measure(env, "stat, linearizable", stat_limits, stat).await?);
     measured.push(list(env, &files, file_count).await?);
 
@@ -139,7 +141,22 @@ async fn single_client_files(
     }))
 }
 
-fn creates(
+/// Stats the first `count` files, over and over.
+pub(crate) fn stats(
+    files: Arc<Files>,
+    count: u64,
+    level: ReadLevel,
+) -> impl Fn(usize, u64) -> futures::future::BoxFuture<'static, Result<()>> {
+    move |_, number| {
+        let files = files.clone();
+        Box::pin(async move {
+            let path = files.path(number % count.max(1))?;
+            files.client.stat(&path, level).await.map(drop)
+        })
+    }
+}
+
+pub(crate) fn creates(
     files: Arc<Files>,
 ) -> impl Fn(usize, u64) -> futures::future::BoxFuture<'static, Result<()>> {
     let options = Arc::new(PutOptions::default());
@@ -194,12 +211,16 @@ async fn remove_tree(env: &Env, client: &Client, top: &DfsPath) -> Result<Vec<Me
         1,
         removed.saturating_sub(started),
     )];
-    // The purge starts at once only if the policy keeps no trash.
-    if report.done.effect != (Effect::Removed { trash_ms: 0 }) {
+    // The purge starts at once only if the policy keeps no trash, and only administrators see it.
+    if report.done.effect != (Effect::Removed { trash_ms: 0 }) || !client.who_am_i().admin {
         return Ok(measured);
     }
     loop {
         let status = client.status().await?;
+        // Only administrators see the shards.
+        if status.groups.is_empty() {
+            return Ok(measured);
+        }
         if status.groups.iter().all(|group| group.deletions == 0) {
             break;
         }

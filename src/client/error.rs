@@ -1,6 +1,6 @@
 //! Pure: classifies errors for retries, and converts them into the errors that callers see.
 
-use dfs_core::error::{Code, Error};
+use dfs_core::error::{Code, Error, Reason};
 
 /// Returns true for failures that a retry may resolve.
 pub(crate) fn is_transient(error: &Error) -> bool {
@@ -26,4 +26,13 @@ pub(crate) fn unexpected_response(what: &str) -> Error {
         "unexpected response from the node (expected {what})"
     ))
     .hint("the node may be running a different version of dfs")
+}
+
+/// Returns whether a read failed because of the mode of a file or directory, so that other paths may
+/// still be readable. Other `denied` errors, as for a removed user, concern every path.
+pub fn lacks_permission(error: &Error) -> bool {
+    matches!(
+        error.reason,
+        Some(Reason::NoReadPermission | Reason::NoSearchPermission { .. })
+    )
 }

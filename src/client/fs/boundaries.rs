@@ -3,8 +3,8 @@
 
 use crate::client::Client;
 use crate::conn::retry::{Backoff, Retry};
-use crate::error::user_error;
-use dfs_core::error::{Code, Error, Result};
+use crate::error::{lacks_permission, user_error};
+use dfs_core::error::{Code, Error, Reason, Result};
 use dfs_core::types::{DfsPath, FileId, Kind, Name, ReadLevel, RecursiveStats};
 use dfs_proto::EntryInfo;
 use futures::{StreamExt, stream};
@@ -15,7 +15,8 @@ const CONCURRENT_REQUESTS_MAX: usize = 16;
 impl Client {
     /// Adds the recursive stats of all shards below `path` to `info`, the result of a
     /// [`stat`](Client::stat) of that path. Anything but a directory is returned unchanged. The
-    /// shards are read separately, so the sum is not one point in time.
+    /// shards are read separately, so the sum is not one point in time. It lacks the shards that
+    /// the user may not read.
     ///
     /// # Errors
     /// `unavailable` if not all of these shards are known and respond within the client's timeout.
@@ -25,18 +26,31 @@ impl Client {
         info: EntryInfo,
         level: ReadLevel,
     ) -> Result<EntryInfo> {
-        let mut info = info;
+        Ok(self.with_readable_child_shards(path, info, level).await?.0)
+    }
+
+    /// Like [`Client::with_child_shards`], and also returns a `denied` error for each shard that
+    /// the sum lacks. Fails in the same way.
+    pub async fn with_readable_child_shards(
+        &self,
+        path: &DfsPath,
+        mut info: EntryInfo,
+        level: ReadLevel,
+    ) -> Result<(EntryInfo, Vec<Error>)> {
         let mut retry = Retry::within(self.core.timeout).with_warning();
         loop {
             let EntryInfo::Dir(dir) = &mut info else {
-                return Ok(info);
+                return Ok((info, Vec::new()));
             };
             if dir.stats.mounts == 0 {
-                return Ok(info);
+                return Ok((info, Vec::new()));
             }
-            let (mut stats, mut shards) = (dir.stats, 0);
+            let (mut stats, mut shards, mut denied) = (dir.stats, 0, Vec::new());
             for root in self.child_shard_stats(path, level).await? {
-                stats = stats.zip(root, u64::wrapping_add);
+                match root {
+                    Ok(root) => stats = stats.zip(root, u64::wrapping_add),
+                    Err(error) => denied.push(error),
+                }
                 shards += 1;
             }
             // The sum is complete if there is one shard for each mount point counted at any level.
@@ -44,7 +58,7 @@ impl Client {
                 // A mount point counts as an entry, but not as a directory.
                 stats.dirs += shards;
                 dir.stats = stats;
-                return Ok(info);
+                return Ok((info, denied));
             }
             let cause = Error::unavailable("not all of its child shards are known yet").at(path);
             let paused = retry
@@ -57,28 +71,35 @@ impl Client {
         }
     }
 
-    /// Returns the recursive stats of the root of each known shard below a directory.
+    /// Returns the recursive stats of the root of each known shard below a directory, or the reason
+    /// why the user may not have them. Shards below such a root are left out.
     async fn child_shard_stats(
         &self,
         path: &DfsPath,
         level: ReadLevel,
-    ) -> Result<Vec<RecursiveStats>> {
+    ) -> Result<Vec<Result<RecursiveStats>>> {
         let all = self.core.pool.routes(|routes| routes.all()).into_iter();
-        let below = all.map(|(root, _)| root);
+        // Ancestors come first.
+        let below = all.rev().map(|(root, _)| root);
         let below = below.filter(|root| root != path && root.is_at_or_below(path));
-        let fetch = |root: DfsPath| async move { self.stat(&root, level).await };
+        let fetch = |root: DfsPath| async move { (self.stat(&root, level).await, root) };
         let mut responses = stream::iter(below)
             .map(fetch)
-            .buffer_unordered(CONCURRENT_REQUESTS_MAX);
-        let mut stats = Vec::new();
-        while let Some(found) = responses.next().await {
-            match found {
-                Ok(EntryInfo::Dir(root)) => stats.push(root.stats),
+            .buffered(CONCURRENT_REQUESTS_MAX);
+        let (mut stats, mut unreadable) = (Vec::new(), Vec::new());
+        while let Some((found, root)) = responses.next().await {
+            let found = match found {
+                _ if unreadable.iter().any(|above| root.is_at_or_below(above)) => continue,
+                Ok(EntryInfo::Dir(dir)) if dir.is_readable() => Ok(dir.stats),
+                Ok(EntryInfo::Dir(_)) => Err(Reason::NoReadPermission.at(&root)),
+                Err(error) if lacks_permission(&error) => Err(error),
                 // Renamed or removed since the routes were fetched.
-                Ok(_) => {}
-                Err(error) if error.code == Code::NotFound => {}
+                Ok(_) => continue,
+                Err(error) if error.code == Code::NotFound => continue,
                 Err(error) => return Err(error),
-            }
+            };
+            unreadable.extend(found.is_err().then_some(root));
+            stats.push(found);
         }
         Ok(stats)
     }

@@ -5,14 +5,17 @@ use crate::transfer::local::changed_error;
 use crate::transfer::report::{NotKept, TreeReport};
 use crate::upload::attrs::Fidelity;
 use crate::upload::options::Overwrite;
+use crate::upload::read_only::{OWNER_RIGHTS, chmod};
 use crate::upload::walk::LocalEntry;
 use crate::upload::writer::Writer;
 use dfs_core::error::{Code, Error, Reason, Result};
 use dfs_core::types::{Kind, Precondition, ReadLevel, SET_ID_BITS};
-use dfs_proto::{AttrChanges, EntryInfo, Op, OpOutput, Removal};
+use dfs_proto::{AttrChanges, EntryInfo, ModeChange, Op, OpOutput, Removal};
 use parking_lot::Mutex;
 use std::collections::HashSet;
 use std::os::unix::fs::MetadataExt;
+
+const OWNER_WRITE: u16 = 0o200;
 
 pub(super) struct Push<'a> {
     writer: Writer<'a>,
@@ -27,6 +30,7 @@ impl<'a> Push<'a> {
     }
 
     pub(super) async fn copy(&self, items: Vec<Item>) -> Result<TreeReport> {
+        self.make_writable(&items).await?;
         let read = move || items.iter().map(upload_of).collect::<Vec<_>>();
         let mut uploads = Vec::new();
         for upload in self.writer.client.core.env.run_blocking(read).await {
@@ -40,6 +44,27 @@ impl<'a> Push<'a> {
             }
         }
         self.writer.put_entries(uploads).await
+    }
+
+    /// Lets the user change those remote files and directories that are the user's own and
+    /// read-only. They get the mode of their source with the change, or after it.
+    pub(super) async fn make_writable(&self, items: &[Item]) -> Result<()> {
+        let client = self.writer.client;
+        let (user, is_admin) = client.with_hello(|hello| (hello.user.0, hello.admin));
+        let grant = |item: &Item| {
+            let (remote, path) = (item.remote.as_ref()?, item.path.as_ref().ok()?);
+            let set = match remote.kind {
+                Kind::Dir => OWNER_RIGHTS,
+                Kind::File => OWNER_WRITE,
+                _ => return None,
+            };
+            let is_needed = !is_admin && remote.owner.0 == user && remote.mode & set != set;
+            let mode = ModeChange { clear: 0, set };
+            is_needed.then(|| chmod(path.clone(), item.precondition(), mode))
+        };
+        let ops = items.iter().filter_map(grant).collect();
+        // If an entry stays read-only, the change that follows reports that.
+        self.writer.send_unnamed(ops).await.map(drop)
     }
 
     pub(super) async fn set_attrs(&self, items: Vec<Item>) -> Result<Vec<Result<NotKept>>> {
@@ -71,7 +96,11 @@ impl<'a> Push<'a> {
                     true => Removal::EmptyDir,
                     false => Removal::File,
                 },
-                precondition: item.precondition(),
+                precondition: match item.precondition() {
+                    // The ETag is withheld, but removing a file needs no permission on it.
+                    Precondition::Matches(etag) if etag.version.0 == 0 => Precondition::Is(etag.id),
+                    precondition => precondition,
+                },
                 purge: false,
             })
         };
@@ -93,7 +122,7 @@ impl<'a> Push<'a> {
         let mkdir = Op::Mkdir {
             path: path.clone(),
             parents: false,
-            attrs: AttrChanges::mode(mode & !SET_ID_BITS),
+            attrs: AttrChanges::mode(mode & !SET_ID_BITS | OWNER_RIGHTS),
         };
         let id = match client.change(mkdir, &self.writer.options.op).await {
             Ok(made) => made.done.etag.id,

@@ -41,7 +41,7 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
     let path = DfsPath::parse(&args.path)?;
     let client = cx.connect().await?;
     let info = client.stat(&path, ReadLevel::Linearizable).await?;
-    let groups = client.status().await?.groups;
+    let groups = client.shards().await?;
     let shard = shard_of(&groups, &path).ok_or_else(|| {
         Error::unavailable("the shard of this path is not known yet")
             .at(&path)

@@ -98,7 +98,7 @@ struct SplitJson<'a> {
 pub async fn run(args: Args, cx: &Context) -> Outcome {
     let client = cx.connect().await?;
     let request = match args.verb {
-        Verb::Ls => return show(cx, &client.status().await?.groups),
+        Verb::Ls => return show(cx, &client.shards().await?),
         Verb::Split { path } => AdminRequest::SplitShard(DfsPath::parse(&path)?),
         Verb::Merge { path } => AdminRequest::MergeShard(DfsPath::parse(&path)?),
         Verb::Transfer { shard, to } => AdminRequest::TransferShard {

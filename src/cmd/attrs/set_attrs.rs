@@ -3,7 +3,7 @@
 use crate::output::error::Outcome;
 use crate::support::changes::{Change, Sender};
 use crate::support::walk::{ClientLister, Step, Walk};
-use dfs_client::{Client, ListOptions};
+use dfs_client::{Client, ListOptions, lacks_permission};
 use dfs_core::error::{Code, Result};
 use dfs_core::types::{DfsPath, Kind, Precondition, ReadLevel};
 use dfs_proto::{AttrChanges, EntryInfo, Op};
@@ -51,16 +51,40 @@ pub async fn set_each(
             continue;
         }
         let mut walk = Walk::new(lister(client), path, None);
-        while let Some(step) = walk.next().await? {
-            if let Step::Entry(visit) = step
-                && let Some(change) = change(visit.path, &visit.info)
-            {
-                sender.expect(1);
-                sender.push(change).await?;
+        let mut is_closed = is_unreadable_dir(&info);
+        loop {
+            // The change of a directory may be what lets the user list it.
+            if std::mem::take(&mut is_closed) {
+                sender.flush().await?;
+            }
+            match walk.next().await {
+                Ok(None) => break,
+                Ok(Some(Step::Leave)) => {}
+                Ok(Some(Step::Entry(visit))) => {
+                    is_closed = is_unreadable_dir(&visit.info);
+                    if let Some(change) = change(visit.path, &visit.info) {
+                        sender.expect(1);
+                        sender.push(change).await?;
+                    }
+                }
+                Ok(Some(Step::Denied(error))) => {
+                    sender.expect(1);
+                    sender.fail(*error)?;
+                }
+                Err(error) if lacks_permission(&error) => {
+                    sender.expect(1);
+                    sender.fail(error)?;
+                    break;
+                }
+                Err(error) => return Err(error.into()),
             }
         }
     }
     sender.finish().await
+}
+
+fn is_unreadable_dir(info: &EntryInfo) -> bool {
+    matches!(info, EntryInfo::Dir(dir) if !dir.is_readable())
 }
 
 fn lister(client: &Client) -> ClientLister {

@@ -8,7 +8,7 @@ use crate::output::entry::{LineStyle, base_name};
 use crate::output::error::Outcome;
 use crate::support::context::Context;
 use crate::support::listing::{Listing, ListingFormat};
-use crate::support::walk::{ClientLister, Step, Walk};
+use crate::support::walk::{ClientLister, Denials, Step, Walk};
 use clap::ValueEnum;
 use dfs_client::ListOptions;
 use dfs_core::config::units::parse_duration;
@@ -28,6 +28,7 @@ dfs find / --type f --size +1GiB --older 30d";
 ///
 /// Prints the path of every entry that meets all conditions. If PATH is a directory, it is not
 /// listed itself. If PATH is a file, only that file is tested. Symbolic links are not followed.
+/// A directory that you may not read is reported and skipped, and the exit status is 10.
 #[derive(clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub struct Args {
@@ -96,8 +97,8 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
     let filter = filter(args, owner);
     let root = client.stat(&path, level).await.map_err(|e| e.at(&path))?;
     let mut listing = Listing::new(cx, &client, format);
-    listing.open(&path)?;
     if let EntryInfo::File(_) = root {
+        listing.open(&path)?;
         if filter.matches(base_name(&path), &root, now) {
             listing.entry(path.as_str(), &path, &root).await?;
         }
@@ -111,16 +112,22 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
     };
     let client = client.clone();
     let mut walk = Walk::new(ClientLister { client, options }, path.clone(), None);
+    let mut denials = Denials::new(cx.json());
     while let Some(step) = walk.next().await.map_err(|e| e.at(&path))? {
-        if let Step::Entry(visit) = step
-            && filter.matches(visit.name.as_str(), &visit.info, now)
-        {
-            listing
-                .entry(visit.path.as_str(), &visit.path, &visit.info)
-                .await?;
+        listing.open(&path)?;
+        match step {
+            Step::Entry(visit) if filter.matches(visit.name.as_str(), &visit.info, now) => {
+                listing
+                    .entry(visit.path.as_str(), &visit.path, &visit.info)
+                    .await?;
+            }
+            Step::Denied(error) => denials.report(&error),
+            Step::Entry(_) | Step::Leave => {}
         }
     }
-    listing.close(&EmptyTrailer {})
+    listing.open(&path)?;
+    listing.close(&EmptyTrailer {})?;
+    denials.finish()
 }
 
 fn filter(args: Args, owner: Option<Uid>) -> Filter {

@@ -5,7 +5,7 @@ use crate::output::error::Outcome;
 use crate::support::context::Context;
 use crate::support::draw_tree::TreeRenderer;
 use crate::support::listing::learn_names;
-use crate::support::walk::{ClientLister, Step, Walk};
+use crate::support::walk::{ClientLister, Denials, Step, Walk};
 use dfs_client::ListOptions;
 use dfs_core::types::DfsPath;
 
@@ -52,15 +52,18 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
         learn_names(&mut renderer.names, &client, &root).await?;
     }
     cx.out.write(|out| renderer.begin(out, &path, &root))?;
+    let mut denials = Denials::new(cx.json());
     while let Some(current) = step {
-        if let Step::Entry(visit) = &current {
-            learn_names(&mut renderer.names, &client, &visit.info).await?;
+        match &current {
+            Step::Entry(visit) => {
+                learn_names(&mut renderer.names, &client, &visit.info).await?;
+                cx.out.write(|out| renderer.entry(out, visit))?;
+            }
+            Step::Leave => cx.out.write(|out| renderer.leave(out))?,
+            Step::Denied(error) => denials.report(error),
         }
-        cx.out.write(|out| match &current {
-            Step::Entry(visit) => renderer.entry(out, visit),
-            Step::Leave => renderer.leave(out),
-        })?;
         step = walk.next().await?;
     }
-    cx.out.write(|out| renderer.end(out))
+    cx.out.write(|out| renderer.end(out))?;
+    denials.finish()
 }

@@ -67,7 +67,11 @@ pub fn render_status(overview: &Overview) -> String {
     let ring = format!(
         "ring: copies under-replicated {missing}, moving {moving}, lost {lost} ({counted})\n"
     );
-    format!("{text}\n{nodes}\n{shards}\n{ring}")
+    match status.groups.is_empty() {
+        // Only administrators see the shards.
+        true => format!("{text}\n{nodes}\n{ring}"),
+        false => format!("{text}\n{nodes}\n{shards}\n{ring}"),
+    }
 }
 
 fn or_dash(text: String) -> String {

@@ -2,11 +2,11 @@
 //! result. Failures are handled as `items` describes.
 
 use crate::args::globals::OpFlag;
-use crate::output::error::{Failure, Outcome};
+use crate::output::error::{Failure, Outcome, report};
 use crate::support::context::Context;
 use crate::support::items::{Items, record_end, show_changed};
 use dfs_client::{ChangeReport, Client, OpIds};
-use dfs_core::error::{Code, Error, Result};
+use dfs_core::error::{Code, Error, Reason, Result};
 use dfs_core::limits::BATCH_ITEMS_MAX;
 use dfs_core::types::DfsPath;
 use dfs_proto::Op;
@@ -88,6 +88,15 @@ impl<'a> Sender<'a> {
     /// Queues a change, after sending those before it if they fill a request.
     pub async fn push(&mut self, change: Change) -> Outcome {
         if self.pending.len() == BATCH_ITEMS_MAX {
+            self.flush().await?;
+        }
+        self.pending.push(change);
+        Ok(())
+    }
+
+    /// Sends the queued changes now, as one part of the command.
+    pub async fn flush(&mut self) -> Outcome {
+        if !self.pending.is_empty() {
             self.bind_pending(false).await?;
             if self.parts_sent == 0 {
                 self.client.begin_steps(&self.op.single()).await?;
@@ -97,7 +106,6 @@ impl<'a> Sender<'a> {
                 return Err(self.items.with_untried_count(error).into());
             }
         }
-        self.pending.push(change);
         Ok(())
     }
 
@@ -115,7 +123,9 @@ impl<'a> Sender<'a> {
     pub async fn finish(mut self) -> Outcome {
         self.bind_pending(true).await?;
         if self.parts_sent > 0 {
-            self.send_part().await?;
+            if !self.pending.is_empty() {
+                self.send_part().await?;
+            }
             self.items.finish()?;
             record_end(self.cx, self.client, self.op).await;
             return Ok(());
@@ -157,7 +167,7 @@ impl<'a> Sender<'a> {
         };
         let unavailable = results.iter().filter(|one| is_unavailable(one)).count();
         for (change, result) in part.iter().zip(results) {
-            match result {
+            match self.walk_if_needed(change, result, ids).await {
                 Ok(report) => {
                     self.items.record(Ok(()))?;
                     show_changed(self.cx, &change.path, change.from.as_ref(), &report)?;
@@ -172,6 +182,23 @@ impl<'a> Sender<'a> {
             }
         }
         Ok(unavailable)
+    }
+
+    /// Removes a tree entry by entry if its shard would not remove it in one step.
+    async fn walk_if_needed(
+        &self,
+        change: &Change,
+        result: Result<ChangeReport>,
+        ids: &OpIds,
+    ) -> Result<ChangeReport> {
+        match (result, &change.op) {
+            (Err(error), Op::Remove { path, purge, .. }) if error.is(Reason::NotOwnerOfTree) => {
+                let json = self.cx.json();
+                let on_failure = move |error: &Error| report(error, json);
+                Box::pin(self.client.remove_by_entry(path, *purge, ids, &on_failure)).await
+            }
+            (result, _) => result,
+        }
     }
 }
 

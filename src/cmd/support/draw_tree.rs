@@ -150,6 +150,7 @@ mod tests {
             match step {
                 Step::Entry(visit) => renderer.entry(&mut out, &visit).unwrap(),
                 Step::Leave => renderer.leave(&mut out).unwrap(),
+                Step::Denied(error) => panic!("{error}"),
             }
         }
         renderer.end(&mut out).unwrap();

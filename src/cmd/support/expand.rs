@@ -168,7 +168,8 @@ fn is_hidden(name: &Name) -> bool {
     name.as_str().starts_with('.')
 }
 
-/// Returns whether a read failed because the path is missing or leads through a file.
+/// Returns whether a read failed because the path is missing or leads through a file. As in
+/// a shell, a directory that the user may not read has no matches either.
 fn is_absent(error: &Error) -> bool {
-    matches!(error.code, Code::NotFound | Code::Conflict)
+    matches!(error.code, Code::NotFound | Code::Conflict) || dfs_client::lacks_permission(error)
 }

@@ -1,9 +1,10 @@
 //! The sort orders of `dfs ls`. Nothing is written before the first page arrives, so that a
 //! rejected listing leaves standard output empty.
 
+use crate::output::entry::Revision;
 use crate::output::error::Outcome;
 use crate::support::listing::{Listing, Trailer};
-use crate::support::walk::{ClientLister, Lister, Step, Walk};
+use crate::support::walk::{ClientLister, Denials, Lister, Step, Walk};
 use clap::ValueEnum;
 use dfs_client::{Client, ListOptions, Page};
 use dfs_core::error::Result;
@@ -22,16 +23,11 @@ pub enum Sort {
 }
 
 /// Lists a directory in name order, page by page.
-pub async fn by_name(
-    client: &Client,
-    path: &DfsPath,
-    options: ListOptions,
-    mut listing: Listing<'_>,
-) -> Outcome {
-    let mut pages = client.list(path, options);
-    let mut dir_version = None;
+pub async fn by_name(path: &DfsPath, options: ListOptions, mut listing: Listing<'_>) -> Outcome {
+    let mut pages = listing.pages(path, options, false);
+    let mut dir = None;
     while let Some(page) = pages.next_page().await.map_err(|e| e.at(path))? {
-        dir_version = Some(page.dir.version);
+        dir = Some(page.dir);
         listing.open(path)?;
         listing.page(path, &page.entries).await?;
     }
@@ -39,8 +35,10 @@ pub async fn by_name(
     let one_point_in_time = pages.one_point_in_time();
     let next = pages.next();
     listing.close(&Trailer {
-        dir_version,
+        revision: pages.cursor().map(Revision),
+        dir_version: dir.map(|dir| dir.version),
         one_point_in_time,
+        validator: dir.filter(|_| one_point_in_time).map(|dir| dir.to_string()),
         truncated: next.is_some(),
         next,
     })
@@ -48,7 +46,6 @@ pub async fn by_name(
 
 /// Lists a directory with the largest or newest entry first. Holds the directory in memory.
 pub async fn sorted(
-    client: &Client,
     path: &DfsPath,
     mut options: ListOptions,
     sort: Sort,
@@ -58,8 +55,9 @@ pub async fn sorted(
         .limit
         .take()
         .map_or(usize::MAX, |n| usize::try_from(n).unwrap_or(usize::MAX));
-    let mut all = client
-        .list_all(path, options)
+    let mut all = listing
+        .pages(path, options, false)
+        .all()
         .await
         .map_err(|e| e.at(path))?;
     sort_entries(&mut all.entries, sort);
@@ -69,8 +67,10 @@ pub async fn sorted(
     listing.page(path, &all.entries).await?;
     let one_point_in_time = all.one_point_in_time;
     listing.close(&Trailer {
+        revision: all.cursor.as_ref().map(Revision),
         dir_version: Some(all.dir.version),
         one_point_in_time,
+        validator: one_point_in_time.then(|| all.dir.to_string()),
         truncated,
         next: None,
     })
@@ -85,17 +85,29 @@ pub async fn recursive(
     mut listing: Listing<'_>,
 ) -> Outcome {
     let mut remaining = options.limit.take().unwrap_or(u64::MAX);
+    // The revision is taken before the walk, so that a watch from it misses nothing.
+    let first_entry = ListOptions {
+        limit: Some(1),
+        level: options.level,
+        ..ListOptions::default()
+    };
+    let mut start = listing.pages(path, first_entry, true);
+    if listing.has_trailer() {
+        start.next_page().await.map_err(|e| e.at(path))?;
+    }
     let lister = ClientLister {
         client: client.clone(),
         options,
     };
     let mut walk = Walk::new(SortedLister { lister, sort }, path.clone(), None);
+    let mut denials = Denials::new(listing.is_json());
     let truncated = loop {
         let step = walk.next().await.map_err(|e| e.at(path))?;
         listing.open(path)?;
         match step {
             None => break false,
             Some(Step::Leave) => {}
+            Some(Step::Denied(error)) => denials.report(&error),
             Some(Step::Entry(_)) if remaining == 0 => break true,
             Some(Step::Entry(visit)) => {
                 listing
@@ -106,11 +118,14 @@ pub async fn recursive(
         }
     };
     listing.close(&Trailer {
+        revision: start.cursor().map(Revision),
         dir_version: None,
         one_point_in_time: false,
+        validator: None,
         truncated,
         next: None,
-    })
+    })?;
+    denials.finish()
 }
 
 /// A `Lister` that returns each directory in the order `sort`.

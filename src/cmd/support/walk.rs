@@ -2,10 +2,12 @@
 //! for each directory on the current path. Used by `ls -R`, `tree`, `find`, `chmod -R` and others.
 //!
 //! A walk is not a point-in-time view: each page is read when the walk reaches it. A directory that
-//! is removed before the walk reaches it counts as empty.
+//! is removed before the walk reaches it counts as empty. So does one that the user may not read,
+//! after a [`Step::Denied`].
 
-use dfs_client::{Client, ListOptions, Page};
-use dfs_core::error::{Code, Result};
+use crate::output::error::{Failure, Outcome, report};
+use dfs_client::{Client, ListOptions, Page, lacks_permission};
+use dfs_core::error::{Code, Error, Result};
 use dfs_core::limits::DEPTH_MAX;
 use dfs_core::types::{DfsPath, Kind, Name};
 use dfs_proto::EntryInfo;
@@ -55,6 +57,34 @@ pub enum Step {
     Entry(Box<Visit>),
     /// The innermost open directory has no more entries.
     Leave,
+    /// The user may not list the innermost open directory, or the rest of it. `Leave` comes next.
+    Denied(Box<Error>),
+}
+
+/// Reports the directories that a walk may not read.
+pub struct Denials {
+    json: bool,
+    has_any: bool,
+}
+
+impl Denials {
+    pub fn new(json: bool) -> Denials {
+        let has_any = false;
+        Denials { json, has_any }
+    }
+
+    pub fn report(&mut self, error: &Error) {
+        self.has_any = true;
+        report(error, self.json);
+    }
+
+    /// Returns the result of the command: `partial` if anything was reported.
+    pub fn finish(self) -> Outcome {
+        match self.has_any {
+            true => Err(Failure::Reported(Code::Partial)),
+            false => Ok(()),
+        }
+    }
 }
 
 /// An entry that the walk visits.
@@ -102,7 +132,8 @@ impl<L: Lister> Walk<L> {
     /// Returns the next step, or `None` when the walk is complete.
     ///
     /// # Errors
-    /// The errors of the listing. A directory below the root that no longer exists is not an error.
+    /// The errors of the listing. A directory below the root that no longer exists, or that the
+    /// user may not read, is not an error.
     pub async fn next(&mut self) -> Result<Option<Step>> {
         if let Some(path) = self.pending.take() {
             let enter = self.stack.len() < self.depth_max;
@@ -113,7 +144,9 @@ impl<L: Lister> Walk<L> {
                 more: enter,
             });
         }
-        self.fill().await?;
+        if let Some(denied) = self.fill().await? {
+            return Ok(Some(Step::Denied(Box::new(denied))));
+        }
         let depth = self.stack.len();
         let Some(level) = self.stack.last_mut() else {
             return Ok(None);
@@ -136,17 +169,22 @@ impl<L: Lister> Walk<L> {
         }))))
     }
 
-    /// Reads the next page if the buffer of the current directory is empty.
-    async fn fill(&mut self) -> Result<()> {
+    /// Reads the next page if the buffer of the current directory is empty. Returns the error if
+    /// the user may not.
+    async fn fill(&mut self) -> Result<Option<Error>> {
         let below_root = self.stack.len() > 1;
         let Some(level) = self.stack.last_mut() else {
-            return Ok(());
+            return Ok(None);
         };
         while level.buffered.is_empty() && level.more {
             let page = match self.lister.page(&level.path, level.after.as_ref()).await {
                 Err(e) if below_root && e.code == Code::NotFound => {
                     level.more = false;
-                    return Ok(());
+                    return Ok(None);
+                }
+                Err(e) if below_root && lacks_permission(&e) => {
+                    level.more = false;
+                    return Ok(Some(e));
                 }
                 page => page?,
             };
@@ -156,7 +194,7 @@ impl<L: Lister> Walk<L> {
             level.buffered = page.entries;
             level.buffered.reverse();
         }
-        Ok(())
+        Ok(None)
     }
 }
 

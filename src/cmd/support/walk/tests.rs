@@ -2,7 +2,7 @@
 
 use crate::support::walk::{Lister, Step, Walk};
 use dfs_client::Page;
-use dfs_core::error::{Error, Result};
+use dfs_core::error::{Error, Reason, Result};
 use dfs_core::types::{DfsPath, DirTag, DirVersion, FileId, Kind, Name, WallTime};
 use dfs_proto::EntryInfo;
 use futures::FutureExt;
@@ -46,6 +46,9 @@ impl Lister for Model {
         path: &'a DfsPath,
         after: Option<&'a Name>,
     ) -> BoxFuture<'a, Result<Page>> {
+        if path.as_str().ends_with("/private") {
+            return std::future::ready(Err(Reason::NoReadPermission.at(path))).boxed();
+        }
         let page = self.children(path).map(|children| {
             let mut rest = children
                 .into_iter()
@@ -84,6 +87,7 @@ fn render_walk(model: Model, root: &str, depth: Option<usize>) -> Result<String>
                 out.push(format!("{}{}{end}", visit.depth, visit.path));
             }
             Step::Leave => out.push("<".into()),
+            Step::Denied(_) => out.push("denied".into()),
         }
     }
     Ok(out.join(" "))
@@ -109,6 +113,16 @@ fn a_depth_limit_shows_directories_and_does_not_enter_them() {
         render_walk(Model::of(&TREE), "/", Some(2)).unwrap(),
         "1/a 2/a/b < 2/a/d 2/a/e 2/a/f. < 1/g."
     );
+}
+
+#[test]
+fn a_walk_goes_on_after_a_directory_that_it_may_not_read() {
+    let tree = || Model::of(&["/private/", "/private/a", "/z"]);
+    assert_eq!(
+        render_walk(tree(), "/", None).unwrap(),
+        "1/private denied < 1/z."
+    );
+    assert!(render_walk(tree(), "/private", None).is_err());
 }
 
 #[test]
