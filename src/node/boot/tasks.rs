@@ -3,11 +3,13 @@
 //!
 //! The outcome of a simulation seed depends on the order in which the workers are spawned.
 
+use crate::auth::audit::log::AuditWorker;
 use crate::auth::ca::IdentityWorker;
 use crate::auth::unfinished_joins::UnfinishedJoinWorker;
 use crate::cluster::discovery::RootViewWorker;
 use crate::cluster::probe::ProbeWorker;
 use crate::cluster::reachability::ReachabilityWorker;
+use crate::meta::locks::wait::LockWaiterWorker;
 use crate::meta::maintenance::MaintenanceWorker;
 use crate::node::Node;
 use crate::placement::autosplit::AutosplitWorker;
@@ -92,6 +94,8 @@ pub(crate) fn start(node: &Arc<Node>) {
     runner.spawn(spawn, ReclaimWorker::new(node.replicas.clone()));
     runner.spawn(spawn, ReachabilityWorker::new(node.cluster.clone()));
     runner.spawn(spawn, UnfinishedJoinWorker::new(node.auth.clone()));
+    runner.spawn(spawn, AuditWorker::new(node.auth.audit().clone()));
+    runner.spawn(spawn, LockWaiterWorker(node.meta.clone()));
     if node.storage.chunk_store().has_chunk_dirs() {
         runner.spawn(spawn, DiskCheckWorker::new(node.repair.clone()));
         runner.spawn(spawn, DiskDrainWorker::new(node.repair.clone()));

@@ -2,18 +2,20 @@
 
 use crate::chunk::component::Chunks;
 use crate::cluster::component::Cluster;
+use crate::meta::lock_waiters::LockWaiters;
 use crate::replica::manager::Replicas;
 use crate::txn::coordinator::Coordinator;
 use dfs_env::Env;
 use std::sync::Arc;
 
-/// Serves the namespace requests of clients. It has no state of its own.
+/// Serves the namespace requests of clients.
 pub(crate) struct Meta {
     pub(super) env: Env,
     pub(super) replicas: Arc<Replicas>,
     pub(super) cluster: Arc<Cluster>,
     pub(super) chunks: Arc<Chunks>,
     pub(super) coordinator: Arc<Coordinator>,
+    pub(super) lock_waiters: LockWaiters,
 }
 
 impl Meta {
@@ -30,6 +32,7 @@ impl Meta {
             cluster,
             chunks,
             coordinator,
+            lock_waiters: LockWaiters::default(),
         })
     }
 }

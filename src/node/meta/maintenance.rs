@@ -1,6 +1,6 @@
 //! Background maintenance of the shards that this node leads, including removed ones. It purges
-//! deletions; drops released pages and expired uploads, pins, old versions, session slots and
-//! changelog rows; and requests new ids. It finds work with stale reads, which is safe because the
+//! deletions; drops released pages and expired uploads, pins, leases, old versions, session slots
+//! and changelog rows; and requests new ids. It finds work with stale reads, which is safe because the
 //! state machine validates each task again.
 //!
 //! Shards are served round-robin. Work that exceeds its time slice resumes as soon as the other
@@ -45,6 +45,9 @@ const CHANGELOG_BYTES_MAX: u64 = GIB;
 /// While a row waits for its time, the leader persists shard time once it is this far ahead of the
 /// stored value.
 const TIME_PERSIST_INTERVAL_MS: u64 = 3_600_000;
+/// The same while a lease is held, which a change of leader prolongs by the time that is not stored.
+/// Checked every `EXPIRY_INTERVAL`.
+const LEASE_TIME_LAG_MS_MAX: u64 = 10_000;
 /// Rows handled by one maintenance log entry.
 const ROWS_PER_ENTRY: u32 = 1_000;
 /// Timeout of a request for ids, during which other maintenance waits, and the time until the next
@@ -153,7 +156,7 @@ impl SweepSchedule {
 
 /// The leader's maintenance state for one shard.
 struct ShardMaintenance {
-    sweeps: [SweepSchedule; 4],
+    sweeps: [SweepSchedule; 5],
     next_expiry_at: Duration,
     next_version_scan_at: Duration,
     next_id_request_at: Duration,
@@ -164,6 +167,8 @@ struct ShardMaintenance {
     last_applied: u64,
     /// `Header::next_deletion` at that time.
     last_deletion: u64,
+    /// `Header::fence` at that time. Each new lease raises it.
+    last_fence: u64,
 }
 
 impl Default for ShardMaintenance {
@@ -172,6 +177,7 @@ impl Default for ShardMaintenance {
             Expiring::Deletions { now: false },
             Expiring::Uploads,
             Expiring::Pins,
+            Expiring::Leases,
             Expiring::Released,
         ];
         ShardMaintenance {
@@ -182,6 +188,7 @@ impl Default for ShardMaintenance {
             version_scan: None,
             last_applied: 0,
             last_deletion: 0,
+            last_fence: 0,
         }
     }
 }
@@ -215,8 +222,15 @@ impl ShardMaintenance {
             if !trim_history(env, shard, &header).await? {
                 (self.next_expiry_at, more) = (now, true);
             }
-            let waits = self.sweeps.iter().any(|sweep| sweep.next_due.is_some());
-            if waits && time.since(header.time) > TIME_PERSIST_INTERVAL_MS {
+            let waiting = self.sweeps.iter().filter(|sweep| sweep.next_due.is_some());
+            let lag_max = waiting.map(|sweep| match sweep.rows {
+                Expiring::Leases => LEASE_TIME_LAG_MS_MAX,
+                _ => TIME_PERSIST_INTERVAL_MS,
+            });
+            if lag_max
+                .min()
+                .is_some_and(|max| time.since(header.time) > max)
+            {
                 // Persist shard time; the next leader continues from the stored value.
                 shard.proposer.barrier().await?;
             }
@@ -238,10 +252,12 @@ impl ShardMaintenance {
                     Expiring::Deletions { .. } => header.next_deletion != self.last_deletion,
                     // Any entry may release pages or a pin, or shorten the delay.
                     Expiring::Released => applied != self.last_applied,
+                    Expiring::Leases => header.fence != self.last_fence,
                     Expiring::Uploads | Expiring::Pins => false,
                 };
         }
         (self.last_applied, self.last_deletion) = (applied, header.next_deletion);
+        self.last_fence = header.fence;
     }
 
     /// Gets the shard's next range of ids from the root group, once half of a range is left. A

@@ -4,9 +4,12 @@
 //! - `read`, `write`: namespace reads and mutations.
 //! - `validate`: the checks before a mutation; `embedded`: turns its embedded content into chunks.
 //! - `content`: opens file versions, and serves their extents and pins by ticket.
+//! - `renewal`: renews those tickets, after checking the permissions again.
 //! - `origin`: finds records by id, in whichever shard splits have left them.
 //! - `lookup`: finds the replies to earlier requests.
 //! - `uploads`: tickets and proofs for uploads.
+//! - `locks`: serves the waiters for locks, and says who holds one; `lock_waiters`: their queues.
+//! - `watch`: the polls of watchers, and listings with the revision to watch from.
 //! - `locate`: the routes to shards and the owners of chunks.
 //! - `maintenance`, `sweep`: the background task that purges and expires records.
 
@@ -14,11 +17,15 @@ pub(crate) mod component;
 mod content;
 mod embedded;
 mod locate;
+mod lock_waiters;
+pub(crate) mod locks;
 mod lookup;
 pub(crate) mod maintenance;
 mod origin;
 mod read;
+mod renewal;
 pub(crate) mod sweep;
 mod uploads;
 mod validate;
+mod watch;
 pub(crate) mod write;

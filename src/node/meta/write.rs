@@ -9,9 +9,9 @@ use crate::meta::validate::{count_extents, needs_space, validate_mutation, verif
 use crate::replica::clock::Leadership;
 use crate::replica::handle::Group;
 use dfs_core::codec;
-use dfs_core::error::{Code, Error, Result};
-use dfs_core::types::{Ack, ChunkHash, Epoch, GroupId, SessionId, ShardTime, UploadId};
-use dfs_proto::{ClientResponse, Mutation, Op, OpResult, Proof};
+use dfs_core::error::{Code, Error, Reason, Result};
+use dfs_core::types::{Ack, ChunkHash, Epoch, GroupId, ReadLevel, SessionId, ShardTime, UploadId};
+use dfs_proto::{ClientResponse, LockTokens, Mutation, Op, OpResult, Proof};
 use dfs_shard::schema::command::{CHUNK_PIN_MS, Request};
 use dfs_shard::schema::cross_shard::CrossShard;
 use std::collections::BTreeMap;
@@ -56,6 +56,7 @@ impl Meta {
         let shard = self.replicas.shard(shard)?;
         ensure_leader(&shard)?;
         validate_mutation(&mutation)?;
+        ensure_leases_supported(&shard, &mutation).await?;
         mutation.session = user_scoped_session(caller, mutation.session);
         let request = Request {
             mutation,
@@ -68,6 +69,11 @@ impl Meta {
             Ok(()) => self.execute(caller, &shard, &request, ack).await?,
             Err(error) => cached_reply_or(&shard, &request, error).await?,
         };
+        for (op, result) in ops.iter().zip(&results) {
+            if let (Op::Lease(op), Ok(_)) = (op, result) {
+                self.lock_waiters.note_executed(shard.id, caller.uid, op);
+            }
+        }
         let reserved = ops.iter().zip(&results);
         let tickets = reserved
             .filter_map(|(op, result)| upload_of(op).filter(|_| result.is_ok()))
@@ -97,6 +103,12 @@ impl Meta {
             .await?;
         let mut tries = 0;
         loop {
+            if has_lease_ops(&request.mutation)
+                && let Some(results) =
+                    Box::pin(self.reject_newcomer(caller, shard, request)).await?
+            {
+                return Ok((results, shard.applied_time()));
+            }
             let attempt = match self.start_attempt(shard, request.clone(), ack).await {
                 Ok(attempt) => attempt,
                 Err(error) => return cached_reply_or(shard, request, error).await,
@@ -228,6 +240,24 @@ impl Meta {
     }
 }
 
+/// Rejects lease operations and lock tokens while the shard may have a replica that cannot decode the
+/// former and would ignore the latter.
+async fn ensure_leases_supported(shard: &Group, mutation: &Mutation) -> Result<()> {
+    let has_lease_op = mutation.ops.iter().any(|op| matches!(op, Op::Lease(_)));
+    let needs_leases = has_lease_op || mutation.extensions.contains::<LockTokens>();
+    if !needs_leases || shard.applied_header()?.checks_access() {
+        return Ok(());
+    }
+    // A new leader may not have applied the upgrade yet.
+    let header = shard.read(ReadLevel::Linearizable, |view| {
+        dfs_shard::read::header(view)
+    });
+    match header.await?.checks_access() {
+        true => Ok(()),
+        false => Err(Reason::LeasesUnsupported.into()),
+    }
+}
+
 /// Returns the cached reply of a request that could not be proposed, or else the reason. A retry
 /// needs neither proofs nor chunks, because it creates no references.
 async fn cached_reply_or(shard: &Group, request: &Request, error: Error) -> Result<Applied> {
@@ -264,6 +294,10 @@ pub(super) fn user_scoped_session(caller: &Caller, session: SessionId) -> Sessio
     let mut own = [0; 16];
     own.copy_from_slice(&hasher.finalize().as_bytes()[..16]);
     SessionId(own)
+}
+
+fn has_lease_ops(mutation: &Mutation) -> bool {
+    mutation.ops.iter().any(|op| matches!(op, Op::Lease(_)))
 }
 
 /// Returns the upload that an operation starts.

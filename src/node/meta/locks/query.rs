@@ -1,0 +1,85 @@
+//! Handlers for the requests that ask who holds a lock.
+
+use crate::caller::Caller;
+use crate::meta::component::Meta;
+use crate::replica::handle::Group;
+use dfs_core::error::{Code, Result};
+use dfs_core::types::{DfsPath, FileId, GroupId, LeaseId, ReadLevel, ShardTime};
+use dfs_proto::{ClientResponse, FileLocation, LeaseInfo, LeaseOp, LockInfo, LockScope};
+use dfs_shard::ops::leases;
+use dfs_store::KeyspaceRead;
+
+impl Meta {
+    /// Returns the lock on each of the first paths, as far as the shard of the first owns them.
+    pub(crate) async fn locks(
+        &self,
+        caller: &Caller,
+        paths: Vec<(DfsPath, LockScope)>,
+        level: ReadLevel,
+    ) -> Result<ClientResponse> {
+        let Some((path, scope)) = paths.first() else {
+            return Ok(ClientResponse::Locks(Vec::new()));
+        };
+        let shard = self.shard_to_read(&scope.dir_of(path), level)?;
+        let (user, now) = (caller.principal(), shard_time(&shard));
+        let read = move |view: &dyn KeyspaceRead| {
+            let mut found = Vec::with_capacity(paths.len());
+            for (path, scope) in &paths {
+                found.push(match leases::lock_on(view, &user, path, *scope, now) {
+                    Ok(lease) => lease.map(|lease| lock_info(lease, now)),
+                    Err(error) => match error.code {
+                        Code::NotFound | Code::Conflict | Code::Denied | Code::Usage => None,
+                        Code::Redirect if !found.is_empty() => break,
+                        _ => return Err(error),
+                    },
+                });
+            }
+            Ok(found)
+        };
+        Ok(ClientResponse::Locks(shard.read_names(level, read).await?))
+    }
+
+    /// Returns where a shard has last seen a file with one of the caller's advisory locks.
+    pub(super) async fn locate_file(
+        &self,
+        caller: &Caller,
+        shard: GroupId,
+        (file, id): (FileId, LeaseId),
+    ) -> Result<Option<FileLocation>> {
+        self.cluster.ensure_quorum(shard)?;
+        let shard = self.replicas.shard(shard)?;
+        let (user, now) = (caller.uid, shard_time(&shard));
+        let read = move |view: &dyn KeyspaceRead| leases::locate_file(view, user, file, id, now);
+        shard.read_names(ReadLevel::Linearizable, read).await
+    }
+}
+
+/// Returns a lease that keeps the caller from locking now.
+///
+/// # Errors
+/// Any other rejection that the operation would get, such as `denied`.
+pub(super) async fn blocker(
+    shard: &Group,
+    caller: &Caller,
+    op: LeaseOp,
+) -> Result<Option<LockInfo>> {
+    let (user, now) = (caller.principal(), shard_time(shard));
+    let read = move |view: &dyn KeyspaceRead| leases::blocker(view, &user, &op, now);
+    let lease = shard.read_names(ReadLevel::Linearizable, read).await?;
+    Ok(lease.map(|lease| lock_info(lease, now)))
+}
+
+/// Returns the time with which the leader would stamp an entry now, so a lease ends on time even if
+/// the shard logs nothing. On a follower it is the time of the last entry.
+fn shard_time(shard: &Group) -> ShardTime {
+    shard.proposer.time().max(shard.applied_time())
+}
+
+fn lock_info(lease: LeaseInfo, now: ShardTime) -> LockInfo {
+    LockInfo {
+        holder: lease.holder,
+        fence: lease.fence,
+        remaining_ms: lease.expires.since(now),
+        held: lease.held,
+    }
+}
