@@ -14,7 +14,7 @@ use crate::state::watermarks::ReadWatermarks;
 use dfs_core::error::{Code, Result};
 use dfs_core::limits::EMBEDDED_BYTES_MAX;
 use dfs_env::Env;
-use dfs_proto::HelloResponse;
+use dfs_proto::{HelloResponse, LockToken};
 use parking_lot::Mutex;
 use std::sync::Arc;
 use std::time::Duration;
@@ -24,6 +24,8 @@ use tokio::time::Instant;
 #[derive(Clone)]
 pub struct Client {
     pub(crate) core: Arc<Core>,
+    /// The tokens that its changes carry; `None` for none.
+    lock_tokens: Option<Arc<[LockToken]>>,
 }
 
 /// The state that all clones of a client share.
@@ -107,6 +109,22 @@ impl Client {
         self.with_hello(HelloResponse::clone)
     }
 
+    /// Returns a clone whose changes carry exactly these tokens, at most
+    /// `limits::REQUEST_TOKENS_MAX`. A change that one of them covers commits only while that lease
+    /// is held, and else fails with `locked`. Other changes ignore them.
+    pub fn with_lock_tokens(&self, tokens: impl IntoIterator<Item = LockToken>) -> Client {
+        let tokens = Vec::from_iter(tokens);
+        Client {
+            core: self.core.clone(),
+            lock_tokens: (!tokens.is_empty()).then(|| tokens.into()),
+        }
+    }
+
+    /// Returns the tokens that this client's changes carry.
+    pub fn lock_tokens(&self) -> &[LockToken] {
+        self.lock_tokens.as_deref().unwrap_or_default()
+    }
+
     /// Reads from the cached hello response without cloning it.
     pub(crate) fn with_hello<T>(&self, read: impl FnOnce(&HelloResponse) -> T) -> T {
         let cached = self.core.pool.hello(read);
@@ -128,7 +146,8 @@ impl Core {
             {
                 Ok(_) => {
                     let core = Arc::new(core);
-                    return Ok(Client { core });
+                    let lock_tokens = None;
+                    return Ok(Client { core, lock_tokens });
                 }
                 Err(error) if error.code == Code::Unavailable => {
                     retry.pause(&*core.env.rng, error, Backoff::Normal).await?;

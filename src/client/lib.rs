@@ -40,8 +40,10 @@
 //! | module | contents |
 //! |---|---|
 //! | `handle/` | [`FileHandle`]: positional reads and writes, with read-ahead and a cache |
+//! | `lock/` | [`LockGuard`] and [`RangeLocks`]: leases that are renewed in the background |
 //! | `sync/` | [`Client::sync`]: compares two trees, and copies only what differs |
 //! | `upload/`, `download/` | `put_*`; `get_*` and `cat`: parallel, verified and resumable |
+//! | `watch/` | [`Client::watch`]: the changes of a tree, in order, from a cursor |
 //! | `fs/`, `admin` | namespace reads and changes; cluster status and administration |
 //! | `version/`, `local/` | an open, pinned file version; safe writes below a local directory |
 //! | `transfer/` | what uploads and downloads share: reports, hashing, the memory window |
@@ -59,8 +61,9 @@
 //! status`. That slot is never used again.
 //!
 //! # Node selection
-//! Changes and linearizable reads go to the shard's leader. Stale reads go to any replica and are
-//! monotonic for each client. Chunks go to and come from their owners. The client abandons an
+//! Changes and linearizable reads go to the shard's leader. Follower and bounded reads go to its
+//! nearest followers, and stale reads to any replica; all are monotonic for each client.
+//! Chunks go to and come from their owners. The client abandons an
 //! unresponsive node only for one that is known to be better, never on a guess, and treats the
 //! requests sent to it as possibly executed.
 //!
@@ -83,6 +86,7 @@ mod fs;
 mod handle;
 mod in_flight;
 mod local;
+mod lock;
 mod options;
 mod report;
 mod rpc;
@@ -95,17 +99,20 @@ mod tests;
 mod transfer;
 mod upload;
 mod version;
+mod watch;
 
 pub use client::Client;
 #[cfg(any(test, feature = "testing"))]
 pub use conn::transport::Bind;
 pub use download::GetOptions;
+pub use error::lacks_permission;
 pub use fs::accounts::AccountNames;
 pub use fs::batch::{BatchContent, BatchError, BatchOp};
 pub use fs::list::Pages;
 pub use handle::{CacheStats, ChunkCache, FileHandle, HandleOptions};
 pub use in_flight::{InFlightChanges, PendingChange};
 pub use local::remove_part_files;
+pub use lock::{LockGuard, LockOptions, RangeLocks};
 pub use options::{ConnectOptions, ListOptions, OpIds};
 pub use report::{ChangeReport, Listing, OpState, Page};
 pub use rpc::mutate::op_status_hint;
@@ -115,16 +122,18 @@ pub use transfer::progress::{NoProgress, Progress};
 pub use transfer::report::{GetReport, NotKept, PutReport, TreeReport};
 pub use upload::options::{Overwrite, PutOptions};
 pub use upload::walk::{LocalEntry, LocalWalk, Walked};
+pub use watch::stream::{Watch, WatchOptions};
 
 // What the signatures above mention, so that a program needs no other crate of the workspace.
-pub use dfs_core::error::{Code, Error, Reason, Result};
+pub use dfs_core::error::{Code, Error, Reason, Result, WatchEnd};
 pub use dfs_core::{limits, types};
 pub use dfs_env::Env;
 pub use dfs_env::real::env as real_env;
 pub use dfs_identity::{Identity, default_identity_path};
 pub use dfs_net::ClientTls;
+pub use dfs_proto::watch::{Cursor, EventKind, WatchEvent};
 pub use dfs_proto::{
-    Accounts, AttrChanges, Body, Data, DeletedInfo, DirInfo, Edit, Effect, EntryInfo,
-    HelloResponse, ModeChange, Op, OpOutput, OpResult, Rejection, Removal, Target, Write,
-    XattrChange,
+    Accounts, AttrChanges, Body, ByteRange, Data, DeletedInfo, DirInfo, Edit, Effect, EntryInfo,
+    Held, HelloResponse, LockInfo, LockScope, LockToken, ModeChange, Op, OpOutput, OpResult,
+    RangeMode, Rejection, Removal, StatTag, Target, Write, XattrChange,
 };

@@ -3,10 +3,12 @@
 //! Changes that fit in one request are sent as edits, so a commit costs what it changes. Otherwise
 //! the entire content is composed again, which names the unchanged chunks but does not move them.
 
+use crate::client::Client;
 use crate::download::piece::{Piece, Source};
 use crate::handle::dirty::{Dirty, Span};
 use crate::handle::file::{FileHandle, release};
 use crate::handle::reader::Reader;
+use crate::lock::RangeLocks;
 use crate::transfer::progress::NoProgress;
 use crate::upload::commit::PendingWrite;
 use crate::upload::compose::{Composer, PENDING_EXTENTS_MAX};
@@ -17,6 +19,7 @@ use dfs_core::error::{Reason, Result};
 use dfs_core::limits::{BATCH_ITEMS_MAX, EMBEDDED_BYTES_MAX};
 use dfs_core::types::{DfsPath, ETag, Extent, Precondition, ReadLevel};
 use dfs_proto::Body;
+use dfs_proto::LockToken;
 use futures::TryStreamExt;
 use std::ops::Range;
 
@@ -34,7 +37,23 @@ impl FileHandle {
     pub async fn commit(&mut self) -> Result<ETag> {
         match self.etag {
             Some(etag) if !self.has_changes => Ok(etag),
-            replaced => self.commit_to(self.path.clone(), replaced).await,
+            replaced => self.commit_to(self.path.clone(), replaced, None).await,
+        }
+    }
+
+    /// Like [`commit`](FileHandle::commit), but only while the shard still has the lease of these
+    /// advisory locks. A writer that was frozen past its lease thus cannot commit into the
+    /// transaction of the next holder. If they hold no range, it is an ordinary commit.
+    ///
+    /// # Errors
+    /// Also `locked` if the lease is lost.
+    pub async fn commit_under(&mut self, locks: &RangeLocks) -> Result<ETag> {
+        let path = self.path.clone();
+        // A token covers only its path, and the locks may not know of a rename yet.
+        let token = locks.token().map(|token| LockToken { path, ..token });
+        match self.etag {
+            Some(etag) if !self.has_changes => Ok(etag),
+            replaced => self.commit_to(self.path.clone(), replaced, token).await,
         }
     }
 
@@ -44,11 +63,19 @@ impl FileHandle {
     /// # Errors
     /// `exists` if the name is taken. After any error the handle is as it was.
     pub async fn commit_as(&mut self, path: &DfsPath) -> Result<ETag> {
-        self.commit_to(path.clone(), None).await
+        self.commit_to(path.clone(), None, None).await
     }
 
-    async fn commit_to(&mut self, path: DfsPath, replaced: Option<ETag>) -> Result<ETag> {
-        let etag = self.write(&path, replaced).await.map_err(|e| e.at(&path))?;
+    async fn commit_to(
+        &mut self,
+        path: DfsPath,
+        replaced: Option<ETag>,
+        token: Option<LockToken>,
+    ) -> Result<ETag> {
+        let tokens = self.client.lock_tokens().iter().cloned().chain(token);
+        let client = self.client.with_lock_tokens(tokens);
+        let written = self.write(&client, &path, replaced).await;
+        let etag = written.map_err(|e| e.at(&path))?;
         (self.path, self.etag, self.has_changes) = (path, Some(etag), false);
         // If this fails, the old base and the dirty extents still add up to the same content.
         if let Err(error) = self.rebase(etag).await {
@@ -57,13 +84,18 @@ impl FileHandle {
         Ok(etag)
     }
 
-    async fn write(&mut self, path: &DfsPath, replaced: Option<ETag>) -> Result<ETag> {
+    async fn write(
+        &mut self,
+        client: &Client,
+        path: &DfsPath,
+        replaced: Option<ETag>,
+    ) -> Result<ETag> {
         self.dirty.coalesce();
         if self.dirty.memory_bytes() > EMBEDDED_BYTES_MAX {
             self.spill(path).await?;
         }
         let options = self.put_options();
-        let writer = Writer::new(&self.client, &options, &NoProgress);
+        let writer = Writer::new(client, &options, &NoProgress);
         let overwrite = replaced.map_or(Overwrite::IfAbsent, Overwrite::IfMatch);
         let target = WriteTarget::new(path, Placement::Replace(overwrite));
         let precondition = replaced.map_or(Precondition::Absent, Precondition::Matches);

@@ -275,6 +275,7 @@ impl Client {
                 // The attributes and the policy of a shard's root are in that shard; everything
                 // else is in the parent directory's shard.
                 (Op::SetAttrs { .. } | Op::SetPolicy { .. }, Some(path)) => routes.shard_of(path),
+                (Op::Lease(lease), Some(path)) if lease.enters_dir() => routes.shard_of(path),
                 (_, Some(path)) => routes.shard_of_entry(path),
                 (_, None) => GroupId::FIRST,
             };

@@ -14,7 +14,10 @@ use crate::state::sessions::SlotLease;
 use dfs_core::codec;
 use dfs_core::error::{Code, Error, Reason, Result};
 use dfs_core::types::{Extensions, Extent, GroupId, OpSeq, SessionId, SessionSlot, ShardTime};
-use dfs_proto::{ClientRequest, ClientResponse, Mutation, Op, OpResult, WriteTicket, is_rejected};
+use dfs_proto::{
+    ClientRequest, ClientResponse, LockToken, LockTokens, Mutation, Op, OpResult, WriteTicket,
+    is_rejected,
+};
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -167,7 +170,7 @@ impl Client {
 
     async fn send_with_retries(&self, request: Request<'_>) -> Result<Option<Reply>> {
         let Request { shard, change, .. } = request;
-        let frame = encode(request);
+        let frame = encode(request, self.lock_tokens());
         let transfer_time = Duration::from_secs(frame.len() as u64 / RATE_BYTES_MIN);
         let mut retry = Retry::within(self.core.timeout).with_warning();
         let (has_files, mut busy_wait) = (has_embedded_files(change), BusyWait::begin(&self.core));
@@ -306,8 +309,12 @@ impl Client {
     }
 }
 
-fn encode(request: Request<'_>) -> Vec<u8> {
+fn encode(request: Request<'_>, tokens: &[LockToken]) -> Vec<u8> {
     let Request { change, id, .. } = request;
+    let mut extensions = Extensions::default();
+    if !tokens.is_empty() {
+        extensions.set(&LockTokens(tokens.to_vec()));
+    }
     let mutation = Mutation {
         session: id.session,
         slot: id.slot,
@@ -316,7 +323,7 @@ fn encode(request: Request<'_>) -> Vec<u8> {
         digest: change.digest(),
         atomic: change.atomic,
         ops: change.ops.clone(),
-        extensions: Extensions::default(),
+        extensions,
     };
     codec::encode(&ClientRequest::Mutate {
         shard: request.shard,

@@ -1,0 +1,16 @@
+//! Locks and advisory byte-range locks. `docs/design/locks.md` has the rules.
+//!
+//! - `guard`: [`LockGuard`], and the other methods for locks on names and directories
+//! - `ranges`: [`RangeLocks`], the advisory locks of one owner on one file
+//! - `lease`: renews a lease in the background, and says when it is lost
+//! - `wait`: takes a lock, in turn with other waiters
+//! - `send`: sends one operation or query, and follows a renamed file
+
+mod guard;
+mod lease;
+mod ranges;
+mod send;
+mod wait;
+
+pub use guard::{LockGuard, LockOptions};
+pub use ranges::RangeLocks;

@@ -1,0 +1,202 @@
+//! Advisory locks on byte ranges, as `fcntl` and `flock` need them.
+
+use crate::client::Client;
+use crate::error::unexpected_response;
+use crate::lock::lease::{Lease, Renewer};
+use crate::lock::send::millis;
+use crate::rpc::call::Destination;
+use dfs_core::error::{Error, Reason, Result};
+use dfs_core::types::{DfsPath, FileId, LeaseId};
+use dfs_proto::{ByteRange, LeaseOp, LockInfo, LockQuery, LockResponse, LockToken, RangeMode};
+use parking_lot::Mutex;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// The advisory locks of one owner on one file, such as those of a process.
+///
+/// As in POSIX, a new lock replaces the owner's locks on the same bytes, and the locks stop only
+/// other advisory locks, never a read or a change. They follow the file when it is renamed.
+/// Deadlocks are not detected.
+///
+/// All ranges share one lease, which is renewed in the background and ends with the last range.
+/// [`FileHandle::commit_under`](crate::FileHandle::commit_under) commits only while it lasts. Once
+/// it is lost, every call fails until [`unlock_all`](RangeLocks::unlock_all). Dropping the value
+/// releases all ranges in the background.
+pub struct RangeLocks {
+    client: Client,
+    file: FileId,
+    ttl: Duration,
+    state: Mutex<State>,
+    /// Held while a change is in flight, but not while it waits for another owner.
+    changing: tokio::sync::Mutex<()>,
+}
+
+struct State {
+    /// The path of the file while there is no lease, which knows its own.
+    path: DfsPath,
+    /// The id of the lease, or of the next one.
+    id: LeaseId,
+    lease: Option<(Arc<Lease>, Renewer)>,
+}
+
+impl Client {
+    /// Returns a new owner of advisory locks on the file with this id, which is at `path`. Sends no
+    /// request. `ttl` is as in [`LockOptions`](crate::LockOptions).
+    pub fn range_locks(&self, path: &DfsPath, file: FileId, ttl: Duration) -> RangeLocks {
+        RangeLocks {
+            client: self.clone(),
+            file,
+            ttl,
+            state: Mutex::new(State {
+                path: path.clone(),
+                id: LeaseId(self.core.env.rng.bytes16()),
+                lease: None,
+            }),
+            changing: tokio::sync::Mutex::default(),
+        }
+    }
+}
+
+impl RangeLocks {
+    /// Locks a range if no other owner holds or awaits a conflicting one (`F_SETLK`).
+    ///
+    /// # Errors
+    /// `locked` with `Reason::RangeLocked` if one does, and with `Reason::LeaseLost` once the lease
+    /// is lost; `not_found` or `conflict` if the file is not at its path. After `unavailable` the
+    /// range may or may not be locked; repeating the call settles that.
+    pub async fn try_lock(&self, range: ByteRange, mode: RangeMode) -> Result<()> {
+        self.set(range, Some(mode)).await
+    }
+
+    /// Locks a range, and waits for its turn until `give_up` completes (`F_SETLKW`). An owner that
+    /// already holds a range waits only for holders, not for other waiters. Fails like
+    /// [`try_lock`](RangeLocks::try_lock).
+    pub async fn lock(
+        &self,
+        range: ByteRange,
+        mode: RangeMode,
+        give_up: impl Future<Output = ()>,
+    ) -> Result<()> {
+        let op = || self.op(self.token(), range, Some(mode));
+        let attempt = || self.try_lock(range, mode);
+        self.client.in_turn(op, attempt, give_up).await
+    }
+
+    /// Unlocks a range, whether or not it is locked. Fails like [`try_lock`](RangeLocks::try_lock).
+    pub async fn unlock(&self, range: ByteRange) -> Result<()> {
+        self.set(range, None).await
+    }
+
+    /// Unlocks all ranges, as closing a file does. The owner can lock again afterwards, even if this
+    /// fails.
+    ///
+    /// # Errors
+    /// `not_found` if the lease had already ended. After any other error it ends with its TTL.
+    pub async fn unlock_all(&self) -> Result<()> {
+        let _changing = self.changing.lock().await;
+        match self.end_lease() {
+            Some(lease) => lease.release().await,
+            None => Ok(()),
+        }
+    }
+
+    /// Returns another owner's lock that conflicts with this one, if any (`F_GETLK`).
+    pub async fn query(&self, range: ByteRange, mode: RangeMode) -> Result<Option<LockInfo>> {
+        let op = self.op(self.token(), range, Some(mode));
+        let (dir, path) = (op.dir(), op.path().clone());
+        let query = LockQuery::Blocker(op);
+        match self.client.query_lock(Destination::Path(&dir), query).await {
+            Ok(LockResponse::Blocker(lock)) => Ok(lock),
+            Ok(_) => Err(unexpected_response("the holder of a lock")),
+            Err(error) => Err(error.at(&path)),
+        }
+    }
+
+    /// Tells the owner that its file has been renamed. An owner that holds a range also finds out by
+    /// itself, with its next change or renewal.
+    pub fn set_path(&self, path: DfsPath) {
+        let mut state = self.state.lock();
+        if let Some((lease, _)) = &state.lease {
+            let mut grant = lease.grant();
+            grant.token.path = path.clone();
+            lease.confirm(grant);
+        }
+        state.path = path;
+    }
+
+    /// Returns the token of the lease, even if it is lost. `None`: the owner holds no range.
+    pub fn token(&self) -> Option<LockToken> {
+        self.lease().map(|lease| lease.grant().token)
+    }
+
+    /// Checks, without a request, that the owner may still rely on its ranges.
+    ///
+    /// # Errors
+    /// `locked`, with the cause, once the lease is lost.
+    pub fn ensure_held(&self) -> Result<()> {
+        (self.lease()).map_or(Ok(()), |lease| lease.remaining().map(drop))
+    }
+
+    fn lease(&self) -> Option<Arc<Lease>> {
+        let state = self.state.lock();
+        state.lease.as_ref().map(|(lease, _)| lease.clone())
+    }
+
+    /// Stops renewing the lease and returns it. The next one gets another id, so that no delayed
+    /// request can affect it.
+    fn end_lease(&self) -> Option<Arc<Lease>> {
+        let mut state = self.state.lock();
+        let (lease, renewer) = state.lease.take()?;
+        renewer.stop();
+        state.path = lease.grant().token.path;
+        state.id = LeaseId(self.client.core.env.rng.bytes16());
+        Some(lease)
+    }
+
+    fn op(&self, held: Option<LockToken>, range: ByteRange, mode: Option<RangeMode>) -> LeaseOp {
+        let state = self.state.lock();
+        LeaseOp::SetRange {
+            fence: held.as_ref().map(|token| token.fence),
+            path: held.map_or_else(|| state.path.clone(), |token| token.path),
+            file: self.file,
+            id: state.id,
+            range,
+            mode,
+            ttl_ms: millis(self.ttl),
+        }
+    }
+
+    async fn set(&self, range: ByteRange, mode: Option<RangeMode>) -> Result<()> {
+        let _changing = self.changing.lock().await;
+        let Some(lease) = self.lease() else {
+            // Also an unlock is sent: an earlier lock may have had an unknown outcome.
+            let op = self.op(None, range, mode);
+            if let Some(grant) = self.client.send_lease_op(op).await? {
+                let lease = Lease::start(&self.client, grant, self.ttl).await?;
+                self.state.lock().lease = Some(lease);
+            }
+            return Ok(());
+        };
+        lease.remaining()?;
+        let (grant, op) = (lease.grant(), |token| self.op(Some(token), range, mode));
+        let note_loss = |error: &Error| {
+            if error.is(Reason::LeaseLost) {
+                lease.lose(error);
+            }
+        };
+        match (self.client.send_for_lease(&grant, op).await).inspect_err(note_loss)? {
+            Some(grant) => lease.confirm(grant),
+            None => drop(self.end_lease()),
+        }
+        Ok(())
+    }
+}
+
+impl std::fmt::Debug for RangeLocks {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("RangeLocks")
+            .field("file", &self.file)
+            .field("token", &self.token())
+            .finish_non_exhaustive()
+    }
+}

@@ -1,0 +1,151 @@
+//! Sends one lease operation or query. Follows the file of an advisory lock through renames.
+
+use crate::client::Client;
+use crate::error::unexpected_response;
+use crate::rpc::call::Destination;
+use crate::rpc::change::Change;
+use dfs_core::error::{Code, Error, Reason, Result};
+use dfs_core::types::{DfsPath, FileId, GroupId, LeaseId, WallTime};
+use dfs_proto::{
+    ClientRequest, ClientResponse, Effect, FileLocation, LeaseOp, LeaseTarget, LockQuery,
+    LockResponse, LockToken, Op,
+};
+use std::time::Duration;
+
+/// Timeout of one attempt of a query. The leader holds a poll for a second.
+const QUERY_ATTEMPT_TIMEOUT: Duration = Duration::from_secs(5);
+/// Renames and splits that one request follows. A lease is renewed five times per TTL, and each
+/// renewal catches up with its file.
+const MOVES_MAX: usize = 16;
+
+/// A lease as a shard has last confirmed it.
+#[derive(Clone, Debug)]
+pub(super) struct Grant {
+    pub token: LockToken,
+    pub shard: GroupId,
+    /// The [`lease_clock`] before the request was first sent. The shard counts the TTL from a later
+    /// moment.
+    pub sent_at: Duration,
+    /// The wall clock at that time.
+    pub sent_at_wall: WallTime,
+}
+
+/// Returns the time by which a holder counts its lease. It includes suspensions of the host, during
+/// which the shard's time goes on.
+pub(super) fn lease_clock(client: &Client) -> Duration {
+    let clock = &client.core.env.clock;
+    clock.now() + clock.suspended()
+}
+
+/// Returns a duration in the unit of the protocol.
+pub(super) fn millis(duration: Duration) -> u64 {
+    u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
+}
+
+impl Client {
+    /// Executes an operation. Returns the lease that the caller holds afterwards, if any.
+    pub(super) async fn send_lease_op(&self, op: LeaseOp) -> Result<Option<Grant>> {
+        let (sent_at, sent_at_wall) = (lease_clock(self), self.core.env.clock.wall());
+        let change = Change::new(vec![Op::Lease(Box::new(op.clone()))]);
+        // The operation names its own lease, and must not fail because another one is lost.
+        let client = self.with_lock_tokens([]);
+        let sent = Box::pin(client.send(&change)).await;
+        let sent = sent.and_then(|sent| sent.into_single());
+        let (_, output) = sent.map_err(|error| for_older_node(error).at(op.path()))?;
+        let (Some(token), Effect::Leased { shard, .. }) = (op.token(&output), output.effect) else {
+            return Ok(None);
+        };
+        Ok(Some(Grant {
+            token,
+            shard,
+            sent_at,
+            sent_at_wall,
+        }))
+    }
+
+    /// Executes the operation that `build` makes of a lease's token. If the file of an advisory lock
+    /// is not at its path, finds it and tries again.
+    pub(super) async fn send_for_lease(
+        &self,
+        grant: &Grant,
+        build: impl Fn(LockToken) -> LeaseOp,
+    ) -> Result<Option<Grant>> {
+        let (mut token, mut shard, mut moves) = (grant.token.clone(), grant.shard, 0);
+        loop {
+            let error = match self.send_lease_op(build(token.clone())).await {
+                Err(error) => error,
+                done => return done,
+            };
+            let (LeaseTarget::Ranges(file), true) = (token.target, may_have_moved(&error)) else {
+                return Err(error);
+            };
+            moves += 1;
+            match self
+                .locate_file(shard, &token.path, (file, token.id))
+                .await?
+            {
+                Some(found) if moves <= MOVES_MAX && found != (token.path.clone(), shard) => {
+                    (token.path, shard) = found;
+                }
+                _ => return Err(error),
+            }
+        }
+    }
+
+    /// Returns the next place to try for a file that was last seen in `shard` at `path`.
+    async fn locate_file(
+        &self,
+        shard: GroupId,
+        path: &DfsPath,
+        (file, id): (FileId, LeaseId),
+    ) -> Result<Option<(DfsPath, GroupId)>> {
+        let query = LockQuery::Locate { shard, file, id };
+        let found = match self.query_lock(Destination::Shard(shard), query).await {
+            Ok(LockResponse::Location(found)) => found,
+            Ok(_) => return Err(unexpected_response("the place of a file")),
+            // The shard was merged into its parent.
+            Err(error) if error.code == Code::Redirect => None,
+            Err(error) => return Err(error),
+        };
+        self.refresh_routes(shard).await;
+        let shard_of = |path: &DfsPath| self.core.pool.routes(|routes| routes.shard_of_entry(path));
+        Ok(match &found {
+            Some(FileLocation::Here(path)) => Some((path.clone(), shard)),
+            Some(FileLocation::Renamed(path)) => Some((path.clone(), shard_of(path))),
+            Some(FileLocation::Split(child)) => Some((path.clone(), *child)),
+            None => Some((path.clone(), shard_of(path))).filter(|(_, other)| *other != shard),
+        })
+    }
+
+    /// Sends a query to a shard's leader.
+    pub(super) async fn query_lock(
+        &self,
+        to: Destination<'_>,
+        query: LockQuery,
+    ) -> Result<LockResponse> {
+        let request = ClientRequest::Lock(query);
+        let response = Box::pin(self.call_with_timeout(to, &request, QUERY_ATTEMPT_TIMEOUT));
+        match response.await.map_err(for_older_node)? {
+            ClientResponse::Lock(response) => Ok(response),
+            _ => Err(unexpected_response("the state of a lock")),
+        }
+    }
+}
+
+/// Returns whether a rejection may only mean that the path leads to another file, or to none.
+fn may_have_moved(error: &Error) -> bool {
+    matches!(error.code, Code::NotFound | Code::Conflict) || error.is(Reason::LeaseLost)
+}
+
+/// Returns whether a node could not decode a request about locks, as one of version 0.15 cannot.
+/// Every other `usage` error of such a request has a reason.
+pub(super) fn is_from_older_node(error: &Error) -> bool {
+    error.code == Code::Usage && error.reason.is_none()
+}
+
+fn for_older_node(error: Error) -> Error {
+    match is_from_older_node(&error) {
+        true => Reason::LeasesUnsupported.into(),
+        false => error,
+    }
+}

@@ -1,0 +1,101 @@
+//! Waits for a lock in the queue of its shard's leader.
+
+use crate::client::Client;
+use crate::error::{is_transient, unexpected_response};
+use crate::lock::send::millis;
+use crate::rpc::call::Destination;
+use dfs_core::error::{Error, Reason, Result};
+use dfs_proto::{LeaseOp, LockQuery, LockResponse};
+use futures::FutureExt;
+use std::pin::pin;
+use std::time::Duration;
+use tokio::time::{sleep, timeout};
+
+/// Pause before a waiter asks again after a request has failed, as without a quorum.
+const RETRY_PAUSE: Duration = Duration::from_millis(200);
+/// How long a waiter tries to leave the queue. Otherwise the leader drops it after a few seconds.
+const LEAVE_TIMEOUT: Duration = Duration::from_secs(1);
+
+fn is_held_by_another(error: &Error) -> bool {
+    matches!(
+        error.reason,
+        Some(Reason::Locked { .. } | Reason::RangeLocked { .. })
+    )
+}
+
+impl Client {
+    /// Calls `attempt` at once, and again whenever it is this waiter's turn, until it succeeds or
+    /// `give_up` completes. `op` returns the operation that an attempt would send.
+    ///
+    /// An attempt is never abandoned, because it might leave a lease that nothing releases.
+    ///
+    /// # Errors
+    /// The last rejection, or the last failure to reach the shard, once `give_up` completes. Any
+    /// other error at once.
+    pub(super) async fn in_turn<T, F: Future<Output = Result<T>>>(
+        &self,
+        op: impl Fn() -> LeaseOp,
+        attempt: impl Fn() -> F,
+        give_up: impl Future<Output = ()>,
+    ) -> Result<T> {
+        let mut last = match attempt().await {
+            Err(error) if is_held_by_another(&error) => error,
+            done => return done,
+        };
+        let mut give_up = pin!(give_up);
+        if give_up.as_mut().now_or_never().is_some() {
+            return Err(last);
+        }
+        let arrived = self.core.env.clock.now();
+        loop {
+            tokio::select! {
+                biased;
+                () = &mut give_up => break,
+                turn = self.await_turn(&op, arrived, &mut last) => turn?,
+            }
+            match attempt().await {
+                Ok(locked) => return Ok(locked),
+                // An attempt under the same id finds a lease that an earlier one has got.
+                Err(error) if is_held_by_another(&error) || is_transient(&error) => last = error,
+                Err(error) => {
+                    last = error;
+                    break;
+                }
+            }
+        }
+        let (dir, leave) = (op().dir(), LockQuery::Leave(op()));
+        let leaving = self.query_lock(Destination::Path(&dir), leave);
+        if !matches!(timeout(LEAVE_TIMEOUT, leaving).await, Ok(Ok(_))) {
+            tracing::debug!("cannot leave the queue for a lock");
+        }
+        Err(last)
+    }
+
+    /// Polls until the lock is free for this waiter. Keeps the reason for the wait in `last`.
+    async fn await_turn(
+        &self,
+        op: &impl Fn() -> LeaseOp,
+        arrived: Duration,
+        last: &mut Error,
+    ) -> Result<()> {
+        loop {
+            let op = op();
+            let (dir, path) = (op.dir(), op.path().clone());
+            let waited_ms = millis(self.core.env.clock.now().saturating_sub(arrived));
+            let poll = LockQuery::Wait { op, waited_ms };
+            match self.query_lock(Destination::Path(&dir), poll).await {
+                Ok(LockResponse::Turn) => return Ok(()),
+                Ok(LockResponse::Blocked(reason)) => {
+                    tracing::debug!(%path, "waiting in the queue for a lock");
+                    *last = reason.at(&path);
+                }
+                Ok(_) => return Err(unexpected_response("the state of a lock")),
+                Err(error) if is_transient(&error) => {
+                    *last = error.at(&path);
+                    sleep(RETRY_PAUSE).await;
+                }
+                Err(error) => return Err(error.at(&path)),
+            }
+        }
+    }
+}
