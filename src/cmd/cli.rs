@@ -3,7 +3,8 @@
 use crate::args::globals::Globals;
 use crate::output::error::Outcome;
 use crate::support::context::Context;
-use crate::{admin, attrs, fs, tools};
+use crate::watch;
+use crate::{admin, attrs, fs, lock, tools};
 use clap::{CommandFactory, Parser, Subcommand};
 
 const EXAMPLES: &str = "\
@@ -60,6 +61,8 @@ pub enum Verb {
     Restore(fs::restore::Args),
     Undelete(fs::undelete::Args),
     Batch(fs::batch::Args),
+    Lock(lock::acquire::Args),
+    Unlock(lock::unlock::Args),
     Chmod(attrs::chmod::Args),
     Chown(attrs::chown::Args),
     Xattr(attrs::xattr::Args),
@@ -79,6 +82,10 @@ pub enum Verb {
     Repair(admin::repair::Args),
     Recover(admin::recover::Args),
     User(admin::user::Args),
+    Group(admin::group::Args),
+    Key(admin::key::Args),
+    Whoami(admin::whoami::Args),
+    Watch(watch::Args),
     Op(fs::op::Args),
     Completions(tools::completions::Args),
     Man(tools::man::Args),
@@ -109,6 +116,8 @@ pub async fn run(verb: Verb, cx: &Context) -> Outcome {
         Verb::Restore(args) => fs::restore::run(args, cx).await,
         Verb::Undelete(args) => fs::undelete::run(args, cx).await,
         Verb::Batch(args) => fs::batch::run(args, cx).await,
+        Verb::Lock(args) => lock::acquire::run(args, cx).await,
+        Verb::Unlock(args) => lock::unlock::run(args, cx).await,
         Verb::Chmod(args) => attrs::chmod::run(args, cx).await,
         Verb::Chown(args) => attrs::chown::run(args, cx).await,
         Verb::Xattr(args) => attrs::xattr::run(args, cx).await,
@@ -128,6 +137,10 @@ pub async fn run(verb: Verb, cx: &Context) -> Outcome {
         Verb::Repair(args) => admin::repair::run(args, cx).await,
         Verb::Recover(args) => admin::recover::run(args, cx).await,
         Verb::User(args) => admin::user::run(args, cx).await,
+        Verb::Group(args) => admin::group::run(args, cx).await,
+        Verb::Key(args) => admin::key::run(args, cx).await,
+        Verb::Whoami(args) => admin::whoami::run(args, cx).await,
+        Verb::Watch(args) => watch::run(args, cx).await,
         Verb::Op(args) => fs::op::run(args, cx).await,
         Verb::Serve(args) => admin::serve::run(args, cx).await,
         Verb::Completions(args) => tools::completions::run(&args, Cli::command()),

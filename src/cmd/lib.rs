@@ -6,6 +6,8 @@
 //! - `cli`: the list of verbs and the dispatch to them.
 //! - `fs/`, `attrs/`, `admin/`, `tools/`: the verbs for files, for their attributes, for the
 //!   cluster, and for the command line.
+//! - `lock/`: the verbs for locks, and the supervision of a command that runs under one.
+//! - `watch`: the verb that follows changes.
 //! - `help/`: the help text and the manual pages, built from the clap definition.
 //! - `support/`: what verbs share at run time: the context, transfers, tree walks, signals.
 //! - `args/`: shared flags, operands and usage errors.
@@ -19,11 +21,13 @@ mod attrs;
 mod cli;
 mod fs;
 mod help;
+mod lock;
 mod output;
 mod process;
 mod support;
 #[cfg(test)]
 mod tests;
 mod tools;
+mod watch;
 
 pub use process::main;

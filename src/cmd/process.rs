@@ -9,7 +9,7 @@ use crate::support::context::Context;
 use crate::support::logging::init_logging;
 use crate::support::shutdown::{claim_exit, flush_and_exit, signal_watchdog};
 use crate::support::signals::stop_signal;
-use crate::{admin, tools};
+use crate::{admin, lock, tools};
 use clap::error::ErrorKind;
 use clap::{CommandFactory, Parser};
 use dfs_client::remove_part_files;
@@ -21,6 +21,11 @@ use std::sync::Arc;
 /// Runs the command line and returns the exit status of the process.
 pub fn main(args: impl IntoIterator<Item = OsString>) -> u8 {
     let args: Vec<OsString> = args.into_iter().collect();
+    if let [name, args @ ..] = &args[..]
+        && name == lock::supervisor::PROGRAM_NAME
+    {
+        return report_and_exit_status(lock::supervisor::main(args).map_err(Failure::from), false);
+    }
     match Cli::try_parse_from(&args) {
         Ok(cli) => {
             let json = cli.globals.json;
@@ -54,7 +59,7 @@ pub(crate) fn report_and_exit_status(outcome: Outcome, json: bool) -> u8 {
     match outcome {
         Ok(()) => 0,
         Err(failure) => {
-            if let Failure::Error(error) = &failure {
+            if let Failure::Error(error) | Failure::Command(_, Some(error)) = &failure {
                 report(error, json);
             }
             failure.exit_status()
@@ -73,6 +78,8 @@ fn start(cli: Cli) -> Outcome {
     init_logging(&cli.globals, matches!(cli.verb, Verb::Serve(_)));
     match cli.verb {
         Verb::Serve(_) => limits::prepare_server()?,
+        // Its COMMAND would inherit an ignored signal.
+        Verb::Lock(_) => {}
         _ => limits::prepare_client()?,
     }
     let runtime = tokio::runtime::Builder::new_multi_thread()
@@ -87,6 +94,8 @@ fn start(cli: Cli) -> Outcome {
             Verb::Serve(args) => admin::serve::run(args, &cx).await,
             // The benchmark handles signals itself, because it must remove its files first.
             Verb::Bench(args) => admin::bench::run(args, &cx).await,
+            // It leaves the queue after a signal, or passes the signal on to its COMMAND.
+            Verb::Lock(args) => lock::acquire::run(args, &cx).await,
             verb => {
                 let watchdog = signal_watchdog(Arc::clone(&cx));
                 cx.env.spawn.spawn("signal watchdog", Box::pin(watchdog));

@@ -1,5 +1,6 @@
 //! The global flags, and the flag groups that several commands share.
 
+use crate::args::lock_token::LockFlag;
 use clap::{ArgAction, Args};
 use dfs_client::OpIds;
 use dfs_core::config::units::{ByteRange, parse_duration, parse_range};
@@ -69,7 +70,7 @@ impl Globals {
     }
 }
 
-/// `--op-id`, accepted by commands that modify files and directories.
+/// `--op-id` and `--lock-token`, accepted by commands that modify files and directories.
 #[derive(Args, Clone, Debug, Default)]
 pub struct OpFlag {
     /// Operation id for safe retries: if the same user repeats it within an hour, the operation is
@@ -79,6 +80,8 @@ pub struct OpFlag {
     /// The id was generated for this command, not given by the user.
     #[arg(skip)]
     pub is_generated: bool,
+    #[command(flatten)]
+    pub lock: LockFlag,
 }
 
 impl OpFlag {
@@ -170,7 +173,7 @@ mod tests {
     fn each_item_of_a_command_has_its_own_repeatable_id() {
         let flag = OpFlag {
             op_id: Some("job7".into()),
-            is_generated: false,
+            ..OpFlag::default()
         };
         assert_eq!(flag.nth(0, 1), OpIds::Given("job7".into()));
         assert_eq!(flag.nth(2, 3), OpIds::Given("job7.2".into()));

@@ -9,6 +9,7 @@ pub(crate) mod etag;
 pub(crate) mod filter;
 pub(crate) mod glob;
 pub(crate) mod globals;
+pub(crate) mod lock_token;
 pub(crate) mod mode;
 pub(crate) mod operands;
 pub(crate) mod owner;

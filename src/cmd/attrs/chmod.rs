@@ -45,7 +45,7 @@ pub struct Args {
 
 pub async fn run(args: Args, cx: &Context) -> Outcome {
     let paths = parse_paths(&args.paths)?;
-    let client = cx.connect().await?;
+    let client = cx.connect_to_change(&args.op.lock, &paths).await?;
     let paths = expand_targets(cx, &client, &paths, &args.op.single()).await?;
     let mut sender = Sender::new(cx, &client, &args.op);
     let attrs = |mode, is_dir| AttrChanges {

@@ -22,8 +22,9 @@ dfs chown -R 1000:1000 /photos";
 
 /// Change the owner and group of files and directories
 ///
-/// Only an administrator may give files to another user. A file loses its set-id bits. Symbolic
-/// links are never followed: the link itself is changed.
+/// Only an administrator may give files to another user. An owner may choose among the groups that
+/// `dfs whoami` shows. A file loses its set-id bits. Symbolic links are never followed: the link
+/// itself is changed.
 #[derive(clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub struct Args {
@@ -42,7 +43,7 @@ pub struct Args {
 
 pub async fn run(args: Args, cx: &Context) -> Outcome {
     let paths = parse_paths(&args.paths)?;
-    let client = cx.connect().await?;
+    let client = cx.connect_to_change(&args.op.lock, &paths).await?;
     let names = client.all_account_names().await?;
     let Owner { user, group } = args.owner;
     let attrs = AttrChanges {

@@ -122,7 +122,7 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
                 let error = Error::usage("no setting was given");
                 return Err(error.hint("`dfs policy set --help` lists them").into());
             }
-            let client = cx.connect().await?;
+            let client = cx.connect_to_change(&op.lock, [&path]).await?;
             let changed = client.set_policy(&path, set, reset, &op.single()).await?;
             show_changed(cx, &path, None, &changed)
         }

@@ -169,7 +169,7 @@ async fn get(cx: &Context, Attribute { path, name }: &Attribute, read: ReadFlag)
 }
 
 async fn change(cx: &Context, path: &DfsPath, change: XattrChange, op: &OpFlag) -> Outcome {
-    let client = cx.connect().await?;
+    let client = cx.connect_to_change(&op.lock, [path]).await?;
     let changed = client.change_xattrs(path, change, &op.single()).await?;
     show_changed(cx, path, None, &changed)
 }

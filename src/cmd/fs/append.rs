@@ -52,7 +52,10 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
         bytes_per_second: args.rate.bwlimit,
         ..PutOptions::default()
     };
-    let (client, bar) = (cx.connect().await?, Bar::new(cx, false));
+    let (client, bar) = (
+        cx.connect_to_change(&args.op.lock, [&to]).await?,
+        Bar::new(cx, false),
+    );
     let file = match args.local == Path::new("-") {
         true => {
             client

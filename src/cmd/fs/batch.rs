@@ -4,7 +4,7 @@ mod parse;
 
 use crate::args::globals::OpFlag;
 use crate::output::error::{Outcome, replace_hint};
-use crate::support::context::Context;
+use crate::support::context::{Context, lock_tokens};
 use crate::support::items::ChangedJson;
 use crate::support::progress::Bar;
 use dfs_client::{BatchError, BatchOp, PutOptions};
@@ -90,6 +90,10 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
         |(line, number): (Line, &usize)| line.into_op(&names).map_err(|e| at_line(*number, e));
     let ops = lines.into_iter().zip(&line_numbers).map(resolve);
     let ops: Vec<BatchOp> = ops.collect::<Result<_>>()?;
+    let paths = ops
+        .iter()
+        .flat_map(|op| op.path().into_iter().chain(op.from()));
+    let client = client.with_lock_tokens(lock_tokens(&args.op.lock, paths)?);
     let options = PutOptions {
         op: args.op.single(),
         window_bytes: cx.window_bytes(),

@@ -42,7 +42,7 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
         op: args.op.single(),
         ..PutOptions::default()
     };
-    let client = cx.connect().await?;
+    let client = cx.connect_to_change(&args.op.lock, [&to]).await?;
     let sources = expand_all(cx, &client, &sources, ReadLevel::Linearizable).await?;
     let file = client.concat(&sources, &to, &options).await?;
     show_put(cx, &file, !cx.quiet())

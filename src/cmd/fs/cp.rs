@@ -57,7 +57,7 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
         true => cx.resumable_op(&args.op),
         false => args.op.clone(),
     };
-    let client = cx.connect().await?;
+    let client = cx.connect_to_change(&args.op.lock, [&to]).await?;
     let froms = expand_sources(cx, &client, &froms, &root.single()).await?;
     let count = froms.len();
     let mut options = PutOptions {

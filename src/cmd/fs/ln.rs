@@ -46,7 +46,7 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
             .into());
     }
     let (path, target) = (DfsPath::parse(&args.path)?, args.target.into_vec());
-    let client = cx.connect().await?;
+    let client = cx.connect_to_change(&args.op.lock, [&path]).await?;
     let created = client
         .symlink(target.into(), &path, &args.op.single())
         .await;

@@ -1,5 +1,6 @@
 //! `dfs ls`: lists directories, trees and single files.
 
+use crate::args::etag::{ensure_one_path, parse_dir_tag};
 use crate::args::globals::ReadFlag;
 use crate::output::entry::LineStyle;
 use crate::output::error::{Failure, Outcome};
@@ -7,12 +8,12 @@ use crate::output::text::Escaped;
 use crate::support::context::Context;
 use crate::support::expand::expand_all;
 use crate::support::items::{Items, parse_paths};
-use crate::support::listing::{Listing, ListingFormat, Trailer};
+use crate::support::listing::{Listing, ListingFormat, Trailer, not_modified};
 use crate::support::ls_order::{Sort, by_name, recursive, sorted};
 use clap::ArgAction;
 use dfs_client::{Client, ListOptions};
 use dfs_core::error::{Error, Reason};
-use dfs_core::types::{DfsPath, Kind, Name};
+use dfs_core::types::{DfsPath, DirTag, Kind, Name};
 use dfs_proto::EntryInfo;
 
 const EXAMPLES: &str = "\
@@ -33,7 +34,8 @@ dfs ls -R --json --stream /photos";
 /// Prints one name per line; directory names end in `/`. Entries are sorted by name and fetched
 /// page by page, so a directory can be of any size. --sort size and --sort time load each directory
 /// into memory. With several paths, the files come first and then each directory under its own
-/// heading; --json prints one document per path.
+/// heading; --json prints one document per path, whose `revision` is the one to pass to
+/// `dfs watch --from`.
 #[derive(clap::Args)]
 #[command(disable_help_flag = true, after_help = EXAMPLES)]
 pub struct Args {
@@ -60,6 +62,11 @@ pub struct Args {
     /// With --json, print one document per line as entries arrive
     #[arg(long)]
     stream: bool,
+    /// List nothing if the directory still has this validator, which --json prints; --json then
+    /// says `not_modified`. A listing with attributes (-l, --json, --sort) of a directory that has
+    /// subdirectories always counts as modified
+    #[arg(long, value_name = "VALIDATOR", value_parser = parse_dir_tag, conflicts_with = "recursive")]
+    if_none_match: Option<DirTag>,
     /// Print help
     #[arg(long, action = ArgAction::Help)]
     help: Option<bool>,
@@ -96,6 +103,9 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
     };
     let client = cx.connect().await?;
     let paths = expand_all(cx, &client, &paths, options.level).await?;
+    if args.if_none_match.is_some() {
+        ensure_one_path(&paths)?;
+    }
     let ls = Ls {
         cx,
         client: &client,
@@ -152,10 +162,15 @@ impl Ls<'_> {
 
     async fn directory(&self, path: &DfsPath) -> Outcome {
         let (client, options, listing) = (self.client, self.options.clone(), self.listing());
+        if let Some(known) = self.args.if_none_match
+            && client.is_listing_current(path, known, &options).await?
+        {
+            return not_modified(self.cx, path, known);
+        }
         match (self.args.recursive, self.args.sort) {
             (true, sort) => recursive(client, path, options, sort, listing).await,
-            (false, Sort::Name) => by_name(client, path, options, listing).await,
-            (false, sort) => sorted(client, path, options, sort, listing).await,
+            (false, Sort::Name) => by_name(path, options, listing).await,
+            (false, sort) => sorted(path, options, sort, listing).await,
         }
     }
 
@@ -163,8 +178,10 @@ impl Ls<'_> {
         listing.open(path)?;
         listing.entry(path.as_str(), path, info).await?;
         listing.close(&Trailer {
+            revision: None,
             dir_version: None,
             one_point_in_time: true,
+            validator: None,
             truncated: false,
             next: None,
         })

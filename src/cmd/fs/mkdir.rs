@@ -35,7 +35,7 @@ pub struct Args {
 
 pub async fn run(args: Args, cx: &Context) -> Outcome {
     let paths = parse_paths(&args.paths)?;
-    let client = cx.connect().await?;
+    let client = cx.connect_to_change(&args.op.lock, &paths).await?;
     let changes = paths.into_iter().map(|path| {
         Change::at(path, |path| Op::Mkdir {
             path,
@@ -51,7 +51,9 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
 fn hint(error: Error) -> Error {
     match error.reason {
         Some(Reason::DirExists) => error.hint("use `-p` to accept an existing directory"),
-        Some(Reason::FileExists { .. }) => replace_hint(error, "remove it, or choose another name"),
+        Some(Reason::FileExists { .. } | Reason::NameTaken) => {
+            replace_hint(error, "remove it, or choose another name")
+        }
         _ => error,
     }
 }

@@ -69,7 +69,9 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
         None if args.overwrite => Replacement::Posix,
         None => Replacement::Never,
     };
-    let client = cx.connect().await?;
+    let client = cx
+        .connect_to_change(&args.op.lock, sources.iter().chain([&to]))
+        .await?;
     let sources = expand_targets(cx, &client, &sources, &args.op.single()).await?;
     let is_exact = args.exchange || args.no_target_directory;
     if is_exact && sources.len() > 1 {

@@ -82,7 +82,7 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
     if let [(_, Err(error))] = &locals[..] {
         return Err(error.clone().into());
     }
-    let client = cx.connect().await?;
+    let client = cx.connect_to_change(&args.op.lock, [&to]).await?;
     let found = probe(&client, &to).await?;
     let plan = |found| sources::plan(&locals, Target { typed, found }, &to);
     let ids = args.op.single();

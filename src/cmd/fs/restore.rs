@@ -29,7 +29,7 @@ pub struct Args {
 
 pub async fn run(args: Args, cx: &Context) -> Outcome {
     let path = DfsPath::parse(&args.path)?;
-    let client = cx.connect().await?;
+    let client = cx.connect_to_change(&args.op.lock, [&path]).await?;
     let file = client
         .restore(&path, args.version, &args.op.single())
         .await?;

@@ -26,8 +26,10 @@ dfs rm --purge /app/secret.key";
 
 /// Remove files and directories
 ///
-/// A directory and its contents are removed in one step, however large they are. `dfs undelete`
-/// restores removed entries while they are in the trash. A symbolic link is removed itself.
+/// A directory and its contents are removed in one step, however large they are, if you own all its
+/// directories or are an administrator. Otherwise the entries are removed one by one, as far as
+/// their permissions allow. `dfs undelete` restores removed entries while they are in the trash. A
+/// symbolic link is removed itself.
 #[derive(clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub struct Args {
@@ -52,7 +54,7 @@ pub struct Args {
 
 pub async fn run(args: Args, cx: &Context) -> Outcome {
     let (paths, etag) = (parse_paths(&args.paths)?, args.if_match.etag);
-    let client = cx.connect().await?;
+    let client = cx.connect_to_change(&args.op.lock, &paths).await?;
     let paths = expand_targets(cx, &client, &paths, &args.op.single()).await?;
     let changes = paths.into_iter().map(|path| {
         Change::at(path, |path| Op::Remove {

@@ -25,7 +25,7 @@ pub struct Args {
 
 pub async fn run(args: Args, cx: &Context) -> Outcome {
     let paths = parse_paths(&args.paths)?;
-    let client = cx.connect().await?;
+    let client = cx.connect_to_change(&args.op.lock, &paths).await?;
     let changes = paths.into_iter().map(|path| {
         Change::at(path, |path| Op::Remove {
             path,

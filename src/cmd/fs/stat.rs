@@ -1,17 +1,22 @@
-//! `dfs stat`: prints the attributes of entries. `dfs du` shares its lookup loop.
+//! `dfs stat`: prints the attributes of entries.
 
+use crate::args::etag::{ensure_one_path, parse_stat_tag};
 use crate::args::globals::ReadFlag;
-use crate::output::entry::Entry;
-use crate::output::error::{Failure, Outcome};
+use crate::output::entry::{Entry, EntryJson};
+use crate::output::error::{Failure, Outcome, replace_hint};
+use crate::output::lock::ShownLock;
 use crate::output::text::{Escaped, ModeString, Time};
 use crate::support::context::Context;
 use crate::support::expand::expand_all;
 use crate::support::items::{Items, parse_paths};
-use crate::support::listing::learn_names;
+use crate::support::listing::{learn_names, not_modified};
+use crate::support::locks::locks_on;
+use dfs_client::Client;
 use dfs_core::config::units::human_size;
 use dfs_core::limits::BATCH_ITEMS_MAX;
-use dfs_core::types::{Attrs, DfsPath, FileInfo};
-use dfs_proto::EntryInfo;
+use dfs_core::types::{Attrs, DfsPath, FileInfo, ReadLevel};
+use dfs_proto::{EntryInfo, StatTag};
+use serde::Serialize;
 use std::io::{self, Write};
 
 const EXAMPLES: &str = "\
@@ -23,56 +28,92 @@ dfs stat --json /app/config.toml | jq -r .etag";
 
 /// Show the attributes of files and directories
 ///
-/// A symbolic link is shown itself, with its target.
+/// A symbolic link is shown itself, with its target. A lock is shown with its holder, fence and
+/// expiry, but without its token.
 #[derive(clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub struct Args {
     #[command(flatten)]
     read: ReadFlag,
+    /// Show nothing if the attributes still have this validator, which --json prints; --json then
+    /// says `not_modified`. Locks are not attributes
+    #[arg(long, value_name = "VALIDATOR", value_parser = parse_stat_tag)]
+    if_none_match: Option<StatTag>,
     /// Remote files, directories or quoted patterns
     #[arg(value_name = "PATH", required = true)]
     paths: Vec<String>,
 }
 
-pub async fn run(args: Args, cx: &Context) -> Outcome {
-    let show = |path: &DfsPath, entry: Entry<'_>| match cx.json() {
-        true => cx.out.json(&entry.json(path)),
-        false => cx
-            .out
-            .write(|out| write_entry(out, path, entry, cx.out.terminal)),
-    };
-    for_each_entry(cx, &args.paths, args.read, show).await
+#[derive(Serialize)]
+struct StatJson<'a> {
+    #[serde(flatten)]
+    entry: EntryJson<'a>,
+    /// The value for `--if-none-match`.
+    validator: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    lock: Option<ShownLock>,
 }
 
-/// Expands the patterns, looks up all paths in batches and calls `show` for each.
-///
-/// # Errors
-/// See [`Items::record`].
-pub async fn for_each_entry(
-    cx: &Context,
-    typed: &[String],
-    read: ReadFlag,
-    mut show: impl FnMut(&DfsPath, Entry<'_>) -> Outcome,
-) -> Outcome {
-    let (paths, level) = (parse_paths(typed)?, read.level());
+pub async fn run(args: Args, cx: &Context) -> Outcome {
+    let (paths, level) = (parse_paths(&args.paths)?, args.read.level());
     let client = cx.connect().await?;
     let paths = expand_all(cx, &client, &paths, level).await?;
+    if let Some(known) = args.if_none_match {
+        let path = ensure_one_path(&paths)?;
+        if is_current(&client, path, known, level).await? {
+            return not_modified(cx, path, known);
+        }
+    }
     let (mut items, mut names) = (Items::new(paths.len(), cx), client.account_names());
     for part in paths.chunks(BATCH_ITEMS_MAX) {
-        for (path, info) in part.iter().zip(client.stat_many(part, level).await?) {
+        let infos = client.stat_many(part, level).await?;
+        let locks = locks_on((cx, &client), &mut names, (part, &infos), level).await?;
+        for ((path, info), lock) in part.iter().zip(infos).zip(locks) {
             let info = match info {
                 Ok(info) => client.with_child_shards(path, info, level).await,
-                Err(error) => Err(error),
+                Err(error) => Err(match &lock {
+                    Some(lock) => replace_hint(error, &format!("the name is locked {lock}")),
+                    None => error,
+                }),
             };
             let info = info.map_err(|e| Failure::Error(e.at(path)));
             if let Some(info) = &items.record(info)? {
                 learn_names(&mut names, &client, info).await?;
                 let names = &names;
-                show(path, Entry { info, names })?;
+                show(cx, path, Entry { info, names }, lock)?;
             }
         }
     }
     items.finish()
+}
+
+/// Returns whether the attributes that this command shows still have the tag `known`.
+async fn is_current(
+    client: &Client,
+    path: &DfsPath,
+    known: StatTag,
+    level: ReadLevel,
+) -> Outcome<bool> {
+    let Some(info) = client.stat_unless(path, known, level).await? else {
+        return Ok(true);
+    };
+    // The tag covers the totals of child shards, which no single node knows.
+    let info = client.with_child_shards(path, info, level).await?;
+    Ok(StatTag::of(&info) == known)
+}
+
+fn show(cx: &Context, path: &DfsPath, entry: Entry<'_>, lock: Option<ShownLock>) -> Outcome {
+    match cx.json() {
+        true => cx.out.json(&StatJson {
+            validator: StatTag::of(entry.info).to_string(),
+            entry: entry.json(path),
+            lock,
+        }),
+        false => (cx.out).write(|out| {
+            write_entry(out, path, entry, cx.out.terminal)?;
+            lock.map_or(Ok(()), |lock| writeln!(out, "  locked: {lock}"))
+        }),
+    }
 }
 
 fn write_entry(
@@ -92,6 +133,7 @@ fn write_entry(
     match info {
         EntryInfo::File(file) => {
             write_version(out, file)?;
+            writeln!(out, "  author: {}", entry.names.user(file.author))?;
             write_attrs(out, entry, &file.attrs)?;
             match file.hash() {
                 Some(hash) => writeln!(out, "    hash: {hash}"),
@@ -101,7 +143,9 @@ fn write_entry(
         EntryInfo::Dir(dir) => {
             let (entries, bytes) = (dir.stats.entries, dir.stats.bytes);
             let size = human_size(bytes);
-            writeln!(out, "contains: {entries} entries, {bytes} bytes ({size})")?;
+            if dir.is_readable() {
+                writeln!(out, "contains: {entries} entries, {bytes} bytes ({size})")?;
+            }
             writeln!(out, " version: {}", dir.version)?;
             write_attrs(out, entry, &dir.attrs)
         }
@@ -114,8 +158,10 @@ fn write_version(out: &mut dyn Write, file: &FileInfo) -> io::Result<()> {
     if file.hole_bytes() > 0 {
         write!(out, ", of which {} in holes", human_size(file.hole_bytes()))?;
     }
-    writeln!(out, "\n version: {}", file.version)?;
-    writeln!(out, "    etag: {}", file.etag())
+    match file.visible_etag() {
+        Some(etag) => writeln!(out, "\n version: {}\n    etag: {etag}", etag.version),
+        None => writeln!(out),
+    }
 }
 
 fn write_attrs(out: &mut dyn Write, entry: Entry<'_>, attrs: &Attrs) -> io::Result<()> {

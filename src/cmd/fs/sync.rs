@@ -1,5 +1,6 @@
 //! `dfs sync`: makes a remote tree like a local one, or the reverse.
 
+use crate::args::lock_token::LockFlag;
 use crate::args::operands;
 use crate::args::transfer::RateFlag;
 use crate::output::error::{Failure, Outcome};
@@ -61,6 +62,8 @@ pub struct Args {
     jobs: Option<u16>,
     #[command(flatten)]
     rate: RateFlag,
+    #[command(flatten)]
+    lock: LockFlag,
     /// The source: a local path or dfs:/PATH
     #[arg(value_name = "SRC")]
     source: OsString,
@@ -93,7 +96,8 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
         bytes_per_second: args.rate.bwlimit,
         jobs: args.jobs.map_or(SyncOptions::default().jobs, usize::from),
     };
-    let (client, paths) = (cx.connect().await?, (Path::new(local), &remote));
+    let client = cx.connect_to_change(&args.lock, [&remote]).await?;
+    let paths = (Path::new(local), &remote);
     let shows_changes = cx.verbose() || args.dry_run && !cx.json() && !cx.quiet();
     let bar = Bar::new(cx, false).showing_changes(shows_changes);
     let report = client.sync(paths, direction, &options, &bar).await;

@@ -57,7 +57,7 @@ struct DeletedJson<'a> {
 
 pub async fn run(args: Args, cx: &Context) -> Outcome {
     let path = DfsPath::parse(&args.path)?;
-    let client = cx.connect().await?;
+    let client = cx.connect_to_change(&args.op.lock, [&path]).await?;
     if args.list {
         let deleted = client.deleted(&path, ReadLevel::Linearizable).await;
         return list(cx, &path, &deleted.map_err(|e| e.at(&path))?);

@@ -8,7 +8,6 @@ use crate::support::context::Context;
 use dfs_client::AccountNames;
 use dfs_core::types::{DfsPath, FileInfo, Kind, WallTime};
 use serde::Serialize;
-use std::borrow::Cow;
 
 const EXAMPLES: &str = "\
 # List the versions of a file
@@ -44,8 +43,6 @@ struct VersionJson<'a> {
     kind: Kind,
     #[serde(flatten)]
     file: FileJson<'a>,
-    /// The user who committed the version, and when.
-    author: Cow<'a, str>,
     #[serde(serialize_with = "time")]
     committed: WallTime,
 }
@@ -56,7 +53,6 @@ impl<'a> VersionJson<'a> {
             state: state(index),
             kind: file.kind(),
             file: FileJson::new(file, names),
-            author: names.user(file.author),
             committed: file.committed().wall_time(),
         }
     }

@@ -19,6 +19,8 @@ pub enum Failure {
     Reported(Code),
     /// The reader of standard output closed the pipe. The command exits without a message.
     PipeClosed,
+    /// A local command has ended with this exit status, or has not started because of this error.
+    Command(u8, Option<Error>),
 }
 
 impl Failure {
@@ -30,6 +32,7 @@ impl Failure {
             Failure::Error(error) => error.code.exit_status(),
             Failure::Reported(code) => code.exit_status(),
             Failure::PipeClosed => Self::SIGPIPE_STATUS,
+            Failure::Command(status, _) => *status,
         }
     }
 

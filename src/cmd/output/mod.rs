@@ -5,6 +5,7 @@
 
 pub(crate) mod entry;
 pub(crate) mod error;
+pub(crate) mod lock;
 pub(crate) mod policy;
 pub(crate) mod status;
 pub(crate) mod stdout;

@@ -2,10 +2,11 @@
 //! connect to the cluster.
 
 use crate::args::globals::{Globals, OpFlag};
+use crate::args::lock_token::{self, LockFlag};
 use crate::output::error::{Outcome, print_note, replace_hint};
 use crate::output::stdout::Output;
 use crate::support::renewal::Renewal;
-use dfs_client::{Client, ConnectOptions, InFlightChanges};
+use dfs_client::{Client, ConnectOptions, InFlightChanges, LockToken};
 use dfs_core::config::{Config, state_dir};
 use dfs_core::error::{Code, Error, Result};
 use dfs_core::limits::{REQUEST_TIMEOUT, WINDOW_BYTES_DEFAULT};
@@ -71,6 +72,7 @@ impl Context {
         OpFlag {
             op_id: Some(id),
             is_generated,
+            lock: op.lock.clone(),
         }
     }
 
@@ -129,6 +131,17 @@ impl Context {
         Ok(identity.credentials.certificate_info()?.subject)
     }
 
+    /// Connects for a command that changes these remote paths, or what is below them. The client's
+    /// changes carry the [`lock_tokens`].
+    pub async fn connect_to_change(
+        &self,
+        flag: &LockFlag,
+        paths: impl IntoIterator<Item = &DfsPath>,
+    ) -> Outcome<Client> {
+        let tokens = lock_tokens(flag, paths)?;
+        Ok(self.connect().await?.with_lock_tokens(tokens))
+    }
+
     /// Connects to the configured addresses with the configured identity.
     ///
     /// # Errors
@@ -152,6 +165,32 @@ impl Context {
         self.renewal.start(&self.env, &client, identity, path)?;
         Ok(client)
     }
+}
+
+/// Returns the tokens of `--lock-token`, or else those of `DFS_LOCK_TOKEN`, for a command that changes
+/// these paths.
+///
+/// # Errors
+/// `usage` for a malformed token; `locked` if the flag's tokens are for other paths.
+pub fn lock_tokens<'a>(
+    flag: &LockFlag,
+    paths: impl IntoIterator<Item = &'a DfsPath>,
+) -> Result<Vec<LockToken>> {
+    let Some(text) = &flag.lock_token else {
+        return lock_token::parse_variable(env_var(lock_token::TOKEN_VARIABLE));
+    };
+    let tokens = lock_token::parse(text)?;
+    let paths = Vec::from_iter(paths.into_iter().map(before_pattern));
+    lock_token::ensure_related(&tokens, &paths)?;
+    Ok(tokens)
+}
+
+/// Returns the longest part of a path that has no character of a pattern. All matches are at or below
+/// it.
+fn before_pattern(path: &DfsPath) -> DfsPath {
+    let mut literal = std::iter::successors(Some(path.clone()), DfsPath::parent);
+    let literal = literal.find(|path| !path.as_str().contains(['*', '?', '[', '\\']));
+    literal.unwrap_or_else(DfsPath::root)
 }
 
 fn add_resume_hint(error: Error, id: &str) -> Error {

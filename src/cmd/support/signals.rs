@@ -1,7 +1,9 @@
 //! The signals that stop every command except `serve`. Each acts like Ctrl-C: the command exits and
 //! cleans up work that cannot be resumed.
 
-use tokio::signal::unix::{SignalKind, signal};
+use std::io;
+use std::task::Poll;
+use tokio::signal::unix::{Signal, SignalKind, signal};
 
 /// Completes at the first SIGINT, SIGTERM or SIGHUP. Never completes if no handler can be
 /// installed.
@@ -14,13 +16,52 @@ pub async fn stop_signal() {
 }
 
 async fn wait_for_signal(kind: SignalKind) {
-    // A command that runs under `nohup` must outlive its terminal.
-    let ignored = kind == SignalKind::hangup() && is_ignored(&proc_status(), kind);
-    match signal(kind) {
-        Ok(mut arrivals) if !ignored => {
+    match listen_for(kind) {
+        Ok(Some(mut arrivals)) => {
             arrivals.recv().await;
         }
         _ => std::future::pending().await,
+    }
+}
+
+/// Installs a handler, unless the process runs under `nohup` and must outlive its terminal.
+fn listen_for(kind: SignalKind) -> io::Result<Option<Signal>> {
+    match kind == SignalKind::hangup() && is_ignored(&proc_status(), kind) {
+        true => Ok(None),
+        false => signal(kind).map(Some),
+    }
+}
+
+/// The signals that `dfs lock` passes on to its COMMAND. They no longer end this process.
+pub struct Signals(Vec<(SignalKind, Signal)>);
+
+impl Signals {
+    pub fn listen() -> io::Result<Signals> {
+        let mut all = Vec::new();
+        for kind in [
+            SignalKind::hangup(),
+            SignalKind::interrupt(),
+            SignalKind::quit(),
+            SignalKind::terminate(),
+            SignalKind::user_defined1(),
+            SignalKind::user_defined2(),
+        ] {
+            all.extend(listen_for(kind)?.map(|arrivals| (kind, arrivals)));
+        }
+        Ok(Signals(all))
+    }
+
+    /// Returns the number of the next signal. Cancelling the call loses none.
+    pub async fn next(&mut self) -> i32 {
+        std::future::poll_fn(|cx| {
+            for (kind, arrivals) in &mut self.0 {
+                if arrivals.poll_recv(cx).is_ready() {
+                    return Poll::Ready(kind.as_raw_value());
+                }
+            }
+            Poll::Pending
+        })
+        .await
     }
 }
 

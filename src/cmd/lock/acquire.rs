@@ -1,0 +1,130 @@
+//! `dfs lock`: takes or renews a lock, and prints its token or runs a command under it.
+
+use crate::args::lock_token;
+use crate::lock::command;
+use crate::lock::held::HeldLock;
+use crate::output::entry::time;
+use crate::output::error::{Failure, Outcome};
+use crate::support::context::Context;
+use crate::support::signals::Signals;
+use dfs_core::config::units::parse_duration;
+use dfs_core::error::{Code, Error};
+use dfs_core::types::{DfsPath, WallTime};
+use serde::Serialize;
+use std::ffi::OsString;
+use std::pin::pin;
+use std::time::Duration;
+use tokio::sync::Notify;
+use tokio::time::timeout;
+
+/// After a signal: the time to leave the queue, or to release a lock that was just granted.
+const INTERRUPT_TIMEOUT: Duration = Duration::from_secs(2);
+
+const EXAMPLES: &str = "\
+# Run a job on one machine at a time
+dfs lock /jobs/nightly --wait 10m -- ./nightly.sh
+
+# Lock a file for five minutes, and keep the token for put and unlock
+dfs lock /app/config.toml --ttl 5m > token";
+
+/// Lock a path against changes by others
+///
+/// PATH need not exist. If it is a directory, the names in it are locked too, but not those further
+/// down. While the lock is held, a change without its token fails with exit status 7. Reads are not
+/// affected. Locking needs write permission.
+///
+/// Without COMMAND, prints the token. Pass it to `--lock-token`, `dfs lock --renew` and `dfs
+/// unlock`. The lock ends by itself after its TTL.
+///
+/// With COMMAND, holds and renews the lock while COMMAND runs, and exits with its status. COMMAND
+/// gets DFS_LOCK_TOKEN, which dfs commands use by themselves, and DFS_LOCK_FENCE. If the lock cannot
+/// be renewed, COMMAND and all its children get SIGTERM, and SIGKILL before the lock can have
+/// expired; the exit status is then 7. Children that COMMAND leaves behind are ended likewise.
+#[derive(clap::Args)]
+#[command(after_help = EXAMPLES)]
+pub struct Args {
+    /// How long the lock lasts without a renewal, from 1s to 24h
+    #[arg(long, value_name = "DUR", default_value = "60s", value_parser = parse_duration)]
+    ttl: Duration,
+    /// If it is locked, wait for up to this long; waiters are served in order of arrival
+    #[arg(long, value_name = "DUR", value_parser = parse_duration)]
+    wait: Option<Duration>,
+    /// Renew the lock with this token, for --ttl from now, instead of taking a new one
+    #[arg(long, value_name = "TOKEN", conflicts_with = "wait")]
+    renew: Option<String>,
+    /// Remote name, file or directory
+    #[arg(value_name = "PATH")]
+    path: String,
+    /// Local command to run while the lock is held
+    #[arg(value_name = "COMMAND", last = true)]
+    command: Vec<OsString>,
+}
+
+#[derive(Serialize)]
+struct LockJson<'a> {
+    path: &'a str,
+    token: &'a str,
+    fence: u64,
+    #[serde(serialize_with = "time")]
+    expires: WallTime,
+}
+
+pub async fn run(args: Args, cx: &Context) -> Outcome {
+    let path = DfsPath::parse(&args.path)?;
+    let signals = Signals::listen();
+    let mut signals = signals.map_err(|e| Error::failed(format!("cannot handle signals ({e})")))?;
+    let interrupt = Notify::new();
+    let mut locking = pin!(lock(&args, cx, &path, &interrupt));
+    let held = tokio::select! {
+        held = &mut locking => held?,
+        _ = signals.next() => {
+            interrupt.notify_one();
+            let error = Failure::from(Error::new(Code::Interrupted, "interrupted").at(&path));
+            return Err(match timeout(INTERRUPT_TIMEOUT, locking).await {
+                Ok(Ok(held)) => held.abandon(error).await,
+                _ => error,
+            });
+        }
+    };
+    if !args.command.is_empty() {
+        return command::run(&args.command, (&path, held), args.ttl, signals).await;
+    }
+    let printed = print(cx, &path, &held);
+    match printed {
+        // No process has the token of a new lock.
+        Err(failure) if args.renew.is_none() => Err(held.abandon(failure).await),
+        printed => {
+            held.detach();
+            printed
+        }
+    }
+}
+
+async fn lock(args: &Args, cx: &Context, path: &DfsPath, interrupt: &Notify) -> Outcome<HeldLock> {
+    if let Some(text) = &args.renew {
+        let tokens = lock_token::of_path(lock_token::parse(text)?, path, Code::Locked)?;
+        return Ok(HeldLock::renew(&cx.connect().await?, &tokens, args.ttl).await?);
+    }
+    let client = cx.connect().await?;
+    let waiting = args.wait.map(|wait| timeout(wait, interrupt.notified()));
+    let give_up = async {
+        if let Some(waiting) = waiting {
+            let _ = waiting.await;
+        }
+    };
+    Ok(HeldLock::acquire(&client, path, args.ttl, give_up).await?)
+}
+
+fn print(cx: &Context, path: &DfsPath, held: &HeldLock) -> Outcome {
+    let token = &lock_token::to_text(&held.tokens());
+    match cx.json() {
+        true => cx.out.json(&LockJson {
+            path: path.as_str(),
+            token,
+            fence: held.fence(),
+            expires: held.expires(),
+        }),
+        false => cx.out.line(token),
+    }?;
+    cx.out.flush()
+}

@@ -1,0 +1,52 @@
+//! `dfs unlock`: releases a lock.
+
+use crate::args::lock_token;
+use crate::output::error::Outcome;
+use crate::support::context::Context;
+use dfs_core::error::Code;
+use dfs_core::types::DfsPath;
+
+const EXAMPLES: &str = "\
+# Release a lock with the token that `dfs lock` printed
+dfs unlock /app/config.toml --token \"$token\"
+
+# Break the lock of a machine that has died, as an administrator
+dfs unlock /jobs/nightly --force";
+
+/// Release a lock
+///
+/// The exit status is 3 if the lock has already ended, or is another user's.
+#[derive(clap::Args)]
+#[command(after_help = EXAMPLES)]
+pub struct Args {
+    /// The token that `dfs lock` printed
+    #[arg(long, value_name = "TOKEN", required_unless_present = "force")]
+    token: Option<String>,
+    /// End all locks on PATH without a token (administrators only). Their holders can no longer
+    /// commit, but keep running until their next renewal
+    #[arg(long, conflicts_with = "token")]
+    force: bool,
+    /// The locked path
+    #[arg(value_name = "PATH")]
+    path: String,
+}
+
+pub async fn run(args: Args, cx: &Context) -> Outcome {
+    let path = DfsPath::parse(&args.path)?;
+    match &args.token {
+        None => cx.connect().await?.force_unlock(&path).await?,
+        Some(text) => {
+            let tokens = lock_token::of_path(lock_token::parse(text)?, &path, Code::NotFound)?;
+            let (client, mut released) = (cx.connect().await?, Ok(()));
+            for token in tokens.iter().rev() {
+                // One lease that has ended must not keep the other from being released.
+                released = released.and(client.unlock(token).await);
+            }
+            released?;
+        }
+    }
+    match cx.json() {
+        true => cx.out.json(&serde_json::json!({ "path": path.as_str() })),
+        false => Ok(()),
+    }
+}
