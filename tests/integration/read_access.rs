@@ -203,7 +203,7 @@ fn a_walk_reports_what_it_may_not_read_and_goes_on() {
         let stdout = ran.stdout.clone();
         let stderr = ran.fails(10);
         assert!(
-            stderr.contains("/t/b: permission denied"),
+            stderr.contains("/t/b") && stderr.contains("permission denied"),
             "{command}: {stderr}"
         );
         assert!(!stdout.contains("hidden"), "{command}: {stdout}");

@@ -74,7 +74,11 @@ impl User {
 
     /// Sends a request to the shard of the directory in which its first operation works.
     pub async fn mutate(&self, mutation: &Mutation, proofs: &[Proof]) -> Result<Vec<OpResult>> {
-        let dir = mutation.ops[0].path().and_then(DfsPath::parent);
+        let dir = match &mutation.ops[0] {
+            // The attributes of a shard's root are in that shard.
+            Op::SetAttrs { path, .. } => Some(path.clone()),
+            op => op.path().and_then(DfsPath::parent),
+        };
         let request = ClientRequest::Mutate {
             shard: self.shard_of(&dir.unwrap_or_else(DfsPath::root)),
             mutation: mutation.clone(),
