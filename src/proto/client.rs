@@ -1,15 +1,20 @@
 //! Client requests and their responses. Append variants, never reorder: the position is the wire
 //! format.
 
+use crate::accounts::{AccountRequest, AccountResponse};
 use crate::admin::{AdminRequest, AdminResponse};
 use crate::info::{
     Accounts, DeletedInfo, EntryInfo, ExtentPage, FsckCursor, FsckPart, HelloResponse, NodeAddress,
     Overview, Resolved,
 };
+use crate::lease::LockScope;
+use crate::lock_query::{LockInfo, LockQuery, LockResponse};
 use crate::lookup::{Recollection, RequestId, Scope};
 use crate::op::{Mutation, UploadRef};
 use crate::reply::{OpResult, Origin};
-use crate::ticket::{Proof, ReadTicket, WriteTicket};
+use crate::ticket::{Proof, ReadTicket, RenewalTicket, WriteTicket};
+use crate::validator::StatTag;
+use crate::watch::{Position, WatchRequest, WatchResponse};
 use bytes::Bytes;
 use dfs_core::codec;
 use dfs_core::error::Error;
@@ -67,8 +72,8 @@ pub enum ClientRequest {
         files: Vec<(DfsPath, Option<FileVersion>)>,
         level: ReadLevel,
     },
-    /// Returns the page of a version that contains `offset`, with fresh proofs. Any node serves it.
-    /// Fails with `Reason::VersionExpired` if the page has been dropped.
+    /// Returns the page of a version that contains `offset`, with proofs that expire with the
+    /// ticket. Any node serves it. Fails with `Reason::VersionExpired` if the page has been dropped.
     Extents {
         ticket: ReadTicket,
         offset: u64,
@@ -80,7 +85,8 @@ pub enum ClientRequest {
         pin: PinId,
         release: bool,
     },
-    /// Exchanges a ticket, which may have expired, for a fresh one. Any node serves it.
+    /// Exchanges an administrator's ticket, which may have expired, for a fresh one. Any node
+    /// serves it. An ordinary user gets the same ticket back, and needs `RenewRead` instead.
     RenewTicket(ReadTicket),
     Xattrs {
         path: DfsPath,
@@ -102,7 +108,8 @@ pub enum ClientRequest {
         level: ReadLevel,
     },
     /// Returns the shard that now owns a directory, and the directory's path. Any node serves it.
-    /// Fails with `Reason::DirRemoved`.
+    /// Fails with `Reason::DirRemoved`, also if the user has no upload in the directory and could
+    /// not find it by listing its ancestors.
     FindDir {
         origin: Origin,
         dir: Inode,
@@ -178,6 +185,40 @@ pub enum ClientRequest {
         #[serde(deserialize_with = "codec::at_most::<_, _, HAVE_HASHES_MAX>")]
         hashes: Vec<ChunkHash>,
     },
+    /// A request about users, groups or access keys. Any node serves it.
+    Account(AccountRequest),
+    /// Returns the nodes with a voter of a shard, as far as the receiver knows. Any node serves it.
+    Replicas {
+        shard: GroupId,
+    },
+    /// Like `Stat`, but the response is `NotModified` if the result has the tag `known`.
+    StatUnless {
+        path: DfsPath,
+        known: StatTag,
+        level: ReadLevel,
+    },
+    /// Checks that the user may still read an open file, wherever it is by now, and returns fresh
+    /// tickets. Any node serves it. Fails with `Reason::ReadRevoked` or `Reason::OpenFileLost`.
+    RenewRead(Box<RenewalTicket>),
+    /// Waits for a lock, or asks the leader of its shard about it.
+    Lock(LockQuery),
+    /// Returns the locks on paths. The shard of the first serves them, and stops at one that it does
+    /// not own.
+    Locks {
+        #[serde(deserialize_with = "codec::at_most::<_, _, BATCH_ITEMS_MAX>")]
+        paths: Vec<(DfsPath, LockScope)>,
+        level: ReadLevel,
+    },
+    /// Reads the changes of one shard, or its place in a watched tree.
+    Watch(WatchRequest),
+    /// Like `List`, and also returns the point from which to watch the directory.
+    ListWithPosition {
+        path: DfsPath,
+        after: Option<Name>,
+        limit: u32,
+        attrs: bool,
+        level: ReadLevel,
+    },
 }
 
 impl ClientRequest {
@@ -185,9 +226,12 @@ impl ClientRequest {
     pub fn at_level(mut self, new: ReadLevel) -> ClientRequest {
         match &mut self {
             ClientRequest::Stat { level, .. }
+            | ClientRequest::StatUnless { level, .. }
             | ClientRequest::StatMany { level, .. }
             | ClientRequest::List { level, .. }
+            | ClientRequest::ListWithPosition { level, .. }
             | ClientRequest::Resolve { level, .. }
+            | ClientRequest::Locks { level, .. }
             | ClientRequest::Xattrs { level, .. }
             | ClientRequest::Policy { level, .. }
             | ClientRequest::Versions { level, .. }
@@ -201,18 +245,52 @@ impl ClientRequest {
     /// such a read is [`ClientResponse::AsOf`]. `None`: the request is not a read, or has another
     /// consistency level.
     pub fn since(&self) -> Option<ShardIndex> {
+        self.level()?.since()
+    }
+
+    /// Returns a request that a node of version 0.15 understands and that serves the same purpose,
+    /// if this one is newer and has such a form. That node rejects a newer one with `usage`.
+    pub fn for_older_node(&self) -> Option<ClientRequest> {
+        match self {
+            _ if matches!(self.level(), Some(ReadLevel::BoundedSince { .. })) => {
+                Some(self.clone().at_level(ReadLevel::Linearizable))
+            }
+            ClientRequest::ListWithPosition {
+                path,
+                after,
+                limit,
+                attrs,
+                level,
+            } => Some(ClientRequest::List {
+                path: path.clone(),
+                after: after.clone(),
+                limit: *limit,
+                attrs: *attrs,
+                known: None,
+                level: *level,
+            }),
+            ClientRequest::StatUnless { path, level, .. } => Some(ClientRequest::Stat {
+                path: path.clone(),
+                level: *level,
+            }),
+            _ => None,
+        }
+    }
+
+    /// Returns the consistency level of a read; `None` for other requests.
+    pub fn level(&self) -> Option<ReadLevel> {
         match self {
             ClientRequest::Stat { level, .. }
+            | ClientRequest::StatUnless { level, .. }
             | ClientRequest::StatMany { level, .. }
             | ClientRequest::List { level, .. }
+            | ClientRequest::ListWithPosition { level, .. }
             | ClientRequest::Resolve { level, .. }
+            | ClientRequest::Locks { level, .. }
             | ClientRequest::Xattrs { level, .. }
             | ClientRequest::Policy { level, .. }
             | ClientRequest::Versions { level, .. }
-            | ClientRequest::Deleted { level, .. } => match level {
-                ReadLevel::Since(since) => Some(*since),
-                _ => None,
-            },
+            | ClientRequest::Deleted { level, .. } => Some(*level),
             _ => None,
         }
     }
@@ -258,8 +336,8 @@ pub enum ClientResponse {
         path: DfsPath,
     },
     WriteTicket(WriteTicket),
-    /// The response to `Known` and `Confirm`, in request order: a fresh proof for each chunk that
-    /// passed.
+    /// The response to `Known` and `Confirm`, in request order: a proof for each chunk that
+    /// passed. `Confirm` returns the proofs that it was given.
     Proofs(Vec<Option<Proof>>),
     PutChunk {
         /// The number of durable copies so far; more may follow.
@@ -288,8 +366,8 @@ pub enum ClientResponse {
     },
     Admin(AdminResponse),
     Overview(Overview),
-    /// Response to a read with [`ReadLevel::Since`]. A node without a replica of the shard sends a
-    /// plain `Failed` instead.
+    /// Response to a read with [`ReadLevel::Since`] or [`ReadLevel::BoundedSince`]. A node without
+    /// a replica of the shard sends a plain `Failed` instead.
     AsOf {
         /// The applied index: at or beyond that of the records that were read.
         at: ShardIndex,
@@ -302,5 +380,22 @@ pub enum ClientResponse {
         found: FsckPart,
         /// Cursor for the next part; `None`: the check is complete.
         next: Option<FsckCursor>,
+    },
+    Account(AccountResponse),
+    Replicas(Vec<NodeAddress>),
+    ReadRenewed(ReadTicket, Box<RenewalTicket>),
+    Lock(LockResponse),
+    /// The results for one or more of the first paths of the request, in order.
+    Locks(Vec<Option<LockInfo>>),
+    Watch(WatchResponse),
+    /// The fields of `List`, and one more.
+    ListWithPosition {
+        dir: DirTag,
+        entries: Vec<(Name, EntryInfo)>,
+        more: bool,
+        time: WallTime,
+        /// The shard and its position for a recursive watch, in the state that was listed. `None`:
+        /// the user may not watch the directory, or the shard is not upgraded yet.
+        position: Option<(GroupId, Position)>,
     },
 }

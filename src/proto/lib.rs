@@ -13,31 +13,44 @@
 //! | module | contents |
 //! |---|---|
 //! | `client`, `admin` | the requests of users and administrators, and their responses |
+//! | `accounts` | users, groups and access keys |
 //! | `op`, `reply` | the changes of the namespace, and their results |
+//! | `lease`, `lock_query` | locks and their tokens; waiting for a lock, and asking who holds it |
 //! | `info`, `ticket` | the data in those responses, and the tickets for chunk access |
+//! | `validator` | the tag with which a client validates cached attributes |
+//! | [`watch`] | the requests of watchers, their cursors, and the order of their events |
 //! | `peer`, `heartbeat` | the messages between nodes |
 //! | `view` | the state of the cluster that every node caches |
 //! | [`call`] | a typed call for each request between nodes |
 //! | `recovery` | the recovery from a lost quorum |
 //! | `join` | the request of a peer that has no certificate yet |
 
+mod accounts;
 mod admin;
 pub mod call;
 mod client;
 mod heartbeat;
 mod info;
 mod join;
+mod lease;
+mod lock_query;
 mod lookup;
 mod op;
 mod peer;
 mod recovery;
 mod reply;
 mod ticket;
+mod validator;
 mod view;
+pub mod watch;
 
+pub use accounts::{
+    AccessKey, AccessKeys, AccountRequest, AccountResponse, CallerInfo, GroupMembers, KeyInfo,
+    KeyScope, NewKey, RateLimits, UserChange,
+};
 pub use admin::{
     AdminRequest, AdminResponse, LocatedChunk, MemberInfo, MemberResponses, NewUser, PlanInfo,
-    RepairInfo, RingInfo, ScrubInfo, ShareInfo, TokenRole, UserInfo,
+    RepairInfo, RingInfo, ScrubInfo, ShareInfo, TokenInfo, TokenRole, UserInfo,
 };
 pub use client::{ClientRequest, ClientResponse};
 pub use heartbeat::{
@@ -50,6 +63,11 @@ pub use info::{
     Resolved, RingHealth, RouteInfo, StatusInfo,
 };
 pub use join::{JoinKind, JoinRequest, JoinResponse, Joined, REQUEST_BYTES_MAX};
+pub use lease::{
+    ByteRange, FileLocation, Held, LeaseInfo, LeaseOp, LeaseTarget, LockScope, LockToken,
+    LockTokens, RangeMode,
+};
+pub use lock_query::{LockInfo, LockQuery, LockResponse};
 pub use lookup::{Recollection, RequestId, Scope, StoredReply};
 pub use op::{
     AttrChanges, Body, Data, Edit, EntryRef, ModeChange, Mutation, Op, Removal, Staged, Target,
@@ -61,7 +79,10 @@ pub use peer::{
 };
 pub use recovery::{RecoveredGroup, RecoveryInfo, RecoveryOutcome, RecoveryRequest};
 pub use reply::{Effect, OpOutput, OpResult, Origin, Rejection, is_rejected, was_redirected};
-pub use ticket::{Proof, ReadTicket, Signed, VersionRef, WriteTicket};
+pub use ticket::{
+    OpenFile, Proof, ReadTicket, RenewalTicket, SeenAt, Signed, VersionRef, WriteTicket,
+};
+pub use validator::StatTag;
 pub use view::{
     AccountTable, ClusterView, GroupAccount, MaxFailures, NodeInfo, NodeState, RingEpoch,
     RingMember, UserAccount,

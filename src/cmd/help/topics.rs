@@ -13,12 +13,17 @@ pub const GROUPS: &[(&str, &[&str])] = &[
     ),
     ("Attributes", &["chmod", "chown", "xattr", "policy"]),
     ("Versions", &["versions", "restore", "undelete"]),
+    ("Sharing", &["lock", "unlock", "watch"]),
     (
         "Cluster",
         &[
-            "serve", "status", "login", "token", "user", "node", "shard", "ring", "explain",
-            "fsck", "scrub", "repair", "gc", "recover",
+            "serve", "status", "node", "shard", "ring", "explain", "fsck", "scrub", "repair", "gc",
+            "recover",
         ],
+    ),
+    (
+        "Users",
+        &["login", "whoami", "token", "user", "group", "key"],
     ),
     ("Tools", &["bench", "sim", "completions", "man", "help"]),
 ];
@@ -31,13 +36,13 @@ pub const EXIT_STATUSES: &[(u8, &[&str], &str)] = &[
     (
         3,
         &["not_found"],
-        "No such file, directory, version, node or shard.",
+        "No such file, directory, version, lock, node or shard.",
     ),
     (
         4,
-        &["conflict", "exists", "not_empty"],
-        "A precondition failed: the ETag or kind differs, the name exists, or the directory \
-         is not empty.",
+        &["conflict", "exists", "not_empty", "history_gone"],
+        "A precondition failed: the ETag or kind differs, the name exists, the directory is not \
+         empty, or a watch cannot continue from its revision.",
     ),
     (5, &["denied"], "Not authenticated, or not allowed."),
     (
@@ -49,7 +54,7 @@ pub const EXIT_STATUSES: &[(u8, &[&str], &str)] = &[
     (
         7,
         &["locked"],
-        "Another process holds the lock, such as that of a data directory.",
+        "Another holder has the lock on a path or a data directory, or the lock of a token is lost.",
     ),
     (
         8,
@@ -82,6 +87,10 @@ pub const ENVIRONMENT: &[(&str, &str)] = &[
     ("DFS_CONFIG", "Settings file, like --config."),
     ("DFS_TIMEOUT", "Timeout for each request, like --timeout."),
     (
+        "DFS_TOKEN",
+        "Token for login and serve --join, like --token.",
+    ),
+    (
         "DFS_<KEY>",
         "Any other key of the settings file in upper case, such as DFS_CHUNK_SIZE. Variables \
          override files, and flags override variables.",
@@ -89,6 +98,15 @@ pub const ENVIRONMENT: &[(&str, &str)] = &[
     (
         "DFS_NO_GLOB",
         "If not empty, remote paths are never patterns, like --no-glob.",
+    ),
+    (
+        "DFS_LOCK_TOKEN",
+        "Lock tokens for every change, like --lock-token, but they may be for other paths. `dfs \
+         lock` sets it for its COMMAND.",
+    ),
+    (
+        "DFS_LOCK_FENCE",
+        "The fencing token, which `dfs lock` sets for its COMMAND.",
     ),
     (
         "DFS_LOG",
