@@ -42,11 +42,13 @@ pub enum Code {
     /// Too few nodes store a chunk that the request refers to; the request was not executed. The
     /// client uploads the missing chunks again, and shows `unavailable` if the condition persists.
     NotStored,
+    /// A watch cannot continue from its cursor without a gap. List the directory again.
+    HistoryGone,
 }
 
 impl Code {
     /// The exit status and JSON name of each code. This is the only place that maps them.
-    const TABLE: [(Code, u8, &'static str); 16] = [
+    const TABLE: [(Code, u8, &'static str); 17] = [
         (Code::Failed, 1, "failed"),
         (Code::Usage, 2, "usage"),
         (Code::NotFound, 3, "not_found"),
@@ -63,6 +65,7 @@ impl Code {
         (Code::Busy, 6, "unavailable"),
         (Code::Redirect, 6, "unavailable"),
         (Code::NotStored, 6, "unavailable"),
+        (Code::HistoryGone, 4, "history_gone"),
     ];
 
     fn row(self) -> (Code, u8, &'static str) {

@@ -7,14 +7,17 @@
 //! - `code`: the kinds of failure that scripts distinguish, with their exit statuses.
 //! - `reason`: the exact causes. Shards store these, without any text.
 //! - `report`: [`Error`] itself.
+//! - `watch`: the reasons for which a watch ends.
 //! - `wording`: the message and hint for each reason.
 
 mod code;
 mod reason;
 mod report;
+mod watch;
 mod wording;
 
 pub use code::Code;
 pub use reason::{Invalid, Reason};
 pub use report::{Error, Result};
+pub use watch::WatchEnd;
 pub use wording::nodes_are_down;

@@ -1,6 +1,7 @@
 //! Pure: checks the tables that belong to one shard against the counters in its header.
 
 use crate::check::Check;
+use crate::schema::history::{ChildMount, OwnMount};
 use crate::schema::keys;
 use crate::schema::records::{Change, ChangeRow, FormerChild, Header, Pin, SessionSlotRow, encode};
 use dfs_core::error::Result;
@@ -40,8 +41,9 @@ impl Check<'_> {
         let mut last = header.changes_trimmed;
         self.scan_prefix(&keys::table(keys::CHANGES), |this, key, value| {
             bytes += value.len() as u64;
-            let row = this.decoded::<ChangeRow>("change row", value);
-            let skips = row.is_some_and(|row| row.change == Change::Recovered { after: last });
+            let row = ChangeRow::decode_with_details(value);
+            let row = row.map_err(|error| this.problem(format!("change row: {}", error.message)));
+            let skips = row.is_ok_and(|(row, _)| row.change == Change::Recovered { after: last });
             let revision = keys::number_at(key, 1).map(Revision);
             match revision {
                 Some(revision) if revision == last.next() || skips => {}
@@ -66,6 +68,20 @@ impl Check<'_> {
             ));
         }
         Ok(())
+    }
+
+    pub(super) fn mount_log(&mut self, header: &Header) -> Result<()> {
+        let kept = header.changes_trimmed.0.saturating_add(1)..=header.revision.0;
+        self.scan_prefix(&keys::table(keys::MOUNT_LOG), |this, key, value| {
+            match key.starts_with(&keys::OWN_MOUNTS) {
+                true => drop(this.decoded::<OwnMount>("mount log", value)),
+                false => drop(this.decoded::<ChildMount>("mount log", value)),
+            }
+            if !keys::number_at(key, 2).is_some_and(|revision| kept.contains(&revision)) {
+                this.problem("a row of the mount log has no change row".to_owned());
+            }
+            Ok(())
+        })
     }
 
     pub(super) fn pins(&mut self, header: &Header) -> Result<()> {

@@ -14,7 +14,6 @@
 //! | 08 | uploads | directory u64, name, 00, upload id | `Upload` | its directory |
 //! | 09 | trash | directory u64, name, 00, inverted sequence u64 | `Deleted` | its directory |
 //! | 0a | released | shard's root u64, shard time u64, number u64 | `Released` | the shard's root |
-//! | 0b | leases (reserved) | directory u64, name, 00, holder | | its directory |
 //!
 //! A split leaves these records in place, so a shard may share a keyspace with other shards.
 //! Therefore code that must be deterministic across replicas never scans an entire tree table, and
@@ -31,7 +30,7 @@
 //! | 40 | session slots | session, slot u16 | `SessionSlotRow` | copied |
 //! | 41 | session slots by age | minute u64, session, slot u16 | empty | copied |
 //! | 42 | evicted slots | hour u64, block u16 | Bloom filter block | copied |
-//! | 43 | changes | revision u64 | `ChangeRow` | stays in the parent |
+//! | 43 | changes | revision u64 | `ChangeRow`, `ChangeDetails` | stays in the parent |
 //! | 44 | transactions | transaction u64 | `Transaction` | stays in the parent |
 //! | 45 | intents | directory u64, name, 00; 0u64: the shard | transaction | stays in the parent |
 //! | 46 | parent link | | `ParentLink` | each shard has its own |
@@ -42,12 +41,18 @@
 //! | 4b | pins | inode u64, version u64, pin id | `Pin` | copied |
 //! | 4b | pins of a user | 0u64, uid u32 | their number | copied |
 //! | 4c | former children | hour u64, group u64, hash of the path u64 | `FormerChild` | stays in the parent |
+//! | 4f | mount log | 00, revision u64 | `OwnMount` | stays in the parent |
+//! | 4f | mount log | 01, revision u64, group u64, 01 if mounted or 00 | `ChildMount` | stays in the parent |
+//! | 50 | locks | directory u64, name, 00; no name: all entries | `Lease` | divided |
+//! | 51 | range locks | file id u64, inode u64 | `LockedFile` | divided |
+//! | 52 | lease totals | | `LeaseTotals` | divided |
+//! | 52 | leases of a user | uid u32 | their number | divided |
 
 use crate::schema::reject::corrupt_record;
 use bytes::Bytes;
 use dfs_core::error::Result;
 use dfs_core::types::{
-    BlobId, ChunkHash, ChunkId, FileVersion, GroupId, Inode, Name, PageId, PinId, Revision,
+    BlobId, ChunkHash, ChunkId, FileId, FileVersion, GroupId, Inode, Name, PageId, PinId, Revision,
     SessionId, SessionSlot, ShardTime, TxnId, Uid, UploadId,
 };
 
@@ -75,6 +80,14 @@ pub const TO_DESTROY: u8 = 0x49;
 pub const SPLITS: u8 = 0x4a;
 pub const PINS: u8 = 0x4b;
 pub const FORMER_CHILDREN: u8 = 0x4c;
+pub const MOUNT_LOG: u8 = 0x4f;
+pub const LOCKS: u8 = 0x50;
+pub const RANGE_LOCKS: u8 = 0x51;
+pub const LEASE_COUNTS: u8 = 0x52;
+
+/// The prefixes of the two parts of the mount log.
+pub const OWN_MOUNTS: [u8; 2] = [MOUNT_LOG, 0];
+pub const CHILD_MOUNTS: [u8; 2] = [MOUNT_LOG, 1];
 
 /// Length of a table byte followed by one number.
 const NUMBERED_BYTES: usize = 9;
@@ -196,6 +209,19 @@ pub fn change(revision: Revision) -> Bytes {
     numbered(CHANGES, revision.0)
 }
 
+/// Returns the key of a row of the mount log about the shard itself.
+pub fn own_mount(revision: Revision) -> Bytes {
+    build(MOUNT_LOG, &[&OWN_MOUNTS[1..], &revision.0.to_be_bytes()])
+}
+
+/// Returns the key of a row of the mount log about a child shard. At one revision, the loss of a
+/// path sorts before the gain of one.
+pub fn child_mount(revision: Revision, shard: GroupId, is_mounted: bool) -> Bytes {
+    let (revision, shard) = (revision.0.to_be_bytes(), shard.0.to_be_bytes());
+    let last = [u8::from(is_mounted)];
+    build(MOUNT_LOG, &[&CHILD_MOUNTS[1..], &revision, &shard, &last])
+}
+
 /// Returns the key of a transaction record.
 pub fn transaction(txn: TxnId) -> Bytes {
     numbered(TRANSACTIONS, txn.0)
@@ -259,6 +285,37 @@ pub fn former_child(hour: u64, shard: GroupId, prefix: &str) -> Bytes {
     let hash = xxhash_rust::xxh3::xxh3_64(prefix.as_bytes());
     let numbers = [hour, shard.0, hash].map(u64::to_be_bytes);
     build(FORMER_CHILDREN, &[numbers.as_flattened()])
+}
+
+/// Returns the key of the lock on a name or, for `None`, on all entries of the directory.
+pub fn lock(dir: Inode, name: Option<&Name>) -> Bytes {
+    match name {
+        Some(name) => named(LOCKS, dir, name, &[]),
+        None => numbered(LOCKS, dir.0),
+    }
+}
+
+/// Returns the key of the advisory locks of a file that is stored under this inode.
+pub fn range_locks(file: FileId, inode: Inode) -> Bytes {
+    build(
+        RANGE_LOCKS,
+        &[&file.0.to_be_bytes(), &inode.0.to_be_bytes()],
+    )
+}
+
+/// Returns the prefix of the advisory locks of a file, under any inode.
+pub fn range_locks_of(file: FileId) -> Bytes {
+    numbered(RANGE_LOCKS, file.0)
+}
+
+/// Returns the key of the totals over the two lease tables.
+pub fn lease_totals() -> Bytes {
+    table(LEASE_COUNTS)
+}
+
+/// Returns the key of the number of leases that a user holds.
+pub fn lease_count(user: Uid) -> Bytes {
+    build(LEASE_COUNTS, &[&user.0.to_be_bytes()])
 }
 
 /// Returns the first key after all keys with this prefix, or `None` if there is none.

@@ -6,12 +6,15 @@
 //! - [`steps`]: splits, merges and the steps of cross-shard transactions.
 //! - [`payload`]: the data that those steps carry between shards.
 //! - [`keys`]: the key layout of all tables.
-//! - [`records`], [`txn_record`]: the values in those tables.
+//! - [`records`], [`txn_record`], [`leases`]: the values in those tables.
+//! - [`history`]: the suffix of a change row, and the rows of the mount log.
 //! - `reject`: rejections, and errors for corrupt records.
 
 pub mod command;
 pub mod cross_shard;
+pub mod history;
 pub mod keys;
+pub mod leases;
 pub mod payload;
 pub mod records;
 pub(crate) mod reject;

@@ -1,12 +1,18 @@
 //! Pure: writes and trims the changelog, which has one row per revision, for watchers.
 
+pub(crate) mod mount_log;
+
 use crate::schema::command::MaintenanceProgress;
+use crate::schema::history::{ChangeDetails, Guard, Moved};
 use crate::schema::keys;
-use crate::schema::records::{Change, ChangeRow, decode, encode};
+use crate::schema::records::{Change, ChangeRow, encode};
 use crate::schema::reject::corrupt_record;
 use crate::state::caller::Caller;
+use crate::state::permission::Permissions;
+use crate::state::resolve::{self, EntryLocation};
 use crate::state::write_batch::WriteBatch;
 use bytes::Bytes;
+use dfs_core::codec;
 use dfs_core::error::Result;
 use dfs_core::types::{FileId, Revision, Timestamp};
 
@@ -18,18 +24,68 @@ pub(crate) struct Stamp {
     pub wall: Timestamp,
 }
 
-/// Allocates the next revision and writes its row. `path` is that of the entry below the shard's
-/// root, as [`EntryLocation::path`](crate::state::resolve::EntryLocation::path) returns it.
+/// Allocates the next revision and writes its row, for a change of the entry at a location.
 pub(crate) fn record(
     batch: &mut WriteBatch<'_>,
     caller: &Caller<'_>,
     id: FileId,
-    path: String,
+    location: &EntryLocation,
     change: Change,
+) -> Stamp {
+    let (guards, moved) = (guards(location.restricted_dirs()), None);
+    let details = ChangeDetails { guards, moved };
+    write(batch, caller, (id, location.path()), change, details)
+}
+
+/// Like [`record`], for an entry that is renamed or undeleted.
+pub(crate) fn record_move(
+    batch: &mut WriteBatch<'_>,
+    caller: &Caller<'_>,
+    id: FileId,
+    location: &EntryLocation,
+    (change, moved): (Change, Moved),
+) -> Stamp {
+    let (guards, moved) = (guards(location.restricted_dirs()), Some(moved));
+    let details = ChangeDetails { guards, moved };
+    write(batch, caller, (id, location.path()), change, details)
+}
+
+/// Like [`record`], for the shard's root.
+pub(crate) fn record_root(
+    batch: &mut WriteBatch<'_>,
+    caller: &Caller<'_>,
+    id: FileId,
+    change: Change,
+) -> Result<Stamp> {
+    let root = resolve::root_dir(batch)?;
+    let mut guards = guards(&root.restricted);
+    guards.retain(|guard| usize::from(guard.depth) < root.depth);
+    let moved = None;
+    let details = ChangeDetails { guards, moved };
+    Ok(write(batch, caller, (id, String::new()), change, details))
+}
+
+/// Returns the stored form of [`EntryLocation::restricted_dirs`].
+pub(crate) fn guards(restricted: &[(usize, Permissions)]) -> Vec<Guard> {
+    let guard = |&(depth, Permissions { uid, gid, mode }): &(usize, Permissions)| Guard {
+        depth: u16::try_from(depth).unwrap_or(u16::MAX),
+        uid,
+        gid,
+        mode,
+    };
+    restricted.iter().map(guard).collect()
+}
+
+fn write(
+    batch: &mut WriteBatch<'_>,
+    caller: &Caller<'_>,
+    (id, path): (FileId, String),
+    change: Change,
+    details: ChangeDetails,
 ) -> Stamp {
     let wall = caller.wall;
     let header = batch.header_mut();
-    let row = encode(&ChangeRow {
+    let row = ChangeRow {
         time: header.time,
         wall,
         user: caller.user.uid,
@@ -37,7 +93,11 @@ pub(crate) fn record(
         path,
         change,
         txn: caller.txn,
-    });
+    };
+    let row = match header.checks_access() {
+        true => encode(&(row, codec::FORMAT, details)),
+        false => encode(&row),
+    };
     let revision = header.revision.next();
     header.revision = revision;
     header.changes_bytes = header.changes_bytes.wrapping_add(row.len() as u64);
@@ -62,6 +122,7 @@ pub(crate) fn trim(
         header.changes_trimmed = revision;
         dropped += 1;
     }
+    mount_log::trim(batch)?;
     Ok(MaintenanceProgress {
         dropped,
         more: batch.header().changes_trimmed < upto,
@@ -76,7 +137,7 @@ fn oldest_row(batch: &WriteBatch<'_>) -> Result<(Revision, Bytes)> {
         return Ok((trimmed.next(), row));
     }
     if let Some((key, row)) = batch.collect(&table, &from, 1)?.pop()
-        && decode::<ChangeRow>(&row)?.change == (Change::Recovered { after: trimmed })
+        && ChangeRow::decode(&row)?.change == (Change::Recovered { after: trimmed })
         && let Some(revision) = keys::number_at(&key, 1)
     {
         return Ok((Revision(revision), row));

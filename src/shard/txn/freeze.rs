@@ -11,6 +11,7 @@
 //!    own children, which are frozen next, can be computed from them.
 //! 3. A shard with prepared operations is not frozen, so it cannot end up mounted below itself. A
 //!    shard is not removed while a participant may still ask it for a decision.
+//! 4. A shard in which a lock is held keeps its path.
 //!
 //! # Removed shards
 //! A shard that was removed with an ancestor directory has no path and serves no requests until it
@@ -19,23 +20,29 @@
 
 use crate::ops::path_limits::ensure_dir_fits;
 use crate::schema::cross_shard::Participant;
+use crate::schema::history::OwnMount;
 use crate::schema::keys;
 use crate::schema::records::{Change, DirRecord, ParentLink, encode};
 use crate::schema::reject::{StepResult, reject};
 use crate::schema::steps::{Freeze, Principal, TxnOutput};
 use crate::schema::txn_record::{Frozen, Transaction};
 use crate::state::caller::Caller;
-use crate::state::changelog;
+use crate::state::changelog::{self, mount_log};
 use crate::state::dir_delta::DirDelta;
 use crate::state::intents::{MountState, REMOVED_TXN, ensure_no_intent_below, mount_state};
+use crate::state::leases::locks;
 use crate::state::mounts::{add_former_child, children_under, mounted_children};
 use crate::state::transactions::commits;
 use crate::state::write_batch::WriteBatch;
 use dfs_core::error::{Reason, Result};
 use dfs_core::types::{GroupId, Timestamp, TxnId};
 
-/// Applies `TxnStep::Freeze`.
-pub(super) fn freeze(batch: &mut WriteBatch<'_>, request: &Freeze) -> StepResult<TxnOutput> {
+/// Applies `TxnStep::Freeze` or, with `is_merge`, `TxnStep::FreezeForMerge`.
+pub(super) fn freeze(
+    batch: &mut WriteBatch<'_>,
+    request: &Freeze,
+    is_merge: bool,
+) -> StepResult<TxnOutput> {
     let remount = &request.remount;
     let link = match mount_state(batch)? {
         MountState::Frozen => return reject(Reason::ShardFrozen),
@@ -46,6 +53,10 @@ pub(super) fn freeze(batch: &mut WriteBatch<'_>, request: &Freeze) -> StepResult
         return reject(Reason::PreparationOutdated);
     }
     let root = batch.header().root;
+    let paths = [&link, &remount.to].map(|link| link.as_ref().map(ParentLink::prefix));
+    if link.is_some() && paths[0] != paths[1] && !is_merge {
+        locks::ensure_none_below(batch, root)?;
+    }
     let entries = batch.dir(root)?.stats.entries;
     if remount.require_empty && entries > 0 {
         return reject(Reason::NotEmpty { entries });
@@ -111,13 +122,17 @@ pub(super) fn finish(
         ..Principal::default()
     };
     let caller = Caller::new(&user, wall).in_txn(txn);
-    changelog::record(
-        batch,
-        &caller,
-        record.attrs.id,
-        String::new(),
-        Change::Remounted,
-    );
+    changelog::record_root(batch, &caller, record.attrs.id, Change::Remounted)?;
+    let from = batch.parent_link()?.filter(|_| !frozen.was_removed);
+    if from.as_ref().map(ParentLink::prefix) != frozen.to.as_ref().map(ParentLink::prefix) {
+        let from = from.as_ref().map(place);
+        let moved = OwnMount::Moved {
+            txn,
+            from,
+            is_removed,
+        };
+        mount_log::record_own(batch, &moved);
+    }
     if let Some(to) = frozen.to {
         let name = to.dirs.last().map(|step| step.name.clone());
         let hash = batch.set_dir(root, Some(DirRecord { name, ..record }))?;

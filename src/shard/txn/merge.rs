@@ -5,7 +5,8 @@
 //! # Protocol
 //! The parent's leader coordinates.
 //!
-//! 1. `TxnStep::Freeze` to the child, as for a removal. The child no longer changes.
+//! 1. `TxnStep::Freeze` to the child, as for a removal. The child no longer changes. If it
+//!    rejects that because of its locks, `TxnStep::FreezeForMerge`.
 //! 2. `TxnStep::Stage` to the parent, once per piece of the child's tree, and then
 //!    `TxnStep::AdoptSlots` for its session slots.
 //! 3. `Command::Merge`: the staged tree replaces the mount point. This entry is the commit point.
@@ -21,6 +22,7 @@
 use crate::ops::rename::resolve_source;
 use crate::read;
 use crate::schema::cross_shard::Remount;
+use crate::schema::history::MountChange;
 use crate::schema::keys;
 use crate::schema::payload::{Piece, SessionSlots};
 use crate::schema::records::{Change, Entry, SessionSlotRow, decode, encode};
@@ -28,6 +30,7 @@ use crate::schema::reject::{StepResult, reject};
 use crate::schema::steps::{Merge, Principal};
 use crate::sessions::merge_replies;
 use crate::state::caller::Caller;
+use crate::state::changelog::mount_log;
 use crate::state::intents::ensure_mounted;
 use crate::state::resolve::{EntryLocation, StoredEntry};
 use crate::state::write_batch::WriteBatch;
@@ -112,6 +115,7 @@ pub(super) fn export_tree(
     let limits = TreeLimits {
         names: names_max,
         piece_bytes,
+        with_locks: true,
     };
     export::piece(view, (name, &Entry::Dir { inode, id }), cursor, limits)
 }
@@ -148,7 +152,9 @@ pub(crate) fn merge(batch: &mut WriteBatch<'_>, request: &Merge) -> StepResult<O
     let caller = Caller::new(&user, request.wall).in_txn(request.child.txn);
     let last = request.last;
     let change = Change::Merged { shard, last };
-    let stamp = changelog::record(batch, &caller, merged.id(), location.path(), change);
+    let stamp = changelog::record(batch, &caller, merged.id(), &location, change);
+    let path = request.path.as_str();
+    mount_log::record_child(batch, stamp.revision, shard, path, MountChange::Merged)?;
     entries::set(batch, stamp, &location, Some(&found), Some(&merged))?;
     batch.put(keys::to_destroy(shard), encode(&batch.header().time));
     Ok(merged.output(Effect::Changed))

@@ -4,7 +4,10 @@
 //!    no id, revision, fencing token, ETag or directory version.
 //! 2. No step deletes a file or a shard. What has lost its place goes to `lost+found` in the root
 //!    directory of the shard that has it.
+//! 3. Every lease ends, because its release may be lost and its path may change.
 
+use crate::bootstrap::first_records;
+use crate::schema::history::OwnMount;
 use crate::schema::keys;
 use crate::schema::records::{
     Change, ChildShard, Deleted, DirRecord, Entry, Header, IdRange, ParentLink, decode, encode,
@@ -13,6 +16,7 @@ use crate::schema::reject::{StepResult, reject};
 use crate::schema::steps::{Principal, RecoveryStep};
 use crate::schema::txn_record::{Frozen, Transaction};
 use crate::state::caller::Caller;
+use crate::state::changelog::mount_log;
 use crate::state::dir_delta::DirDelta;
 use crate::state::intents::{
     MountState, REMOVED_TXN, ensure_no_intent, ensure_no_intent_below, ensure_not_frozen,
@@ -22,7 +26,7 @@ use crate::state::resolve::{self, EntryLocation};
 use crate::state::transactions::find_transaction;
 use crate::state::trash::{self, StoredDeletion};
 use crate::state::write_batch::{ResolvedDir, WriteBatch};
-use crate::state::{bootstrap, changelog, checksum, entries, mounts};
+use crate::state::{changelog, checksum, entries, leases, mounts};
 use crate::transfer::staging::{self, STAGING_TTL_MS};
 use crate::txn::survey::is_export;
 use crate::txn::{freeze, prepare};
@@ -49,7 +53,7 @@ pub fn empty_shard(
     wall: Timestamp,
 ) -> Vec<RecordChange> {
     let (root, id) = mount.map_or((Inode::ROOT, FileId::ROOT), |(_, root, id)| (root, id));
-    let (header, dir) = bootstrap::first_records(group, (root, id), Policy::default(), wall);
+    let (header, dir) = first_records(group, (root, id), Policy::default(), wall);
     let ids = IdRange { next: 0, end: 0 };
     let mut records = vec![
         (keys::header(), Some(encode(&Header { ids, ..header }))),
@@ -71,7 +75,7 @@ pub(super) fn apply(
     wall: Timestamp,
 ) -> StepResult<()> {
     let admin = Principal::default();
-    let caller = &Caller::new(&admin, wall);
+    let (caller, before) = (&Caller::new(&admin, wall), batch.header().revision);
     match step {
         RecoveryStep::Raise { incarnation, ids } => Ok(raise(batch, caller, *incarnation, *ids)?),
         RecoveryStep::Relink { from, to } => relink(batch, caller, from, to),
@@ -79,7 +83,11 @@ pub(super) fn apply(
         RecoveryStep::Unmount(shard) => unmount(batch, caller, *shard),
         RecoveryStep::SalvageExport(key) => salvage_export(batch, caller, key),
         RecoveryStep::SalvageImports(txn) => salvage_imports(batch, caller, *txn),
+    }?;
+    if batch.header().revision != before {
+        mount_log::record_own(batch, &OwnMount::Recovered);
     }
+    Ok(())
 }
 
 fn raise(
@@ -96,6 +104,7 @@ fn raise(
         return Ok(());
     }
     batch.header_mut().incarnation = before.max(incarnation);
+    leases::remove_all(batch)?;
     // One side of a split may have forgotten that the two have reconciled their counters. So every
     // shard counts its own records again.
     batch.put(keys::unreconciled(), Bytes::new());
@@ -129,13 +138,7 @@ fn skip_lost_entries(
     header.revision.0 += gap;
     batch.add_ids(ids);
     let id = batch.dir(root)?.attrs.id;
-    changelog::record(
-        batch,
-        caller,
-        id,
-        String::new(),
-        Change::Recovered { after },
-    );
+    changelog::record_root(batch, caller, id, Change::Recovered { after })?;
     Ok(())
 }
 
@@ -208,7 +211,7 @@ fn unmount(batch: &mut WriteBatch<'_>, caller: &Caller<'_>, shard: GroupId) -> S
     }
     let location = EntryLocation::new(resolve::live_dir(batch, dir)?.ok_or(OUTDATED)?, name);
     let id = found.entry.id();
-    let stamp = changelog::record(batch, caller, id, location.path(), Change::Removed);
+    let stamp = changelog::record(batch, caller, id, &location, Change::Removed);
     Ok(entries::set(batch, stamp, &location, Some(&found), None)?)
 }
 
@@ -276,7 +279,7 @@ fn place(
         if resolve::find(batch, dir.inode, &name)?.is_none() {
             let location = EntryLocation::new(dir, name);
             let created = Change::Created(entry.kind());
-            let stamp = changelog::record(batch, caller, entry.id(), location.path(), created);
+            let stamp = changelog::record(batch, caller, entry.id(), &location, created);
             entries::set(batch, stamp, &location, None, Some(entry))?;
             return Ok(location);
         }
@@ -312,7 +315,7 @@ fn create_private_dir(
     (record.parent, record.name) = (location.parent, Some(location.name.clone()));
     record.attrs.mode = 0o700;
     let (id, created) = (record.attrs.id, Change::Created(Kind::Dir));
-    let stamp = changelog::record(batch, caller, id, location.path(), created);
+    let stamp = changelog::record(batch, caller, id, location, created);
     entries::create_dir(batch, stamp, inode, record)?;
     entries::set(
         batch,

@@ -1,7 +1,8 @@
 //! Pure: splits a directory off into a shard of its own. No tree record moves: on this shard's
 //! nodes the new shard uses the records in place. It gets its own header and a copy of the session
 //! slots, so both shards return the same reply to a retry. It also gets a copy of the pins, and the
-//! parent notes the split, so that a running read can follow its pages.
+//! parent notes the split, so that a running read can follow its pages. The leases below the
+//! directory go to the new shard.
 //!
 //! # Shard-wide counters
 //! The header holds a deletion count and a content checksum for the entire shard. The child's share
@@ -18,18 +19,20 @@ use crate::ops::rename::resolve_source;
 use crate::read;
 use crate::schema::command::MaintenanceProgress;
 use crate::schema::cross_shard::Remount;
+use crate::schema::history::MountChange;
 use crate::schema::keys;
 use crate::schema::payload::SplitOff;
 use crate::schema::records::{Change, ChildShard, DirRecord, Entry, Header, ParentLink, encode};
 use crate::schema::reject::{StepResult, corrupt_record, reject};
 use crate::schema::steps::{NewShard, Principal, Split};
 use crate::state::caller::Caller;
+use crate::state::changelog::mount_log;
 use crate::state::dir_delta::DirDelta;
 use crate::state::intents::{ensure_mounted, ensure_no_intent_below};
 use crate::state::resolve::{self, EntryLocation, StoredEntry};
 use crate::state::subtree::{self, SubtreeIter};
 use crate::state::write_batch::WriteBatch;
-use crate::state::{changelog, entries, mounts, transactions};
+use crate::state::{changelog, entries, leases, mounts, transactions};
 use bytes::Bytes;
 use dfs_core::error::{Reason, Result};
 use dfs_core::types::{DfsPath, GroupId, Inode};
@@ -120,7 +123,8 @@ pub(crate) fn split(batch: &mut WriteBatch<'_>, request: &Split) -> StepResult<O
     }
     let (location, found) = validate(batch, &request.path)?;
     let (inode, id) = (found.entry.inode(), found.entry.id());
-    if Remount::digest(&remounts(batch, inode, shard)?) != request.remounts {
+    let handed_over = remounts(batch, inode, shard)?;
+    if Remount::digest(&handed_over) != request.remounts {
         return reject(Reason::PreparationOutdated);
     }
     transactions::commit(batch, &request.frozen, None)?;
@@ -135,8 +139,24 @@ pub(crate) fn split(batch: &mut WriteBatch<'_>, request: &Split) -> StepResult<O
     };
     let mut caller = Caller::new(&user, request.wall);
     caller.txn = request.frozen.first().map(|first| first.txn);
-    let stamp = changelog::record(batch, &caller, id, location.path(), Change::Split(shard));
+    let stamp = changelog::record(batch, &caller, id, &location, Change::Split(shard));
     batch.put(keys::split(stamp.revision), encode(&shard));
+    let (revision, path) = (stamp.revision, request.path.as_str());
+    mount_log::record_child(batch, revision, shard, path, MountChange::Mounted)?;
+    for remount in &handed_over {
+        let path = remount
+            .from
+            .as_ref()
+            .map_or(String::new(), ParentLink::prefix);
+        mount_log::record_child(
+            batch,
+            revision,
+            remount.shard,
+            &path,
+            MountChange::HandedOver,
+        )?;
+    }
+    records.extend(leases::split_off(batch, inode, shard)?);
     let mount = Entry::Mount { inode, id, shard };
     entries::set(batch, stamp, &location, Some(&found), Some(&mount))?;
     make_root(batch, location, inode, shard)?;

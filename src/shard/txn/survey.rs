@@ -133,7 +133,7 @@ fn exports(view: &dyn KeyspaceRead, header: &Header) -> Result<Vec<(MoveId, Byte
     })?;
     visit_changes(view, header, |row| {
         let left = match row.change {
-            Change::Removed => Some(row.id),
+            Change::Removed | Change::MovedOut { .. } => Some(row.id),
             Change::Exchanged { other, .. } => Some(other),
             _ => None,
         };
@@ -173,7 +173,7 @@ fn visit_changes(
         let Some(row) = view.get(&keys::change(revision))? else {
             break;
         };
-        let row: ChangeRow = decode(&row)?;
+        let row = ChangeRow::decode(&row)?;
         if !visit(&row) {
             break;
         }

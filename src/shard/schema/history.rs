@@ -1,0 +1,111 @@
+//! Pure: what state machine version 2 stores for watchers, beyond the [`ChangeRow`]s: a suffix of
+//! each row, and the mount log. Both describe the tree as of a revision, which its present records
+//! cannot.
+
+use crate::schema::records::ChangeRow;
+use dfs_core::codec;
+use dfs_core::error::Result;
+use dfs_core::types::{Gid, GroupId, Kind, ShardTime, Timestamp, TxnId, Uid};
+use serde::{Deserialize, Serialize};
+
+/// Follows a [`ChangeRow`] in its value, with a version byte of its own.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ChangeDetails {
+    /// The restricted directories above the row's path.
+    pub guards: Vec<Guard>,
+    /// Set if the entry was renamed or undeleted.
+    pub moved: Option<Moved>,
+}
+
+/// A directory that some user may not list or search.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Guard {
+    /// Number of components of its absolute path.
+    pub depth: u16,
+    pub uid: Uid,
+    pub gid: Gid,
+    pub mode: u16,
+}
+
+/// An entry that existed before it got the row's path, or still exists after it lost it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Moved {
+    pub kind: Kind,
+    /// In an exchange, the kind of the other entry.
+    pub other_kind: Option<Kind>,
+    pub other_end: OtherEnd,
+}
+
+/// Where a moved entry came from, or went to.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum OtherEnd {
+    Trash,
+    /// The second path of the row's change, with the restricted directories above it.
+    Local(Vec<Guard>),
+    /// This absolute path in another shard.
+    Remote(String),
+}
+
+/// A row of the mount log about the shard itself.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum OwnMount {
+    /// The shard got another path, or none.
+    Moved {
+        txn: TxnId,
+        /// Its parent and its absolute path until then; `None`: it was removed.
+        from: Option<(GroupId, String)>,
+        is_removed: bool,
+    },
+    /// A recovery from a lost quorum changed the shard. No watch continues across this revision.
+    Recovered,
+}
+
+/// A row of the mount log about a child shard.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ChildMount {
+    /// The mount point's path below the shard's root, with a leading `/`.
+    pub path: String,
+    pub change: MountChange,
+}
+
+/// What happened to a mount point.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum MountChange {
+    /// It got the path: by a split, a rename or an undelete.
+    Mounted,
+    /// It lost the path: by a rename or a removal.
+    Unmounted,
+    /// It kept the path, in a new shard that was split off above it.
+    HandedOver,
+    Merged,
+}
+
+impl ChangeRow {
+    /// Decodes a value of the changelog, without its suffix.
+    ///
+    /// # Errors
+    /// `corrupt`.
+    pub fn decode(value: &[u8]) -> Result<ChangeRow> {
+        Ok(codec::decode_start(value)?.0)
+    }
+
+    /// Decodes a value of the changelog. A row of state machine version 1 has no details.
+    ///
+    /// # Errors
+    /// `corrupt`.
+    pub fn decode_with_details(value: &[u8]) -> Result<(ChangeRow, Option<ChangeDetails>)> {
+        let (row, rest) = codec::decode_start(value)?;
+        let details = (!rest.is_empty()).then(|| codec::decode(rest));
+        Ok((row, details.transpose()?))
+    }
+
+    /// Returns the `path` of a value of the changelog, without allocating.
+    ///
+    /// # Errors
+    /// `corrupt`.
+    pub fn path_of(value: &[u8]) -> Result<&str> {
+        type Start<'a> = (ShardTime, Timestamp, Uid, u64, &'a str);
+        let ((.., path), _) = codec::decode_start::<Start<'_>>(value)?;
+        Ok(path)
+    }
+}

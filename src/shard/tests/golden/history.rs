@@ -1,0 +1,47 @@
+//! Golden bytes of what a shard stores for watchers.
+
+use super::{golden, golden_variants};
+use crate::schema::history::{
+    ChangeDetails, ChildMount, Guard, MountChange, Moved, OtherEnd, OwnMount,
+};
+use crate::schema::keys;
+use dfs_core::types::{Gid, GroupId, Kind, Revision, TxnId, Uid};
+
+#[test]
+fn change_details_encoding_is_stable() {
+    let guard = Guard {
+        depth: 1,
+        uid: Uid(2),
+        gid: Gid(3),
+        mode: 0o750,
+    };
+    let remote = OtherEnd::Remote("/a".into());
+    let ends = vec![OtherEnd::Trash, OtherEnd::Local(vec![guard]), remote];
+    golden_variants("other-ends", ends);
+    let moved = Moved {
+        kind: Kind::Dir,
+        other_kind: Some(Kind::Symlink),
+        other_end: OtherEnd::Trash,
+    };
+    let (guards, moved) = (vec![guard], Some(moved));
+    golden("change-details", &ChangeDetails { guards, moved });
+}
+
+#[test]
+fn mount_log_encoding_is_stable() {
+    use MountChange::{HandedOver, Merged, Mounted, Unmounted};
+    let moved = OwnMount::Moved {
+        txn: TxnId(3),
+        from: Some((GroupId(2), "/a".into())),
+        is_removed: false,
+    };
+    golden_variants("own-mounts", vec![moved, OwnMount::Recovered]);
+    golden_variants(
+        "mount-changes",
+        vec![Mounted, Unmounted, HandedOver, Merged],
+    );
+    let (path, change) = ("/b".into(), Merged);
+    golden("child-mount", &ChildMount { path, change });
+    let child = keys::child_mount(Revision(2), GroupId(3), true);
+    golden("mount-log-keys", &vec![keys::own_mount(Revision(1)), child]);
+}

@@ -1,0 +1,191 @@
+//! Pure: what one change row means for a watcher.
+//!
+//! A user is shown a path only if the directories above it, with their modes as of the change, let
+//! that user list it. A rename with one visible end is shown as a creation or a removal.
+
+use crate::schema::command::Principal;
+use crate::schema::history::{ChangeDetails, Guard, Moved, OtherEnd};
+use crate::schema::records::{Change, ChangeRow};
+use crate::state::permission::{Permissions, READ, SEARCH};
+use dfs_core::error::{Result, WatchEnd};
+use dfs_core::types::{DfsPath, FileId, Kind};
+use dfs_proto::watch::{Boundary, EntryChange, EventKind, Item, Pairing, Relation, WatchScope};
+
+/// One user's watch of one shard, while that shard has one path.
+pub(super) struct Watcher<'a> {
+    user: &'a Principal,
+    scope: &'a WatchScope,
+    /// Number of components of the watched path.
+    depth: usize,
+    prefix: &'a str,
+}
+
+/// One of the paths of a row.
+struct End {
+    relation: Relation,
+    /// Set if the watcher is shown the path.
+    shown: Option<DfsPath>,
+}
+
+impl End {
+    fn change(self, id: FileId, kind: EventKind) -> Option<EntryChange> {
+        self.shown.map(|path| EntryChange { path, id, kind })
+    }
+}
+
+/// Returns the event for an entry that existed before it got its path.
+fn arrival(kind: Kind) -> EventKind {
+    let has_entries = kind == Kind::Dir;
+    EventKind::Create { kind, has_entries }
+}
+
+impl<'a> Watcher<'a> {
+    pub fn new(user: &'a Principal, scope: &'a WatchScope, prefix: &'a str) -> Watcher<'a> {
+        let depth = scope.path.depth();
+        Watcher {
+            user,
+            scope,
+            depth,
+            prefix,
+        }
+    }
+
+    /// Sets the change, the pairing and the boundary of a row's item.
+    pub fn describe(
+        &self,
+        row: &ChangeRow,
+        details: &ChangeDetails,
+        item: &mut Item,
+    ) -> Result<()> {
+        let here = self.end(&row.path, &details.guards)?;
+        if let Some(moved) = &details.moved {
+            return self.describe_move(row, moved, here, item);
+        }
+        let (relation, id) = (here.relation, row.id);
+        match row.change {
+            Change::Created(kind) => {
+                let has_entries = false;
+                item.change = here.change(id, EventKind::Create { kind, has_entries });
+            }
+            Change::Wrote(version) => item.change = here.change(id, EventKind::Update { version }),
+            Change::Attributes => item.change = here.change(id, EventKind::Attrs),
+            Change::Removed if relation.is_on_the_way() => {
+                item.boundary = Some(Boundary::Ended(WatchEnd::Removed));
+            }
+            Change::Removed => item.change = here.change(id, EventKind::Remove),
+            Change::Split(shard) if relation != Relation::Unrelated => {
+                let takes_over = relation.is_on_the_way();
+                item.boundary = Some(Boundary::Split { shard, takes_over });
+            }
+            Change::Merged { shard, last } if relation == Relation::Inside => {
+                item.boundary = Some(Boundary::Merged { shard, last });
+            }
+            _ => {}
+        }
+        Ok(())
+    }
+
+    fn describe_move(
+        &self,
+        row: &ChangeRow,
+        moved: &Moved,
+        here: End,
+        item: &mut Item,
+    ) -> Result<()> {
+        let (id, kind) = (row.id, moved.kind);
+        let (is_source, exchanged) = match row.change {
+            Change::MovedOut { .. } => (true, None),
+            Change::Exchanged { other, .. } => (false, Some(other)),
+            _ => (false, None),
+        };
+        let (there, other_relation) = match (&moved.other_end, &row.change) {
+            (
+                OtherEnd::Local(guards),
+                Change::Renamed { from: path, .. } | Change::Exchanged { with: path, .. },
+            ) => {
+                let there = self.end(path, guards)?;
+                let relation = there.relation;
+                (Some(there), Some(relation))
+            }
+            (OtherEnd::Remote(path), _) => (None, Some(self.scope.relation(path))),
+            _ => (None, None),
+        };
+        let is_passed = here.relation.is_on_the_way();
+        let ends = if there.as_ref().is_some_and(|it| it.relation.is_on_the_way())
+            || is_passed && (is_source || exchanged.is_some())
+        {
+            Some(WatchEnd::Renamed)
+        } else {
+            (is_passed && kind == Kind::Dir).then_some(WatchEnd::Replaced)
+        };
+        if let Some(why) = ends {
+            item.boundary = Some(Boundary::Ended(why));
+            return Ok(());
+        }
+        let is_inside = here.relation == Relation::Inside;
+        item.pairing = match (is_inside, other_relation, &there) {
+            (true, Some(Relation::Inside), None) => Some(match exchanged {
+                Some(other) => Pairing::Exchange(id.min(other)),
+                None if is_source => Pairing::Source(id),
+                None => Pairing::Target(id),
+            }),
+            (true, Some(Relation::Inside) | None, _) => None,
+            (true, Some(_), _) => (!is_source).then_some(Pairing::Arrival),
+            (false, Some(Relation::Inside), Some(_)) => exchanged.map(|_| Pairing::Arrival),
+            (false, ..) => None,
+        };
+        item.change = match there.filter(|there| there.shown.is_some()) {
+            None if is_source => here.change(id, EventKind::Remove),
+            None => here.change(id, arrival(kind)),
+            Some(there) if here.shown.is_none() => match exchanged.zip(moved.other_kind) {
+                Some((other, kind)) => there.change(other, arrival(kind)),
+                None => there.change(id, EventKind::Remove),
+            },
+            Some(there) => there.shown.and_then(|from| {
+                let exchange = exchanged.is_some();
+                here.change(
+                    id,
+                    EventKind::Rename {
+                        from,
+                        kind,
+                        exchange,
+                    },
+                )
+            }),
+        };
+        Ok(())
+    }
+
+    /// Places a path of a row, which is below the shard's root.
+    fn end(&self, path: &str, guards: &[Guard]) -> Result<End> {
+        let path = match path {
+            "" => self.prefix.to_owned(),
+            _ => [self.prefix, "/", path].concat(),
+        };
+        let relation = self.scope.relation(&path);
+        let is_covered = matches!(relation, Relation::Same | Relation::Inside);
+        let shown = match is_covered && guards.iter().all(|guard| self.may_pass(guard)) {
+            true if path.is_empty() => Some(DfsPath::root()),
+            true => Some(DfsPath::parse(&path)?),
+            false => None,
+        };
+        Ok(End { relation, shown })
+    }
+
+    /// The user needs what a recursive listing of the watched directory needs.
+    fn may_pass(
+        &self,
+        &Guard {
+            depth,
+            uid,
+            gid,
+            mode,
+        }: &Guard,
+    ) -> bool {
+        let wanted = match usize::from(depth) < self.depth {
+            true => SEARCH,
+            false => READ | SEARCH,
+        };
+        self.user.may(Permissions { uid, gid, mode }, wanted)
+    }
+}

@@ -1,0 +1,13 @@
+//! Pure: what a shard tells a watcher. Any replica can compute it from the changelog and the mount
+//! log, and keeps nothing about the watcher. `docs/design/watch.md` describes the protocol.
+//!
+//! - `position`: where the shard and its children were at a revision.
+//! - `item`: what one change row means for a watcher.
+//! - `page`: reads the rows.
+
+mod item;
+mod page;
+mod position;
+
+pub use page::changes;
+pub use position::{in_doubt, position};
