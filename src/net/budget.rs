@@ -75,6 +75,11 @@ impl Permit {
         self.acquired
     }
 
+    /// Returns everything to the budget.
+    pub(crate) fn release_all(&mut self) {
+        self.budget.release(std::mem::take(&mut self.acquired));
+    }
+
     /// Takes `more` from the budget. Returns false and takes nothing if too little is available.
     pub(crate) fn try_acquire(&mut self, more: usize) -> bool {
         self.try_acquire_with_reserve(more, 0)

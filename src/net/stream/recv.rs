@@ -83,6 +83,12 @@ impl RecvHalf {
         transfer_timeout_with(self.stall_timeout, bytes)
     }
 
+    pub(super) fn release_charge(&mut self) {
+        if let Some(charge) = &mut self.charge {
+            charge.permit.release_all();
+        }
+    }
+
     /// Raises the stream's charge to `bytes`, provided that `eighths` eighths of the budget remain.
     /// Returns false if they would not.
     pub(super) fn try_charge_response(&mut self, bytes: usize, eighths: usize) -> bool {

@@ -55,7 +55,7 @@ impl Cluster {
     }
 
     /// Returns the other nodes that may lead a group, most likely first.
-    fn leader_candidates(&self, group: GroupId) -> Vec<NodeId> {
+    pub(crate) fn leader_candidates(&self, group: GroupId) -> Vec<NodeId> {
         self.in_calling_order(self.likely_leaders(group))
     }
 

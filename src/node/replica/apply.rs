@@ -1,9 +1,11 @@
 //! Applies committed entries and publishes their record changes atomically with the applied
 //! position. Called by the state machine, on the blocking pool.
 
+use bytes::Bytes;
 use dfs_core::error::Result;
-use dfs_core::types::{LogIndex, NodeId};
+use dfs_core::types::{LogIndex, NodeId, Revision};
 use dfs_raft::{Committed, CommittedPayload, Reply, bootstrap_members};
+use dfs_shard::schema::keys;
 use dfs_shard::schema::payload::SplitOff;
 use dfs_store::Change;
 use dfs_store::meta::{MetaStore, ReadView, ReplicaApplyState, ReplicaRecord, SplitChild};
@@ -25,6 +27,8 @@ pub(crate) struct AppliedEntries {
     pub has_split: bool,
     /// The shard was remounted at another path.
     pub remounted: bool,
+    /// The new rows of the changelog.
+    pub rows: Vec<(Revision, Bytes)>,
 }
 
 /// Applies entries on top of `before` and publishes their changes. Stops early once `bytes_max`
@@ -58,11 +62,18 @@ pub(super) fn apply_entries(
         .map(|new| child_replica(new, node))
         .collect();
     let has_split = !splits.is_empty();
+    let row = |(key, value): &Change| {
+        let is_row = kind == GroupKind::Shard && key.first() == Some(&keys::CHANGES);
+        let revision = keys::number_at(key, 1).filter(|_| is_row)?;
+        Some((Revision(revision), value.clone()?))
+    };
+    let rows = changes.iter().filter_map(row).collect();
     store.publish_split((before.group, before.replica), applied, changes, splits)?;
     Ok(AppliedEntries {
         replies,
         has_split,
         remounted,
+        rows,
     })
 }
 

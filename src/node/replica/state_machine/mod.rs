@@ -6,6 +6,7 @@ mod builds;
 mod convert;
 pub(crate) mod header;
 mod snapshot;
+mod watchers;
 
 pub use builds::BuildOutcome;
 
@@ -83,6 +84,8 @@ pub struct GroupStateMachine {
     /// Path of the shard's root in the newest records; empty for `/`. `None`: there are no records
     /// yet, or the shard was removed.
     prefix: RwLock<Option<Arc<str>>>,
+    /// The polls that wait for the shard's changes.
+    pub watchers: watchers::Watchers,
 }
 
 /// The listeners for events on a group's records.
@@ -131,6 +134,7 @@ impl GroupStateMachine {
             applied_bytes_max,
             node,
             prefix: RwLock::default(),
+            watchers: watchers::Watchers::default(),
         });
         machine.refresh_prefix();
         Ok(machine)
@@ -158,6 +162,7 @@ impl GroupStateMachine {
             let (link, is_removed) = read.unwrap_or_default();
             let prefix = link.map_or(String::new(), |link| link.prefix());
             *self.prefix.write() = (!is_removed).then(|| prefix.into());
+            self.watchers.notify_all();
         }
     }
 
@@ -322,18 +327,16 @@ impl GroupStateMachine {
         let before = self.replica_records().map(|(current, _)| current);
         let work =
             move || apply_entries(&store, before?, (kind, node), &entries[from..], bytes_max);
-        let AppliedEntries {
-            replies,
-            has_split,
-            remounted,
-        } = self.env.run_blocking(work).await?;
-        if has_split {
+        let applied: AppliedEntries = self.env.run_blocking(work).await?;
+        if applied.has_split {
             self.notifiers.replica_added.notify_one();
         }
-        if remounted {
+        if applied.remounted {
             self.refresh_prefix();
+        } else if let Some(prefix) = self.prefix() {
+            self.watchers.notify(&prefix, &applied.rows);
         }
-        Ok(replies)
+        Ok(applied.replies)
     }
 
     /// Like `apply_batch`, but retries once if it hit corruption that was then repaired.

@@ -1,0 +1,206 @@
+//! Serves watchers. A node keeps nothing about a watcher between two requests, and during a poll
+//! only its place in the replica's index of waiting polls.
+
+use crate::caller::Caller;
+use crate::meta::component::Meta;
+use crate::meta::locate::addresses_of;
+use crate::replica::handle::Group;
+use dfs_core::error::{Code, Error, Reason, Result, WatchEnd};
+use dfs_core::types::{DfsPath, GroupId, Name, NodeId, ReadLevel, Revision, TxnId};
+use dfs_proto::ClientResponse;
+use dfs_proto::watch::{ChangePage, Point, WatchQuery, WatchRequest, WatchResponse, WatchScope};
+use dfs_shard::read::{ListQuery, Listing, UserView};
+use dfs_shard::watch;
+use dfs_store::KeyspaceRead;
+use dfs_store::meta::ReadView;
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// The longest wait of a poll. Its watcher is then identified again.
+const WAIT_MAX: Duration = Duration::from_secs(5);
+/// Pause after a poll was woken for nothing, so that changes which its user may not see cost one
+/// read for many.
+const NEEDLESS_WAKE_PAUSE: Duration = Duration::from_millis(20);
+/// Interval and maximum number of checks while transactions are in doubt.
+const DECISION_POLL_INTERVAL: Duration = Duration::from_millis(5);
+const DECISION_POLLS_MAX: u32 = 200;
+
+impl Meta {
+    /// Serves a watcher's request, or names the nodes that can.
+    pub(crate) async fn watch(
+        &self,
+        caller: &Caller,
+        request: WatchRequest,
+    ) -> Result<ClientResponse> {
+        let _permit = caller.acquire_watch_permit()?;
+        let id = request.shard;
+        let local = self.replicas.local_shard(id);
+        let served = match local.filter(|shard| shard.machine.has_state()) {
+            Some(shard) => self.serve_watcher(caller, &shard, request).await,
+            None if id == GroupId::ROOT || self.is_destroyed(id).await => {
+                Err(Reason::Watch(WatchEnd::ShardGone).into())
+            }
+            None => Err(Reason::WrongShard.into()),
+        };
+        Ok(ClientResponse::Watch(match served {
+            Err(error) if error.code == Code::Redirect => {
+                let (view, others) = (self.cluster.view(), self.other_replicas(id));
+                let addresses = others.iter().filter_map(|node| view.address(*node));
+                WatchResponse::Elsewhere(addresses.collect())
+            }
+            served => served?,
+        }))
+    }
+
+    async fn serve_watcher(
+        &self,
+        caller: &Caller,
+        shard: &Group,
+        WatchRequest { scope, query, .. }: WatchRequest,
+    ) -> Result<WatchResponse> {
+        let user = caller.principal();
+        let page = match query {
+            WatchQuery::Poll { after, wait_ms } => {
+                let wait = WAIT_MAX.min(Duration::from_millis(wait_ms.into()));
+                self.poll(caller, shard, scope, after, wait).await?
+            }
+            WatchQuery::CatchUp { after } => {
+                let read = move |view: &ReadView| watch::changes(view, &user, &scope, after);
+                read_when_decided(shard, read).await?
+            }
+            WatchQuery::Position(point) => {
+                let read = move |view: &ReadView| watch::position(view, &user, &scope, point);
+                let position = read_when_decided(shard, read).await?;
+                return Ok(WatchResponse::Position(position));
+            }
+        };
+        let leader = self
+            .cluster
+            .leader_of(shard.id)
+            .filter(|_| !shard.raft.is_leader());
+        let leader = addresses_of(&self.cluster.view(), leader.iter()).pop();
+        Ok(WatchResponse::Changes { page, leader })
+    }
+
+    /// Returns the next changes of any replica, after waiting for some if there are none.
+    ///
+    /// # Errors
+    /// `redirect` if this replica is behind the watcher, or has no leader to bring it more.
+    async fn poll(
+        &self,
+        caller: &Caller,
+        shard: &Group,
+        scope: WatchScope,
+        after: Revision,
+        wait: Duration,
+    ) -> Result<ChangePage> {
+        let (watchers, clock) = (&shard.machine.watchers, &self.env.clock);
+        let accounts = || self.cluster.view().cluster.version;
+        let (deadline, identified) = (clock.now() + wait, accounts());
+        let asker = Arc::new((caller.principal(), scope));
+        let (mut upto, mut was_woken) = (after, false);
+        loop {
+            let (waiter, shared) = (watchers.register(&asker.1), asker.clone());
+            let read = move |view: &ReadView| watch::changes(view, &shared.0, &shared.1, upto);
+            let mut page = match shard.read(ReadLevel::Stale, read).await {
+                Err(error) if error.is(Reason::Watch(WatchEnd::Future)) => {
+                    return Err(Reason::WrongShard.into());
+                }
+                page => ChangePage { after, ..page? },
+            };
+            if !page.items.is_empty() || !page.is_complete {
+                return Ok(page);
+            } else if watchers.is_closed() || self.cluster.leader_of(shard.id).is_none() {
+                return Err(Reason::WrongShard.into());
+            }
+            if was_woken {
+                tokio::time::sleep(NEEDLESS_WAKE_PAUSE).await;
+            }
+            let unaffected;
+            (was_woken, unaffected) = waiter.wait(deadline.saturating_sub(clock.now())).await;
+            upto = page.upto.max(unaffected);
+            // The user may have lost a group meanwhile.
+            if !was_woken || clock.now() >= deadline || accounts() != identified {
+                (page.upto, page.is_complete) = (upto, !was_woken);
+                return Ok(page);
+            }
+        }
+    }
+
+    /// Returns the other nodes that are up and have a voter of a shard, its leader first.
+    fn other_replicas(&self, shard: GroupId) -> Vec<NodeId> {
+        let mut nodes = self.cluster.leader_candidates(shard);
+        let down = self.cluster.peers().down();
+        nodes.retain(|node| !down.contains(node));
+        nodes
+    }
+
+    /// Returns one page of a directory, with the shard's position for a recursive watch of that
+    /// directory. Both are read from one state.
+    pub(crate) async fn list_with_position(
+        &self,
+        caller: &Caller,
+        path: DfsPath,
+        (after, limit): (Option<Name>, u32),
+        attrs: bool,
+        level: ReadLevel,
+    ) -> Result<ClientResponse> {
+        let shard = self.shard_to_read(&path, level)?;
+        shard.load.record(1, |_| Some(path.clone()));
+        let (user, recursive) = (caller.principal(), true);
+        let scope = WatchScope { path, recursive };
+        let read = move |view: &dyn KeyspaceRead| {
+            let query = ListQuery {
+                after: after.as_ref(),
+                limit: limit as usize,
+                attrs,
+                known: None,
+            };
+            let listing = UserView::new(view, &user).list(&scope.path, &query)?;
+            match watch::position(view, &user, &scope, Point::Now) {
+                // The directory can be listed, but not watched.
+                Err(error) if error.reason.is_some() => Ok((listing, None)),
+                position => Ok((listing, Some(position?))),
+            }
+        };
+        match shard.read_names(level, read).await? {
+            (Listing::Page { dir, entries, more }, position) => {
+                Ok(ClientResponse::ListWithPosition {
+                    dir,
+                    entries,
+                    more,
+                    time: self.env.clock.wall(),
+                    position: position.map(|position| (shard.id, position)),
+                })
+            }
+            (Listing::NotModified, _) => Err(Error::failed("a listing without a tag has no page")),
+        }
+    }
+}
+
+/// Runs a linearizable read on a state that has the rows of every transaction committed before:
+/// waits until those that are in doubt now have ended.
+///
+/// # Errors
+/// `busy` if that takes too long.
+async fn read_when_decided<T: Send + 'static>(
+    shard: &Group,
+    read: impl Fn(&ReadView) -> Result<T> + Send + Sync + 'static,
+) -> Result<T> {
+    let (read, mut awaited) = (Arc::new(read), None::<BTreeSet<TxnId>>);
+    for _ in 0..DECISION_POLLS_MAX {
+        let (read, earlier) = (read.clone(), awaited.take());
+        let attempt = move |view: &ReadView| {
+            let mut open = watch::in_doubt(view)?;
+            open.retain(|txn| earlier.as_ref().is_none_or(|it| it.contains(txn)));
+            Ok((open.is_empty().then(|| read(view)).transpose()?, open))
+        };
+        match shard.read(ReadLevel::Linearizable, attempt).await? {
+            (Some(found), _) => return Ok(found),
+            (None, open) => awaited = Some(open),
+        }
+        tokio::time::sleep(DECISION_POLL_INTERVAL).await;
+    }
+    Err(Reason::TxnInDoubt.into())
+}
