@@ -1,6 +1,7 @@
 //! The result types of client operations, other than those defined in `proto`.
 
 use dfs_core::types::{DirTag, Name, WallTime};
+use dfs_proto::watch::Cursor;
 use dfs_proto::{EntryInfo, OpOutput, OpResult};
 
 /// The result of a successful change.
@@ -36,6 +37,8 @@ pub struct Listing {
     pub entries: Vec<(Name, EntryInfo)>,
     /// The name to pass as `ListOptions::after` to continue, if the limit truncated the listing.
     pub next: Option<Name>,
+    /// See [`Pages::cursor`](crate::Pages::cursor).
+    pub cursor: Option<Cursor>,
 }
 
 /// The state of an earlier request, as returned by `Client::op_status`.

@@ -2,7 +2,7 @@
 
 use crate::conn::liveness::Liveness;
 use crate::conn::load::Load;
-use crate::conn::transport::{BulkStream, Transport};
+use crate::conn::transport::{BulkStream, Dialer, Transport};
 use bytes::Bytes;
 use dfs_core::error::{Error, Result};
 use dfs_core::types::{GroupId, NodeId};
@@ -12,11 +12,17 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+/// Long polls on one QUIC connection. The other half of its streams stays free for other requests.
+const POLLS_MAX: usize = dfs_core::limits::STREAMS_MAX as usize / 2;
+
 /// A connection that has completed its hello.
 pub(crate) struct NodeConnection {
     pub(crate) node: NodeId,
     pub(crate) address: SocketAddr,
     transport: Arc<dyn Transport>,
+    /// The transports for long polls: `transport`, and more to the same node if that is full. Each
+    /// poll holds a reference to the outer `Arc`.
+    poll_transports: tokio::sync::Mutex<Vec<Arc<Arc<dyn Transport>>>>,
     clock: Arc<dyn Clock>,
     liveness: Mutex<Liveness>,
     pub(crate) load: Arc<Mutex<Load>>,
@@ -45,6 +51,7 @@ impl NodeConnection {
         NodeConnection {
             node,
             address,
+            poll_transports: tokio::sync::Mutex::new(vec![Arc::new(transport.clone())]),
             transport,
             liveness: Mutex::default(),
             load,
@@ -62,6 +69,41 @@ impl NodeConnection {
             self.record_response();
         }
         reply
+    }
+
+    /// Like [`NodeConnection::call`], for a request that the node may hold for a long time. The node
+    /// does not count as unresponsive meanwhile.
+    pub(crate) async fn poll(
+        &self,
+        dialer: &dyn Dialer,
+        frame: &[u8],
+        timeout: Duration,
+    ) -> Result<Bytes> {
+        *self.last_used.lock() = self.clock.now();
+        let transport = self.poll_transport(dialer, timeout).await?;
+        let reply = transport.call(frame, timeout).await;
+        match reply {
+            Ok(_) => self.record_response(),
+            Err(_) => self.record_request(),
+        }
+        reply
+    }
+
+    async fn poll_transport(
+        &self,
+        dialer: &dyn Dialer,
+        timeout: Duration,
+    ) -> Result<Arc<Arc<dyn Transport>>> {
+        // Many polls may be queued behind one dial that fails.
+        let all = tokio::time::timeout(timeout, self.poll_transports.lock()).await;
+        let mut all = all.map_err(|_| self.no_response_error())?;
+        all.retain(|transport| !transport.is_closed());
+        if let Some(free) = all.iter().find(|it| Arc::strong_count(it) <= POLLS_MAX) {
+            return Ok(free.clone());
+        }
+        let new = Arc::new(dialer.dial(self.address, timeout).await?);
+        all.push(new.clone());
+        Ok(new)
     }
 
     /// Opens a bulk stream. The caller must call [`NodeConnection::record_response`] whenever it

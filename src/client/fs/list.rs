@@ -7,6 +7,7 @@ use crate::report::{Listing, Page};
 use dfs_core::error::Result;
 use dfs_core::limits::PAGE_ENTRIES_MAX;
 use dfs_core::types::{DfsPath, DirTag, Name};
+use dfs_proto::watch::Cursor;
 
 /// A directory listing that fetches one page per call, without reading ahead. Created by
 /// [`Client::list`].
@@ -23,9 +24,48 @@ pub struct Pages {
     ended: bool,
     /// The last name returned, if the limit truncated the listing.
     truncated_after: Option<Name>,
+    /// Set while the first page is to bring a cursor; true if it must cover the subdirectories.
+    wants_cursor: Option<bool>,
+    cursor: Option<Cursor>,
 }
 
 impl Pages {
+    /// Has the first page bring the [`cursor`](Self::cursor) from which to watch the directory.
+    /// With `recursive`, it covers all shards below the directory. Without, it does so only if they
+    /// are few and respond at once.
+    pub fn with_cursor(mut self, recursive: bool) -> Pages {
+        self.wants_cursor = Some(recursive);
+        self
+    }
+
+    /// Returns the cursor at which the first page was read. A watch from it delivers every change
+    /// that this listing, or a later one of a subdirectory, does not show. It may also deliver
+    /// changes that a later page shows, unless the listing is
+    /// [`one_point_in_time`](Self::one_point_in_time).
+    ///
+    /// `None` if it was not asked for, if a shard below the directory did not respond, if a stale or
+    /// bounded listing has shards below it, or while the cluster is being upgraded.
+    pub fn cursor(&self) -> Option<&Cursor> {
+        self.cursor.as_ref()
+    }
+
+    /// Reads the remaining pages into memory. Fails like [`Client::list_page`].
+    pub async fn all(mut self) -> Result<Listing> {
+        let mut entries = Vec::new();
+        let mut dir = self.first_tag;
+        while let Some(page) = self.next_page().await? {
+            dir = Some(page.dir);
+            entries.extend(page.entries);
+        }
+        Ok(Listing {
+            dir: dir.expect("even an empty directory has one page"),
+            one_point_in_time: self.one_point_in_time(),
+            entries,
+            next: self.next(),
+            cursor: self.cursor,
+        })
+    }
+
     /// Fetches the next page of at most `limits::PAGE_ENTRIES_MAX` entries; `None` after the last
     /// page. Even an empty directory yields one page, which carries its version.
     ///
@@ -36,16 +76,22 @@ impl Pages {
             return Ok(None);
         }
         let limit = self.remaining.min(PAGE_ENTRIES_MAX as u64);
-        let request = self.client.list_page(
-            &self.path,
-            self.after.as_ref(),
+        let (limit, after) = (
             u32::try_from(limit).unwrap_or(u32::MAX),
-            None,
-            &self.options,
+            self.after.as_ref(),
         );
-        let page = request
-            .await?
-            .ok_or_else(|| unexpected_response("a listing").at(&self.path))?;
+        let (client, path, options) = (&self.client, &self.path, &self.options);
+        let page = match self.wants_cursor {
+            Some(recursive) => {
+                let request =
+                    client.list_page_with_cursor(path, (after, limit), options, recursive);
+                let (page, cursor) = Box::pin(request).await?;
+                (self.cursor, self.wants_cursor) = (cursor, None);
+                page
+            }
+            None => (client.list_page(path, after, limit, None, options).await?)
+                .ok_or_else(|| unexpected_response("a listing").at(path))?,
+        };
         self.advance(&page)?;
         Ok(Some(page))
     }
@@ -95,23 +141,28 @@ impl Client {
             changed: false,
             ended: false,
             truncated_after: None,
+            wants_cursor: None,
+            cursor: None,
         }
+    }
+
+    /// Returns whether a listing of the directory with the tag `known` is still current, in one
+    /// small request. Permissions are checked as for a listing. With `options.attrs` the result is
+    /// always false for a directory that has subdirectories, whose attributes the tag does not
+    /// cover. Fails like [`Client::list_page`], which can also validate and list in one request.
+    pub async fn is_listing_current(
+        &self,
+        path: &DfsPath,
+        known: DirTag,
+        options: &ListOptions,
+    ) -> Result<bool> {
+        let page = self.list_page(path, None, 1, Some(known), options).await?;
+        Ok(page.is_none())
     }
 
     /// Reads a whole listing, up to the limit in `options`, into memory. Fails like
     /// [`Client::list_page`].
     pub async fn list_all(&self, path: &DfsPath, options: ListOptions) -> Result<Listing> {
-        let mut pages = self.list(path, options);
-        let (mut dir, mut entries) = (None, Vec::new());
-        while let Some(page) = pages.next_page().await? {
-            dir = Some(page.dir);
-            entries.extend(page.entries);
-        }
-        Ok(Listing {
-            dir: dir.expect("even an empty directory has one page"),
-            one_point_in_time: pages.one_point_in_time(),
-            entries,
-            next: pages.next(),
-        })
+        self.list(path, options).all().await
     }
 }

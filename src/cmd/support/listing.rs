@@ -2,10 +2,10 @@
 //! document per line. The summary fields of the document follow its entries, so that no entry has
 //! to be kept in memory.
 
-use crate::output::entry::{Entry, LineStyle};
-use crate::output::error::Outcome;
+use crate::output::entry::{Entry, LineStyle, Revision};
+use crate::output::error::{Outcome, print_note};
 use crate::support::context::Context;
-use dfs_client::{AccountNames, Client};
+use dfs_client::{AccountNames, Client, ListOptions, Pages};
 use dfs_core::error::Error;
 use dfs_core::types::{DfsPath, DirVersion, Name};
 use dfs_proto::EntryInfo;
@@ -24,10 +24,14 @@ pub enum ListingFormat {
 
 /// The fields that follow the entries in a listing's JSON document.
 #[derive(Serialize)]
-pub struct Trailer {
+pub struct Trailer<'a> {
+    /// The value for `dfs watch --from`; null if there is none.
+    pub revision: Option<Revision<'a>>,
     /// Version of the listed directory; null if several directories were read.
     pub dir_version: Option<DirVersion>,
     pub one_point_in_time: bool,
+    /// The value for `--if-none-match`; null unless one state of one directory was listed.
+    pub validator: Option<String>,
     /// The limit was reached and more entries exist.
     pub truncated: bool,
     /// The name to pass to `--after`, if the limit truncated a listing of one directory in name
@@ -55,6 +59,25 @@ impl<'a> Listing<'a> {
             is_open: false,
             entries: 0,
         }
+    }
+
+    /// Returns whether the output is JSON.
+    pub fn is_json(&self) -> bool {
+        !matches!(self.format, ListingFormat::Lines(_))
+    }
+
+    /// Starts to read a directory, with its revision if the output has a place for that.
+    pub fn pages(&self, path: &DfsPath, options: ListOptions, recursive: bool) -> Pages {
+        let pages = self.client.list(path, options);
+        match self.has_trailer() {
+            true => pages.with_cursor(recursive),
+            false => pages,
+        }
+    }
+
+    /// Returns whether the output ends with a [`Trailer`].
+    pub fn has_trailer(&self) -> bool {
+        matches!(self.format, ListingFormat::Document)
     }
 
     /// Starts the listing. Call it after the first page has arrived, so that a failed listing
@@ -127,10 +150,26 @@ impl<'a> Listing<'a> {
     }
 }
 
+/// Reports that a path still has the validator that `--if-none-match` gave.
+pub fn not_modified(cx: &Context, path: &DfsPath, validator: impl ToString) -> Outcome {
+    if !cx.json() {
+        if !cx.quiet() {
+            print_note(format_args!("{path}: not modified"));
+        }
+        return Ok(());
+    }
+    let validator = validator.to_string();
+    let document = serde_json::json!({"path": path, "not_modified": true, "validator": validator});
+    cx.out.json(&document)
+}
+
 /// Makes sure that `names` can name the owner and the group of an entry.
 pub async fn learn_names(names: &mut AccountNames, client: &Client, info: &EntryInfo) -> Outcome {
     if let Some(attrs) = info.attrs() {
         names.learn(client, attrs.uid, attrs.gid).await?;
+    }
+    if let EntryInfo::File(file) = info {
+        names.learn(client, file.author, file.attrs.gid).await?;
     }
     Ok(())
 }

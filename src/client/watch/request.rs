@@ -1,0 +1,119 @@
+//! Brings a watcher's request to a replica of its shard. The cached routes are only a first guess:
+//! they lack the shards that are new, merged or removed, so the nodes name each other instead.
+
+use crate::client::Client;
+use crate::conn::retry::{Backoff, Retry};
+use crate::error::{is_transient, unexpected_response, user_error};
+use dfs_core::codec;
+use dfs_core::error::{Code, Error, Reason, Result, WatchEnd};
+use dfs_core::types::{GroupId, NodeId};
+use dfs_proto::watch::{
+    Answer, Point, Position, WatchQuery, WatchRequest, WatchResponse, WatchScope,
+};
+use dfs_proto::{ClientRequest, ClientResponse};
+use std::time::Duration;
+
+/// Time that a node has to respond, beyond the wait of a poll. It covers the wait for transactions
+/// in doubt.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
+
+impl Client {
+    /// Returns a shard's place in a scope.
+    pub(super) async fn position(
+        &self,
+        scope: &WatchScope,
+        shard: GroupId,
+        point: Point,
+    ) -> Result<Position> {
+        let request = WatchRequest {
+            scope: scope.clone(),
+            shard,
+            query: WatchQuery::Position(point),
+        };
+        match self.ask_shard(request, None).await? {
+            (Answer::Position(position), _) => Ok(position),
+            _ => Err(unexpected_response("the position of a shard")),
+        }
+    }
+
+    /// Sends a request, first to the node `first` if there is one. Returns the answer, and the best
+    /// node for the next request.
+    ///
+    /// # Errors
+    /// `unavailable` if no replica serves it within the client's timeout.
+    pub(super) async fn ask_shard(
+        &self,
+        request: WatchRequest,
+        first: Option<NodeId>,
+    ) -> Result<(Answer, NodeId)> {
+        let (pool, shard) = (&self.core.pool, request.shard);
+        let limit = match request.query {
+            WatchQuery::Poll { wait_ms, .. } => Duration::from_millis(wait_ms.into()),
+            _ => Duration::ZERO,
+        } + RESPONSE_TIMEOUT;
+        let frame = codec::encode(&ClientRequest::Watch(request));
+        let mut target = first.or_else(|| pool.reachable_leader(shard));
+        let (mut tried, mut retry) = (Vec::new(), None);
+        loop {
+            let sent = self.send_to(&mut target, tried.last().copied(), &frame, limit);
+            let (response, node) = (sent.await, target.take());
+            let cause = match (response, node) {
+                (Ok(WatchResponse::Changes { page, leader }), Some(node)) => {
+                    pool.learn_nodes(leader.as_slice());
+                    return Ok((Answer::Changes(page), leader.map_or(node, |it| it.node)));
+                }
+                (Ok(WatchResponse::Position(position)), Some(node)) => {
+                    return Ok((Answer::Position(position), node));
+                }
+                (Ok(WatchResponse::Elsewhere(others)), _) => {
+                    pool.learn_nodes(&others);
+                    let mut others = others.iter().map(|it| it.node);
+                    target = others.find(|other| !tried.contains(other));
+                    if target.is_none() {
+                        tried.clear();
+                    }
+                    Error::unavailable(format!("no replica of shard {shard} can serve the watch"))
+                }
+                (Ok(_), None) => return Err(unexpected_response("changes")),
+                (Err(error), _) if is_transient(&error) => error,
+                (Err(error), _) => return Err(error),
+            };
+            tried.retain(|it| Some(*it) != node);
+            tried.extend(node);
+            let retry =
+                retry.get_or_insert_with(|| Retry::within(self.core.timeout).with_warning());
+            let backoff = target.map_or(Backoff::Quick, |_| Backoff::Immediate);
+            let paused = retry.pause(&*self.core.env.rng, cause, backoff).await;
+            paused.map_err(|error| Error {
+                may_have_happened: false,
+                ..user_error(error)
+            })?;
+        }
+    }
+
+    /// Makes one attempt at `target`, or else at any node but `except`, which it stores in `target`.
+    async fn send_to(
+        &self,
+        target: &mut Option<NodeId>,
+        except: Option<NodeId>,
+        frame: &[u8],
+        limit: Duration,
+    ) -> Result<WatchResponse> {
+        let pool = &self.core.pool;
+        let dial_timeout = pool.dial_timeout(RESPONSE_TIMEOUT);
+        let conn = match *target {
+            Some(node) => pool.connect_to(node, dial_timeout).await?,
+            None => pool.connect_any(except, dial_timeout).await?,
+        };
+        *target = Some(conn.node);
+        match codec::decode(&conn.poll(&*pool.dialer, frame, limit).await?)? {
+            ClientResponse::Watch(response) => Ok(response),
+            // A node of version 0.15 cannot decode the request.
+            ClientResponse::Failed(error) if error.code == Code::Usage && error.path.is_none() => {
+                Err(Reason::Watch(WatchEnd::Unsupported).into())
+            }
+            ClientResponse::Failed(error) => Err(error),
+            _ => Err(unexpected_response("changes")),
+        }
+    }
+}

@@ -1,0 +1,237 @@
+//! Finds the cursor of the present, or of a listing.
+//!
+//! The shards of a tree are asked from the top down, so at different times. The result is valid
+//! only if no shard was split, merged or moved in between: a second pass over the shards that have
+//! children checks that.
+
+use crate::client::Client;
+use crate::conn::retry::{Backoff, Retry};
+use crate::error::unexpected_response;
+use crate::options::ListOptions;
+use crate::report::Page;
+use dfs_core::error::{Code, Error, Result};
+use dfs_core::types::{DfsPath, GroupId, Name, ReadLevel};
+use dfs_proto::watch::{Cursor, Point, Position, Role, WatchScope};
+use dfs_proto::{ClientRequest, ClientResponse};
+use futures::{StreamExt, stream};
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+/// Shards that are asked at a time.
+const CONCURRENT_SHARDS_MAX: usize = 32;
+/// How often a page is read again because shards changed while its cursor was taken.
+const LISTING_ATTEMPTS_MAX: u32 = 8;
+/// The cursor of a plain listing also covers the subdirectories, if that takes no more shards and
+/// no more time than this.
+const OPTIONAL_SHARDS_MAX: usize = 64;
+const OPTIONAL_TIMEOUT: Duration = Duration::from_secs(1);
+/// A listing has no cursor if a shard that it needs takes longer than this.
+const REQUIRED_TIMEOUT: Duration = Duration::from_secs(5);
+
+impl Client {
+    /// Returns the cursor of the present. The watched path need not exist.
+    pub(super) async fn cursor_now(&self, scope: &WatchScope) -> Result<Cursor> {
+        let (mut retry, mut shard) = (Retry::within(self.core.timeout), self.shard_of(&scope.path));
+        loop {
+            let position = match self.position(scope, shard, Point::Now).await {
+                Err(error) if error.code == Code::HistoryGone => None,
+                position => Some(position?),
+            };
+            match position.map(|it| (it.role, it)) {
+                Some((Role::Above(child), _)) => {
+                    shard = child;
+                    continue;
+                }
+                Some((Role::Owner, owner)) => {
+                    if let Some(cursor) = self.cursor_below(scope, shard, owner, usize::MAX).await?
+                    {
+                        return Ok(cursor);
+                    }
+                }
+                _ => shard = GroupId::FIRST,
+            }
+            let cause = Error::unavailable("the shards of the directory keep changing");
+            retry
+                .pause(&*self.core.env.rng, cause, Backoff::Quick)
+                .await?;
+        }
+    }
+
+    /// Completes the position of the owner of a scope with the present ones of the shards below it.
+    /// Returns `None` if the shards have changed meanwhile.
+    ///
+    /// # Errors
+    /// `unavailable`, also if there are more than `shards_max`.
+    async fn cursor_below(
+        &self,
+        scope: &WatchScope,
+        shard: GroupId,
+        owner: Position,
+        shards_max: usize,
+    ) -> Result<Option<Cursor>> {
+        let (mut revisions, mut parents) = (BTreeMap::new(), Vec::new());
+        let mut level = vec![(shard, owner)];
+        while !level.is_empty() {
+            let mut children = Vec::new();
+            for (shard, position) in level.drain(..) {
+                if revisions.insert(shard, position.revision).is_some() {
+                    return Ok(None);
+                } else if !position.children.is_empty() {
+                    parents.push((shard, Point::Revision(position.revision)));
+                    children.extend(position.children.iter().map(|it| (*it, Point::Now)));
+                }
+            }
+            if revisions.len() + children.len() > shards_max {
+                return Err(Error::unavailable("the directory has too many shards"));
+            }
+            for (child, position) in self.positions(scope, children).await {
+                match unless_gone(position)? {
+                    Some(position) if position.role == Role::Inner => level.push((child, position)),
+                    _ => return Ok(None),
+                }
+            }
+        }
+        for (_, position) in self.positions(scope, parents).await {
+            if !unless_gone(position)?.is_some_and(|position| position.is_current) {
+                return Ok(None);
+            }
+        }
+        let cluster = self.with_hello(|hello| hello.cluster);
+        Ok(Some(Cursor::new(cluster, revisions)))
+    }
+
+    /// Asks several shards for their positions.
+    pub(super) async fn positions(
+        &self,
+        scope: &WatchScope,
+        points: Vec<(GroupId, Point)>,
+    ) -> BTreeMap<GroupId, Result<Position>> {
+        let ask = |(shard, point): (GroupId, Point)| async move {
+            (shard, self.position(scope, shard, point).await)
+        };
+        let responses = stream::iter(points).map(ask);
+        responses.buffered(CONCURRENT_SHARDS_MAX).collect().await
+    }
+
+    /// Like [`Client::list_page`], and also returns the cursor at which the page was read; see
+    /// [`Pages::with_cursor`](crate::Pages::with_cursor).
+    pub(crate) async fn list_page_with_cursor(
+        &self,
+        path: &DfsPath,
+        (after, limit): (Option<&Name>, u32),
+        options: &ListOptions,
+        recursive: bool,
+    ) -> Result<(Page, Option<Cursor>)> {
+        let mut attempts = 0;
+        let (mut page, cursor) = loop {
+            attempts += 1;
+            let (page, owner) = self.list_with_position(path, after, limit, options).await?;
+            let Some(owner) = owner else {
+                break (page, None);
+            };
+            match self
+                .cursor_of_page(path, owner, options.level, recursive)
+                .await
+            {
+                Ok(None) if attempts < LISTING_ATTEMPTS_MAX => {}
+                Ok(cursor) => break (page, cursor),
+                Err(error) => {
+                    tracing::debug!(%path, %error, "the listing has no revision to watch from");
+                    break (page, None);
+                }
+            }
+        };
+        // Only now, so that the cursor does not follow what the child shards contribute.
+        if options.attrs {
+            let filled = self.fill_child_shard_attrs(path, &mut page.entries, options.level);
+            filled.await?;
+        }
+        Ok((page, cursor))
+    }
+
+    async fn cursor_of_page(
+        &self,
+        path: &DfsPath,
+        (shard, owner): (GroupId, Position),
+        level: ReadLevel,
+        is_recursive: bool,
+    ) -> Result<Option<Cursor>> {
+        let is_fresh = matches!(level, ReadLevel::Linearizable | ReadLevel::Follower);
+        if !is_fresh && !owner.children.is_empty() {
+            // The present of a child shard may be later than what will be listed of it.
+            return Err(Error::unavailable("a stale listing spans several shards"));
+        }
+        let scope = |recursive| WatchScope {
+            path: path.clone(),
+            recursive,
+        };
+        let (tree, flat, point) = (scope(true), scope(false), Point::Revision(owner.revision));
+        if is_recursive {
+            let cursor = self.cursor_below(&tree, shard, owner, usize::MAX);
+            return within(REQUIRED_TIMEOUT, cursor).await;
+        }
+        let cursor = self.cursor_below(&tree, shard, owner, OPTIONAL_SHARDS_MAX);
+        if let Ok(cursor) = within(OPTIONAL_TIMEOUT, cursor).await {
+            return Ok(cursor);
+        }
+        let cursor = async {
+            let owner = self.position(&flat, shard, point).await?;
+            self.cursor_below(&flat, shard, owner, usize::MAX).await
+        };
+        within(REQUIRED_TIMEOUT, cursor).await
+    }
+
+    async fn list_with_position(
+        &self,
+        path: &DfsPath,
+        after: Option<&Name>,
+        limit: u32,
+        options: &ListOptions,
+    ) -> Result<(Page, Option<(GroupId, Position)>)> {
+        let (to, level) = self.read_destination(path, options.level);
+        let request = ClientRequest::ListWithPosition {
+            path: path.clone(),
+            after: after.cloned(),
+            limit,
+            attrs: options.attrs,
+            level,
+        };
+        let response = self.call(to, &request).await.map_err(|it| it.at(path))?;
+        let (dir, entries, more, time, position) = match response {
+            ClientResponse::ListWithPosition {
+                dir,
+                entries,
+                more,
+                time,
+                position,
+            } => (dir, entries, more, time, position),
+            // From a node of version 0.15.
+            ClientResponse::List {
+                dir,
+                entries,
+                more,
+                time,
+            } => (dir, entries, more, time, None),
+            _ => return Err(unexpected_response("a listing").at(path)),
+        };
+        let page = Page {
+            dir,
+            entries,
+            more,
+            time,
+        };
+        Ok((page, position))
+    }
+}
+
+fn unless_gone(position: Result<Position>) -> Result<Option<Position>> {
+    match position {
+        Err(error) if error.code == Code::HistoryGone => Ok(None),
+        position => position.map(Some),
+    }
+}
+
+async fn within<T>(limit: Duration, work: impl Future<Output = Result<T>>) -> Result<T> {
+    let done = tokio::time::timeout(limit, work).await;
+    done.unwrap_or_else(|_| Err(Error::unavailable("a shard did not respond in time")))
+}
