@@ -3,6 +3,7 @@
 use dfs_core::error::{Code, Error, Result};
 use dfs_core::types::{Gid, Uid};
 use dfs_net::Account;
+use dfs_proto::{AccessKey, RateLimits};
 use dfs_shard::schema::command::Principal;
 use std::sync::Arc;
 
@@ -28,6 +29,10 @@ pub(crate) struct Caller {
     pub certificate_group: String,
     /// The user's resource account on this node; `None`: per-user limits do not apply.
     pub account: Option<Arc<Account>>,
+    /// The user's rate limits.
+    pub limits: RateLimits,
+    /// The access key that limits this caller; `None`: the caller has a certificate.
+    pub key: Option<Arc<AccessKey>>,
 }
 
 impl Caller {
@@ -42,6 +47,8 @@ impl Caller {
             admin: true,
             certificate_group: ADMIN.into(),
             account: None,
+            limits: RateLimits::default(),
+            key: None,
         }
     }
 

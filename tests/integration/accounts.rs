@@ -2,6 +2,8 @@
 
 use crate::support::cluster::Cluster;
 use crate::support::{CommandResult, command_result, until};
+use dfs_client::types::{DfsPath, ReadLevel};
+use dfs_client::{Client, ClientTls, Code, ConnectOptions, Identity, real_env};
 use serde_json::{Value, json};
 use std::time::Duration;
 
@@ -94,6 +96,38 @@ fn a_user_gets_a_home_groups_and_limits() {
     .fails(5);
     dfs(&format!("login {address} --identity eve --token-file none")).fails(2);
     dfs(&format!("login {address} --identity eve")).fails(2);
+}
+
+#[test]
+fn a_change_of_groups_holds_on_an_open_connection() {
+    let cluster = Cluster::start(1);
+    let dfs = |line: &str| dfs(&cluster, line).ok();
+    log_in(&cluster, "ann");
+    for line in ["group add dev", "mkdir -p /dev/a", "chown admin:dev /dev"] {
+        dfs(line);
+    }
+    dfs("chmod 750 /dev");
+    let identity = Identity::load(&cluster.path("ann")).unwrap();
+    let tls = ClientTls::new(&identity.credentials).unwrap();
+    let options = ConnectOptions::new(identity.addresses, tls);
+    let runtime = tokio::runtime::Runtime::new().unwrap();
+    let connect = Client::connect(real_env(runtime.handle().clone()), options);
+    let client = runtime.block_on(connect).unwrap();
+    let path = DfsPath::parse("/dev/a").unwrap();
+    for (line, error) in [
+        ("user set ann --add-group dev", None),
+        ("user set ann --remove-group dev", Some(Code::Denied)),
+        ("user set ann --group ann --group dev", None),
+        ("group rm dev", Some(Code::Denied)),
+        ("chmod 755 /dev", None),
+        ("user rm ann", Some(Code::Denied)),
+    ] {
+        dfs(line);
+        until(WITHIN, line, || {
+            let stat = runtime.block_on(client.stat(&path, ReadLevel::Linearizable));
+            stat.err().map(|error| error.code) == error
+        });
+    }
 }
 
 /// The fourth node is not in the root group, and so has no key-encryption key.

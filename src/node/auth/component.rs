@@ -1,11 +1,14 @@
 //! The `Auth` component.
 
+use crate::auth::audit::log::AuditLog;
 use crate::auth::identity::Identity;
+use crate::auth::key_index::KeyIndex;
 use crate::cluster::component::Cluster;
 use crate::local::Local;
 use crate::replica::manager::Replicas;
 use dfs_env::Env;
-use std::sync::Arc;
+use dfs_identity::AccessKeyCipher;
+use std::sync::{Arc, OnceLock};
 
 /// Holds this node's credentials, and signs certificates if it is a member of the root group.
 pub(crate) struct Auth {
@@ -14,6 +17,10 @@ pub(crate) struct Auth {
     pub(super) replicas: Arc<Replicas>,
     pub(super) cluster: Arc<Cluster>,
     pub(super) identity: Identity,
+    pub(super) key_index: KeyIndex,
+    /// Decrypts the secrets of access keys; set on first use.
+    pub(super) key_cipher: OnceLock<AccessKeyCipher>,
+    audit: Arc<AuditLog>,
 }
 
 impl Auth {
@@ -25,11 +32,19 @@ impl Auth {
     ) -> Arc<Auth> {
         Arc::new(Auth {
             env: local.env.clone(),
+            audit: AuditLog::new(local.env.clone(), &local.data),
             local,
             replicas,
             cluster,
             identity,
+            key_index: KeyIndex::default(),
+            key_cipher: OnceLock::new(),
         })
+    }
+
+    /// Returns this node's audit log.
+    pub(crate) fn audit(&self) -> &Arc<AuditLog> {
+        &self.audit
     }
 
     /// Returns this node's credentials.

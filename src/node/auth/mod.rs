@@ -5,16 +5,21 @@
 //! - `enroll`, `join`: the client side and the server side of redeeming a join token.
 //! - `dial_back`: checks a joiner's address; `unfinished_joins`: removes joiners that never start.
 //! - `renew`: renews the certificates of users.
+//! - `access_keys`, `key_index`: verify and create access keys.
 //! - `admin_file`: keeps the first administrator's identity file current.
+//! - `audit`: the log of denials and administrative acts.
 //! - `local_login`: makes an administrator's identity from the data directory.
 
+pub(crate) mod access_keys;
 mod admin_file;
+pub(crate) mod audit;
 pub(crate) mod ca;
 pub(crate) mod component;
 pub(crate) mod dial_back;
 pub(crate) mod enroll;
 pub(crate) mod identity;
 pub(crate) mod join;
+mod key_index;
 pub(crate) mod local_login;
 mod renew;
 pub(crate) mod unfinished_joins;
