@@ -4,9 +4,10 @@
 use crate::output::text::{Escaped, ModeString, Time};
 use base64::prelude::{BASE64_STANDARD, Engine};
 use dfs_client::AccountNames;
+use dfs_client::Cursor;
 use dfs_core::config::units::human_size;
 use dfs_core::types::{
-    Attrs, Content, Device, DfsPath, ETag, FileId, FileInfo, Gid, Kind, Special, Uid, WallTime,
+    Attrs, Content, Device, DfsPath, FileId, FileInfo, Gid, Kind, Special, Uid, WallTime,
 };
 use dfs_proto::EntryInfo;
 use serde::{Serialize, Serializer};
@@ -39,8 +40,8 @@ impl<'a> Entry<'a> {
             EntryInfo::Dir(dir) => {
                 let dir = DirJson {
                     dir_version: dir.version.0,
-                    entries: dir.stats.entries,
-                    bytes: dir.stats.bytes,
+                    entries: dir.is_readable().then_some(dir.stats.entries),
+                    bytes: dir.is_readable().then_some(dir.stats.bytes),
                     attrs: AttrsJson::new(&dir.attrs, self.names),
                 };
                 (None, Some(dir))
@@ -115,11 +116,14 @@ impl<'a> Entry<'a> {
         let width = if style.human { 8 } else { 14 };
         match self.device() {
             Some(Device { major, minor }) => write!(out, "{:>width$} ", format!("{major},{minor}")),
+            None if matches!(self.info, EntryInfo::Dir(dir) if !dir.is_readable()) => {
+                write!(out, "{:>width$} ", "-")
+            }
             None if style.human => write!(out, "{:>width$} ", human_size(size)),
             None => write!(out, "{size:>width$} "),
         }?;
-        match self.file() {
-            Some(file) => write!(out, "{:>5} ", file.version.0)?,
+        match self.file().and_then(FileInfo::visible_etag) {
+            Some(etag) => write!(out, "{:>5} ", etag.version.0)?,
             None => write!(out, "    - ")?,
         }
         write!(out, "{} ", Time::human(attrs.mtime.wall_time()))
@@ -144,12 +148,14 @@ pub struct EntryJson<'a> {
 #[derive(Serialize)]
 pub struct FileJson<'a> {
     size: u64,
-    version: u64,
-    #[serde(serialize_with = "text")]
-    etag: ETag,
+    /// Both are null if the user may neither read nor write the file.
+    version: Option<u64>,
+    etag: Option<String>,
     #[serde(flatten)]
     attrs: AttrsJson<'a>,
     hash: Option<String>,
+    /// The user who committed the version.
+    author: Cow<'a, str>,
     #[serde(skip_serializing_if = "Option::is_none")]
     target: Option<Cow<'a, str>>,
     /// The exact target, if it is not UTF-8.
@@ -165,10 +171,11 @@ impl<'a> FileJson<'a> {
         let binary = target.filter(|target| std::str::from_utf8(target).is_err());
         FileJson {
             size: file.size,
-            version: file.version.0,
-            etag: file.etag(),
+            version: file.visible_etag().map(|etag| etag.version.0),
+            etag: file.visible_etag().map(|etag| etag.to_string()),
             attrs: AttrsJson::new(&file.attrs, names),
             hash: file.hash().map(|hash| hash.to_string()),
+            author: names.user(file.author),
             target: target.map(String::from_utf8_lossy),
             target_base64: binary.map(|target| BASE64_STANDARD.encode(target)),
             device: device(file),
@@ -179,8 +186,9 @@ impl<'a> FileJson<'a> {
 #[derive(Serialize)]
 struct DirJson<'a> {
     dir_version: u64,
-    entries: u64,
-    bytes: u64,
+    /// Both are null if the user may not read the directory.
+    entries: Option<u64>,
+    bytes: Option<u64>,
     #[serde(flatten)]
     attrs: AttrsJson<'a>,
 }
@@ -234,6 +242,18 @@ fn device(file: &FileInfo) -> Option<Device> {
             Some(device)
         }
         _ => None,
+    }
+}
+
+/// The `revision` of a listing or an event: a number if the cursor is one, otherwise a string.
+pub struct Revision<'a>(pub &'a Cursor);
+
+impl Serialize for Revision<'_> {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        match self.0.as_number() {
+            Some(number) => serializer.serialize_u64(number),
+            None => serializer.collect_str(self.0),
+        }
     }
 }
 

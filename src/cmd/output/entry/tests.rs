@@ -113,7 +113,8 @@ fn a_file_serializes_to_the_documented_json() {
         json("/a/b", &file()),
         format!(
             "{{\"path\":\"/a/b\",\"name\":\"b\",\"kind\":\"file\",\"inode\":42,\"size\":1572864,\
-             \"version\":7,\"etag\":\"7-42\",{ATTRS},\"mode\":\"0640\",\"hash\":\"{}\"}}",
+             \"version\":7,\"etag\":\"7-42\",{ATTRS},\"mode\":\"0640\",\"hash\":\"{}\",\
+             \"author\":\"ann\"}}",
             "ab".repeat(32)
         )
     );
