@@ -89,8 +89,10 @@ async fn a_failed_write_is_reported_once_the_disk_works_again() {
     disk.add_fault(Fault::once(OpKind::Write, "admin.log"));
     log.record(&event("admin", false));
     sleep(30 * SECOND).await;
-    let admin = lines(&disk, "admin.log");
-    let last = admin.last().unwrap();
+    // The failed write may have left a part of its line.
+    let text = disk.contents(Path::new("/data/audit/admin.log")).unwrap();
+    let last = std::str::from_utf8(&text).unwrap().lines().last().unwrap();
+    let last: Value = serde_json::from_str(last).unwrap();
     assert_eq!(json!([last["action"], last["count"]]), json!(["lost", 1]));
 }
 
