@@ -1,6 +1,7 @@
 //! The changes that a client can request. Shards store them in their logs: append variants, never
 //! reorder.
 
+use crate::lease::LeaseOp;
 use bytes::Bytes;
 use dfs_core::codec;
 use dfs_core::limits::{ATOMIC_BATCH_OPS_MAX, BATCH_ITEMS_MAX, REQUEST_EXTENTS_MAX};
@@ -109,6 +110,8 @@ pub enum Op {
     /// Holds the place of an operation that is sent to another shard under the same id, or that has
     /// its result already. Always redirected.
     Skip,
+    /// Acquires, renews, releases or checks a lease. Needs state machine version 2.
+    Lease(Box<LeaseOp>),
 }
 
 impl Op {
@@ -128,6 +131,7 @@ impl Op {
                 Target::Path(path) => Some(path),
                 Target::Entry(_) => None,
             },
+            Op::Lease(lease) => Some(lease.path()),
             Op::Stage { .. } | Op::Abort(_) | Op::Skip => None,
         }
     }
@@ -152,6 +156,7 @@ impl Op {
             | Op::SetPolicy { .. }
             | Op::Undelete { .. }
             | Op::Check { .. }
+            | Op::Lease(_)
             | Op::Skip => Vec::new(),
         }
     }
@@ -188,7 +193,8 @@ pub enum Target {
 ///
 /// A new file has mode 0644 (a link: 0777) and belongs to the caller. A new version keeps the
 /// attributes of its predecessor, but gets the current time as its modification time and loses the
-/// set-id bits. `attrs` is applied after that.
+/// set-id bits. `attrs` is applied after that; to another user's file, only its modification time
+/// and extended attributes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Write {
     pub target: Target,

@@ -12,8 +12,10 @@ use crate::schema::command::{
 };
 use crate::schema::records::STATE_MACHINE_VERSION;
 use crate::schema::reject::StepResult;
+use crate::schema::txn_record::Transaction;
 use crate::sessions;
 use crate::state::changelog;
+use crate::state::transactions::transactions;
 use crate::state::write_batch::WriteBatch;
 use crate::txn::{self, merge, split};
 use dfs_core::codec;
@@ -46,8 +48,13 @@ pub fn apply(batch: &mut WriteBatch<'_>, command: &Command) -> Result<ApplyOutpu
                 ))
                 .hint("start a newer build on this node"));
             }
-            let header = batch.header_mut();
-            header.state_machine = header.state_machine.max(*version);
+            // A prepared operation must be committed under the rules by which it was prepared. The
+            // leader proposes the version again until it is in effect.
+            let is_prepared = |(_, row): &(_, Transaction)| matches!(row, Transaction::Prepared(_));
+            if !transactions(batch)?.iter().any(is_prepared) {
+                let header = batch.header_mut();
+                header.state_machine = header.state_machine.max(*version);
+            }
             Ok(ApplyOutput::default())
         }
         Command::Split(split) => {
@@ -65,7 +72,7 @@ fn change_boundary(
     time: ShardTime,
     change: impl FnOnce(&mut WriteBatch<'_>) -> StepResult<OpOutput>,
 ) -> Result<ApplyOutput> {
-    advance_time(batch, time);
+    batch.advance_time(time);
     Ok(ApplyOutput {
         requests: vec![vec![batch.attempt(change)?]],
         ..ApplyOutput::default()
@@ -73,7 +80,7 @@ fn change_boundary(
 }
 
 fn propose(batch: &mut WriteBatch<'_>, proposal: &Proposal) -> Result<ApplyOutput> {
-    advance_time(batch, proposal.time);
+    batch.advance_time(proposal.time);
     let mut applied = ApplyOutput::default();
     for request in &proposal.requests {
         let results = sessions::apply_request(batch, request, proposal.wall)?;
@@ -87,11 +94,6 @@ fn propose(batch: &mut WriteBatch<'_>, proposal: &Proposal) -> Result<ApplyOutpu
         applied.steps.push(output);
     }
     Ok(applied)
-}
-
-fn advance_time(batch: &mut WriteBatch<'_>, time: ShardTime) {
-    let header = batch.header_mut();
-    header.time = header.time.max(time);
 }
 
 fn run_maintenance(
@@ -113,6 +115,7 @@ fn run_maintenance(
             release,
         } => pins::pin(batch, *inode, *version, *pin, *user, *release),
         Task::DropPins(rows) => pins::drop_pins(batch, rows),
+        Task::DropLeases(rows) => expire::drop_leases(batch, rows),
         Task::ExpireSessionSlots { slots } => sessions::expire(batch, *slots),
         Task::TrimChanges { upto, rows } => changelog::trim(batch, *upto, *rows),
         Task::AddIds(range) => {

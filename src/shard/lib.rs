@@ -13,7 +13,9 @@
 //! |---|---|
 //! | [`schema`] | keys, records, commands and rejections |
 //! | [`state`] | the write batch, path resolution, checksums, intents and mount points |
+//! | `bootstrap` | the first records of the first shard |
 //! | [`read`] | read-only queries |
+//! | [`watch`] | the changes that a watcher is shown |
 //! | [`check`] | the consistency check of `dfs fsck` |
 //! | [`transfer`] | export and import of subtrees |
 //! | [`ops`] | the namespace operations |
@@ -34,7 +36,7 @@
 //!
 //! # Down and up
 //! Every change walks down from the shard's root to its directory. That walk checks for intents and
-//! collects the policy in effect; the policies above the root are in the shard's parent link. An
+//! collects the policy and the permissions in effect; those above the root are in the parent link. An
 //! upload names its directory by inode, and gets the same walk. The change then walks up to the
 //! root, which maintains recursive stats and checksums. A path below a removed directory does not
 //! exist, because that directory's entry is gone.
@@ -74,6 +76,7 @@
 //! replicas will do.
 
 mod apply;
+mod bootstrap;
 pub mod check;
 mod gc;
 pub mod ops;
@@ -87,10 +90,11 @@ pub mod testing;
 mod tests;
 pub mod transfer;
 pub mod txn;
+pub mod watch;
 
 pub use apply::{apply, apply_bytes};
+pub use bootstrap::bootstrap;
 pub use schema::records::STATE_MACHINE_VERSION;
 pub use sessions::has_final_reply;
-pub use state::bootstrap::bootstrap;
 pub use state::write_batch::WriteBatch;
 pub use state::write_batch::work_limits::PARENT_DIRS_MAX;

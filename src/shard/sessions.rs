@@ -11,7 +11,7 @@
 //!    flight gets the cached reply (`is_redirect_retry`). The client skips the operations that it
 //!    sends to other shards, and those that have a result.
 
-use crate::ops::move_across;
+use crate::ops::{leases, move_across};
 use crate::read;
 use crate::schema::command::{CHUNK_PIN_MS, MaintenanceProgress, Request};
 use crate::schema::keys;
@@ -26,7 +26,7 @@ use bytes::Bytes;
 use dfs_core::error::{Code, Invalid, Reason, Result};
 use dfs_core::limits::{SESSION_HORIZON_MS, SESSION_ROWS_MAX, SESSION_SLOTS_MAX};
 use dfs_core::types::{OpSeq, SessionId, SessionSlot, ShardTime, Timestamp};
-use dfs_proto::{Mutation, Op, OpResult, Rejection, is_rejected, was_redirected};
+use dfs_proto::{LockToken, Mutation, Op, OpResult, Rejection, is_rejected, was_redirected};
 use dfs_store::KeyspaceRead;
 
 const MINUTE_MS: u64 = 60_000;
@@ -43,6 +43,10 @@ pub(crate) fn apply_request(
     if let Some(what) = malformed(mutation) {
         return rejected(Reason::Invalid(what));
     }
+    let tokens = match leases::tokens_of(batch.header(), mutation) {
+        Ok(tokens) => tokens,
+        Err(reason) => return rejected(reason),
+    };
     let (session, slot) = (mutation.session, mutation.slot);
     let last = match read::session_slot(batch, session, slot)? {
         // Reveals nothing about the row, even to a user who has learned another's session id.
@@ -66,7 +70,7 @@ pub(crate) fn apply_request(
     if let MountState::Frozen = mount_state(batch)? {
         return rejected(Reason::ShardFrozen);
     }
-    let mut results = match execute(batch, request, wall)? {
+    let mut results = match execute(batch, request, &tokens, wall)? {
         Ok(results) => results,
         Err(abort) if abort.rejection.reason.code() == Code::Busy => {
             return rejected(abort.rejection.reason);
@@ -117,11 +121,13 @@ struct Abort {
 fn execute(
     batch: &mut WriteBatch<'_>,
     request: &Request,
+    tokens: &[LockToken],
     wall: Timestamp,
 ) -> Result<Result<Vec<OpResult>, Abort>> {
     let caller = Caller {
         txn: request.cross_shard.txn(),
-        ..Caller::new(&request.user, wall)
+        tokens,
+        ..Caller::new(&request.user, wall).checked_in(batch.header())
     };
     let Mutation { ops, atomic, .. } = &request.mutation;
     let run = |batch: &mut WriteBatch<'_>| {
@@ -151,6 +157,8 @@ fn malformed(mutation: &Mutation) -> Option<Invalid> {
         Some(Invalid::Sequence)
     } else if !(1..=Mutation::ops_max(mutation.atomic)).contains(&mutation.ops.len()) {
         Some(Invalid::OpCount)
+    } else if mutation.atomic && !mutation.ops.iter().all(leases::is_allowed_in_batch) {
+        Some(Invalid::LeaseInBatch)
     } else {
         None
     }

@@ -1,12 +1,13 @@
 //! Test helpers: an in-memory keyspace, and a shard that tests drive with operations.
 
+use crate::bootstrap::bootstrap;
 use crate::schema::command::{
     ApplyOutput, Command, MaintenanceProgress, MaintenanceTask, Principal, Proposal, Request,
 };
 use crate::schema::cross_shard::CrossShard;
 use crate::schema::keys;
 use crate::schema::records::{Header, encode};
-use crate::state::bootstrap::bootstrap;
+use crate::state::dir_delta::attrs_hash;
 use crate::state::pages;
 use crate::state::subtree::{self, SubtreeIter};
 use crate::state::write_batch::WriteBatch;
@@ -19,7 +20,8 @@ use dfs_core::types::{
     Policy, Precondition, Replacement, SessionId, SessionSlot, ShardTime, Timestamp, Uid, WallTime,
 };
 use dfs_proto::{
-    AttrChanges, Body, DirInfo, EntryInfo, Mutation, Op, OpOutput, OpResult, Removal, Target, Write,
+    AttrChanges, Body, DirInfo, EntryInfo, LockToken, LockTokens, Mutation, Op, OpOutput, OpResult,
+    Removal, Target, Write,
 };
 use dfs_store::{Change, KeyspaceRead, VisitRecord};
 use std::collections::BTreeMap;
@@ -67,6 +69,8 @@ pub struct TestShard {
     pub seq: u64,
     /// The user of the next request. Each user has one session.
     pub user: Principal,
+    /// The lock tokens of the next requests.
+    pub tokens: Vec<LockToken>,
 }
 
 impl Default for TestShard {
@@ -76,15 +80,21 @@ impl Default for TestShard {
 }
 
 impl TestShard {
-    /// Creates the shard of `/` with an empty root that has this policy. The user is [`ann`].
+    /// Creates the shard of `/` with an empty root that has this policy, and to which all users may
+    /// write. The user is [`ann`].
     pub fn new(policy: Policy) -> TestShard {
         let mut keyspace = MemKeyspace::default();
         keyspace.write(bootstrap(GroupId::FIRST, policy, WallTime(1).into()));
+        let mut root = read::dir_record(&keyspace, Inode::ROOT).unwrap();
+        root.attrs.mode = 0o777;
+        root.checksum = attrs_hash(Inode::ROOT, &mut root);
+        keyspace.0.insert(keys::dir(Inode::ROOT), encode(&root));
         TestShard {
             keyspace,
             time: 1,
             seq: 0,
             user: ann(),
+            tokens: Vec::new(),
         }
     }
 
@@ -136,6 +146,10 @@ impl TestShard {
         self.seq += 1;
         let mut session = SessionId([7; 16]);
         session.0[12..].copy_from_slice(&self.user.uid.0.to_be_bytes());
+        let mut extensions = Extensions::default();
+        if !self.tokens.is_empty() {
+            extensions.set(&LockTokens(self.tokens.clone()));
+        }
         Request {
             mutation: Mutation {
                 session,
@@ -145,7 +159,7 @@ impl TestShard {
                 digest: codec::with_encoded(&ops, xxhash_rust::xxh3::xxh3_64),
                 atomic: false,
                 ops,
-                extensions: Extensions::default(),
+                extensions,
             },
             user: self.user.clone(),
             pinned_at: None,
@@ -314,6 +328,15 @@ pub fn ann() -> Principal {
         gid: Gid(1_000),
         groups: vec![Gid(50)],
         admin: false,
+    }
+}
+
+/// Returns another ordinary user: uid 1001, in the groups 1001 and 50.
+pub fn bob() -> Principal {
+    Principal {
+        uid: Uid(1_001),
+        gid: Gid(1_001),
+        ..ann()
     }
 }
 

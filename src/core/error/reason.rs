@@ -2,7 +2,8 @@
 //! text, and their variants are only ever appended. `wording` has their messages.
 
 use crate::error::code::Code;
-use crate::values::{ETag, FileVersion, GroupId, Kind, OpSeq};
+use crate::error::watch::WatchEnd;
+use crate::values::{ETag, FileVersion, GroupId, Kind, OpSeq, Uid};
 use serde::{Deserialize, Serialize};
 
 /// Why a request was rejected.
@@ -178,6 +179,71 @@ pub enum Reason {
     OwnersDown,
     /// The cluster was recovered from a lost quorum without this node.
     NodeLost,
+
+    // --- permission bits ---
+    /// `EACCES`: the ancestor that consists of the first `depth` components may not be searched.
+    NoSearchPermission {
+        depth: u16,
+    },
+    /// `EACCES`: the entry may not be read, or the directory not listed.
+    NoReadPermission,
+    /// `EACCES`: the entry itself may not be written.
+    NoWritePermission,
+    /// `EACCES`: the directory that holds the name may not be written.
+    NoParentWritePermission,
+    /// `EPERM`: the entry is another user's, in a sticky directory of another user.
+    StickyDir,
+    /// `EPERM`: only the owner may change these attributes.
+    NotOwner,
+    /// The tree cannot be removed in one step by this user. Its entries may be, one by one.
+    NotOwnerOfTree,
+    /// Only its owner, or the user who removed it, may undelete an entry.
+    NotOwnerOrRemover,
+    /// `EEXIST`, for a user who may not learn the file's ETag.
+    NameTaken,
+    /// `EPERM`: only regular files and directories have `user.*` attributes.
+    NoUserXattrs,
+    OnlyOwnerPurges,
+
+    // --- rate limits ---
+    /// The user has exceeded a rate limit, and too many of that user's requests are waiting.
+    RateLimited,
+
+    // --- leases ---
+    /// A lock covers the name, and the request does not have its token.
+    Locked {
+        holder: Uid,
+        remaining_ms: u64,
+    },
+    /// A directory cannot be renamed or removed while a lock is held in or below it.
+    LockedBelow,
+    /// `EAGAIN`: another holder has an advisory lock on some of the bytes.
+    RangeLocked {
+        holder: Uid,
+        remaining_ms: u64,
+    },
+    /// The token of a change or of a renewal names no lease that the caller holds.
+    LeaseLost,
+    /// There is nothing to release.
+    NoSuchLease,
+    /// The TTL of a lease is out of range.
+    InvalidTtl,
+    /// `ENOLCK`: the file, the user or the shard has `max` leases.
+    TooManyLeases {
+        max: u64,
+    },
+    OnlyAdminForcesUnlock,
+    /// The shard is still at state machine version 1.
+    LeasesUnsupported,
+
+    // --- running reads ---
+    /// The user may no longer read a file that is open.
+    ReadRevoked,
+    /// A file that is open was renamed or removed, and its permissions cannot be checked again.
+    OpenFileLost,
+
+    // --- watches ---
+    Watch(WatchEnd),
 }
 
 /// How a request is malformed.
@@ -195,6 +261,12 @@ pub enum Invalid {
     Policy,
     /// The records that another shard sent do not form a tree.
     Payload,
+    /// An empty byte range.
+    Range,
+    /// The lock tokens of a request are malformed or too many.
+    Tokens,
+    /// An atomic batch acquires, renews or releases a lease.
+    LeaseInBatch,
 }
 
 impl Reason {
@@ -219,6 +291,7 @@ impl Reason {
             | R::Replaced { .. }
             | R::DirReplaced
             | R::VersionExpired
+            | R::OpenFileLost
             | R::UploadIncomplete
             | R::NotExecuted
             | R::HasChildShards
@@ -227,7 +300,9 @@ impl Reason {
             | R::HasEvictedSlots
             | R::DependsAcrossShards
             | R::StaleSequence { .. } => Code::Conflict,
-            R::FileExists { .. } | R::DirExists | R::AlreadyShardRoot => Code::Exists,
+            R::FileExists { .. } | R::NameTaken | R::DirExists | R::AlreadyShardRoot => {
+                Code::Exists
+            }
             R::NotEmpty { .. } => Code::NotEmpty,
             R::IsRoot
             | R::ReservedName
@@ -244,6 +319,15 @@ impl Reason {
             | R::TooManyShards { .. }
             | R::TooManyExtents
             | R::OpIdReused => Code::Usage,
+            R::Locked { .. } | R::LockedBelow | R::RangeLocked { .. } | R::LeaseLost => {
+                Code::Locked
+            }
+            R::NoSuchLease => Code::NotFound,
+            R::InvalidTtl => Code::Usage,
+            R::TooManyLeases { .. } => Code::NoSpace,
+            R::OnlyAdminForcesUnlock => Code::Denied,
+            R::LeasesUnsupported => Code::Failed,
+            R::Watch(why) => why.code(),
             R::HashMismatch => Code::Corrupt,
             R::BadProof
             | R::TicketExpired
@@ -252,6 +336,17 @@ impl Reason {
             | R::OnlyAdminSetsPrivilegedXattrs
             | R::OnlyOwnerSetsPolicy
             | R::OnlyOwnerSetsSetId
+            | R::NoSearchPermission { .. }
+            | R::NoReadPermission
+            | R::ReadRevoked
+            | R::NoWritePermission
+            | R::NoParentWritePermission
+            | R::StickyDir
+            | R::NotOwner
+            | R::NotOwnerOfTree
+            | R::NotOwnerOrRemover
+            | R::NoUserXattrs
+            | R::OnlyOwnerPurges
             | R::OtherUsersUpload
             | R::OtherUsersSession
             | R::OtherCluster
@@ -267,6 +362,7 @@ impl Reason {
             | R::OutOfIds
             | R::Unreconciled
             | R::TxnInDoubt
+            | R::RateLimited
             | R::TooManyPins => Code::Busy,
         }
     }

@@ -3,8 +3,8 @@
 use crate::error::reason::{Invalid, Reason};
 use crate::error::report::Error;
 use crate::limits::{
-    ATOMIC_BATCH_SHARDS_MAX, DEPTH_MAX, LINK_TARGET_BYTES_MAX, XATTR_NAME_BYTES_MAX,
-    XATTRS_BYTES_MAX,
+    ATOMIC_BATCH_SHARDS_MAX, DEPTH_MAX, LEASE_TTL_MS_MAX, LEASE_TTL_MS_MIN, LINK_TARGET_BYTES_MAX,
+    REQUEST_TOKENS_MAX, XATTR_NAME_BYTES_MAX, XATTRS_BYTES_MAX,
 };
 use crate::values::{GroupId, NodeId};
 
@@ -76,6 +76,7 @@ impl From<Reason> for Error {
 /// Returns the first `depth` components of a path.
 fn ancestor(path: Option<&str>, depth: u16) -> String {
     match path {
+        _ if depth == 0 => "/".to_owned(),
         Some(path) => {
             let names = path.split('/').take(usize::from(depth) + 1);
             names.collect::<Vec<_>>().join("/")
@@ -132,6 +133,7 @@ fn message(reason: Reason, path: Option<&str>) -> String {
         R::VersionExpired => "the version was dropped while it was read",
         R::NoSuchUpload => "no such upload (it was committed or aborted, or it has expired)",
         R::UploadIncomplete => "the staged content does not have the declared size",
+        R::Watch(why) => why.message(),
         R::HashMismatch => "the content does not match its hash (corrupted in transit)",
         R::UnalignedEdit => "the write would cut a verification group of a chunk",
         R::FileTooLarge => "the file would be too large or have too many extents",
@@ -154,6 +156,54 @@ fn message(reason: Reason, path: Option<&str>) -> String {
         R::OnlyOwnerSetsSetId => {
             "only an administrator may make a file run as another user or group"
         }
+        R::NoSearchPermission { depth } => {
+            let dir = ancestor(path, depth);
+            return format!("permission denied (you may not search the directory {dir})");
+        }
+        R::NoReadPermission => "permission denied (you may not read it)",
+        R::ReadRevoked => "permission denied (the permissions changed while it was being read)",
+        R::OpenFileLost => {
+            "it was renamed or removed while it was being read, and its permissions cannot be \
+             checked again"
+        }
+        R::NoWritePermission => "permission denied (you may not write to it)",
+        R::NoParentWritePermission => "permission denied (you may not write to its directory)",
+        R::StickyDir => "permission denied (it is another user's, and its directory is sticky)",
+        R::NotOwner => "permission denied (only its owner may change these attributes)",
+        R::NotOwnerOfTree => {
+            "permission denied (you may not remove everything below it in one step)"
+        }
+        R::NotOwnerOrRemover => {
+            "permission denied (only its owner or the user who removed it may undelete it)"
+        }
+        R::OnlyOwnerPurges => {
+            "permission denied (only its owner or the owner of its directory may purge it)"
+        }
+        R::NameTaken => "the file exists already",
+        R::NoUserXattrs => "only regular files and directories can have `user.*` attributes",
+        R::Locked {
+            holder,
+            remaining_ms,
+        } => {
+            let seconds = remaining_ms.div_ceil(1_000);
+            return format!("it is locked by uid {holder} (the lease ends in {seconds} s)");
+        }
+        R::LockedBelow => "a lock is held in or below the directory",
+        R::RangeLocked { holder, .. } => {
+            return format!("some of the bytes are locked by uid {holder}");
+        }
+        R::LeaseLost => {
+            "the lock token is not valid (its lease has expired or was released, or it is another \
+             user's)"
+        }
+        R::NoSuchLease => "no such lock (it has expired or was released, or it is another user's)",
+        R::InvalidTtl => {
+            let (seconds, hours) = (LEASE_TTL_MS_MIN / 1_000, LEASE_TTL_MS_MAX / 3_600_000);
+            return format!("the TTL of a lock must be between {seconds}s and {hours}h");
+        }
+        R::TooManyLeases { max } => return format!("too many locks (the limit is {max})"),
+        R::OnlyAdminForcesUnlock => "only an administrator may release a lock without its token",
+        R::LeasesUnsupported => "locks are not available until all nodes run version 0.16 or later",
         R::OtherUsersUpload => "the upload belongs to another user",
         R::OtherUsersSession => "the session belongs to another user",
         R::Invalid(what) => return format!("bad request ({})", invalid(what)),
@@ -201,6 +251,7 @@ fn message(reason: Reason, path: Option<&str>) -> String {
         R::OwnersDown => "the nodes that store a part of the file are down",
         R::OtherCluster => "the node belongs to another cluster",
         R::OtherProtocol => "the node uses another version of the protocol",
+        R::RateLimited => "your rate limit on this node is exceeded",
         R::NodeRemoved => "this node was removed from the cluster",
         R::NodeLost => "the cluster was recovered without this node, which was declared lost",
         R::ShardUnreachable { shard } => return format!("shard {shard} cannot be reached"),
@@ -223,6 +274,11 @@ fn invalid(what: Invalid) -> String {
         }
         Invalid::Precondition => "the precondition does not apply to this operation".into(),
         Invalid::Policy => "a policy field is out of range or not supported".into(),
+        Invalid::Range => "a byte range is empty".into(),
+        Invalid::Tokens => {
+            format!("the lock tokens are malformed, or more than {REQUEST_TOKENS_MAX}")
+        }
+        Invalid::LeaseInBatch => "an atomic batch can check a lease, but not change it".into(),
         Invalid::Payload => "the entries to be moved do not form a tree".into(),
     }
 }
@@ -256,6 +312,26 @@ fn hint(reason: Reason) -> Option<String> {
         R::OnlyAdminGivesAway | R::OnlyAdminCreatesDevices | R::OnlyAdminSetsPrivilegedXattrs => {
             "use an administrator's identity"
         }
+        R::NoSearchPermission { .. } | R::NoReadPermission | R::NoWritePermission => {
+            "`dfs stat` shows its owner and mode, and `dfs whoami` your groups"
+        }
+        R::NoParentWritePermission => {
+            "use a directory that you may write to, or ask its owner or an administrator"
+        }
+        R::StickyDir | R::NotOwner | R::NotOwnerOrRemover => "ask its owner or an administrator",
+        R::OnlyOwnerPurges => "remove it without --purge",
+        R::NotOwnerOfTree => "`dfs rm -r` removes what you may remove, entry by entry",
+        R::Locked { .. } => "wait for the lock (`dfs lock --wait`), or pass --lock-token",
+        R::LockedBelow => "try again when the locks are released or have expired",
+        R::LeaseLost => "lock it again, and read it again before you change it",
+        R::NoSuchLease => "`dfs stat` shows whether it is locked",
+        R::InvalidTtl => "choose a TTL in that range; a lock can be renewed",
+        R::TooManyLeases { .. } => "release some, or lock a directory's entries as a whole",
+        R::OnlyAdminForcesUnlock => "pass the token, or wait until the lease ends",
+        R::LeasesUnsupported => "upgrade the remaining nodes; `dfs status` shows their versions",
+        R::ReadRevoked => "ask its owner for read permission",
+        R::OpenFileLost => "read it again under its new name",
+        R::Watch(why) => why.hint(),
         R::OtherUsersSession => "start a new session",
         R::TooManyDirs => "create fewer directories in one request",
         R::TooManyExtents => "change fewer large files in one request",
@@ -276,6 +352,7 @@ fn hint(reason: Reason) -> Option<String> {
             "start or reconnect the missing nodes; until then `--read stale` works where a replica \
              is left, and if they are lost for good, see `dfs recover --help`"
         }
+        R::RateLimited => "try again, or ask an administrator for a higher limit",
         R::OwnersDown => "start or reconnect one of them",
         R::NotShardRoot => "`dfs shard ls` shows where shards begin",
         R::NodeLost => {

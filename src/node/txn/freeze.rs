@@ -8,7 +8,7 @@ use crate::txn::step::{must_retry, unexpected_response};
 use dfs_core::error::{Error, Reason, Result};
 use dfs_core::types::{DfsPath, GroupId, Uid};
 use dfs_root::RootCommand;
-use dfs_shard::schema::cross_shard::Remount;
+use dfs_shard::schema::cross_shard::{CrossShard, Remount};
 use dfs_shard::schema::payload::ChildMount;
 use dfs_shard::schema::records::ParentLink;
 use dfs_shard::schema::steps::{Freeze, TxnOutput, TxnStep};
@@ -27,25 +27,31 @@ impl Coordinator {
         self: &Arc<Self>,
         shard: &Group,
         user: Uid,
-        mut level: Vec<Remount>,
+        remounts: Vec<Remount>,
         prepared: &mut PreparedTxns,
     ) -> Result<(), Obstacle> {
+        // Each remount comes with the first shard of its tree, which an operation has remounted.
+        let mut level = Vec::from_iter(remounts.into_iter().map(|it| (it.shard, it)));
         while !level.is_empty() {
-            level.iter().try_for_each(ensure_valid_path)?;
-            let freezes = level.drain(..).map(|remount| async move {
-                (remount.shard, self.freeze(shard.id, user, remount).await)
+            level.iter().try_for_each(|(_, it)| ensure_valid_path(it))?;
+            let freezes = level.drain(..).map(|(top, remount)| async move {
+                let frozen = self.freeze(shard.id, user, remount, TxnStep::Freeze);
+                (top, frozen.await)
             });
             let (mut not_empty, mut failed) = (BTreeMap::new(), None);
-            for (child, result) in join_bounded(freezes.collect()).await {
+            for (top, result) in join_bounded(freezes.collect()).await {
                 match result {
                     Ok((frozen, children)) => {
                         prepared.waiting.push(frozen);
-                        level.extend(children);
+                        level.extend(children.into_iter().map(|child| (top, child)));
                     }
                     Err(Error {
                         reason: Some(Reason::NotEmpty { entries }),
                         ..
-                    }) => drop(not_empty.insert(child, entries)),
+                    }) => drop(not_empty.insert(top, entries)),
+                    Err(error) if error.is(Reason::LockedBelow) => {
+                        not_empty.insert(top, CrossShard::HAS_LOCKS);
+                    }
                     Err(error) => failed = Some(error),
                 }
             }
@@ -61,14 +67,16 @@ impl Coordinator {
     /// Freezes one shard. Returns it with the remounts that follow for its children.
     ///
     /// # Errors
-    /// `not_empty`; `busy` while another change involves it; `unavailable` if it does not respond.
+    /// `not_empty`; `locked`; `busy` while another change involves it; `unavailable` if it does not
+    /// respond.
     pub(super) async fn freeze(
         self: &Arc<Self>,
         coordinator: GroupId,
         user: Uid,
         remount: Remount,
+        step: fn(Box<Freeze>) -> TxnStep,
     ) -> Result<(Waiting, Vec<Remount>)> {
-        let step = TxnStep::Freeze(Box::new(Freeze {
+        let step = step(Box::new(Freeze {
             coordinator,
             user,
             remount: remount.clone(),

@@ -5,7 +5,7 @@ use crate::replica::handle::Group;
 use crate::txn::coordinator::Coordinator;
 use crate::txn::finish::{PreparedTxns, StagedTree};
 use crate::txn::step::{STEP_TIMEOUT, must_retry, unexpected_response};
-use dfs_core::error::{Code, Error, Result};
+use dfs_core::error::{Code, Error, Reason, Result};
 use dfs_core::types::{DfsPath, GroupId, ReadLevel, Revision, Uid};
 use dfs_shard::schema::command::Command;
 use dfs_shard::schema::cross_shard::{Participant, Staging};
@@ -38,7 +38,12 @@ impl Coordinator {
         let plan = move |view: &ReadView| merge::plan(view, &target);
         let remount = shard.read(ReadLevel::Linearizable, plan).await?;
         let leadership = shard.proposer.leadership();
-        let frozen = self.freeze(group, user, remount).await;
+        let freeze = |step: fn(_) -> _| self.freeze(group, user, remount.clone(), step);
+        let frozen = match freeze(TxnStep::Freeze).await {
+            // Only then is it certain that all replicas know the other step.
+            Err(error) if error.is(Reason::LockedBelow) => freeze(TxnStep::FreezeForMerge).await,
+            frozen => frozen,
+        };
         let (frozen, _) = frozen.map_err(|error| error.at(&path))?;
         let child = frozen.participant;
         let mut prepared = PreparedTxns::default();

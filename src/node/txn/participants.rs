@@ -5,12 +5,13 @@ use crate::replica::handle::Group;
 use crate::replica::proposer::{TxnStepResult, weight_of};
 use crate::txn::coordinator::Coordinator;
 use crate::txn::finish::PreparedTxns;
+use crate::txn::plan::Denials;
 use crate::txn::step::{STEP_TIMEOUT, must_retry, unexpected_response};
 use crate::txn::transfer::Parts;
 use dfs_core::codec;
 use dfs_core::error::{Code, Error, Reason, Result};
 use dfs_core::types::Ack;
-use dfs_proto::{Op, OpResult};
+use dfs_proto::{LockToken, LockTokens, Op, OpResult};
 use dfs_shard::schema::command::Request;
 use dfs_shard::schema::cross_shard::{Move, Remount, Role};
 use dfs_shard::schema::steps::{Prepare, TxnOutput, TxnStep};
@@ -32,6 +33,12 @@ pub(super) struct Responses {
 impl Responses {
     pub fn results(&self) -> impl Iterator<Item = (usize, &OpResult)> {
         self.results.iter().map(|(index, result)| (*index, result))
+    }
+
+    /// Adds the results of operations that no shard was asked to prepare.
+    pub fn deny(&mut self, denials: &Denials) {
+        let results = denials.iter().map(|(index, why)| (*index, Err(*why)));
+        self.results.extend(results);
     }
 
     pub fn has_rejection(&self) -> bool {
@@ -85,18 +92,21 @@ impl Coordinator {
                 .collect(),
             ..Responses::default()
         };
+        // The coordinator rejects a request whose tokens are malformed.
+        let LockTokens(tokens) = request.mutation.extensions.get().unwrap_or_default();
         let prepares = parts.into_iter().map(|(participant, part)| {
             let indexes: Vec<usize> = part.keys().copied().collect();
             let ops = part.into_iter();
             let ops = ops.map(|(index, half)| (request.mutation.ops[index].clone(), half));
-            let step = TxnStep::Prepare(Box::new(Prepare {
+            let prepare = Box::new(Prepare {
                 coordinator: shard.id,
                 user: request.user.clone(),
                 atomic: request.mutation.atomic,
                 pinned_at: None,
                 ops: ops.collect(),
                 not_empty: request.cross_shard.not_empty.clone(),
-            }));
+            });
+            let step = TxnStep::prepare(prepare, tokens.clone());
             async move {
                 let response = self.send_before_decision(participant, step, STEP_TIMEOUT);
                 (indexes, response.await)
@@ -134,6 +144,7 @@ impl Coordinator {
         &self,
         shard: &Group,
         mut prepare: Box<Prepare>,
+        tokens: Vec<LockToken>,
     ) -> Result<TxnStepResult> {
         let ops: Vec<Op> = prepare.ops.iter().map(|(op, _)| op.clone()).collect();
         let _import_guard = shard.import_guard().await;
@@ -150,7 +161,7 @@ impl Coordinator {
                 .confirm_for_request(shard, chunks, Ack::default());
             prepare.pinned_at = confirmed.await?;
         }
-        let step = TxnStep::Prepare(prepare);
+        let step = TxnStep::prepare(prepare, tokens);
         let bytes = codec::encoded_len(&step);
         let proposer = &shard.proposer;
         (proposer.propose_step_in(Some(leadership), step, bytes, items)).await

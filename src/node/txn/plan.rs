@@ -7,18 +7,24 @@
 use dfs_core::error::{Code, Error, Reason, Result};
 use dfs_core::limits::ATOMIC_BATCH_SHARDS_MAX;
 use dfs_core::types::{DfsPath, GroupId, Replacement};
-use dfs_proto::{Mutation, Op, OpResult};
+use dfs_proto::{LeaseOp, Mutation, Op, OpResult, Rejection};
 use dfs_shard::schema::cross_shard::Remount;
 use dfs_shard::schema::records::ParentLink;
 use dfs_shard::txn::trial::remounted_paths;
 use std::collections::{BTreeMap, BTreeSet};
+
+/// The operations that the root of a child shard does not permit, by their index in the request.
+pub(super) type Denials = BTreeMap<usize, Rejection>;
 
 /// Why a request could not be prepared.
 #[derive(Debug)]
 pub(super) enum Obstacle {
     Failed(Error),
     /// These child shards, which it would remove as empty directories, have that many entries.
+    /// Or it would change their paths, and they are marked as having locks.
     NotEmpty(BTreeMap<GroupId, u64>),
+    /// These operations must not be executed.
+    Denied(Denials),
     /// Its operations depend on each other across the boundary of the shard at this path.
     Boundary(DfsPath),
 }
@@ -136,6 +142,13 @@ impl Plan {
         })
     }
 
+    /// Leaves out the operations that are denied.
+    pub fn without(mut self, denials: &Denials) -> Plan {
+        self.remote.retain(|index, _| !denials.contains_key(index));
+        self.renames.retain(|it| !denials.contains_key(&it.index));
+        self
+    }
+
     /// Returns whether the coordinator executes all operations alone.
     pub fn is_local(&self) -> bool {
         self.remote.is_empty() && self.renames.is_empty()
@@ -159,6 +172,7 @@ impl Plan {
             for op in &ops[seen..rename.index] {
                 match op {
                     Op::Check { .. } => {}
+                    Op::Lease(lease) if matches!(**lease, LeaseOp::Check(_)) => {}
                     Op::Rename { .. } | Op::Remove { .. } | Op::Undelete { .. } => {
                         moved.extend(remounted_paths(op));
                         changed.extend(remounted_paths(op).into_iter().flat_map(ancestry));
@@ -258,6 +272,7 @@ fn routing_dir(op: &Op) -> Option<DfsPath> {
     match (op, path.parent()) {
         // The attributes of a shard's root directory are stored in that shard.
         (Op::SetAttrs { .. } | Op::SetPolicy { .. }, _) | (_, None) => Some(path.clone()),
+        (Op::Lease(lease), _) if lease.enters_dir() => Some(path.clone()),
         (_, parent) => parent,
     }
 }

@@ -4,7 +4,7 @@
 use crate::replica::handle::Group;
 use crate::txn::coordinator::Coordinator;
 use crate::txn::finish::PreparedTxns;
-use crate::txn::plan::{Obstacle, Plan, combine};
+use crate::txn::plan::{Denials, Obstacle, Plan, combine};
 use dfs_core::error::{Code, Error, Reason, Result};
 use dfs_core::types::{DfsPath, GroupId, ReadLevel, ShardTime, Uid};
 use dfs_proto::{OpResult, is_rejected};
@@ -31,9 +31,11 @@ impl Coordinator {
         shard: &Arc<Group>,
         request: &mut Request,
     ) -> Result<Option<(PreparedTxns, ShardTime)>> {
+        let mut denials = Denials::new();
         let error = loop {
             let mut prepared = PreparedTxns::of(&request.mutation);
-            let obstacle = match self.try_prepare(shard, request, &mut prepared).await {
+            let attempt = self.try_prepare(shard, request, &denials, &mut prepared);
+            let obstacle = match attempt.await {
                 Ok(since) => return Ok(since.map(|since| (prepared, since))),
                 Err(obstacle) => obstacle,
             };
@@ -43,6 +45,10 @@ impl Coordinator {
                 // The operations on these shards are now rejected, so this ends.
                 Obstacle::NotEmpty(found) => {
                     not_empty.extend(found);
+                    request.cross_shard.not_empty = not_empty;
+                }
+                Obstacle::Denied(found) => {
+                    denials.extend(found);
                     request.cross_shard.not_empty = not_empty;
                 }
                 Obstacle::Boundary(path) => {
@@ -67,6 +73,7 @@ impl Coordinator {
         self: &Arc<Self>,
         shard: &Arc<Group>,
         request: &mut Request,
+        denials: &Denials,
         prepared: &mut PreparedTxns,
     ) -> Result<Option<ShardTime>, Obstacle> {
         let (mutation, user) = (&request.mutation, request.user.uid);
@@ -78,14 +85,21 @@ impl Coordinator {
             return Ok(None);
         }
         let mut router = self.cluster.path_router();
-        let plan = Plan::new(shard.id, mutation, |dir| router.shard_for(dir));
+        let mut plan = Plan::new(shard.id, mutation, |dir| router.shard_for(dir)).without(denials);
+        if !mutation.atomic && !plan.renames.is_empty() {
+            let (tried, now) = (request.clone(), shard.proposer.time());
+            let read = move |view: &ReadView| trial::forbidden_ops(view, &tried, now);
+            let forbidden = shard.read(ReadLevel::Stale, read).await?;
+            plan.renames.retain(|it| !forbidden.contains(&it.index));
+        }
         plan.ensure_within_limit(mutation)?;
         plan.ensure_independent(&mutation.ops)?;
 
         let parts = self.transfer_all(shard, request, &plan, prepared).await?;
         let since = shard.proposer.time();
         let responses = self.prepare_participants(shard, request, parts, prepared);
-        let responses = responses.await?;
+        let mut responses = responses.await?;
+        responses.deny(denials);
         request.cross_shard.roles = responses.roles();
         let (trial, is_committed) = try_locally(shard, request).await?;
         let reported = responses.remounts().chain(trial.remounts.iter().cloned());
@@ -106,6 +120,8 @@ impl Coordinator {
             remounts.retain(|remount| remount.require_empty);
         }
         self.freeze_trees(shard, user, remounts, prepared).await?;
+        self.check_child_roots(shard, request, denials, prepared)
+            .await?;
         request.cross_shard.participants = prepared.participants();
         let is_local = plan.is_local() && request.cross_shard == CrossShard::default();
         Ok((is_committed || !is_local).then_some(since))

@@ -142,7 +142,9 @@ impl Coordinator {
         let frozen = self.freeze_trees(&shard, user, remounts, &mut prepared);
         let frozen = frozen.await.map_err(|obstacle| match obstacle {
             Obstacle::Failed(error) => error,
-            Obstacle::NotEmpty(_) | Obstacle::Boundary(_) => Reason::PreparationOutdated.into(),
+            Obstacle::NotEmpty(_) | Obstacle::Denied(_) | Obstacle::Boundary(_) => {
+                Reason::PreparationOutdated.into()
+            }
         });
         let command = Command::Split(Split {
             time: shard.proposer.time(),

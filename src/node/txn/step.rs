@@ -118,14 +118,19 @@ impl Coordinator {
     ) -> Result<TxnStepResult> {
         let shard = self.replicas.shard(group)?;
         ensure_leader(self.leads(group))?;
-        if matches!(step, TxnStep::Stage(_) | TxnStep::Prepare(_)) {
+        if let TxnStep::Stage(_) | TxnStep::Prepare(_) | TxnStep::PrepareWithTokens(..) = step {
             self.replicas.ensure_leader_has_space(&shard.raft)?;
         }
         let items = match step {
             TxnStep::Resolve(txn) if self.coordinating.contains(txn) => {
                 return Err(Error::new(Code::Busy, "the transaction is not decided yet"));
             }
-            TxnStep::Prepare(prepare) => return self.prepare_as_participant(&shard, prepare).await,
+            TxnStep::Prepare(prepare) => {
+                return (self.prepare_as_participant(&shard, prepare, Vec::new())).await;
+            }
+            TxnStep::PrepareWithTokens(prepare, tokens) => {
+                return self.prepare_as_participant(&shard, prepare, tokens).await;
+            }
             TxnStep::Stage(ref stage) => {
                 weight_of(stage.piece.records.len(), stage.piece.weight() as u64)
             }

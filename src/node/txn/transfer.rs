@@ -4,14 +4,15 @@
 //! off first, so that only its mount point moves.
 
 use crate::replica::handle::Group;
+use crate::txn::child_roots::is_restricted;
 use crate::txn::coordinator::Coordinator;
 use crate::txn::finish::{PreparedTxns, StagedTree};
 use crate::txn::plan::{CrossRename, Plan};
 use crate::txn::step::{STEP_TIMEOUT, must_retry, unexpected_response};
 use dfs_core::error::{Code, Error, Reason, Result};
 use dfs_core::types::{DfsPath, GroupId, Kind, Replacement, Uid};
-use dfs_proto::Rejection;
-use dfs_shard::schema::command::Request;
+use dfs_proto::{Op, Rejection};
+use dfs_shard::schema::command::{Principal, Request};
 use dfs_shard::schema::cross_shard::{Incoming, Move, Staging};
 use dfs_shard::schema::payload::Piece;
 use dfs_shard::schema::steps::{TxnOutput, TxnStep};
@@ -47,6 +48,9 @@ struct Transfers<'c> {
     /// The shard that has received the request.
     shard: GroupId,
     user: Uid,
+    /// That user, if permissions restrict the request.
+    restricted: Option<&'c Principal>,
+    ops: &'c [Op],
     atomic: bool,
     staged: Mutex<Vec<StagedTree>>,
 }
@@ -74,10 +78,13 @@ impl Coordinator {
         for (index, shard) in &plan.remote {
             parts.entry(*shard).or_default().insert(*index, None);
         }
+        let is_restricted = !plan.renames.is_empty() && is_restricted(shard, request).await?;
         let transfers = &Transfers {
             coordinator: self,
             shard: shard.id,
             user: request.user.uid,
+            restricted: is_restricted.then_some(&request.user),
+            ops: &request.mutation.ops,
             atomic: request.mutation.atomic,
             staged: Mutex::default(),
         };
@@ -128,7 +135,11 @@ impl Coordinator {
 impl Transfers<'_> {
     /// Copies the entries of one rename, and returns what each shard must execute of it.
     async fn halves(&self, rename: &CrossRename) -> Result<Vec<(GroupId, Option<Move>)>> {
-        let Some(sent) = self.send(rename, false).await? else {
+        let sent = match self.is_source_denied(rename).await? {
+            true => None,
+            false => self.send(rename, false).await?,
+        };
+        let Some(sent) = sent else {
             // The source shard rejects the plain operation, or has the request prepared again.
             return Ok(vec![(rename.source, None)]);
         };
@@ -258,6 +269,23 @@ impl Transfers<'_> {
         Err(Reason::Unreconciled.at(path))
     }
 
+    /// Returns whether a participant denies the user the source of a rename, so that nothing is
+    /// copied or split off. The coordinator has tried its own sources already. Does not ask if an
+    /// earlier operation of the batch may grant the permission.
+    async fn is_source_denied(&self, rename: &CrossRename) -> Result<bool> {
+        let from = rename.from.clone();
+        let may_grant =
+            |op: &Op| matches!(op, Op::SetAttrs { path, .. } if from.is_at_or_below(path));
+        let is_known =
+            rename.source == self.shard || self.ops[..rename.index].iter().any(may_grant);
+        let Some(user) = self.restricted.filter(|_| !is_known).cloned() else {
+            return Ok(false);
+        };
+        let query = Query::MayMove { user, from };
+        let response = self.coordinator.send_query(rename.source, query).await?;
+        Ok(response.is_err_and(|why| why.reason.code() == Code::Denied))
+    }
+
     /// Returns why the target would reject a rename, so that no effort is spent on it. Does not ask
     /// if an earlier operation of a batch may change the response.
     async fn probe(&self, rename: &CrossRename, kind: Kind) -> Result<Option<Rejection>> {
@@ -265,7 +293,15 @@ impl Transfers<'_> {
             return Ok(None);
         }
         let (to, replace) = (rename.to.clone(), rename.replace);
-        let query = Query::Accepts { kind, to, replace };
+        let query = match self.restricted.cloned() {
+            None => Query::Accepts { kind, to, replace },
+            Some(user) => Query::AcceptsFrom {
+                user,
+                kind,
+                to,
+                replace,
+            },
+        };
         match self.coordinator.send_query(rename.target, query).await? {
             Ok(_) => Ok(None),
             Err(why) if why.reason.code().is_retryable() => Err(must_retry(why)),

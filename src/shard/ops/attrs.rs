@@ -1,12 +1,13 @@
 //! Pure: sets the attributes of files and directories, and the policies of directories. A change
 //! that leaves everything as it is takes no revision.
 
+use crate::ops::access;
 use crate::schema::records::{Change, DirRecord, Entry};
 use crate::schema::reject::{StepResult, reject};
 use crate::state::caller::Caller;
 use crate::state::resolve::{self, EntryLocation, StoredEntry};
 use crate::state::write_batch::WriteBatch;
-use crate::state::{attrs, blobs, changelog, entries, mounts, precondition, versions};
+use crate::state::{attrs, blobs, changelog, entries, mounts, versions};
 use dfs_core::error::{Invalid, Reason};
 use dfs_core::types::{DfsPath, Inode, Kind, Policy, Precondition};
 use dfs_proto::{AttrChanges, Effect, OpOutput};
@@ -19,18 +20,20 @@ pub(crate) fn set_attrs(
     precondition: Precondition,
     changes: &AttrChanges,
 ) -> StepResult<OpOutput> {
-    let (location, found) = find_subject(batch, path, precondition)?;
+    let (location, found) = find_subject(batch, caller, path, precondition)?;
     let is_changed = match (&found.entry, &location) {
-        (Entry::File { .. }, Some(location)) => {
+        (Entry::File { file, .. }, Some(location)) => {
+            attrs::authorize(caller, &file.attrs, file.kind(), changes)?;
             change_file(batch, caller, location, &found, changes)?
         }
         (dir, _) => {
             let mut record = batch.dir(dir.inode())?.clone();
+            attrs::authorize(caller, &record.attrs, Kind::Dir, changes)?;
             attrs::apply(batch, caller, &mut record.attrs, Kind::Dir, changes)?;
             change_dir(batch, caller, location, dir.inode(), record)?
         }
     };
-    Ok(found.entry.output(effect(is_changed)))
+    Ok(access::output(caller, &found.entry, effect(is_changed)))
 }
 
 /// Applies `Op::SetPolicy`.
@@ -44,14 +47,14 @@ pub(crate) fn set_policy(
     if !set.is_valid() {
         return reject(Reason::Invalid(Invalid::Policy));
     }
-    let (location, found) = find_subject(batch, path, Precondition::Any)?;
+    let (location, found) = find_subject(batch, caller, path, Precondition::Any)?;
     let Entry::Dir { inode, .. } = found.entry else {
         let kind = found.entry.kind();
         return reject(Reason::NotDir { kind });
     };
     let mut record = batch.dir(inode)?.clone();
     // A policy decides how long other users' history is kept.
-    if !caller.user.admin && caller.user.uid != record.attrs.uid {
+    if !caller.user.owns(&record.attrs) {
         return reject(Reason::OnlyOwnerSetsPolicy);
     }
     record.policy = match reset {
@@ -81,7 +84,7 @@ pub(crate) fn change_file(
     file.attr_changes += 1;
     versions::drop_replaced_xattrs(batch, *inode, before, &file.attrs)?;
     let id = file.attrs.id;
-    let stamp = changelog::record(batch, caller, id, location.path(), Change::Attributes);
+    let stamp = changelog::record(batch, caller, id, location, Change::Attributes);
     entries::set(batch, stamp, location, Some(found), Some(&entry))?;
     Ok(true)
 }
@@ -106,8 +109,11 @@ fn change_dir(
         blobs::remove(batch, blob)?;
     }
     record.attrs.ctime = caller.wall;
-    let path = location.map_or(String::new(), |location| location.path());
-    let stamp = changelog::record(batch, caller, record.attrs.id, path, Change::Attributes);
+    let id = record.attrs.id;
+    let stamp = match &location {
+        Some(location) => changelog::record(batch, caller, id, location, Change::Attributes),
+        None => changelog::record_root(batch, caller, id, Change::Attributes)?,
+    };
     entries::update_dir(batch, stamp, inode, record)?;
     Ok(true)
 }
@@ -116,18 +122,22 @@ fn change_dir(
 /// A mount point is redirected, because its attributes are in the child shard.
 fn find_subject(
     batch: &mut WriteBatch<'_>,
+    caller: &Caller<'_>,
     path: &DfsPath,
     precondition: Precondition,
 ) -> StepResult<(Option<EntryLocation>, StoredEntry)> {
     let (location, found) = match resolve::is_own_root(batch, path)? {
-        true => (None, Some(StoredEntry::of(resolve::root_entry(batch)?))),
+        true => {
+            access::search_above(batch, caller)?;
+            (None, Some(StoredEntry::of(resolve::root_entry(batch)?)))
+        }
         false => {
-            let location = resolve::locate(batch, path)?.ok_or(Reason::WrongShard)?;
+            let location = access::locate(batch, caller, path)?.ok_or(Reason::WrongShard)?;
             let found = resolve::find(batch, location.parent, &location.name)?;
             (Some(location), found)
         }
     };
-    let found = precondition::check_existing(precondition, found)?;
+    let found = access::existing(caller, precondition, found)?;
     match found.entry {
         Entry::Mount { .. } => reject(Reason::WrongShard),
         _ => Ok((location, found)),

@@ -1,12 +1,14 @@
 //! Pure: creates directories (`Op::Mkdir`).
 
+use crate::ops::access;
 use crate::schema::records::{Change, DirRecord, Entry};
 use crate::schema::reject::{StepResult, reject};
 use crate::state::caller::Caller;
 use crate::state::intents::ensure_no_intent;
+use crate::state::permission::SET_GID;
 use crate::state::resolve::{self, EntryLocation};
 use crate::state::write_batch::WriteBatch;
-use crate::state::{attrs, changelog, entries, precondition};
+use crate::state::{attrs, changelog, entries};
 use dfs_core::error::Reason;
 use dfs_core::types::{DfsPath, Kind, Precondition};
 use dfs_proto::{AttrChanges, Effect, OpOutput};
@@ -20,19 +22,23 @@ pub(crate) fn mkdir(
     changes: &AttrChanges,
 ) -> StepResult<OpOutput> {
     if parents && resolve::is_own_root(batch, path)? {
+        access::search_above(batch, caller)?;
         return Ok(resolve::root_entry(batch)?.output(Effect::Unchanged));
     }
     let Some(name) = path.name() else {
         return reject(Reason::DirExists);
     };
     let location = match parents {
-        false => resolve::target(batch, path)?,
+        false => access::target(batch, caller, path)?,
         true => {
-            let dir = resolve::walk_to_parent(batch, path, |batch, missing, _| {
+            let walked = resolve::walk_to_parent(batch, path, |batch, missing, _| {
                 create(batch, caller, missing, &AttrChanges::default()).map(|dir| dir.inode())
-            })?;
+            });
+            let dir = walked.map_err(|error| access::unless_hidden(batch, caller, path, error))?;
             ensure_no_intent(batch, dir.inode, &name)?;
-            EntryLocation::new(dir, name)
+            let location = EntryLocation::new(dir, name);
+            access::search(caller, &location)?;
+            location
         }
     };
     let found = resolve::find(batch, location.parent, &location.name)?.map(|found| found.entry);
@@ -42,7 +48,7 @@ pub(crate) fn mkdir(
     {
         return Ok(dir.output(Effect::Unchanged));
     }
-    precondition::check(Precondition::Absent, found.as_ref())?;
+    access::precondition(caller, Precondition::Absent, found.as_ref())?;
     Ok(create(batch, caller, &location, changes)?.output(Effect::Changed))
 }
 
@@ -54,6 +60,7 @@ fn create(
     changes: &AttrChanges,
 ) -> StepResult<Entry> {
     resolve::check_name(&location.name)?;
+    access::write_parent(caller, location)?;
     batch.charge_dir()?;
     let inode = batch.next_inode()?;
     let mut record = DirRecord {
@@ -61,10 +68,14 @@ fn create(
         name: Some(location.name.clone()),
         ..entries::new_dir(caller, inode)
     };
+    let is_shared = attrs::inherit_group(batch, location, &mut record.attrs);
     attrs::apply(batch, caller, &mut record.attrs, Kind::Dir, changes)?;
+    if is_shared {
+        record.attrs.mode |= SET_GID;
+    }
     let id = record.attrs.id;
     let created = Change::Created(Kind::Dir);
-    let stamp = changelog::record(batch, caller, id, location.path(), created);
+    let stamp = changelog::record(batch, caller, id, location, created);
     entries::create_dir(batch, stamp, inode, record)?;
     let entry = Entry::Dir { inode, id };
     entries::set(batch, stamp, location, None, Some(&entry))?;

@@ -1,7 +1,7 @@
 //! Pure: runs one operation by calling the function for its kind, and rolls it back if it is
 //! rejected.
 
-use crate::ops::{attrs, check, dirs, remove, rename, uploads, write};
+use crate::ops::{attrs, check, dirs, leases, remove, rename, uploads, write};
 use crate::schema::reject::{StepResult, reject};
 use crate::state::caller::Caller;
 use crate::state::intents::ensure_mounted;
@@ -48,7 +48,8 @@ fn dispatch(batch: &mut WriteBatch<'_>, caller: &Caller<'_>, op: &Op) -> StepRes
         } => attrs::set_attrs(batch, caller, path, *precondition, attrs),
         Op::SetPolicy { path, set, reset } => attrs::set_policy(batch, caller, path, set, *reset),
         Op::Undelete { path } => remove::undelete(batch, caller, path),
-        Op::Check { path, precondition } => check::check(batch, path, *precondition),
+        Op::Check { path, precondition } => check::check(batch, caller, path, *precondition),
+        Op::Lease(op) => leases::apply(batch, caller, op),
         Op::Skip => reject(Reason::WrongShard),
     }
 }

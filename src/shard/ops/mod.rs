@@ -1,10 +1,12 @@
 //! The namespace operations. `dispatch` maps each [`Op`](dfs_proto::Op) to a function in
 //! one of the other files.
 //!
+//! - `access`: the permission checks that the others call.
 //! - `dirs`: creates directories.
 //! - `write`: creates files and their versions.
 //! - `uploads`: reserves, stages and aborts uploads.
 //! - `pins`: keeps dropped versions for their readers.
+//! - [`leases`]: locks, and the check of all other operations against them.
 //! - `attrs`: sets attributes and policies.
 //! - `check`: checks a precondition.
 //! - `remove`: removes and undeletes entries.
@@ -12,10 +14,12 @@
 //! - `path_limits`: keeps the paths in a moved directory within their limits.
 //! - `move_across`: runs a request with what other shards have prepared; renames between shards.
 
+pub(crate) mod access;
 pub(crate) mod attrs;
 pub(crate) mod check;
 pub(crate) mod dirs;
 pub(crate) mod dispatch;
+pub mod leases;
 pub(crate) mod move_across;
 pub(crate) mod path_limits;
 pub(crate) mod pins;

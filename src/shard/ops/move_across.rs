@@ -1,19 +1,24 @@
 //! Pure: runs a request together with what other shards have prepared for it, and applies one
 //! shard's half of a cross-shard rename. [`txn`](crate::txn) describes the protocol.
 
-use crate::ops::rename::{resolve_source, validate_paths, validate_target};
-use crate::ops::{dispatch, path_limits};
+use crate::ops::rename::{
+    authorize_source, find_source, resolve_source, validate_paths, validate_target,
+};
+use crate::ops::{access, dispatch, leases, path_limits};
 use crate::schema::command::Request;
 use crate::schema::cross_shard::{CrossShard, Incoming, Move, Remount, Role};
+use crate::schema::history::{Moved, OtherEnd};
 use crate::schema::keys;
 use crate::schema::records::{Change, ChildShard, Deleted, Entry, encode};
 use crate::schema::reject::{OpError, StepResult, reject};
 use crate::schema::txn_record::{EXPORT_RETENTION_MS, Transaction};
 use crate::state::caller::Caller;
+use crate::state::changelog::mount_log;
 use crate::state::intents::ensure_mounted;
-use crate::state::remount_log::RemountLog;
+use crate::state::leases::ranges;
 use crate::state::resolve::{EntryLocation, StoredEntry};
 use crate::state::write_batch::WriteBatch;
+use crate::state::write_batch::remount_log::RemountLog;
 use crate::state::{changelog, entries, mounts, transactions, trash};
 use crate::transfer::staging;
 use dfs_core::error::{Invalid, Reason, Result};
@@ -26,6 +31,7 @@ const OUTDATED: Reason = Reason::PreparationOutdated;
 /// Starts a request.
 pub(crate) fn begin(batch: &mut WriteBatch<'_>, cross_shard: &CrossShard) {
     batch.remount_log = RemountLog::new(cross_shard.not_empty.clone());
+    batch.remount_log.revision = batch.header().revision;
 }
 
 /// Runs this shard's part of the operation at `index`, and rolls it back if it is rejected.
@@ -37,9 +43,9 @@ pub(crate) fn run_op(
 ) -> Result<OpResult> {
     let op = &request.mutation.ops[index];
     match request.cross_shard.role(index) {
-        None => dispatch::run_op(batch, caller, op),
+        None => run_part(batch, caller, op, None),
         Some(Role::Remote(result)) => Ok(*result),
-        Some(Role::Move(half)) => Ok(match run_half(batch, caller, op, half)? {
+        Some(Role::Move(half)) => Ok(match run_part(batch, caller, op, Some(half))? {
             // The request would go on and commit the other half.
             Err(why) if !request.mutation.atomic && half.rejection != Some(why) => {
                 Err(OUTDATED.into())
@@ -49,6 +55,19 @@ pub(crate) fn run_op(
     }
 }
 
+/// Runs an operation, or this shard's half of a rename, unless a lock forbids it.
+pub(crate) fn run_part(
+    batch: &mut WriteBatch<'_>,
+    caller: &Caller<'_>,
+    op: &Op,
+    half: Option<&Move>,
+) -> Result<OpResult> {
+    leases::guarded(batch, caller, (op, half), |batch| match half {
+        Some(half) => run_half(batch, caller, op, half),
+        None => dispatch::run_op(batch, caller, op),
+    })
+}
+
 /// Ends a request whose operations have run: commits its participants. Rejects, so that all must be
 /// rolled back, unless exactly the child shards that it has remounted are frozen for that.
 pub(crate) fn commit(
@@ -56,17 +75,21 @@ pub(crate) fn commit(
     request: &Request,
 ) -> Result<Result<(), Rejection>> {
     let (prepared, mutation) = (&request.cross_shard, &request.mutation);
-    if Remount::digest(&mounts::remounts(batch)?) != prepared.remounts {
+    let remounts = mounts::remounts(batch)?;
+    if Remount::digest(&remounts) != prepared.remounts {
         return Ok(Err(OUTDATED.into()));
     }
     if prepared.participants.is_empty() {
         return Ok(Ok(()));
     }
+    let before = batch.remount_log.revision;
+    mount_log::record_remounts(batch, before, &remounts)?;
     let id = Some(mutation.into());
     batch.attempt(|batch| transactions::commit(batch, &prepared.participants, id))
 }
 
-/// Returns a hash that changes if an entry or anything below it changes.
+/// Returns a hash that changes if an entry or anything below it changes. That includes advisory
+/// locks: one that is taken or renewed after the copy would be lost.
 pub(crate) fn fingerprint(
     batch: &mut WriteBatch<'_>,
     location: &EntryLocation,
@@ -74,11 +97,12 @@ pub(crate) fn fingerprint(
 ) -> Result<u64> {
     let key = keys::entry(location.parent, &location.name);
     let below = entries::subtree(batch, &found.entry)?.checksum;
+    let below = below.wrapping_add(ranges::hash_below(batch, &found.entry)?);
     Ok(record_hash(&key, &found.raw).wrapping_add(below))
 }
 
 /// Applies one half of a rename, provided that the outgoing entry is still what was copied.
-pub(crate) fn run_half(
+fn run_half(
     batch: &mut WriteBatch<'_>,
     caller: &Caller<'_>,
     op: &Op,
@@ -94,6 +118,10 @@ pub(crate) fn run_half(
                 };
             if fingerprint(batch, &location, &found)? != copied {
                 return reject(OUTDATED);
+            }
+            if !half.is_target {
+                // The target's rejection would tell that the source exists.
+                access::search(caller, &location)?;
             }
         }
         match half.rejection {
@@ -128,9 +156,10 @@ fn apply_half(
     let incoming = incoming.transpose()?;
     let (location, present) = if half.is_target {
         let kind = incoming.as_ref().map_or(Kind::File, Entry::kind);
-        validate_target(batch, kind, to, *replace)?
+        validate_target(batch, caller, kind, to, *replace)?
     } else {
-        let (location, found) = resolve_source(batch, from)?;
+        let (location, found) = find_source(batch, caller, from)?;
+        authorize_source(batch, caller, (&location, &found.entry), true)?;
         mounts::before_change(batch, &found.entry)?;
         (location, Some(found))
     };
@@ -147,7 +176,10 @@ fn apply_half(
         (Some(arrived), None, false) if half.is_target => {
             (arrived, Change::Created(arrived.kind()))
         }
-        (None, Some(left), false) if !half.is_target => (left, Change::Removed),
+        (None, Some(left), false) if !half.is_target => match batch.header().checks_access() {
+            true => (left, Change::MovedOut { to: to.to_string() }),
+            false => (left, Change::Removed),
+        },
         _ => return reject(OUTDATED),
     };
     // The target has both trees. The source, which usually coordinates, could not pass a rejection
@@ -159,15 +191,24 @@ fn apply_half(
         }
     }
     let renamed = outgoing.filter(|_| !half.is_target).unwrap_or(subject);
-    let output = renamed.output(Effect::Changed);
-    let stamp = changelog::record(batch, caller, subject.id(), location.path(), change);
+    let output = access::output(caller, renamed, Effect::Changed);
+    let moved = Moved {
+        kind: subject.kind(),
+        other_kind: outgoing.filter(|_| is_exchange).map(Entry::kind),
+        other_end: OtherEnd::Remote(if half.is_target { from } else { to }.to_string()),
+    };
+    let stamp = changelog::record_move(batch, caller, subject.id(), &location, (change, moved));
     entries::set(batch, stamp, &location, present.as_ref(), incoming.as_ref())?;
     if let Some(arrived) = &incoming {
         add_child_row(batch, &location, arrived);
+        ranges::follow(batch, arrived, &location)?;
     }
     match present {
         None => {}
-        Some(left) if half.outgoing.is_some() => retain(batch, &location.name, left.entry)?,
+        Some(left) if half.outgoing.is_some() => {
+            ranges::leave(batch, &left.entry, if half.is_target { from } else { to })?;
+            retain(batch, &location.name, left.entry)?;
+        }
         Some(replaced) => {
             let trash_ms = location.settings().trash_ms;
             trash::discard(batch, &location, replaced.entry, caller.user.uid, trash_ms)?;

@@ -1,11 +1,13 @@
 //! Pure: removes and undeletes entries. A removal turns the entry into a deletion row, whatever is
 //! below it. The records are purged once that row is due.
 
+use crate::ops::access;
+use crate::schema::history::{Moved, OtherEnd};
 use crate::schema::records::{Change, Entry};
 use crate::schema::reject::{StepResult, reject};
 use crate::state::caller::Caller;
 use crate::state::write_batch::WriteBatch;
-use crate::state::{changelog, entries, mounts, precondition, resolve, trash};
+use crate::state::{changelog, entries, mounts, resolve, trash};
 use dfs_core::error::Reason;
 use dfs_core::types::{DfsPath, Kind, Precondition};
 use dfs_proto::{Effect, OpOutput, Removal};
@@ -22,12 +24,21 @@ pub(crate) fn remove(
     precondition: Precondition,
     purge: bool,
 ) -> StepResult<OpOutput> {
-    let location = resolve::locate(batch, path)?.ok_or(Reason::IsRoot)?;
+    let location = access::locate(batch, caller, path)?.ok_or(Reason::IsRoot)?;
     let found = resolve::find(batch, location.parent, &location.name)?;
-    let found = precondition::check_existing(precondition, found)?;
+    if let Some(found) = &found {
+        access::unlink(batch, caller, &location, &found.entry)?;
+        if purge {
+            access::purge(batch, caller, &location, &found.entry)?;
+        }
+    }
+    let found = access::existing(caller, precondition, found)?;
     match (found.entry.kind(), what) {
         (Kind::Dir, Removal::File) => return reject(Reason::IsDir),
-        (Kind::Dir, Removal::Tree) => mounts::before_change(batch, &found.entry)?,
+        (Kind::Dir, Removal::Tree) => {
+            access::remove_tree(batch, caller, &found.entry)?;
+            mounts::before_change(batch, &found.entry)?;
+        }
         (Kind::Dir, _) => before_rmdir(batch, &found.entry)?,
         (kind, Removal::EmptyDir) => return reject(Reason::NotDir { kind }),
         _ => {}
@@ -37,9 +48,9 @@ pub(crate) fn remove(
         false => location.settings().trash_ms,
     };
     let id = found.entry.id();
-    let stamp = changelog::record(batch, caller, id, location.path(), Change::Removed);
+    let stamp = changelog::record(batch, caller, id, &location, Change::Removed);
     entries::set(batch, stamp, &location, Some(&found), None)?;
-    let output = found.entry.output(Effect::Removed { trash_ms });
+    let output = access::output(caller, &found.entry, Effect::Removed { trash_ms });
     trash::discard(batch, &location, found.entry, caller.user.uid, trash_ms)?;
     Ok(output)
 }
@@ -63,16 +74,24 @@ pub(crate) fn undelete(
     caller: &Caller<'_>,
     path: &DfsPath,
 ) -> StepResult<OpOutput> {
-    let location = resolve::target(batch, path)?;
+    let location = access::target(batch, caller, path)?;
     let taken = resolve::find(batch, location.parent, &location.name)?;
-    precondition::check(Precondition::Absent, taken.as_ref().map(|it| &it.entry))?;
+    let taken = taken.as_ref().map(|found| &found.entry);
+    access::precondition(caller, Precondition::Absent, taken)?;
+    access::write_parent(caller, &location)?;
     let found = trash::newest(batch, location.parent, &location.name)?;
     let found = found.ok_or(Reason::NothingToUndelete)?;
+    access::undelete(batch, caller, &found.row)?;
     let entry = &found.row.entry;
     mounts::before_change(batch, entry)?;
     let created = Change::Created(entry.kind());
-    let stamp = changelog::record(batch, caller, entry.id(), location.path(), created);
+    let moved = Moved {
+        kind: entry.kind(),
+        other_kind: None,
+        other_end: OtherEnd::Trash,
+    };
+    let stamp = changelog::record_move(batch, caller, entry.id(), &location, (created, moved));
     trash::take(batch, &found)?;
     entries::set(batch, stamp, &location, None, Some(entry))?;
-    Ok(entry.output(Effect::Changed))
+    Ok(access::output(caller, entry, Effect::Changed))
 }

@@ -1,15 +1,17 @@
 //! Pure: renames and exchanges entries within a shard. A rename is one delete and one insert,
 //! whatever is below the entry. Identities, versions and times stay as they are.
 
-use crate::ops::path_limits;
 use crate::ops::remove::before_rmdir;
+use crate::ops::{access, path_limits};
+use crate::schema::history::{Moved, OtherEnd};
 use crate::schema::records::{Change, Entry};
 use crate::schema::reject::{OpError, StepResult, reject};
 use crate::state::caller::Caller;
 use crate::state::changelog::{self, Stamp};
+use crate::state::leases::ranges;
 use crate::state::resolve::{self, EntryLocation, StoredEntry};
 use crate::state::write_batch::WriteBatch;
-use crate::state::{entries, mounts, precondition, trash};
+use crate::state::{entries, mounts, trash};
 use dfs_core::error::{Reason, Result};
 use dfs_core::types::{DfsPath, Kind, Precondition, Replacement};
 use dfs_proto::{Effect, OpOutput};
@@ -23,21 +25,34 @@ pub(crate) fn rename(
     replace: Replacement,
 ) -> StepResult<OpOutput> {
     validate_paths(from, to, replace)?;
-    let (source, moved) = resolve_source(batch, from)?;
+    let (source, moved) = find_source(batch, caller, from)?;
     if from == to {
         if let Replacement::Matching(etag) = replace {
-            precondition::check(Precondition::Matches(etag), Some(&moved.entry))?;
+            access::precondition(caller, Precondition::Matches(etag), Some(&moved.entry))?;
         }
-        return Ok(moved.entry.output(Effect::Unchanged));
+        return Ok(access::output(caller, &moved.entry, Effect::Unchanged));
     }
     mounts::before_change(batch, &moved.entry)?;
-    let (target, existing) = match validate_target(batch, moved.entry.kind(), to, replace) {
+    // As in Linux, the errors of looking up the target come before the denials.
+    let changes_parent = from.parent() != to.parent();
+    let may_leave = authorize_source(batch, caller, (&source, &moved.entry), changes_parent);
+    let (target, existing) = match find_target(batch, caller, to, replace) {
         // The leader did not know that another shard has the target, and must prepare that first.
         Err(OpError::Rejected(rejection)) if rejection.reason == Reason::WrongShard => {
-            return reject(Reason::PreparationOutdated);
+            return may_leave.and(reject(Reason::PreparationOutdated));
         }
-        validated => validated?,
+        found => found.map_err(OpError::at_target)?,
     };
+    may_leave?;
+    let there = (&target, existing.as_ref().map(|found| &found.entry));
+    validate_replacement(
+        batch,
+        caller,
+        moved.entry.kind(),
+        there,
+        (replace, changes_parent),
+    )
+    .map_err(OpError::at_target)?;
     path_limits::ensure_entry_fits(batch, &moved.entry, from, to)?;
     if let (Replacement::Exchange, Some(other)) = (replace, &existing) {
         path_limits::ensure_entry_fits(batch, &other.entry, to, from)?;
@@ -53,7 +68,15 @@ pub(crate) fn rename(
             replaced,
         },
     };
-    let stamp = changelog::record(batch, caller, moved.entry.id(), target.path(), change);
+    let exchanged = existing
+        .as_ref()
+        .filter(|_| replace == Replacement::Exchange);
+    let details = Moved {
+        kind: moved.entry.kind(),
+        other_kind: exchanged.map(|other| other.entry.kind()),
+        other_end: OtherEnd::Local(changelog::guards(source.restricted_dirs())),
+    };
+    let stamp = changelog::record_move(batch, caller, moved.entry.id(), &target, (change, details));
     entries::set(batch, stamp, &source, Some(&moved), None)?;
     link(batch, stamp, &target, existing.as_ref(), &moved.entry)?;
     match existing {
@@ -66,7 +89,7 @@ pub(crate) fn rename(
             trash::discard(batch, &target, replaced.entry, caller.user.uid, trash_ms)?;
         }
     }
-    Ok(moved.entry.output(Effect::Changed))
+    Ok(access::output(caller, &moved.entry, Effect::Changed))
 }
 
 /// Rejects a rename that no tree allows. Only the paths are compared, because the directories
@@ -83,7 +106,7 @@ pub(crate) fn validate_paths(from: &DfsPath, to: &DfsPath, replace: Replacement)
     }
 }
 
-/// Resolves the entry to be renamed.
+/// Resolves an entry on the shard's own behalf.
 pub(crate) fn resolve_source(
     batch: &mut WriteBatch<'_>,
     from: &DfsPath,
@@ -93,39 +116,82 @@ pub(crate) fn resolve_source(
     Ok((source, moved.ok_or(Reason::NoSuchEntry)?))
 }
 
-/// Validates the target for an entry of kind `moved`. Returns its location and the entry that is
-/// there, for which [`mounts::before_change`] has been called. A rejection is marked `at_target`.
+/// Resolves the entry that the caller renames.
+pub(crate) fn find_source(
+    batch: &mut WriteBatch<'_>,
+    caller: &Caller<'_>,
+    from: &DfsPath,
+) -> StepResult<(EntryLocation, StoredEntry)> {
+    access::locate(batch, caller, from)?;
+    resolve_source(batch, from)
+}
+
+/// Rejects unless the caller may move an entry away from its name.
+pub(crate) fn authorize_source(
+    batch: &mut WriteBatch<'_>,
+    caller: &Caller<'_>,
+    (location, entry): (&EntryLocation, &Entry),
+    changes_parent: bool,
+) -> StepResult<()> {
+    access::unlink(batch, caller, location, entry)?;
+    match changes_parent {
+        true => access::reparent(batch, caller, entry),
+        false => Ok(()),
+    }
+}
+
+/// Validates the target for an entry of kind `moved` that arrives from another shard. Returns its
+/// location and the entry that is there, for which [`mounts::before_change`] has been called. A
+/// rejection is marked `at_target`.
 pub(crate) fn validate_target(
     batch: &mut WriteBatch<'_>,
+    caller: &Caller<'_>,
     moved: Kind,
     to: &DfsPath,
     replace: Replacement,
 ) -> StepResult<(EntryLocation, Option<StoredEntry>)> {
-    let target = resolve::target(batch, to).map_err(OpError::at_target)?;
+    let (target, existing) = find_target(batch, caller, to, replace).map_err(OpError::at_target)?;
+    let there = (&target, existing.as_ref().map(|found| &found.entry));
+    validate_replacement(batch, caller, moved, there, (replace, true))
+        .map_err(OpError::at_target)?;
+    Ok((target, existing))
+}
+
+/// Looks up the target, and rejects unless it is free or taken as `replace` demands.
+fn find_target(
+    batch: &mut WriteBatch<'_>,
+    caller: &Caller<'_>,
+    to: &DfsPath,
+    replace: Replacement,
+) -> StepResult<(EntryLocation, Option<StoredEntry>)> {
+    let target = access::target(batch, caller, to)?;
     let existing = resolve::find(batch, target.parent, &target.name)?;
+    let precondition = match replace {
+        Replacement::Exchange if existing.is_none() => return reject(Reason::NoSuchEntry),
+        Replacement::Exchange | Replacement::Posix => Precondition::Any,
+        Replacement::Never => Precondition::Absent,
+        Replacement::Matching(etag) => Precondition::Matches(etag),
+    };
     let entry = existing.as_ref().map(|found| &found.entry);
-    validate_replacement(batch, moved, entry, replace).map_err(OpError::at_target)?;
+    access::precondition(caller, precondition, entry)?;
     Ok((target, existing))
 }
 
 fn validate_replacement(
     batch: &mut WriteBatch<'_>,
+    caller: &Caller<'_>,
     moved: Kind,
-    existing: Option<&Entry>,
-    replace: Replacement,
+    (target, existing): (&EntryLocation, Option<&Entry>),
+    (replace, changes_parent): (Replacement, bool),
 ) -> StepResult<()> {
-    let precondition = match replace {
-        Replacement::Exchange => {
-            return mounts::before_change(batch, existing.ok_or(Reason::NoSuchEntry)?);
-        }
-        Replacement::Never => Precondition::Absent,
-        Replacement::Posix => Precondition::Any,
-        Replacement::Matching(etag) => Precondition::Matches(etag),
-    };
-    precondition::check(precondition, existing)?;
     let Some(replaced) = existing else {
-        return Ok(());
+        return access::write_parent(caller, target);
     };
+    if replace == Replacement::Exchange {
+        authorize_source(batch, caller, (target, replaced), changes_parent)?;
+        return mounts::before_change(batch, replaced);
+    }
+    access::unlink(batch, caller, target, replaced)?;
     match (moved, replaced.kind()) {
         (Kind::Dir, Kind::Dir) => before_rmdir(batch, replaced),
         (Kind::Dir, kind) => reject(Reason::NotDir { kind }),
@@ -145,5 +211,6 @@ fn link(
     if let Entry::Mount { shard, .. } = entry {
         mounts::update_child_row(batch, *shard, location.parent, &location.name)?;
     }
+    ranges::follow(batch, entry, location)?;
     entries::set(batch, stamp, location, old, Some(entry))
 }

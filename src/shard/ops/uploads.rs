@@ -4,19 +4,21 @@
 //! No operation looks at the expiry time: an upload exists until maintenance drops it. So a write
 //! that a cross-shard transaction has prepared cannot fail because time has passed.
 
+use crate::ops::access;
 use crate::schema::keys;
 use crate::schema::records::{Released, Upload, decode, encode};
 use crate::schema::reject::{StepResult, reject};
 use crate::state::caller::Caller;
 use crate::state::dir_delta::DirDelta;
 use crate::state::draft::{ContentWriter, Draft, Packing};
+use crate::state::permission::WRITE;
 use crate::state::resolve::{self, EntryLocation, StoredEntry};
 use crate::state::write_batch::WriteBatch;
-use crate::state::{checksum, pages, precondition, released};
+use crate::state::{checksum, pages, released};
 use bytes::Bytes;
 use dfs_core::error::{Reason, Result};
 use dfs_core::types::{
-    DfsPath, ETag, Extensions, Extent, Inode, OverwriteRule, Precondition, UploadId,
+    DfsPath, ETag, Extensions, Extent, Inode, Kind, OverwriteRule, Precondition, UploadId,
 };
 use dfs_proto::{Effect, OpOutput, Origin, Staged, UploadRef};
 
@@ -35,8 +37,8 @@ pub(crate) fn reserve(
     id: UploadId,
     precondition: Precondition,
 ) -> StepResult<OpOutput> {
-    let location = resolve::target(batch, path)?;
-    find_writable(batch, &location, precondition)?;
+    let location = access::target(batch, caller, path)?;
+    find_writable(batch, caller, &location, (precondition, Kind::File))?;
     let (stored, settings) = (find(batch, caller, &location, id)?, location.settings());
     let expires = batch.header().time.plus_ms(settings.upload_ttl_ms);
     let row = match &stored {
@@ -74,7 +76,7 @@ pub(crate) fn stage(
     offset: u64,
     extents: &[Extent],
 ) -> StepResult<OpOutput> {
-    let location = resolve::target_entry(batch, &upload.entry)?;
+    let location = access::target_entry(batch, caller, &upload.entry)?;
     let stored = find(batch, caller, &location, upload.id)?.ok_or(Reason::NoSuchUpload)?;
     let mut records = ContentWriter::default();
     let mut draft = records.take(batch, &stored.row)?;
@@ -90,7 +92,7 @@ pub(crate) fn stage(
     Ok(output(Effect::Unchanged))
 }
 
-/// Applies `Op::Abort`.
+/// Applies `Op::Abort`. It needs no permission, so a user who has lost it can still free the space.
 pub(crate) fn abort(
     batch: &mut WriteBatch<'_>,
     caller: &Caller<'_>,
@@ -103,12 +105,16 @@ pub(crate) fn abort(
     Ok(output(Effect::Unchanged))
 }
 
-/// Returns the file at a location, if any. Rejects unless a write with this precondition may create
-/// or change it.
+/// Returns the file at a location, if any. Rejects unless the caller may write a file of this kind
+/// there, with this precondition.
+///
+/// Only a regular file has content that its mode lets others change. Any other replacement amounts
+/// to removing the name and creating it again.
 pub(crate) fn find_writable(
-    batch: &WriteBatch<'_>,
+    batch: &mut WriteBatch<'_>,
+    caller: &Caller<'_>,
     location: &EntryLocation,
-    precondition: Precondition,
+    (precondition, kind): (Precondition, Kind),
 ) -> StepResult<Option<StoredEntry>> {
     let found = resolve::find(batch, location.parent, &location.name)?;
     let entry = found.as_ref().map(|found| &found.entry);
@@ -121,7 +127,18 @@ pub(crate) fn find_writable(
     {
         return reject(Reason::PreconditionRequired);
     }
-    precondition::check(precondition, entry)?;
+    if let Some(entry) = entry.filter(|_| precondition != Precondition::Absent) {
+        match entry.file() {
+            Some(file) if (file.kind(), kind) == (Kind::File, Kind::File) => {
+                access::require(caller, &file.attrs, WRITE)?;
+            }
+            _ => access::unlink(batch, caller, location, entry)?,
+        }
+    }
+    access::precondition(caller, precondition, entry)?;
+    if entry.is_none() {
+        access::write_parent(caller, location)?;
+    }
     Ok(found)
 }
 

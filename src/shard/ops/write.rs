@@ -1,12 +1,13 @@
 //! Pure: applies `Op::Write`, which creates a file or makes its next version.
 
 use crate::ops::attrs::change_file;
-use crate::ops::uploads;
+use crate::ops::{access, uploads};
 use crate::schema::records::{Change, Entry, OldVersion};
 use crate::schema::reject::{StepResult, reject};
 use crate::state::caller::Caller;
 use crate::state::draft::{self, ContentWriter, Draft, Packing};
-use crate::state::resolve::{self, EntryLocation, StoredEntry};
+use crate::state::permission::READ;
+use crate::state::resolve::{EntryLocation, StoredEntry};
 use crate::state::write_batch::WriteBatch;
 use crate::state::{attrs, changelog, entries, versions};
 use dfs_core::error::{Invalid, Reason};
@@ -15,7 +16,8 @@ use dfs_core::types::{
     Attrs, ChunkHash, Content, FileId, FileInfo, FileVersion, Inode, Kind, Precondition,
     SET_ID_BITS, Special,
 };
-use dfs_proto::{Body, Data, Edit, Effect, OpOutput, Target, Write};
+use dfs_proto::{AttrChanges, Body, Data, Edit, Effect, OpOutput, Target, Write};
+use std::borrow::Cow;
 
 /// Old versions that one write drops at most. It adds one, so a file catches up with a lowered
 /// limit even before maintenance drops the rest.
@@ -37,6 +39,10 @@ struct Writer<'a> {
     write: &'a Write,
     location: EntryLocation,
     found: Option<StoredEntry>,
+    /// The kind of the new version.
+    kind: Kind,
+    /// The shard's state machine version tells a file's owner from other users.
+    has_owners: bool,
 }
 
 /// Applies `Op::Write`.
@@ -46,27 +52,34 @@ pub(crate) fn write(
     write: &Write,
 ) -> StepResult<OpOutput> {
     let location = match &write.target {
-        Target::Path(path) => resolve::target(batch, path)?,
-        Target::Entry(entry) => resolve::target_entry(batch, entry)?,
+        Target::Path(path) => access::target(batch, caller, path)?,
+        Target::Entry(entry) => access::target_entry(batch, caller, entry)?,
     };
     let is_conditional = !matches!(write.precondition, Precondition::Any | Precondition::Is(_));
     if !is_conditional && !only_appends(&write.body) {
         return reject(Reason::PreconditionRequired);
     }
+    let kind = match &write.body {
+        Body::Special(special) => special.kind(),
+        Body::Replace { .. } | Body::Edit(_) => Kind::File,
+    };
     let writer = Writer {
         caller,
         write,
-        found: uploads::find_writable(batch, &location, write.precondition)?,
+        found: uploads::find_writable(batch, caller, &location, (write.precondition, kind))?,
+        kind,
+        has_owners: batch.header().checks_access(),
         location,
     };
     let mut records = ContentWriter::default();
     let new = writer.build(batch, &mut records)?;
     if write.skip_if_equal
         && let (Some(found), Some(current)) = (&writer.found, writer.current())
+        && writer.may_compare(current)
         && is_equal(batch, current, &new)?
     {
         records.discard(batch);
-        change_file(batch, caller, &writer.location, found, &write.attrs)?;
+        change_file(batch, caller, &writer.location, found, &writer.changes())?;
         return Ok(output(current, false));
     }
     writer.commit(batch, records, new)
@@ -75,6 +88,37 @@ pub(crate) fn write(
 impl Writer<'_> {
     fn current(&self) -> Option<&FileInfo> {
         self.found.as_ref()?.entry.file()
+    }
+
+    /// Returns whether the caller writes to a file of another user.
+    fn is_foreign(&self) -> bool {
+        let is_own = |file: &FileInfo| self.caller.user.owns(&file.attrs);
+        self.has_owners && !self.current().is_none_or(is_own)
+    }
+
+    /// Returns whether the write replaces another user's entry by the right to remove its name. The
+    /// new version then belongs to the caller, and keeps nothing of the old one but its id.
+    fn takes_over(&self) -> bool {
+        let kinds = (self.current().map(FileInfo::kind), self.kind);
+        self.is_foreign() && kinds != (Some(Kind::File), Kind::File)
+    }
+
+    /// Returns whether the caller may learn that the content is equal, and keep the version.
+    fn may_compare(&self, current: &FileInfo) -> bool {
+        !self.is_foreign() || !self.takes_over() && self.caller.user.may(&current.attrs, READ)
+    }
+
+    /// Returns the attribute changes that apply. As with the mode of open(2), another user's file
+    /// keeps its owner and mode; it gets only what describes the new content.
+    fn changes(&self) -> Cow<'_, AttrChanges> {
+        match self.is_foreign() && !self.takes_over() {
+            false => Cow::Borrowed(&self.write.attrs),
+            true => Cow::Owned(AttrChanges {
+                mtime: self.write.attrs.mtime,
+                xattrs: self.write.attrs.xattrs.clone(),
+                ..AttrChanges::default()
+            }),
+        }
     }
 
     fn build(
@@ -162,8 +206,7 @@ impl Writer<'_> {
             Some(_) => Change::Wrote(file.version),
             None => Change::Created(file.kind()),
         };
-        let path = self.location.path();
-        let stamp = changelog::record(batch, self.caller, file.attrs.id, path, change);
+        let stamp = changelog::record(batch, self.caller, file.attrs.id, &self.location, change);
         let output = output(&file, true);
         let entry = Entry::File {
             inode,
@@ -182,7 +225,7 @@ impl Writer<'_> {
         records: ContentWriter,
         new: NewContent,
     ) -> StepResult<FileInfo> {
-        let (kind, size, hash, content) = match new {
+        let (size, hash, content) = match new {
             NewContent::Regular {
                 draft,
                 packing,
@@ -192,18 +235,18 @@ impl Writer<'_> {
                 let content = records.store_content(batch, draft, packing)?;
                 let has_holes = content.pages().is_some_and(|pages| pages.hole_bytes() > 0);
                 let hash = hash.filter(|_| size > 0 && !has_holes);
-                (Kind::File, size, hash, content)
+                (size, hash, content)
             }
             NewContent::Special(special) => {
                 let size = match &special {
                     Special::Symlink(target) => target.len() as u64,
                     _ => 0,
                 };
-                (special.kind(), size, None, Content::Special(special))
+                (size, None, Content::Special(special))
             }
         };
-        let mut attrs = self.base_attrs(inode, kind);
-        attrs::apply(batch, self.caller, &mut attrs, kind, &self.write.attrs)?;
+        let mut attrs = self.base_attrs(batch, inode);
+        attrs::apply(batch, self.caller, &mut attrs, self.kind, &self.changes())?;
         let current = self.current();
         Ok(FileInfo {
             attrs,
@@ -219,10 +262,14 @@ impl Writer<'_> {
     }
 
     /// Returns the attributes of the new version before the write's own changes.
-    fn base_attrs(&self, inode: Inode, kind: Kind) -> Attrs {
+    fn base_attrs(&self, batch: &WriteBatch<'_>, inode: Inode) -> Attrs {
+        let kind = self.kind;
         let default_mode = if kind == Kind::Symlink { 0o777 } else { 0o644 };
-        let Some(current) = self.current() else {
-            return attrs::new(self.caller, FileId(inode.0), default_mode);
+        let Some(current) = self.current().filter(|_| !self.takes_over()) else {
+            let id = self.current().map_or(FileId(inode.0), |old| old.attrs.id);
+            let mut attrs = attrs::new(self.caller, id, default_mode);
+            attrs::inherit_group(batch, &self.location, &mut attrs);
+            return attrs;
         };
         let mut attrs = current.attrs.clone();
         (attrs.ctime, attrs.mtime) = (self.caller.wall, self.caller.wall);

@@ -19,7 +19,8 @@ use serde::{Deserialize, Serialize};
 pub enum Command {
     /// Applies client requests, maintenance tasks and steps of cross-shard transactions.
     Propose(Proposal),
-    /// Raises the state machine version, which enables that version's behaviour in `apply`.
+    /// Raises the state machine version, which enables that version's behaviour in `apply`. Does
+    /// nothing while the shard has a prepared transaction.
     StateMachine(u32),
     /// Makes a directory a shard of its own. The output has the form of a proposal with one
     /// operation.
@@ -110,6 +111,8 @@ pub enum MaintenanceTask {
     },
     /// Drops the rows of a child shard that was destroyed after its mount point was purged.
     ForgetChild(GroupId),
+    /// Drops the records of locks and advisory locks with these keys if they have expired.
+    DropLeases(Vec<Bytes>),
 }
 
 /// The output of applying one command.

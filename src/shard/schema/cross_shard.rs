@@ -21,10 +21,14 @@ pub struct CrossShard {
     /// The [`Remount::digest`] of the child shards that were frozen for this shard's operations.
     pub remounts: u64,
     /// Child shards that an operation needs empty, but that were found to have this many entries.
+    /// [`CrossShard::HAS_LOCKS`] instead of a number marks one that must keep its path.
     pub not_empty: BTreeMap<GroupId, u64>,
 }
 
 impl CrossShard {
+    /// In `not_empty`: a lock is held in the shard, or in one below it.
+    pub const HAS_LOCKS: u64 = u64::MAX;
+
     /// Returns the role of the operation at `index`, unless this shard executes it alone.
     pub fn role(&self, index: usize) -> Option<&Role> {
         self.roles.get(&u32::try_from(index).ok()?)
@@ -102,6 +106,19 @@ impl Remount {
     /// Stands for the digest if the leader expects a rejection and has not frozen all shards. It
     /// matches no remounts, so the request cannot commit.
     pub const NOT_FROZEN: u64 = u64::MAX;
+
+    /// Returns whether the shard's root loses its name: it is renamed itself, or removed. Otherwise
+    /// only an ancestor changes, or the shard is undeleted.
+    pub fn unlinks_root(&self) -> bool {
+        let [from, to] = [&self.from, &self.to].map(|link| Some(&link.as_ref()?.dirs.last()?.name));
+        from.is_some() && (from != to || self.changes_parent_dir())
+    }
+
+    /// Returns whether the shard's mount point ends up in another directory.
+    pub fn changes_parent_dir(&self) -> bool {
+        let dir = |link: &ParentLink| link.dirs.iter().nth_back(1).map(|step| step.inode);
+        self.from.as_ref().map(dir) != self.to.as_ref().map(dir)
+    }
 
     /// Returns a hash by which a shard recognises the remounts that its leader has planned; 0 for
     /// none. The links themselves could exceed a log entry.

@@ -4,16 +4,17 @@ use crate::schema::command::Principal;
 use crate::schema::reject::{StepResult, reject};
 use crate::state::blobs;
 use crate::state::caller::Caller;
+use crate::state::permission::{SET_GID, STICKY, WRITE};
+use crate::state::resolve::EntryLocation;
 use crate::state::write_batch::WriteBatch;
 use crate::state::write_batch::work_limits::bytes_as_extents;
 use dfs_core::error::{Invalid, Reason};
 use dfs_core::types::{
-    AccessTime, Attrs, Extensions, FileId, Gid, Kind, MODE_BITS, SET_ID_BITS, Xattrs,
+    AccessTime, Attrs, Extensions, FileId, Kind, MODE_BITS, SET_ID_BITS, Xattrs,
 };
-use dfs_proto::{AttrChanges, XattrChange};
+use dfs_proto::{AttrChanges, ModeChange, XattrChange};
 
 const SET_UID: u16 = 0o4000;
-const SET_GID: u16 = 0o2000;
 
 /// Returns the attributes of an entry that the caller creates now.
 pub(crate) fn new(caller: &Caller<'_>, id: FileId, mode: u16) -> Attrs {
@@ -28,6 +29,63 @@ pub(crate) fn new(caller: &Caller<'_>, id: FileId, mode: u16) -> Attrs {
         xattrs: None,
         extensions: Extensions::default(),
     }
+}
+
+/// Gives a new entry the group of its directory if that is set-group-id, and returns whether it is.
+pub(crate) fn inherit_group(
+    batch: &WriteBatch<'_>,
+    location: &EntryLocation,
+    attrs: &mut Attrs,
+) -> bool {
+    let dir = location.parent_permissions();
+    let inherits = batch.header().checks_access() && dir.mode & SET_GID != 0;
+    if inherits {
+        attrs.gid = dir.gid;
+    }
+    inherits
+}
+
+/// Rejects unless the caller may request these changes of an existing entry, even if they leave it
+/// as it is.
+///
+/// Extended attributes need write permission, as in xattr(7). An owner who sets the mode with them
+/// needs none, because that owner could also grant it first.
+pub(crate) fn authorize(
+    caller: &Caller<'_>,
+    attrs: &Attrs,
+    kind: Kind,
+    changes: &AttrChanges,
+) -> StepResult<()> {
+    if !caller.checked {
+        return Ok(());
+    }
+    let (is_owner, sets_mode) = (caller.user.owns(attrs), sets_mode(changes));
+    let sets_time = changes.mtime.is_some() || changes.atime.is_some();
+    if !is_owner && (sets_mode || sets_owner(changes) || sets_time) {
+        return reject(Reason::NotOwner);
+    }
+    let Some(change) = changes.xattrs.as_deref() else {
+        return Ok(());
+    };
+    // The mode of a link or a device says nothing about who may use its space.
+    let is_special = !matches!(kind, Kind::File | Kind::Dir);
+    let is_sticky = kind == Kind::Dir && attrs.mode & STICKY != 0;
+    match change {
+        XattrChange::Set { name, .. } if is_special && name.starts_with("user.") => {
+            reject(Reason::NoUserXattrs)
+        }
+        _ if !is_owner && (is_special || is_sticky) => reject(Reason::NotOwner),
+        _ if sets_mode || caller.user.may(attrs, WRITE) => Ok(()),
+        _ => reject(Reason::NoWritePermission),
+    }
+}
+
+fn sets_mode(changes: &AttrChanges) -> bool {
+    changes.mode != ModeChange::default()
+}
+
+fn sets_owner(changes: &AttrChanges) -> bool {
+    changes.uid.is_some() || changes.gid.is_some()
 }
 
 /// Validates and applies changes to the attributes of an entry of this kind. Returns whether any
@@ -46,10 +104,20 @@ pub(crate) fn apply(
         return reject(Reason::Invalid(Invalid::Mode));
     }
     let before = attrs.clone();
-    if change_owner(caller.user, attrs, changes)? && kind == Kind::File {
+    let follows_linux = batch.header().checks_access();
+    let has_new_owner = change_owner(caller.user, attrs, changes)?;
+    let clears_set_id = match follows_linux {
+        true => sets_owner(changes) && kind != Kind::Dir,
+        false => has_new_owner && kind == Kind::File,
+    };
+    if clears_set_id {
         attrs.mode &= !SET_ID_BITS;
     }
-    let mode = changes.mode.apply(attrs.mode);
+    let mut mode = changes.mode.apply(attrs.mode);
+    if follows_linux && sets_mode(changes) {
+        // As in chmod(2), a user who is not in the group drops this bit without an error.
+        mode &= !(forbidden_bits(caller.user, attrs) & SET_GID);
+    }
     if kind == Kind::File && mode & !attrs.mode & forbidden_bits(caller.user, attrs) != 0 {
         return reject(Reason::OnlyOwnerSetsSetId);
     }
@@ -79,7 +147,7 @@ pub(crate) fn apply(
 fn change_owner(user: &Principal, attrs: &mut Attrs, changes: &AttrChanges) -> StepResult<bool> {
     let uid = changes.uid.filter(|uid| *uid != attrs.uid);
     let gid = changes.gid.filter(|gid| *gid != attrs.gid);
-    let is_own_gid = gid.is_none_or(|gid| is_member(user, gid));
+    let is_own_gid = gid.is_none_or(|gid| user.is_member(gid));
     if !(user.admin || uid.is_none() && is_own_gid) {
         return reject(Reason::OnlyAdminGivesAway);
     }
@@ -91,11 +159,7 @@ fn change_owner(user: &Principal, attrs: &mut Attrs, changes: &AttrChanges) -> S
 /// Setting them amounts to giving the file away.
 fn forbidden_bits(user: &Principal, attrs: &Attrs) -> u16 {
     let unless = |is_own: bool, bit: u16| if user.admin || is_own { 0 } else { bit };
-    unless(attrs.uid == user.uid, SET_UID) | unless(is_member(user, attrs.gid), SET_GID)
-}
-
-fn is_member(user: &Principal, group: Gid) -> bool {
-    group == user.gid || user.groups.contains(&group)
+    unless(attrs.uid == user.uid, SET_UID) | unless(user.is_member(attrs.gid), SET_GID)
 }
 
 fn changed_xattrs(old: &Xattrs, change: &XattrChange) -> StepResult<Xattrs> {

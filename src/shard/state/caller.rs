@@ -1,7 +1,9 @@
 //! Pure: the user on whose behalf an operation runs.
 
 use crate::schema::command::Principal;
+use crate::schema::records::Header;
 use dfs_core::types::{Timestamp, TxnId};
+use dfs_proto::LockToken;
 
 /// Who makes a change, and when.
 #[derive(Clone, Copy, Debug)]
@@ -11,13 +13,29 @@ pub(crate) struct Caller<'a> {
     pub wall: Timestamp,
     /// The cross-shard transaction that the change is part of, for its change row.
     pub txn: Option<TxnId>,
+    /// Permissions and locks are checked. They are not for the shard's own changes, and not when a
+    /// prepared operation is committed, which must not fail.
+    pub checked: bool,
+    /// The lock tokens of the request.
+    pub tokens: &'a [LockToken],
 }
 
 impl<'a> Caller<'a> {
-    /// Returns the caller of a change within one shard.
+    /// Returns the caller of a change within one shard, which is not checked.
     pub fn new(user: &'a Principal, wall: Timestamp) -> Caller<'a> {
-        let txn = None;
-        Caller { user, wall, txn }
+        Caller {
+            user,
+            wall,
+            txn: None,
+            checked: false,
+            tokens: &[],
+        }
+    }
+
+    /// Returns the same caller, checked if the shard with this header checks access.
+    pub fn checked_in(&self, header: &Header) -> Caller<'a> {
+        let checked = header.checks_access();
+        Caller { checked, ..*self }
     }
 
     /// Returns the same caller, for a change that is part of a transaction.

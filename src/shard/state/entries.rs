@@ -93,8 +93,8 @@ pub(crate) fn update_dir(
     mut record: DirRecord,
 ) -> Result<()> {
     let before = batch.dir(inode)?;
-    let (left, had_policy) = (DirDelta::of_dir(before), before.policy);
-    if record.policy != had_policy {
+    let (left, inherited) = (DirDelta::of_dir(before), before.inherited());
+    if record.inherited() != inherited {
         batch.clear_path_cache();
     }
     let parent = record.parent;

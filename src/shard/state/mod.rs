@@ -1,15 +1,16 @@
 //! Reads and changes the records of a shard, below the level of operations.
 //!
 //! - `write_batch`: stages changes over a read view. All other writes go through it.
-//! - `bootstrap`: the first records of the first shard.
 //! - `resolve`: resolves paths to entries.
 //! - `entries`, `trash`: change entries, directory records and deletions.
 //! - `attrs`, `precondition`: the rules for attribute changes and for conditions.
+//! - [`permission`]: what the mode bits allow a user.
 //! - `dir_delta`, `checksum`: recursive stats and subtree checksums.
 //! - `blobs`, `pages`: the records that hold the content of files.
 //! - `draft`: edits a content.
 //! - `versions`, `released`: old versions, and the pages of dropped ones.
 //! - `caller`, `changelog`: the user who makes a change, and the row that records it.
+//! - `leases`: the tables of locks and advisory locks.
 //! - `evicted`: session slots that were dropped early.
 //! - [`intents`], [`transactions`]: the locks and records of cross-shard transactions.
 //! - [`mounts`]: the shard's ancestor path and its child shards.
@@ -17,7 +18,6 @@
 
 pub(crate) mod attrs;
 pub(crate) mod blobs;
-pub(crate) mod bootstrap;
 pub(crate) mod caller;
 pub(crate) mod changelog;
 pub(crate) mod checksum;
@@ -26,11 +26,12 @@ pub(crate) mod draft;
 pub(crate) mod entries;
 pub(crate) mod evicted;
 pub mod intents;
+pub(crate) mod leases;
 pub mod mounts;
 pub(crate) mod pages;
+pub mod permission;
 pub(crate) mod precondition;
 pub(crate) mod released;
-pub(crate) mod remount_log;
 pub(crate) mod resolve;
 pub mod subtree;
 pub mod transactions;

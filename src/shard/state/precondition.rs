@@ -3,7 +3,6 @@
 
 use crate::schema::records::Entry;
 use crate::schema::reject::{StepResult, reject};
-use crate::state::resolve::StoredEntry;
 use dfs_core::error::{Invalid, Reason};
 use dfs_core::types::Precondition;
 
@@ -39,14 +38,12 @@ pub(crate) fn check(precondition: Precondition, entry: Option<&Entry>) -> StepRe
     }
 }
 
-/// Like [`check`], for an operation that needs an entry. Returns that entry.
-pub(crate) fn check_existing(
-    precondition: Precondition,
-    found: Option<StoredEntry>,
-) -> StepResult<StoredEntry> {
-    if matches!(precondition, Precondition::Absent | Precondition::Supersede) {
-        return reject(Reason::Invalid(Invalid::Precondition));
+/// Rejects a precondition that makes no sense for an operation that needs an entry.
+pub(crate) fn validate_for_existing(precondition: Precondition) -> StepResult<()> {
+    match precondition {
+        Precondition::Absent | Precondition::Supersede => {
+            reject(Reason::Invalid(Invalid::Precondition))
+        }
+        _ => Ok(()),
     }
-    check(precondition, found.as_ref().map(|found| &found.entry))?;
-    Ok(found.ok_or(Reason::NoSuchEntry)?)
 }

@@ -1,11 +1,13 @@
 //! Pure: resolves paths and directory inodes inside a write batch.
 //!
-//! Every walk checks each name for an intent, and collects the policy in effect.
+//! Every walk checks each name for an intent, and collects the policy in effect and the directories
+//! that restrict searching. `ops::access` checks those for a user.
 
 use crate::schema::keys;
 use crate::schema::records::{Entry, ParentLink, decode, encode};
 use crate::schema::reject::{StepResult, WALK_MAX, corrupt_record, reject, unreachable_dir};
 use crate::state::intents::ensure_no_intent;
+use crate::state::permission::Permissions;
 use crate::state::write_batch::{ResolvedDir, WriteBatch};
 use bytes::Bytes;
 use dfs_core::error::{Reason, Result};
@@ -42,12 +44,31 @@ impl EntryLocation {
         self.dir.policy.settings()
     }
 
+    /// Returns the owner and mode of the directory that holds the name.
+    pub fn parent_permissions(&self) -> Permissions {
+        self.dir.permissions
+    }
+
+    /// Returns the ancestors that some user may not search or list, with their depths.
+    pub fn restricted_dirs(&self) -> &[(usize, Permissions)] {
+        &self.dir.restricted
+    }
+
     /// Continues the walk into `inode`, the directory at this location.
     pub fn enter(&self, batch: &mut WriteBatch<'_>, inode: Inode) -> Result<Arc<ResolvedDir>> {
+        let (record, depth) = (batch.dir(inode)?, self.dir.depth + 1);
+        let permissions = Permissions::from(&record.attrs);
+        let mut restricted = self.dir.restricted.clone();
+        if permissions.is_restricted() {
+            restricted.push((depth, permissions));
+        }
         Ok(Arc::new(ResolvedDir {
             inode,
             path: self.path(),
-            policy: batch.dir(inode)?.policy.or(&self.dir.policy),
+            policy: record.policy.or(&self.dir.policy),
+            permissions,
+            depth,
+            restricted,
         }))
     }
 }
@@ -105,15 +126,8 @@ pub(crate) fn locate(
     Ok(Some(EntryLocation::new(dir, name)))
 }
 
-/// Like [`locate`], for a name that is to be created. Rejects `/` and `.snap`.
-pub(crate) fn target(batch: &mut WriteBatch<'_>, path: &DfsPath) -> StepResult<EntryLocation> {
-    let location = locate(batch, path)?.ok_or(Reason::IsDir)?;
-    check_name(&location.name)?;
-    Ok(location)
-}
-
-/// Like [`target`], for a directory that is named by its inode. Rejects with `WrongShard` if the
-/// shard does not have that directory, and with `DirRemoved` if it is in the trash.
+/// Like [`locate`], in a directory that is named by its inode. Rejects `.snap`, and with
+/// `WrongShard` if the shard does not have that directory, or `DirRemoved` if it is in the trash.
 pub(crate) fn target_entry(
     batch: &mut WriteBatch<'_>,
     entry: &EntryRef,
@@ -181,14 +195,21 @@ pub(crate) fn walk_to_parent(
     Ok(dir)
 }
 
-/// Resolves the shard's root, whose ancestors' policies are in the parent link.
+/// Resolves the shard's root, whose ancestors' attributes are in the parent link.
 pub(crate) fn root_dir(batch: &mut WriteBatch<'_>) -> Result<Arc<ResolvedDir>> {
     let inode = batch.header().root;
-    let inherited = inherited_policy(batch.parent_link()?.as_ref());
+    let (link, record) = (batch.parent_link()?, batch.dir(inode)?);
+    let above = link.as_ref().map_or(&[][..], |link| &link.dirs);
+    let permissions = Permissions::from(&record.attrs);
+    let dirs = above.iter().map(|step| Permissions::from(&step.within));
+    let dirs = dirs.chain([permissions]).enumerate();
     Ok(Arc::new(ResolvedDir {
         inode,
         path: String::new(),
-        policy: batch.dir(inode)?.policy.or(&inherited),
+        policy: record.policy.or(&inherited_policy(link.as_ref())),
+        permissions,
+        depth: above.len(),
+        restricted: dirs.filter(|(_, dir)| dir.is_restricted()).collect(),
     }))
 }
 

@@ -13,10 +13,14 @@
 //! 3. The replay sees the clocks of the first run, and gets the ids that were reserved by it, also
 //!    if they span two ranges. New files therefore have the ids that the client was told.
 //! 4. A staged tree is held, and maintenance skips the trash in it.
+//! 5. The state machine version is not raised while a transaction is prepared.
+//!
+//! Permissions and locks are checked only in the first run.
 //!
 //! The chunks of the operations count as referenced meanwhile
 //! ([`prepared_chunks`](crate::state::transactions::prepared_chunks)).
 
+use crate::ops::leases::is_allowed_in_batch;
 use crate::ops::{dispatch, move_across};
 use crate::schema::command::CHUNK_PIN_MS;
 use crate::schema::cross_shard::{Incoming, Move, Participant, Staging};
@@ -26,33 +30,42 @@ use crate::schema::reject::{StepResult, corrupt_record, reject};
 use crate::schema::steps::{Prepare, TxnOutput};
 use crate::schema::txn_record::{Prepared, Transaction};
 use crate::state::caller::Caller;
+use crate::state::changelog::mount_log;
 use crate::state::intents::{ensure_mounted, ensure_no_intent, ensure_no_intent_below};
+use crate::state::mounts;
 use crate::state::write_batch::WriteBatch;
 use crate::state::{entries, resolve};
 use crate::transfer::staging::{self, STAGING_TTL_MS};
 use crate::txn::trial;
 use dfs_core::error::{Invalid, Reason, Result};
 use dfs_core::types::{DfsPath, Inode, Name, Timestamp, TxnId};
-use dfs_proto::Op;
+use dfs_proto::{LockToken, Op};
 use std::collections::BTreeSet;
 
 /// Applies `TxnStep::Prepare`.
 pub(super) fn prepare(
     batch: &mut WriteBatch<'_>,
     request: &Prepare,
+    tokens: &[LockToken],
     wall: Timestamp,
 ) -> StepResult<TxnOutput> {
     let time = batch.header().time;
     if (request.pinned_at).is_some_and(|pinned_at| time.since(pinned_at) > CHUNK_PIN_MS) {
         return reject(Reason::ConfirmationExpired);
     }
+    if !request.ops.iter().all(|(op, _)| is_allowed_in_batch(op)) {
+        return reject(Reason::Invalid(Invalid::LeaseInBatch));
+    }
     ensure_mounted(batch)?;
     let txn = TxnId(batch.next_id()?);
     let (ids, next_ids) = (batch.header().ids, batch.header().next_ids);
-    let caller = Caller::new(&request.user, wall);
-    let run_op = |batch: &mut WriteBatch<'_>, at: usize| match &request.ops[at] {
-        (op, Some(half)) => move_across::run_half(batch, &caller, op, half),
-        (op, None) => dispatch::run_op(batch, &caller, op),
+    let caller = Caller {
+        tokens,
+        ..Caller::new(&request.user, wall).checked_in(batch.header())
+    };
+    let run_op = |batch: &mut WriteBatch<'_>, at: usize| {
+        let (op, half) = &request.ops[at];
+        move_across::run_part(batch, &caller, op, half.as_ref())
     };
     let ops = (request.ops.len(), request.atomic);
     let (trial, left) = trial::run(batch, ops, &request.not_empty, run_op)?;
@@ -93,6 +106,8 @@ fn lock(batch: &mut WriteBatch<'_>, txn: TxnId, prepared: &mut Prepared) -> Step
         for path in paths_of(op, half.as_ref())? {
             match name_to_lock(batch, path)? {
                 Some(name) => drop(names.insert(name)),
+                // The checked lock must not pass to another holder before the decision.
+                None if matches!(op, Op::Lease(_)) => prepared.locks_root = true,
                 // Any other root must keep its path, even if the operation only looks at it.
                 None if path.is_root() && trial::remounted_paths(op).is_empty() => {}
                 None => prepared.locks_root = true,
@@ -188,6 +203,7 @@ pub(super) fn finish(
 fn replay(batch: &mut WriteBatch<'_>, prepared: &Prepared, id: TxnId) -> Result<()> {
     let caller = Caller::new(&prepared.user, prepared.wall).in_txn(id);
     batch.remount_log = Default::default();
+    let before = batch.header().revision;
     for (op, half) in &prepared.ops {
         let result = match half {
             Some(half) => move_across::replay_half(batch, &caller, op, half)?,
@@ -198,5 +214,6 @@ fn replay(batch: &mut WriteBatch<'_>, prepared: &Prepared, id: TxnId) -> Result<
             return Err(corrupt_record(why));
         }
     }
-    Ok(())
+    let remounts = mounts::remounts(batch)?;
+    mount_log::record_remounts(batch, before, &remounts)
 }

@@ -1,14 +1,18 @@
 //! Pure: the reads that a coordinator sends to the leaders of other shards.
 
+use crate::ops::access;
 use crate::ops::move_across::fingerprint;
-use crate::ops::rename::{resolve_source, validate_target};
-use crate::read;
-use crate::schema::cross_shard::Incoming;
+use crate::ops::rename::{authorize_source, find_source, resolve_source, validate_target};
+use crate::read::{self, Trace, Traced};
+use crate::schema::cross_shard::{Incoming, Remount};
 use crate::schema::payload::{Piece, SessionSlots};
 use crate::schema::records::Entry;
 use crate::schema::reject::{OpError, StepResult, reject};
+use crate::schema::steps::Principal;
+use crate::state::caller::Caller;
 use crate::state::evicted;
 use crate::state::intents::{ensure_mounted, ensure_no_intent_below};
+use crate::state::leases::{locks, ranges};
 use crate::state::mounts::is_child_reconciled;
 use crate::state::write_batch::WriteBatch;
 use crate::transfer::export::{self, Cursor, TreeLimits};
@@ -17,7 +21,7 @@ use crate::txn::merge;
 use bytes::Bytes;
 use dfs_core::error::{Reason, Result};
 use dfs_core::limits::MOVED_NAMES_MAX;
-use dfs_core::types::{DfsPath, Kind, Replacement, Revision, ShardTime, TxnId};
+use dfs_core::types::{DfsPath, Inode, Kind, Replacement, Revision, ShardTime, Timestamp, TxnId};
 use dfs_proto::Rejection;
 use dfs_store::KeyspaceRead;
 use serde::{Deserialize, Serialize};
@@ -52,6 +56,26 @@ pub enum Query {
     LastSlots { from: Option<Bytes> },
     /// The replies to earlier requests.
     Lookup(Lookup),
+    /// One step of the search for a file that a user is reading.
+    Trace { user: Principal, trace: Trace },
+    /// Whether a user may learn the path of a directory.
+    MayFindDir { user: Principal, dir: Inode },
+    /// Whether a user may move an entry to another directory, as far as its source decides. The
+    /// response to this and the next two is `Accepts`.
+    MayMove { user: Principal, from: DfsPath },
+    /// Like `Accepts`, for a user whom permissions restrict.
+    AcceptsFrom {
+        user: Principal,
+        kind: Kind,
+        to: DfsPath,
+        replace: Replacement,
+    },
+    /// Whether a user may rename or remove the root of a shard that is frozen for this remount.
+    MayRemount {
+        user: Principal,
+        remount: Box<Remount>,
+        is_purge: bool,
+    },
 }
 
 /// The response to the [`Query`] of the same name.
@@ -75,6 +99,8 @@ pub enum Response {
         next: Option<Bytes>,
     },
     Lookup(Found),
+    Trace(Traced),
+    MayFindDir(bool),
 }
 
 /// An entry that is about to leave its shard, as read from one state.
@@ -93,8 +119,8 @@ pub enum Exported {
     Piece(Piece, Option<Cursor>),
     /// It is a mount point, so there is nothing to copy.
     Mount(Incoming),
-    /// It is a directory that must become a shard first: it is large, or has uploads or shards
-    /// below it.
+    /// It is a directory that must become a shard first: it is large, or has uploads, advisory
+    /// locks or shards below it.
     OnlyAsShard,
 }
 
@@ -110,12 +136,37 @@ pub fn respond(
 ) -> Result<Result<Response, Rejection>> {
     WriteBatch::new(view)?.attempt(|batch| match query {
         Query::Export { path, resume } => {
+            batch.advance_time(now);
             export(view, batch, &path, resume, piece_bytes).map(Response::Export)
         }
         Query::Accepts { kind, to, replace } => {
+            let user = Principal::default();
+            let caller = Caller::new(&user, Timestamp::default());
             ensure_mounted(batch)?;
-            validate_target(batch, kind, &to, replace).map(|_| Response::Accepts)
+            validate_target(batch, &caller, kind, &to, replace).map(|_| Response::Accepts)
         }
+        Query::AcceptsFrom {
+            user,
+            kind,
+            to,
+            replace,
+        } => {
+            let caller = Caller::new(&user, Timestamp::default()).checked_in(batch.header());
+            ensure_mounted(batch)?;
+            validate_target(batch, &caller, kind, &to, replace).map(|_| Response::Accepts)
+        }
+        Query::MayMove { user, from } => {
+            let caller = Caller::new(&user, Timestamp::default()).checked_in(batch.header());
+            ensure_mounted(batch)?;
+            let (location, found) = find_source(batch, &caller, &from)?;
+            authorize_source(batch, &caller, (&location, &found.entry), true)?;
+            Ok(Response::Accepts)
+        }
+        Query::MayRemount {
+            user,
+            remount,
+            is_purge,
+        } => access::remount(batch, &user, &remount, is_purge).map(|()| Response::Accepts),
         Query::MergeTree {
             txn,
             cursor,
@@ -138,6 +189,10 @@ pub fn respond(
         Query::LastSlots { from } => {
             let (slots, next) = lookup::export_slots(view, from)?;
             Ok(Response::LastSlots { slots, next })
+        }
+        Query::Trace { user, trace } => Ok(Response::Trace(read::trace(view, &user, trace)?)),
+        Query::MayFindDir { user, dir } => {
+            Ok(Response::MayFindDir(read::may_find_dir(view, &user, dir)?))
         }
         Query::Lookup(wanted) => Ok(Response::Lookup(lookup::look_up(batch, &wanted, now)?)),
     })
@@ -164,11 +219,19 @@ fn export(
         Entry::Mount { inode, id, shard } => Exported::Mount(Incoming::Mount { inode, id, shard }),
         Entry::File { .. } | Entry::Dir { .. } => {
             ensure_no_intent_below(batch, found.entry.inode())?;
+            let mut must_stay = false;
+            if let Entry::Dir { inode, .. } = found.entry {
+                locks::ensure_none_below(batch, inode)?;
+                // The holders of advisory locks find their files by the id of the shard.
+                must_stay = ranges::hash_below(batch, &found.entry)? != 0;
+            }
             let limits = TreeLimits {
                 names: MOVED_NAMES_MAX as u64,
                 piece_bytes,
+                with_locks: false,
             };
             match export::piece(view, (location.name, &found.entry), cursor, limits) {
+                Ok(_) if must_stay => Exported::OnlyAsShard,
                 Err(OpError::Rejected(_)) => Exported::OnlyAsShard,
                 piece => piece.map(|(piece, next)| Exported::Piece(piece, next))?,
             }

@@ -1,6 +1,7 @@
 //! Pure: runs operations and rolls them back, to learn their results and which child shards they
 //! remount.
 
+use crate::ops::leases::tokens_of;
 use crate::ops::move_across;
 use crate::read::{self, LookupResult};
 use crate::schema::command::Request;
@@ -9,13 +10,13 @@ use crate::schema::keys;
 use crate::schema::records::IdRange;
 use crate::state::caller::Caller;
 use crate::state::mounts;
-use crate::state::remount_log::RemountLog;
 use crate::state::write_batch::WriteBatch;
+use crate::state::write_batch::remount_log::RemountLog;
 use dfs_core::error::{Code, Result};
-use dfs_core::types::{DfsPath, GroupId, Timestamp};
-use dfs_proto::{Op, OpResult};
+use dfs_core::types::{DfsPath, GroupId, ShardTime, Timestamp};
+use dfs_proto::{LockToken, Op, OpResult};
 use dfs_store::KeyspaceRead;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// What some operations would do.
 #[derive(Debug, Default)]
@@ -65,10 +66,50 @@ pub fn of_request(view: &dyn KeyspaceRead, request: &Request) -> Result<Trial> {
         return Ok(Trial::default());
     }
     let mut batch = WriteBatch::new(view)?;
-    let caller = Caller::new(&request.user, Timestamp::default());
+    let tokens = tokens_of(batch.header(), &request.mutation).unwrap_or_default();
+    let caller = caller_of(&batch, request, &tokens);
     let ops = (request.mutation.ops.len(), request.mutation.atomic);
     let run_op = |batch: &mut WriteBatch<'_>, at| move_across::run_op(batch, &caller, request, at);
     Ok(run(&mut batch, ops, &request.cross_shard.not_empty, run_op)?.0)
+}
+
+/// Returns the operations of a request that its coordinator would reject at shard time `now` for a
+/// lock or a missing permission, before any other shard has a say.
+///
+/// Such a rename must not be prepared unless the request is atomic: the request would go on after
+/// the rejection, and commit the other half.
+///
+/// # Errors
+/// `corrupt` for a corrupt record.
+pub fn forbidden_ops(
+    view: &dyn KeyspaceRead,
+    request: &Request,
+    now: ShardTime,
+) -> Result<BTreeSet<usize>> {
+    let mut batch = WriteBatch::new(view)?;
+    batch.advance_time(now);
+    let tokens = tokens_of(batch.header(), &request.mutation).unwrap_or_default();
+    let (caller, mut forbidden) = (caller_of(&batch, request, &tokens), BTreeSet::new());
+    move_across::begin(&mut batch, &request.cross_shard);
+    batch.attempt_all(|batch| {
+        for (at, op) in request.mutation.ops.iter().enumerate() {
+            let result = move_across::run_part(batch, &caller, op, None)?;
+            if result.is_err_and(|why| matches!(why.reason.code(), Code::Locked | Code::Denied)) {
+                forbidden.insert(at);
+            }
+        }
+        Ok(None::<()>)
+    })?;
+    Ok(forbidden)
+}
+
+fn caller_of<'a>(
+    batch: &WriteBatch<'_>,
+    request: &'a Request,
+    tokens: &'a [LockToken],
+) -> Caller<'a> {
+    let caller = Caller::new(&request.user, Timestamp::default()).checked_in(batch.header());
+    Caller { tokens, ..caller }
 }
 
 /// Returns the paths at which an operation may change the links of the shards at or below them.
@@ -85,6 +126,7 @@ pub fn remounted_paths(op: &Op) -> Vec<&DfsPath> {
         | Op::Stage { .. }
         | Op::Abort(_)
         | Op::Check { .. }
+        | Op::Lease(_)
         | Op::Skip => Vec::new(),
     }
 }

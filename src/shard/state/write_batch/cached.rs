@@ -2,9 +2,11 @@
 
 use crate::schema::records::{DirRecord, Newest, Reach};
 use crate::state::dir_delta::{DirDelta, attrs_hash};
+use crate::state::permission::Permissions;
 use dfs_core::types::{DirVersion, Inode, Policy, Timestamp};
 
-/// A directory of this shard that has a path, with what the walk to it has found.
+/// A directory of this shard that has a path, with what the walk to it has found. It is cached for
+/// all users, so nothing in it may depend on the user.
 #[derive(Debug)]
 pub(crate) struct ResolvedDir {
     pub inode: Inode,
@@ -12,6 +14,12 @@ pub(crate) struct ResolvedDir {
     pub path: String,
     /// Its own policy, completed by those of all its ancestors up to `/`.
     pub policy: Policy,
+    pub permissions: Permissions,
+    /// Number of components of its absolute path.
+    pub depth: usize,
+    /// The directories from `/` down to this one that some user may not search or list, with their
+    /// depths.
+    pub restricted: Vec<(usize, Permissions)>,
 }
 
 /// A directory record as of the staged changes.

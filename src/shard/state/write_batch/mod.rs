@@ -17,6 +17,7 @@ mod dirs;
 mod ids;
 mod intent_cache;
 mod paths;
+pub(crate) mod remount_log;
 pub(crate) mod work_limits;
 
 pub(crate) use cached::ResolvedDir;
@@ -25,11 +26,11 @@ use crate::schema::keys;
 use crate::schema::payload::SplitOff;
 use crate::schema::records::{Header, STATE_MACHINE_VERSION, decode, encode};
 use crate::schema::reject::{OpError, StepResult, corrupt_record};
-use crate::state::remount_log::RemountLog;
+use crate::state::write_batch::remount_log::RemountLog;
 use bytes::Bytes;
 use cached::{CachedDir, DirUndo};
 use dfs_core::error::{Error, Result};
-use dfs_core::types::Inode;
+use dfs_core::types::{Inode, ShardTime};
 use dfs_proto::Rejection;
 use dfs_store::{Change, KeyspaceRead, VisitRecord};
 use std::collections::{BTreeMap, BTreeSet, HashMap};
@@ -132,6 +133,11 @@ impl<'v> WriteBatch<'v> {
     /// Returns the header for changing; [`finish`](Self::finish) stages it.
     pub(crate) fn header_mut(&mut self) -> &mut Header {
         &mut self.header
+    }
+
+    /// Raises the shard time to `time`, unless it is later already.
+    pub(crate) fn advance_time(&mut self, time: ShardTime) {
+        self.header.time = self.header.time.max(time);
     }
 
     /// Records a shard that the current command has split off.

@@ -47,8 +47,8 @@ impl WriteBatch<'_> {
         self.paths.insert(path.into(), Arc::clone(dir));
     }
 
-    /// Clears the path cache. Must be called when a directory is removed or moved, or its policy
-    /// changes.
+    /// Clears the path cache. Must be called when a directory is removed or moved, or its owner, mode
+    /// or policy changes.
     pub(crate) fn clear_path_cache(&mut self) {
         self.paths.clear();
     }

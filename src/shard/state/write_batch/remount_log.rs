@@ -1,19 +1,22 @@
-//! Pure: what one request has done to the child shards, as noted by [`mounts`](super::mounts).
+//! Pure: what one request has done to the child shards, as noted by `state::mounts`.
 
 use crate::schema::records::ParentLink;
 use dfs_core::types::GroupId;
+use dfs_core::types::Revision;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The child shards whose parent links the current request may have changed. A rejected operation
 /// need not be undone here: the links that it noted turn out to be unchanged.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(crate) struct RemountLog {
+    /// The shard's revision at the start of the request.
+    pub(crate) revision: Revision,
     /// Each shard's link at the start of the request; `None`: it was not mounted here.
-    pub(super) before: BTreeMap<GroupId, Option<ParentLink>>,
+    pub(crate) before: BTreeMap<GroupId, Option<ParentLink>>,
     /// The shards that were removed on the assumption that they are empty.
-    pub(super) assumed_empty: BTreeSet<GroupId>,
+    pub(crate) assumed_empty: BTreeSet<GroupId>,
     /// The shards for which the leader has found that assumption wrong, with their entries.
-    pub(super) not_empty: BTreeMap<GroupId, u64>,
+    pub(crate) not_empty: BTreeMap<GroupId, u64>,
 }
 
 impl RemountLog {
