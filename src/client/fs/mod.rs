@@ -2,6 +2,7 @@
 //!
 //! - `read`, `list`: metadata reads; `boundaries`: reads that span shards
 //! - `write`: single changes; `batch`: atomic batches
+//! - `remove_tree`: removes a tree entry by entry
 //! - `copy`, `copy_tree`: copies, concatenations and restores, all by reference
 //! - `accounts`: the names of users and groups
 //! - `op_status`: the result of an earlier change
@@ -14,4 +15,5 @@ mod copy_tree;
 pub(crate) mod list;
 pub(crate) mod op_status;
 pub(crate) mod read;
+mod remove_tree;
 pub(crate) mod write;

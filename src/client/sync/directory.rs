@@ -13,6 +13,7 @@ use crate::sync::report::SyncChange;
 use crate::sync::run::{Directory, Run, Scope, Task, Work, occupy};
 use crate::transfer::report::NotKept;
 use dfs_core::error::{Code, Error, Result};
+use dfs_core::types::Kind;
 use std::ffi::OsString;
 use std::slice;
 use std::sync::Arc;
@@ -102,7 +103,15 @@ impl Run<'_> {
     }
 
     async fn set_dir_attrs(&self, scope: &Scope, dir: Directory) -> Result<()> {
-        let differs = has_other_attrs(&dir.item, self.direction, &dir.rules);
+        let rules = &dir.rules;
+        let remote = dir.item.remote.as_ref().filter(|it| it.kind == Kind::Dir);
+        let is_foreign = remote.is_some_and(|it| it.owner.0 != rules.user.0);
+        if self.direction == Direction::Push && is_foreign && !rules.is_privileged && !rules.archive
+        {
+            // A shared directory keeps the attributes that its owner has chosen.
+            return Ok(());
+        }
+        let differs = has_other_attrs(&dir.item, self.direction, rules);
         if differs {
             (self.begin(scope, SyncChange::Update, slice::from_ref(&dir.item))).await;
         }

@@ -13,6 +13,7 @@ use crate::transfer::progress::Progress;
 use crate::transfer::report::NotKept;
 use dfs_core::error::{Code, Error, Result};
 use dfs_proto::EntryInfo;
+use std::slice;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use tokio::time::Instant;
@@ -115,6 +116,11 @@ impl Run<'_> {
             {
                 let env = &self.client.core.env;
                 env.run_blocking(move || local.make_writable()).await;
+            }
+            if let Target::Remote(push) = &self.target
+                && let Err(error) = push.make_writable(slice::from_ref(&dir.item)).await
+            {
+                self.tally.failed(&error);
             }
         }
         true

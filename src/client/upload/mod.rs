@@ -24,7 +24,7 @@
 //! - `reservation`: one upload; `stage`: adds extents to it; `spool`: one for a file handle
 //! - `stream`: all chunks of a source; `chunk`: deduplication of one; `send`: its transmission
 //! - `tree`: a local tree, which `walk` lists; `tree_writer`: what it shares with a tree copy
-//! - `attrs`: the attributes that a copy keeps
+//! - `attrs`: the attributes that a copy keeps; `read_only`: the modes of directories
 
 pub(crate) mod attrs;
 mod chunk;
@@ -32,6 +32,7 @@ pub(crate) mod commit;
 pub(crate) mod compose;
 pub(crate) mod options;
 mod put;
+pub(crate) mod read_only;
 pub(crate) mod replay;
 mod reservation;
 mod send;

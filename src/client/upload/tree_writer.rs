@@ -20,12 +20,13 @@ use crate::transfer::small_files::in_batches;
 use crate::upload::attrs::CopiedAttrs;
 use crate::upload::commit::{ContentSummary, PendingWrite};
 use crate::upload::options::Overwrite;
+use crate::upload::read_only::{OWNER_RIGHTS, TemporaryRights, chmod};
 use crate::upload::replay::EarlierReply;
 use crate::upload::target::WriteTarget;
 use crate::upload::writer::Writer;
 use dfs_core::error::{Code, Error, Reason, Result};
-use dfs_core::types::{Content, DfsPath, FileInfo, Kind, Precondition, ReadLevel};
-use dfs_proto::{AttrChanges, Body, Effect, EntryInfo, Op, OpOutput};
+use dfs_core::types::{Content, DfsPath, FileInfo, Kind, Precondition, ReadLevel, SET_ID_BITS};
+use dfs_proto::{AttrChanges, Body, Effect, EntryInfo, ModeChange, Op, OpOutput};
 use futures::{FutureExt, StreamExt, TryStreamExt, stream};
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
@@ -41,6 +42,20 @@ pub(crate) struct NewDir {
     pub(crate) attrs: CopiedAttrs,
 }
 
+impl NewDir {
+    /// Returns the rights that its mode denies its owner.
+    fn missing_rights(&self) -> u16 {
+        OWNER_RIGHTS & !self.attrs.changes.mode.apply(OWNER_RIGHTS)
+    }
+
+    /// Returns its attributes, with a mode that lets its owner fill it.
+    fn writable_attrs(&self) -> AttrChanges {
+        let mut attrs = self.attrs.changes.clone();
+        attrs.mode.set |= self.missing_rights();
+        attrs
+    }
+}
+
 /// The state of one tree upload or copy. An `Err` of any method ends the tree; the failure of a
 /// single entry is reported and counted instead.
 pub(crate) struct TreeWriter<'a> {
@@ -53,6 +68,8 @@ pub(crate) struct TreeWriter<'a> {
     failed_dirs: Mutex<BTreeSet<DfsPath>>,
     /// The operations that finish the directories.
     last_ops: Mutex<Vec<Op>>,
+    /// The directories that become read-only after those.
+    temporary: Mutex<Vec<TemporaryRights>>,
 }
 
 impl<'a> TreeWriter<'a> {
@@ -65,6 +82,7 @@ impl<'a> TreeWriter<'a> {
             report: Mutex::default(),
             failed_dirs: Mutex::default(),
             last_ops: Mutex::default(),
+            temporary: Mutex::default(),
         }
     }
 
@@ -96,10 +114,14 @@ impl<'a> TreeWriter<'a> {
     /// Creates up to `BATCH_ITEMS_MAX` directories, of which parents come before their children.
     pub(crate) async fn make_dirs(&self, mut dirs: Vec<NewDir>) -> Result<()> {
         dirs.retain(|dir| !self.is_below_failed_dir(&dir.path));
+        let may_change = self.is_resuming || self.writer.options.overwrite == Overwrite::Current;
+        if may_change {
+            self.make_writable(&dirs).await?;
+        }
         let mkdir = |dir: &NewDir| Op::Mkdir {
             path: dir.path.clone(),
             parents: false,
-            attrs: dir.attrs.changes.clone(),
+            attrs: dir.writable_attrs(),
         };
         let ops = dirs.iter().map(mkdir).collect();
         let results = self.send_dir_ops("mkdir", ops).await?;
@@ -110,13 +132,15 @@ impl<'a> TreeWriter<'a> {
                         mtime: dir.attrs.changes.mtime,
                         ..AttrChanges::default()
                     };
-                    self.finish_later(&dir, Precondition::Is(done.etag.id), time);
+                    self.finish_later(&dir, Precondition::Is(done.etag.id), Some(time));
                 }
                 Err(error) if error.is(Reason::DirExists) || error.is(Reason::IsRoot) => {
-                    let may_change =
-                        self.is_resuming || self.writer.options.overwrite == Overwrite::Current;
-                    let attrs = may_change.then(|| dir.attrs.changes.clone());
-                    self.finish_later(&dir, Precondition::Any, attrs.unwrap_or_default());
+                    let mut attrs = dir.writable_attrs();
+                    if !self.writer.options.archive {
+                        // A shared directory keeps its set-group-id bit.
+                        attrs.mode.clear &= !SET_ID_BITS;
+                    }
+                    self.finish_later(&dir, Precondition::Any, may_change.then_some(attrs));
                 }
                 Err(error) => self.dir_failed(dir.path, error)?,
             }
@@ -124,9 +148,42 @@ impl<'a> TreeWriter<'a> {
         Ok(())
     }
 
-    fn finish_later(&self, dir: &NewDir, precondition: Precondition, attrs: AttrChanges) {
+    /// Gives the user all rights in those directories that an earlier copy has left read-only.
+    async fn make_writable(&self, dirs: &[NewDir]) -> Result<()> {
+        let read_only = dirs.iter().filter(|dir| dir.missing_rights() != 0);
+        let paths: Vec<DfsPath> = read_only.map(|dir| dir.path.clone()).collect();
+        if paths.is_empty() {
+            return Ok(());
+        }
+        let client = self.writer.client;
+        let stats = client.stat_many(&paths, ReadLevel::Linearizable).await?;
+        let (clear, set) = (0, OWNER_RIGHTS);
+        let grant = |(path, stat): (DfsPath, Result<EntryInfo>)| match stat {
+            Ok(EntryInfo::Dir(dir)) if dir.attrs.mode & set != set => {
+                let precondition = Precondition::Is(dir.attrs.id);
+                Some(chmod(path, precondition, ModeChange { clear, set }))
+            }
+            _ => None,
+        };
+        let ops = paths.into_iter().zip(stats).filter_map(grant).collect();
+        // If a directory stays read-only, its entries report that.
+        self.writer.send_unnamed(ops).await.map(drop)
+    }
+
+    /// `attrs` are those that the directory still lacks; `None`: it stays as it is.
+    fn finish_later(&self, dir: &NewDir, precondition: Precondition, attrs: Option<AttrChanges>) {
         self.report.lock().count(Kind::Dir, 0);
         self.count_not_kept(dir.attrs.not_kept);
+        let Some(attrs) = attrs else {
+            return;
+        };
+        if dir.missing_rights() != 0 {
+            self.temporary.lock().push(TemporaryRights {
+                path: dir.path.clone(),
+                precondition,
+                bits: dir.missing_rights(),
+            });
+        }
         if attrs != AttrChanges::default() {
             self.last_ops.lock().push(Op::SetAttrs {
                 path: dir.path.clone(),
@@ -137,7 +194,7 @@ impl<'a> TreeWriter<'a> {
     }
 
     fn dir_failed(&self, path: DfsPath, mut error: Error) -> Result<()> {
-        if error.current_etag().is_some() {
+        if error.current_etag().is_some() || error.is(Reason::NameTaken) {
             error = Error::new(
                 Code::Conflict,
                 "it is a file, but the source is a directory",
@@ -358,12 +415,18 @@ impl<'a> TreeWriter<'a> {
         let ops = std::mem::take(&mut *self.last_ops.lock());
         // A later run may add the entries that have failed, and must then set the times again.
         let is_complete = self.report.lock().failed == 0;
-        let results = match is_complete {
+        let mut results = match is_complete {
             true => self.send_dir_ops("finish", ops).await?,
             false => self.writer.send_unnamed(ops).await?,
         };
-        for result in results {
-            result.map(drop).or_else(|error| self.fail(error))?;
+        let temporary = std::mem::take(&mut *self.temporary.lock());
+        results.extend(self.writer.revoke(temporary).await?);
+        for error in results.into_iter().filter_map(Result::err) {
+            // Without `archive`, merging into another user's directory leaves it as it is.
+            match error.is(Reason::NotOwner) && !self.writer.options.archive {
+                true => self.writer.progress.note(&error.to_string()),
+                false => self.fail(error)?,
+            }
         }
         Ok(self.report.lock().clone())
     }
