@@ -187,6 +187,7 @@ fn a_removed_users_connections_close_within_five_seconds() {
     error.fails(5);
 
     // Open a connection to every node, and start an upload.
+    cluster.dfs(&["chmod", "1777", "/"]).ok();
     let dialer = Dialer::new();
     let open: Vec<Connection> = (cluster.members.iter())
         .map(|member| dialer.dial(&member.address, ALPN_CLIENT, &credentials))

@@ -149,7 +149,7 @@ fn a_shard_with_a_majority_serves_while_the_root_group_has_none() {
     let address = cluster.members[0].address.clone();
     let login = ["login", &address, "--token", &token, "--identity", "ann"];
     cluster.dfs(&login).ok();
-    cluster.dfs(&["mkdir", "/a"]).ok();
+    cluster.dfs(&["mkdir", "--mode", "777", "/a"]).ok();
     cluster.dfs(&["shard", "split", "/a"]).ok();
     cluster.write("small", b"small");
     cluster.dfs(&["put", "-q", "small", "/small"]).ok();

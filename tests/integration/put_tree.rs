@@ -95,6 +95,7 @@ fn a_user_keeps_no_foreign_owner_and_no_set_id_bit_with_it() {
         "ann",
     ];
     node.dfs(&login).ok();
+    node.dfs(&["chmod", "1777", "/"]).ok();
     sh(&node, "mkdir t; echo x > t/f; chmod 4755 t/f");
     let summary = put_tree(&node, &["--identity", "ann", "-a", "t", "/t"], 0);
     let lost = &summary["not_kept"];

@@ -22,6 +22,7 @@ fn a_new_user_owns_files_under_its_ids_and_no_id_is_reused() {
     ];
     cluster.dfs(&add).ok();
     log_in(&cluster, "ann");
+    cluster.dfs(&["chmod", "1777", "/"]).ok();
     cluster.dfs(&["--identity", "ann", "mkdir", "/ann"]).ok();
     let listed = cluster.dfs(&["--json", "ls", "-l", "/"]).json();
     let dir = &listed["entries"][0];

@@ -15,8 +15,8 @@ use dfs_identity::Validity;
 use dfs_net::{
     ALPN_CLIENT, ClientTls, Connection, Endpoint, EndpointOptions, ServerParts, ServerTls,
 };
-use dfs_proto::{ClientRequest, ClientResponse, LocatedExtent, Proof};
-use dfs_shard::testing::mkdir;
+use dfs_proto::{AttrChanges, ClientRequest, ClientResponse, LocatedExtent, Proof};
+use dfs_shard::testing::{mkdir, set_attrs};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -115,6 +115,7 @@ fn a_user_gets_proofs_by_reading_a_file_or_for_chunks_of_their_own() {
         let own = known(&user).await;
         assert_eq!((own[0].unwrap().right, own[1]), (chunk, None));
 
+        user.change(set_attrs("/", AttrChanges::mode(0o777))).await;
         user.caller = bob();
         assert_eq!(known(&user).await, [None, None]);
         let confirm = |proof| ClientRequest::Confirm {

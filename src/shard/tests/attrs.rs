@@ -15,7 +15,7 @@ use dfs_core::types::{
 };
 use dfs_proto::{AttrChanges, Effect, ModeChange, Op, Removal, XattrChange};
 
-fn chown(at: &str, uid: Option<u32>, gid: Option<u32>) -> Op {
+pub(super) fn chown(at: &str, uid: Option<u32>, gid: Option<u32>) -> Op {
     let changes = AttrChanges {
         uid: uid.map(Uid),
         gid: gid.map(Gid),
@@ -32,7 +32,7 @@ fn xattr(at: &str, change: XattrChange) -> Op {
     set_attrs(at, changes)
 }
 
-fn set_xattr(at: &str, name: &str, bytes: usize) -> Op {
+pub(super) fn set_xattr(at: &str, name: &str, bytes: usize) -> Op {
     let (name, value) = (name.into(), Bytes::from(vec![1; bytes]));
     xattr(at, XattrChange::Set { name, value })
 }
@@ -60,7 +60,8 @@ fn attributes_change_in_place_and_keep_the_etag() {
         atime: Some(long_ago),
         ..AttrChanges::default()
     };
-    for (at, mode) in [("/d/f", 0o700), ("/d", 0o711), ("/", 0o711)] {
+    shard.user = admin();
+    for (at, mode) in [("/d/f", 0o700), ("/d", 0o711), ("/", 0o733)] {
         shard.time += 1;
         let (op, now) = (set_attrs(at, changes.clone()), shard.wall());
         assert_eq!(shard.op(op.clone()).effect, Effect::Changed);
@@ -88,7 +89,7 @@ fn only_an_administrator_gives_entries_away() {
     let mut shard = shard_with(&["/d/e/"]);
     shard.rejected_with(chown("/d/e", Some(7), None), Reason::OnlyAdminGivesAway);
     shard.rejected_with(chown("/d/e", None, Some(7)), Reason::OnlyAdminGivesAway);
-    shard.rejected_with(chown("/", Some(1_000), None), Reason::OnlyAdminGivesAway);
+    shard.rejected_with(chown("/", Some(1_000), None), Reason::NotOwner);
     shard.op(chown("/d/e", Some(1_000), Some(50)));
     shard.user = admin();
     shard.op(chown("/d/e", Some(7), Some(8)));
@@ -120,14 +121,12 @@ fn file_of_another_owner_cannot_be_made_set_id() {
     let mut shard = shard_with(&[]);
     shard.user = admin();
     shard.put("/f", "x", Precondition::Absent);
-    shard.op(set_attrs("/f", AttrChanges::mode(0o6755)));
+    shard.op(set_attrs("/f", AttrChanges::mode(0o6777)));
     shard.user = ann();
     shard.put("/f", "y", Precondition::Matches(shard.etag("/f")));
+    assert_eq!(shard.file("/f").attrs.mode, 0o777);
     for mode in [0o4755, 0o2755] {
-        shard.rejected_with(
-            set_attrs("/f", AttrChanges::mode(mode)),
-            Reason::OnlyOwnerSetsSetId,
-        );
+        shard.rejected_with(set_attrs("/f", AttrChanges::mode(mode)), Reason::NotOwner);
     }
 }
 

@@ -206,7 +206,7 @@ fn s3_checksum_no_longer_matches_after_an_append() {
         wall: shard.wall(),
     };
     let mut batch = WriteBatch::new(&shard.keyspace).unwrap();
-    let location = resolve::target(&mut batch, &path("/f")).unwrap();
+    let location = resolve::locate(&mut batch, &path("/f")).unwrap().unwrap();
     let found = resolve::find(&batch, location.parent, &location.name).unwrap();
     let mut entry = found.clone().unwrap().entry;
     if let Entry::File { file, .. } = &mut entry {

@@ -3,7 +3,7 @@
 use crate::read;
 use crate::schema::command::MaintenanceTask;
 use crate::schema::keys;
-use crate::schema::records::{Change, ChangeRow, IdRange, decode};
+use crate::schema::records::{Change, ChangeRow, IdRange};
 use crate::testing::{TestShard, mkdir, mkdir_all, path, put, remove, rename, undelete};
 use dfs_core::error::{Invalid, Reason};
 use dfs_core::types::{
@@ -24,7 +24,7 @@ pub(super) fn shard_with(entries: &[&str]) -> TestShard {
     shard
 }
 
-fn remove_if(at: &str, precondition: Precondition) -> Op {
+pub(super) fn remove_if(at: &str, precondition: Precondition) -> Op {
     Op::Remove {
         path: path(at),
         what: Removal::Tree,
@@ -33,13 +33,13 @@ fn remove_if(at: &str, precondition: Precondition) -> Op {
     }
 }
 
-fn check(at: &str, precondition: Precondition) -> Op {
+pub(super) fn check(at: &str, precondition: Precondition) -> Op {
     let path = path(at);
     Op::Check { path, precondition }
 }
 
 fn last_change(shard: &TestShard) -> ChangeRow {
-    decode(&shard.keyspace.0[&keys::change(shard.header().revision)]).unwrap()
+    ChangeRow::decode(&shard.keyspace.0[&keys::change(shard.header().revision)]).unwrap()
 }
 
 #[test]

@@ -122,7 +122,7 @@ impl Place<'_> {
 
 impl Model {
     pub fn new() -> Model {
-        let root = Node::new_dir();
+        let root = Node::new(Item::Dir(Dir::default()), 0o777);
         Model { root, time: 0 }
     }
 
@@ -146,7 +146,7 @@ impl Model {
                 path, precondition, ..
             } => writable(self.place(path)?.node(), *precondition),
             Op::Stage { .. } | Op::Abort(_) => Ok(()),
-            Op::Skip => unreachable!("no step skips"),
+            Op::Skip | Op::Lease(_) => unreachable!("no step has this operation"),
             Op::Remove {
                 path,
                 what,

@@ -2,7 +2,7 @@
 //! Where a node would retry or merge shards, this gives up with a rejection.
 
 use crate::schema::command::{Command, Request};
-use crate::schema::cross_shard::{Incoming, Move, Participant, Remount, Role};
+use crate::schema::cross_shard::{CrossShard, Incoming, Move, Participant, Remount, Role};
 use crate::schema::payload::Piece;
 use crate::schema::records::{IdRange, ParentLink};
 use crate::schema::steps::{Decision, Freeze, Merge, NewShard, Prepare, Split, TxnOutput, TxnStep};
@@ -16,8 +16,8 @@ use crate::txn::{merge, split, trial};
 use dfs_core::error::{Code, Reason};
 use dfs_core::limits::MOVED_BYTES_MAX;
 use dfs_core::types::{DfsPath, GroupId, NodeId, Precondition, Replacement, ReplicaId, UploadId};
-use dfs_proto::{Effect, EntryRef, Op, OpOutput, OpResult, Rejection, UploadRef};
-use std::collections::BTreeMap;
+use dfs_proto::{Effect, EntryRef, LockTokens, Op, OpOutput, OpResult, Rejection, UploadRef};
+use std::collections::{BTreeMap, BTreeSet};
 
 type Outcome<T> = Result<T, Rejection>;
 
@@ -37,6 +37,7 @@ fn dir_of(op: &Op) -> DfsPath {
     let at = op.path().unwrap();
     match op {
         Op::SetAttrs { .. } | Op::SetPolicy { .. } => at.clone(),
+        Op::Lease(lease) if lease.enters_dir() => at.clone(),
         _ => at.parent().unwrap_or_else(DfsPath::root),
     }
 }
@@ -133,7 +134,10 @@ impl ShardSet {
     }
 
     fn try_prepare(&mut self, pending: &mut Pending) -> Outcome<()> {
-        let mut parts = self.transfer(&pending.request.mutation.ops)?;
+        let (view, mutation) = (self.state(pending.coordinator), &pending.request.mutation);
+        let mut forbidden = trial::forbidden_ops(&view, &pending.request, self.now()).unwrap();
+        forbidden.retain(|_| !mutation.atomic);
+        let mut parts = self.transfer(&mutation.ops, &forbidden)?;
         let own = parts.remove(&pending.coordinator).into_iter().flatten();
         let own = own.filter_map(|(at, half)| Some((at as u32, Role::Move(half?))));
         pending.request.cross_shard.roles = own.collect();
@@ -171,15 +175,28 @@ impl ShardSet {
         for remount in combined.into_values() {
             let shard = remount.shard;
             let frozen = self.freeze(pending.coordinator, remount, &mut prepared.participants);
-            if let Err(Reason::NotEmpty { entries }) = frozen.map_err(|why| why.reason) {
-                prepared.not_empty.insert(shard, entries);
+            let found = match frozen.as_ref().map_err(|why| why.reason) {
+                Err(Reason::NotEmpty { entries }) => Some(entries),
+                Err(Reason::LockedBelow) => Some(CrossShard::HAS_LOCKS),
+                _ => None,
+            };
+            prepared.not_empty.extend(found.map(|it| (shard, it)));
+            for remount in frozen?.into_iter().filter(Remount::unlinks_root) {
+                let is_purge = (ops.iter()).any(|op| matches!(op, Op::Remove { purge: true, .. }));
+                let (shard, user) = (remount.shard, self.client.user.clone());
+                let remount = Box::new(remount);
+                let query = Query::MayRemount {
+                    user,
+                    remount,
+                    is_purge,
+                };
+                self.query(shard, query)?;
             }
-            frozen?;
         }
         Ok(())
     }
 
-    fn transfer(&mut self, ops: &[Op]) -> Outcome<Parts> {
+    fn transfer(&mut self, ops: &[Op], forbidden: &BTreeSet<usize>) -> Outcome<Parts> {
         let mut parts = Parts::new();
         for (at, op) in ops.iter().enumerate() {
             let source = self.owner(&dir_of(op));
@@ -194,7 +211,7 @@ impl ShardSet {
             );
             let is_local =
                 source == target || to.is_at_or_below(from) || swaps && from.is_at_or_below(to);
-            let sent = if is_local {
+            let sent = if is_local || forbidden.contains(&at) {
                 None
             } else {
                 self.copy(source, from, target)?
@@ -284,14 +301,16 @@ impl ShardSet {
         let ops = part
             .iter()
             .map(|(at, half)| (mutation.ops[*at].clone(), half.clone()));
-        let step = TxnStep::Prepare(Box::new(Prepare {
+        let prepare = Box::new(Prepare {
             coordinator: pending.coordinator,
             user: user.clone(),
             atomic: mutation.atomic,
             pinned_at: None,
             ops: ops.collect(),
             not_empty: cross_shard.not_empty.clone(),
-        }));
+        });
+        let LockTokens(tokens) = mutation.extensions.get().unwrap_or_default();
+        let step = TxnStep::prepare(prepare, tokens);
         let TxnOutput::Prepared {
             participant,
             results,
@@ -321,13 +340,13 @@ impl ShardSet {
         Ok(remounts)
     }
 
-    /// Freezes a shard and its descendants, and adds them to `frozen`.
+    /// Freezes a shard and its descendants, and adds them to `frozen`. Returns their remounts.
     fn freeze(
         &mut self,
         coordinator: GroupId,
         remount: Remount,
         frozen: &mut Vec<Participant>,
-    ) -> Outcome<()> {
+    ) -> Outcome<Vec<Remount>> {
         let user = self.client.user.uid;
         let step = TxnStep::Freeze(Box::new(Freeze {
             coordinator,
@@ -342,6 +361,7 @@ impl ShardSet {
             panic!("not frozen");
         };
         frozen.push(participant);
+        let mut all = vec![remount.clone()];
         for child in children {
             let below = |link: &ParentLink| ParentLink {
                 parent: remount.shard,
@@ -352,7 +372,7 @@ impl ShardSet {
                 remount.to.as_ref().map(below),
             );
             let (shard, require_empty) = (child.shard, false);
-            self.freeze(
+            all.extend(self.freeze(
                 coordinator,
                 Remount {
                     shard,
@@ -361,9 +381,9 @@ impl ShardSet {
                     require_empty,
                 },
                 frozen,
-            )?;
+            )?);
         }
-        Ok(())
+        Ok(all)
     }
 
     /// Splits a directory off, and reconciles the new shard.
@@ -393,7 +413,8 @@ impl ShardSet {
             remounts: Remount::digest(&remounts),
         };
         let mut remounts = remounts.into_iter();
-        let all_frozen = remounts.try_for_each(|one| self.freeze(parent, one, &mut command.frozen));
+        let all_frozen =
+            remounts.try_for_each(|one| self.freeze(parent, one, &mut command.frozen).map(drop));
         let frozen = command.frozen.clone();
         edit(&mut command);
         let result =
@@ -415,7 +436,20 @@ impl ShardSet {
         let parent = self.owner(&path(at).parent().unwrap());
         let remount = merge::plan(&self.state(parent), &path(at));
         let (remount, mut frozen) = (remount.map_err(|why| why.reason.unwrap())?, Vec::new());
-        let merged = self.freeze(parent, remount, &mut frozen).and_then(|()| {
+        let mut is_frozen = self.freeze(parent, remount.clone(), &mut frozen).map(drop);
+        if is_frozen == Err(Reason::LockedBelow.into()) && frozen.is_empty() {
+            let (shard, user) = (remount.shard, self.client.user.uid);
+            let step = TxnStep::FreezeForMerge(Box::new(Freeze {
+                coordinator: parent,
+                user,
+                remount,
+            }));
+            is_frozen = self.step(shard, step).map(|output| match output {
+                TxnOutput::Frozen { participant, .. } => frozen.push(participant),
+                other => panic!("not frozen: {other:?}"),
+            });
+        }
+        let merged = is_frozen.and_then(|()| {
             let command = self.copy_child(parent, at, frozen[0])?;
             before_commit(self)?;
             self.apply(parent, &Command::Merge(command)).requests[0][0].map(drop)

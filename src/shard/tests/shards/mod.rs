@@ -3,10 +3,14 @@
 //! - `shard_set`: shards whose replicas differ in whether they share a keyspace.
 //! - `coordinator`: runs the protocols in steps, as a node does.
 //! - `comparison`: random histories, against one shard that has the entire tree.
+//! - `lease_model`: random histories with locks, against a map of paths.
 
+mod access;
 mod atomic_batch;
 mod comparison;
 mod coordinator;
+mod lease_model;
+mod leases;
 mod lookup;
 mod merge;
 mod path_limits;
@@ -15,3 +19,4 @@ mod remount;
 mod rename;
 mod shard_set;
 mod split;
+mod watch;

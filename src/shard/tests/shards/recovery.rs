@@ -4,7 +4,7 @@ use crate::read;
 use crate::schema::command::{Command, MaintenanceTask, Proposal};
 use crate::schema::records::IdRange;
 use crate::schema::steps::{RecoveryStep, TxnStep};
-use crate::testing::{TestShard, mkdir, put, remove, rename};
+use crate::testing::{TestShard, admin, mkdir, put, remove, rename};
 use crate::tests::shards::shard_set::{FIRST, ShardSet, policy};
 use crate::txn::recovery::empty_shard;
 use crate::txn::survey::{ShardSurvey, survey};
@@ -100,6 +100,7 @@ fn an_empty_shard_keeps_the_identity_of_its_mount_point() {
     assert_eq!(read::is_removed(&shard.keyspace), Ok(true));
     let (from, to) = (None, mount.link);
     run(&mut shard, RecoveryStep::Relink { from, to });
+    shard.user = admin();
     run_new(&mut shard, put("/a/f", "new", Absent)).unwrap();
     assert_eq!(shard.dir("/a").attrs.id, FileId(78));
 }
