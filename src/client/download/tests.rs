@@ -174,10 +174,15 @@ impl Tree {
         let options = PutOptions::default();
         for (at, mode) in STORED {
             let at = format!("/d/t/{at}");
-            let made = client.mkdir(path(&at), mode, false, &OpIds::Automatic);
+            let made = client.mkdir(path(&at), 0o700, false, &OpIds::Automatic);
             made.await.unwrap();
             let (file, data) = (format!("{at}/f"), bytes(2 * CHUNK, u64::from(mode)));
             put(&client, &data, &file, &options).await.unwrap();
+        }
+        for (at, mode) in STORED {
+            let (at, attrs) = (format!("/d/t/{at}"), dfs_proto::AttrChanges::mode(mode));
+            let changed = client.set_attrs(path(&at), attrs, &OpIds::Automatic);
+            changed.await.unwrap();
         }
         let local = tempfile::tempdir().unwrap();
         Tree {
