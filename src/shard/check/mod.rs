@@ -6,7 +6,7 @@
 //!
 //! Memory is bounded regardless of the number of records: fixed-size counters, one bit per id ever
 //! allocated (up to 32 MiB), the page indexes of two versions, a few directories per tree level, and
-//! the session slots, whose number is bounded.
+//! the session slots and locks, whose number is bounded.
 //!
 //! The read view stays open for the entire check, a few microseconds per record at most, and the KV
 //! engine cannot reuse pages meanwhile. The view cannot be reopened in between: a file's records do
@@ -20,13 +20,15 @@
 //! 3. every blob, old version and page has exactly one owner, and every content is complete and has
 //!    the totals that its owner stores;
 //! 4. references and pages agree in both directions;
-//! 5. the header's counts, checksums and unused ids are correct.
+//! 5. the header's counts, checksums and unused ids are correct;
+//! 6. every lock is in a reachable directory, and the leases match their counts and checksum.
 //!
 //! This file scans the tree tables and checks the header. `tree` walks the directories, `contents`
 //! checks the records of files, and `tally` compares the two traversals. `unique_ids`,
-//! `transactions` and `own_tables` check inodes, intents and the remaining tables.
+//! `transactions`, `leases` and `own_tables` check inodes, intents, locks and the remaining tables.
 
 mod contents;
+mod leases;
 mod own_tables;
 mod tally;
 mod transactions;
@@ -44,6 +46,7 @@ use dfs_proto::FsckReport;
 use dfs_store::KeyspaceRead;
 use dfs_store::record::record_hash;
 use serde::de::DeserializeOwned;
+use std::collections::BTreeMap;
 use std::fmt::Display;
 use tally::Tally;
 
@@ -69,14 +72,18 @@ pub fn check(view: &dyn KeyspaceRead) -> Result<FsckReport> {
         dirs_reached: 0,
         deletions: 0,
         content_checksum: 0,
+        locks_by_dir: BTreeMap::new(),
     };
     check.tables()?;
+    check.leases()?;
     check.walk()?;
+    check.orphaned_locks();
     check.released()?;
     check.unique_ids()?;
     check.report_mismatches();
     check.session_slots(&header)?;
     check.changes(&header)?;
+    check.mount_log(&header)?;
     check.pins(&header)?;
     check.splits(&header)?;
     check.former_children()?;
@@ -103,6 +110,8 @@ struct Check<'v> {
     deletions: u64,
     /// Wrapping sum of the hashes of all records that belong to files.
     content_checksum: u64,
+    /// Number of locks in each directory that the walk has not reached yet.
+    locks_by_dir: BTreeMap<Inode, u64>,
 }
 
 impl Check<'_> {

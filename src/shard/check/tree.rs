@@ -91,7 +91,9 @@ impl Check<'_> {
         self.id_in_use(inode.0);
         self.report.dirs += u64::from(live);
         self.xattrs(record.attrs.xattrs)?;
-        Ok(Dir::new(inode, live, record))
+        let mut dir = Dir::new(inode, live, record);
+        dir.computed.stats.leases = self.locks_by_dir.remove(&inode).unwrap_or(0);
+        Ok(dir)
     }
 
     fn dir_record(&mut self, inode: Inode) -> Result<Option<DirRecord>> {

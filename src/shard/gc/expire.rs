@@ -1,14 +1,15 @@
-//! Pure: drops expired uploads, and old versions that are past retention.
+//! Pure: drops expired uploads and leases, and old versions that are past retention.
 
 use crate::gc::task::{Budget, changeable_row};
 use crate::ops::uploads::{self, StoredUpload};
 use crate::schema::command::MaintenanceProgress;
 use crate::schema::keys;
+use crate::schema::leases::LeaseRow;
 use crate::schema::records::{Entry, Upload, decode, encode};
 use crate::state::dir_delta::DirDelta;
 use crate::state::resolve;
 use crate::state::write_batch::WriteBatch;
-use crate::state::{checksum, versions};
+use crate::state::{checksum, leases, versions};
 use bytes::Bytes;
 use dfs_core::error::Result;
 use dfs_core::types::{Inode, Name};
@@ -38,6 +39,24 @@ pub(crate) fn drop_uploads(
         }
     }
     Ok(budget.progress(false))
+}
+
+/// Applies `MaintenanceTask::DropLeases`. No transaction depends on an expired lease.
+pub(crate) fn drop_leases(
+    batch: &mut WriteBatch<'_>,
+    rows: &[Bytes],
+) -> Result<MaintenanceProgress> {
+    let mut progress = MaintenanceProgress::default();
+    for key in rows {
+        if key.first().is_some_and(|it| leases::TABLES.contains(it))
+            && let Some(row) = batch.get(key)?
+            && LeaseRow::decode(key, &row)?.expires() <= batch.header().time
+        {
+            leases::remove(batch, key.clone())?;
+            progress.dropped += 1;
+        }
+    }
+    Ok(progress)
 }
 
 /// Applies `MaintenanceTask::DropVersions`.

@@ -3,8 +3,8 @@
 //! A deletion that is due is purged from the leaves up: a directory's record is dropped after
 //! everything in it, together with its entry or deletion row. So the records left at the end of a
 //! write batch are still reachable, and the next task starts at the same row and descends to them.
-//! Deletions inside a removed tree are purged with it, whether due or not, and so are its uploads.
-//! Pages are not dropped but released, because a reader may still need them.
+//! Deletions inside a removed tree are purged with it, whether due or not, and so are its uploads
+//! and leases. Pages are not dropped but released, because a reader may still need them.
 //!
 //! 1. After each task, every record is reachable from the root, every file is complete, and all
 //!    checksums are correct.
@@ -19,7 +19,7 @@ use crate::state::dir_delta::DirDelta;
 use crate::state::subtree::{DIR_ROWS, DirRow};
 use crate::state::trash::{self, StoredDeletion};
 use crate::state::write_batch::WriteBatch;
-use crate::state::{blobs, checksum, entries, versions};
+use crate::state::{blobs, checksum, entries, leases, versions};
 use bytes::Bytes;
 use dfs_core::error::Result;
 use dfs_core::types::{Inode, ShardTime};
@@ -176,6 +176,7 @@ fn purge_tree(
 /// Drops a file, a mount point or an empty directory with its link. `removed` is the time at which
 /// its tree was removed. Returns about the number of records changed.
 fn drop_leaf(batch: &mut WriteBatch<'_>, link: &Link, removed: ShardTime) -> Result<u64> {
+    leases::purge(batch, link.entry(), link.stats_until())?;
     match link {
         Link::Deleted(deletion) => trash::take(batch, deletion)?,
         Link::Entry {

@@ -1,5 +1,6 @@
 //! Pure: the data that one shard hands to another in a cross-shard rename, a merge or a split.
 
+use crate::schema::leases::{Lease, RangeHolder};
 use crate::schema::records::{DirRecord, FormerChild, Page, PageIndex, PathStep, SessionSlotRow};
 use bytes::Bytes;
 use dfs_core::types::{
@@ -32,6 +33,8 @@ impl Piece {
                 }
                 Record::Page(id, _) => ids.push(id.0),
                 Record::Version(version) => version.add_ids(&mut ids),
+                Record::Lock { dir, .. } => ids.push(dir.0),
+                Record::RangeLocks(ranges) => ids.extend(ranges.link.dir.map(|dir| dir.0)),
             }
         }
         ids
@@ -41,7 +44,7 @@ impl Piece {
     pub fn weight(&self) -> usize {
         let weights = self.records.iter().map(|record| match record {
             Record::Page(_, page) => page.extents.len(),
-            Record::Dir(_) | Record::Version(_) => 1,
+            Record::Dir(_) | Record::Version(_) | Record::Lock { .. } | Record::RangeLocks(_) => 1,
         });
         weights.sum()
     }
@@ -55,6 +58,14 @@ pub enum Record {
     Page(PageId, Page),
     /// A file's current version comes first, then its old ones from the newest to the oldest.
     Version(Box<ExportedVersion>),
+    /// The lock on a name of an earlier directory or, without a name, on all its entries.
+    Lock {
+        dir: Inode,
+        name: Option<Name>,
+        lease: Lease,
+    },
+    /// The advisory locks of the file whose versions precede.
+    RangeLocks(Box<ExportedRanges>),
 }
 
 /// Where an exported entry is in its tree.
@@ -111,6 +122,13 @@ impl ExportedVersion {
         let indexed = self.index.iter().flat_map(|index| &index.pages);
         ids.extend(indexed.map(|page| page.id.0));
     }
+}
+
+/// The advisory locks of one file.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ExportedRanges {
+    pub link: Link,
+    pub holders: Vec<RangeHolder>,
 }
 
 /// Session slots and former children of a shard that is being merged or destroyed.

@@ -38,7 +38,7 @@ pub struct Header {
     pub next_ids: Option<IdRange>,
     /// The sequence number of the next trash row.
     pub next_deletion: u64,
-    /// The highest fencing token issued. This build issues none.
+    /// No lease on a path or file that is now in this shard has had a higher fence.
     pub fence: u64,
     /// If a session first contacted this shard before this time and its slot has no row, the
     /// outcome of its request is unknown.
@@ -375,7 +375,8 @@ pub struct SessionSlotRow {
     pub user: Uid,
 }
 
-/// One changelog row for watchers. It describes what happened and where, as of that time.
+/// One changelog row for watchers. It describes what happened and where, as of that time. Its value
+/// may have a suffix, so read it with [`ChangeRow::decode`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ChangeRow {
     pub time: ShardTime,
@@ -397,7 +398,7 @@ pub enum Change {
     Created(Kind),
     /// A file got a new version.
     Wrote(FileVersion),
-    /// The name was removed, or left for another shard.
+    /// The name was removed.
     Removed,
     /// The row's path is the target.
     Renamed {
@@ -425,6 +426,11 @@ pub enum Change {
     /// the revisions between it and the row's own are skipped.
     Recovered {
         after: Revision,
+    },
+    /// The entry left for another shard. State machine version 1 records `Removed` instead.
+    MovedOut {
+        /// Its new absolute path.
+        to: String,
     },
 }
 

@@ -6,12 +6,12 @@ use crate::schema::payload::{ChildMount, Piece, SessionSlots};
 use crate::schema::records::{IdRange, ParentLink};
 use bytes::Bytes;
 use dfs_core::codec;
-use dfs_core::limits::{ATOMIC_BATCH_OPS_MAX, PARTICIPANTS_MAX};
+use dfs_core::limits::{ATOMIC_BATCH_OPS_MAX, PARTICIPANTS_MAX, REQUEST_TOKENS_MAX};
 use dfs_core::types::{
     ClusterIncarnation, DfsPath, FileId, Gid, GroupId, Inode, NodeId, ReplicaId, Revision,
     ShardTime, Timestamp, TxnId, Uid,
 };
-use dfs_proto::{Op, OpResult};
+use dfs_proto::{LockToken, Op, OpResult};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
@@ -88,6 +88,25 @@ pub enum TxnStep {
     Forget(TxnId),
     /// A step of a recovery from a lost quorum.
     Recover(Box<RecoveryStep>),
+    /// `Prepare`, for a request that has lock tokens.
+    PrepareWithTokens(
+        Box<Prepare>,
+        #[serde(deserialize_with = "codec::at_most::<_, _, REQUEST_TOKENS_MAX>")] Vec<LockToken>,
+    ),
+    /// `Freeze`, for a merge of a shard that has locks. They keep their paths, so they are no reason
+    /// to reject it.
+    FreezeForMerge(Box<Freeze>),
+}
+
+impl TxnStep {
+    /// Returns the step that prepares operations. Without tokens it is the one that every build
+    /// knows.
+    pub fn prepare(prepare: Box<Prepare>, tokens: Vec<LockToken>) -> TxnStep {
+        match tokens.is_empty() {
+            true => TxnStep::Prepare(prepare),
+            false => TxnStep::PrepareWithTokens(prepare, tokens),
+        }
+    }
 }
 
 /// What a recovery from a lost quorum changes in a shard. A step that no longer fits the state

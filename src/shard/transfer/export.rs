@@ -5,9 +5,13 @@
 
 use crate::read;
 use crate::schema::keys;
-use crate::schema::payload::{Deletion, ExportedDir, ExportedVersion, Link, Piece, Record};
+use crate::schema::leases::Lease;
+use crate::schema::payload::{
+    Deletion, ExportedDir, ExportedRanges, ExportedVersion, Link, Piece, Record,
+};
 use crate::schema::records::{Deleted, Entry, PageIndex, decode};
 use crate::schema::reject::{StepResult, corrupt_record, reject};
+use crate::state::leases::ranges;
 use crate::state::{blobs, pages, versions};
 use bytes::Bytes;
 use dfs_core::codec;
@@ -38,6 +42,8 @@ pub(crate) struct TreeLimits {
     pub names: u64,
     /// Bytes after which a piece ends; not 0.
     pub piece_bytes: usize,
+    /// Whether locks are exported. They are in a merge; those in a renamed tree have all expired.
+    pub with_locks: bool,
 }
 
 /// Exports the piece at `cursor` of the tree whose top is `entry`. Also returns the cursor of the
@@ -71,6 +77,7 @@ pub(crate) fn piece(
         cursor,
         bytes: 0,
         extents: 0,
+        locks: 0,
     };
     let top = Link {
         dir: None,
@@ -93,13 +100,15 @@ struct Exporter<'v> {
     /// The encoded size of the piece, and the extents of its pages.
     bytes: usize,
     extents: usize,
+    /// The locks in the piece.
+    locks: u64,
 }
 
 impl Exporter<'_> {
     fn is_full(&self) -> bool {
         self.bytes >= self.limits.piece_bytes
             || self.extents >= REQUEST_EXTENTS_MAX
-            || self.cursor.names - self.names_before >= MOVED_NAMES_MAX as u64
+            || self.cursor.names - self.names_before + self.locks >= MOVED_NAMES_MAX as u64
     }
 
     fn push(&mut self, record: Record) {
@@ -115,7 +124,12 @@ impl Exporter<'_> {
                 continue;
             };
             let level = self.cursor.dirs.len();
-            if let Some((link, entry)) = self.decode_row(dir, &key, &value)?
+            if key[0] == keys::LOCKS {
+                if self.is_full() {
+                    return Ok(false);
+                }
+                self.lock(dir, &key, &value)?;
+            } else if let Some((link, entry)) = self.decode_row(dir, &key, &value)?
                 && (self.is_full() || !self.entry(link, &entry)?)
             {
                 return Ok(false);
@@ -125,6 +139,31 @@ impl Exporter<'_> {
             self.cursor.dirs[level - 1].1 = keys::successor(&key);
         }
         Ok(true)
+    }
+
+    /// Exports a lock, unless it has expired.
+    fn lock(&mut self, dir: Inode, key: &[u8], value: &[u8]) -> Result<()> {
+        let lease: Lease = decode(value)?;
+        if self.limits.with_locks && lease.is_live(self.piece.time) {
+            let has_name = *key != keys::lock(dir, None)[..];
+            let name = has_name.then(|| keys::name_of(key)).transpose()?;
+            self.push(Record::Lock { dir, name, lease });
+            self.locks += 1;
+        }
+        Ok(())
+    }
+
+    /// Exports the advisory locks of a file, unless they have expired.
+    fn range_locks(&mut self, link: Link, entry: &Entry) -> Result<()> {
+        let mut holders = ranges::find(self.view, entry)?.map_or(Vec::new(), |file| file.holders);
+        holders.retain(|holder| holder.lease.is_live(self.piece.time));
+        if !holders.is_empty() {
+            self.push(Record::RangeLocks(Box::new(ExportedRanges {
+                link,
+                holders,
+            })));
+        }
+        Ok(())
     }
 
     /// Decodes an entry or a deletion. Skips a deletion that is hidden, or due and so perhaps partly
@@ -173,6 +212,7 @@ impl Exporter<'_> {
                     (self.cursor.versions, self.cursor.pages) = (self.cursor.versions + 1, 0);
                 }
                 self.cursor.versions = 0;
+                self.range_locks(link, entry)?;
             }
         }
         self.cursor.names += 1;
@@ -249,10 +289,10 @@ fn page_list(view: &dyn KeyspaceRead, file: Option<&FileInfo>) -> Result<Vec<Pag
     content.map_or(Ok(Vec::new()), |content| pages::list(view, content))
 }
 
-/// Returns a directory's first entry or deletion whose key is not before `from`.
+/// Returns a directory's first entry, deletion or lock whose key is not before `from`.
 fn next_row(view: &dyn KeyspaceRead, dir: Inode, from: &[u8]) -> Result<Option<(Bytes, Bytes)>> {
     let mut found = None;
-    for table in [keys::ENTRIES, keys::DELETED] {
+    for table in [keys::ENTRIES, keys::DELETED, keys::LOCKS] {
         if found.is_none() && from.first() <= Some(&table) {
             let prefix = keys::rows_of(table, dir);
             let end = keys::after(&prefix);

@@ -5,12 +5,14 @@
 //! adds pages that no version names and that are dropped later.
 
 use crate::schema::keys;
-use crate::schema::payload::{ExportedDir, ExportedVersion, Link, Record};
+use crate::schema::leases::{Lease, LockedFile, Place};
+use crate::schema::payload::{ExportedDir, ExportedRanges, ExportedVersion, Link, Record};
 use crate::schema::records::{Deleted, Entry, OldVersion, Page, decode, encode};
 use crate::schema::reject::{StepResult, reject};
 use crate::schema::steps::{Stage, TxnOutput};
 use crate::state::dir_delta::DirDelta;
 use crate::state::intents::ensure_mounted;
+use crate::state::leases::{self, ranges};
 use crate::state::write_batch::WriteBatch;
 use crate::state::{blobs, checksum, entries, pages, resolve, versions};
 use crate::transfer::staging::{self, LoosePages};
@@ -44,6 +46,10 @@ pub(crate) fn stage(batch: &mut WriteBatch<'_>, request: &Stage) -> StepResult<T
             Record::Dir(dir) => importer.dir(batch, dir)?,
             Record::Page(id, page) => importer.page(batch, *id, page)?,
             Record::Version(version) => importer.version(batch, version)?,
+            Record::Lock { dir, name, lease } => {
+                importer.lock(batch, *dir, name.as_ref(), *lease)?;
+            }
+            Record::RangeLocks(locks) => importer.range_locks(batch, locks)?,
         }
     }
     loose.set(batch, importer.loose.into_iter().collect())?;
@@ -176,15 +182,47 @@ impl Importer<'_> {
         Ok(id)
     }
 
+    /// Stores a lock with the time that it has left.
+    fn lock(
+        &self,
+        batch: &mut WriteBatch<'_>,
+        dir: Inode,
+        name: Option<&Name>,
+        mut lease: Lease,
+    ) -> StepResult<()> {
+        let dir = Inode(self.lookup(dir.0)?);
+        let stats_until = Some(hidden_ancestor(batch, dir)?);
+        lease.expires = self.local_time(batch, lease.expires);
+        let (key, row) = (keys::lock(dir, name), encode(&lease));
+        Ok(leases::set(batch, key, Some(row), stats_until)?)
+    }
+
+    /// Stores the advisory locks of a file with the times that they have left.
+    fn range_locks(&self, batch: &mut WriteBatch<'_>, locks: &ExportedRanges) -> StepResult<()> {
+        let Slot { dir, name, key } = self.slot(batch, &locks.link)?;
+        let row = batch.get(&key)?.ok_or(MALFORMED)?;
+        let entry = match locks.link.deletion {
+            None => decode::<Entry>(&row)?,
+            Some(_) => decode::<Deleted>(&row)?.entry,
+        };
+        if entry.file().is_none() || !ranges::is_valid(&locks.holders) {
+            return reject(MALFORMED);
+        }
+        let mut holders = locks.holders.clone();
+        for holder in &mut holders {
+            holder.lease.expires = self.local_time(batch, holder.lease.expires);
+        }
+        let place = Place::Here { dir, name };
+        let row = encode(&LockedFile { place, holders });
+        Ok(leases::set(batch, ranges::key_of(&entry), Some(row), None)?)
+    }
+
     fn slot(&self, batch: &mut WriteBatch<'_>, link: &Link) -> StepResult<Slot> {
         let (dir, name) = match link.dir {
             None => (self.top, staging::name()),
             Some(dir) => (Inode(self.lookup(dir.0)?), link.name.clone()),
         };
-        // The id must not lead into the visible tree, or into another shard.
-        if !resolve::is_own(batch, dir)? || resolve::removed_ancestor(batch, dir)?.is_none() {
-            return reject(MALFORMED);
-        }
+        hidden_ancestor(batch, dir)?;
         let key = match link.deletion {
             None => keys::entry(dir, &name),
             Some(deletion) if deletion.sequence > NUMBER_MAX => return reject(MALFORMED),
@@ -232,6 +270,15 @@ impl Importer<'_> {
             stats_until,
         )?)
     }
+}
+
+/// Returns the nearest directory in the trash at or above `dir`. Rejects an id that leads into the
+/// visible tree, or into another shard.
+fn hidden_ancestor(batch: &mut WriteBatch<'_>, dir: Inode) -> StepResult<Inode> {
+    if !resolve::is_own(batch, dir)? {
+        return reject(MALFORMED);
+    }
+    Ok(resolve::removed_ancestor(batch, dir)?.ok_or(MALFORMED)?)
 }
 
 /// Returns whether a version has a possible number, and the size of its content.

@@ -8,7 +8,7 @@
 //!
 //! Inodes, pages and blobs get new ids, because both shards may share a keyspace on a node, where
 //! the source still has the records under the old ones. Everything that users see is kept: file ids,
-//! versions, times, attributes and policies.
+//! versions, times, attributes, policies, and the time that each lease has left.
 
 pub mod export;
 pub(crate) mod import;

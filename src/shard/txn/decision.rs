@@ -28,8 +28,12 @@ pub(crate) fn apply_step(
 fn dispatch(batch: &mut WriteBatch<'_>, step: &TxnStep, wall: Timestamp) -> StepResult<TxnOutput> {
     match step {
         TxnStep::Stage(request) => return import::stage(batch, request),
-        TxnStep::Prepare(request) => return prepare::prepare(batch, request, wall),
-        TxnStep::Freeze(request) => return freeze::freeze(batch, request),
+        TxnStep::Prepare(request) => return prepare::prepare(batch, request, &[], wall),
+        TxnStep::PrepareWithTokens(request, tokens) => {
+            return prepare::prepare(batch, request, tokens, wall);
+        }
+        TxnStep::Freeze(request) => return freeze::freeze(batch, request, false),
+        TxnStep::FreezeForMerge(request) => return freeze::freeze(batch, request, true),
         TxnStep::Resolve(txn) => return Ok(TxnOutput::Resolved(resolve(batch, *txn)?)),
         TxnStep::Discard(staged) => staging::discard(batch, *staged)?,
         TxnStep::AdoptSlots(slots) => {

@@ -1,0 +1,15 @@
+//! Locks and advisory byte-range locks. `docs/design/locks.md` has the rules.
+//!
+//! - `subject`: resolves what a lease is held on, and checks the permission to lock it.
+//! - `change`: applies `Op::Lease`.
+//! - `guard`: checks the other operations against the locks and the request's tokens.
+//! - `query`: the reads that show leases.
+
+mod change;
+mod guard;
+mod query;
+mod subject;
+
+pub(crate) use change::{apply, is_allowed_in_batch};
+pub(crate) use guard::{guarded, tokens_of};
+pub use query::{blocker, locate_file, lock_on};

@@ -1,0 +1,144 @@
+//! Pure: the reads that show leases. They resolve paths and check permissions as the operations do,
+//! and treat a lease as expired if it is at `now`, the leader's present shard time.
+
+use crate::ops::leases::subject::{Subject, ensure_lockable, locked_file};
+use crate::schema::keys;
+use crate::schema::leases::{LockedFile, Place};
+use crate::schema::records::decode;
+use crate::schema::reject::StepResult;
+use crate::schema::steps::Principal;
+use crate::state::caller::Caller;
+use crate::state::intents::{ensure_mounted, has_path};
+use crate::state::leases::ranges;
+use crate::state::resolve::{self, EntryLocation};
+use crate::state::write_batch::WriteBatch;
+use dfs_core::error::Result;
+use dfs_core::types::{DfsPath, FileId, Inode, LeaseId, Name, ShardTime, Timestamp, Uid};
+use dfs_proto::{FileLocation, Held, LeaseInfo, LeaseOp, LockScope};
+use dfs_store::KeyspaceRead;
+
+/// Returns the lease for which an `Acquire` or `SetRange` would be rejected. `None`: no lease is in
+/// its way, or it is another operation.
+///
+/// # Errors
+/// The operation's own rejection for its path or its permissions; `corrupt` for a corrupt record.
+pub fn blocker(
+    view: &dyn KeyspaceRead,
+    user: &Principal,
+    op: &LeaseOp,
+    now: ShardTime,
+) -> Result<Option<LeaseInfo>> {
+    read_at(view, user, op.path(), now, |batch, caller| match *op {
+        LeaseOp::Acquire { scope, id, .. } => {
+            let subject = Subject::resolve(batch, caller, op.path(), scope)?;
+            subject.ensure_writable(batch, caller, false)?;
+            let found = subject.overlapping(batch)?;
+            let other = found.filter(|(it, held)| *held != scope || !it.belongs_to(user.uid, id));
+            Ok(other.map(|(lease, held)| lease.info(Held::Lock(held))))
+        }
+        LeaseOp::SetRange {
+            file,
+            id,
+            range,
+            mode,
+            ..
+        } => {
+            let (_, entry) = locked_file(batch, caller, op.path(), file)?;
+            ensure_lockable(caller, &entry, range, mode)?;
+            let holders = ranges::holders(batch, &entry)?;
+            Ok(mode.and_then(|mode| ranges::conflict(&holders, (user.uid, id), range, mode)))
+        }
+        _ => Ok(None),
+    })
+}
+
+/// Returns the lock on a directory's entries, or the lock that covers a name: its own, or that on
+/// the entries of its directory. Needs only search permission, like `stat`.
+///
+/// # Errors
+/// A rejection of the path; `corrupt` for a corrupt record.
+pub fn lock_on(
+    view: &dyn KeyspaceRead,
+    user: &Principal,
+    path: &DfsPath,
+    scope: LockScope,
+    now: ShardTime,
+) -> Result<Option<LeaseInfo>> {
+    read_at(view, user, path, now, |batch, caller| {
+        let subject = Subject::resolve(batch, caller, path, scope)?;
+        let found = match scope {
+            LockScope::Name => subject.overlapping(batch)?,
+            LockScope::Entries => subject.lock(batch)?.map(|lease| (lease, scope)),
+        };
+        Ok(found.map(|(lease, held)| lease.info(Held::Lock(held))))
+    })
+}
+
+fn read_at<T>(
+    view: &dyn KeyspaceRead,
+    user: &Principal,
+    path: &DfsPath,
+    now: ShardTime,
+    read: impl FnOnce(&mut WriteBatch<'_>, &Caller<'_>) -> StepResult<T>,
+) -> Result<T> {
+    let mut batch = WriteBatch::new(view)?;
+    batch.advance_time(now);
+    let caller = Caller::new(user, Timestamp::default()).checked_in(batch.header());
+    let found = batch.attempt(|batch| {
+        ensure_mounted(batch)?;
+        read(batch, &caller)
+    })?;
+    found.map_err(|why| why.reason.at(path))
+}
+
+/// Tells the holder of advisory locks where their file is after a rename. `None`: the file is
+/// removed, the lease has ended, or this shard never had it.
+///
+/// # Errors
+/// `busy` while the shard is frozen; `corrupt` for a corrupt record.
+pub fn locate_file(
+    view: &dyn KeyspaceRead,
+    user: Uid,
+    file: FileId,
+    id: LeaseId,
+    now: ShardTime,
+) -> Result<Option<FileLocation>> {
+    let (is_mounted, mut batch) = (has_path(view)?, WriteBatch::new(view)?);
+    let (prefix, mut forward) = (keys::range_locks_of(file), None);
+    // A file that has left and come back has several records. Later ones have higher inodes.
+    for (key, row) in batch.collect(&prefix, &prefix, usize::MAX)? {
+        let LockedFile { place, holders } = decode(&row)?;
+        let mut leases = holders.iter().map(|holder| holder.lease);
+        if !leases.any(|lease| lease.belongs_to(user, id) && lease.is_live(now)) {
+            continue;
+        }
+        match place {
+            Place::Here { dir, name } => {
+                if is_mounted && let Some(path) = path_of(&mut batch, &key, dir, name)? {
+                    return Ok(Some(FileLocation::Here(path)));
+                }
+            }
+            Place::Renamed(path) => forward = Some(FileLocation::Renamed(path)),
+            Place::Split(shard) => forward = Some(FileLocation::Split(shard)),
+        }
+    }
+    Ok(forward)
+}
+
+/// Returns the path of a name, if it is visible and names the file of the record with this key.
+fn path_of(
+    batch: &mut WriteBatch<'_>,
+    key: &[u8],
+    dir: Inode,
+    name: Name,
+) -> Result<Option<DfsPath>> {
+    let found = resolve::find(batch, dir, &name)?;
+    if found.is_none_or(|found| ranges::key_of(&found.entry)[..] != *key) {
+        return Ok(None);
+    }
+    let Some(dir) = resolve::live_dir(batch, dir)? else {
+        return Ok(None);
+    };
+    let below = EntryLocation::new(dir, name).path();
+    DfsPath::parse(&format!("{}/{below}", batch.prefix()?)).map(Some)
+}

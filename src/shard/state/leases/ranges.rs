@@ -1,0 +1,153 @@
+//! Pure: the advisory byte-range locks of a file, with the semantics of POSIX `fcntl`, and how they
+//! follow the file.
+
+use crate::schema::keys;
+use crate::schema::leases::{LockedFile, Place, RangeHolder};
+use crate::schema::records::{Entry, decode, encode};
+use crate::state::leases;
+use crate::state::resolve::EntryLocation;
+use crate::state::write_batch::WriteBatch;
+use bytes::Bytes;
+use dfs_core::error::Result;
+use dfs_core::limits::FILE_RANGES_MAX;
+use dfs_core::types::{DfsPath, LeaseId, Uid};
+use dfs_proto::{ByteRange, Held, LeaseInfo, RangeMode};
+use dfs_store::KeyspaceRead;
+use dfs_store::record::record_hash;
+
+/// Returns the key of a file's record.
+pub(crate) fn key_of(entry: &Entry) -> Bytes {
+    keys::range_locks(entry.id(), entry.inode())
+}
+
+/// Returns the record of a file that has not left the shard, with its expired leases.
+pub(crate) fn find(view: &dyn KeyspaceRead, entry: &Entry) -> Result<Option<LockedFile>> {
+    if entry.file().is_none() {
+        return Ok(None);
+    }
+    let row = view.get(&key_of(entry))?;
+    let file = row.map(|row| decode::<LockedFile>(&row)).transpose()?;
+    Ok(file.filter(|file| matches!(file.place, Place::Here { .. })))
+}
+
+/// Returns the holders whose leases on a file have not expired.
+pub(crate) fn holders(batch: &WriteBatch<'_>, entry: &Entry) -> Result<Vec<RangeHolder>> {
+    let mut holders = find(batch, entry)?.map_or(Vec::new(), |file| file.holders);
+    holders.retain(|holder| holder.lease.is_live(batch.header().time));
+    Ok(holders)
+}
+
+/// Replaces the holders of the file at a location.
+pub(crate) fn store(
+    batch: &mut WriteBatch<'_>,
+    location: &EntryLocation,
+    entry: &Entry,
+    holders: Vec<RangeHolder>,
+) -> Result<()> {
+    let (dir, name) = (location.parent, location.name.clone());
+    let place = Place::Here { dir, name };
+    let row = (!holders.is_empty()).then(|| encode(&LockedFile { place, holders }));
+    leases::set(batch, key_of(entry), row, None)
+}
+
+/// Notes the new name of an entry, if it is a file with advisory locks.
+pub(crate) fn follow(
+    batch: &mut WriteBatch<'_>,
+    entry: &Entry,
+    location: &EntryLocation,
+) -> Result<()> {
+    match find(batch, entry)? {
+        Some(file) => store(batch, location, entry, file.holders),
+        None => Ok(()),
+    }
+}
+
+/// Notes that an entry has left for a path in another shard, which has a copy of its locks.
+pub(crate) fn leave(batch: &mut WriteBatch<'_>, entry: &Entry, to: &DfsPath) -> Result<()> {
+    let Some(file) = find(batch, entry)? else {
+        return Ok(());
+    };
+    let row = encode(&forward(file, Place::Renamed(to.clone())));
+    leases::set(batch, key_of(entry), Some(row), None)
+}
+
+/// Returns the record that tells the holders, until their leases would end, where their file is.
+pub(super) fn forward(file: LockedFile, place: Place) -> LockedFile {
+    let mut holders = file.holders;
+    holders.iter_mut().for_each(|holder| holder.ranges.clear());
+    LockedFile { place, holders }
+}
+
+/// Returns a hash of the advisory locks at and below an entry; 0 if there are none.
+pub(crate) fn hash_below(batch: &mut WriteBatch<'_>, entry: &Entry) -> Result<u64> {
+    let rows = match *entry {
+        Entry::Dir { inode, .. } => leases::rows_below(batch, keys::RANGE_LOCKS, inode)?,
+        Entry::File { .. } | Entry::Mount { .. } => {
+            let key = key_of(entry);
+            Vec::from_iter(batch.get(&key)?.map(|row| (key, row)))
+        }
+    };
+    let hashes = rows.iter().map(|(key, row)| record_hash(key, row));
+    Ok(hashes.fold(0, u64::wrapping_add))
+}
+
+/// Returns the first range of another lease that is in the way of a request, as `F_GETLK` does.
+pub(crate) fn conflict(
+    holders: &[RangeHolder],
+    (user, id): (Uid, LeaseId),
+    wanted: ByteRange,
+    mode: RangeMode,
+) -> Option<LeaseInfo> {
+    let mut others = holders.iter().filter(|it| !it.lease.belongs_to(user, id));
+    others.find_map(|other| {
+        let mut ranges = other.ranges.iter();
+        let (range, held) =
+            ranges.find(|(range, held)| range.overlaps(wanted) && held.conflicts_with(mode))?;
+        Some(other.lease.info(Held::Range(*range, *held)))
+    })
+}
+
+/// Returns the number of ranges that some holders have.
+pub(crate) fn count(holders: &[RangeHolder]) -> usize {
+    holders.iter().map(|holder| holder.ranges.len()).sum()
+}
+
+/// Returns whether these can be the holders of a file that has not left the shard.
+pub(crate) fn is_valid(holders: &[RangeHolder]) -> bool {
+    let is_normal = |holder: &RangeHolder| {
+        let is_ordered = |pair: &[(ByteRange, RangeMode)]| {
+            let (end, start) = (pair[0].0.end, pair[1].0.start);
+            end < start || end == start && pair[0].1 != pair[1].1
+        };
+        let ranges = &holder.ranges;
+        !ranges.is_empty()
+            && ranges.iter().all(|(range, _)| range.start < range.end)
+            && ranges.windows(2).all(is_ordered)
+    };
+    (1..=FILE_RANGES_MAX).contains(&count(holders)) && holders.iter().all(is_normal)
+}
+
+impl RangeHolder {
+    /// Gives a range this mode, or unlocks it. Splits the ranges that it cuts, and merges those of
+    /// one mode that then touch.
+    pub(crate) fn set(&mut self, changed: ByteRange, mode: Option<RangeMode>) {
+        let mut parts = Vec::from_iter(mode.map(|mode| (changed, mode)));
+        for (ByteRange { start, end }, held) in self.ranges.drain(..) {
+            for (start, end) in [
+                (start, end.min(changed.start)),
+                (start.max(changed.end), end),
+            ] {
+                parts.extend((start < end).then_some((ByteRange { start, end }, held)));
+            }
+        }
+        parts.sort_by_key(|(range, _)| range.start);
+        for (range, mode) in parts {
+            match self.ranges.last_mut() {
+                Some((last, held)) if last.end == range.start && *held == mode => {
+                    last.end = range.end;
+                }
+                _ => self.ranges.push((range, mode)),
+            }
+        }
+    }
+}
