@@ -3,4 +3,5 @@
 mod cross_shard;
 mod depth_limit;
 mod in_doubt;
+mod leases;
 mod split;

@@ -2,11 +2,11 @@
 
 use super::records::{IDS, dir, former_child, link, page, slot_row};
 use super::values::{PAGE, extensions, file, name, time};
-use super::{golden, golden_variants};
+use super::{golden, golden_grown, golden_variants, leases};
 use crate::schema::command::{Command, MaintenanceTask, Principal, Proposal, Request};
 use crate::schema::cross_shard::{CrossShard, Incoming, Move, Participant, Remount, Role, Staging};
 use crate::schema::payload::{
-    Deletion, ExportedDir, ExportedVersion, Link, Piece, Record, SessionSlots,
+    Deletion, ExportedDir, ExportedRanges, ExportedVersion, Link, Piece, Record, SessionSlots,
 };
 use crate::schema::records::{IdRange, PageIndex};
 use crate::schema::steps::{
@@ -166,8 +166,9 @@ fn maintenance_task_encoding_is_stable() {
             deletions,
         },
         Task::ForgetChild(GroupId(1)),
+        Task::DropLeases(rows()),
     ];
-    golden_variants("tasks", tasks);
+    golden_grown("tasks", 13, tasks);
 }
 
 #[test]
@@ -204,8 +205,8 @@ fn step_encoding_is_stable() {
         TxnStep::Stage(Box::new(stage)),
         TxnStep::Discard(Staging(1)),
         TxnStep::AdoptSlots(Box::new(slots)),
-        TxnStep::Prepare(Box::new(prepare)),
-        TxnStep::Freeze(Box::new(freeze)),
+        TxnStep::Prepare(Box::new(prepare.clone())),
+        TxnStep::Freeze(Box::new(freeze.clone())),
         TxnStep::Finish {
             txn: TxnId(2),
             decision: COMMIT,
@@ -213,6 +214,8 @@ fn step_encoding_is_stable() {
         TxnStep::Resolve(TxnId(3)),
         TxnStep::Forget(TxnId(4)),
         TxnStep::Recover(Box::new(RecoveryStep::Unmount(GroupId(5)))),
+        TxnStep::PrepareWithTokens(Box::new(prepare), vec![leases::token()]),
+        TxnStep::FreezeForMerge(Box::new(freeze)),
     ];
     let recovery_steps = vec![
         RecoveryStep::Raise {
@@ -233,7 +236,7 @@ fn step_encoding_is_stable() {
         RecoveryStep::SalvageImports(TxnId(6)),
     ];
     golden_variants("recovery-steps", recovery_steps);
-    golden_variants("steps", steps);
+    golden_grown("steps", 9, steps);
     golden_variants("decisions", vec![Decision::Abort, COMMIT]);
     golden_variants(
         "roles",
@@ -279,8 +282,17 @@ fn exported_record_encoding_is_stable() {
         Record::Dir(Box::new(dir)),
         Record::Page(PageId(1), page()),
         Record::Version(Box::new(version)),
+        Record::Lock {
+            dir: Inode(1),
+            name: Some(name("n")),
+            lease: leases::LEASE,
+        },
+        Record::RangeLocks(Box::new(ExportedRanges {
+            link: link(),
+            holders: leases::holders(),
+        })),
     ];
-    golden_variants("exported-records", records);
+    golden_grown("exported-records", 3, records);
 }
 
 #[test]

@@ -4,6 +4,8 @@
 //! Adjacent fields get different values, so that swapping them changes the bytes.
 
 mod commands;
+mod history;
+mod leases;
 mod ops;
 mod records;
 mod values;
@@ -20,6 +22,16 @@ fn golden<T: Serialize + DeserializeOwned + PartialEq + Debug>(name: &str, value
 /// Like [`golden`], for one value of each variant of an enum, in order. Fails if the enum has a
 /// further variant whose fields can be zero.
 fn golden_variants<T: Serialize + DeserializeOwned + PartialEq + Debug>(name: &str, all: Vec<T>) {
+    golden_grown(name, all.len(), all);
+}
+
+/// Like [`golden_variants`], for an enum that had `first` variants in state machine version 1. The
+/// later ones get a file of their own, so that no published file changes.
+fn golden_grown<T: Serialize + DeserializeOwned + PartialEq + Debug>(
+    name: &str,
+    first: usize,
+    mut all: Vec<T>,
+) {
     for (value, index) in all.iter().zip(0..) {
         assert_eq!(codec::encode(value)[1], index, "the position of {value:?}");
     }
@@ -27,5 +39,9 @@ fn golden_variants<T: Serialize + DeserializeOwned + PartialEq + Debug>(name: &s
     next[0] = all.len() as u8;
     let missing = postcard::from_bytes::<T>(&next).ok();
     assert_eq!(missing, None, "a variant has no golden bytes");
+    let added = all.split_off(first);
     golden(name, &all);
+    if !added.is_empty() {
+        golden(&format!("{name}-v2"), &added);
+    }
 }

@@ -1,9 +1,9 @@
 //! The operations in the log, and the results in session slots.
 
-use super::golden_variants;
 use super::values::{ETAG, POLICY, S3_CHECKSUM, extents, name, time, xattrs};
+use super::{golden_grown, golden_variants, leases};
 use crate::testing::path;
-use dfs_core::error::{Invalid, Reason};
+use dfs_core::error::{Invalid, Reason, WatchEnd};
 use dfs_core::types::{
     ChunkHash, FileId, FileVersion, Gid, GroupId, Inode, Kind, OpSeq, Precondition, Replacement,
     Revision, Special, Uid, UploadId,
@@ -90,8 +90,9 @@ fn operation_encoding_is_stable() {
             precondition,
         },
         Op::Skip,
+        Op::Lease(Box::new(dfs_proto::LeaseOp::Check(leases::token()))),
     ];
-    golden_variants("ops", ops);
+    golden_grown("ops", 12, ops);
 }
 
 #[test]
@@ -174,8 +175,13 @@ fn result_encoding_is_stable() {
             chunk_bytes: 6,
         },
         Effect::Removed { trash_ms: 7 },
+        Effect::Leased {
+            fence: 8,
+            target: leases::token().target,
+            shard: GroupId(9),
+        },
     ];
-    golden_variants("effects", effects);
+    golden_grown("effects", 5, effects);
     let results: Vec<OpResult> = vec![
         Ok(OpOutput {
             etag: ETAG,
@@ -203,12 +209,53 @@ fn reason_encoding_is_stable() {
         I::Precondition,
         I::Policy,
         I::Payload,
+        I::Range,
+        I::Tokens,
+        I::LeaseInBatch,
     ];
-    golden_variants("invalid", invalid);
-    golden_variants(
+    golden_grown("invalid", 10, invalid);
+    let first = [reasons_of_operations(), reasons_of_requests()].concat();
+    golden_grown(
         "reasons",
-        [reasons_of_operations(), reasons_of_requests()].concat(),
+        first.len(),
+        [first, reasons_of_version_2()].concat(),
     );
+}
+
+fn reasons_of_version_2() -> Vec<Reason> {
+    let (holder, remaining_ms) = (Uid(2), 3);
+    vec![
+        Reason::NoSearchPermission { depth: 1 },
+        Reason::NoReadPermission,
+        Reason::NoWritePermission,
+        Reason::NoParentWritePermission,
+        Reason::StickyDir,
+        Reason::NotOwner,
+        Reason::NotOwnerOfTree,
+        Reason::NotOwnerOrRemover,
+        Reason::NameTaken,
+        Reason::NoUserXattrs,
+        Reason::OnlyOwnerPurges,
+        Reason::RateLimited,
+        Reason::Locked {
+            holder,
+            remaining_ms,
+        },
+        Reason::LockedBelow,
+        Reason::RangeLocked {
+            holder,
+            remaining_ms,
+        },
+        Reason::LeaseLost,
+        Reason::NoSuchLease,
+        Reason::InvalidTtl,
+        Reason::TooManyLeases { max: 4 },
+        Reason::OnlyAdminForcesUnlock,
+        Reason::LeasesUnsupported,
+        Reason::ReadRevoked,
+        Reason::OpenFileLost,
+        Reason::Watch(WatchEnd::Trimmed),
+    ]
 }
 
 fn reasons_of_operations() -> Vec<Reason> {

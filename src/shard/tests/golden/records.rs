@@ -233,8 +233,9 @@ fn change_row_encoding_is_stable() {
         },
         Change::Remounted,
         Change::Recovered { after: Revision(7) },
+        Change::MovedOut { to: "/to".into() },
     ];
-    golden_variants("changes", changes);
+    super::golden_grown("changes", 10, changes);
     let row = ChangeRow {
         time: ShardTime(1),
         wall: time(2),

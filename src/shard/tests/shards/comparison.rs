@@ -117,7 +117,7 @@ fn summary(results: &[OpResult]) -> Vec<Result<FileVersion, Code>> {
     results.iter().map(summary).collect()
 }
 
-fn any_path() -> impl Strategy<Value = String> {
+pub fn any_path() -> impl Strategy<Value = String> {
     let name = prop_oneof![Just("a"), Just("b"), Just("c")];
     let depth = prop_oneof![2 => Just(1), 4 => Just(2), 2 => Just(3)];
     let names = depth.prop_flat_map(move |depth| prop::collection::vec(name.clone(), depth));

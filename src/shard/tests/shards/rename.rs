@@ -88,7 +88,7 @@ fn moved_directory_keeps_all_that_users_see() {
     assert_eq!(set.describe("/a/e", true), before);
     set.check();
     let [left, arrived] = [FIRST, set.at("/a")].map(|shard| set.last_change(shard));
-    assert_eq!((left.change, left.path.as_str()), (Change::Removed, "d"));
+    assert!(matches!(left.change, Change::MovedOut { .. }) && left.path == "d");
     assert_eq!(
         (arrived.change, arrived.path.as_str()),
         (Change::Created(Kind::Dir), "e")

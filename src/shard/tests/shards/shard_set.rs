@@ -4,7 +4,7 @@
 use crate::schema::command::{ApplyOutput, Command, MaintenanceTask, Proposal, Request};
 use crate::schema::keys;
 use crate::schema::payload::SplitOff;
-use crate::schema::records::{ChangeRow, Header, decode, encode};
+use crate::schema::records::{ChangeRow, Header, encode};
 use crate::schema::steps::{TxnOutput, TxnStep};
 use crate::state::intents::WithoutIntents;
 use crate::state::subtree::SubtreeIter;
@@ -187,7 +187,7 @@ impl ShardSet {
     pub fn last_change(&self, shard: GroupId) -> ChangeRow {
         let view = self.state(shard);
         let key = keys::change(read::header(&view).unwrap().revision);
-        decode(&view.get(&key).unwrap().unwrap()).unwrap()
+        ChangeRow::decode(&view.get(&key).unwrap().unwrap()).unwrap()
     }
 
     /// Changes the header of both replicas of a shard.
@@ -278,6 +278,7 @@ impl ShardSet {
                 .found;
             let uploads = read::uploads_due(&view, None, time, all).unwrap().found;
             let released = read::released_due(&view, None, time, all).unwrap().found;
+            let leases = read::leases_due(&view, None, time, all).unwrap().found;
             for task in [
                 MaintenanceTask::Purge {
                     rows,
@@ -285,6 +286,7 @@ impl ShardSet {
                     now,
                 },
                 MaintenanceTask::DropUploads(uploads),
+                MaintenanceTask::DropLeases(leases),
                 MaintenanceTask::DropVersions(files),
                 MaintenanceTask::DropReleased {
                     rows: released,
