@@ -18,6 +18,7 @@ use dfs_proto::{AttrChanges, Body, GroupAccount, NodeInfo, Op, Removal, RingEpoc
 use dfs_root::{ClusterRecord, ShardRecord, TicketKey, TokenRecord, UserRecord};
 use dfs_shard::read;
 use dfs_shard::schema::command::{Command, MaintenanceTask, Proposal, Request};
+use dfs_shard::schema::history::{ChangeDetails, ChildMount, OwnMount};
 use dfs_shard::schema::keys;
 use dfs_shard::schema::payload::{ExportedVersion, Link, Piece, Record};
 use dfs_shard::schema::records::{
@@ -282,7 +283,7 @@ pub(crate) fn command_lists() -> Vec<Vec<u8>> {
 }
 
 /// The stored types, and what shards send each other in opaque fields.
-const DECODERS: [fn(&[u8]); 29] = [
+const DECODERS: [fn(&[u8]); 32] = [
     decode::<Header>,
     decode::<Entry>,
     decode::<DirRecord>,
@@ -312,6 +313,9 @@ const DECODERS: [fn(&[u8]); 29] = [
     decode::<RingEpoch>,
     decode::<ShardRecord>,
     decode::<StoredReplica>,
+    decode::<ChangeDetails>,
+    decode::<OwnMount>,
+    decode::<ChildMount>,
 ];
 
 fn decode<T: Serialize + DeserializeOwned + PartialEq + Debug>(bytes: &[u8]) {

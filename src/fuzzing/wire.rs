@@ -15,6 +15,7 @@ use dfs_core::types::{
     FileVersion, Gid, GroupId, Inode, Kind, LogIndex, Mac, NodeId, OpSeq, PinId, Policy, ReadLevel,
     Revision, SessionSlot, ShardIndex, ShardTime, WallTime,
 };
+use dfs_proto::watch::{Point, WatchQuery, WatchRequest, WatchScope};
 use dfs_proto::{
     Accounts, AdminRequest, ClientRequest, ClientResponse, Effect, EntryInfo, ExtentPage,
     FsckCursor, FsckPart, HandshakeRequest, HandshakeResponse, HelloResponse, JoinKind,
@@ -249,6 +250,23 @@ fn content_requests() -> Vec<ClientRequest> {
             release: false,
         },
         ClientRequest::RenewTicket(ticket),
+        ClientRequest::Watch(WatchRequest {
+            scope: WatchScope {
+                path: path("/a"),
+                recursive: true,
+            },
+            shard: GroupId(2),
+            query: WatchQuery::Position(Point::Now),
+        }),
+        ClientRequest::RenewRead(Box::new(signed(dfs_proto::OpenFile {
+            content: ticket.right,
+            id: dfs_core::types::FileId(5),
+            path: path("/a/f"),
+            seen: Some(dfs_proto::SeenAt {
+                origin: ORIGIN,
+                root_depth: 1,
+            }),
+        }))),
         ClientRequest::ForShard {
             shard: GroupId(2),
             request: codec::encode(&ClientRequest::UploadTicket(upload())).into(),

@@ -1,6 +1,7 @@
 //! Starts a node, runs it until shutdown is requested, and stops it gracefully. Called by `dfs
 //! serve`.
 
+use crate::auth::audit::event::Event;
 use crate::auth::identity::Identity as NodeIdentity;
 use crate::boot::advertise::{Advertised, advertised_address, monitor_address};
 use crate::boot::config::NodeConfig;
@@ -291,7 +292,13 @@ impl Server {
                 "leadership transfers timed out; the remaining groups will elect new leaders"
             );
         }
+        for shard in self.node.replicas.shards() {
+            shard.machine.watchers.close();
+        }
         self.endpoint.close(STOP_GRACE).await;
+        if let Err(error) = self.node.auth.audit().close().await {
+            tracing::warn!(%error, "audit records are lost");
+        }
         self.node.replicas.flush_and_compact().await?;
         self.node.storage.chunk_store().flush_index().await?;
         self.node.replicas.shutdown().await
@@ -421,7 +428,11 @@ impl Service for DeferredService {
 impl AdmissionCheck for DeferredService {
     fn admits(&self, peer: &Peer) -> std::result::Result<(), AdmissionError> {
         match self.node.get() {
-            Some(node) => node.cluster.admits(peer),
+            Some(node) => node.cluster.admits(peer).inspect_err(|rejection| {
+                if let Some(event) = Event::rejected_connection(peer, rejection) {
+                    node.auth.audit().record(&event);
+                }
+            }),
             // Admission is checked once per connection, so a peer admitted now would not be checked
             // again.
             None => match peer {
