@@ -7,7 +7,7 @@ use crate::report::Page;
 use dfs_core::error::Result;
 use dfs_core::limits::BATCH_ITEMS_MAX;
 use dfs_core::types::{DfsPath, DirTag, FileInfo, GroupId, Name, Policy, ReadLevel, Xattrs};
-use dfs_proto::{ClientRequest, ClientResponse, DeletedInfo, EntryInfo};
+use dfs_proto::{ClientRequest, ClientResponse, DeletedInfo, EntryInfo, StatTag};
 use std::collections::BTreeMap;
 
 impl Client {
@@ -17,11 +17,29 @@ impl Client {
     ///
     /// # Errors
     /// `not_found` if the path does not exist; `conflict` if an ancestor is not a directory;
+    /// `denied` if the user may not search an ancestor;
     /// `unavailable` if no suitable replica responds within the client's timeout.
     pub async fn stat(&self, path: &DfsPath, level: ReadLevel) -> Result<EntryInfo> {
         let request = |path, level| ClientRequest::Stat { path, level };
         match self.read_path(path, level, request).await? {
             ClientResponse::Stat(info) => Ok(info),
+            _ => Err(unexpected_response("attributes").at(path)),
+        }
+    }
+
+    /// Like [`Client::stat`], but returns `None` if the result still has the tag `known`, which
+    /// [`StatTag::of`] computes. Permissions are checked either way.
+    pub async fn stat_unless(
+        &self,
+        path: &DfsPath,
+        known: StatTag,
+        level: ReadLevel,
+    ) -> Result<Option<EntryInfo>> {
+        let request = |path, level| ClientRequest::StatUnless { path, known, level };
+        match self.read_path(path, level, request).await? {
+            ClientResponse::NotModified => Ok(None),
+            // An older node does not compare.
+            ClientResponse::Stat(info) => Ok(Some(info).filter(|info| StatTag::of(info) != known)),
             _ => Err(unexpected_response("attributes").at(path)),
         }
     }

@@ -24,6 +24,11 @@ use dfs_shard::{WriteBatch, apply};
 impl State {
     /// Handles a request. A lagging node still serves stale reads and reports its log index.
     pub(super) fn handle(&mut self, node: NodeId, call: ClientRequest) -> Result<ClientResponse> {
+        let is_new =
+            call.for_older_node().is_some() || matches!(call, ClientRequest::Replicas { .. });
+        if self.nodes[&node].is_old && is_new {
+            return Err(Error::usage("cannot decode the request"));
+        }
         let since = call.since();
         let response = self.dispatch(node, call);
         let Some(since) = since else {
@@ -50,6 +55,9 @@ impl State {
             return self.for_shard(node, shard, codec::decode(&request)?);
         }
         self.ensure_can_serve(node, &call)?;
+        if call.level().is_some() {
+            *self.counts.reads.entry(node).or_insert(0) += 1;
+        }
         Ok(match call {
             ClientRequest::Hello { .. } => ClientResponse::Hello(self.hello(node)),
             ClientRequest::Mutate {
@@ -72,6 +80,7 @@ impl State {
                 self.counts.acks.push(ack);
                 ClientResponse::Proofs(proofs.iter().map(|proof| self.confirm(proof)).collect())
             }
+            ClientRequest::Replicas { .. } => ClientResponse::Replicas(self.addresses()),
             ClientRequest::Gc { .. } => self.purge(GroupId::FIRST)?,
             ClientRequest::Admin(AdminRequest::SplitShard(at)) => self.split(at)?,
             ClientRequest::Admin(_) => {
@@ -234,6 +243,7 @@ impl State {
     fn ensure_can_serve(&self, node: NodeId, call: &ClientRequest) -> Result<()> {
         let level = match call {
             ClientRequest::Hello { .. }
+            | ClientRequest::Replicas { .. }
             | ClientRequest::Owners { .. }
             | ClientRequest::ReadCandidates { .. }
             | ClientRequest::Pin { .. }

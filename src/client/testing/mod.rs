@@ -80,6 +80,8 @@ pub(crate) struct Counts {
     pub(crate) chunks_got: u32,
     /// Chunk reads per node.
     pub(crate) gets: BTreeMap<NodeId, u32>,
+    /// Metadata reads that each node accepted.
+    pub(crate) reads: BTreeMap<NodeId, u32>,
     /// Requests per kind, by variant name.
     pub(crate) calls: BTreeMap<String, u32>,
     /// Dials per node.
@@ -96,6 +98,8 @@ pub(crate) struct NodeState {
     pub(crate) chunks: HashMap<ChunkHash, Bytes>,
     /// Chunks that the node knows to be corrupt.
     pub(crate) corrupt: HashSet<ChunkHash>,
+    /// The node rejects the requests that version 0.15 does not know.
+    pub(crate) is_old: bool,
     /// The node's disk is full.
     pub(crate) full: bool,
     /// The leader according to this node.

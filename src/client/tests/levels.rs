@@ -44,7 +44,9 @@ async fn far_follower_gets_no_reads() {
     let cluster = TestCluster::new(3);
     cluster.faults(|faults| faults.far_nodes = [(NodeId(2), ms(100))].into());
     let client = cluster.client(None).await;
-    assert_eq!(servers(&cluster, &client, ReadLevel::Follower).await, [3]);
+    // The leader may serve a read rather than let it wait for the far node's connection.
+    let servers = servers(&cluster, &client, ReadLevel::Follower).await;
+    assert!(servers == [3] || servers == [1, 3], "{servers:?}");
 }
 
 #[tokio::test(start_paused = true)]
