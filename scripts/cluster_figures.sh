@@ -2,11 +2,12 @@
 # Measures the cluster figures of docs/benchmarks.md with three nodes and a client on one host.
 # Prints the median, minimum and maximum of each figure.
 #
-# Usage: scripts/cluster_figures.sh [--rounds N] [--tries N] [--binary PATH] [PART...]
+# Usage: scripts/cluster_figures.sh [--rounds N] [--tries N] [--binary PATH] [--baseline PATH] [PART...]
 #
 #   --rounds N      runs of each measurement (default: 3)
 #   --tries N       runs of each fault in `gaps` and `failover` (default: 10)
 #   --binary PATH   the dfs binary (default: $DFS, else a build with the `dist` profile)
+#   --baseline PATH an older binary, 0.15 or later, whose nodes `deep` measures too
 #
 # Parts (default: all):
 #   rates     request rates and throughput, of `dfs bench` and of whole client processes
@@ -19,22 +20,26 @@
 #   across    cross-shard renames, atomic batches and creates in many shards (`dfs bench shards`)
 #   five      creates on five nodes
 #   million   renaming a directory of a million files
+#   deep      creates and stats by an ordinary user, 8 directories deep
+#   sharing   locks, watches and read levels (`dfs bench sharing`)
 #
 # Needs jq, 25 GB in $TMPDIR and 4 GB in /dev/shm.
 
 . "$(dirname "$0")/lib.sh"
 
-rounds=3 tries=10 binary='' parts=()
+rounds=3 tries=10 binary='' baseline='' parts=()
 while [ $# -gt 0 ]; do
     case $1 in
         --rounds) rounds=${2:?--rounds N}; shift 2 ;;
         --tries) tries=${2:?--tries N}; shift 2 ;;
         --binary) binary=${2:?--binary PATH}; shift 2 ;;
-        rates | listing | idle | gaps | failover | repair | shards | across | five | million) parts+=("$1"); shift ;;
+        --baseline) baseline=$(realpath -e "${2:?--baseline PATH}"); shift 2 ;;
+        rates | listing | idle | gaps | failover | repair | shards | across | five | million | deep | sharing)
+            parts+=("$1"); shift ;;
         *) usage_error ;;
     esac
 done
-[ ${#parts[@]} -gt 0 ] || parts=(rates listing idle gaps repair shards across five million)
+[ ${#parts[@]} -gt 0 ] || parts=(rates listing idle gaps repair shards across five million deep sharing)
 require jq
 set_up dist "$binary"
 export DFS_GRACE=0s
@@ -49,8 +54,9 @@ clear_memory_dir() { rm -rf "${memory_dir:?}"/*; }
 
 run_bench() { "$dfs" bench "$@" --json >"$work/bench.json"; }
 
-# bench_value PHASE FIELD: prints a field of the last `dfs bench` result, or fails.
-bench_value() { jq -e --arg phase "$1" ".[] | select(.phase == \$phase).$2" "$work/bench.json"; }
+# bench_value PHASE FIELD [NAME]: prints a field of the last `dfs bench` result, or of the one in
+# $work/NAME.json, or fails.
+bench_value() { jq -e --arg phase "$1" ".[] | select(.phase == \$phase).$2" "$work/${3:-bench}.json"; }
 
 # record_bench FIGURE PHASE FIELD
 record_bench() { record "$1" "$(bench_value "$2" "$3")"; }
@@ -348,6 +354,71 @@ measure_million() {
         record_bench "$phase, seconds" "$phase" seconds
     done
 }
+
+# --- deep ---
+
+# The client is always the binary under test, because `dfs bench` of 0.15 has no `--dir`.
+measure_deep() {
+    local phase
+    for _ in $(seq "$rounds"); do
+        if [ -n "$baseline" ]; then
+            run_deep_bench "$baseline"
+            mv "$work/bench.json" "$work/baseline.json"
+        fi
+        run_deep_bench "$dfs"
+        for phase in create "stat, linearizable"; do
+            record_bench "8 deep: $phase, per second" "$phase" per_second
+            [ -n "$baseline" ] || continue
+            record "8 deep: $phase, ratio to the baseline" \
+                "$(calculate "$(bench_value "$phase" per_second) / $(bench_value "$phase" per_second baseline)")"
+        done
+    done
+}
+
+# run_deep_bench BINARY: runs `dfs bench meta` as an ordinary user, on new nodes of that binary.
+run_deep_bench() {
+    local dir=/1/2/3/4/5 # `dfs bench meta` adds three levels.
+    dfs=$1 new_cluster
+    "$1" login "${node_address[1]}" --token "$("$1" token create -q --user ann)" --identity "$work/.config/ann" >/dev/null
+    "$1" mkdir -p "$dir"
+    "$1" chown ann "$dir"
+    if [ "$1" = "$dfs" ]; then
+        # A shard checks permissions only once it knows that all nodes do.
+        "$dfs" mkdir --mode 700 /private
+        poll 60 0.1 is_denied_to_ann ls /private || fail "permissions are not checked"
+    fi
+    run_bench meta --identity "$work/.config/ann" --dir "$dir" --clients 128 --duration 5s
+}
+
+# is_denied_to_ann ARGUMENT...
+is_denied_to_ann() {
+    local status=0
+    "$dfs" --identity "$work/.config/ann" "$@" >/dev/null 2>&1 || status=$?
+    [ "$status" = 5 ]
+}
+
+# --- sharing ---
+
+measure_sharing() {
+    local level
+    for _ in $(seq "$rounds"); do
+        new_cluster
+        run_bench sharing --clients 64 --files 200000 --duration 5s
+        record_bench "sharing: create 1 KiB, 64 clients, per second" create per_second
+        record_ratio "sharing: lock and unlock, ratio to creates" "lock and unlock" create per_second
+        record_bench "sharing: change to watcher, median ms" "change to watcher" latency.p50_ms
+        record_ratio "sharing: change to watcher, ratio to the median of one create" \
+            "change to watcher" "create, 1 client" latency.p50_ms
+        record_ratio "sharing: creates with 1,010 watchers, ratio to none" "create, watched" create per_second
+        record_bench "sharing: reading watchers behind at the end, seconds" "watchers catch up" seconds
+        for level in follower bounded; do
+            record_ratio "sharing: $level stats, ratio to the leader's" "stat, $level" "stat, linearizable" per_second
+        done
+    done
+}
+
+# record_ratio FIGURE PHASE OTHER-PHASE FIELD
+record_ratio() { record "$1" "$(calculate "$(bench_value "$2" "$4") / $(bench_value "$3" "$4")")"; }
 
 for part in "${parts[@]}"; do
     echo "measuring: $part" >&2

@@ -6,14 +6,15 @@
 //! response, including retries; a failed request ends the benchmark with its error. The removed
 //! files occupy space until the cluster's grace period expires (`dfs gc --now` frees it at once).
 //!
-//! `data`, `meta` and `shards` are the workloads, which `options` selects. `measure` runs and times
-//! one phase, and `work_dirs` removes what the workloads created.
+//! `data`, `meta`, `shards` and `sharing` are the workloads, which `options` selects. `measure` runs
+//! and times one phase, and `work_dirs` removes what the workloads created.
 
 mod data;
 mod measure;
 mod meta;
 mod options;
 mod shards;
+mod sharing;
 mod work_dirs;
 
 pub use measure::{Measurement, Percentiles};
@@ -22,7 +23,7 @@ pub use options::{BenchOptions, Workload};
 use crate::work_dirs::{WorkDirs, clean_up, subdirectory, with_leftovers};
 use dfs_client::{Client, OpIds};
 use dfs_core::error::{Code, Error, Result};
-use dfs_core::types::{DfsPath, Name};
+use dfs_core::types::Name;
 use dfs_env::Env;
 
 /// Runs a workload until it completes or `stop` resolves, and returns one result per phase, in the
@@ -39,7 +40,7 @@ pub async fn run(
 ) -> Result<Vec<Measurement>> {
     let name = format!("dfs-bench-{:016x}", env.rng.u64());
     let dirs = WorkDirs {
-        top: DfsPath::root().join(&Name::parse(&name)?)?,
+        top: options.dir.join(&Name::parse(&name)?)?,
         scratch: options.scratch.join(&name),
     };
     // Not cancellable: a cancelled mkdir could still be applied after the cleanup.
@@ -64,6 +65,9 @@ async fn run_phases(
     let mut measured = Vec::new();
     if options.workload == Workload::Shards {
         return shards::run(env, client, options, &dirs.top).await;
+    }
+    if options.workload == Workload::Sharing {
+        return sharing::run(env, client, options, &dirs.top).await;
     }
     if options.workload != Workload::Data {
         let names = subdirectory(client, &dirs.top, "names").await?;

@@ -68,6 +68,17 @@ impl Measurement {
     }
 }
 
+impl Percentiles {
+    /// Computes the percentiles of these times.
+    pub(crate) fn of(times: &[Duration]) -> Percentiles {
+        let mut micros = Histogram::new_with_bounds(1, LATENCY_US_MAX, 3).expect("fixed bounds");
+        for time in times {
+            micros.saturating_record((time.as_micros() as u64).max(1));
+        }
+        percentiles(&micros)
+    }
+}
+
 /// Limits and concurrency of one phase.
 #[derive(Clone, Copy)]
 pub(crate) struct PhaseLimits {

@@ -7,6 +7,7 @@ use crate::support::signals::stop_signal;
 use clap::ValueEnum;
 use dfs_bench::{BenchOptions, Measurement, Workload};
 use dfs_core::config::units::{parse_duration, parse_size};
+use dfs_core::types::DfsPath;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -27,19 +28,19 @@ dfs bench data --size 4GiB";
 #[derive(clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub struct Args {
-    /// Workload: file contents (data), metadata operations (meta), both (mixed), or operations
-    /// across shards (shards; administrators only)
+    /// Workload: file contents (data), metadata operations (meta), both (mixed), operations
+    /// across shards (shards; administrators only), or locks, watches and read levels (sharing)
     #[arg(value_enum, default_value = "mixed")]
     workload: WorkloadArg,
-    /// File size: of the large file in `data` [default: 1GiB], of each file in `meta` [default:
-    /// 1KiB], of the files created in `shards` [default: 0]
+    /// File size: of the large file in `data` [default: 1GiB], of each file in `meta` and
+    /// `sharing` [default: 1KiB], of the files created in `shards` [default: 0]
     #[arg(long, value_name = "SIZE", value_parser = parse_size)]
     size: Option<u64>,
     /// Number of files: in `meta` [default: 100000], in the tree of `data` and the large directory
-    /// of `shards` [default: 20000]
+    /// of `shards` [default: 20000], in each phase of `sharing` [default: 30000]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
     files: Option<u64>,
-    /// Number of concurrent requests [default: 128 for `meta`, 16 for `data`, 64 for `shards`]
+    /// Number of concurrent requests [default: 128 for `meta`, 16 for `data`, 64 for the others]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=4096))]
     clients: Option<u32>,
     /// Stop each phase after this time, such as 30s
@@ -48,6 +49,9 @@ pub struct Args {
     /// In `meta`, put all files in one directory instead of one directory per client
     #[arg(long)]
     one_directory: bool,
+    /// Remote directory in which the benchmark creates its own; you must be able to write there
+    #[arg(long, value_name = "PATH", default_value = "/")]
+    dir: String,
     /// Directory for temporary local files [default: the system's temporary directory]
     #[arg(long, value_name = "DIR")]
     scratch: Option<PathBuf>,
@@ -59,6 +63,7 @@ enum WorkloadArg {
     Meta,
     Mixed,
     Shards,
+    Sharing,
 }
 
 pub async fn run(args: Args, cx: &Context) -> Outcome {
@@ -68,12 +73,14 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
             WorkloadArg::Meta => Workload::Meta,
             WorkloadArg::Mixed => Workload::Mixed,
             WorkloadArg::Shards => Workload::Shards,
+            WorkloadArg::Sharing => Workload::Sharing,
         },
         size: args.size,
         files: args.files,
         clients: args.clients.map(|clients| clients as usize),
         duration: args.duration,
         one_directory: args.one_directory,
+        dir: DfsPath::parse(&args.dir)?,
         scratch: args.scratch.unwrap_or_else(std::env::temp_dir),
     };
     let stop = stop_signal();
