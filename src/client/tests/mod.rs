@@ -2,6 +2,7 @@
 
 pub(crate) mod exactly_once;
 pub(crate) mod leaders;
+mod levels;
 pub(crate) mod owners;
 mod quorum;
 mod writes;
