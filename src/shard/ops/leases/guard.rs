@@ -159,10 +159,11 @@ fn check_name(
     for token in caller.tokens {
         let is_named = |lease: &Lease| lease.is_named_by(caller.user.uid, token);
         let is_lost = match token.target {
+            LeaseTarget::Lock { .. } if !covers(token) => false,
             LeaseTarget::Lock { .. } => {
                 let is_held = lock.as_ref().is_some_and(is_named);
                 has_token |= is_held;
-                !is_held && covers(token)
+                !is_held
             }
             LeaseTarget::Ranges(file) => match entry_at(batch, location)? {
                 Some(entry) if entry.id() == file => {
