@@ -149,6 +149,20 @@ pub const PINS_MAX: u64 = 100_000;
 /// Lifetime of tickets and chunk proofs, in cluster time.
 pub const TICKET_TTL_MS: u64 = 15 * 60_000;
 
+// --- leases ---
+
+/// Shortest TTL of a lease. A shorter one would end during an ordinary change of leader.
+pub const LEASE_TTL_MS_MIN: u64 = 1_000;
+/// Longest TTL of a lease, and so the longest time for which a dead holder blocks others.
+pub const LEASE_TTL_MS_MAX: u64 = 24 * 3_600_000;
+/// Leases in one shard; a user may hold a quarter. Each byte range counts as one. A split reads
+/// them all in one step.
+pub const LEASES_MAX: u64 = 100_000;
+/// Locked byte ranges of one file. They share a record of at most 80 KiB.
+pub const FILE_RANGES_MAX: usize = 1_024;
+/// Lock tokens in one request. Each is compared with each operation.
+pub const REQUEST_TOKENS_MAX: usize = 16;
+
 // --- transfers ---
 
 /// Default bytes in flight per upload or download.

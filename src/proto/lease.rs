@@ -1,7 +1,6 @@
 //! Locks and advisory byte-range locks: their operations and tokens. Shards store these in their
 //! logs: append variants, never reorder. `docs/design/locks.md` has the rules.
 
-use crate::reply::{Effect, OpOutput};
 use dfs_core::error::{Error, Result};
 use dfs_core::types::{DfsPath, Extension, FileId, GroupId, LeaseId, ShardTime, Uid};
 use serde::{Deserialize, Serialize};
@@ -159,24 +158,6 @@ impl LeaseOp {
     /// path, rather than to the shard that has the path's last name.
     pub fn enters_dir(&self) -> bool {
         self.scope() == Some(LockScope::Entries)
-    }
-
-    /// Returns the token of the lease that the caller holds after this output, if any.
-    pub fn token(&self, output: &OpOutput) -> Option<LockToken> {
-        let Effect::Leased { fence, target, .. } = output.effect else {
-            return None;
-        };
-        let id = match self {
-            LeaseOp::Acquire { id, .. } | LeaseOp::SetRange { id, .. } => *id,
-            LeaseOp::Renew { token, .. } => token.id,
-            LeaseOp::Release(_) | LeaseOp::ForceRelease { .. } | LeaseOp::Check(_) => return None,
-        };
-        Some(LockToken {
-            path: self.path().clone(),
-            target,
-            id,
-            fence,
-        })
     }
 }
 

@@ -1,5 +1,6 @@
 //! The result of each operation of a request. Shards store these in their session slots.
 
+use crate::lease::{LeaseOp, LeaseTarget, LockToken};
 use crate::op::Op;
 use dfs_core::error::{Error, Reason};
 use dfs_core::types::{DfsPath, ETag, GroupId, Inode, Revision};
@@ -42,6 +43,33 @@ pub enum Effect {
         /// How long the entry can be undeleted, in milliseconds.
         trash_ms: u64,
     },
+    /// The caller holds a lease; see [`LeaseOp::token`].
+    Leased {
+        fence: u64,
+        target: LeaseTarget,
+        /// The shard that has the lease now.
+        shard: GroupId,
+    },
+}
+
+impl LeaseOp {
+    /// Returns the token of the lease that the caller holds after this output, if any.
+    pub fn token(&self, output: &OpOutput) -> Option<LockToken> {
+        let Effect::Leased { fence, target, .. } = output.effect else {
+            return None;
+        };
+        let id = match self {
+            LeaseOp::Acquire { id, .. } | LeaseOp::SetRange { id, .. } => *id,
+            LeaseOp::Renew { token, .. } => token.id,
+            LeaseOp::Release(_) | LeaseOp::ForceRelease { .. } | LeaseOp::Check(_) => return None,
+        };
+        Some(LockToken {
+            path: self.path().clone(),
+            target,
+            id,
+            fence,
+        })
+    }
 }
 
 /// A state of a shard. A record that the shard had then is now in that shard, or in one that was

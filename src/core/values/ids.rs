@@ -246,6 +246,10 @@ bytes_id! {
     PinId(16)
 }
 bytes_id! {
+    /// The secret part of a lock token, chosen randomly by the client.
+    LeaseId(16)
+}
+bytes_id! {
     /// A truncated keyed BLAKE3 hash that authenticates a ticket.
     Mac(16)
 }

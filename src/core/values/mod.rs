@@ -29,8 +29,8 @@ pub use extent::{ChunkId, ChunkRange, Extent, PageRef, Redundancy};
 pub use file::{Content, Device, FileInfo, Pages, Special};
 pub use ids::{
     BlobId, CaPin, ChunkHash, ClusterId, ClusterIncarnation, DirVersion, Epoch, FileId,
-    FileVersion, Gid, GroupId, Inode, Keyspace, LogIndex, Mac, NodeId, OpSeq, PageId, PinId,
-    ReplicaId, Revision, SessionId, SessionSlot, ShardTime, TxnId, Uid, UploadId, WallTime,
+    FileVersion, Gid, GroupId, Inode, Keyspace, LeaseId, LogIndex, Mac, NodeId, OpSeq, PageId,
+    PinId, ReplicaId, Revision, SessionId, SessionSlot, ShardTime, TxnId, Uid, UploadId, WallTime,
 };
 pub use levels::{Ack, ReadLevel, ShardIndex};
 pub use policy::{Chunking, Compression, OverwriteRule, Policy, Quota, Settings};

@@ -26,6 +26,7 @@ pub(crate) enum Expiring {
     },
     Uploads,
     Pins,
+    Leases,
     Released,
 }
 
@@ -37,6 +38,7 @@ impl Expiring {
             Expiring::Deletions { now } => MaintenanceTask::Purge { rows, records, now },
             Expiring::Uploads => MaintenanceTask::DropUploads(rows),
             Expiring::Pins => MaintenanceTask::DropPins(rows),
+            Expiring::Leases => MaintenanceTask::DropLeases(rows),
             Expiring::Released => MaintenanceTask::DropReleased { rows, records },
         }
     }
@@ -47,6 +49,7 @@ impl Expiring {
             Expiring::Deletions { now } => read::deletions_due(view, from, time, now, limit),
             Expiring::Uploads => read::uploads_due(view, from, time, limit),
             Expiring::Pins => read::pins_due(view, from, time, limit),
+            Expiring::Leases => read::leases_due(view, from, time, limit),
             Expiring::Released => read::released_due(view, from, time, limit),
         }
     }

@@ -4,7 +4,6 @@ use crate::ops::leases::{blocker, lock_on};
 use crate::schema::command::MaintenanceTask;
 use crate::schema::keys;
 use crate::schema::records::encode;
-use crate::state::leases::USER_LEASES_MAX;
 use crate::testing::{
     TestShard, admin, ann, bob, mkdir, mkdir_all, path, put, remove, rename, set_attrs, set_policy,
     undelete,
@@ -25,6 +24,8 @@ const LOCKED: Reason = Reason::Locked {
     holder: dfs_core::types::Uid(1_000),
     remaining_ms: TTL,
 };
+
+const USER_LEASES_MAX: u64 = dfs_core::limits::LEASES_MAX / 4;
 
 /// Returns a shard with the files `/d/f` and `/other`.
 fn tree() -> TestShard {

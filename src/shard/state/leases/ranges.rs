@@ -4,7 +4,7 @@
 use crate::schema::keys;
 use crate::schema::leases::{LockedFile, Place, RangeHolder};
 use crate::schema::records::{Entry, decode, encode};
-use crate::state::leases;
+use crate::state::leases::table;
 use crate::state::resolve::EntryLocation;
 use crate::state::write_batch::WriteBatch;
 use bytes::Bytes;
@@ -47,7 +47,7 @@ pub(crate) fn store(
     let (dir, name) = (location.parent, location.name.clone());
     let place = Place::Here { dir, name };
     let row = (!holders.is_empty()).then(|| encode(&LockedFile { place, holders }));
-    leases::set(batch, key_of(entry), row, None)
+    table::set(batch, key_of(entry), row, None)
 }
 
 /// Notes the new name of an entry, if it is a file with advisory locks.
@@ -68,7 +68,7 @@ pub(crate) fn leave(batch: &mut WriteBatch<'_>, entry: &Entry, to: &DfsPath) -> 
         return Ok(());
     };
     let row = encode(&forward(file, Place::Renamed(to.clone())));
-    leases::set(batch, key_of(entry), Some(row), None)
+    table::set(batch, key_of(entry), Some(row), None)
 }
 
 /// Returns the record that tells the holders, until their leases would end, where their file is.
@@ -81,7 +81,7 @@ pub(super) fn forward(file: LockedFile, place: Place) -> LockedFile {
 /// Returns a hash of the advisory locks at and below an entry; 0 if there are none.
 pub(crate) fn hash_below(batch: &mut WriteBatch<'_>, entry: &Entry) -> Result<u64> {
     let rows = match *entry {
-        Entry::Dir { inode, .. } => leases::rows_below(batch, keys::RANGE_LOCKS, inode)?,
+        Entry::Dir { inode, .. } => table::rows_below(batch, keys::RANGE_LOCKS, inode)?,
         Entry::File { .. } | Entry::Mount { .. } => {
             let key = key_of(entry);
             Vec::from_iter(batch.get(&key)?.map(|row| (key, row)))
