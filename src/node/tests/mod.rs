@@ -2,6 +2,7 @@
 //! metadata store, chunk store, groups and request handlers run on a disk that loses power, fails
 //! and fills up. One `TestProcess` is one run of the process.
 
+mod access_keys;
 mod accounts;
 mod disk;
 mod embedded;
