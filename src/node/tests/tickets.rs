@@ -345,25 +345,27 @@ fn a_renewal_checks_permission_after_any_moves_between_shards() {
     run(async {
         let mut ann = start(13).await;
         let (_, first) = opened_by_bob(&mut ann).await;
-        // The oldest ticket has to follow all moves so far.
-        let assert_checked_at = async |ann: &mut User, at: &str, ops| {
-            let (_, newest) = renewal_after(ann, &first, ops).await.unwrap();
+        let assert_checked_at = async |ann: &mut User, old: &RenewalTicket, at: &str, ops| {
+            let (_, newest) = renewal_after(ann, old, ops).await.unwrap();
             assert_eq!(newest.right.path, path(at));
             let top = &at[..2];
             for (entry, open) in [(at, 0o644), (top, 0o755)] {
-                for (ticket, ops) in [(&first, vec![chmod(entry, 0o700)]), (&newest, Vec::new())] {
+                for (ticket, ops) in [(old, vec![chmod(entry, 0o700)]), (&newest, Vec::new())] {
                     let denied = renewal_after(ann, ticket, ops).await.unwrap_err();
                     assert!(denied.is(Reason::ReadRevoked), "{entry}: {denied}");
                 }
                 ann.change(chmod(entry, open)).await;
             }
+            newest
         };
-        assert_checked_at(&mut ann, FILE, Vec::new()).await;
+        assert_checked_at(&mut ann, &first, FILE, Vec::new()).await;
         let moves = vec![rename("/a/d", "/b/d"), rename("/b/d/f", "/b/d/g")];
-        assert_checked_at(&mut ann, "/b/d/g", moves).await;
+        let in_b = assert_checked_at(&mut ann, &first, "/b/d/g", moves).await;
         let moves = vec![rename("/b/d/g", "/b/d/h"), rename("/b", "/c")];
-        assert_checked_at(&mut ann, "/c/d/h", moves).await;
-        let (_, in_c) = renewal_after(&mut ann, &first, Vec::new()).await.unwrap();
+        let in_c = assert_checked_at(&mut ann, &in_b, "/c/d/h", moves).await;
+        // `/b` leads to the first shard again, whose rows show the directory's creation.
+        let lost = renewal_after(&mut ann, &first, Vec::new()).await;
+        assert!(lost.unwrap_err().is(Reason::OpenFileLost));
         ann.split("/c/d").await;
         let moves = vec![rename("/c/d/h", "/c/d/i")];
         let (_, in_d) = renewal_after(&mut ann, &in_c, moves).await.unwrap();

@@ -23,7 +23,7 @@ use crate::state::permission::{READ, SEARCH};
 use crate::state::resolve::strip_shard_prefix;
 use crate::state::versions;
 use dfs_core::error::{Code, Error, Reason, Result};
-use dfs_core::types::{DfsPath, FileId, GroupId, Inode, Revision, Timestamp, WallTime};
+use dfs_core::types::{DfsPath, FileId, GroupId, Inode, Revision, Timestamp, TxnId, WallTime};
 use dfs_proto::{OpenFile, Origin, SeenAt};
 use dfs_store::KeyspaceRead;
 use serde::{Deserialize, Serialize};
@@ -58,8 +58,9 @@ struct Arrival {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 enum Arrived {
-    /// The file or an ancestor, by a rename.
-    Entry(FileId),
+    /// The file or an ancestor, by a rename in this transaction. The id alone would also match the
+    /// entry's creation, in a shard that had it earlier.
+    Entry(FileId, Option<TxnId>),
     /// The tree of a shard that has lost its path. It was merged if it has arrived, else removed.
     Shard(GroupId),
 }
@@ -91,7 +92,7 @@ impl Trace {
     /// Goes on after [`Trace::shard`] was destroyed: it may have been merged into its parent.
     pub fn without_shard(mut self) -> Trace {
         self.arrival = Some(Arrival {
-            of: Arrived::Entry(self.file.id),
+            of: Arrived::Entry(self.file.id, None),
             rest: String::new(),
             wall: Timestamp::default(),
             upto: Some(Revision(0)),
@@ -222,10 +223,10 @@ fn follow(
                 return trace.removed();
             }
             (Change::MovedOut { to }, Some(rest)) => {
-                return trace.departed(Arrived::Entry(row.id), to, rest, row.wall);
+                return trace.departed(Arrived::Entry(row.id, row.txn), to, rest, row.wall);
             }
             (Change::Exchanged { with, other }, Some(rest)) if with.starts_with('/') => {
-                return trace.departed(Arrived::Entry(*other), with, rest, row.wall);
+                return trace.departed(Arrived::Entry(*other, row.txn), with, rest, row.wall);
             }
             (Change::Exchanged { with, .. }, Some(rest)) => {
                 trace.file.path = joined(&absolute(with), rest)?;
@@ -247,7 +248,7 @@ fn follow(
     Ok(Traced::Next(trace))
 }
 
-/// Reads some more rows, from the newest back, for the last arrival of an entry.
+/// Reads some more rows, from the newest back, for the arrival of an entry.
 fn find_arrival(
     view: &dyn KeyspaceRead,
     header: &Header,
@@ -261,7 +262,9 @@ fn find_arrival(
     let mut has_ended = after == header.changes_trimmed;
     for (revision, row) in rows_after(view, after, upto)?.into_iter().rev() {
         let has_arrived = match (&row.change, arrival.of) {
-            (Change::Created(_) | Change::Exchanged { .. }, Arrived::Entry(id)) => row.id == id,
+            (Change::Created(_) | Change::Exchanged { .. }, Arrived::Entry(id, txn)) => {
+                row.id == id && txn.is_some() && row.txn == txn
+            }
             (Change::Merged { shard, .. }, Arrived::Shard(left)) => *shard == left,
             _ => false,
         };
@@ -274,7 +277,7 @@ fn find_arrival(
         has_ended |= row.wall.wall_time().0 < earliest.0;
     }
     match (has_ended, arrival.of) {
-        (true, Arrived::Entry(_)) => Err(Reason::OpenFileLost.into()),
+        (true, Arrived::Entry(..)) => Err(Reason::OpenFileLost.into()),
         (true, Arrived::Shard(_)) => trace.removed(),
         (false, _) => {
             arrival.upto = Some(after);
