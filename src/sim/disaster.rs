@@ -12,7 +12,7 @@ use dfs_client::Client;
 use dfs_core::error::{Error, Result};
 use dfs_core::limits::COPIES;
 use dfs_core::types::{GroupId, NodeId};
-use dfs_proto::RecoveryRequest;
+use dfs_proto::{AdminRequest, RecoveryRequest};
 use futures::future::join_all;
 use parking_lot::Mutex;
 use rand::rngs::StdRng;
@@ -50,6 +50,7 @@ impl Run {
         let issued = Issued::default();
         (issued.0.lock()).extend(before.values().map(|(etag, _)| *etag));
 
+        self.spread_leaders()?;
         let lost = self.lose_quorum(&issued)?;
         self.recover(&lost)?;
         self.recorder.checked("recoveries");
@@ -75,6 +76,24 @@ impl Run {
         invariants::replicas::check(self);
         invariants::links::check(self);
         Ok(())
+    }
+
+    /// Gives each shard a random leader. A new shard has that of its parent, and shards with the
+    /// same leader would lose their entries from the same moment on.
+    fn spread_leaders(&mut self) -> Result<()> {
+        let mut transfers = Vec::new();
+        for replica in self.cluster.replica_statuses() {
+            let (shard, voters) = (replica.status.group, replica.status.voters);
+            if replica.is_leader && shard != GroupId::ROOT {
+                let to = voters[self.rng.random_range(0..voters.len())].1;
+                transfers.push(AdminRequest::TransferShard { shard, to });
+            }
+        }
+        self.task("spreading the leaders", |client| async move {
+            // Ignore errors: any leader will do.
+            join_all(transfers.into_iter().map(|it| client.admin(it))).await;
+            Ok(())
+        })
     }
 
     /// Cuts the lost nodes off from each survivor at a time of its own, so that the groups lose

@@ -89,10 +89,10 @@ async fn toggle_shard(client: &Client, at: DfsPath, split: bool) {
 pub async fn work(client: Client, issued: Issued, item: usize, seed: u64) {
     let (mut rng, mut at) = (StdRng::seed_from_u64(seed), item);
     for step in 0.. {
-        match rng.random_range(0..12) {
+        match rng.random_range(0..30) {
             0 => toggle_shard(&client, dir(at), rng.random()).await,
             1 => toggle_shard(&client, item_in(item, at), rng.random()).await,
-            choice @ 2..6 => {
+            choice @ 2..10 => {
                 let name = match choice % 2 {
                     0 => HOT.to_owned(),
                     _ => format!("new{item}-{step}"),
