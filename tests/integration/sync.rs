@@ -378,6 +378,7 @@ async fn what_is_written_before_its_directory_is_listed_is_left_alone() {
                 return;
             }
             // File times come from a clock that lags, and the sync rounds its start to milliseconds.
+            #[allow(clippy::disallowed_methods)] // compared with the times of real files
             let began = SystemTime::now() + Duration::from_millis(2);
             until(HEALTHY_WITHIN, "file times are after the start", || {
                 let probe = fs::metadata(node.write("clock", b"x")).unwrap();
