@@ -55,7 +55,7 @@ fn a_lost_chunk_file_is_reported_and_repaired_by_a_put() {
 
 /// After a split, both shards see each other's records.
 #[test]
-fn fsck_names_a_file_of_a_nested_shard_once() {
+fn fsck_names_a_file_of_a_child_shard_once() {
     let mut node = Node::start();
     node.write("a", &bytes(1, 2_000_000));
     node.dfs(&["put", "a", "/dir/"]).ok();
