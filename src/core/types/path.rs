@@ -7,19 +7,23 @@ use std::fmt;
 
 /// One component of a path: 1 to 255 bytes of UTF-8 without `/` and NUL, not `.` or `..`.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-#[serde(try_from = "String", into = "String")]
+#[serde(try_from = "String")]
 pub struct Name(Box<str>);
 
 impl Name {
     /// Validates a name; the error is `usage`.
     pub fn parse(text: &str) -> Result<Name> {
+        Name::validate(text).map(|()| Name(text.into()))
+    }
+
+    fn validate(text: &str) -> Result<()> {
         let why = match text {
             "" => "the name is empty",
             "." | ".." => "`.` and `..` are not names here",
             _ if text.len() > NAME_BYTES_MAX => "the name is longer than 255 bytes",
             _ if text.contains('/') => "a name cannot contain `/`",
             _ if text.contains('\0') => "a name cannot contain NUL",
-            _ => return Ok(Name(text.into())),
+            _ => return Ok(()),
         };
         Err(Error::usage(format!("bad name ({why})")).hint("use another name"))
     }
@@ -33,7 +37,7 @@ impl Name {
 impl TryFrom<String> for Name {
     type Error = Error;
     fn try_from(text: String) -> Result<Name> {
-        Name::parse(&text)
+        Name::validate(&text).map(|()| Name(text.into()))
     }
 }
 
@@ -52,7 +56,7 @@ impl fmt::Display for Name {
 /// A normalised absolute path: `/` alone, or names each preceded by a single `/`. At most 4,096
 /// bytes and 255 names. Ordered as text.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-#[serde(try_from = "String", into = "String")]
+#[serde(try_from = "String")]
 pub struct DfsPath(Box<str>);
 
 impl DfsPath {
@@ -64,6 +68,10 @@ impl DfsPath {
     /// Parses user input. Drops repeated and trailing slashes. Rejects `.` and `..`, so that the
     /// meaning of a remote path does not depend on the contents of the tree.
     pub fn parse(text: &str) -> Result<DfsPath> {
+        DfsPath::try_from(text.to_owned())
+    }
+
+    fn validate(text: &str) -> Result<()> {
         let reject = |why: &str, hint: &str| {
             // Truncate the path so that a huge one does not fill the screen.
             let shown: String = text.chars().take(120).collect();
@@ -80,21 +88,15 @@ impl DfsPath {
         if text.len() > PATH_BYTES_MAX {
             return reject("longer than 4,096 bytes", "use a shorter path");
         }
-        let mut out = String::with_capacity(text.len());
         let mut depth = 0;
-        for part in text.split('/').filter(|part| !part.is_empty()) {
-            Name::parse(part).map_err(|e| e.at(text.chars().take(120).collect::<String>()))?;
-            out.push('/');
-            out.push_str(part);
+        for part in components(text) {
+            Name::validate(part).map_err(|e| e.at(text.chars().take(120).collect::<String>()))?;
             depth += 1;
         }
         if depth > DEPTH_MAX {
             return reject("more than 255 directories deep", "use a flatter tree");
         }
-        if out.is_empty() {
-            out.push('/');
-        }
-        Ok(DfsPath(out.into()))
+        Ok(())
     }
 
     /// Returns the text.
@@ -109,15 +111,12 @@ impl DfsPath {
 
     /// Returns the names from the root down; none for `/`.
     pub fn names(&self) -> impl DoubleEndedIterator<Item = Name> + '_ {
-        self.0[1..]
-            .split('/')
-            .filter(|part| !part.is_empty())
-            .map(|part| Name(part.into()))
+        components(&self.0).map(|part| Name(part.into()))
     }
 
     /// Returns the number of names; 0 for `/`.
     pub fn depth(&self) -> usize {
-        self.names().count()
+        components(&self.0).count()
     }
 
     /// Returns the last name; `None` for `/`.
@@ -144,7 +143,7 @@ impl DfsPath {
     /// `usage` if the result would be too long or too deep.
     pub fn join(&self, name: &Name) -> Result<DfsPath> {
         let head = if self.is_root() { "" } else { &self.0 };
-        DfsPath::parse(&format!("{head}/{name}"))
+        DfsPath::try_from([head, "/", name.as_str()].concat())
     }
 
     /// Returns whether this path is `ancestor` or one of its descendants.
@@ -160,8 +159,17 @@ impl DfsPath {
 impl TryFrom<String> for DfsPath {
     type Error = Error;
     fn try_from(text: String) -> Result<DfsPath> {
-        DfsPath::parse(&text)
+        DfsPath::validate(&text)?;
+        if !text.ends_with('/') && !text.contains("//") {
+            return Ok(DfsPath(text.into()));
+        }
+        let names: Vec<&str> = components(&text).collect();
+        Ok(DfsPath(format!("/{}", names.join("/")).into()))
     }
+}
+
+fn components(path: &str) -> impl DoubleEndedIterator<Item = &str> {
+    path.split('/').filter(|part| !part.is_empty())
 }
 
 impl From<DfsPath> for String {

@@ -1,6 +1,6 @@
 //! Read views: one consistent state of a replica, merged from the memtables and the KV engine.
 
-use crate::meta::keys::engine_key;
+use crate::meta::keys::lookup_key;
 use crate::meta::memtable::SharedMemtable;
 use crate::meta::replicas::ReplicaKeyspaces;
 use crate::{KeyspaceRead, VisitRecord, record};
@@ -148,7 +148,7 @@ fn strip_checksum(stored: &Bytes) -> Bytes {
 
 impl KeyspaceRead for ReadView {
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>> {
-        let full = engine_key(self.keyspaces.keyspace_of(key), key);
+        let full = lookup_key(self.keyspaces.keyspace_of(key), key);
         for memtable in self.memtables() {
             if let Some(found) = memtable.read().get(&full, self.sequence) {
                 return Ok(found.as_ref().map(strip_checksum));
