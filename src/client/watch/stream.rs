@@ -20,7 +20,7 @@ const WAIT_MS_MAX: u32 = 5_000;
 /// After a page with this many changes, the next poll is sent only after `BUSY_PAUSE`. A busy shard
 /// thus sends a few large pages instead of one for each log entry.
 const BUSY_CHANGES: usize = 16;
-const BUSY_PAUSE: Duration = Duration::from_millis(2);
+const BUSY_PAUSE: Duration = Duration::from_millis(20);
 /// How long the other half of a rename may take before all shards are asked to catch up.
 const CATCH_UP_DELAY: Duration = Duration::from_millis(10);
 
