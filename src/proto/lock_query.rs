@@ -26,6 +26,8 @@ pub enum LockQuery {
         file: FileId,
         id: LeaseId,
     },
+    /// Asks the shard that has the entries of `dir` for one of its locks in or below `top`.
+    Below { dir: DfsPath, top: DfsPath },
 }
 
 /// The response to a [`LockQuery`].
@@ -38,6 +40,7 @@ pub enum LockResponse {
     Left,
     Blocker(Option<LockInfo>),
     Location(Option<FileLocation>),
+    Below(Option<(DfsPath, LockInfo)>),
 }
 
 /// A lock as other users see it. It does not reveal the token.
@@ -86,6 +89,12 @@ mod tests {
         let wait = LockQuery::Wait { op, waited_ms: 7 };
         assert_eq!(encode(&wait), b"\x02\x00\x04\x02/a\x01\x07");
 
+        let (dir, top) = (DfsPath::parse("/a").unwrap(), DfsPath::root());
+        assert_eq!(
+            encode(&LockQuery::Below { dir, top }),
+            b"\x02\x04\x02/a\x01/"
+        );
+
         let lock = LockInfo {
             holder: Uid(5),
             fence: 6,
@@ -98,10 +107,11 @@ mod tests {
             LockResponse::Left,
             LockResponse::Blocker(Some(lock)),
             LockResponse::Location(None),
+            LockResponse::Below(None),
         ];
         assert_eq!(
             encode(&responses),
-            [2, 5, 0, 1, 0, 2, 3, 1, 5, 6, 7, 0, 1, 4, 0]
+            [2, 6, 0, 1, 0, 2, 3, 1, 5, 6, 7, 0, 1, 4, 0, 5, 0]
         );
     }
 }

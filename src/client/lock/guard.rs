@@ -4,10 +4,13 @@ use crate::client::Client;
 use crate::error::unexpected_response;
 use crate::lock::lease::{Lease, Renewer};
 use crate::lock::send::{Grant, is_from_older_node, millis};
+use crate::rpc::call::Destination;
 use dfs_core::error::{Code, Error, Reason, Result};
 use dfs_core::limits::BATCH_ITEMS_MAX;
 use dfs_core::types::{DfsPath, GroupId, LeaseId, ReadLevel, WallTime};
-use dfs_proto::{ClientRequest, ClientResponse, LeaseOp, LockInfo, LockScope, LockToken};
+use dfs_proto::{
+    ClientRequest, ClientResponse, LeaseOp, LockInfo, LockQuery, LockResponse, LockScope, LockToken,
+};
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
@@ -198,6 +201,32 @@ impl Client {
             }
         }
         Ok(all)
+    }
+
+    /// Returns one of the locks that keep a directory from being renamed or removed, with its path.
+    /// A lock is not found unless the caller may list all directories from `top` down to it.
+    ///
+    /// # Errors
+    /// `unavailable` if a shard below the directory does not respond within the client's timeout.
+    pub async fn lock_below(&self, top: &DfsPath) -> Result<Option<(DfsPath, LockInfo)>> {
+        self.refresh_routes(self.shard_of(top)).await;
+        let roots = self.core.pool.routes(|routes| routes.all()).into_iter();
+        let below = roots.map(|(root, _)| root);
+        let below = below.filter(|root| root != top && root.is_at_or_below(top));
+        let dirs = Vec::from_iter(std::iter::once(top.clone()).chain(below));
+        for dir in &dirs {
+            let query = LockQuery::Below {
+                dir: dir.clone(),
+                top: top.clone(),
+            };
+            match self.query_lock(Destination::Path(dir), query).await {
+                Ok(LockResponse::Below(None)) => {}
+                Ok(LockResponse::Below(found)) => return Ok(found),
+                Ok(_) => return Err(unexpected_response("a lock")),
+                Err(error) => return Err(error.at(top)),
+            }
+        }
+        Ok(None)
     }
 }
 

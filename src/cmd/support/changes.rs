@@ -5,6 +5,7 @@ use crate::args::globals::OpFlag;
 use crate::output::error::{Failure, Outcome, report};
 use crate::support::context::Context;
 use crate::support::items::{Items, record_end, show_changed};
+use crate::support::locks::name_lock_below;
 use dfs_client::{ChangeReport, Client, OpIds};
 use dfs_core::error::{Code, Error, Reason, Result};
 use dfs_core::limits::BATCH_ITEMS_MAX;
@@ -178,7 +179,10 @@ impl<'a> Sender<'a> {
                 Err(error) if error.code == Code::Unavailable => {
                     self.items.record_unavailable(&error);
                 }
-                Err(error) => self.fail((self.hint)(error))?,
+                Err(error) => {
+                    let error = name_lock_below(self.cx, self.client, error).await;
+                    self.fail((self.hint)(error))?;
+                }
             }
         }
         Ok(unavailable)

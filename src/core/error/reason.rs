@@ -244,6 +244,14 @@ pub enum Reason {
 
     // --- watches ---
     Watch(WatchEnd),
+
+    // --- leases, continued ---
+    /// The request would move or remove a directory, and has the token of a lock in or below it.
+    TokenBelow,
+    /// Only its owner may lock all entries of a sticky directory.
+    OnlyOwnerLocksSticky,
+    /// A shard cannot be merged while it tells the holders of advisory locks where their file went.
+    HasMovedLocks,
 }
 
 /// How a request is malformed.
@@ -296,6 +304,7 @@ impl Reason {
             | R::NotExecuted
             | R::HasChildShards
             | R::HasUploads
+            | R::HasMovedLocks
             | R::TooLargeToMerge { .. }
             | R::HasEvictedSlots
             | R::DependsAcrossShards
@@ -319,9 +328,11 @@ impl Reason {
             | R::TooManyShards { .. }
             | R::TooManyExtents
             | R::OpIdReused => Code::Usage,
-            R::Locked { .. } | R::LockedBelow | R::RangeLocked { .. } | R::LeaseLost => {
-                Code::Locked
-            }
+            R::Locked { .. }
+            | R::LockedBelow
+            | R::TokenBelow
+            | R::RangeLocked { .. }
+            | R::LeaseLost => Code::Locked,
             R::NoSuchLease => Code::NotFound,
             R::InvalidTtl => Code::Usage,
             R::TooManyLeases { .. } => Code::NoSpace,
@@ -342,6 +353,7 @@ impl Reason {
             | R::NoWritePermission
             | R::NoParentWritePermission
             | R::StickyDir
+            | R::OnlyOwnerLocksSticky
             | R::NotOwner
             | R::NotOwnerOfTree
             | R::NotOwnerOrRemover

@@ -189,6 +189,9 @@ fn message(reason: Reason, path: Option<&str>) -> String {
             return format!("it is locked by uid {holder} (the lease ends in {seconds} s)");
         }
         R::LockedBelow => "a lock is held in or below the directory",
+        R::TokenBelow => "the lock token is for a lock in or below the directory",
+        R::OnlyOwnerLocksSticky => "permission denied (only its owner may lock a sticky directory)",
+        R::HasMovedLocks => "a file with advisory locks has recently been moved out of it",
         R::RangeLocked { holder, .. } => {
             return format!("some of the bytes are locked by uid {holder}");
         }
@@ -323,6 +326,9 @@ fn hint(reason: Reason) -> Option<String> {
         R::NotOwnerOfTree => "`dfs rm -r` removes what you may remove, entry by entry",
         R::Locked { .. } => "wait for the lock (`dfs lock --wait`), or pass --lock-token",
         R::LockedBelow => "try again when the locks are released or have expired",
+        R::TokenBelow => "release the lock, and try again without its token",
+        R::OnlyOwnerLocksSticky => "lock a name in it instead",
+        R::HasMovedLocks => "try again after the TTL of those locks",
         R::LeaseLost => "lock it again, and read it again before you change it",
         R::NoSuchLease => "`dfs stat` shows whether it is locked",
         R::InvalidTtl => "choose a TTL in that range; a lock can be renewed",

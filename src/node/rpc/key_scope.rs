@@ -30,6 +30,7 @@ pub(super) fn ensure_in_scope(scope: &KeyScope, request: &ClientRequest) -> Resu
         ClientRequest::Locks { paths, .. } => {
             (paths.iter()).try_for_each(|(path, _)| ensure_in_prefix(scope, path))
         }
+        ClientRequest::Lock(LockQuery::Below { top, .. }) => ensure_in_prefix(scope, top),
         ClientRequest::Lock(LockQuery::Blocker(op)) => ensure_in_prefix(scope, op.path()),
         ClientRequest::Lock(LockQuery::Wait { op, .. } | LockQuery::Leave(op)) => {
             ensure_writable(scope).and_then(|()| ensure_in_prefix(scope, op.path()))

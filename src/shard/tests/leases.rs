@@ -1,6 +1,6 @@
 //! Tests locks within one shard.
 
-use crate::ops::leases::{blocker, lock_on};
+use crate::ops::leases::{blocker, lock_below, lock_on};
 use crate::schema::command::MaintenanceTask;
 use crate::schema::keys;
 use crate::schema::records::encode;
@@ -186,6 +186,8 @@ fn an_ancestor_of_a_held_lock_keeps_its_path() {
         shard.hold(acquire("/other", NAME, 2));
         for op in ops {
             let mut shard = shard.clone();
+            let by_former_holder = shard.try_with(&token, op.clone());
+            assert_eq!(by_former_holder.unwrap_err().reason, Reason::TokenBelow);
             shard.op(op);
             shard.purge_all();
         }
@@ -322,5 +324,55 @@ fn fsck_finds_a_lost_or_changed_lease() {
         keyspace.write(vec![change.clone()]);
         let problems = fsck::check(&keyspace).unwrap().problems;
         assert!(!problems.is_empty(), "{change:?}");
+    }
+}
+
+#[test]
+fn a_former_holder_cannot_bring_its_names_back_with_their_directory() {
+    let mut shard = tree();
+    shard.mkdir("/e");
+    let token = shard.hold(acquire("/d/f", NAME, 1));
+    shard.time += TTL;
+    shard.op(remove("/d", Removal::Tree));
+    for op in [undelete("/d"), rename("/e", "/d", Never)] {
+        let late = shard.try_with(&token, op);
+        assert_eq!(late.unwrap_err().reason, Reason::TokenBelow);
+    }
+}
+
+#[test]
+fn only_its_owner_locks_all_entries_of_a_sticky_directory() {
+    let mut shard = tree();
+    shard.op(set_attrs("/d", AttrChanges::mode(0o1777)));
+    shard.user = bob();
+    let all = acquire("/d", Entries, 1);
+    shard.rejected_with(lease(all.clone()), Reason::OnlyOwnerLocksSticky);
+    let one = shard.hold(acquire("/d/new", NAME, 1));
+    shard.op(release(&one));
+    shard.user = ann();
+    shard.hold(all);
+}
+
+#[test]
+fn a_lock_below_a_directory_is_shown_to_those_who_could_list_it() {
+    let mut shard = tree();
+    shard.mkdir("/d/e");
+    shard.hold(acquire("/d/e/x", NAME, 1));
+    shard.hold(acquire("/", Entries, 2));
+    let shown = |shard: &TestShard, user, top, after| {
+        let now = ShardTime(shard.time + after);
+        let found = lock_below(&shard.keyspace, &user, &path(top), now).unwrap();
+        found.map(|(at, _)| at)
+    };
+    let locked = Some(path("/d/e/x"));
+    assert_eq!(shown(&shard, bob(), "/", 0), Some(path("/")));
+    assert_eq!(shown(&shard, bob(), "/d", 0), locked);
+    assert_eq!(shown(&shard, bob(), "/d", TTL), None);
+    assert_eq!(shown(&shard, bob(), "/d/e/x", 0), None);
+    for (mode, from_below) in [(0o711, locked.clone()), (0o744, None)] {
+        shard.op(set_attrs("/d", AttrChanges::mode(mode)));
+        assert_eq!(shown(&shard, bob(), "/d", 0), None);
+        assert_eq!(shown(&shard, bob(), "/d/e", 0), from_below);
+        assert_eq!(shown(&shard, admin(), "/d", 0), locked);
     }
 }

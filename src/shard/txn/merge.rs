@@ -17,7 +17,8 @@
 //! 1. A crash before the commit leaves only a staged tree, which expires.
 //! 2. The parent returns the same reply for every request that the child has executed, and never
 //!    executes a request whose reply the child may have dropped.
-//! 3. A shard that is merged has no child shards, no uploads and no transaction in doubt.
+//! 3. A shard that is merged has no child shards, no uploads, no transaction in doubt, and no
+//!    forwarding record that a holder of advisory locks may still need.
 
 use crate::ops::rename::resolve_source;
 use crate::read;
@@ -32,6 +33,7 @@ use crate::sessions::merge_replies;
 use crate::state::caller::Caller;
 use crate::state::changelog::mount_log;
 use crate::state::intents::ensure_mounted;
+use crate::state::leases::ranges;
 use crate::state::resolve::{EntryLocation, StoredEntry};
 use crate::state::write_batch::WriteBatch;
 use crate::state::{changelog, entries, evicted, mounts, transactions};
@@ -108,6 +110,8 @@ pub(super) fn export_tree(
         return reject(Reason::HasChildShards);
     } else if evicted::has_marks(view, header.time)? {
         return reject(Reason::HasEvictedSlots);
+    } else if cursor == Cursor::default() && ranges::has_moved_out(view, header.time)? {
+        return reject(Reason::HasMovedLocks);
     }
     let root = read::dir_record(view, header.root)?;
     let name = root.name.ok_or(Reason::IsRoot)?;

@@ -159,6 +159,7 @@ fn actions(request: &ClientRequest) -> Vec<Action> {
         R::Lock(LockQuery::Wait { op, .. } | LockQuery::Leave(op) | LockQuery::Blocker(op)) => {
             named("lock").at(op.path())
         }
+        R::Lock(LockQuery::Below { top, .. }) => named("lock").at(top),
         R::Lock(LockQuery::Locate { .. }) | R::Locks { .. } => named("lock"),
         R::Accounts => named("user ls"),
         R::OpStatus { .. } => named("op status"),

@@ -39,6 +39,20 @@ impl Meta {
         Ok(ClientResponse::Locks(shard.read_names(level, read).await?))
     }
 
+    /// Returns a lock in or below `top`, from the shard that has the entries of `dir`.
+    pub(super) async fn lock_below(
+        &self,
+        caller: &Caller,
+        dir: &DfsPath,
+        top: DfsPath,
+    ) -> Result<Option<(DfsPath, LockInfo)>> {
+        let shard = self.shard_to_read(dir, ReadLevel::Linearizable)?;
+        let (user, now) = (caller.principal(), shard_time(&shard));
+        let read = move |view: &dyn KeyspaceRead| leases::lock_below(view, &user, &top, now);
+        let found = shard.read_names(ReadLevel::Linearizable, read).await?;
+        Ok(found.map(|(path, lease)| (path, lock_info(lease, now))))
+    }
+
     /// Returns where a shard has last seen a file with one of the caller's advisory locks.
     pub(super) async fn locate_file(
         &self,

@@ -59,6 +59,10 @@ impl Meta {
                 let found = self.locate_file(caller, shard, (file, id));
                 found.await.map(LockResponse::Location)
             }
+            LockQuery::Below { dir, top } => {
+                let found = self.lock_below(caller, &dir, top);
+                found.await.map(LockResponse::Below)
+            }
         }
     }
 

@@ -6,7 +6,9 @@ use dfs_core::error::Reason;
 use dfs_core::types::LeaseId;
 use dfs_core::types::Precondition::Absent;
 use dfs_core::types::Replacement::Never;
-use dfs_proto::{LeaseOp, LockScope, LockToken, LockTokens, Op, OpResult, Removal};
+use dfs_proto::{
+    ClientRequest, LeaseOp, LockQuery, LockScope, LockToken, LockTokens, Op, OpResult, Removal,
+};
 use dfs_shard::read;
 use dfs_shard::testing::{mkdir, mkdir_all, path, put, remove, rename};
 
@@ -88,6 +90,29 @@ fn a_lock_survives_a_merge_and_is_dropped_when_it_expires() {
         assert_eq!(locks(), 1);
         eventually(2 * TTL_MS / 1_000, async || locks() == 0).await;
         user.change(mkdir("/a/b/new")).await;
+        user.stop();
+    });
+}
+
+/// A new leader continues from the logged time, so what is not logged is added to each lease.
+#[test]
+fn an_idle_shard_logs_its_time_while_it_has_a_lease_and_sooner_for_a_waiter() {
+    run(async {
+        let mut user = User::start(4).await;
+        let token = lock(&mut user, "/f").await;
+        let shard = user.process.shard();
+        let locked_at = shard.applied_time();
+        eventually(90, async || shard.applied_time().since(locked_at) > 30_000).await;
+        let logged = shard.applied_time();
+        let op = LeaseOp::Acquire {
+            path: token.path,
+            scope: LockScope::Name,
+            id: LeaseId([2; 16]),
+            ttl_ms: TTL_MS,
+        };
+        let wait = ClientRequest::Lock(LockQuery::Wait { op, waited_ms: 0 });
+        user.call(wait).await.unwrap();
+        eventually(3, async || shard.applied_time() > logged).await;
         user.stop();
     });
 }

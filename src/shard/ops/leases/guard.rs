@@ -3,7 +3,8 @@
 //!
 //! 1. A change of a locked name needs the token of that lock.
 //! 2. A token that covers a changed name must name an unexpired lease of the caller.
-//! 3. A directory with a lock in or below it keeps its path.
+//! 3. A directory with a lock in or below it keeps its path. A request with the token of such a lock
+//!    fails even after the lease has ended.
 
 use crate::ops::leases::subject::{Subject, entry_at};
 use crate::schema::cross_shard::{CrossShard, Move};
@@ -90,7 +91,7 @@ fn check(
             parents: true,
             ..
         } => check_mkdir_all(batch, caller, path),
-        Op::Mkdir { path, .. } | Op::Reserve { path, .. } | Op::Undelete { path } => {
+        Op::Mkdir { path, .. } | Op::Reserve { path, .. } => {
             check_path(batch, caller, path).map(drop)
         }
         Op::Write(write) => match &write.target {
@@ -100,14 +101,14 @@ fn check(
                 check_entry(batch, caller, &location)
             }
         },
-        Op::Remove { path, .. } => check_unlink(batch, caller, path),
+        Op::Remove { path, .. } | Op::Undelete { path } => check_tree(batch, caller, path),
         Op::Rename { from, to, .. } if from == to => check_path(batch, caller, from).map(drop),
         Op::Rename { from, to, .. } => {
             if half.is_none_or(|half| !half.is_target) {
-                check_unlink(batch, caller, from)?;
+                check_tree(batch, caller, from)?;
             }
             if half.is_none_or(|half| half.is_target) {
-                check_unlink(batch, caller, to).map_err(OpError::at_target)?;
+                check_tree(batch, caller, to).map_err(OpError::at_target)?;
             }
             Ok(())
         }
@@ -219,7 +220,21 @@ fn check_mkdir_all(
     check_path(batch, caller, first).map(drop)
 }
 
-/// Checks a change after which the entry at a path no longer has that path.
+/// Checks a change of the name at a path that also changes all names below it.
+fn check_tree(batch: &mut WriteBatch<'_>, caller: &Caller<'_>, path: &DfsPath) -> StepResult<()> {
+    check_unlink(batch, caller, path)?;
+    // A former holder must not do what a holder cannot. Its lease may be in another shard.
+    let is_below = |token: &LockToken| {
+        let dir = token.scope().map(|scope| scope.dir_of(&token.path));
+        dir.is_some_and(|dir| dir.is_at_or_below(path))
+    };
+    match caller.tokens.iter().any(is_below) {
+        true => reject(Reason::TokenBelow),
+        false => Ok(()),
+    }
+}
+
+/// Checks that the entry at a path, if any, may lose that path.
 fn check_unlink(batch: &mut WriteBatch<'_>, caller: &Caller<'_>, path: &DfsPath) -> StepResult<()> {
     let location = check_path(batch, caller, path)?;
     let children = match entry_at(batch, &location)? {

@@ -12,4 +12,4 @@ mod subject;
 
 pub(crate) use change::{apply, is_allowed_in_batch};
 pub(crate) use guard::{guarded, tokens_of};
-pub use query::{blocker, locate_file, lock_on};
+pub use query::{blocker, locate_file, lock_below, lock_on};

@@ -3,13 +3,14 @@
 
 use crate::ops::leases::subject::{Subject, ensure_lockable, locked_file};
 use crate::schema::keys;
-use crate::schema::leases::{LockedFile, Place};
+use crate::schema::leases::{Lease, LockedFile, Place};
 use crate::schema::records::decode;
 use crate::schema::reject::StepResult;
 use crate::schema::steps::Principal;
 use crate::state::caller::Caller;
 use crate::state::intents::{ensure_mounted, has_path};
 use crate::state::leases::ranges;
+use crate::state::permission::{READ, SEARCH};
 use crate::state::resolve::{self, EntryLocation};
 use crate::state::write_batch::WriteBatch;
 use dfs_core::error::Result;
@@ -72,6 +73,59 @@ pub fn lock_on(
         };
         Ok(found.map(|(lease, held)| lease.info(Held::Lock(held))))
     })
+}
+
+/// Returns one of this shard's locks in or below the directory `top`, with its path. Passes over
+/// those whose names the user could not find by listing from `top` down. Reads all locks.
+///
+/// # Errors
+/// `busy` while the shard is frozen; `corrupt` for a corrupt record.
+pub fn lock_below(
+    view: &dyn KeyspaceRead,
+    user: &Principal,
+    top: &DfsPath,
+    now: ShardTime,
+) -> Result<Option<(DfsPath, LeaseInfo)>> {
+    read_at(view, user, top, now, |batch, _| {
+        let (table, mut passed) = (keys::table(keys::LOCKS), None);
+        for (key, row) in batch.collect(&table, &table, usize::MAX)? {
+            let (dir, lease) = (keys::inode_of(&key)?, decode::<Lease>(&row)?);
+            if !lease.is_live(now) || passed == Some(dir) {
+                continue;
+            }
+            let Some(path) = listable_path(batch, user, top, dir)? else {
+                passed = Some(dir);
+                continue;
+            };
+            let (path, scope) = match key == keys::lock(dir, None) {
+                true => (path, LockScope::Entries),
+                false => (path.join(&keys::name_of(&key)?)?, LockScope::Name),
+            };
+            return Ok(Some((path, lease.info(Held::Lock(scope)))));
+        }
+        Ok(None)
+    })
+}
+
+/// Returns the path of a directory, if it is at or below `top` and the user may list all the way.
+fn listable_path(
+    batch: &mut WriteBatch<'_>,
+    user: &Principal,
+    top: &DfsPath,
+    dir: Inode,
+) -> Result<Option<DfsPath>> {
+    let Some(dir) = resolve::live_dir(batch, dir)? else {
+        return Ok(None);
+    };
+    let path = match (batch.prefix()?.to_string(), dir.path.as_str()) {
+        (prefix, "") if !prefix.is_empty() => DfsPath::parse(&prefix)?,
+        (prefix, below) => DfsPath::parse(&format!("{prefix}/{below}"))?,
+    };
+    let may_list = dir.restricted.iter().all(|(depth, permissions)| {
+        let read = if *depth < top.depth() { 0 } else { READ };
+        user.may(*permissions, SEARCH | read)
+    });
+    Ok((may_list && path.is_at_or_below(top)).then_some(path))
 }
 
 fn read_at<T>(

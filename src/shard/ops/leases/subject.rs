@@ -7,7 +7,7 @@ use crate::schema::records::Entry;
 use crate::schema::reject::{StepResult, reject};
 use crate::state::caller::Caller;
 use crate::state::leases::locks;
-use crate::state::permission::{READ, SEARCH, WRITE};
+use crate::state::permission::{READ, SEARCH, STICKY, WRITE};
 use crate::state::resolve::{self, EntryLocation};
 use crate::state::write_batch::WriteBatch;
 use bytes::Bytes;
@@ -92,7 +92,11 @@ impl Subject {
         let location = match self {
             Subject::Name(location) => location,
             Subject::Entries(dir) => {
-                return match caller.user.may(&batch.dir(*dir)?.attrs, WRITE | SEARCH) {
+                let attrs = &batch.dir(*dir)?.attrs;
+                // The users of a sticky directory must not be able to block each other's entries.
+                let is_shared = attrs.mode & STICKY != 0 && !caller.user.owns(attrs);
+                return match caller.user.may(attrs, WRITE | SEARCH) {
+                    true if is_shared => reject(Reason::OnlyOwnerLocksSticky),
                     true => Ok(()),
                     false => reject(Reason::NoWritePermission),
                 };

@@ -10,7 +10,7 @@ use crate::state::write_batch::WriteBatch;
 use bytes::Bytes;
 use dfs_core::error::Result;
 use dfs_core::limits::FILE_RANGES_MAX;
-use dfs_core::types::{DfsPath, LeaseId, Uid};
+use dfs_core::types::{DfsPath, LeaseId, ShardTime, Uid};
 use dfs_proto::{ByteRange, Held, LeaseInfo, RangeMode};
 use dfs_store::KeyspaceRead;
 use dfs_store::record::record_hash;
@@ -76,6 +76,18 @@ pub(super) fn forward(file: LockedFile, place: Place) -> LockedFile {
     let mut holders = file.holders;
     holders.iter_mut().for_each(|holder| holder.ranges.clear());
     LockedFile { place, holders }
+}
+
+/// Returns whether a holder may still ask this shard for a file that was renamed to another one.
+pub(crate) fn has_moved_out(view: &dyn KeyspaceRead, now: ShardTime) -> Result<bool> {
+    let (table, mut found) = (keys::table(keys::RANGE_LOCKS), false);
+    view.scan(&table, keys::after(&table).as_deref(), &mut |_, row| {
+        let LockedFile { place, holders } = decode(row)?;
+        let is_held = holders.iter().any(|holder| holder.lease.is_live(now));
+        found = is_held && matches!(place, Place::Renamed(_));
+        Ok(!found)
+    })?;
+    Ok(found)
 }
 
 /// Returns a hash of the advisory locks at and below an entry; 0 if there are none.

@@ -255,6 +255,9 @@ fn reasons_of_version_2() -> Vec<Reason> {
         Reason::ReadRevoked,
         Reason::OpenFileLost,
         Reason::Watch(WatchEnd::Trimmed),
+        Reason::TokenBelow,
+        Reason::OnlyOwnerLocksSticky,
+        Reason::HasMovedLocks,
     ]
 }
 

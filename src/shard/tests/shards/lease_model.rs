@@ -139,7 +139,7 @@ impl Model {
                 let ancestry = std::iter::successors(Some(at), DfsPath::parent);
                 names = ancestry.filter(|it| self.is_dir(it).is_none()).collect();
             }
-            Op::Remove { .. } => unlinked.push(at),
+            Op::Remove { .. } | Op::Undelete { .. } => unlinked.push(at),
             Op::Rename { to, .. } if *to != at => {
                 names.push(to.clone());
                 unlinked.clone_from(&names);
@@ -164,7 +164,7 @@ impl Model {
                 .iter()
                 .filter(covers)
                 .all(|token| self.held().any(|held| held == token))
-            && !self.held().any(is_below)
+            && !self.held().chain(tokens).any(is_below)
     }
 
     fn change(&mut self, op: Op, which: &[Index]) {

@@ -256,3 +256,14 @@ fn a_lease_that_is_taken_during_a_move_is_not_lost() {
         set.op(renew(&token));
     }
 }
+
+#[test]
+fn a_shard_is_not_merged_while_a_holder_may_ask_it_for_a_file() {
+    let mut set = ShardSet::with(&[], &["/a", "/b"]);
+    let id = set.op(put("/a/f", "x", Absent)).etag.id;
+    set.hold(set_range(("/a/f", id), 1, 0..9, Some(Exclusive)));
+    set.op(rename("/a/f", "/b/f", Never));
+    assert_eq!(set.merge("/a"), Err(Reason::HasMovedLocks.into()));
+    set.client.time += TTL;
+    set.merge("/a").unwrap();
+}
