@@ -5,7 +5,7 @@ use crate::error::unexpected_response;
 use crate::lock::lease::{Lease, Renewer};
 use crate::lock::send::millis;
 use crate::rpc::call::Destination;
-use dfs_core::error::{Error, Reason, Result};
+use dfs_core::error::{Code, Error, Reason, Result};
 use dfs_core::types::{DfsPath, FileId, LeaseId};
 use dfs_proto::{ByteRange, LeaseOp, LockInfo, LockQuery, LockResponse, LockToken, RangeMode};
 use parking_lot::Mutex;
@@ -22,13 +22,29 @@ use std::time::Duration;
 /// [`FileHandle::commit_under`](crate::FileHandle::commit_under) commits only while it lasts. Once
 /// it is lost, every call fails until [`unlock_all`](RangeLocks::unlock_all). Dropping the value
 /// releases all ranges in the background.
+///
+/// A change is *in doubt* if it fails with `may_have_happened`, or if its future is dropped. It may
+/// then take effect later. An unlock or a shared lock that is in doubt therefore loses the lease.
 pub struct RangeLocks {
     client: Client,
     file: FileId,
     ttl: Duration,
     state: Mutex<State>,
-    /// Held while a change is in flight, but not while it waits for another owner.
-    changing: tokio::sync::Mutex<()>,
+    /// Held while a change is in flight, but not while it waits for another owner. True if
+    /// there is no lease, but a change is in doubt that may have started one.
+    changing: tokio::sync::Mutex<bool>,
+}
+
+/// Loses a lease when it is dropped, unless the change that might weaken its ranges has an outcome.
+struct InDoubt<'a>(Option<&'a Lease>);
+
+impl Drop for InDoubt<'_> {
+    fn drop(&mut self) {
+        if let Some(lease) = self.0 {
+            let why = "the outcome of a change of its ranges is unknown";
+            lease.lose(&Error::unavailable(why));
+        }
+    }
 }
 
 struct State {
@@ -63,7 +79,7 @@ impl RangeLocks {
     /// # Errors
     /// `locked` with `Reason::RangeLocked` if one does, and with `Reason::LeaseLost` once the lease
     /// is lost; `not_found` or `conflict` if the file is not at its path. After `unavailable` the
-    /// range may or may not be locked; repeating the call settles that.
+    /// range may or may not be locked; repeat the call, or unlock all.
     pub async fn try_lock(&self, range: ByteRange, mode: RangeMode) -> Result<()> {
         self.set(range, Some(mode)).await
     }
@@ -93,10 +109,10 @@ impl RangeLocks {
     /// # Errors
     /// `not_found` if the lease had already ended. After any other error it ends with its TTL.
     pub async fn unlock_all(&self) -> Result<()> {
-        let _changing = self.changing.lock().await;
+        let mut is_in_doubt = self.changing.lock().await;
         match self.end_lease() {
             Some(lease) => lease.release().await,
-            None => Ok(()),
+            None => self.settle(&mut is_in_doubt).await,
         }
     }
 
@@ -166,15 +182,31 @@ impl RangeLocks {
         }
     }
 
+    /// Ends the lease that a change in doubt may have started. The next one gets another id, so that
+    /// it does not inherit that range. If this fails, the range ends with its TTL.
+    async fn settle(&self, is_in_doubt: &mut bool) -> Result<()> {
+        if !std::mem::take(is_in_doubt) {
+            return Ok(());
+        }
+        let unlock = self.op(None, ByteRange::ALL, None);
+        self.state.lock().id = LeaseId(self.client.core.env.rng.bytes16());
+        match self.client.send_lease_op(unlock).await {
+            Err(error) if !matches!(error.code, Code::NotFound | Code::Conflict) => Err(error),
+            _ => Ok(()),
+        }
+    }
+
     async fn set(&self, range: ByteRange, mode: Option<RangeMode>) -> Result<()> {
-        let _changing = self.changing.lock().await;
+        let mut is_in_doubt = self.changing.lock().await;
         let Some(lease) = self.lease() else {
-            // Also an unlock is sent: an earlier lock may have had an unknown outcome.
-            let op = self.op(None, range, mode);
-            if let Some(grant) = self.client.send_lease_op(op).await? {
+            self.settle(&mut is_in_doubt).await?;
+            *is_in_doubt = true;
+            let sent = self.client.send_lease_op(self.op(None, range, mode)).await;
+            if let Some(grant) = sent.inspect_err(|error| *is_in_doubt = error.may_have_happened)? {
                 let lease = Lease::start(&self.client, grant, self.ttl).await?;
                 self.state.lock().lease = Some(lease);
             }
+            *is_in_doubt = false;
             return Ok(());
         };
         lease.remaining()?;
@@ -184,7 +216,12 @@ impl RangeLocks {
                 lease.lose(error);
             }
         };
-        match (self.client.send_for_lease(&grant, op).await).inspect_err(note_loss)? {
+        let mut in_doubt = InDoubt((mode != Some(RangeMode::Exclusive)).then_some(&*lease));
+        let sent = self.client.send_for_lease(&grant, op).await;
+        if !sent.as_ref().is_err_and(|error| error.may_have_happened) {
+            in_doubt.0 = None;
+        }
+        match sent.inspect_err(note_loss)? {
             Some(grant) => lease.confirm(grant),
             None => drop(self.end_lease()),
         }

@@ -4,7 +4,7 @@ use crate::client::Client;
 use crate::error::{is_transient, unexpected_response};
 use crate::lock::send::millis;
 use crate::rpc::call::Destination;
-use dfs_core::error::{Error, Reason, Result};
+use dfs_core::error::{Code, Error, Reason, Result};
 use dfs_proto::{LeaseOp, LockQuery, LockResponse};
 use futures::FutureExt;
 use std::pin::pin;
@@ -71,7 +71,7 @@ impl Client {
         Err(last)
     }
 
-    /// Polls until the lock is free for this waiter. Keeps the reason for the wait in `last`.
+    /// Polls until this waiter should make an attempt. Keeps the reason for the wait in `last`.
     async fn await_turn(
         &self,
         op: &impl Fn() -> LeaseOp,
@@ -93,6 +93,11 @@ impl Client {
                 Err(error) if is_transient(&error) => {
                     *last = error.at(&path);
                     sleep(RETRY_PAUSE).await;
+                }
+                // The file may have been renamed. An attempt follows it, or fails likewise.
+                Err(error) if matches!(error.code, Code::NotFound | Code::Conflict) => {
+                    sleep(RETRY_PAUSE).await;
+                    return Ok(());
                 }
                 Err(error) => return Err(error.at(&path)),
             }

@@ -3,6 +3,7 @@
 pub(crate) mod exactly_once;
 pub(crate) mod leaders;
 mod levels;
+mod locks;
 pub(crate) mod owners;
 mod quorum;
 mod writes;

@@ -19,7 +19,7 @@ fn cut_off_node_3(cluster: &TestCluster) {
     cluster.state().node(3).leader_hint = None;
 }
 
-fn lose_majority(cluster: &TestCluster) {
+pub(super) fn lose_majority(cluster: &TestCluster) {
     cluster.freeze(1);
     cluster.freeze(2);
     cluster.elect(None);
