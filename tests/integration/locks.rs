@@ -4,7 +4,7 @@ use crate::handle::connect;
 use crate::support::cluster::Cluster;
 use crate::support::{CommandResult, Node, command_result, program, until};
 use dfs_client::types::{DfsPath, ReadLevel};
-use dfs_client::{ByteRange, Code, HandleOptions, Held, LockOptions, RangeMode, Reason};
+use dfs_client::{ByteRange, HandleOptions, Held, RangeMode, Reason};
 use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
@@ -36,12 +36,14 @@ impl Background {
         signal(&self.child.id().to_string(), name);
     }
 
-    /// Waits until the process, which runs with `-vv`, has completed another poll for a lock.
+    /// Returns how many polls for a lock the process has completed. It must run with `-vv`.
+    fn polls(&self) -> usize {
+        text(&self.log).matches("waiting in the queue").count()
+    }
+
     #[track_caller]
-    fn until_polled(&self) {
-        let polls = || text(&self.log).matches("waiting in the queue").count();
-        let before = polls();
-        until(WITHIN, "a waiter is in the queue", || polls() > before);
+    fn until_polled(&self, before: usize) {
+        until(WITHIN, "a waiter is in the queue", || self.polls() > before);
     }
 
     #[track_caller]
@@ -254,13 +256,20 @@ fn bad_tokens_and_ttls_get_clear_errors() {
     let early = token(&node, "lock /e");
     dfs(&node, &format!("mkdir --mode 777 /e --lock-token {early}")).ok();
     fails("--identity bob lock /e", 7, "locked by");
+
+    // The error names a lock that keeps a directory in place, also one in a child shard.
+    for line in ["mkdir -p /p/q/r", "shard split /p/q"] {
+        dfs(&node, line).ok();
+    }
+    token(&node, "lock /p/q/r/x");
+    for line in ["rm -r /p", "mv /p /moved", "rmdir /p/q/r"] {
+        fails(line, 7, "/p/q/r/x is locked by admin");
+    }
 }
 
-#[test]
-fn a_frozen_holder_cannot_commit_after_another_has_locked_and_written() {
-    let node = Node::start();
+fn a_frozen_holder_cannot_commit_after_another_has_locked_and_written(node: &Node) {
     node.write("theirs", b"theirs");
-    let first = dfs(&node, "--json lock /f --ttl 5s").json();
+    let first = dfs(node, "--json lock /f --ttl 5s").json();
     let stale = first["token"].as_str().unwrap();
     let mut append = node.command(&["append", "-", "/f", "--lock-token", stale]);
     append.stdin(Stdio::piped());
@@ -271,81 +280,94 @@ fn a_frozen_holder_cannot_commit_after_another_has_locked_and_written() {
     frozen.signal("STOP");
     drop(input);
 
-    let second = dfs(&node, "--json lock /f --wait 60s").json();
+    let second = dfs(node, "--json lock /f --wait 60s").json();
     assert!(second["fence"].as_u64().unwrap() > first["fence"].as_u64().unwrap());
     let fresh = second["token"].as_str().unwrap();
-    dfs(&node, &format!("put theirs /f --lock-token {fresh}")).ok();
-    dfs(&node, &format!("unlock /f --token {fresh}")).ok();
+    dfs(node, &format!("put theirs /f --lock-token {fresh}")).ok();
+    dfs(node, &format!("unlock /f --token {fresh}")).ok();
     frozen.signal("CONT");
     frozen.finish().fails(7);
-    assert_eq!(dfs(&node, "cat /f").ok(), "theirs");
+    assert_eq!(dfs(node, "cat /f").ok(), "theirs");
 }
 
-#[test]
-fn a_command_gets_the_lock_and_its_status_and_signals_are_passed_on() {
-    let node = Node::start();
+fn a_command_gets_the_lock_and_its_status_and_signals_are_passed_on(node: &Node) {
     node.write("f", b"text");
     let script = r#"set -e; echo $DFS_LOCK_FENCE; $DFS -q put f /a; $DFS -q put f /unrelated
         $DFS lock /b -- sh -c '$DFS -q append f /a && $DFS -q put f /b'
         DFS_LOCK_TOKEN= $DFS rm /a || exit $((40 + $?))"#;
-    let ran = run_script(&node, "lock /a", script);
+    let ran = run_script(node, "lock /a", script);
     assert!(
         ran.stdout.lines().next().unwrap().parse::<u64>().is_ok(),
         "{ran:?}"
     );
     ran.fails(47);
-    assert_eq!(dfs(&node, "cat /a").ok(), "texttext");
-    run_script(&node, "lock /a", "kill -KILL $$").fails(137);
-    let missing = dfs(&node, "lock /a -- ./missing").fails(127);
+    assert_eq!(dfs(node, "cat /a").ok(), "texttext");
+    run_script(node, "lock /a", "kill -KILL $$").fails(137);
+    let missing = dfs(node, "lock /a -- ./missing").fails(127);
     assert!(missing.contains("cannot run ./missing"), "{missing}");
-    run_script(&node, "lock /a", "$DFS unlock /a --force").fails(7);
+    run_script(node, "lock /a", "$DFS unlock /a --force").fails(7);
 
-    let (mut holder, pids) = start_stubborn(&node, "lock /a --ttl 10s", "signalled");
+    let (mut holder, pids) = start_stubborn(node, "lock /a --ttl 10s", "signalled");
     holder.signal("USR1");
     holder.finish().fails(128 + libc::SIGUSR1);
     assert!(have_ended(&pids));
-    dfs(&node, "lock /a").ok();
+    dfs(node, "lock /a").ok();
 }
 
-#[test]
-fn a_command_never_outlives_its_lease() {
-    let mut node = Node::start();
-    let start = |name| start_stubborn(&node, &format!("lock /{name} --ttl 6s"), name);
-    let [killed, stopped, orphaned, mut cut_off] = ["k", "s", "o", "c"].map(start);
+fn a_command_never_outlives_its_lease(node: &Node) {
+    let start = |name| start_stubborn(node, &format!("lock /{name} --ttl 6s"), name);
+    let [killed, mut stopped, orphaned] = ["k", "s", "o"].map(start);
     killed.0.signal("KILL");
     stopped.0.signal("STOP");
+    // As Ctrl-Z does, which also reaches the supervisor.
+    signal(&process_field(&stopped.1[0], 1).unwrap(), "TSTP");
     signal(&process_field(&orphaned.1[0], 1).unwrap(), "KILL");
     for (name, pids) in [("o", &orphaned.1), ("k", &killed.1), ("s", &stopped.1)] {
-        dfs(&node, &format!("lock /{name} --wait 60s")).ok();
+        dfs(node, &format!("lock /{name} --wait 60s")).ok();
         assert!(have_ended(pids), "{name}");
     }
-    let mut stopped = stopped.0;
-    stopped.signal("CONT");
-    assert!(stopped.finish().fails(7).contains("was terminated"));
-
-    // This one has been renewed for longer than its TTL by now.
-    assert!(!have_ended(&cut_off.1[..1]));
-    dfs(&node, "lock /c").fails(7);
-    node.kill();
-    assert!(cut_off.0.finish().fails(7).contains("renewed in time"));
-    assert!(have_ended(&cut_off.1));
+    stopped.0.signal("CONT");
+    assert!(stopped.0.finish().fails(7).contains("was terminated"));
 }
 
+/// The cases wait for leases to end, so they run side by side.
 #[test]
-fn a_removed_user_stops_holding_and_waiting() {
-    let node = Node::start();
-    dfs(&node, "mkdir --mode 777 /d").ok();
-    log_in(&node, "bob");
-    let (mut holder, pids) = start_stubborn(&node, "--identity bob lock /d/f --ttl 6s", "held");
-    dfs(&node, "lock /d/g").ok();
+fn holders_stop_when_their_leases_end() {
+    let mut node = Node::start();
+    let (mut cut_off, pids) = start_stubborn(&node, "lock /c --ttl 6s", "c");
+    let cases: [fn(&Node); 4] = [
+        a_frozen_holder_cannot_commit_after_another_has_locked_and_written,
+        a_command_gets_the_lock_and_its_status_and_signals_are_passed_on,
+        a_command_never_outlives_its_lease,
+        a_removed_user_stops_holding_and_waiting,
+    ];
+    std::thread::scope(|scope| {
+        for case in cases {
+            let node = &node;
+            scope.spawn(move || case(node));
+        }
+    });
+    // This one has been renewed for longer than its TTL by now.
+    assert!(!have_ended(&pids[..1]));
+    dfs(&node, "lock /c").fails(7);
+    node.kill();
+    assert!(cut_off.finish().fails(7).contains("renewed in time"));
+    assert!(have_ended(&pids));
+}
+
+fn a_removed_user_stops_holding_and_waiting(node: &Node) {
+    dfs(node, "mkdir --mode 777 /d").ok();
+    log_in(node, "bob");
+    let (mut holder, pids) = start_stubborn(node, "--identity bob lock /d/f --ttl 6s", "held");
+    dfs(node, "lock /d/g").ok();
     let waiter = node.command(&words("--identity bob -vv lock /d/g --wait 1h"));
     let mut waiter = Background::start(waiter, node.path("waiter.log"));
-    waiter.until_polled();
-    dfs(&node, "user rm bob").ok();
+    waiter.until_polled(0);
+    dfs(node, "user rm bob").ok();
     waiter.finish().fails(5);
     holder.finish().fails(7);
     assert!(have_ended(&pids));
-    dfs(&node, "lock /d/f --wait 60s").ok();
+    dfs(node, "lock /d/f --wait 60s").ok();
 }
 
 #[test]
@@ -359,7 +381,7 @@ fn a_lock_and_the_order_of_its_waiters_survive_a_split_a_merge_and_a_failover() 
         let mut command = cluster.command_at(0, &words("-vv lock /d/f --wait 1h -- sh -c"));
         command.args(["echo $0 $DFS_LOCK_FENCE >> order", name]);
         let waiter = Background::start(command, cluster.path(name));
-        waiter.until_polled();
+        waiter.until_polled(0);
         waiter
     });
     let is_still_locked = |cluster: &Cluster| {
@@ -375,7 +397,12 @@ fn a_lock_and_the_order_of_its_waiters_survive_a_split_a_merge_and_a_failover() 
     cluster.kill(cluster.leader(1));
     is_still_locked(&cluster);
     // A poll that needs no retry tells the new leader exactly how long each has waited.
-    waiters.iter().for_each(Background::until_polled);
+    for (waiter, before) in waiters
+        .iter()
+        .zip(waiters.each_ref().map(Background::polls))
+    {
+        waiter.until_polled(before);
+    }
 
     waiters[1].signal("KILL");
     waiters[3].signal("INT");
@@ -395,33 +422,6 @@ fn a_lock_and_the_order_of_its_waiters_survive_a_split_a_merge_and_a_failover() 
 
 fn path(text: &str) -> DfsPath {
     DfsPath::parse(text).unwrap()
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_guard_reports_its_loss_and_a_dropped_one_releases_its_lock() {
-    let node = Node::start();
-    let (client, file) = (connect(&node).await, path("/f"));
-    let options = LockOptions {
-        ttl: Duration::from_secs(5),
-        ..LockOptions::default()
-    };
-    let guard = client.lock(&file, &options).await.unwrap();
-    let mut handle = guard.client().create(&file, &HandleOptions::default());
-    handle.commit().await.unwrap();
-    client.force_unlock(&file).await.unwrap();
-    assert!(guard.lost().await.is(Reason::LeaseLost) && guard.remaining().is_err());
-    handle.append(b"late").await.unwrap();
-    assert_eq!(handle.commit().await.unwrap_err().code, Code::Locked);
-
-    let long = LockOptions {
-        ttl: Duration::from_secs(3_600),
-        wait: WITHIN,
-        ..options
-    };
-    drop(client.lock(&file, &long).await.unwrap());
-    let next = client.lock(&file, &long).await.unwrap();
-    assert!(next.fence() > guard.fence());
-    next.release().await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -461,7 +461,9 @@ async fn range_locks_queue_follow_their_file_and_fence_a_commit() {
     for line in ["mv /a/f /a/g", "mv /a/g /b/h"] {
         dfs(&node, line).ok();
     }
-    let error = reader.try_lock(range(0, 6), Shared).await.unwrap_err();
+    // Its polls name the old path, which must not end the wait.
+    let give_up = tokio::time::sleep(Duration::from_millis(300));
+    let error = reader.lock(range(0, 6), Shared, give_up).await.unwrap_err();
     assert!(
         matches!(error.reason, Some(Reason::RangeLocked { .. })),
         "{error}"

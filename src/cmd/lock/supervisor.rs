@@ -161,6 +161,11 @@ pub fn main(args: &[OsString]) -> Result<()> {
 
 async fn supervise(mut channel: Channel, mut command: Command) -> io::Result<()> {
     let (mut signals, mut children) = (Signals::listen()?, signal(SignalKind::child())?);
+    // A terminal stops the entire process group, but the deadline must still be kept. Unlike an
+    // ignored signal, a handled one has its default effect on COMMAND.
+    let stops = [Signal::TSTP, Signal::TTIN, Signal::TTOU].into_iter();
+    let stops = stops.map(|stop| signal(SignalKind::from_raw(stop.as_raw())));
+    let _stops = stops.collect::<io::Result<Vec<_>>>()?;
     let Some(Instruction::RunUntil(mut deadline)) = channel.receive().await else {
         return Ok(());
     };
