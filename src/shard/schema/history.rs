@@ -5,7 +5,7 @@
 use crate::schema::records::ChangeRow;
 use dfs_core::codec;
 use dfs_core::error::Result;
-use dfs_core::types::{Gid, GroupId, Kind, ShardTime, Timestamp, TxnId, Uid};
+use dfs_core::types::{Gid, GroupId, Kind, TxnId, Uid};
 use serde::{Deserialize, Serialize};
 
 /// Follows a [`ChangeRow`] in its value, with a version byte of its own.
@@ -97,15 +97,5 @@ impl ChangeRow {
         let (row, rest) = codec::decode_start(value)?;
         let details = (!rest.is_empty()).then(|| codec::decode(rest));
         Ok((row, details.transpose()?))
-    }
-
-    /// Returns the `path` of a value of the changelog, without allocating.
-    ///
-    /// # Errors
-    /// `corrupt`.
-    pub fn path_of(value: &[u8]) -> Result<&str> {
-        type Start<'a> = (ShardTime, Timestamp, Uid, u64, &'a str);
-        let ((.., path), _) = codec::decode_start::<Start<'_>>(value)?;
-        Ok(path)
     }
 }

@@ -6,7 +6,7 @@
 use bytes::Bytes;
 use dfs_core::types::Revision;
 use dfs_proto::watch::WatchScope;
-use dfs_shard::schema::records::ChangeRow;
+use dfs_shard::schema::records::{Change, ChangeRow};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -53,6 +53,17 @@ pub struct Waiter<'a> {
 
 fn names(path: &str) -> impl Iterator<Item = &str> {
     path.split('/').filter(|name| !name.is_empty())
+}
+
+/// Returns the paths below the shard's root that a row changes. A rename has one row for both.
+fn local_paths(row: &ChangeRow) -> impl Iterator<Item = &str> {
+    let other = match &row.change {
+        Change::Renamed { from: other, .. } | Change::Exchanged { with: other, .. } => Some(other),
+        _ => None,
+    };
+    // An absolute path is in another shard, which has a row of its own.
+    let other = other.filter(|path| !path.starts_with('/'));
+    std::iter::once(&row.path).chain(other).map(String::as_str)
 }
 
 fn wake(wakers: &mut Wakers, unaffected: Revision) {
@@ -151,9 +162,13 @@ impl Watchers {
             if state.root.is_empty() {
                 break;
             }
-            // For a row that cannot be decoded, all polls read it and report that.
-            let path = ChangeRow::path_of(row).unwrap_or_default();
-            (state.root).wake_path(names(prefix).chain(names(path)), unaffected);
+            let Ok(row) = ChangeRow::decode(row) else {
+                // All polls read it and report that.
+                return state.root.wake_all(unaffected);
+            };
+            for path in local_paths(&row) {
+                (state.root).wake_path(names(prefix).chain(names(path)), unaffected);
+            }
         }
     }
 
@@ -201,16 +216,16 @@ mod tests {
     use super::*;
     use dfs_core::types::{DfsPath, FileId, ShardTime, Timestamp, Uid};
     use dfs_proto::watch::Relation;
-    use dfs_shard::schema::records::{Change, encode};
+    use dfs_shard::schema::records::encode;
 
-    fn row(revision: u64, path: &str) -> (Revision, Bytes) {
+    fn row(revision: u64, path: &str, change: Change) -> (Revision, Bytes) {
         let row = ChangeRow {
             time: ShardTime(1),
             wall: Timestamp::default(),
             user: Uid(2),
             id: FileId(300),
             path: path.to_owned(),
-            change: Change::Removed,
+            change,
             txn: None,
         };
         (Revision(revision), encode(&row))
@@ -229,7 +244,8 @@ mod tests {
             let watchers = Watchers::default();
             let scopes = scopes.as_flattened();
             let waiters: Vec<_> = scopes.iter().map(|it| watchers.register(it)).collect();
-            watchers.notify("/s", &[row(8, path), row(7, path)]);
+            let rows = [8, 7].map(|revision| row(revision, path, Change::Removed));
+            watchers.notify("/s", &rows);
             for (scope, waiter) in scopes.iter().zip(waiters) {
                 let relation = scope.relation(format!("/s/{path}").trim_end_matches('/'));
                 let expected = match relation {
@@ -240,6 +256,29 @@ mod tests {
                 assert_eq!(found, expected, "{path} for {scope:?}");
             }
             assert!(watchers.state.lock().root.is_empty());
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_rename_wakes_the_polls_at_both_of_its_ends() {
+        let (from, with) = ("a/d".to_owned(), "a/d".to_owned());
+        let (replaced, other) = (None, FileId(301));
+        for change in [
+            Change::Renamed { from, replaced },
+            Change::Exchanged { with, other },
+        ] {
+            let watchers = Watchers::default();
+            let scopes = ["/s/a", "/s/a/d/below", "/s/b", "/s/c"].map(|path| WatchScope {
+                path: DfsPath::parse(path).unwrap(),
+                recursive: false,
+            });
+            let waiters = scopes.each_ref().map(|it| watchers.register(it));
+            watchers.notify("/s", &[row(7, "b/d", change)]);
+            let mut woken = Vec::new();
+            for waiter in waiters {
+                woken.push(waiter.wait(Duration::from_secs(1)).await.0);
+            }
+            assert_eq!(woken, [true, true, true, false]);
         }
     }
 }
