@@ -37,6 +37,8 @@ pub struct Listing {
     pub entries: Vec<(Name, EntryInfo)>,
     /// The name to pass as `ListOptions::after` to continue, if the limit truncated the listing.
     pub next: Option<Name>,
+    /// See [`Pages::validator`](crate::Pages::validator).
+    pub validator: Option<DirTag>,
     /// See [`Pages::cursor`](crate::Pages::cursor).
     pub cursor: Option<Cursor>,
 }

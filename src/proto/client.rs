@@ -388,7 +388,7 @@ pub enum ClientResponse {
     /// The results for one or more of the first paths of the request, in order.
     Locks(Vec<Option<LockInfo>>),
     Watch(WatchResponse),
-    /// The fields of `List`, and one more.
+    /// The fields of `List`, and two more.
     ListWithPosition {
         dir: DirTag,
         entries: Vec<(Name, EntryInfo)>,
@@ -397,5 +397,7 @@ pub enum ClientResponse {
         /// The shard and its position for a recursive watch, in the state that was listed. `None`:
         /// the user may not watch the directory, or the shard is not upgraded yet.
         position: Option<(GroupId, Position)>,
+        /// The `known` of a later `List`. Unlike `dir`, it may cover the subdirectories.
+        validator: DirTag,
     },
 }

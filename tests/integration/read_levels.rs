@@ -2,6 +2,7 @@
 
 use crate::support::cluster::Cluster;
 use crate::support::dialer::{DIAL_TIMEOUT, Dialer, load_credentials};
+use crate::support::relay::{Line, Relay, Shape};
 use crate::support::until;
 use dfs_core::codec;
 use dfs_core::error::Code;
@@ -20,27 +21,29 @@ struct Direct {
 
 impl Direct {
     fn to(cluster: &Cluster, index: usize) -> Direct {
+        Direct::at(cluster, &cluster.members[index].address)
+    }
+
+    fn at(cluster: &Cluster, address: &str) -> Direct {
         let (dialer, ann) = (Dialer::new(), load_credentials(&cluster.path("ann")));
-        let connection = dialer.dial(&cluster.members[index].address, ALPN_CLIENT, &ann);
+        let connection = dialer.dial(address, ALPN_CLIENT, &ann);
         let connection = connection.unwrap();
         Direct { connection, dialer }
     }
 
-    /// Returns the response, and the bytes of both frames.
-    fn exchange(&self, request: &ClientRequest) -> (ClientResponse, usize) {
+    fn exchange(&self, request: &ClientRequest) -> ClientResponse {
         let frame = codec::encode(request);
         let call = self.connection.call(&frame, DIAL_TIMEOUT);
         let reply = self.dialer.runtime.block_on(call).unwrap();
-        let response = match codec::decode(&reply).unwrap() {
+        match codec::decode(&reply).unwrap() {
             ClientResponse::AsOf { response, .. } => codec::decode(&response).unwrap(),
             response => response,
-        };
-        (response, frame.len() + reply.len())
+        }
     }
 
     fn stat(&self, path: &str, level: ReadLevel) -> Result<(), Code> {
         let path = DfsPath::parse(path).unwrap();
-        match self.exchange(&ClientRequest::Stat { path, level }).0 {
+        match self.exchange(&ClientRequest::Stat { path, level }) {
             ClientResponse::Failed(error) => Err(error.code),
             _ => Ok(()),
         }
@@ -48,7 +51,7 @@ impl Direct {
 
     /// Returns how many reads at a level the node has served as a follower.
     fn served_as_follower(&self, level: &str) -> u64 {
-        let ClientResponse::Metrics(text) = self.exchange(&ClientRequest::Metrics).0 else {
+        let ClientResponse::Metrics(text) = self.exchange(&ClientRequest::Metrics) else {
             panic!("no metrics");
         };
         let name = format!("dfs_replica_reads_total{{level=\"{level}\",role=\"follower\"}} ");
@@ -145,17 +148,25 @@ fn a_validator_holds_until_something_changes_and_opens_nothing() {
     };
     let mut known = verbs.map(validator);
 
-    let (response, bytes) = Direct::to(&cluster, 0).exchange(&ClientRequest::List {
+    let line = Line::new(Shape::default());
+    let relay = Relay::start(&cluster.members[0].address, &line);
+    let node = Direct::at(&cluster, &relay.address);
+    let request = ClientRequest::List {
         path: DfsPath::parse("/d").unwrap(),
         after: None,
         limit: 10_000,
         attrs: true,
         known: DirTag::parse(&known[0]),
         level: ReadLevel::Linearizable,
+    };
+    // Both directions, with IP, UDP and QUIC headers. The first round also has the handshake.
+    until(WITHIN, "an exchange takes less than 200 bytes", || {
+        for _ in 0..100 {
+            assert_eq!(node.exchange(&request), ClientResponse::NotModified);
+        }
+        let carried = line.carried();
+        carried.up + carried.down < 100 * 200
     });
-    assert_eq!(response, ClientResponse::NotModified);
-    // Two QUIC packets add less than 100 bytes of headers and authentication tags.
-    assert!(bytes < 100, "{bytes} bytes");
 
     cluster.write("line", b"more");
     let changes: [(&[&str], [bool; 3]); 6] = [
@@ -179,6 +190,14 @@ fn a_validator_holds_until_something_changes_and_opens_nothing() {
             *known = now.to_owned();
         }
     }
+
+    cluster.dfs(&["mkdir", "-p", "/d/sub/deep"]).ok();
+    let with_subdirectory = validator(verbs[0]);
+    let is_current = || run(verbs[0], Some(&with_subdirectory)).json()["not_modified"] == true;
+    assert!(is_current());
+    cluster.dfs(&["put", "line", "/d/sub/deep/f"]).ok();
+    assert!(!is_current());
+    let known = verbs.map(validator);
 
     // This changes no validator.
     cluster.dfs(&["chmod", "700", "/"]).ok();

@@ -27,6 +27,8 @@ pub struct Pages {
     /// Set while the first page is to bring a cursor; true if it must cover the subdirectories.
     wants_cursor: Option<bool>,
     cursor: Option<Cursor>,
+    /// The validator that came with the cursor.
+    validator: Option<DirTag>,
 }
 
 impl Pages {
@@ -49,6 +51,13 @@ impl Pages {
         self.cursor.as_ref()
     }
 
+    /// Returns the tag for [`Client::is_listing_current`]; `None` unless the listing is
+    /// [`one_point_in_time`](Self::one_point_in_time). It covers the attributes of subdirectories
+    /// only [`with_cursor`](Self::with_cursor), and if there is no shard below the directory.
+    pub fn validator(&self) -> Option<DirTag> {
+        self.validator.or(self.first_tag).filter(|_| !self.changed)
+    }
+
     /// Reads the remaining pages into memory. Fails like [`Client::list_page`].
     pub async fn all(mut self) -> Result<Listing> {
         let mut entries = Vec::new();
@@ -62,6 +71,7 @@ impl Pages {
             one_point_in_time: self.one_point_in_time(),
             entries,
             next: self.next(),
+            validator: self.validator(),
             cursor: self.cursor,
         })
     }
@@ -85,7 +95,8 @@ impl Pages {
             Some(recursive) => {
                 let request =
                     client.list_page_with_cursor(path, (after, limit), options, recursive);
-                let (page, cursor) = Box::pin(request).await?;
+                let (page, validator, cursor) = Box::pin(request).await?;
+                self.validator = Some(validator);
                 (self.cursor, self.wants_cursor) = (cursor, None);
                 page
             }
@@ -143,13 +154,14 @@ impl Client {
             truncated_after: None,
             wants_cursor: None,
             cursor: None,
+            validator: None,
         }
     }
 
     /// Returns whether a listing of the directory with the tag `known` is still current, in one
     /// small request. Permissions are checked as for a listing. With `options.attrs` the result is
-    /// always false for a directory that has subdirectories, whose attributes the tag does not
-    /// cover. Fails like [`Client::list_page`], which can also validate and list in one request.
+    /// false unless the tag covers the attributes of all subdirectories; see [`Pages::validator`].
+    /// Fails like [`Client::list_page`], which can also validate and list in one request.
     pub async fn is_listing_current(
         &self,
         path: &DfsPath,

@@ -10,7 +10,7 @@ use crate::error::unexpected_response;
 use crate::options::ListOptions;
 use crate::report::Page;
 use dfs_core::error::{Code, Error, Result};
-use dfs_core::types::{DfsPath, GroupId, Name, ReadLevel};
+use dfs_core::types::{DfsPath, DirTag, GroupId, Name, ReadLevel};
 use dfs_proto::watch::{Cursor, Point, Position, Role, WatchScope};
 use dfs_proto::{ClientRequest, ClientResponse};
 use futures::{StreamExt, stream};
@@ -113,31 +113,32 @@ impl Client {
         responses.buffered(CONCURRENT_SHARDS_MAX).collect().await
     }
 
-    /// Like [`Client::list_page`], and also returns the cursor at which the page was read; see
-    /// [`Pages::with_cursor`](crate::Pages::with_cursor).
+    /// Like [`Client::list_page`], and also returns the page's validator and the cursor at which it
+    /// was read; see [`Pages::with_cursor`](crate::Pages::with_cursor).
     pub(crate) async fn list_page_with_cursor(
         &self,
         path: &DfsPath,
         (after, limit): (Option<&Name>, u32),
         options: &ListOptions,
         recursive: bool,
-    ) -> Result<(Page, Option<Cursor>)> {
+    ) -> Result<(Page, DirTag, Option<Cursor>)> {
         let mut attempts = 0;
-        let (mut page, cursor) = loop {
+        let (mut page, validator, cursor) = loop {
             attempts += 1;
-            let (page, owner) = self.list_with_position(path, after, limit, options).await?;
+            let (page, validator, owner) =
+                self.list_with_position(path, after, limit, options).await?;
             let Some(owner) = owner else {
-                break (page, None);
+                break (page, validator, None);
             };
             match self
                 .cursor_of_page(path, owner, options.level, recursive)
                 .await
             {
                 Ok(None) if attempts < LISTING_ATTEMPTS_MAX => {}
-                Ok(cursor) => break (page, cursor),
+                Ok(cursor) => break (page, validator, cursor),
                 Err(error) => {
                     tracing::debug!(%path, %error, "the listing has no revision to watch from");
-                    break (page, None);
+                    break (page, validator, None);
                 }
             }
         };
@@ -146,7 +147,7 @@ impl Client {
             let filled = self.fill_child_shard_attrs(path, &mut page.entries, options.level);
             filled.await?;
         }
-        Ok((page, cursor))
+        Ok((page, validator, cursor))
     }
 
     async fn cursor_of_page(
@@ -187,7 +188,7 @@ impl Client {
         after: Option<&Name>,
         limit: u32,
         options: &ListOptions,
-    ) -> Result<(Page, Option<(GroupId, Position)>)> {
+    ) -> Result<(Page, DirTag, Option<(GroupId, Position)>)> {
         let (to, level) = self.read_destination(path, options.level);
         let request = ClientRequest::ListWithPosition {
             path: path.clone(),
@@ -197,21 +198,22 @@ impl Client {
             level,
         };
         let response = self.call(to, &request).await.map_err(|it| it.at(path))?;
-        let (dir, entries, more, time, position) = match response {
+        let (dir, entries, more, time, position, validator) = match response {
             ClientResponse::ListWithPosition {
                 dir,
                 entries,
                 more,
                 time,
                 position,
-            } => (dir, entries, more, time, position),
+                validator,
+            } => (dir, entries, more, time, position, validator),
             // From a node of version 0.15.
             ClientResponse::List {
                 dir,
                 entries,
                 more,
                 time,
-            } => (dir, entries, more, time, None),
+            } => (dir, entries, more, time, None, dir),
             _ => return Err(unexpected_response("a listing").at(path)),
         };
         let page = Page {
@@ -220,7 +222,7 @@ impl Client {
             more,
             time,
         };
-        Ok((page, position))
+        Ok((page, validator, position))
     }
 }
 

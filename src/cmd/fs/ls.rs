@@ -64,7 +64,7 @@ pub struct Args {
     stream: bool,
     /// List nothing if the directory still has this validator, which --json prints; --json then
     /// says `not_modified`. A listing with attributes (-l, --json, --sort) of a directory that has
-    /// subdirectories always counts as modified
+    /// shards below it always counts as modified
     #[arg(long, value_name = "VALIDATOR", value_parser = parse_dir_tag, conflicts_with = "recursive")]
     if_none_match: Option<DirTag>,
     /// Print help

@@ -38,7 +38,7 @@ pub async fn by_name(path: &DfsPath, options: ListOptions, mut listing: Listing<
         revision: pages.cursor().map(Revision),
         dir_version: dir.map(|dir| dir.version),
         one_point_in_time,
-        validator: dir.filter(|_| one_point_in_time).map(|dir| dir.to_string()),
+        validator: pages.validator().map(|tag| tag.to_string()),
         truncated: next.is_some(),
         next,
     })
@@ -70,7 +70,7 @@ pub async fn sorted(
         revision: all.cursor.as_ref().map(Revision),
         dir_version: Some(all.dir.version),
         one_point_in_time,
-        validator: one_point_in_time.then(|| all.dir.to_string()),
+        validator: all.validator.map(|tag| tag.to_string()),
         truncated,
         next: None,
     })

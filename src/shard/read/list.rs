@@ -3,13 +3,15 @@
 use crate::read::paths::{UserView, dir_info, file_info};
 use crate::read::records::{dir_record, header};
 use crate::schema::keys;
-use crate::schema::records::{Deleted, Entry, decode};
+use crate::schema::records::{Deleted, DirRecord, Entry, decode};
 use crate::schema::reject::corrupt_record;
 use crate::schema::steps::Principal;
 use crate::state::intents::first_locked_name;
+use crate::state::permission::{READ, SEARCH};
+use dfs_core::codec;
 use dfs_core::error::{Reason, Result};
 use dfs_core::limits::{PAGE_BYTES_MAX, PAGE_ENTRIES_MAX};
-use dfs_core::types::{DfsPath, DirTag, Name};
+use dfs_core::types::{ChunkHash, DfsPath, DirTag, DirVersion, Name};
 use dfs_proto::{DeletedInfo, EntryInfo};
 use dfs_store::KeyspaceRead;
 use std::collections::BTreeMap;
@@ -41,9 +43,9 @@ pub struct ListQuery<'a> {
     pub limit: usize,
     /// Include the attributes of each entry.
     pub attrs: bool,
-    /// Return [`Listing::NotModified`] if the directory has this tag. With `attrs`, this applies
-    /// only to a directory without subdirectories: their times and totals change with their
-    /// contents, which the tag does not cover.
+    /// Return [`Listing::NotModified`] if the directory has this tag. The directory's own tag does
+    /// not cover the times and totals of subdirectories, so with `attrs` these need the tag of
+    /// [`UserView::validator`].
     pub known: Option<DirTag>,
 }
 
@@ -64,11 +66,13 @@ impl UserView<'_> {
             version: record.version,
         };
         let tag_suffices = !query.attrs || (record.stats.dirs, record.stats.mounts) == (0, 0);
+        let is_known = match query.known {
+            None => false,
+            Some(known) if known == dir => tag_suffices,
+            known => known == tree_tag(view, user, &record)?,
+        };
         // The answer stands for all pages, so no name at all may be locked.
-        if tag_suffices
-            && query.known == Some(dir)
-            && first_locked_name(view, inode, None)?.is_none()
-        {
+        if is_known && first_locked_name(view, inode, None)?.is_none() {
             return Ok(Listing::NotModified);
         }
         let limit = match query.limit {
@@ -108,6 +112,15 @@ impl UserView<'_> {
         Ok(Listing::Page { dir, entries, more })
     }
 
+    /// Returns the best tag by which to validate a listing of this state later. Errors as
+    /// [`list`](Self::list).
+    pub fn validator(&self, path: &DfsPath, attrs: bool) -> Result<DirTag> {
+        let (_, record, user) = self.readable_dir(path)?;
+        let (id, version) = (record.attrs.id, record.version);
+        let tree = tree_tag(self.view, user, &record)?.filter(|_| attrs);
+        Ok(tree.unwrap_or(DirTag { id, version }))
+    }
+
     /// Returns the newest `PAGE_ENTRIES_MAX` deletions of a directory that can be undeleted, oldest
     /// first. Errors as [`lookup`](Self::lookup), `conflict` for a file, `NoReadPermission`.
     pub fn deleted(&self, path: &DfsPath) -> Result<Vec<DeletedInfo>> {
@@ -136,6 +149,27 @@ impl UserView<'_> {
         })?;
         Ok(by_age.into_values().collect())
     }
+}
+
+/// Returns a tag that changes with everything below a directory; `None` if it has no subdirectories,
+/// or has shards below it. Its version is a hash with the highest bit set, which no real one has.
+///
+/// The subtree checksum would let the user test a guess of a private file's content.
+fn tree_tag(view: &dyn KeyspaceRead, user: &Principal, dir: &DirRecord) -> Result<Option<DirTag>> {
+    if dir.stats.dirs == 0 || dir.stats.mounts > 0 || !user.may(&dir.attrs, READ | SEARCH) {
+        return Ok(None);
+    }
+    // A revision names one state only within its shard.
+    let state = (
+        header(view)?.group,
+        dir.newest.revision,
+        dir.version,
+        dir.stats,
+    );
+    let hash = ChunkHash::of(&codec::encode(&state)).0;
+    let hash = u64::from_be_bytes(*hash.first_chunk().expect("a hash has 32 bytes"));
+    let (id, version) = (dir.attrs.id, DirVersion(hash | (1 << 63)));
+    Ok(Some(DirTag { id, version }))
 }
 
 /// A mount point is always bare. Only the child shard has its attributes, so they cannot be stale.

@@ -75,6 +75,33 @@ fn tag_does_not_validate_the_attributes_of_subdirectories() {
 }
 
 #[test]
+fn validator_of_a_listing_with_subdirectories_changes_with_all_below_it() {
+    let mut shard = shard_with(&["/d/sub/deep/", "/d/sub/deep/f", "/other/"]);
+    let validator = |shard: &TestShard, attrs| {
+        let view = crate::read::UserView::unchecked(&shard.keyspace);
+        view.validator(&path("/d"), attrs).unwrap()
+    };
+    for (round, op) in [
+        set_attrs("/d/sub/deep", AttrChanges::mode(0o700)),
+        put("/d/sub/deep/f", "x", Precondition::Supersede),
+        rename("/d/sub/deep/f", "/d/sub/deep/g", Replacement::Never),
+        rename("/d/sub/deep/g", "/other/g", Replacement::Never),
+        remove("/d/sub/deep", Removal::Tree),
+        set_attrs("/d", AttrChanges::mode(0o700)),
+    ]
+    .into_iter()
+    .enumerate()
+    {
+        let known = validator(&shard, true);
+        shard.mkdir(&format!("/other/{round}"));
+        assert!(is_unmodified(&shard, known, true), "{round}");
+        shard.op(op);
+        assert!(!is_unmodified(&shard, known, true), "{round}");
+    }
+    assert_eq!(validator(&shard, false), shard.dir("/d").tag());
+}
+
+#[test]
 fn successive_directories_at_one_path_never_share_a_version() {
     let mut shard = shard_with(&["/e/", "/f/"]);
     let mut seen = Vec::new();
