@@ -249,6 +249,56 @@ fn a_watch_shows_what_its_user_may_list_and_ends_with_a_reason() {
         .fails(3);
 }
 
+/// The changes come while the polls wait, so each of them must be woken.
+#[test]
+fn a_waiting_watch_sees_an_entry_leave_its_directory() {
+    let cluster = Cluster::start(1);
+    cluster.dfs(&["mkdir", "-p", "/w/a", "/w/b", "/o/c"]).ok();
+    let start = revision(&cluster, &["/w"]);
+    let mut watcher = Watcher::start(&cluster, "w", &start, &["/w"]);
+    cluster.dfs(&["mkdir", "/w/ready"]).ok();
+    watcher.wait_for(1);
+    cluster.dfs(&["mv", "/w/a", "/o/a"]).ok();
+    assert_eq!(summary(&watcher.wait_for(2)[1]), "remove /w/a");
+    cluster.dfs(&["mv", "--exchange", "/w/b", "/o/c"]).ok();
+    assert_eq!(summary(&watcher.wait_for(3)[2]), "create /w/b");
+    cluster.dfs(&["mv", "/w", "/o/w"]).ok();
+    let (status, error) = watcher.end();
+    assert_eq!(status, Some(3));
+    assert!(text(&error["message"]).contains("was renamed"), "{error}");
+}
+
+#[test]
+fn a_watch_fails_without_a_quorum_and_does_not_continue_across_a_recovery() {
+    let mut cluster = Cluster::start(3);
+    cluster.dfs(&["mkdir", "/w"]).ok();
+    cluster.until_clean();
+    let start = revision(&cluster, &["/w"]);
+    let [mut brief, mut patient] = ["3s", "10m"]
+        .map(|limit| Watcher::start(&cluster, limit, &start, &["--timeout", limit, "/w"]));
+    cluster.dfs(&["mkdir", "/w/before"]).ok();
+    let seen = text(&brief.wait_for(1)[0]["revision"]);
+    patient.wait_for(1);
+
+    // The leader cannot tell this from a partition, in which the others would go on without it.
+    let survivor = cluster.leader(1);
+    let lost = Vec::from_iter((0..3).filter(|index| *index != survivor));
+    lost.iter().for_each(|index| cluster.kill(*index));
+    let (status, error) = brief.end();
+    assert_eq!(status, Some(6), "{error}");
+    assert!(text(&error["hint"]).contains("--from"), "{error}");
+
+    let lost = format!("{},{}", lost[0] + 1, lost[1] + 1);
+    cluster.dfs(&["recover", "--lost", &lost, "--yes"]).ok();
+    let (_, error) = patient.end();
+    assert_eq!(error["code"], "history_gone", "{error}");
+    let error = cluster.dfs(&["watch", "/w", "--from", &seen]).fails(4);
+    assert!(error.contains("recovered"), "{error}");
+    let fresh = Watcher::start(&cluster, "fresh", &revision(&cluster, &["/w"]), &["/w"]);
+    cluster.dfs(&["mkdir", "/w/after"]).ok();
+    assert_eq!(summary(&fresh.wait_for(1)[0]), "create /w/after");
+}
+
 /// More polls than one connection has streams.
 #[tokio::test(flavor = "multi_thread")]
 async fn idle_watches_leave_their_client_free_for_other_requests() {

@@ -86,7 +86,7 @@ impl Meta {
     /// Returns the next changes of any replica, after waiting for some if there are none.
     ///
     /// # Errors
-    /// `redirect` if this replica is behind the watcher, or has no leader to bring it more.
+    /// `redirect` if this replica is behind the watcher, or cannot expect more changes.
     async fn poll(
         &self,
         caller: &Caller,
@@ -104,14 +104,12 @@ impl Meta {
             let (waiter, shared) = (watchers.register(&asker.1), asker.clone());
             let read = move |view: &ReadView| watch::changes(view, &shared.0, &shared.1, upto);
             let mut page = match shard.read(ReadLevel::Stale, read).await {
-                Err(error) if error.is(Reason::Watch(WatchEnd::Future)) => {
-                    return Err(Reason::WrongShard.into());
-                }
+                Err(error) if is_behind(&error) => return Err(Reason::WrongShard.into()),
                 page => ChangePage { after, ..page? },
             };
             if !page.items.is_empty() || !page.is_complete {
                 return Ok(page);
-            } else if watchers.is_closed() || self.cluster.leader_of(shard.id).is_none() {
+            } else if watchers.is_closed() || self.is_cut_off(shard.id) {
                 return Err(Reason::WrongShard.into());
             }
             if was_woken {
@@ -126,6 +124,12 @@ impl Meta {
                 return Ok(page);
             }
         }
+    }
+
+    /// Returns whether the shard may go on without this node. A replica that is cut off still names
+    /// its last leader, which may be itself.
+    fn is_cut_off(&self, shard: GroupId) -> bool {
+        self.cluster.leader_of(shard).is_none() || self.cluster.ensure_quorum(shard).is_err()
     }
 
     /// Returns the other nodes that are up and have a voter of a shard, its leader first.
@@ -157,26 +161,35 @@ impl Meta {
                 attrs,
                 known: None,
             };
-            let listing = UserView::new(view, &user).list(&scope.path, &query)?;
+            let seen = UserView::new(view, &user);
+            let listing = seen.list(&scope.path, &query)?;
+            let validator = seen.validator(&scope.path, attrs)?;
             match watch::position(view, &user, &scope, Point::Now) {
                 // The directory can be listed, but not watched.
-                Err(error) if error.reason.is_some() => Ok((listing, None)),
-                position => Ok((listing, Some(position?))),
+                Err(error) if error.reason.is_some() => Ok((listing, validator, None)),
+                position => Ok((listing, validator, Some(position?))),
             }
         };
         match shard.read_names(level, read).await? {
-            (Listing::Page { dir, entries, more }, position) => {
+            (Listing::Page { dir, entries, more }, validator, position) => {
                 Ok(ClientResponse::ListWithPosition {
                     dir,
                     entries,
                     more,
                     time: self.env.clock.wall(),
                     position: position.map(|position| (shard.id, position)),
+                    validator,
                 })
             }
-            (Listing::NotModified, _) => Err(Error::failed("a listing without a tag has no page")),
+            (Listing::NotModified, ..) => Err(Error::failed("a listing without a tag has no page")),
         }
     }
+}
+
+/// Returns whether a poll has failed because the replica lags. The leader has accepted the watch's
+/// start, so it has that revision and a state machine version that serves watchers.
+fn is_behind(error: &Error) -> bool {
+    error.is(Reason::Watch(WatchEnd::Future)) || error.is(Reason::Watch(WatchEnd::Unsupported))
 }
 
 /// Runs a linearizable read on a state that has the rows of every transaction committed before:

@@ -36,6 +36,10 @@ pub fn changes(
     after: Revision,
 ) -> Result<ChangePage> {
     let header = read::header(view)?;
+    // A replica that is behind the watcher must not deny it because of outdated modes.
+    if after > header.revision {
+        return Err(ended(WatchEnd::Future));
+    }
     let found = authorize(view, &header, user, scope, |_| {})?;
     let (prefix, next_move) = prefix_at(view, &header, after)?;
     let mut page = ChangePage {

@@ -318,6 +318,24 @@ fn a_cursor_that_would_leave_a_gap_is_refused() {
 }
 
 #[test]
+fn a_replica_that_is_behind_the_watcher_does_not_deny_it() {
+    let mut set = ShardSet::with(&["/w"], &[]);
+    set.op(chmod("/w", 0o700));
+    let (path, recursive) = (path("/w"), false);
+    let (scope, newest) = (
+        WatchScope { path, recursive },
+        now(&set).revisions()[&FIRST],
+    );
+    let reason = |after| {
+        changes(&set.state(FIRST), &bob(), &scope, after)
+            .unwrap_err()
+            .reason
+    };
+    assert_eq!(reason(newest), Some(Reason::NoReadPermission));
+    assert_eq!(reason(newest.next()), Some(Reason::Watch(WatchEnd::Future)));
+}
+
+#[test]
 fn version_1_writes_nothing_for_watchers_and_serves_none() {
     let mut set = ShardSet::new();
     set.edit_header(FIRST, |header| header.state_machine = 1);
