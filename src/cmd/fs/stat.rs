@@ -66,8 +66,9 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
     }
     let (mut items, mut names) = (Items::new(paths.len(), cx), client.account_names());
     for part in paths.chunks(BATCH_ITEMS_MAX) {
-        let infos = client.stat_many(part, level).await?;
-        let locks = locks_on((cx, &client), &mut names, (part, &infos), level).await?;
+        let locks = locks_on((cx, &client), &mut names, part, level);
+        let (infos, locks) =
+            futures::future::try_join(client.stat_many(part, level), locks).await?;
         for ((path, info), lock) in part.iter().zip(infos).zip(locks) {
             let info = match info {
                 Ok(info) => client.with_child_shards(path, info, level).await,
