@@ -6,15 +6,17 @@
 //! input. A target that promises more asserts it.
 //!
 //! The targets are in `wire` (network messages), `state` and `root` (replicated commands and
-//! records), `disk` (files of a node) and `text` (identities, certificates, settings and names).
-//! `samples` and `keyspace` support them.
+//! records), `watch`, `disk` (files of a node) and `text` (identities, certificates, access keys,
+//! settings and names). `samples`, `sharing` and `keyspace` support them.
 
 mod disk;
 mod keyspace;
 mod root;
 mod samples;
+mod sharing;
 mod state;
 mod text;
+mod watch;
 mod wire;
 
 /// One decoder, or code that consumes a decoder's output.
@@ -94,6 +96,8 @@ pub const TARGETS: &[Target] = &[
         text::encrypted_cas,
         2_000,
     ),
+    target("access_key", text::access_key, text::access_keys, 2_000),
+    target("watch", watch::watch, watch::watches, 2_000),
     target("config", text::config, text::configs, 2_000),
     target("names", text::names, text::name_samples, 2_000),
 ];

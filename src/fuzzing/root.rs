@@ -2,6 +2,7 @@
 
 use crate::keyspace::MemoryKeyspace;
 use crate::samples::{USER, node};
+use crate::sharing::account_commands;
 use bytes::Bytes;
 use dfs_core::codec;
 use dfs_core::types::{ClusterId, Epoch, NodeId, ShardTime, WallTime};
@@ -107,6 +108,6 @@ pub(crate) fn root_commands() -> Vec<Vec<u8>> {
         time: ShardTime(9),
         command,
     };
-    let entries = commands.map(entry);
-    entries.iter().map(codec::encode).collect()
+    let entries = commands.into_iter().chain(account_commands()).map(entry);
+    entries.map(|entry| codec::encode(&entry)).collect()
 }

@@ -6,20 +6,27 @@ use crate::samples::{
     SESSION, USER, chunk, data, etag, file, name, ops, path, put, remove, request_of, time, upload,
     write,
 };
+use crate::sharing::{access_key, lease_ops, lock_token, rate_limits, sample_leases};
 use crate::wire::round_trip;
 use bytes::Bytes;
 use dfs_core::codec;
 use dfs_core::limits::PAGE_EXTENTS_MAX;
 use dfs_core::types::{
-    ChunkHash, Extent, FileVersion, GroupId, Inode, PageId, PinId, Policy, Precondition, Revision,
-    SessionSlot, ShardTime, TxnId, Xattrs,
+    ChunkHash, DfsPath, Extent, FileVersion, GroupId, Inode, PageId, PinId, Policy, Precondition,
+    Revision, SessionSlot, ShardTime, TxnId, Xattrs,
 };
-use dfs_proto::{AttrChanges, Body, GroupAccount, NodeInfo, Op, Removal, RingEpoch};
+use dfs_proto::watch::{Point, WatchScope};
+use dfs_proto::{
+    AccessKeys, AttrChanges, Body, GroupAccount, LockScope, LockToken, LockTokens, NodeInfo, Op,
+    RateLimits, Removal, RenewalTicket, RingEpoch,
+};
 use dfs_root::{ClusterRecord, ShardRecord, TicketKey, TokenRecord, UserRecord};
+use dfs_shard::ops::leases;
 use dfs_shard::read;
-use dfs_shard::schema::command::{Command, MaintenanceTask, Proposal, Request};
+use dfs_shard::schema::command::{Command, MaintenanceTask, Principal, Proposal, Request};
 use dfs_shard::schema::history::{ChangeDetails, ChildMount, OwnMount};
 use dfs_shard::schema::keys;
+use dfs_shard::schema::leases::{Lease, LeaseTotals, LockedFile};
 use dfs_shard::schema::payload::{ExportedVersion, Link, Piece, Record};
 use dfs_shard::schema::records::{
     ChangeRow, ChildShard, Deleted, DirRecord, Entry, Header, OldVersion, Page, PageIndex,
@@ -51,8 +58,8 @@ fn proposal(at: u64, requests: Vec<Request>, tasks: Vec<MaintenanceTask>) -> Com
 }
 
 /// Returns a shard with a file of two versions, a directory with a file, a removed file, an upload
-/// with a staged chunk, a file of two pages, a released page and a pin.
-fn sample_shard() -> &'static MemoryKeyspace {
+/// with a staged chunk, a file of two pages, a released page, a pin, a lock and a locked range.
+pub(crate) fn sample_shard() -> &'static MemoryKeyspace {
     static SAMPLE: OnceLock<MemoryKeyspace> = OnceLock::new();
     SAMPLE.get_or_init(|| {
         let mut keyspace = MemoryKeyspace::default();
@@ -96,6 +103,7 @@ fn sample_ops() -> Vec<Op> {
     .chain(staged_upload())
     .chain([Op::Abort(upload())])
     .chain(staged_upload())
+    .chain(sample_leases())
     .collect()
 }
 
@@ -177,6 +185,7 @@ fn maintenance_tasks() -> Vec<MaintenanceTask> {
             records: 3,
         },
         pin(),
+        MaintenanceTask::DropLeases([rows(keys::LOCKS), rows(keys::RANGE_LOCKS)].concat()),
         MaintenanceTask::ExpireSessionSlots { slots: 2 },
         MaintenanceTask::TrimChanges {
             upto: Revision(3),
@@ -220,7 +229,7 @@ fn import_step() -> TxnStep {
 }
 
 /// Returns the steps with which another shard prepares and commits a batch in this one.
-fn batch_steps() -> Vec<TxnStep> {
+fn batch_steps(tokens: Vec<LockToken>) -> Vec<TxnStep> {
     let request = request_of(1, vec![put("/d/new", "text", Precondition::Absent)]);
     let prepare = Prepare {
         coordinator: GroupId(2),
@@ -244,12 +253,13 @@ fn batch_steps() -> Vec<TxnStep> {
         txn,
         decision: Decision::Commit { id: txn, fence: 1 },
     });
-    let prepare = TxnStep::Prepare(Box::new(prepare));
+    let prepare = TxnStep::prepare(Box::new(prepare), tokens);
     std::iter::once(prepare).chain(finish).collect()
 }
 
 pub(crate) fn command_lists() -> Vec<Vec<u8>> {
-    let single_ops = ops().into_iter().enumerate().map(|(at, op)| {
+    let all_ops = ops().into_iter().chain(lease_ops());
+    let single_ops = all_ops.enumerate().map(|(at, op)| {
         vec![proposal(
             2,
             vec![request_of(at as u64 + 1, vec![op])],
@@ -265,7 +275,16 @@ pub(crate) fn command_lists() -> Vec<Vec<u8>> {
     ];
     let mut atomic = request_of(1, ops());
     atomic.mutation.atomic = true;
-    let [import, batch] = [vec![import_step()], batch_steps()].map(|steps| {
+    let fenced = put("/locked", "text", Precondition::Absent);
+    let mut of_user = request_of(1, [vec![fenced], ops(), lease_ops()].concat());
+    of_user.user.admin = false;
+    (of_user.mutation.extensions).set(&LockTokens(vec![lock_token()]));
+    let steps = [
+        vec![import_step()],
+        batch_steps(Vec::new()),
+        batch_steps(vec![lock_token()]),
+    ];
+    let [import, batch, fenced_batch] = steps.map(|steps| {
         vec![Command::Propose(Proposal {
             steps,
             ..Proposal::default()
@@ -277,13 +296,15 @@ pub(crate) fn command_lists() -> Vec<Vec<u8>> {
             vec![proposal(2, vec![atomic], Vec::new())],
             import,
             batch,
+            fenced_batch,
+            vec![proposal(2, vec![of_user], Vec::new())],
         ])
         .map(|list| codec::encode(&list))
         .collect()
 }
 
 /// The stored types, and what shards send each other in opaque fields.
-const DECODERS: [fn(&[u8]); 32] = [
+const DECODERS: &[fn(&[u8])] = &[
     decode::<Header>,
     decode::<Entry>,
     decode::<DirRecord>,
@@ -316,6 +337,13 @@ const DECODERS: [fn(&[u8]); 32] = [
     decode::<ChangeDetails>,
     decode::<OwnMount>,
     decode::<ChildMount>,
+    decode::<Lease>,
+    decode::<LockedFile>,
+    decode::<LeaseTotals>,
+    decode::<LockTokens>,
+    decode::<AccessKeys>,
+    decode::<RateLimits>,
+    decode::<RenewalTicket>,
 ];
 
 fn decode<T: Serialize + DeserializeOwned + PartialEq + Debug>(bytes: &[u8]) {
@@ -327,6 +355,7 @@ pub(crate) fn records(bytes: &[u8]) {
     for decoder in DECODERS {
         decoder(bytes);
     }
+    let _ = ChangeRow::decode_with_details(bytes);
     let _ = record::verify(b"key", bytes);
     let stored = record::with_checksum(b"key", bytes);
     assert_eq!(record::verify(b"key", &stored).expect("intact"), bytes);
@@ -345,9 +374,17 @@ pub(crate) fn record_samples() -> Vec<Vec<u8>> {
     let values = shard.0.values().chain(root.0.values());
     let key = keys::upload(Inode::ROOT, &name("x"), upload().id);
     let stored = values.chain([&key]).map(|bytes| bytes.to_vec());
-    let steps = batch_steps().into_iter().chain([import_step()]);
+    let steps = batch_steps(vec![lock_token()])
+        .into_iter()
+        .chain([import_step()]);
+    let extensions = [
+        codec::encode(&LockTokens(vec![lock_token()])),
+        codec::encode(&AccessKeys(vec![access_key()])),
+        codec::encode(&rate_limits()),
+    ];
     let samples: BTreeSet<_> = stored
         .chain(steps.map(|step| codec::encode(&step)))
+        .chain(extensions)
         .collect();
     samples.into_iter().collect()
 }
@@ -389,6 +426,7 @@ fn read_everything(keyspace: &MemoryKeyspace) {
             ..Default::default()
         };
         let _ = read::list(keyspace, &path, &query);
+        read_as_user(keyspace, path);
     }
     for inode in (1..16).map(Inode) {
         let _ = (
@@ -401,6 +439,28 @@ fn read_everything(keyspace: &MemoryKeyspace) {
     let _ = read::known_chunks(keyspace, USER, &[chunk(2).chunk]);
     let _ = read::references(keyspace, ChunkHash([0; 32]), 10);
     let _ = read::has_live_pins(keyspace, ShardTime(1));
+}
+
+/// Runs the reads that check the permissions of an ordinary user.
+fn read_as_user(keyspace: &MemoryKeyspace, path: DfsPath) {
+    let user = Principal {
+        uid: USER,
+        admin: false,
+        ..Principal::default()
+    };
+    let _ = read::UserView::new(keyspace, &user).validator(&path, true);
+    for scope in [LockScope::Name, LockScope::Entries] {
+        let _ = leases::lock_on(keyspace, &user, &path, scope, ShardTime(1));
+    }
+    let (scope, start) = (
+        WatchScope {
+            path,
+            recursive: true,
+        },
+        Revision(0),
+    );
+    let _ = dfs_shard::watch::changes(keyspace, &user, &scope, start);
+    let _ = dfs_shard::watch::position(keyspace, &user, &scope, Point::Revision(start));
 }
 
 pub(crate) fn state_changes() -> Vec<Vec<u8>> {

@@ -1,15 +1,20 @@
-//! Fuzz targets for input from users and other programs: identities, certificates, settings and
-//! names.
+//! Fuzz targets for input from users and other programs: identities, certificates, access keys,
+//! settings and names.
 
+use crate::samples::USER;
+use crate::sharing::lock_token;
 use dfs_core::config::{self, Config, units};
 use dfs_core::types::{
-    CertificateInfo, ChunkHash, ClusterId, Credentials, DfsPath, ETag, Name, Subject, WallTime,
-    cluster_of,
+    CertificateInfo, ChunkHash, ClusterId, Credentials, DfsPath, DirTag, ETag, Name, Subject,
+    WallTime, cluster_of,
 };
 use dfs_env::sim::SeededRng;
 use dfs_identity::{
-    Authority, Identity, JoinToken, KeyEncryptionKey, KeyRequest, Validity, request_key_hash,
+    AccessKeyCipher, Authority, Identity, JoinToken, KeyEncryptionKey, KeyRequest, Validity,
+    request_key_hash,
 };
+use dfs_proto::watch::Cursor;
+use dfs_proto::{LockToken, StatTag};
 use std::path::Path;
 
 /// Decodes bytes as UTF-8, replacing invalid sequences.
@@ -94,6 +99,20 @@ pub(crate) fn encrypted_cas() -> Vec<Vec<u8>> {
     vec![key_encryption_key().seal(&SeededRng::new(4), &authority())]
 }
 
+const KEY_ID: &str = "DFS0123456789ABCDEF0";
+
+/// Only the secret that was sealed may open.
+pub(crate) fn access_key(bytes: &[u8]) {
+    let cipher = AccessKeyCipher::derive(&key_encryption_key());
+    let is_opened = cipher.open(USER, KEY_ID, bytes).is_ok();
+    assert_eq!(is_opened, bytes == access_keys()[0]);
+}
+
+pub(crate) fn access_keys() -> Vec<Vec<u8>> {
+    let cipher = AccessKeyCipher::derive(&key_encryption_key());
+    vec![cipher.seal_new_secret(&SeededRng::new(5), USER, KEY_ID)]
+}
+
 fn key_encryption_key() -> KeyEncryptionKey {
     KeyEncryptionKey::from_key(&[7; 32])
 }
@@ -124,8 +143,8 @@ pub(crate) fn configs() -> Vec<Vec<u8>> {
     .into()
 }
 
-/// Parses names, paths, subjects, tokens, ETags, sizes, durations and addresses. Every accepted
-/// value must round-trip.
+/// Parses names, paths, subjects, tokens, ETags, validators, cursors, sizes, durations and
+/// addresses. Every accepted value must round-trip.
 pub(crate) fn names(bytes: &[u8]) {
     let text = &*text_of(bytes);
     if let Ok(path) = DfsPath::parse(text) {
@@ -162,6 +181,21 @@ pub(crate) fn names(bytes: &[u8]) {
     }
     if let Some(etag) = ETag::parse(text) {
         assert_eq!(etag.to_string(), text);
+    }
+    if let Some(tag) = DirTag::parse(text) {
+        assert_eq!(tag.to_string(), text);
+    }
+    if let Some(tag) = StatTag::parse(text) {
+        assert_eq!(tag.to_string(), text);
+    }
+    if let Ok(cursor) = Cursor::parse(text) {
+        assert_eq!(
+            Cursor::parse(&cursor.to_string()).expect("a cursor"),
+            cursor
+        );
+    }
+    if let Ok(token) = LockToken::parse(text) {
+        assert_eq!(LockToken::parse(&token.to_text()).expect("a token"), token);
     }
     if let Some(hash) = ChunkHash::parse(text) {
         assert_eq!(hash.to_string(), text.to_ascii_lowercase());
@@ -202,6 +236,10 @@ pub(crate) fn name_samples() -> Vec<Vec<u8>> {
         &token,
         "..",
         "18446744073709551615h",
+        "d173961102589776-2",
+        &StatTag([0xab; 16]).to_string(),
+        "5f0c91aa-1.17-3.42",
+        &lock_token().to_text(),
     ]
     .map(|text| text.as_bytes().to_vec())
     .into()

@@ -5,6 +5,7 @@ use crate::root::sample_view;
 use crate::samples::{
     SESSION, USER, chunk, etag, file, name, ops, pages, path, request_of, upload, xattrs,
 };
+use crate::sharing;
 use bytes::Bytes;
 use dfs_core::codec;
 use dfs_core::error::{Error, Reason};
@@ -15,7 +16,6 @@ use dfs_core::types::{
     FileVersion, Gid, GroupId, Inode, Kind, LogIndex, Mac, NodeId, OpSeq, PinId, Policy, ReadLevel,
     Revision, SessionSlot, ShardIndex, ShardTime, WallTime,
 };
-use dfs_proto::watch::{Point, WatchQuery, WatchRequest, WatchScope};
 use dfs_proto::{
     Accounts, AdminRequest, ClientRequest, ClientResponse, Effect, EntryInfo, ExtentPage,
     FsckCursor, FsckPart, HandshakeRequest, HandshakeResponse, HelloResponse, JoinKind,
@@ -176,7 +176,13 @@ fn read_ticket() -> ReadTicket {
 }
 
 pub(crate) fn client_requests() -> Vec<Vec<u8>> {
-    let requests = [namespace_requests(), content_requests(), admin_requests()].concat();
+    let requests = [
+        namespace_requests(),
+        content_requests(),
+        admin_requests(),
+        sharing::requests(),
+    ]
+    .concat();
     requests.iter().map(codec::encode).collect()
 }
 
@@ -250,14 +256,6 @@ fn content_requests() -> Vec<ClientRequest> {
             release: false,
         },
         ClientRequest::RenewTicket(ticket),
-        ClientRequest::Watch(WatchRequest {
-            scope: WatchScope {
-                path: path("/a"),
-                recursive: true,
-            },
-            shard: GroupId(2),
-            query: WatchQuery::Position(Point::Now),
-        }),
         ClientRequest::RenewRead(Box::new(signed(dfs_proto::OpenFile {
             content: ticket.right,
             id: dfs_core::types::FileId(5),
@@ -314,7 +312,12 @@ fn admin_requests() -> Vec<ClientRequest> {
 }
 
 pub(crate) fn client_responses() -> Vec<Vec<u8>> {
-    let responses = [namespace_responses(), content_responses()].concat();
+    let responses = [
+        namespace_responses(),
+        content_responses(),
+        sharing::responses(),
+    ]
+    .concat();
     responses.iter().map(codec::encode).collect()
 }
 
@@ -453,6 +456,7 @@ pub(crate) fn peer_messages() -> Vec<Vec<u8>> {
     ];
     let responses = [
         PeerResponse::Handshake(HandshakeResponse::default()),
+        PeerResponse::Tokens(vec![sharing::token_info()]),
         PeerResponse::View(Some(Box::new(sample_view()))),
         PeerResponse::FoundDir(SearchStep {
             found: Some(path("/d")),
@@ -465,8 +469,7 @@ pub(crate) fn peer_messages() -> Vec<Vec<u8>> {
 }
 
 pub(crate) fn shard_requests() -> Vec<Vec<u8>> {
-    ops()
-        .into_iter()
+    (ops().into_iter().chain(sharing::lease_ops()))
         .map(|op| codec::encode(&request_of(1, vec![op])))
         .collect()
 }
@@ -481,7 +484,17 @@ pub(crate) fn raft_messages() -> Vec<Vec<u8>> {
         2, 0, 1, 3, 2, 7, 2, 2, 1, 2, 2, 1, 3, 3, 1, 11, 2, 12, 3, 13,
     ];
     let entry: &[u8] = &[2, 2, 2, 2, 1, 2, 2, 1, 3, 3, 1, 11, 2, 12, 3, 13];
-    [append, vote, members, entry, &[2, 3, 2, 1], &[2, 0, 0]]
-        .map(<[u8]>::to_vec)
-        .into()
+    let (read_index, index): (&[u8], &[u8]) = (&[2, 9, 1, 3, 7, 0], &[2, 6, 2, 1, 5]);
+    [
+        append,
+        vote,
+        members,
+        entry,
+        &[2, 3, 2, 1],
+        &[2, 0, 0],
+        read_index,
+        index,
+    ]
+    .map(<[u8]>::to_vec)
+    .into()
 }
