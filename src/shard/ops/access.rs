@@ -126,6 +126,19 @@ pub(crate) fn unlink(
     ensure(caller, may, Reason::StickyDir)
 }
 
+/// Rejects unless the caller may become the owner of a file's old versions, by replacing it with
+/// another kind. The mode of the current version guards them, and the caller would choose the next.
+pub(crate) fn take_over(caller: &Caller<'_>, entry: &Entry) -> StepResult<()> {
+    match entry {
+        Entry::File {
+            old_versions: 1..,
+            file,
+            ..
+        } if !caller.user.owns(&file.attrs) => require(caller, &file.attrs, READ),
+        _ => Ok(()),
+    }
+}
+
 /// Rejects unless the caller may give an entry another parent. A directory must be writable, as its
 /// `..` is in a local file system.
 pub(crate) fn reparent(
@@ -251,7 +264,7 @@ pub(crate) fn remount(
         }
     }
     match &change.to {
-        None if !owns_tree(user, root) => reject(Reason::NotOwnerOfTree),
+        None if !change.require_empty && !owns_tree(user, root) => reject(Reason::NotOwnerOfTree),
         Some(_) if change.changes_parent_dir() && !user.may(&root.attrs, WRITE) => {
             reject(Reason::NoWritePermission)
         }

@@ -132,7 +132,10 @@ pub(crate) fn find_writable(
             Some(file) if (file.kind(), kind) == (Kind::File, Kind::File) => {
                 access::require(caller, &file.attrs, WRITE)?;
             }
-            _ => access::unlink(batch, caller, location, entry)?,
+            _ => {
+                access::unlink(batch, caller, location, entry)?;
+                access::take_over(caller, entry)?;
+            }
         }
     }
     access::precondition(caller, precondition, entry)?;

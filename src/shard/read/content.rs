@@ -8,6 +8,8 @@ use crate::read::paths::{LookupResult, UserView, dir_path, file_info, may_read};
 use crate::read::records::{header, parent_link};
 use crate::schema::keys;
 use crate::schema::records::{OldVersion, Page, PageIndex, Upload, decode};
+use crate::schema::steps::Principal;
+use crate::state::attrs::is_hidden_xattr;
 use crate::state::permission::READ;
 use crate::state::{blobs, draft, pages, released, versions};
 use dfs_core::error::{Reason, Result};
@@ -80,7 +82,7 @@ impl UserView<'_> {
             None => None,
         };
         Ok(ResolvedContent {
-            xattrs: blobs::xattrs(view, file.attrs.xattrs)?,
+            xattrs: visible_xattrs(view, user, file.attrs.xattrs)?,
             file,
             extents,
             stored,
@@ -124,10 +126,16 @@ impl UserView<'_> {
             LookupResult::Mount { .. } => return Err(Reason::WrongShard.at(path)),
         };
         match user.may(&attrs, READ) {
-            true => blobs::xattrs(self.view, attrs.xattrs),
+            true => visible_xattrs(self.view, user, attrs.xattrs),
             false => Err(Reason::NoReadPermission.at(path)),
         }
     }
+}
+
+fn visible_xattrs(view: &dyn KeyspaceRead, user: &Principal, id: Option<BlobId>) -> Result<Xattrs> {
+    let mut xattrs = blobs::xattrs(view, id)?;
+    (xattrs.0).retain(|name, _| user.admin || !is_hidden_xattr(name));
+    Ok(xattrs)
 }
 
 /// Describes the present state of a shard, which is `origin`.

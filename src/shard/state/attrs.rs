@@ -71,7 +71,9 @@ pub(crate) fn authorize(
     let is_special = !matches!(kind, Kind::File | Kind::Dir);
     let is_sticky = kind == Kind::Dir && attrs.mode & STICKY != 0;
     match change {
-        XattrChange::Set { name, .. } if is_special && name.starts_with("user.") => {
+        XattrChange::Set { name, .. } | XattrChange::Remove(name)
+            if is_special && name.starts_with("user.") =>
+        {
             reject(Reason::NoUserXattrs)
         }
         _ if !is_owner && (is_special || is_sticky) => reject(Reason::NotOwner),
@@ -129,7 +131,10 @@ pub(crate) fn apply(
     if let Some(change) = &changes.xattrs {
         let old = blobs::xattrs(batch, attrs.xattrs)?;
         batch.charge_extents(bytes_as_extents(old.bytes() as u64))?;
-        let new = changed_xattrs(&old, change)?;
+        let new = match follows_linux && !caller.user.admin {
+            true => changed_visible_xattrs(&old, change)?,
+            false => changed_xattrs(&old, change)?,
+        };
         if new != old {
             validate_xattrs(caller.user, &old, &new)?;
             attrs.xattrs = blobs::put_xattrs(batch, &new)?;
@@ -160,6 +165,27 @@ fn change_owner(user: &Principal, attrs: &mut Attrs, changes: &AttrChanges) -> S
 fn forbidden_bits(user: &Principal, attrs: &Attrs) -> u16 {
     let unless = |is_own: bool, bit: u16| if user.admin || is_own { 0 } else { bit };
     unless(attrs.uid == user.uid, SET_UID) | unless(user.is_member(attrs.gid), SET_GID)
+}
+
+/// Returns whether only administrators see an extended attribute, as in xattr(7).
+pub(crate) fn is_hidden_xattr(name: &str) -> bool {
+    name.starts_with("trusted.")
+}
+
+/// Like [`changed_xattrs`], for a user who can neither name the hidden ones nor replace them.
+fn changed_visible_xattrs(old: &Xattrs, change: &XattrChange) -> StepResult<Xattrs> {
+    let names_hidden = match change {
+        XattrChange::Replace(all) => all.0.keys().any(|name| is_hidden_xattr(name)),
+        XattrChange::Set { name, .. } | XattrChange::Remove(name) => is_hidden_xattr(name),
+    };
+    if names_hidden {
+        return reject(Reason::OnlyAdminSetsPrivilegedXattrs);
+    }
+    let mut new = changed_xattrs(old, change)?;
+    for (name, value) in old.0.iter().filter(|(name, _)| is_hidden_xattr(name)) {
+        new.0.insert(name.clone(), value.clone());
+    }
+    Ok(new)
 }
 
 fn changed_xattrs(old: &Xattrs, change: &XattrChange) -> StepResult<Xattrs> {

@@ -24,7 +24,7 @@ pub(super) fn chown(at: &str, uid: Option<u32>, gid: Option<u32>) -> Op {
     set_attrs(at, changes)
 }
 
-fn xattr(at: &str, change: XattrChange) -> Op {
+pub(super) fn xattr(at: &str, change: XattrChange) -> Op {
     let changes = AttrChanges {
         xattrs: Some(Box::new(change)),
         ..AttrChanges::default()

@@ -2,11 +2,14 @@
 
 use crate::read::{self, ListQuery, Listing, Trace, Traced, UserView};
 use crate::schema::command::MaintenanceTask;
-use crate::testing::{TestShard, admin, ann, bob, path, remove, rename, set_attrs, undelete};
+use crate::testing::{
+    TestShard, admin, ann, bob, path, remove, rename, set_attrs, undelete, write,
+};
+use crate::tests::attrs::{set_xattr, xattr};
 use crate::tests::content_support::{chunks, data, keeping, replace, reserve};
 use dfs_core::error::{Reason, Result};
-use dfs_core::types::{FileVersion, Precondition, Replacement};
-use dfs_proto::{AttrChanges, Effect, EntryInfo, OpenFile, Removal};
+use dfs_core::types::{FileVersion, Precondition, Replacement, Special, Xattrs};
+use dfs_proto::{AttrChanges, Body, Effect, EntryInfo, OpenFile, Removal, XattrChange};
 
 fn chmod(shard: &mut TestShard, at: &str, mode: u16) {
     shard.op(set_attrs(at, AttrChanges::mode(mode)));
@@ -100,6 +103,44 @@ fn an_old_version_needs_its_own_mode_and_that_of_the_current_one() {
     assert_eq!(hashes, [true, true, false]);
     chmod(&mut shard, "/s", 0o600);
     assert_eq!(open(&shard, 2), Err(Reason::NoReadPermission));
+}
+
+#[test]
+fn replacing_a_closed_file_by_a_link_does_not_open_its_old_versions() {
+    let mut shard = shard();
+    shard.put("/d/e/f", "second", Precondition::Supersede);
+    chmod(&mut shard, "/d/e", 0o777);
+    let mut open = shard.clone();
+    chmod(&mut shard, "/d/e/f", 0o600);
+    let link = Body::Special(Special::Symlink("x".into()));
+    let link = write("/d/e/f", link, Precondition::Supersede);
+    (shard.user, open.user) = (bob(), bob());
+    shard.rejected_with(link.clone(), Reason::NoReadPermission);
+    open.op(link);
+}
+
+#[test]
+fn trusted_attributes_are_neither_shown_nor_confirmed_nor_lost() {
+    let (mut shard, at) = (shard(), "/d/e/f");
+    shard.user = admin();
+    shard.op(set_xattr(at, "trusted.a", 1));
+    let all = read::xattrs(&shard.keyspace, &path(at)).unwrap();
+    let shown = [
+        as_bob(&shard, |view| view.xattrs(&path(at))),
+        as_bob(&shard, |view| Ok(view.resolve(&path(at), None)?.xattrs)),
+    ];
+    assert_eq!(shown, [Ok(Xattrs::default()), Ok(Xattrs::default())]);
+    shard.user = ann();
+    for guess in [
+        set_xattr(at, "trusted.a", 1),
+        xattr(at, XattrChange::Replace(all.clone())),
+        xattr(at, XattrChange::Remove("trusted.none".into())),
+    ] {
+        shard.rejected_with(guess, Reason::OnlyAdminSetsPrivilegedXattrs);
+    }
+    shard.op(set_xattr(at, "user.a", 1));
+    shard.op(xattr(at, XattrChange::Replace(Xattrs::default())));
+    assert_eq!(read::xattrs(&shard.keyspace, &path(at)).unwrap(), all);
 }
 
 #[test]
