@@ -10,8 +10,9 @@ use dfs_core::error::{Code, Error, Invalid, Reason, Result};
 use dfs_core::limits::{BATCH_BYTES_MAX, REQUEST_EXTENTS_MAX, SESSION_SLOTS_MAX};
 use dfs_core::types::DfsPath;
 use dfs_proto::{Mutation, Op, Proof};
-use dfs_shard::{PARENT_DIRS_MAX, read};
-use dfs_store::KeyspaceRead;
+use dfs_shard::PARENT_DIRS_MAX;
+use dfs_shard::read::UserView;
+use dfs_shard::schema::command::Request;
 use std::collections::HashSet;
 
 /// Cost of creating one directory, counted in extents.
@@ -21,19 +22,22 @@ const MUTATION_BYTES_MAX: usize = 2 * BATCH_BYTES_MAX;
 
 impl Meta {
     /// Returns the cost, counted in extents, of the missing ancestor directories that a request
-    /// may have to create.
+    /// may have to create. One that the user may not look up counts as missing.
     ///
     /// # Errors
     /// `usage` above the limit for one request.
-    pub(super) async fn weight_of_parents(&self, shard: &Group, ops: &[Op]) -> Result<u64> {
+    pub(super) async fn weight_of_parents(&self, shard: &Group, request: &Request) -> Result<u64> {
+        let ops = &request.mutation.ops;
         if let Some(dirs) = count_missing_ancestors(recursive_mkdirs(ops), |_| Ok(false))? {
             return Ok(dirs * EXTENTS_PER_DIR);
         }
         let paths: Vec<DfsPath> = recursive_mkdirs(ops).cloned().collect();
-        let machine = shard.machine.clone();
+        let (machine, user) = (shard.machine.clone(), request.user.clone());
         let count = move || {
             let view = machine.view()?;
-            count_missing_ancestors(paths.iter(), |path| exists(&view, path))
+            count_missing_ancestors(paths.iter(), |path| {
+                exists(UserView::new(&view, &user), path)
+            })
         };
         let dirs = self.env.run_blocking(count).await;
         let dirs = dirs.map_err(|error| shard.handle_read_error(error))?;
@@ -48,8 +52,8 @@ impl Meta {
 }
 
 /// Returns whether this shard has an entry at a path.
-fn exists(view: &dyn KeyspaceRead, path: &str) -> Result<bool> {
-    match read::stat(view, &DfsPath::parse(path)?) {
+fn exists(view: UserView<'_>, path: &str) -> Result<bool> {
+    match view.stat(&DfsPath::parse(path)?) {
         Err(error) if error.code == Code::Corrupt => Err(error),
         found => Ok(found.is_ok()),
     }

@@ -142,8 +142,8 @@ impl Meta {
         mut request: Request,
         ack: Ack,
     ) -> Result<Attempt> {
+        let parents = self.weight_of_parents(shard, &request).await?;
         let ops = &mut request.mutation.ops;
-        let parents = self.weight_of_parents(shard, ops).await?;
         let leadership = shard.proposer.leadership();
         let mut to_confirm = referenced_chunks(ops)?;
         let embedded = cut_embedded(shard, ops)?;

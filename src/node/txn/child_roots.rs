@@ -14,18 +14,42 @@ use dfs_shard::read;
 use dfs_shard::schema::command::Request;
 use dfs_shard::schema::cross_shard::Remount;
 use dfs_shard::txn::query::Query;
+use std::sync::Arc;
 
 impl Coordinator {
-    /// Fails with the operations that a frozen shard denies. `known` are those denied before.
-    pub(super) async fn check_child_roots(
+    /// Freezes the shards that a request remounts, and fails with the operations that one of them
+    /// denies. `known` are those denied before.
+    pub(super) async fn freeze_and_check(
+        self: &Arc<Self>,
+        shard: &Group,
+        request: &Request,
+        (remounts, known): (Vec<Remount>, &Denials),
+        prepared: &mut PreparedTxns,
+    ) -> Result<(), Obstacle> {
+        let emptied = remounts.iter().filter(|it| it.require_empty);
+        let mut asked: Vec<Remount> = emptied.cloned().collect();
+        let frozen = self.freeze_trees(shard, request.user.uid, remounts, prepared);
+        let frozen = frozen.await;
+        match &frozen {
+            Ok(()) => {
+                asked = Vec::from_iter(prepared.waiting.iter().filter_map(|it| it.moved.clone()))
+            }
+            // As in Linux, a denial comes before the news that a directory is not empty.
+            Err(Obstacle::NotEmpty(found)) => asked.retain(|it| found.contains_key(&it.shard)),
+            Err(_) => return frozen,
+        }
+        self.check_child_roots(shard, request, known, asked).await?;
+        frozen
+    }
+
+    async fn check_child_roots(
         &self,
         shard: &Group,
         request: &Request,
         known: &Denials,
-        prepared: &PreparedTxns,
+        mut unlinked: Vec<Remount>,
     ) -> Result<(), Obstacle> {
-        let moved = prepared.waiting.iter().filter_map(|it| it.moved.as_ref());
-        let unlinked: Vec<Remount> = moved.filter(|it| it.unlinks_root()).cloned().collect();
+        unlinked.retain(Remount::unlinks_root);
         if unlinked.is_empty() || !is_restricted(shard, request).await? {
             return Ok(());
         }

@@ -97,7 +97,9 @@ impl Coordinator {
         let children = children.filter(|child| child.from != child.to).collect();
         let mut frozen = self.register(participant);
         let place = |link: &Option<ParentLink>| link.as_ref().map(|it| (it.parent, it.prefix()));
-        frozen.moved = (place(&remount.from) != place(&remount.to)).then_some(remount);
+        // A batch can put the same path into another directory.
+        let is_moved = place(&remount.from) != place(&remount.to) || remount.unlinks_root();
+        frozen.moved = is_moved.then_some(remount);
         Ok((frozen, children))
     }
 

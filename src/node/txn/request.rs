@@ -76,7 +76,7 @@ impl Coordinator {
         denials: &Denials,
         prepared: &mut PreparedTxns,
     ) -> Result<Option<ShardTime>, Obstacle> {
-        let (mutation, user) = (&request.mutation, request.user.uid);
+        let mutation = &request.mutation;
         let may_remount = mutation
             .ops
             .iter()
@@ -119,8 +119,7 @@ impl Coordinator {
             // An earlier operation is the cause if it has removed a shard that is not empty.
             remounts.retain(|remount| remount.require_empty);
         }
-        self.freeze_trees(shard, user, remounts, prepared).await?;
-        self.check_child_roots(shard, request, denials, prepared)
+        self.freeze_and_check(shard, request, (remounts, denials), prepared)
             .await?;
         request.cross_shard.participants = prepared.participants();
         let is_local = plan.is_local() && request.cross_shard == CrossShard::default();

@@ -215,7 +215,7 @@ impl Transfers<'_> {
             }
             match export.content {
                 Exported::Mount(incoming) => return sent(Ok(incoming)),
-                Exported::OnlyAsShard => self.split_off(path).await?,
+                Exported::OnlyAsShard => self.split_off(owner, path).await?,
                 Exported::Piece(piece, next) => {
                     if is_first {
                         renumbering = Renumbering::default();
@@ -269,21 +269,28 @@ impl Transfers<'_> {
         Err(Reason::Unreconciled.at(path))
     }
 
-    /// Returns whether a participant denies the user the source of a rename, so that nothing is
-    /// copied or split off. The coordinator has tried its own sources already. Does not ask if an
-    /// earlier operation of the batch may grant the permission.
+    /// Returns whether the user is denied the source of a rename in an atomic batch, so that nothing
+    /// is copied or split off. Any other request has been tried already. Does not ask if an earlier
+    /// operation of the batch may grant the permission.
     async fn is_source_denied(&self, rename: &CrossRename) -> Result<bool> {
         let from = rename.from.clone();
         let may_grant =
             |op: &Op| matches!(op, Op::SetAttrs { path, .. } if from.is_at_or_below(path));
-        let is_known =
-            rename.source == self.shard || self.ops[..rename.index].iter().any(may_grant);
-        let Some(user) = self.restricted.filter(|_| !is_known).cloned() else {
+        if !self.atomic || self.ops[..rename.index].iter().any(may_grant) {
             return Ok(false);
+        }
+        Ok(self.denial(rename.source, &from).await?.is_some())
+    }
+
+    /// Returns why the user may not move an entry of `owner` to another directory.
+    async fn denial(&self, owner: GroupId, path: &DfsPath) -> Result<Option<Reason>> {
+        let Some(user) = self.restricted.cloned() else {
+            return Ok(None);
         };
-        let query = Query::MayMove { user, from };
-        let response = self.coordinator.send_query(rename.source, query).await?;
-        Ok(response.is_err_and(|why| why.reason.code() == Code::Denied))
+        let from = path.clone();
+        let response = (self.coordinator).send_query(owner, Query::MayMove { user, from });
+        let reason = response.await?.err().map(|why| why.reason);
+        Ok(reason.filter(|reason| reason.code() == Code::Denied))
     }
 
     /// Returns why the target would reject a rename, so that no effort is spent on it. Does not ask
@@ -309,8 +316,12 @@ impl Transfers<'_> {
         }
     }
 
-    /// Makes a directory a shard, so that it can move as a mount point.
-    async fn split_off(&self, path: &DfsPath) -> Result<()> {
+    /// Makes a directory a shard, so that it can move as a mount point. That shows its path to all
+    /// users, so the user must be able to reach it now, whatever a batch would do first.
+    async fn split_off(&self, owner: GroupId, path: &DfsPath) -> Result<()> {
+        if let Some(reason @ Reason::NoSearchPermission { .. }) = self.denial(owner, path).await? {
+            return Err(reason.at(path));
+        }
         match self.coordinator.split_shard(path.clone(), self.user).await {
             Ok(new) => {
                 tracing::info!(%path, %new, "split off a directory for a cross-shard rename");

@@ -1,5 +1,6 @@
 //! A node with several shards.
 
+mod access;
 mod cross_shard;
 mod depth_limit;
 mod in_doubt;
