@@ -11,6 +11,7 @@ use dfs_shard::read::{self, Trace, Traced};
 use dfs_shard::schema::command::Principal;
 use dfs_shard::txn::query::{Query, Response};
 use dfs_store::meta::ReadView;
+use std::collections::BTreeSet;
 
 /// Steps of one trace. They cover some millions of changes between two renewals.
 const TRACE_STEPS_MAX: u32 = 1_024;
@@ -57,19 +58,27 @@ impl Meta {
 
     /// Finds an open file and checks that the user may read it.
     async fn trace(&self, user: &Principal, file: OpenFile) -> Result<OpenFile> {
-        let mut trace = Trace::new(file);
+        let (mut trace, mut untried) = (Trace::new(file), None::<BTreeSet<GroupId>>);
         for _ in 0..TRACE_STEPS_MAX {
             let by_path = || self.cluster.shard_id_for_path(&trace.file.path);
             let shard = trace.shard().unwrap_or_else(by_path);
             let error = match self.trace_at_leader(shard, user, trace.clone()).await {
                 Ok(Traced::Allowed(file)) => return Ok(file),
                 Ok(Traced::Next(next)) => {
+                    untried = untried.filter(|_| next.seeks_target());
                     trace = next;
                     continue;
                 }
                 Err(error) => error,
             };
             match error.reason {
+                // The target of a rename has been renamed or split off since, so that its path
+                // leads to another shard. Older shards come first, because they are the parents.
+                Some(Reason::OpenFileLost) if trace.seeks_target() => {
+                    let shards = untried.get_or_insert_with(|| self.known_shards());
+                    shards.remove(&shard);
+                    trace = trace.in_shard(shards.pop_first().ok_or(Reason::OpenFileLost)?);
+                }
                 Some(reason @ (Reason::ReadRevoked | Reason::OpenFileLost)) => {
                     return Err(reason.into());
                 }
@@ -87,6 +96,15 @@ impl Meta {
             }
         }
         Err(Reason::OpenFileLost.into())
+    }
+
+    /// Returns all shards that this node has heard of, including merged and removed ones.
+    fn known_shards(&self) -> BTreeSet<GroupId> {
+        let mut shards = self.cluster.located_groups();
+        shards.extend(self.cluster.routes().iter().map(|route| route.shard));
+        shards.extend(self.replicas.shards().iter().map(|shard| shard.id));
+        shards.remove(&GroupId::ROOT);
+        shards
     }
 
     async fn trace_at_leader(

@@ -364,11 +364,11 @@ fn a_renewal_checks_permission_after_any_moves_between_shards() {
         let moves = vec![rename("/b/d/g", "/b/d/h"), rename("/b", "/c")];
         let in_c = assert_checked_at(&mut ann, &in_b, "/c/d/h", moves).await;
         // `/b` leads to the first shard again, whose rows show the directory's creation.
-        let lost = renewal_after(&mut ann, &first, Vec::new()).await;
-        assert!(lost.unwrap_err().is(Reason::OpenFileLost));
+        assert_checked_at(&mut ann, &first, "/c/d/h", Vec::new()).await;
         ann.split("/c/d").await;
         let moves = vec![rename("/c/d/h", "/c/d/i")];
         let (_, in_d) = renewal_after(&mut ann, &in_c, moves).await.unwrap();
+        assert_checked_at(&mut ann, &first, "/c/d/i", Vec::new()).await;
         ann.merge("/c/d").await;
         let moves = vec![rename("/c/d/i", "/c/j")];
         let (_, merged) = renewal_after(&mut ann, &in_d, moves).await.unwrap();
@@ -381,6 +381,25 @@ fn a_renewal_checks_permission_after_any_moves_between_shards() {
         clock.advance_to(removed.expires);
         let expired = renewal_after(&mut ann, &removed, Vec::new()).await;
         assert!(expired.unwrap_err().is(Reason::OpenFileLost));
+        ann.stop();
+    });
+}
+
+/// The old path then leads to the first shard, where the merge looks like a removal.
+#[test]
+fn a_renewal_checks_permission_after_a_merge_and_a_rename_of_the_parent_shard() {
+    run(async {
+        let mut ann = start(15).await;
+        ann.split("/a/d").await;
+        let (read, ticket) = opened_by_bob(&mut ann).await;
+        let owner = std::mem::replace(&mut ann.caller, bob());
+        read.try_pin(&ann, false).await.unwrap();
+        ann.caller = owner;
+        ann.merge("/a/d").await;
+        let renewed = renewal_after(&mut ann, &ticket, vec![rename("/a", "/c")]).await;
+        assert_eq!(renewed.unwrap().1.right.path, path("/c/d/f"));
+        let denied = renewal_after(&mut ann, &ticket, vec![chmod("/c/d/f", 0o600)]).await;
+        assert!(denied.unwrap_err().is(Reason::ReadRevoked));
         ann.stop();
     });
 }

@@ -48,6 +48,8 @@ pub struct Trace {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 struct Arrival {
     of: Arrived,
+    /// Where to search; `None`: in the shard that owns the file's path.
+    shard: Option<GroupId>,
     /// The file's path below that entry: empty, or with a leading `/`.
     rest: String,
     /// When the entry left.
@@ -86,13 +88,33 @@ impl Trace {
 
     /// Returns the shard for the next step; `None`: the one that owns the file's path.
     pub fn shard(&self) -> Option<GroupId> {
-        self.file.seen.map(|seen| seen.origin.shard)
+        let seen = self.file.seen.map(|seen| seen.origin.shard);
+        seen.or_else(|| self.arrival.as_ref()?.shard)
+    }
+
+    /// Returns whether the file was renamed to another shard, which the trace has not found yet.
+    pub fn seeks_target(&self) -> bool {
+        let of = self.arrival.as_ref().map(|arrival| arrival.of);
+        matches!(of, Some(Arrived::Entry(_, Some(_))))
+    }
+
+    /// Starts the search for the file's arrival again, in this shard.
+    pub fn in_shard(mut self, shard: GroupId) -> Trace {
+        if let Some(arrival) = &mut self.arrival {
+            (arrival.shard, arrival.upto) = (Some(shard), None);
+        }
+        self
     }
 
     /// Goes on after [`Trace::shard`] was destroyed: it may have been merged into its parent.
     pub fn without_shard(mut self) -> Trace {
+        if let Some(arrival) = &mut self.arrival {
+            (arrival.shard, arrival.upto) = (None, None);
+            return self;
+        }
         self.arrival = Some(Arrival {
             of: Arrived::Entry(self.file.id, None),
+            shard: None,
             rest: String::new(),
             wall: Timestamp::default(),
             upto: Some(Revision(0)),
@@ -109,16 +131,17 @@ impl Trace {
         }
     }
 
-    fn departed(mut self, of: Arrived, to: &str, rest: &str, wall: Timestamp) -> Result<Traced> {
+    fn departed(mut self, of: Arrived, to: &str, rest: &str, wall: Timestamp) -> Result<Trace> {
         (self.file.path, self.file.seen) = (joined(to, rest)?, None);
         let (rest, upto) = (rest.to_owned(), None);
         self.arrival = Some(Arrival {
             of,
+            shard: None,
             rest,
             wall,
             upto,
         });
-        Ok(Traced::Next(self))
+        Ok(self)
     }
 }
 
@@ -159,7 +182,7 @@ pub fn trace(view: &dyn KeyspaceRead, user: &Principal, mut trace: Trace) -> Res
             };
         }
         Err(error) if matches!(error.code, Code::Corrupt | Code::Busy) => return Err(error),
-        Err(error) if error.code == Code::Redirect && trace.file.seen.is_none() => {
+        Err(error) if error.code == Code::Redirect && trace.shard().is_none() => {
             return Err(Reason::PreparationOutdated.into());
         }
         Ok(_) | Err(_) => {}
@@ -205,7 +228,10 @@ fn follow(
         let last = view.get(&keys::change(header.revision))?;
         let last = ChangeRow::decode(&last.ok_or(Reason::OpenFileLost)?)?;
         let rest = trace.file.path.as_str()[prefix.len()..].to_owned();
-        return trace.departed(Arrived::Shard(header.group), prefix, &rest, last.wall);
+        let trace = trace.departed(Arrived::Shard(header.group), prefix, &rest, last.wall)?;
+        // The parent may no longer own that path.
+        let parent = parent_link(view)?.ok_or(Reason::OpenFileLost)?.parent;
+        return Ok(Traced::Next(trace.in_shard(parent)));
     }
     let absolute = |path: &str| format!("{prefix}/{path}");
     for (revision, row) in rows {
@@ -223,10 +249,12 @@ fn follow(
                 return trace.removed();
             }
             (Change::MovedOut { to }, Some(rest)) => {
-                return trace.departed(Arrived::Entry(row.id, row.txn), to, rest, row.wall);
+                let of = Arrived::Entry(row.id, row.txn);
+                return trace.departed(of, to, rest, row.wall).map(Traced::Next);
             }
             (Change::Exchanged { with, other }, Some(rest)) if with.starts_with('/') => {
-                return trace.departed(Arrived::Entry(*other, row.txn), with, rest, row.wall);
+                let of = Arrived::Entry(*other, row.txn);
+                return trace.departed(of, with, rest, row.wall).map(Traced::Next);
             }
             (Change::Exchanged { with, .. }, Some(rest)) => {
                 trace.file.path = joined(&absolute(with), rest)?;
