@@ -43,6 +43,8 @@ const PERMIT_TIMEOUT: Duration = Duration::from_millis(200);
 const LONG_READS_MAX: usize = 2;
 /// Maximum number of a user's watch requests on this node. A waiting one takes a few KiB.
 const WATCHES_MAX: usize = 10_000;
+/// Keys that a user may create or remove in a second. Each is an entry in the root group's log.
+const KEY_CHANGES_PER_SECOND_MAX: usize = 10;
 /// Number of session slots cached per user; enough for several busy clients.
 const CACHED_SLOTS: usize = 1_024;
 
@@ -58,6 +60,7 @@ struct UserLimits {
     recent_slots: Box<[AtomicU64]>,
     /// Rate limit for new session slots in shards whose slot table is full.
     new_slots: Mutex<RateLimiter>,
+    key_changes: Mutex<RateLimiter>,
     rates: Rates,
 }
 
@@ -70,6 +73,7 @@ impl Default for UserLimits {
             watches: Semaphore::new(WATCHES_MAX),
             recent_slots: (0..CACHED_SLOTS).map(|_| AtomicU64::new(0)).collect(),
             new_slots: Mutex::new(RateLimiter::new(NEW_SLOTS_PER_SECOND_MAX)),
+            key_changes: Mutex::new(RateLimiter::new(KEY_CHANGES_PER_SECOND_MAX)),
             rates: Rates::default(),
         }
     }
@@ -129,6 +133,19 @@ impl Caller {
     pub fn acquire_watch_permit(&self) -> Result<Option<SemaphorePermit<'_>>> {
         let permit = self.limits().map(|limits| limits.watches.try_acquire());
         (permit.transpose()).map_err(|_| Reason::Watch(WatchEnd::TooMany).into())
+    }
+
+    /// Admits the creation or removal of an access key.
+    ///
+    /// # Errors
+    /// `busy` if the user has made too many within a second.
+    pub(crate) fn admit_key_change(&self, env: &Env) -> Result<()> {
+        let admits = |limits: &UserLimits| limits.key_changes.lock().try_acquire(env.clock.now());
+        if self.limits().is_none_or(admits) {
+            return Ok(());
+        }
+        let why = format!("too many changes of access keys by {} at once", self.user);
+        Err(Error::new(Code::Busy, why).hint("try again"))
     }
 
     /// Waits for a permit for one long read.

@@ -33,10 +33,12 @@ impl Node {
                 keys.map(AccountResponse::Keys)
             }
             AccountRequest::CreateKey(new) => {
+                caller.admit_key_change(&self.env)?;
                 let (key, secret) = self.auth.create_access_key(caller, new).await?;
                 Ok(AccountResponse::KeyCreated(Box::new(key), secret))
             }
             AccountRequest::RemoveKey(id) => {
+                caller.admit_key_change(&self.env)?;
                 // Any user could otherwise fill the root group's log with long ids.
                 if id.len() > KEY_ID_BYTES_MAX {
                     return Err(Error::usage("bad access key (it is too long)"));

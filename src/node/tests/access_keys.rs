@@ -234,3 +234,23 @@ fn no_new_command_is_proposed_while_a_node_is_too_old_for_it() {
         process.stop();
     });
 }
+
+#[test]
+fn a_user_cannot_flood_the_root_group_with_changes_of_keys() {
+    run(async {
+        let process = TestProcess::start(&SimDisk::new(9)).await.unwrap();
+        let (node, mut carol) = (&process.node, add_carol(&process).await);
+        carol.account = Some(Default::default());
+        let changes = (0..30).map(|nonce| {
+            let change = match nonce % 2 {
+                0 => AccountRequest::CreateKey(new_key(nonce, "/")),
+                _ => AccountRequest::RemoveKey("NONE".into()),
+            };
+            node.handle_client_request(&carol, ClientRequest::Account(change))
+        });
+        let results = futures::future::join_all(changes).await;
+        let codes = results.into_iter().filter_map(|it| Some(it.err()?.code));
+        assert_eq!(Vec::from_iter(codes), [Code::Busy; 20]);
+        process.stop();
+    });
+}
