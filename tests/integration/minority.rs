@@ -127,7 +127,8 @@ fn the_last_node_serves_stale_reads_and_status_and_rejects_the_rest_even_after_a
         assert_eq!(silent, [false, true, true], "{status}");
         assert_eq!(shard(&status, "/t/sub")["entries"], 5, "{status}");
         for prefix in ["(root group)", "/", "/t/sub"] {
-            let reason = format!("({prefix}) has no quorum: {}", are_down(&cluster, [1, 2]));
+            let name = prefix.trim_matches(['(', ')']);
+            let reason = format!("({name}) has no quorum: {}", are_down(&cluster, [1, 2]));
             assert!(status["reasons"].to_string().contains(&reason), "{status}");
             assert_eq!(shard(&status, prefix)["leader"], Value::Null, "{status}");
         }

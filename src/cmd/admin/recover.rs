@@ -131,7 +131,8 @@ fn details(outcome: &RecoveryOutcome) -> Vec<String> {
 fn describe(it: &RecoveredGroup) -> String {
     let name = match it.group {
         GroupId::ROOT => "the root group".to_owned(),
-        shard => format!("shard {shard} ({})", it.prefix),
+        shard if it.prefix.starts_with('/') => format!("shard {shard} ({})", it.prefix),
+        shard => format!("shard {shard} {}", it.prefix),
     };
     match it.survivor {
         Some((node, last)) => format!(

@@ -240,6 +240,14 @@ pub(super) fn unknown_location(group: GroupId) -> GroupLocation {
     }
 }
 
+/// Names a group in a message. A prefix that is no path has its parentheses already.
+pub fn group_name(group: GroupId, prefix: &str) -> String {
+    match prefix.starts_with('/') {
+        true => format!("group {group} ({prefix})"),
+        false => format!("group {group} {prefix}"),
+    }
+}
+
 /// Returns the prefix to show for a group of which only the id is known.
 pub fn prefix_of(group: GroupId) -> String {
     match group {
@@ -266,6 +274,12 @@ mod tests {
 
     const SECOND: Duration = Duration::from_secs(1);
     const OFFLINE_AFTER: Duration = Duration::from_secs(30);
+
+    #[test]
+    fn the_name_of_a_group_has_one_pair_of_parentheses() {
+        let names = GroupId::BUILTIN.map(|group| group_name(group, &prefix_of(group)));
+        assert_eq!(names, ["group 0 (root group)", "group 1 (/)"]);
+    }
 
     fn offline(heard: &Liveness, now: Duration) -> BTreeSet<NodeId> {
         heard.offline([NodeId(1), NodeId(2)].into_iter(), now, OFFLINE_AFTER)

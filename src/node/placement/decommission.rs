@@ -1,6 +1,7 @@
 //! Decommissions nodes for the admin commands that drain a node, remove it or set its weight to
 //! zero. Each command first checks that the remaining nodes suffice.
 
+use crate::cluster::liveness::group_name;
 use crate::cluster::locations::all_locations_known;
 use crate::cluster::tolerance::{FIVE_VOTERS, Tolerance};
 use crate::cluster::view::ClusterState;
@@ -315,8 +316,8 @@ fn ensure_quorum_kept<'p>(
         let left = location.stable_voters().filter(counts).count();
         let voters = location.voters.len();
         if left < voters / 2 + 1 {
-            let (group, prefix) = (location.group, &location.prefix);
-            let why = format!("group {group} ({prefix}) would have {left} of {voters} voters");
+            let name = group_name(location.group, &location.prefix);
+            let why = format!("{name} would have {left} of {voters} voters");
             return Err(Error::new(Code::Conflict, why)
                 .hint("bring another of its nodes back first, or drain this one"));
         }

@@ -2,7 +2,7 @@
 //! Health is measured against what should exist: each node reports the chunks that belong on it and
 //! are missing.
 
-use crate::cluster::liveness::{ONLINE_WITHIN, prefix_of, rejects_chunks};
+use crate::cluster::liveness::{ONLINE_WITHIN, group_name, prefix_of, rejects_chunks};
 use crate::cluster::quorum::count_voters;
 use crate::cluster::root_leader::LastHeartbeat;
 use crate::status::component::Status;
@@ -98,8 +98,8 @@ impl Status {
             .collect();
         for group in GroupId::BUILTIN {
             if groups.iter().all(|info| info.group != group) {
-                let prefix = prefix_of(group);
-                health.red(format!("group {group} ({prefix}): no leader"));
+                let name = group_name(group, &prefix_of(group));
+                health.red(format!("{name}: no leader"));
             }
         }
         for node in &mut nodes {
@@ -257,9 +257,9 @@ fn check_quorums(
     gone.extend(unresponsive.map(|(node, ..)| *node));
     for location in locations {
         if let Some(lost) = count_voters(&location.voters, &location.stable_voter_ids, &gone) {
-            let (group, prefix, down) = (location.group, &location.prefix, lost.down);
-            let down = nodes_are_down(&down);
-            health.red(format!("group {group} ({prefix}) has no quorum: {down}"));
+            let name = group_name(location.group, &location.prefix);
+            let down = nodes_are_down(&lost.down);
+            health.red(format!("{name} has no quorum: {down}"));
         }
     }
 }
@@ -274,7 +274,7 @@ fn summarize_group(
     wanted: usize,
     health: &mut Health,
 ) -> GroupInfo {
-    let name = format!("group {} ({})", location.group, location.prefix);
+    let name = group_name(location.group, &location.prefix);
     if location.leader.is_none() {
         health.red(format!("{name} has no leader"));
     }

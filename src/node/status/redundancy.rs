@@ -5,7 +5,7 @@
 //! missing copies are assumed to be of the same chunk.
 
 use crate::cluster::domains::{Level, host_of};
-use crate::cluster::liveness::ONLINE_WITHIN;
+use crate::cluster::liveness::{ONLINE_WITHIN, group_name};
 use crate::cluster::locations::all_locations_known;
 use crate::cluster::root_leader::LastHeartbeat;
 use crate::cluster::tolerance::{Limit, THREE_VOTERS, max_failures};
@@ -104,10 +104,8 @@ impl Redundancy<'_> {
                 && voters.len() >= view.tolerance.voters()
                 && view.tolerance.depends_on_one_domain(&view.domains, &voters)
             {
-                let (group, prefix) = (location.group, &location.prefix);
-                warnings.push(format!(
-                    "group {group} ({prefix}) has most of its replicas in one {level}"
-                ));
+                let name = group_name(location.group, &location.prefix);
+                warnings.push(format!("{name} has most of its replicas in one {level}"));
             }
         }
         warnings
