@@ -14,6 +14,8 @@ use std::path::Path;
 
 /// The id that `setresuid` and `setresgid` leave as it is.
 const UNCHANGED: libc::uid_t = libc::uid_t::MAX;
+/// A directory beside the trees, in which all users may write.
+const OPEN_DIR: &str = "open";
 
 /// Makes `dir` the working directory of this thread, with a umask of 0.
 ///
@@ -27,6 +29,7 @@ pub fn enter(dir: &Path) -> io::Result<()> {
     }
     std::env::set_current_dir(dir)?;
     fs::set_permissions(".", Permissions::from_mode(0o755))?;
+    execute(OPEN_DIR, &Call::Mkdir(0o777))?;
     for name in ["user.probe", "trusted.probe"] {
         execute(".", &Call::SetXattr(name, String::new()))?;
     }
@@ -78,6 +81,13 @@ pub fn run(user: &User, path: &str, call: &Call) -> Verdict {
         libc::EINVAL => Failure::Invalid,
         _ => panic!("{path}: {call:?}: {error}"),
     })
+}
+
+/// Returns why `user` cannot move an entry to a directory that is open to all. Changes nothing.
+pub fn try_move(user: &User, path: &str) -> Option<Failure> {
+    let to = format!("{OPEN_DIR}/moved");
+    let moved = run(user, path, &Call::Rename(to.clone(), Replacement::Never));
+    moved.map(|_| fs::rename(to, path).unwrap()).err()
 }
 
 fn execute(path: &str, call: &Call) -> io::Result<String> {

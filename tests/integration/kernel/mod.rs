@@ -25,7 +25,7 @@ use std::ops::Range;
 use std::path::Path;
 
 /// Each seed is one tree.
-const SEEDS: Range<u64> = 0..9;
+const SEEDS: Range<u64> = 0..3;
 const ENTRIES: usize = 24;
 const SPLITS: usize = 3;
 const OPERATIONS: usize = 300;
@@ -95,24 +95,19 @@ async fn compare(cluster: &Cluster, seeds: Range<u64>) {
         users.push((User { uid, gids }, client));
     }
     let mut tally = Tally::default();
+    let mut listed = Tree::new(&users, &mut tally, "listed".into(), 0);
+    listed.run_listed().await;
     for seed in seeds.clone() {
-        let mut tree = Tree {
-            users: &users,
-            tally: &mut tally,
-            rng: StdRng::seed_from_u64(seed),
-            top: format!("seed{seed}"),
-            entries: BTreeMap::new(),
-            has_diverged: false,
-        };
+        let mut tree = Tree::new(&users, &mut tally, format!("seed{seed}"), seed);
         tree.run().await;
     }
     eprintln!("{} operations", tally.operations);
     assert!(tally.faults.is_empty(), "{}", tally.faults.join("\n"));
     cluster.dfs(&["fsck"]).ok();
+    let listed = INTENDED.iter().map(|difference| difference.what);
+    let unused: Vec<_> = listed.filter(|it| !tally.intended.contains(it)).collect();
+    assert!(unused.is_empty(), "never occurred: {unused:#?}");
     if seeds == SEEDS {
-        let listed = INTENDED.iter().map(|difference| difference.what);
-        let unused: Vec<_> = listed.filter(|it| !tally.intended.contains(it)).collect();
-        assert!(unused.is_empty(), "never occurred: {unused:#?}");
         assert_eq!(tally.allowed.len(), 17, "{:?}", tally.allowed);
         assert_eq!(tally.denied, tally.allowed);
     }
@@ -141,7 +136,50 @@ struct Tree<'a> {
     has_diverged: bool,
 }
 
-impl Tree<'_> {
+impl<'a> Tree<'a> {
+    fn new(users: &'a [(User, Client)], tally: &'a mut Tally, top: String, seed: u64) -> Tree<'a> {
+        Tree {
+            users,
+            tally,
+            rng: StdRng::seed_from_u64(seed),
+            top,
+            entries: BTreeMap::new(),
+            has_diverged: false,
+        }
+    }
+
+    /// Causes each intended difference, and other cases that random operations seldom do.
+    async fn run_listed(&mut self) {
+        let top = self.top.clone();
+        let rename = |to: &str| Call::Rename(format!("{top}{to}"), Replacement::Never);
+        let (root, ann) = (0, 1);
+        for (user, path, call) in [
+            (root, "", Call::Mkdir(0o1777)),
+            (root, "/f", Call::Create(0o6666)),
+            (root, "/f", Call::Append("1".into())),
+            (root, "/f", Call::Chmod(0o2644)),
+            (root, "/f", Call::Chown(None, Some(UNKNOWN_ID))),
+            (root, "/f", rename("/f")),
+            (root, "/f", Call::SetXattr("trusted.a", "1".into())),
+            (root, "/f", Call::SetXattr("user.a", "1".into())),
+            (ann, "/f", Call::GetXattr("trusted.a")),
+            (ann, "/f", Call::GetXattr("user.a")),
+            (root, "/d", Call::Mkdir(0o2700)),
+            (root, "/d/f", Call::Create(0o644)),
+            (root, "/d", Call::Symlink),
+            (root, "/d", rename("/d/x/y")),
+            (ann, "/d", Call::GetXattr("trusted.a")),
+            (ann, "/none", rename("/d/x")),
+        ] {
+            self.step(user, format!("{top}{path}"), call).await;
+        }
+        let dir = format!("{top}/d");
+        assert!(!self.ensure_shard(&dir).await);
+        for call in [Call::Unlink, Call::Rmdir] {
+            self.step(ann, dir.clone(), call).await;
+        }
+    }
+
     async fn run(&mut self) {
         let mode = self.pick(&[0o777, 0o1777]);
         self.step(0, self.top.clone(), Call::Mkdir(mode)).await;
@@ -171,12 +209,19 @@ impl Tree<'_> {
 
     async fn split(&mut self) {
         for _ in 0..SPLITS {
-            let dir = remote::absolute(&self.existing(Some(Kind::Dir)));
-            let split = self.users[0].1.admin(AdminRequest::SplitShard(dir)).await;
-            if let Err(error) = split {
-                assert!(error.code == Code::Exists || self.has_diverged, "{error}");
-            }
+            let dir = self.existing(Some(Kind::Dir));
+            self.ensure_shard(&dir).await;
         }
+    }
+
+    /// Makes a directory the root of a shard, and returns whether it was one already.
+    async fn ensure_shard(&self, dir: &str) -> bool {
+        let split = AdminRequest::SplitShard(remote::absolute(dir));
+        let Err(error) = self.users[0].1.admin(split).await else {
+            return false;
+        };
+        assert!(error.code == Code::Exists || self.has_diverged, "{error}");
+        true
     }
 
     /// Runs one operation on both sides, and compares them.
@@ -209,6 +254,19 @@ impl Tree<'_> {
                 *entry = remote::lstat(admin, path).await;
             }
         }
+        let (mut source_alone, mut has_shard_root) = (None, false);
+        if linux.verdict.is_err() && dfs.verdict.is_err() && linux.verdict != dfs.verdict {
+            let dir_of = |path| Path::new(path).parent();
+            if matches!(&call, Call::Rename(to, _) if dir_of(to) != dir_of(&path)) {
+                source_alone = linux::try_move(user, &path);
+            }
+            if linux.verdict == Err(Failure::Denied) && !call.is_read() {
+                for (path, entry) in paths.iter().flatten().zip(before) {
+                    let is_dir = entry.is_some_and(|entry| entry.kind == Kind::Dir);
+                    has_shard_root |= is_dir && self.ensure_shard(path).await;
+                }
+            }
+        }
         let user = user.clone();
         self.check(&Case {
             user,
@@ -216,6 +274,8 @@ impl Tree<'_> {
             call,
             before,
             is_reachable,
+            source_alone,
+            has_shard_root,
             linux,
             dfs,
         });
@@ -230,7 +290,7 @@ impl Tree<'_> {
             _ => false,
         };
         if linux != dfs {
-            match INTENDED.iter().find(|it| (it.applies)(case)) {
+            match differences::find(case) {
                 Some(difference) => drop(tally.intended.insert(difference.what)),
                 None => tally.faults.push(format!("{case:?}")),
             }

@@ -129,6 +129,11 @@ pub struct Case {
     pub before: [Option<Entry>; 2],
     /// The user may search all directories above the operation's paths.
     pub is_reachable: bool,
+    /// The kernel's error for moving the source of a rename to a free name in an open directory.
+    /// This and the next field are set only if the two sides failed differently.
+    pub source_alone: Option<Failure>,
+    /// One of the operation's paths is the root of a shard.
+    pub has_shard_root: bool,
     pub linux: Outcome,
     pub dfs: Outcome,
 }
