@@ -7,6 +7,7 @@
 use crate::harness::host::CrashKind;
 use crate::invariants::{self, recovered};
 use crate::run::Run;
+use crate::task::TIMEOUT;
 use crate::workload::witnesses::{self, Issued};
 use dfs_client::Client;
 use dfs_core::error::{Error, Result};
@@ -14,7 +15,6 @@ use dfs_core::limits::COPIES;
 use dfs_core::types::{GroupId, NodeId};
 use dfs_proto::{AdminRequest, RecoveryRequest};
 use futures::future::join_all;
-use parking_lot::Mutex;
 use rand::rngs::StdRng;
 use rand::seq::SliceRandom;
 use rand::{Rng, SeedableRng};
@@ -22,13 +22,11 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Timeout for one request.
-const TIMEOUT: Duration = Duration::from_secs(15);
-/// Timeout for one task of the operator.
-const TASK_TIMEOUT: Duration = Duration::from_secs(300);
 /// How often the operator tries a command of the recovery, and the pause in between.
 const ATTEMPTS_MAX: u32 = 8;
 const RETRY_INTERVAL: Duration = Duration::from_secs(2);
+/// Pause between the locks that are taken while the quorum is lost.
+const LOCK_INTERVAL: Duration = Duration::from_millis(200);
 /// Time in which a lost node that returns must have stopped.
 const RETURN_TIMEOUT: Duration = Duration::from_secs(15);
 
@@ -59,9 +57,16 @@ impl Run {
             recovered::check_kept(&client, &recorder, &before, may_be_lost).await
         };
         self.check("after the recovery", kept.clone())?;
+        for watcher in &self.watchers {
+            watcher.note_recovery();
+        }
+        invariants::mirrors::check(self);
+        let locks = self.locks.clone();
         self.check("new writes", |client| async move {
+            locks.lock_briefly(&client).await?;
             recovered::check_new(&client, &issued).await
         })?;
+        invariants::mirrors::check(self);
 
         self.bring_back(&lost);
         self.replace(&lost);
@@ -100,10 +105,17 @@ impl Run {
     /// different entries, and then stops them and the clients.
     fn lose_quorum(&mut self, issued: &Issued) -> Result<Lost> {
         let (issued, seed) = (issued.clone(), self.rng.random::<u64>());
+        let (locks, watcher) = (self.locks.clone(), self.watchers[0].clone());
         (self.cluster).start_client(0, TIMEOUT, |connector| async move {
             let client = connector.connect().await;
+            let locking = async {
+                while locks.lock_briefly(&client).await.is_ok() {
+                    tokio::time::sleep(LOCK_INTERVAL).await;
+                }
+            };
             let work = |n| witnesses::work(client.clone(), issued.clone(), n, seed ^ n as u64);
-            join_all((0..witnesses::ITEMS).map(work)).await;
+            let moving = join_all((0..witnesses::ITEMS).map(work));
+            tokio::join!(moving, locking, watcher.work(client.clone(), seed));
         });
         self.pass_up_to(2_500);
         let lost = self.choose_majority()?;
@@ -212,54 +224,6 @@ impl Run {
     fn pass_up_to(&mut self, ms: u64) {
         let time = Duration::from_millis(self.rng.random_range(0..=ms));
         self.run_checked(time, || false);
-    }
-
-    fn run_checked(&mut self, timeout: Duration, done: impl Fn() -> bool) {
-        let end = self.cluster.world.now() + timeout;
-        while self.cluster.world.now() < end && !done() {
-            self.cluster.step();
-            self.check_step_invariants();
-        }
-    }
-
-    /// Runs a task that returns violations.
-    fn check<F>(
-        &mut self,
-        what: &str,
-        work: impl FnOnce(Client) -> F + Send + 'static,
-    ) -> Result<()>
-    where
-        F: Future<Output = Result<Vec<String>>> + Send + 'static,
-    {
-        let found = self.task(what, work)?.into_iter();
-        (self.violations).extend(found.map(|text| format!("{what}: {text}")));
-        Ok(())
-    }
-
-    /// Runs a task of the operator in a new client.
-    fn task<T: Send + 'static, F>(
-        &mut self,
-        what: &str,
-        work: impl FnOnce(Client) -> F + Send + 'static,
-    ) -> Result<T>
-    where
-        F: Future<Output = Result<T>> + Send + 'static,
-    {
-        let (now, trace) = (self.cluster.world.now(), &self.cluster.trace);
-        trace.record(now, format_args!("operator: {what}"));
-        let (reader, result) = (self.hosts.reader_client(), Arc::new(Mutex::new(None)));
-        let slot = result.clone();
-        self.cluster
-            .start_client(reader, TIMEOUT, |connector| async move {
-                let client = connector.connect().await;
-                let done = work(client).await;
-                *slot.lock() = Some(done);
-            });
-        self.run_checked(TASK_TIMEOUT, || result.lock().is_some());
-        self.cluster.stop_client(reader);
-        let done = result.lock().take();
-        let done = done.unwrap_or_else(|| Err(Error::failed("it took too long")));
-        done.map_err(|error| Error::failed(format!("{what}: {error}")))
     }
 }
 

@@ -6,14 +6,20 @@ use crate::harness::config::SimConfig;
 use crate::harness::host::CrashKind;
 use crate::harness::world::NORMAL_RATE;
 use crate::invariants;
+use crate::nemesis::fault::clocks_agree;
 use crate::nemesis::kind::FaultKind;
 use crate::nemesis::operator::Operator;
 use crate::nemesis::schedule::{self, Schedule, Size};
 use crate::run::{HostLayout, RECOVERY_TIMEOUT, Run};
 use crate::workload::appends::Appends;
-use crate::workload::cross_shard_rename::RenameItems;
+use crate::workload::cross_shard_rename::{RenameItems, parent_dirs, path};
+use crate::workload::locks::{self, Locks};
+use crate::workload::modes;
 use crate::workload::recorder::Recorder;
 use crate::workload::subtree_rename::Subtrees;
+use crate::workload::watchers::Watcher;
+use dfs_client::OpIds;
+use dfs_core::error::Result;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use std::collections::{BTreeMap, BTreeSet};
@@ -92,8 +98,14 @@ pub fn run(seed: u64, size: Size) -> Report {
     let client_timeout = Duration::from_secs([2, 5, 15, 35][rng.random_range(0..4)]);
     let cluster = SimCluster::new(&config);
     let recorder = Recorder::new(cluster.world.network.clone(), cluster.trace.clone());
+    // The second gets entries from other shards, and the third is split off and merged.
+    let watched = [path("/"), parent_dirs()[0].clone(), path(locks::DIRS[2])];
     let mut run = Run {
         cluster,
+        locks: Locks::new(recorder.clone(), clocks_agree(&schedule.actions)),
+        watchers: watched
+            .map(|top| Watcher::new(top, recorder.clone()))
+            .into(),
         recorder,
         operator: Operator::default(),
         appends: Appends::default(),
@@ -136,6 +148,8 @@ impl Run {
         }
         if recovery_time < RECOVERY_TIMEOUT {
             invariants::members::check(self);
+            invariants::mirrors::check(self);
+            invariants::exclusion::check(self);
             invariants::contents::check(self);
             invariants::renames::check(self);
             invariants::health::check(self);
@@ -153,7 +167,7 @@ impl Run {
     }
 
     /// Starts all nodes, waits until all groups have their voters, and starts the clients.
-    /// Returns false on timeout.
+    /// Returns false if that fails.
     fn start_cluster(&mut self) -> bool {
         for node in self.cluster.nodes_in_use() {
             self.cluster.start_node(node);
@@ -168,6 +182,10 @@ impl Run {
             self.violations.push(why);
             return false;
         }
+        if let Err(error) = self.prepare_workloads() {
+            self.violations.push(error.to_string());
+            return false;
+        }
         for client in 0..self.hosts.size.clients {
             self.start_client(client);
         }
@@ -176,6 +194,17 @@ impl Run {
         let client = self.hosts.operator_client();
         self.cluster.start_client(client, OPERATOR_TIMEOUT, work);
         true
+    }
+
+    /// Creates what the workloads share, and lists `/` for its watcher.
+    fn prepare_workloads(&mut self) -> Result<()> {
+        let watcher = self.watchers[0].clone();
+        self.task("preparing the workloads", |client| async move {
+            modes::prepare(&client).await?;
+            locks::prepare(&client).await?;
+            (client.mkdir(&parent_dirs()[0], 0o755, false, &OpIds::Automatic)).await?;
+            watcher.resume(&client).await.map(drop)
+        })
     }
 
     /// Runs the workloads while injecting the scheduled faults.

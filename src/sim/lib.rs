@@ -2,7 +2,7 @@
 //! client code runs on a simulated network, clock and disk. Tests only.
 //!
 //! ```text
-//! driver ─ the phases of one run, whose state is in `run`
+//! driver ─ the phases of one run, whose state is in `run`; `task` runs one step of them
 //!  ├─ inject ─ nemesis      fault schedule, operator, garbage traffic
 //!  ├─ workload              clients at work; records the history
 //!  ├─ invariants ─ checker  is the history linearizable?
@@ -34,5 +34,6 @@ mod invariants;
 mod nemesis;
 mod run;
 mod scenarios;
+mod task;
 mod tests;
 mod workload;

@@ -9,10 +9,12 @@ use crate::nemesis::schedule::Size;
 use crate::workload::appends::Appends;
 use crate::workload::cross_shard_rename::{self, RenameItems};
 use crate::workload::files::{FAR, Worker};
+use crate::workload::locks::Locks;
 use crate::workload::recorder::Recorder;
 use crate::workload::subtree_rename::{self, Subtrees};
-use crate::workload::{batch, edits, long_read};
-use dfs_client::OpIds;
+use crate::workload::watchers::Watcher;
+use crate::workload::{batch, edits, long_read, modes};
+use dfs_client::{Client, OpIds};
 use dfs_core::types::{GroupId, NodeId, ReplicaId};
 use dfs_proto::AdminRequest;
 use futures::future::BoxFuture;
@@ -36,6 +38,9 @@ pub struct Run {
     pub appends: Appends,
     pub rename_items: RenameItems,
     pub subtrees: Subtrees,
+    pub locks: Locks,
+    /// One for each client. The first watches `/`.
+    pub watchers: Vec<Watcher>,
     /// Whether the run has shards, and so the cross-shard-rename and subtree-rename workloads.
     pub is_sharded: bool,
     pub hosts: HostLayout,
@@ -67,6 +72,7 @@ impl Run {
         let (items, subtrees) = (self.rename_items.clone(), self.subtrees.clone());
         let (appends, is_sharded) = (self.appends.clone(), self.is_sharded);
         let has_batches = self.has_batch_workload();
+        let start_shared_use = self.shared_use_workloads(client);
         let work = move |connector: Connector| async move {
             let mut shared = connector.connect().await;
             // The first client leaves it to the leader to cut content into chunks.
@@ -83,6 +89,7 @@ impl Run {
                     Worker::new(client, connection(), log(), seed(worker)).work(),
                 ));
             }
+            start_shared_use(&connector, &shared, seed(16));
             spawn(Box::pin(appends.work(connection(), log(), seed(10))));
             if client > 0 {
                 spawn(Box::pin(edits::work(
@@ -122,6 +129,29 @@ impl Run {
             }
         };
         self.cluster.start_client(client, self.client_timeout, work);
+    }
+
+    /// Returns a function that starts the lock, watch and mode workloads of a client.
+    fn shared_use_workloads(&self, number: usize) -> impl FnOnce(&Connector, &Client, u64) + use<> {
+        let (locks, watcher) = (self.locks.clone(), self.watchers[number].clone());
+        let (recorder, tls) = (self.recorder.clone(), self.cluster.user_tls());
+        let is_sharded = self.is_sharded;
+        move |connector: &Connector, client: &Client, seed: u64| {
+            let spawn = |task: BoxFuture<'static, ()>| connector.env.spawn.spawn("workload", task);
+            spawn(Box::pin(watcher.work(client.clone(), seed)));
+            spawn(Box::pin(
+                locks.clone().contend(client.clone(), seed ^ 1 << 63),
+            ));
+            let (client, seed) = (client.clone(), seed ^ 1 << 62);
+            if number == 0 {
+                spawn(Box::pin(locks.disturb(client, is_sharded, seed)));
+            } else if number == 1 && is_sharded {
+                let user = connector.with_identity(tls);
+                spawn(Box::pin(async move {
+                    modes::work(client, user.connect().await, recorder, seed).await;
+                }));
+            }
+        }
     }
 
     /// Returns whether this run has the batch workload.

@@ -1,7 +1,7 @@
 //! A simulated cluster: node hosts and client hosts in one world, with identities from one
 //! in-memory CA. Used by seeded runs and by the scenario tests.
 
-use crate::harness::config::{CHUNK_DIRS, PORT, SimConfig};
+use crate::harness::config::{CHUNK_DIRS, PORT, SimConfig, USER};
 use crate::harness::connector::Connector;
 use crate::harness::host::{CrashKind, SimHost, wall_at_start};
 use crate::harness::network::{HostId, Network, address_of};
@@ -66,6 +66,7 @@ pub struct SimCluster {
     nodes: Vec<NodeHost>,
     clients: Vec<SimHost>,
     client_tls: ClientTls,
+    user_tls: ClientTls,
     cluster: ClusterId,
     ca: CaRecord,
     /// Failed starts that have not been taken yet.
@@ -115,6 +116,7 @@ impl SimCluster {
             })
             .collect();
         let admin = issue(Subject::user("admin", "admin", true).unwrap(), ADMIN_DAYS);
+        let user = issue(Subject::user(USER, USER, false).unwrap(), ADMIN_DAYS);
         SimCluster {
             world,
             trace,
@@ -123,6 +125,7 @@ impl SimCluster {
                 .map(|client| new_host(node_hosts + client))
                 .collect(),
             client_tls: ClientTls::new(&admin).unwrap(),
+            user_tls: ClientTls::new(&user).unwrap(),
             cluster,
             ca: CaRecord {
                 certificate: authority.certificate().to_vec().into(),
@@ -294,6 +297,11 @@ impl SimCluster {
         host.boot(&mut self.world, |process| {
             main_task(Connector::new(process.env, options, sockets))
         });
+    }
+
+    /// Returns the identity of [`USER`], which the cluster accepts once that user has been added.
+    pub fn user_tls(&self) -> ClientTls {
+        self.user_tls.clone()
     }
 
     pub fn stop_client(&mut self, number: usize) {

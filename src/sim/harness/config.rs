@@ -10,6 +10,9 @@ pub const CHUNK_DIRS: [&str; 2] = ["/disk1", "/disk2"];
 /// The UDP port of every node.
 pub const PORT: u16 = 7_400;
 
+/// The name of the ordinary user, and of its group.
+pub const USER: &str = "ann";
+
 /// Content up to this many bytes is inline.
 pub const INLINE_BYTES: u64 = 1_024;
 

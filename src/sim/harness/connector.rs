@@ -6,8 +6,11 @@ use crate::harness::socket::Sockets;
 use dfs_client::{Client, ConnectOptions};
 use dfs_core::error::{Code, Result};
 use dfs_env::Env;
-use dfs_net::{ALPN_CLIENT, Connection, Endpoint};
+use dfs_net::{ALPN_CLIENT, ClientTls, Connection, Endpoint};
 use std::time::Duration;
+
+/// How far the port of a process's second client is above that of its first.
+const SECOND_PORT_OFFSET: u16 = 10_000;
 
 /// Connects a client process to the cluster.
 #[derive(Clone)]
@@ -24,6 +27,15 @@ impl Connector {
             options,
             sockets,
         }
+    }
+
+    /// Returns the connector of a second client in the same process, with another identity.
+    pub fn with_identity(&self, tls: ClientTls) -> Connector {
+        let mut second = self.clone();
+        second.options.tls = tls;
+        let port = self.sockets.at.port() + SECOND_PORT_OFFSET;
+        second.sockets.at.set_port(port);
+        second
     }
 
     /// Connects, retrying until it succeeds.

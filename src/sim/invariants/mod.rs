@@ -10,6 +10,8 @@
 //! | `members` | decommissioned nodes are removed, and all others serve | after faults |
 //! | `contents` | every file version is readable and is what was written | at the end |
 //! | `renames` | everything that was renamed is complete and in one place | at the end |
+//! | `exclusion` | only the newest holder of a lock has written | at the end |
+//! | `mirrors` | a mirror that is kept by a watch equals its tree | at the end, after a recovery |
 //! | `health` | fsck finds nothing, every chunk has its copies, and health is green | at the end |
 //! | `replicas` | replicas reach the same index and have the same records there | at the end |
 //! | `links` | what a shard has stored about its ancestors equals their records | at the end |
@@ -18,14 +20,17 @@
 //! | `recovered` | what the survivors had is kept, and nothing is issued twice | after a recovery |
 //!
 //! In addition, the harness reports every panic, and the file workload checks that every read
-//! returns content that a client wrote.
+//! returns content that a client wrote. The workloads also check `fences`, `modes`, and those parts
+//! of `exclusion` and `mirrors` that concern a single guard or event.
 
 pub mod contents;
 pub mod epochs;
+pub mod exclusion;
 pub mod health;
 pub mod histories;
 pub mod links;
 pub mod members;
+pub mod mirrors;
 pub mod owners;
 pub mod recovered;
 pub mod renames;

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use dfs_client::{
     Client, GetOptions, HandleOptions, NoProgress, OpIds, Overwrite, PutOptions, XattrChange,
 };
-use dfs_core::error::{Error, Result};
+use dfs_core::error::{Code, Error, Result};
 use dfs_core::types::{
     ChunkHash, Content, DfsPath, ETag, FileId, FileInfo, ReadLevel, Replacement, Special,
 };
@@ -84,6 +84,19 @@ pub async fn reshard(client: &Client, rng: &mut StdRng, dir: &DfsPath) {
         false => AdminRequest::MergeShard(dir.clone()),
     };
     let _ = client.admin(request).await;
+}
+
+/// Splits off a directory, or merges it if it is a shard. Returns whether it is a shard now; `None`
+/// if neither succeeded.
+pub async fn toggle_shard(client: &Client, dir: &DfsPath) -> Option<bool> {
+    match client.admin(AdminRequest::SplitShard(dir.clone())).await {
+        Ok(_) => Some(true),
+        Err(error) if error.code == Code::Exists => {
+            let merged = client.admin(AdminRequest::MergeShard(dir.clone())).await;
+            merged.is_ok().then_some(false)
+        }
+        Err(_) => None,
+    }
 }
 
 pub fn random_bytes(rng: &mut StdRng, len: u64) -> Bytes {

@@ -3,6 +3,8 @@
 //! - `files`: file operations for the checker, with their `content` and the `recorder`
 //! - `edits`, `appends`, `long_read`: changes to parts of files, and reads that outlive them
 //! - `cross_shard_rename`, `subtree_rename`, `batch`: operations that span shards
+//! - `locks`, `modes`: contention for locks, and the access of an ordinary user
+//! - `watchers`: each keeps a `mirror` of what the others change
 //! - `witnesses`: changes around a lost quorum
 
 pub(crate) mod appends;
@@ -11,7 +13,11 @@ pub(crate) mod content;
 pub(crate) mod cross_shard_rename;
 pub(crate) mod edits;
 pub(crate) mod files;
+pub(crate) mod locks;
 pub(crate) mod long_read;
+pub(crate) mod mirror;
+pub(crate) mod modes;
 pub(crate) mod recorder;
 pub(crate) mod subtree_rename;
+pub(crate) mod watchers;
 pub(crate) mod witnesses;
