@@ -189,6 +189,7 @@ fn a_shard_with_a_majority_serves_while_the_root_group_has_none() {
         cluster.assert_same_tree(entry, &local, &remote);
         if is_first_lost {
             assert_no_quorum(&cluster, other, &["ls", "/"], lost);
+            assert!(as_ann(&["stat", "/a"]).contains("directory"));
             assert_no_quorum(&cluster, entry, &["mv", "/a/small", "/moved"], lost);
         }
         let stale = ["cat", "--read", "stale", "/small"];

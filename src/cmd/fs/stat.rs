@@ -3,7 +3,7 @@
 use crate::args::etag::{ensure_one_path, parse_stat_tag};
 use crate::args::globals::ReadFlag;
 use crate::output::entry::{Entry, EntryJson};
-use crate::output::error::{Failure, Outcome, replace_hint};
+use crate::output::error::{Failure, Outcome, print_note, replace_hint};
 use crate::output::lock::ShownLock;
 use crate::output::text::{Escaped, ModeString, Time};
 use crate::support::context::Context;
@@ -13,6 +13,7 @@ use crate::support::listing::{learn_names, not_modified};
 use crate::support::locks::locks_on;
 use dfs_client::Client;
 use dfs_core::config::units::human_size;
+use dfs_core::error::Code;
 use dfs_core::limits::BATCH_ITEMS_MAX;
 use dfs_core::types::{Attrs, DfsPath, FileInfo, ReadLevel};
 use dfs_proto::{EntryInfo, StatTag};
@@ -67,8 +68,16 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
     let (mut items, mut names) = (Items::new(paths.len(), cx), client.account_names());
     for part in paths.chunks(BATCH_ITEMS_MAX) {
         let locks = locks_on((cx, &client), &mut names, part, level);
-        let (infos, locks) =
-            futures::future::try_join(client.stat_many(part, level), locks).await?;
+        let (infos, locks) = futures::future::join(client.stat_many(part, level), locks).await;
+        let infos = infos?;
+        let locks = match locks {
+            // The name of a shard's root is locked in the parent shard, which can fail alone.
+            Err(error) if error.code == Code::Unavailable => {
+                print_note(format_args!("locks are not shown: {error}"));
+                vec![None; part.len()]
+            }
+            locks => locks?,
+        };
         for ((path, info), lock) in part.iter().zip(infos).zip(locks) {
             let info = match info {
                 Ok(info) => client.with_child_shards(path, info, level).await,
