@@ -166,7 +166,7 @@ impl<'a> Watcher<'a> {
         let is_covered = matches!(relation, Relation::Same | Relation::Inside);
         let shown = match is_covered && guards.iter().all(|guard| self.may_pass(guard)) {
             true if path.is_empty() => Some(DfsPath::root()),
-            true => Some(DfsPath::parse(&path)?),
+            true => Some(DfsPath::try_from(path)?),
             false => None,
         };
         Ok(End { relation, shown })
