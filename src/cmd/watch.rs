@@ -67,6 +67,8 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
     let path = DfsPath::parse(&args.path)?;
     let from = args.from.as_deref().map(Cursor::parse).transpose()?;
     let recursive = args.recursive;
+    cx.interrupt_hint
+        .get_or_init(|| "to miss no change, continue with --from and the last revision");
     let client = cx.connect().await?;
     let mut watch = client
         .watch(&path, WatchOptions { from, recursive })

@@ -97,7 +97,10 @@ impl RootBatch<'_> {
         key_hash: [u8; 32],
         info: Option<NodeInfo>,
     ) -> CommandResult {
-        let new_token_hint = "make a new one with `dfs token create`";
+        let new_token_hint = match info {
+            Some(_) => "make a new one with `dfs token create`",
+            None => "an administrator makes a new one with `dfs token create --user NAME`",
+        };
         let found =
             read::token(self.view, id)?.filter(|token| secrets_match(&token.secret, &secret));
         let Some(mut token) = found else {

@@ -110,7 +110,7 @@ fn a_login_with_a_wrong_used_expired_or_node_token_is_rejected() {
         assert!(!cluster.path("eve.dfs").exists(), "{message}");
     };
     let create = ["--client", "--user", "bob"];
-    let fresh = "make a new one with `dfs token create`";
+    let fresh = "makes a new one with `dfs token create --user NAME`";
 
     let good = cluster.token(&create);
     assert_login_fails("not-a-token", 2, "token", "");

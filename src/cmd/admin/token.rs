@@ -22,7 +22,7 @@ dfs token create
 # Create a token for the user ann, valid for a day
 dfs token create --user ann --group staff --ttl 24h
 
-# Create a token to log in as yourself on another machine
+# Create a token to log in as the same administrator on another machine
 dfs token create --client";
 
 const LS_EXAMPLES: &str = "\

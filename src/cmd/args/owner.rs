@@ -53,8 +53,8 @@ pub fn group_id(names: &AccountNames, text: &str) -> Result<Gid> {
 }
 
 fn unknown(what: &str, name: &str) -> Error {
-    Error::not_found(format!("no such {what} `{name}`"))
-        .hint("use a number, or a name that `dfs user ls` shows")
+    let hint = format!("use a number, or a name that `dfs {what} ls` shows");
+    Error::not_found(format!("no such {what} `{name}`")).hint(hint)
 }
 
 #[cfg(test)]

@@ -32,6 +32,8 @@ pub struct Context {
     pub in_flight: InFlightChanges,
     /// The operation id that a second run needs to resume this command, if it needs one.
     resume_op_id: OnceLock<String>,
+    /// What to do after an interruption, if repeating the command is not enough.
+    pub interrupt_hint: OnceLock<&'static str>,
     /// Set by the first task that starts to report how the command ended.
     pub exit_claimed: AtomicBool,
     /// Background renewal of the client certificate.
@@ -58,6 +60,7 @@ impl Context {
             env,
             in_flight: InFlightChanges::default(),
             resume_op_id: OnceLock::new(),
+            interrupt_hint: OnceLock::new(),
             exit_claimed: AtomicBool::new(false),
             renewal: Renewal::default(),
         })
@@ -224,8 +227,8 @@ fn no_identity(path: &Path) -> Error {
         path.display()
     );
     Error::new(Code::Denied, why).hint(
-        "start a cluster with `dfs serve`, which writes DIR/admin.dfs, or pass an identity with \
-         --identity FILE",
+        "log in with `dfs login HOST:PORT --token T`, pass an identity with --identity FILE, or \
+         start a new cluster with `dfs serve`",
     )
 }
 
@@ -239,8 +242,9 @@ mod tests {
         assert_eq!(error.code, Code::Denied);
         assert_eq!(
             error.to_string(),
-            "no identity to connect with (/x does not exist); start a cluster with `dfs serve`, \
-             which writes DIR/admin.dfs, or pass an identity with --identity FILE"
+            "no identity to connect with (/x does not exist); log in with `dfs login HOST:PORT \
+             --token T`, pass an identity with --identity FILE, or start a new cluster with `dfs \
+             serve`"
         );
     }
 

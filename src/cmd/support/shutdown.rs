@@ -74,7 +74,10 @@ async fn run_shutdown_step(work: impl FnOnce() + Send + 'static) -> bool {
 }
 
 fn interruption_error(cx: &Context) -> Error {
-    cx.with_resume_hint(interrupted(cx.in_flight.newest()))
+    match cx.interrupt_hint.get() {
+        Some(hint) => Error::new(Code::Interrupted, "interrupted").hint(*hint),
+        None => cx.with_resume_hint(interrupted(cx.in_flight.newest())),
+    }
 }
 
 /// Returns the error for an interrupted command. `in_flight` is the mutation in flight, if any.
