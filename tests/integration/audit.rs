@@ -99,6 +99,8 @@ fn versions_name_their_authors_and_the_audit_log_names_denials_and_acts() {
     }
     let all = audit_text(&node, "admin.log") + &audit_text(&node, "access.log");
     assert!(all.contains(key["access_key"].as_str().unwrap()) && !all.contains("/dir299"));
+    let failed_unlock = json!({"action": "unlock force", "outcome": "failed"});
+    assert!(!has_line(&node, "admin.log", &failed_unlock));
     let lease_id = lock["token"].as_str().unwrap().split('-').nth(1).unwrap();
     for secret in [secret, lease_id, &join_token] {
         assert!(!all.contains(secret), "{secret} is in {all}");

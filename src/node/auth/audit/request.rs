@@ -16,6 +16,7 @@ use serde_json::json;
 
 /// A frame of up to this size is kept while its request is served.
 const KEPT_FRAME_BYTES_MAX: usize = 64 << 10;
+const FORCED_UNLOCK: &str = "unlock force";
 
 /// What is remembered of a request until its response is known.
 pub(crate) enum Audited {
@@ -50,6 +51,8 @@ impl Audited {
                 Some(error) if is_denial(error.code, error.reason) => true,
                 // It was not executed, and the client sends it again.
                 Some(error) if error.code.is_retryable() && !error.may_have_happened => false,
+                // `dfs unlock --force` tries both the name and the entries of its path.
+                Some(error) if action.name == FORCED_UNLOCK && has_no_such_lock(error) => false,
                 _ => action.is_act,
             };
             is_recorded.then_some((action, error))
@@ -62,6 +65,10 @@ impl Audited {
 /// by entry.
 fn is_denial(code: Code, reason: Option<Reason>) -> bool {
     code == Code::Denied && !matches!(reason, Some(Reason::TicketExpired | Reason::NotOwnerOfTree))
+}
+
+fn has_no_such_lock(error: &Error) -> bool {
+    matches!(error.code, Code::NotFound | Code::Conflict)
 }
 
 fn has_denial(response: &ClientResponse) -> bool {
@@ -180,7 +187,7 @@ fn change(op: &Op) -> Action {
         Op::SetAttrs { .. } => named("attributes set"),
         Op::SetPolicy { .. } => named("policy set"),
         Op::Undelete { .. } => named("undelete"),
-        Op::Lease(_) if is_forced_unlock(op) => Action::act("unlock force", json!(null)),
+        Op::Lease(_) if is_forced_unlock(op) => Action::act(FORCED_UNLOCK, json!(null)),
         Op::Lease(_) => named("lock"),
         Op::Check { .. } | Op::Skip => named("check"),
     };
