@@ -253,15 +253,15 @@ impl Cluster {
     /// Raises a shard's state machine version once all nodes are online and run this version. An
     /// unresponsive node blocks the upgrade, because it may be rolling back to an older version.
     pub(crate) async fn upgrade_state_machine(&self, shard: &Group) -> Result<()> {
-        let header = shard
-            .read(ReadLevel::Linearizable, |view| read::header(view))
-            .await?;
         let own = env!("CARGO_PKG_VERSION");
         let view = self.view();
         let online = self.online_nodes();
         let is_upgraded = |info: &NodeInfo| info.version == own && online.contains(&info.node);
-        let all_upgraded = view.members().count() > 0 && view.members().all(is_upgraded);
-        if header.state_machine < STATE_MACHINE_VERSION && all_upgraded {
+        if view.members().count() == 0 || !view.members().all(is_upgraded) {
+            return Ok(());
+        }
+        let header = shard.read(ReadLevel::Linearizable, |view| read::header(view));
+        if header.await?.state_machine < STATE_MACHINE_VERSION {
             let command = codec::encode(&Command::StateMachine(STATE_MACHINE_VERSION));
             shard.raft.propose(command.into()).await?;
         }

@@ -169,6 +169,8 @@ struct ShardMaintenance {
     last_deletion: u64,
     /// `Header::fence` at that time. Each new lease raises it.
     last_fence: u64,
+    /// The shard waits for the last node to be upgraded, which adds no entry to its log.
+    awaits_upgrade: bool,
 }
 
 impl Default for ShardMaintenance {
@@ -189,6 +191,7 @@ impl Default for ShardMaintenance {
             last_applied: 0,
             last_deletion: 0,
             last_fence: 0,
+            awaits_upgrade: false,
         }
     }
 }
@@ -199,13 +202,15 @@ impl ShardMaintenance {
         let env = &meta.env;
         let (now, time, applied) = (env.clock.now(), shard.proposer.time(), shard.raft.applied());
         let is_idle = applied == self.last_applied
+            && !self.awaits_upgrade
             && now < self.next_expiry_at.min(self.next_version_scan_at)
             && !self.sweeps.iter().any(|sweep| sweep.has_work(now, time));
         if is_idle {
             return Ok(false);
         }
         let header = read_stale(shard, |view| read::header(view)).await?;
-        if header.state_machine < STATE_MACHINE_VERSION {
+        self.awaits_upgrade = header.state_machine < STATE_MACHINE_VERSION;
+        if self.awaits_upgrade {
             meta.cluster.upgrade_state_machine(shard).await?;
         }
         if let Err(error) = self.refill_ids(meta, shard, &header).await {
