@@ -79,7 +79,8 @@ impl Caller {
 /// another node.
 pub(crate) fn local_failure_as_unavailable(error: Error) -> Error {
     match error.code {
-        Code::Failed => Error {
+        // A failure with a reason is the shard's verdict, which every node would repeat.
+        Code::Failed if error.reason.is_none() => Error {
             code: Code::Unavailable,
             ..error
         },
