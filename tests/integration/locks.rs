@@ -394,7 +394,8 @@ fn a_lock_and_the_order_of_its_waiters_survive_a_split_a_merge_and_a_failover() 
         cluster.dfs(&words(change)).ok();
         is_still_locked(&cluster);
     }
-    cluster.kill(cluster.leader(1));
+    let killed = cluster.leader(1);
+    cluster.kill(killed);
     is_still_locked(&cluster);
     // A poll that needs no retry tells the new leader exactly how long each has waited.
     for (waiter, before) in waiters
@@ -403,6 +404,10 @@ fn a_lock_and_the_order_of_its_waiters_survive_a_split_a_merge_and_a_failover() 
     {
         waiter.until_polled(before);
     }
+
+    // It is told of the holder's lease, not of that of the waiter ahead, which would last 60 s.
+    let error = cluster.dfs(&words("lock /d/f --wait 2s")).fails(7);
+    assert!(!error.contains("ends in 60 s"), "{error}");
 
     waiters[1].signal("KILL");
     waiters[3].signal("INT");
@@ -418,6 +423,17 @@ fn a_lock_and_the_order_of_its_waiters_survive_a_split_a_merge_and_a_failover() 
     let fences = fences.iter().map(|fence| fence.parse().unwrap());
     let fences = Vec::from_iter(lock["fence"].as_u64().into_iter().chain(fences));
     assert!(fences.is_sorted_by(|a, b| a < b), "{fences:?}");
+
+    // A waiter that starts without a quorum goes on waiting.
+    let (second, survivor) = ((killed + 1) % 3, (killed + 2) % 3);
+    cluster.kill(second);
+    let command = cluster.command_at(survivor, &words("-vv lock /d/f --wait 1h"));
+    let mut waiter = Background::start(command, cluster.path("late"));
+    until(WITHIN, "a poll fails", || {
+        text(&waiter.log).contains("cannot reach the queue")
+    });
+    cluster.run(second);
+    waiter.finish().ok();
 }
 
 fn path(text: &str) -> DfsPath {

@@ -39,7 +39,7 @@ impl Client {
         give_up: impl Future<Output = ()>,
     ) -> Result<T> {
         let mut last = match attempt().await {
-            Err(error) if is_held_by_another(&error) => error,
+            Err(error) if is_held_by_another(&error) || is_transient(&error) => error,
             done => return done,
         };
         let mut give_up = pin!(give_up);
@@ -91,6 +91,7 @@ impl Client {
                 }
                 Ok(_) => return Err(unexpected_response("the state of a lock")),
                 Err(error) if is_transient(&error) => {
+                    tracing::debug!(%path, %error, "cannot reach the queue for a lock");
                     *last = error.at(&path);
                     sleep(RETRY_PAUSE).await;
                 }

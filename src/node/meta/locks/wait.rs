@@ -82,15 +82,13 @@ impl Meta {
         let woken = waiters.enter(shard.id, contender, waited_ms, (now, end + WAITER_GRACE))?;
         loop {
             let ahead = waiters.ahead_of(shard.id, contender, clock.now());
-            let (reason, until) = match ahead.filter(|_| !is_holder) {
-                Some(ahead) => ahead,
-                None => match blocker(shard, caller, op.clone()).await? {
-                    Some(lock) => (
-                        contender.claim.rejection(lock.holder, lock.remaining_ms),
-                        clock.now() + Duration::from_millis(lock.remaining_ms.max(1)),
-                    ),
-                    None => return Ok(LockResponse::Turn),
-                },
+            let held = blocker(shard, caller, op.clone()).await?.map(|lock| {
+                let left = Duration::from_millis(lock.remaining_ms.max(1));
+                let reason = contender.claim.rejection(lock.holder, lock.remaining_ms);
+                (reason, clock.now() + left)
+            });
+            let Some((reason, until)) = held.or(ahead.filter(|_| !is_holder)) else {
+                return Ok(LockResponse::Turn);
             };
             let now = clock.now();
             if now >= end {
