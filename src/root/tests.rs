@@ -190,7 +190,7 @@ fn wrong_secret_is_indistinguishable_from_unknown_token() {
     };
     assert_eq!(
         records.apply_now(wrong),
-        records.apply_now(spend(77, 1, None))
+        records.apply_now(spend(77, 1, Some(info(0, 0))))
     );
     assert_eq!(nodes(&records).unwrap().len(), 1);
 }
