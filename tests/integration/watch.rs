@@ -226,6 +226,17 @@ fn a_watch_shows_what_its_user_may_list_and_ends_with_a_reason() {
     cluster.dfs(&["chmod", "700", "/w"]).ok();
     let (status, error) = ann.end();
     assert_eq!((status, &error["code"]), (Some(5), &json!("denied")));
+    let mut ann = Watcher::start(
+        &cluster,
+        "removed",
+        &start,
+        &["--identity", "ann", "/other"],
+    );
+    ann.wait_for(1);
+    cluster.dfs(&["user", "rm", "ann"]).ok();
+    let (status, error) = ann.end();
+    assert_eq!(status, Some(5));
+    assert_eq!(error["may_have_happened"], false);
     cluster.dfs(&["mv", "/w", "/v"]).ok();
     let (status, error) = flat.end();
     assert_eq!((status, &error["path"]), (Some(3), &json!("/w")));

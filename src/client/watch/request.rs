@@ -56,7 +56,12 @@ impl Client {
         let (mut tried, mut retry) = (Vec::new(), None);
         loop {
             let sent = self.send_to(&mut target, tried.last().copied(), &frame, limit);
-            let (response, node) = (sent.await, target.take());
+            // A watch changes nothing.
+            let response = sent.await.map_err(|error| Error {
+                may_have_happened: false,
+                ..error
+            });
+            let node = target.take();
             let cause = match (response, node) {
                 (Ok(WatchResponse::Changes { page, leader }), Some(node)) => {
                     pool.learn_nodes(leader.as_slice());
@@ -84,10 +89,7 @@ impl Client {
                 retry.get_or_insert_with(|| Retry::within(self.core.timeout).with_warning());
             let backoff = target.map_or(Backoff::Quick, |_| Backoff::Immediate);
             let paused = retry.pause(&*self.core.env.rng, cause, backoff).await;
-            paused.map_err(|error| Error {
-                may_have_happened: false,
-                ..user_error(error)
-            })?;
+            paused.map_err(user_error)?;
         }
     }
 
