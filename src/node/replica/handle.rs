@@ -7,7 +7,7 @@ use crate::replica::clock::{GroupClock, Leadership};
 use crate::replica::load::ShardLoad;
 use crate::replica::pipeline::NodeInFlight;
 use crate::replica::proposer::Proposer;
-use crate::replica::reader::Reader;
+use crate::replica::reader::{CachedView, Reader};
 use crate::replica::state_machine::{GroupStateMachine, Notifiers};
 use crate::replica::suspects::SuspectGroups;
 use dfs_core::codec;
@@ -257,7 +257,7 @@ impl Group {
         level: ReadLevel,
         read: impl FnOnce(&ReadView) -> Result<T> + Send + 'static,
     ) -> Result<T> {
-        let result = self.reader.read(level, read).await;
+        let result = self.reader.read(level, |it| read(&it.view)).await;
         result.map_err(|error| self.handle_read_error(error))
     }
 
@@ -273,14 +273,16 @@ impl Group {
         read: impl Fn(&dyn KeyspaceRead) -> Result<T> + Send + Sync + 'static,
     ) -> Result<T> {
         let newest = !matches!(level, ReadLevel::Stale | ReadLevel::Since(_));
-        let read = Arc::new(move |view: &ReadView| {
+        let read = Arc::new(move |view: &dyn KeyspaceRead| {
             Ok(match newest {
                 true => read(view),
                 false => read(&WithoutIntents(view)),
             })
         });
         let first = read.clone();
-        let found = match self.read(level, move |view| first(view)).await? {
+        let first = move |view: &CachedView| first(view);
+        let found = self.reader.read(level, first).await;
+        let found = match found.map_err(|error| self.handle_read_error(error))? {
             // Boxed: few reads wait, but every read would reserve the memory for it.
             Err(error) if error.code == Code::Busy => {
                 Box::pin(self.read_decided(level, read)).await
@@ -309,7 +311,7 @@ impl Group {
     async fn read_decided<T: Send + 'static>(
         &self,
         level: ReadLevel,
-        read: Arc<impl Fn(&ReadView) -> Result<Result<T>> + Send + Sync + 'static>,
+        read: Arc<impl Fn(&dyn KeyspaceRead) -> Result<Result<T>> + Send + Sync + 'static>,
     ) -> Result<T> {
         // A new read index shows the decision sooner than the leader's commit notifications do.
         let level = match level {

@@ -6,12 +6,15 @@
 //! fault in the KV engine must not stall a thread that serves connections.
 
 use crate::replica::state_machine::GroupStateMachine;
+use bytes::Bytes;
 use dfs_core::error::{Code, Error, Result};
 use dfs_core::limits::READ_VIEW_AGE_MAX;
 use dfs_core::types::ReadLevel;
 use dfs_env::Env;
 use dfs_raft::RaftGroup;
 use dfs_store::meta::ReadView;
+use dfs_store::{KeyspaceRead, VisitRecord};
+use std::cell::RefCell;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{Semaphore, mpsc, oneshot};
@@ -22,9 +25,12 @@ const QUEUED_MAX: usize = 8_192;
 const BATCH_READS_MAX: usize = 128;
 /// Maximum number of concurrent batches.
 const BATCHES_MAX: usize = 3;
+/// Records that a batch caches: a path of about twenty directories, with an entry and a record
+/// each. Lookups scan them.
+const CACHED_RECORDS_MAX: usize = 48;
 
 /// Performs a read, and returns a closure that delivers its result.
-type Job<V = ReadView> = Box<dyn FnOnce(Result<&V>) -> Delivery + Send>;
+type Job<V = CachedView> = Box<dyn FnOnce(Result<&V>) -> Delivery + Send>;
 type Delivery = Box<dyn FnOnce() + Send>;
 
 /// Maximum number of concurrent stale reads, which must leave threads for the other reads.
@@ -73,7 +79,7 @@ impl Reader {
     pub async fn read<T: Send + 'static>(
         &self,
         level: ReadLevel,
-        read: impl FnOnce(&ReadView) -> Result<T> + Send + 'static,
+        read: impl FnOnce(&CachedView) -> Result<T> + Send + 'static,
     ) -> Result<T> {
         if let ReadLevel::Stale | ReadLevel::Since(_) = level {
             let _queued = self.waiting.try_acquire().map_err(|_| too_many())?;
@@ -82,7 +88,8 @@ impl Reader {
             }
             let _running = self.stale.acquire().await.expect("never closed");
             let machine = self.machine.clone();
-            return self.env.run_blocking(move || read(&machine.view()?)).await;
+            let read = move || read(&CachedView::new(machine.view()?, 1));
+            return self.env.run_blocking(read).await;
         }
         let queue = match level {
             ReadLevel::Linearizable => &self.fresh,
@@ -136,6 +143,47 @@ impl Reader {
     }
 }
 
+/// A view that caches the first records read from it. The reads of a batch mostly walk through the
+/// same directories, and a view never changes.
+pub struct CachedView<V = ReadView> {
+    pub view: V,
+    records: RefCell<Vec<(Vec<u8>, Option<Bytes>)>>,
+    records_max: usize,
+}
+
+impl<V> CachedView<V> {
+    /// Wraps the view for a batch of `reads`. A single one gains nothing from a cache.
+    fn new(view: V, reads: usize) -> CachedView<V> {
+        CachedView {
+            view,
+            records: RefCell::default(),
+            records_max: if reads > 1 { CACHED_RECORDS_MAX } else { 0 },
+        }
+    }
+}
+
+impl<V: KeyspaceRead> KeyspaceRead for CachedView<V> {
+    fn get(&self, key: &[u8]) -> Result<Option<Bytes>> {
+        let mut records = self.records.borrow_mut();
+        if let Some((_, value)) = records.iter().find(|(cached, _)| cached == key) {
+            return Ok(value.clone());
+        }
+        let value = self.view.get(key)?;
+        if records.len() < self.records_max {
+            records.push((key.to_vec(), value.clone()));
+        }
+        Ok(value)
+    }
+
+    fn scan(&self, from: &[u8], to: Option<&[u8]>, visit: &mut VisitRecord<'_>) -> Result<()> {
+        self.view.scan(from, to, visit)
+    }
+
+    fn is_exclusive(&self) -> bool {
+        self.view.is_exclusive()
+    }
+}
+
 fn too_many() -> Error {
     Error::new(Code::Busy, "too many reads are queued on this node").hint("try again")
 }
@@ -167,7 +215,11 @@ async fn serve(
                 };
                 batch_env
                     .run_blocking(move || {
-                        let open = || barrier.clone().and_then(|()| machine.view());
+                        let reads = jobs.len();
+                        let open = || {
+                            barrier.clone()?;
+                            Ok(CachedView::new(machine.view()?, reads))
+                        };
                         run_batch(jobs, open, || clock.now());
                     })
                     .await;
@@ -198,6 +250,32 @@ mod tests {
     use super::*;
     use parking_lot::Mutex;
     use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
+
+    /// Has a record for each key but the empty one, and counts its lookups.
+    struct Counting(AtomicU32);
+
+    impl KeyspaceRead for Counting {
+        fn get(&self, key: &[u8]) -> Result<Option<Bytes>> {
+            self.0.fetch_add(1, Ordering::Relaxed);
+            Ok((!key.is_empty()).then(|| Bytes::copy_from_slice(key)))
+        }
+
+        fn scan(&self, _: &[u8], _: Option<&[u8]>, _: &mut VisitRecord<'_>) -> Result<()> {
+            unreachable!("the test does not scan")
+        }
+    }
+
+    #[test]
+    fn a_batch_looks_its_first_records_up_once_and_caches_no_more() {
+        let cached = CachedView::new(Counting(AtomicU32::new(0)), 2);
+        let keys = CACHED_RECORDS_MAX + 5;
+        for len in (0..keys).chain(0..keys) {
+            let key = vec![7; len];
+            let expected = (len > 0).then(|| Bytes::from(key.clone()));
+            assert_eq!(cached.get(&key).unwrap(), expected);
+        }
+        assert_eq!(cached.view.0.into_inner() as usize, keys + 5);
+    }
 
     #[test]
     fn long_reads_refresh_the_view_and_deliver_earlier_results() {
