@@ -1,0 +1,1 @@
+//! What the gateways share: the HTTP listener, TLS, limits and access keys.
