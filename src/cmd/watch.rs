@@ -1,13 +1,12 @@
 //! `dfs watch`: prints the changes of a directory or file as they happen.
 
-use crate::output::entry::{Revision, time};
 use crate::output::error::{Outcome, print_note};
 use crate::output::text::Escaped;
 use crate::support::context::Context;
-use dfs_client::{Cursor, EventKind, WatchEvent, WatchOptions};
+use dfs_client::{Cursor, WatchOptions};
 use dfs_core::error::{Code, Error};
-use dfs_core::types::{DfsPath, FileId, FileVersion, Kind, TxnId, WallTime};
-use serde::Serialize;
+use dfs_core::types::{DfsPath, Kind};
+use dfs_json::EventJson;
 
 const EXAMPLES: &str = "\
 # Print the changes of a directory's entries from now on
@@ -38,29 +37,6 @@ pub struct Args {
     /// Remote directory or file
     #[arg(value_name = "PATH")]
     path: String,
-}
-
-/// The JSON document of an event.
-#[derive(Serialize)]
-struct EventJson<'a> {
-    revision: Revision<'a>,
-    kind: &'static str,
-    path: &'a DfsPath,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    from: Option<&'a DfsPath>,
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
-    exchange: bool,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    entry_kind: Option<Kind>,
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
-    has_entries: bool,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    version: Option<FileVersion>,
-    inode: FileId,
-    #[serde(serialize_with = "time")]
-    time: WallTime,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    txn: Option<TxnId>,
 }
 
 pub async fn run(args: Args, cx: &Context) -> Outcome {
@@ -123,46 +99,5 @@ fn print(cx: &Context, event: &EventJson<'_>) -> Outcome {
         None => cx
             .out
             .line(format_args!("{revision} {kind} {path}{slash}{note}")),
-    }
-}
-
-impl<'a> EventJson<'a> {
-    fn new(event: &'a WatchEvent) -> EventJson<'a> {
-        let named = |kind| EventJson {
-            revision: Revision(&event.cursor),
-            kind,
-            path: &event.path,
-            from: None,
-            exchange: false,
-            entry_kind: None,
-            has_entries: false,
-            version: None,
-            inode: event.id,
-            time: event.time.wall_time(),
-            txn: event.txn,
-        };
-        match &event.kind {
-            EventKind::Create { kind, has_entries } => EventJson {
-                entry_kind: Some(*kind),
-                has_entries: *has_entries,
-                ..named("create")
-            },
-            EventKind::Update { version } => EventJson {
-                version: Some(*version),
-                ..named("update")
-            },
-            EventKind::Remove => named("remove"),
-            EventKind::Rename {
-                from,
-                kind,
-                exchange,
-            } => EventJson {
-                from: Some(from),
-                exchange: *exchange,
-                entry_kind: Some(*kind),
-                ..named("rename")
-            },
-            EventKind::Attrs => named("attrs"),
-        }
     }
 }

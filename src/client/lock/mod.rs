@@ -1,5 +1,6 @@
 //! Locks and advisory byte-range locks. `docs/design/locks.md` has the rules.
 //!
+//! - `held`: [`HeldLock`], the leases that make up the lock on a path
 //! - `guard`: [`LockGuard`], and the other methods for locks on names and directories
 //! - `ranges`: [`RangeLocks`], the advisory locks of one owner on one file
 //! - `lease`: renews a lease in the background, and says when it is lost
@@ -7,10 +8,12 @@
 //! - `send`: sends one operation or query, and follows a renamed file
 
 mod guard;
+mod held;
 mod lease;
 mod ranges;
 mod send;
 mod wait;
 
 pub use guard::{LockGuard, LockOptions};
+pub use held::HeldLock;
 pub use ranges::RangeLocks;

@@ -3,7 +3,7 @@
 use crate::admin::node::show_done;
 use crate::output::error::{Failure, Outcome, print_note};
 use crate::output::table::Table;
-use crate::output::text::{Escaped, Time};
+use crate::output::text::Escaped;
 use crate::support::confirm::ConfirmFlags;
 use crate::support::context::Context;
 use crate::support::secret::read_secret;
@@ -11,6 +11,7 @@ use dfs_client::Client;
 use dfs_core::config::units::parse_duration;
 use dfs_core::error::Error;
 use dfs_core::types::{DfsPath, SecretKey, WallTime};
+use dfs_json::Time;
 use dfs_proto::{AccountRequest, AccountResponse, KeyInfo, NewKey};
 use serde::Serialize;
 use std::path::{Path, PathBuf};

@@ -3,7 +3,6 @@
 use crate::admin::node::show_done;
 use crate::output::error::{Failure, Outcome, print_note};
 use crate::output::table::Table;
-use crate::output::text::Time;
 use crate::support::confirm::ConfirmFlags;
 use crate::support::context::Context;
 use dfs_client::Client;
@@ -11,6 +10,7 @@ use dfs_core::config::units::{exact_duration, parse_duration};
 use dfs_core::error::{Error, Result};
 use dfs_core::types::{Subject, WallTime};
 use dfs_identity::JoinToken;
+use dfs_json::Time;
 use dfs_proto::{AdminRequest, AdminResponse, TokenInfo, TokenRole};
 use serde::Serialize;
 use std::time::Duration;

@@ -7,6 +7,7 @@ use dfs_core::config::units::{ByteRange, parse_duration, parse_range};
 use dfs_core::config::{Config, addresses};
 use dfs_core::error::{Error, Result};
 use dfs_core::types::{FileVersion, ReadLevel};
+use dfs_json::values::{parse_level, parse_version};
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -118,23 +119,6 @@ impl ReadFlag {
     }
 }
 
-fn parse_level(text: &str) -> Result<ReadLevel> {
-    let bounded = text
-        .strip_prefix("bounded:")
-        .map(parse_duration)
-        .transpose()?;
-    match (text, bounded) {
-        (_, Some(age)) => Ok(ReadLevel::Bounded(
-            u64::try_from(age.as_millis()).unwrap_or(u64::MAX),
-        )),
-        ("linearizable", _) => Ok(ReadLevel::Linearizable),
-        ("follower", _) => Ok(ReadLevel::Follower),
-        ("stale", _) => Ok(ReadLevel::Stale),
-        _ => Err(Error::usage("unknown read level")
-            .hint("choose linearizable, follower, bounded:DUR or stale")),
-    }
-}
-
 /// `--version` and `--range`, accepted by commands that read file contents.
 #[derive(Args, Clone, Copy, Debug, Default)]
 pub struct ContentFlags {
@@ -153,15 +137,6 @@ impl ContentFlags {
         // An inclusive end of 2^64-1 is past the end of every file, so it becomes an open end.
         self.range
             .map(|range| (range.start, range.last.and_then(|last| last.checked_add(1))))
-    }
-}
-
-/// Parses a file version. Versions start at 1.
-pub fn parse_version(text: &str) -> Result<FileVersion> {
-    match text.parse::<u64>() {
-        Ok(number) if number > 0 => Ok(FileVersion(number)),
-        _ => Err(Error::usage("invalid version (versions start at 1)")
-            .hint("`dfs versions PATH` lists the versions")),
     }
 }
 

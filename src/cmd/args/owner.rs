@@ -1,9 +1,7 @@
 //! Pure: users and groups as arguments, by name or by number.
 
-use dfs_client::AccountNames;
 use dfs_core::error::{Error, Result};
 use dfs_core::limits::USER_NAME_BYTES_MAX;
-use dfs_core::types::{Gid, Uid};
 
 /// `USER`, `USER:GROUP` or `:GROUP`.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -37,24 +35,6 @@ fn parse_name(name: &str) -> Result<String> {
         return Err(error.hint("write USER, USER:GROUP or :GROUP"));
     }
     Ok(name.to_owned())
-}
-
-/// Returns the id of a user who is given by name or number.
-///
-/// # Errors
-/// `not_found` for an unknown name.
-pub fn user_id(names: &AccountNames, text: &str) -> Result<Uid> {
-    names.uid(text).ok_or_else(|| unknown("user", text))
-}
-
-/// Like [`user_id`] for a group.
-pub fn group_id(names: &AccountNames, text: &str) -> Result<Gid> {
-    names.gid(text).ok_or_else(|| unknown("group", text))
-}
-
-fn unknown(what: &str, name: &str) -> Error {
-    let hint = format!("use a number, or a name that `dfs {what} ls` shows");
-    Error::not_found(format!("no such {what} `{name}`")).hint(hint)
 }
 
 #[cfg(test)]

@@ -1,13 +1,14 @@
 //! `dfs chown`: sets the owner, the group or both of each path.
 
 use crate::args::globals::OpFlag;
-use crate::args::owner::{Owner, group_id, user_id};
+use crate::args::owner::Owner;
 use crate::attrs::set_attrs::{set_all, set_each};
 use crate::output::error::Outcome;
 use crate::support::changes::Sender;
 use crate::support::context::Context;
 use crate::support::expand::expand_targets;
 use crate::support::items::parse_paths;
+use dfs_json::values::{group_id, user_id};
 use dfs_proto::AttrChanges;
 
 const EXAMPLES: &str = "\

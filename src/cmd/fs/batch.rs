@@ -1,15 +1,13 @@
 //! `dfs batch`: parses a file of JSON operations and submits them as one atomic batch.
 
-mod parse;
-
 use crate::args::globals::OpFlag;
 use crate::output::error::{Outcome, replace_hint};
 use crate::support::context::{Context, lock_tokens};
-use crate::support::items::ChangedJson;
 use crate::support::progress::Bar;
 use dfs_client::{BatchError, BatchOp, PutOptions};
 use dfs_core::error::{Error, Reason, Result};
-use parse::{Line, parse};
+use dfs_json::ChangedJson;
+use dfs_json::batch::{Line, parse};
 use std::ffi::OsString;
 use std::io::Read;
 use std::path::Path;

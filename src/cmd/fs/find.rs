@@ -3,8 +3,7 @@
 use crate::args::filter::{Filter, SizeTest};
 use crate::args::glob::Glob;
 use crate::args::globals::ReadFlag;
-use crate::args::owner::user_id;
-use crate::output::entry::{LineStyle, base_name};
+use crate::output::entry::LineStyle;
 use crate::output::error::Outcome;
 use crate::support::context::Context;
 use crate::support::listing::{Listing, ListingFormat};
@@ -13,6 +12,8 @@ use clap::ValueEnum;
 use dfs_client::ListOptions;
 use dfs_core::config::units::parse_duration;
 use dfs_core::types::{DfsPath, Kind, Uid};
+use dfs_json::base_name;
+use dfs_json::values::user_id;
 use dfs_proto::EntryInfo;
 use serde::Serialize;
 use std::time::Duration;

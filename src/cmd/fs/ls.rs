@@ -8,12 +8,13 @@ use crate::output::text::Escaped;
 use crate::support::context::Context;
 use crate::support::expand::expand_all;
 use crate::support::items::{Items, parse_paths};
-use crate::support::listing::{Listing, ListingFormat, Trailer, not_modified};
+use crate::support::listing::{Listing, ListingFormat, not_modified};
 use crate::support::ls_order::{Sort, by_name, recursive, sorted};
 use clap::ArgAction;
 use dfs_client::{Client, ListOptions};
 use dfs_core::error::{Error, Reason};
 use dfs_core::types::{DfsPath, DirTag, Kind, Name};
+use dfs_json::Trailer;
 use dfs_proto::EntryInfo;
 
 const EXAMPLES: &str = "\

@@ -2,10 +2,10 @@
 
 use crate::output::error::Outcome;
 use crate::support::context::Context;
-use crate::support::items::OutputJson;
 use clap::Subcommand;
 use dfs_client::OpState;
 use dfs_core::error::{Code, Error};
+use dfs_json::OutputJson;
 use dfs_proto::{OpOutput, OpResult};
 use serde::Serialize;
 

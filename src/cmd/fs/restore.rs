@@ -1,11 +1,12 @@
 //! `dfs restore`: commits the contents of an old version as a new version.
 
-use crate::args::globals::{OpFlag, parse_version};
+use crate::args::globals::OpFlag;
 use crate::output::error::Outcome;
 use crate::output::text::Escaped;
 use crate::support::context::Context;
 use crate::support::transfer::show_put;
 use dfs_core::types::{DfsPath, FileVersion};
+use dfs_json::values::parse_version;
 
 const EXAMPLES: &str = "\
 # Make the contents of version 2 current again, as a new version

@@ -8,8 +8,9 @@ use crate::support::context::Context;
 use crate::support::expand::expand_targets;
 use crate::support::items::parse_paths;
 use dfs_core::error::{Error, Reason};
-use dfs_core::types::{ETag, Precondition};
-use dfs_proto::{Op, Removal};
+use dfs_core::types::Precondition;
+use dfs_json::values::removal;
+use dfs_proto::Op;
 
 const EXAMPLES: &str = "\
 # Remove the files that match a pattern; the quotes keep it from the shell
@@ -68,16 +69,6 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
     sender.ignore_missing = args.force;
     sender.hint = if args.purge { purge_hint } else { hint };
     sender.send_all(changes).await
-}
-
-/// Returns which kinds of entry may be removed. A condition allows only files, because only files
-/// have ETags.
-pub fn removal(recursive: bool, if_match: Option<ETag>) -> Removal {
-    match (if_match, recursive) {
-        (Some(_), _) => Removal::File,
-        (None, true) => Removal::Tree,
-        (None, false) => Removal::FileOrEmptyDir,
-    }
 }
 
 fn hint(mut error: Error) -> Error {

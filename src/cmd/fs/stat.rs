@@ -2,22 +2,20 @@
 
 use crate::args::etag::{ensure_one_path, parse_stat_tag};
 use crate::args::globals::ReadFlag;
-use crate::output::entry::{Entry, EntryJson};
+use crate::output::entry::Entry;
 use crate::output::error::{Failure, Outcome, print_note, replace_hint};
-use crate::output::lock::ShownLock;
-use crate::output::text::{Escaped, ModeString, Time};
+use crate::output::text::{Escaped, ModeString};
 use crate::support::context::Context;
 use crate::support::expand::expand_all;
 use crate::support::items::{Items, parse_paths};
-use crate::support::listing::{learn_names, not_modified};
-use crate::support::locks::locks_on;
+use crate::support::listing::not_modified;
 use dfs_client::Client;
 use dfs_core::config::units::human_size;
 use dfs_core::error::Code;
 use dfs_core::limits::BATCH_ITEMS_MAX;
 use dfs_core::types::{Attrs, DfsPath, FileInfo, ReadLevel};
+use dfs_json::{ShownLock, StatJson, Time, learn_names, locks_on};
 use dfs_proto::{EntryInfo, StatTag};
-use serde::Serialize;
 use std::io::{self, Write};
 
 const EXAMPLES: &str = "\
@@ -45,16 +43,6 @@ pub struct Args {
     paths: Vec<String>,
 }
 
-#[derive(Serialize)]
-struct StatJson<'a> {
-    #[serde(flatten)]
-    entry: EntryJson<'a>,
-    /// The value for `--if-none-match`.
-    validator: String,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    lock: Option<ShownLock>,
-}
-
 pub async fn run(args: Args, cx: &Context) -> Outcome {
     let (paths, level) = (parse_paths(&args.paths)?, args.read.level());
     let client = cx.connect().await?;
@@ -67,7 +55,7 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
     }
     let (mut items, mut names) = (Items::new(paths.len(), cx), client.account_names());
     for part in paths.chunks(BATCH_ITEMS_MAX) {
-        let locks = locks_on((cx, &client), &mut names, part, level);
+        let locks = locks_on(&client, &mut names, part, level, cx.env.clock.wall());
         let (infos, locks) = futures::future::join(client.stat_many(part, level), locks).await;
         let infos = infos?;
         let locks = match locks {
@@ -114,11 +102,9 @@ async fn is_current(
 
 fn show(cx: &Context, path: &DfsPath, entry: Entry<'_>, lock: Option<ShownLock>) -> Outcome {
     match cx.json() {
-        true => cx.out.json(&StatJson {
-            validator: StatTag::of(entry.info).to_string(),
-            entry: entry.json(path),
-            lock,
-        }),
+        true => cx
+            .out
+            .json(&StatJson::new(path, entry.info, entry.names, lock)),
         false => (cx.out).write(|out| {
             write_entry(out, path, entry, cx.out.terminal)?;
             lock.map_or(Ok(()), |lock| writeln!(out, "  locked: {lock}"))

@@ -4,10 +4,10 @@ use crate::args::globals::ReadFlag;
 use crate::output::error::Outcome;
 use crate::support::context::Context;
 use crate::support::draw_tree::TreeRenderer;
-use crate::support::listing::learn_names;
 use crate::support::walk::{ClientLister, Denials, Step, Walk};
 use dfs_client::ListOptions;
 use dfs_core::types::DfsPath;
+use dfs_json::learn_names;
 
 const EXAMPLES: &str = "\
 # Show everything below /docs

@@ -9,8 +9,8 @@ use dfs_core::config::units::human_duration;
 use dfs_core::error::{Code, Error};
 use dfs_core::limits::PAGE_ENTRIES_MAX;
 use dfs_core::types::{DfsPath, Kind, ReadLevel};
+use dfs_json::TrashJson;
 use dfs_proto::DeletedInfo;
-use serde::Serialize;
 use std::time::Duration;
 
 const EXAMPLES: &str = "\
@@ -37,24 +37,6 @@ pub struct Args {
     path: String,
 }
 
-#[derive(Serialize)]
-struct ListJson<'a> {
-    path: &'a DfsPath,
-    /// Oldest first.
-    deleted: Vec<DeletedJson<'a>>,
-    /// Older entries may exist that are not listed. Omitted if false.
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
-    more: bool,
-}
-
-#[derive(Serialize)]
-struct DeletedJson<'a> {
-    name: &'a str,
-    kind: Kind,
-    /// Milliseconds until the entry can no longer be restored.
-    left_ms: u64,
-}
-
 pub async fn run(args: Args, cx: &Context) -> Outcome {
     let path = DfsPath::parse(&args.path)?;
     let client = cx.connect_to_change(&args.op.lock, [&path]).await?;
@@ -77,22 +59,9 @@ fn hint(error: Error) -> Error {
 }
 
 fn list(cx: &Context, path: &DfsPath, deleted: &[DeletedInfo]) -> Outcome {
-    // A node returns at most one page, with the newest entries.
-    let more = deleted.len() >= PAGE_ENTRIES_MAX;
+    let trash = TrashJson::new(path, deleted);
     if cx.json() {
-        let deleted = deleted
-            .iter()
-            .map(|d| DeletedJson {
-                name: d.name.as_str(),
-                kind: d.kind,
-                left_ms: d.left_ms,
-            })
-            .collect();
-        return cx.out.json(&ListJson {
-            path,
-            deleted,
-            more,
-        });
+        return cx.out.json(&trash);
     }
     for entry in deleted {
         let slash = if entry.kind == Kind::Dir { "/" } else { "" };
@@ -100,7 +69,7 @@ fn list(cx: &Context, path: &DfsPath, deleted: &[DeletedInfo]) -> Outcome {
         let name = Escaped::new(entry.name.as_str(), cx.out.terminal);
         cx.out.line(format_args!("{left:>8} left  {name}{slash}"))?;
     }
-    if more && !cx.quiet() {
+    if trash.more && !cx.quiet() {
         print_note(format_args!(
             "{path}: only the newest {PAGE_ENTRIES_MAX} entries are shown; older ones can still \
              be restored by name"

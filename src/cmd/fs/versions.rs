@@ -1,13 +1,10 @@
 //! `dfs versions`: lists the current and archived versions of a file.
 
 use crate::args::globals::ReadFlag;
-use crate::output::entry::{FileJson, time};
 use crate::output::error::Outcome;
-use crate::output::text::Time;
 use crate::support::context::Context;
-use dfs_client::AccountNames;
-use dfs_core::types::{DfsPath, FileInfo, Kind, WallTime};
-use serde::Serialize;
+use dfs_core::types::DfsPath;
+use dfs_json::{Time, VersionsJson, version_state};
 
 const EXAMPLES: &str = "\
 # List the versions of a file
@@ -30,38 +27,6 @@ pub struct Args {
     path: String,
 }
 
-#[derive(Serialize)]
-struct VersionsJson<'a> {
-    path: &'a DfsPath,
-    versions: Vec<VersionJson<'a>>,
-}
-
-#[derive(Serialize)]
-struct VersionJson<'a> {
-    /// `current` or `archived`.
-    state: &'static str,
-    kind: Kind,
-    #[serde(flatten)]
-    file: FileJson<'a>,
-    #[serde(serialize_with = "time")]
-    committed: WallTime,
-}
-
-impl<'a> VersionJson<'a> {
-    fn new(index: usize, file: &'a FileInfo, names: &'a AccountNames) -> Self {
-        VersionJson {
-            state: state(index),
-            kind: file.kind(),
-            file: FileJson::new(file, names),
-            committed: file.committed().wall_time(),
-        }
-    }
-}
-
-fn state(index: usize) -> &'static str {
-    if index == 0 { "current" } else { "archived" }
-}
-
 pub async fn run(args: Args, cx: &Context) -> Outcome {
     let path = DfsPath::parse(&args.path)?;
     let client = cx.connect().await?;
@@ -72,16 +37,11 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
             names.learn(&client, uid, file.attrs.gid).await?;
         }
     }
-    let versions = versions.iter().enumerate();
     if cx.json() {
-        let versions = versions.map(|(index, file)| VersionJson::new(index, file, &names));
-        return cx.out.json(&VersionsJson {
-            path: &path,
-            versions: versions.collect(),
-        });
+        return cx.out.json(&VersionsJson::new(&path, &versions, &names));
     }
-    for (index, file) in versions {
-        let (version, state, size) = (file.version.0, state(index), file.size);
+    for (index, file) in versions.iter().enumerate() {
+        let (version, state, size) = (file.version.0, version_state(index), file.size);
         let committed = Time::human(file.committed().wall_time());
         let (author, etag) = (names.user(file.author), file.etag());
         cx.out.line(format_args!(

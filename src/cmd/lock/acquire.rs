@@ -1,16 +1,14 @@
 //! `dfs lock`: takes or renews a lock, and prints its token or runs a command under it.
 
-use crate::args::lock_token;
 use crate::lock::command;
-use crate::lock::held::HeldLock;
-use crate::output::entry::time;
 use crate::output::error::{Failure, Outcome};
 use crate::support::context::Context;
 use crate::support::signals::Signals;
+use dfs_client::HeldLock;
 use dfs_core::config::units::parse_duration;
 use dfs_core::error::{Code, Error};
-use dfs_core::types::{DfsPath, WallTime};
-use serde::Serialize;
+use dfs_core::types::DfsPath;
+use dfs_json::{LockJson, lock_token};
 use std::ffi::OsString;
 use std::pin::pin;
 use std::time::Duration;
@@ -60,15 +58,6 @@ pub struct Args {
     command: Vec<OsString>,
 }
 
-#[derive(Serialize)]
-struct LockJson<'a> {
-    path: &'a str,
-    token: &'a str,
-    fence: u64,
-    #[serde(serialize_with = "time")]
-    expires: WallTime,
-}
-
 pub async fn run(args: Args, cx: &Context) -> Outcome {
     let path = DfsPath::parse(&args.path)?;
     let signals = Signals::listen();
@@ -116,15 +105,9 @@ async fn lock(args: &Args, cx: &Context, path: &DfsPath, interrupt: &Notify) -> 
 }
 
 fn print(cx: &Context, path: &DfsPath, held: &HeldLock) -> Outcome {
-    let token = &lock_token::to_text(&held.tokens());
     match cx.json() {
-        true => cx.out.json(&LockJson {
-            path: path.as_str(),
-            token,
-            fence: held.fence(),
-            expires: held.expires(),
-        }),
-        false => cx.out.line(token),
+        true => cx.out.json(&LockJson::new(path, held)),
+        false => cx.out.line(lock_token::to_text(&held.tokens())),
     }?;
     cx.out.flush()
 }

@@ -1,14 +1,15 @@
 //! Runs the COMMAND of `dfs lock` below a supervisor, and tells that how long the lock is good for.
 
-use crate::args::lock_token::{self, FENCE_VARIABLE, TOKEN_VARIABLE};
+use crate::args::lock_token::{FENCE_VARIABLE, TOKEN_VARIABLE, parse_variable};
 use crate::lock::descendants::{self, boot_time};
-use crate::lock::held::HeldLock;
 use crate::lock::supervisor::{self, Channel, Deadline, End, Instruction, Report};
 use crate::output::error::{Failure, Outcome};
 use crate::support::context::env_var;
 use crate::support::signals::Signals;
+use dfs_client::HeldLock;
 use dfs_core::error::{Code, Error, Reason, Result};
 use dfs_core::types::DfsPath;
+use dfs_json::lock_token;
 use std::ffi::OsString;
 use std::time::Duration;
 
@@ -74,10 +75,7 @@ pub async fn run(
 fn start(command: &[OsString], held: &HeldLock) -> Result<Channel> {
     // If the supervisor dies, its children become those of this process.
     descendants::adopt_orphans()?;
-    let (mut tokens, own) = (
-        lock_token::parse_variable(env_var(TOKEN_VARIABLE))?,
-        held.tokens(),
-    );
+    let (mut tokens, own) = (parse_variable(env_var(TOKEN_VARIABLE))?, held.tokens());
     tokens.retain(|outer| own.iter().all(|token| token.path != outer.path));
     let variables = [
         (

@@ -1,13 +1,11 @@
 //! The verbs for locks, and the processes around `dfs lock PATH -- COMMAND`.
 //!
 //! - `acquire`: `dfs lock`; `unlock`: `dfs unlock`
-//! - `held`: the leases that make up one lock of the command line
 //! - `command`: runs COMMAND while the lock is held
 //! - `supervisor`: the process that ends COMMAND in time; `descendants`: how it does that
 
 pub(crate) mod acquire;
 mod command;
 mod descendants;
-mod held;
 pub(crate) mod supervisor;
 pub(crate) mod unlock;

@@ -1,10 +1,11 @@
 //! `dfs unlock`: releases a lock.
 
-use crate::args::lock_token;
 use crate::output::error::Outcome;
 use crate::support::context::Context;
+use dfs_client::HeldLock;
 use dfs_core::error::Code;
 use dfs_core::types::DfsPath;
+use dfs_json::lock_token;
 
 const EXAMPLES: &str = "\
 # Release a lock with the token that `dfs lock` printed
@@ -37,12 +38,7 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
         None => cx.connect().await?.force_unlock(&path).await?,
         Some(text) => {
             let tokens = lock_token::of_path(lock_token::parse(text)?, &path, Code::NotFound)?;
-            let (client, mut released) = (cx.connect().await?, Ok(()));
-            for token in tokens.iter().rev() {
-                // One lease that has ended must not keep the other from being released.
-                released = released.and(client.unlock(token).await);
-            }
-            released?;
+            HeldLock::unlock(&cx.connect().await?, &tokens).await?;
         }
     }
     match cx.json() {

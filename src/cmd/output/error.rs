@@ -4,6 +4,7 @@
 use crate::output::text::Escaped;
 use dfs_core::error::{Code, Error, Reason};
 use dfs_core::types::Kind;
+use dfs_json::ErrorJson;
 use serde::Serialize;
 use std::io::{self, Write};
 
@@ -59,22 +60,10 @@ impl From<Error> for Failure {
     }
 }
 
-/// `{"error":{…}}`. Absent values are null instead of omitted, so that scripts can always read
-/// every field.
+/// `{"error":{…}}`.
 #[derive(Serialize)]
 struct ErrorDocument<'a> {
-    error: ErrorBody<'a>,
-}
-
-#[derive(Serialize)]
-struct ErrorBody<'a> {
-    code: &'static str,
-    path: Option<&'a str>,
-    message: &'a str,
-    current_version: Option<u64>,
-    current_etag: Option<String>,
-    hint: Option<&'a str>,
-    may_have_happened: bool,
+    error: ErrorJson<'a>,
 }
 
 /// Returns the hint to use if the error does not already have one.
@@ -109,20 +98,8 @@ pub fn render_error(error: &Error, json: bool) -> String {
             Escaped::always(&error.to_string())
         );
     }
-    let current_version = match error.reason {
-        Some(Reason::NoSuchVersion { current }) => Some(current),
-        _ => error.current_etag().map(|etag| etag.version),
-    };
     let document = ErrorDocument {
-        error: ErrorBody {
-            code: error.code.name(),
-            path: error.path.as_deref(),
-            message: &error.message,
-            current_version: current_version.map(|version| version.0),
-            current_etag: error.current_etag().map(|etag| etag.to_string()),
-            hint: error.hint.as_deref(),
-            may_have_happened: error.may_have_happened,
-        },
+        error: ErrorJson::new(error),
     };
     let mut line =
         serde_json::to_string(&document).expect("strings and numbers always serialize to JSON");

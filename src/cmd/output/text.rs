@@ -1,7 +1,7 @@
-//! Pure: small formatters that several commands share: escaped names, mode strings and times. None
+//! Pure: small formatters that several commands share: escaped names, mode strings and counts. None
 //! of them allocates, because a listing can have millions of lines.
 
-use dfs_core::types::{Kind, WallTime};
+use dfs_core::types::Kind;
 use std::fmt::{self, Write};
 
 /// Displays untrusted text. With `escape`, control characters are written as escape sequences, so
@@ -87,36 +87,6 @@ impl fmt::Display for ModeString {
     }
 }
 
-/// Displays a time as RFC 3339 in UTC: with milliseconds for JSON, without them for text output.
-#[derive(Clone, Copy)]
-pub struct Time {
-    at: WallTime,
-    digits: usize,
-}
-
-impl Time {
-    pub fn exact(at: WallTime) -> Self {
-        Time { at, digits: 3 }
-    }
-
-    pub fn human(at: WallTime) -> Self {
-        Time { at, digits: 0 }
-    }
-}
-
-impl fmt::Display for Time {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        // A time outside the years -9999 to 9999 is clamped to that range, which the formatter
-        // requires. The last second at each end is excluded, because not all of its fractions are
-        // in range.
-        let min = jiff::Timestamp::MIN.as_second() * 1_000 + 1_000;
-        let max = jiff::Timestamp::MAX.as_second() * 1_000 - 1_000;
-        let ms = self.at.0.clamp(min, max);
-        let time = jiff::Timestamp::from_millisecond(ms).unwrap_or(jiff::Timestamp::UNIX_EPOCH);
-        write!(f, "{time:.digits$}", digits = self.digits)
-    }
-}
-
 /// `1 file`, `2 files`.
 #[derive(Clone, Copy)]
 pub struct Count(pub u64, pub &'static str, pub &'static str);
@@ -152,34 +122,6 @@ mod tests {
         ] {
             assert_eq!(ModeString(kind, mode).to_string(), text);
         }
-    }
-
-    #[test]
-    fn times_are_utc_with_milliseconds() {
-        let at = WallTime(1_700_000_000_007);
-        assert_eq!(Time::exact(at).to_string(), "2023-11-14T22:13:20.007Z");
-        assert_eq!(Time::human(at).to_string(), "2023-11-14T22:13:20Z");
-        assert_eq!(
-            Time::exact(WallTime(0)).to_string(),
-            "1970-01-01T00:00:00.000Z"
-        );
-        assert_eq!(
-            Time::exact(WallTime(-1)).to_string(),
-            "1969-12-31T23:59:59.999Z"
-        );
-    }
-
-    #[test]
-    fn out_of_range_times_are_clamped() {
-        assert_eq!(
-            Time::human(WallTime(i64::MAX)).to_string(),
-            "9999-12-30T21:59:59Z"
-        );
-        assert!(
-            Time::exact(WallTime(i64::MIN))
-                .to_string()
-                .starts_with("-009999")
-        );
     }
 
     #[test]

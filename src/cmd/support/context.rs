@@ -2,7 +2,7 @@
 //! connect to the cluster.
 
 use crate::args::globals::{Globals, OpFlag};
-use crate::args::lock_token::{self, LockFlag};
+use crate::args::lock_token::{LockFlag, TOKEN_VARIABLE, parse_variable};
 use crate::output::error::{Outcome, print_note, replace_hint};
 use crate::output::stdout::Output;
 use crate::support::renewal::Renewal;
@@ -13,6 +13,7 @@ use dfs_core::limits::{REQUEST_TIMEOUT, WINDOW_BYTES_DEFAULT};
 use dfs_core::types::{DfsPath, SessionId, Subject};
 use dfs_env::Env;
 use dfs_identity::{Identity, default_identity_path};
+use dfs_json::lock_token;
 use dfs_net::ClientTls;
 use std::io::IsTerminal;
 use std::path::{Path, PathBuf};
@@ -180,7 +181,7 @@ pub fn lock_tokens<'a>(
     paths: impl IntoIterator<Item = &'a DfsPath>,
 ) -> Result<Vec<LockToken>> {
     let Some(text) = &flag.lock_token else {
-        return lock_token::parse_variable(env_var(lock_token::TOKEN_VARIABLE));
+        return parse_variable(env_var(TOKEN_VARIABLE));
     };
     let tokens = lock_token::parse(text)?;
     let paths = Vec::from_iter(paths.into_iter().map(before_pattern));

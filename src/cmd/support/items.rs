@@ -11,9 +11,8 @@ use crate::output::text::Count;
 use crate::support::context::Context;
 use dfs_client::{ChangeReport, Client};
 use dfs_core::error::{Code, Error, Result};
-use dfs_core::types::{DfsPath, FileId, FileVersion, NodeId};
-use dfs_proto::{Effect, OpOutput};
-use serde::Serialize;
+use dfs_core::types::{DfsPath, NodeId};
+use dfs_json::ChangedJson;
 
 /// Counts the attempted and the failed items of one command.
 pub struct Items {
@@ -100,66 +99,6 @@ pub fn parse_paths(typed: &[String]) -> Result<Vec<DfsPath>> {
     typed.iter().map(|text| DfsPath::parse(text)).collect()
 }
 
-/// The JSON form of an applied mutation.
-#[derive(Serialize)]
-pub struct ChangedJson<'a> {
-    path: &'a DfsPath,
-    /// Source path of a rename or copy.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    from: Option<&'a DfsPath>,
-    #[serde(flatten)]
-    output: OutputJson,
-    op_id: &'a str,
-}
-
-/// The JSON form of what an operation did.
-#[derive(Serialize)]
-pub struct OutputJson {
-    inode: FileId,
-    /// Both are omitted for a directory.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    version: Option<FileVersion>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    etag: Option<String>,
-    /// False if nothing had to change.
-    changed: bool,
-    /// How long a removed entry can be undeleted, in milliseconds.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    trash_ms: Option<u64>,
-}
-
-impl From<&OpOutput> for OutputJson {
-    fn from(&OpOutput { etag, effect }: &OpOutput) -> OutputJson {
-        let is_file = etag.version.0 > 0;
-        OutputJson {
-            inode: etag.id,
-            version: is_file.then_some(etag.version),
-            etag: is_file.then(|| etag.to_string()),
-            changed: effect != Effect::Unchanged,
-            trash_ms: match effect {
-                Effect::Removed { trash_ms } => Some(trash_ms),
-                _ => None,
-            },
-        }
-    }
-}
-
-impl<'a> ChangedJson<'a> {
-    pub fn new(path: &'a DfsPath, done: &OpOutput, op_id: &'a str) -> Self {
-        ChangedJson {
-            path,
-            from: None,
-            output: done.into(),
-            op_id,
-        }
-    }
-
-    pub fn from(mut self, from: Option<&'a DfsPath>) -> Self {
-        self.from = from;
-        self
-    }
-}
-
 /// Prints an applied mutation: its JSON with `--json`, and its operation id with `-v`.
 pub fn show_changed(
     cx: &Context,
@@ -226,7 +165,6 @@ pub async fn record_end(cx: &Context, client: &Client, op: &OpFlag) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use dfs_core::types::ETag;
 
     fn items(count: usize) -> Items {
         Items {
@@ -301,28 +239,5 @@ mod tests {
     fn paths_are_all_checked_before_anything_is_sent() {
         let typed = ["/a".to_string(), "b".to_string()];
         assert_eq!(parse_paths(&typed).unwrap_err().path.as_deref(), Some("b"));
-    }
-
-    #[test]
-    fn a_mutation_serializes_to_the_documented_json() {
-        let path = DfsPath::parse("/b").unwrap();
-        let from = DfsPath::parse("/a").unwrap();
-        let mut done = OpOutput {
-            etag: ETag::parse("2-4").unwrap(),
-            effect: Effect::Changed,
-        };
-        let json = |done: &OpOutput, from| {
-            serde_json::to_string(&ChangedJson::new(&path, done, "op").from(from)).unwrap()
-        };
-        assert_eq!(
-            json(&done, Some(&from)),
-            "{\"path\":\"/b\",\"from\":\"/a\",\"inode\":4,\"version\":2,\"etag\":\"2-4\",\
-             \"changed\":true,\"op_id\":\"op\"}"
-        );
-        (done.etag.version, done.effect) = (FileVersion(0), Effect::Unchanged);
-        assert_eq!(
-            json(&done, None),
-            "{\"path\":\"/b\",\"inode\":4,\"changed\":false,\"op_id\":\"op\"}"
-        );
     }
 }

@@ -2,12 +2,13 @@
 //! document per line. The summary fields of the document follow its entries, so that no entry has
 //! to be kept in memory.
 
-use crate::output::entry::{Entry, LineStyle, Revision};
+use crate::output::entry::{Entry, LineStyle};
 use crate::output::error::{Outcome, print_note};
 use crate::support::context::Context;
 use dfs_client::{AccountNames, Client, ListOptions, Pages};
 use dfs_core::error::Error;
-use dfs_core::types::{DfsPath, DirVersion, Name};
+use dfs_core::types::{DfsPath, Name};
+use dfs_json::learn_names;
 use dfs_proto::EntryInfo;
 use serde::Serialize;
 
@@ -20,23 +21,6 @@ pub enum ListingFormat {
     Document,
     /// One JSON document per entry.
     Stream,
-}
-
-/// The fields that follow the entries in a listing's JSON document.
-#[derive(Serialize)]
-pub struct Trailer<'a> {
-    /// The value for `dfs watch --from`; null if there is none.
-    pub revision: Option<Revision<'a>>,
-    /// Version of the listed directory; null if several directories were read.
-    pub dir_version: Option<DirVersion>,
-    pub one_point_in_time: bool,
-    /// The value for `--if-none-match`; null unless one state of one directory was listed.
-    pub validator: Option<String>,
-    /// The limit was reached and more entries exist.
-    pub truncated: bool,
-    /// The name to pass to `--after`, if the limit truncated a listing of one directory in name
-    /// order.
-    pub next: Option<Name>,
 }
 
 /// Writes one listing.
@@ -75,7 +59,7 @@ impl<'a> Listing<'a> {
         }
     }
 
-    /// Returns whether the output ends with a [`Trailer`].
+    /// Returns whether the output ends with a [`Trailer`](dfs_json::Trailer).
     pub fn has_trailer(&self) -> bool {
         matches!(self.format, ListingFormat::Document)
     }
@@ -161,15 +145,4 @@ pub fn not_modified(cx: &Context, path: &DfsPath, validator: impl ToString) -> O
     let validator = validator.to_string();
     let document = serde_json::json!({"path": path, "not_modified": true, "validator": validator});
     cx.out.json(&document)
-}
-
-/// Makes sure that `names` can name the owner and the group of an entry.
-pub async fn learn_names(names: &mut AccountNames, client: &Client, info: &EntryInfo) -> Outcome {
-    if let Some(attrs) = info.attrs() {
-        names.learn(client, attrs.uid, attrs.gid).await?;
-    }
-    if let EntryInfo::File(file) = info {
-        names.learn(client, file.author, file.attrs.gid).await?;
-    }
-    Ok(())
 }

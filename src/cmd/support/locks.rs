@@ -1,41 +1,11 @@
-//! Looks up the locks that `dfs stat` shows, and those that errors name.
+//! Looks up the locks that errors name.
 
 use crate::output::error::replace_hint;
-use crate::output::lock::ShownLock;
 use crate::support::context::Context;
-use dfs_client::{AccountNames, Client, Held, LockScope};
+use dfs_client::{Client, Held, LockScope};
 use dfs_core::error::{Error, Reason, Result};
-use dfs_core::types::{DfsPath, ReadLevel};
-
-/// Returns the lock on each path: that on a directory's entries, or else that on the name. It asks
-/// for both without knowing the kind of the entry, so that it can run beside the stat.
-pub async fn locks_on(
-    (cx, client): (&Context, &Client),
-    names: &mut AccountNames,
-    paths: &[DfsPath],
-    level: ReadLevel,
-) -> Result<Vec<Option<ShownLock>>> {
-    let (mut indices, mut asked) = (Vec::new(), Vec::new());
-    for (index, path) in paths.iter().enumerate() {
-        let name = (!path.is_root()).then_some(LockScope::Name);
-        for scope in [LockScope::Entries].into_iter().chain(name) {
-            indices.push(index);
-            asked.push((path.clone(), scope));
-        }
-    }
-    let found = client.locks(&asked, level).await?;
-    let (mut shown, now) = (vec![None; paths.len()], cx.env.clock.wall());
-    for ((index, (_, scope)), lock) in indices.into_iter().zip(asked).zip(found) {
-        if let (Some(lock), None) = (lock, &shown[index]) {
-            // Any known group will do: only the user's name is needed.
-            names
-                .learn(client, lock.holder, client.who_am_i().group.0)
-                .await?;
-            shown[index] = Some(ShownLock::new(lock, scope, names, now));
-        }
-    }
-    Ok(shown)
-}
+use dfs_core::types::DfsPath;
+use dfs_json::ShownLock;
 
 /// If a lock below a directory has caused an error, adds its path and its holder.
 pub async fn name_lock_below(cx: &Context, client: &Client, error: Error) -> Error {

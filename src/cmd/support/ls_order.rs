@@ -1,14 +1,14 @@
 //! The sort orders of `dfs ls`. Nothing is written before the first page arrives, so that a
 //! rejected listing leaves standard output empty.
 
-use crate::output::entry::Revision;
 use crate::output::error::Outcome;
-use crate::support::listing::{Listing, Trailer};
+use crate::support::listing::Listing;
 use crate::support::walk::{ClientLister, Denials, Lister, Step, Walk};
 use clap::ValueEnum;
 use dfs_client::{Client, ListOptions, Page};
 use dfs_core::error::Result;
 use dfs_core::types::{DfsPath, Name, WallTime};
+use dfs_json::{Revision, Trailer};
 use dfs_proto::EntryInfo;
 use futures::FutureExt;
 use futures::future::BoxFuture;

@@ -7,31 +7,11 @@ use crate::support::context::Context;
 use dfs_client::{GetReport, NotKept, PutReport, SyncChange, SyncReport, TreeReport};
 use dfs_core::config::units::human_size;
 use dfs_core::error::Code;
-use dfs_core::types::{DfsPath, FileId, FileVersion, Kind, Special};
+use dfs_core::types::{DfsPath, FileVersion, Kind, Special};
+use dfs_json::PutJson;
 use serde::Serialize;
 use std::borrow::Cow;
 use std::path::Path;
-
-#[derive(Serialize)]
-struct PutJson<'a> {
-    path: &'a DfsPath,
-    /// The source of a copy.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    from: Option<&'a DfsPath>,
-    inode: FileId,
-    version: FileVersion,
-    etag: String,
-    /// False if the file already had the content.
-    changed: bool,
-    size: u64,
-    hash: Option<String>,
-    chunks: u64,
-    sent_bytes: u64,
-    reused_bytes: u64,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    not_kept: Option<NotKept>,
-    op_id: &'a str,
-}
 
 /// The last line of a tree. It has no `path`, which tells it from the lines of the files.
 #[derive(Serialize)]
@@ -72,7 +52,7 @@ struct GetJson<'a> {
 pub fn show_put(cx: &Context, file: &PutReport, text: bool) -> Outcome {
     cx.note_op(&file.path, &file.op_id);
     if cx.json() {
-        return cx.out.json(&put_json(file));
+        return cx.out.json(&PutJson::new(file));
     }
     if !text {
         return Ok(());
@@ -85,24 +65,6 @@ pub fn show_put(cx: &Context, file: &PutReport, text: bool) -> Outcome {
     cx.out.line(format_args!(
         "{path} version {version}{unchanged}, {size}, sent {sent}{reused}, etag {etag}{lost}"
     ))
-}
-
-fn put_json(file: &PutReport) -> PutJson<'_> {
-    PutJson {
-        path: &file.path,
-        from: file.from.as_ref(),
-        inode: file.etag.id,
-        version: file.etag.version,
-        etag: file.etag.to_string(),
-        changed: file.new_version,
-        size: file.size,
-        hash: file.hash.map(|hash| hash.to_string()),
-        chunks: file.chunks,
-        sent_bytes: file.sent_bytes,
-        reused_bytes: file.reused_bytes,
-        not_kept: (file.not_kept != NotKept::default()).then_some(file.not_kept),
-        op_id: &file.op_id,
-    }
 }
 
 /// Prints a downloaded file: always with `--json`, otherwise only if `text` is set.
@@ -325,7 +287,7 @@ mod tests {
             op_id: "op".into(),
         };
         assert_eq!(
-            serde_json::to_string(&put_json(&report)).unwrap(),
+            serde_json::to_string(&PutJson::new(&report)).unwrap(),
             format!(
                 "{{\"path\":\"/a\",\"inode\":5,\"version\":3,\"etag\":\"3-5\",\"changed\":true,\
                  \"size\":100,\"hash\":\"{}\",\"chunks\":2,\"sent_bytes\":60,\"reused_bytes\":40,\

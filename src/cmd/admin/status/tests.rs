@@ -1,8 +1,9 @@
 //! Tests of the exact text and JSON output of `dfs status`.
 
-use crate::admin::status::{node_json, ring_json, shard_json, workers};
+use crate::admin::status::workers;
 use crate::output::status::render_status;
 use dfs_core::types::{ClusterId, GroupId, NodeId};
+use dfs_json::StatusJson;
 use dfs_proto::{GroupInfo, NodeStatusInfo, Overview, RingHealth, StatusInfo};
 
 fn status() -> StatusInfo {
@@ -73,23 +74,15 @@ ring: copies under-replicated 3, moving 2, lost 1 (counted 12s ago)
 }
 
 #[test]
-fn a_shard_serializes_to_the_documented_json() {
-    assert_eq!(
-        serde_json::to_string(&shard_json(&status().groups[0])).unwrap(),
-        "{\"shard\":1,\"prefix\":\"/\",\"leader\":1,\"replicas\":[1],\"term\":2,\"applied\":100,\
-         \"entries\":40,\"bytes\":2048,\"deletions\":0,\"ops_per_second\":731}"
-    );
-}
-
-#[test]
-fn ring_health_and_disk_usage_are_in_the_json() {
-    assert_eq!(
-        serde_json::to_string(&ring_json(RING)).unwrap(),
-        "{\"under_replicated\":3,\"without_node\":2,\"moving\":2,\"lost\":1,\
-         \"counted_ms_ago\":12000}"
-    );
-    let node = serde_json::to_value(node_json(&status().nodes[0])).unwrap();
-    assert_eq!(node["used"], 6u64 << 30);
+fn shards_ring_health_and_disk_usage_are_in_the_json() {
+    let (status, ring) = (status(), RING);
+    let json = serde_json::to_string(&StatusJson::new(&Overview { status, ring })).unwrap();
+    let end = "\"shards\":[{\"shard\":1,\"prefix\":\"/\",\"leader\":1,\"replicas\":[1],\"term\":2,\
+        \"applied\":100,\"entries\":40,\"bytes\":2048,\"deletions\":0,\"ops_per_second\":731}],\
+        \"ring\":{\"under_replicated\":3,\"without_node\":2,\"moving\":2,\"lost\":1,\
+        \"counted_ms_ago\":12000}}";
+    assert!(json.ends_with(end), "{json}");
+    assert!(json.contains(&format!("\"used\":{},", 6u64 << 30)));
 }
 
 #[test]

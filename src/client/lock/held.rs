@@ -1,24 +1,26 @@
-//! The leases that make up one lock of the command line.
+//! The leases that make up one lock of the command line or the HTTP API.
 //!
 //! The name is locked first, so two locks on one path exclude each other even if a directory appears
 //! there in between. If the path is a directory, its entries are locked next. Only they are locked
 //! for `/`, and for a user who may not write to the parent directory.
 
-use dfs_client::{Client, EntryInfo, Held, LockGuard, LockOptions, LockScope, LockToken};
+use crate::client::Client;
+use crate::lock::guard::{LockGuard, LockOptions};
 use dfs_core::error::{Code, Reason, Result};
 use dfs_core::types::{DfsPath, ReadLevel, WallTime};
+use dfs_proto::{EntryInfo, Held, LockScope, LockToken};
 use futures::future::{join_all, select_all};
-
 use std::pin::pin;
 use std::time::Duration;
 
-/// How long a failing command tries to release its lock.
+/// How long a failing caller tries to release its lock.
 const ABANDON_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Interval between checks of a lock for which the user may not queue.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
-/// A lock whose leases are being renewed. There is at least one.
+/// A lock on a path: on its name and, for a directory, on its entries. Its leases, of which there is
+/// at least one, are being renewed.
 pub struct HeldLock(Vec<LockGuard>);
 
 impl HeldLock {
@@ -84,6 +86,7 @@ impl HeldLock {
         Ok(held)
     }
 
+    /// Returns the token of each lease.
     pub fn tokens(&self) -> Vec<LockToken> {
         self.0.iter().map(LockGuard::token).collect()
     }
@@ -93,6 +96,7 @@ impl HeldLock {
         self.0.last().expect("a lock has a lease").fence()
     }
 
+    /// See [`LockGuard::expires`].
     pub fn expires(&self) -> WallTime {
         let all = self.0.iter().map(LockGuard::expires);
         all.min().expect("a lock has a lease")
@@ -121,7 +125,17 @@ impl HeldLock {
         released.into_iter().collect()
     }
 
-    /// Tries briefly to release the lock of a command that fails with `error`, and returns that.
+    /// Releases the lock that these tokens name. Fails like [`Client::unlock`].
+    pub async fn unlock(client: &Client, tokens: &[LockToken]) -> Result<()> {
+        let mut released = Ok(());
+        for token in tokens.iter().rev() {
+            // One lease that has ended must not keep the other from being released.
+            released = released.and(client.unlock(token).await);
+        }
+        released
+    }
+
+    /// Tries briefly to release the lock of a caller that fails with `error`, and returns that.
     pub async fn abandon<E>(self, error: E) -> E {
         let released = tokio::time::timeout(ABANDON_TIMEOUT, self.release()).await;
         if !matches!(released, Ok(Ok(()))) {

@@ -1,0 +1,108 @@
+//! The JSON forms of locks: as their holder gets them, and as others see them.
+
+use crate::lock_token;
+use crate::timestamp::{Time, time};
+use dfs_client::{AccountNames, Client, HeldLock};
+use dfs_core::error::Result;
+use dfs_core::types::{DfsPath, ReadLevel, Uid, WallTime};
+use dfs_proto::{Held, LockInfo, LockScope};
+use serde::Serialize;
+use std::fmt;
+use utoipa::ToSchema;
+
+/// A lock that the caller holds.
+#[derive(Serialize, ToSchema)]
+#[schema(as = Lock)]
+pub struct LockJson<'a> {
+    #[schema(value_type = String)]
+    path: &'a DfsPath,
+    /// The secret that changes the locked path, and renews and releases the lock.
+    token: String,
+    /// Every later lock on the same path has a higher one.
+    fence: u64,
+    #[serde(serialize_with = "time")]
+    #[schema(value_type = String, format = DateTime)]
+    expires: WallTime,
+}
+
+impl<'a> LockJson<'a> {
+    pub fn new(path: &'a DfsPath, held: &HeldLock) -> Self {
+        LockJson {
+            path,
+            token: lock_token::to_text(&held.tokens()),
+            fence: held.fence(),
+            expires: held.expires(),
+        }
+    }
+}
+
+/// A lock as others see it, without its token.
+#[derive(Clone, Debug, Serialize, ToSchema)]
+pub struct ShownLock {
+    holder: String,
+    #[schema(value_type = u32)]
+    uid: Uid,
+    fence: u64,
+    #[serde(serialize_with = "time")]
+    #[schema(value_type = String, format = DateTime)]
+    expires: WallTime,
+    /// The lock is on the entries of the path's directory.
+    on_parent: bool,
+}
+
+impl ShownLock {
+    /// `asked` is the scope in which the lock protects the path.
+    pub fn new(lock: LockInfo, asked: LockScope, names: &AccountNames, now: WallTime) -> Self {
+        let remaining_ms = i64::try_from(lock.remaining_ms).unwrap_or(i64::MAX);
+        ShownLock {
+            holder: names.user(lock.holder).into_owned(),
+            uid: lock.holder,
+            fence: lock.fence,
+            expires: WallTime(now.0.saturating_add(remaining_ms)),
+            on_parent: lock.held != Held::Lock(asked),
+        }
+    }
+}
+
+impl fmt::Display for ShownLock {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let ShownLock { holder, fence, .. } = self;
+        let expires = Time::exact(self.expires);
+        write!(f, "by {holder}, fence {fence}, until {expires}")?;
+        match self.on_parent {
+            true => f.write_str(" (with its directory)"),
+            false => Ok(()),
+        }
+    }
+}
+
+/// Returns the lock on each path: that on a directory's entries, or else that on the name. It asks
+/// for both without knowing the kind of the entry, so that it can run beside the stat.
+pub async fn locks_on(
+    client: &Client,
+    names: &mut AccountNames,
+    paths: &[DfsPath],
+    level: ReadLevel,
+    now: WallTime,
+) -> Result<Vec<Option<ShownLock>>> {
+    let (mut indices, mut asked) = (Vec::new(), Vec::new());
+    for (index, path) in paths.iter().enumerate() {
+        let name = (!path.is_root()).then_some(LockScope::Name);
+        for scope in [LockScope::Entries].into_iter().chain(name) {
+            indices.push(index);
+            asked.push((path.clone(), scope));
+        }
+    }
+    let found = client.locks(&asked, level).await?;
+    let mut shown = vec![None; paths.len()];
+    for ((index, (_, scope)), lock) in indices.into_iter().zip(asked).zip(found) {
+        if let (Some(lock), None) = (lock, &shown[index]) {
+            // Any known group will do: only the user's name is needed.
+            names
+                .learn(client, lock.holder, client.who_am_i().group.0)
+                .await?;
+            shown[index] = Some(ShownLock::new(lock, scope, names, now));
+        }
+    }
+    Ok(shown)
+}
