@@ -72,7 +72,7 @@ set_up() {
     if [ -z "$dfs" ] && [ "$profile" != none ]; then
         . scripts/setup.sh
         cargo build --locked --profile "$profile" --bin dfs
-        dfs=${CARGO_TARGET_DIR:-target}/$profile/dfs
+        dfs=${CARGO_TARGET_DIR:-target}/${profile/#dev/debug}/dfs
     fi
     if [ -n "$dfs" ]; then
         [[ -f $dfs && -x $dfs ]] || fail "$dfs is not an executable file"

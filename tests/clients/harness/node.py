@@ -1,0 +1,84 @@
+"""One `dfs serve` process. It keeps its directory and its addresses across restarts."""
+
+import select
+import signal
+import socket
+import ssl
+import subprocess
+from pathlib import Path
+
+# Generous, because test machines are busy.
+TIMEOUT_SECONDS = 60
+
+
+class Node:
+    def __init__(self, cluster, index, args, env):
+        self.cluster = cluster
+        self.index = index  # In `cluster.nodes`; not the node's ID.
+        self.args = list(args)
+        self.env = dict(env)
+        self.data = cluster.dir / f"node{index}"
+        self.log_file = cluster.dir / f"node{index}.log"
+        self.process = None
+        self.id = None
+        self.listen = self.s3_address = self.http_address = "127.0.0.1:0"
+
+    @property
+    def s3_url(self):
+        return f"{self.cluster.scheme}://{self.s3_address}"
+
+    @property
+    def http_url(self):
+        return f"{self.cluster.scheme}://{self.http_address}"
+
+    def start(self, *args, wait=True):
+        """Starts the node. If it needs other nodes to become ready, call `wait_until_ready` later."""
+        assert self.process is None, f"node {self.index} is running"
+        command = [self.cluster.binary, "serve", "--data", self.data, "--listen", self.listen]
+        command += ["--s3", self.s3_address, "--http", self.http_address, *self.args, *args]
+        with self.log_file.open("ab") as log:
+            self.process = subprocess.Popen(
+                command, stdout=subprocess.PIPE, stderr=log, env=self.cluster.env | self.env
+            )
+        if wait:
+            self.wait_until_ready()
+
+    def wait_until_ready(self):
+        readable, _, _ = select.select([self.process.stdout], [], [], TIMEOUT_SECONDS)
+        line = self.process.stdout.readline().decode() if readable else ""
+        assert line.startswith("ready "), f"node {self.index} is not ready: {line!r}\n{self.log()}"
+        fields = dict(word.split("=", 1) for word in line.split()[1:])
+        self.id = int(fields["node"])
+        self.listen, self.s3_address, self.http_address = (
+            fields[name] for name in ("listen", "s3", "http")
+        )
+
+    def kill(self):
+        """Kills the node with SIGKILL."""
+        self.stop(signal.SIGKILL)
+
+    def stop(self, signal_number=signal.SIGTERM):
+        """Sends the signal, waits for the process to end and returns its exit status."""
+        self.process.send_signal(signal_number)
+        status = self.process.wait(TIMEOUT_SECONDS)
+        self.process.stdout.close()
+        self.process = None
+        return status
+
+    def log(self):
+        return self.log_file.read_text(errors="replace")
+
+    def memory_mib(self):
+        """Returns the anonymous resident memory of the process."""
+        status = Path(f"/proc/{self.process.pid}/status").read_text()
+        return int(status.partition("RssAnon:")[2].split()[0]) / 1024
+
+    def connect(self, address):
+        """Returns a socket to `s3_address` or `http_address`, with TLS if the cluster uses it."""
+        host, _, port = address.rpartition(":")
+        connection = socket.create_connection((host, int(port)), TIMEOUT_SECONDS)
+        connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        if self.cluster.ca_file is None:
+            return connection
+        context = ssl.create_default_context(cafile=self.cluster.ca_file)
+        return context.wrap_socket(connection, server_hostname=host)

@@ -1,0 +1,75 @@
+"""Sixteen clients send the same conditional write through three nodes, and exactly one wins."""
+
+import threading
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+from botocore.exceptions import ClientError
+
+from harness import random_bytes
+
+CLIENTS = 16
+
+
+# Each of these prepares a write of `body` to the key `target`, and returns the call that commits it.
+
+
+def put(s3, bucket, body):
+    return lambda **condition: s3.put_object(Bucket=bucket, Key="target", Body=body, **condition)
+
+
+def copy(s3, bucket, body):
+    source = {"Bucket": bucket, "Key": f"sources/{body[:8].hex()}"}
+    s3.put_object(**source, Body=body)
+    return lambda **condition: s3.copy_object(
+        Bucket=bucket, Key="target", CopySource=source, **condition
+    )
+
+
+def complete(s3, bucket, body):
+    upload = {"Bucket": bucket, "Key": "target"}
+    upload["UploadId"] = s3.create_multipart_upload(**upload)["UploadId"]
+    part = {"PartNumber": 1, "ETag": s3.upload_part(**upload, PartNumber=1, Body=body)["ETag"]}
+    return lambda **condition: s3.complete_multipart_upload(
+        **upload, MultipartUpload={"Parts": [part]}, **condition
+    )
+
+
+def race(cluster, bucket, prepare, size, number, **condition):
+    """Runs one round, checks that every node has the only winner's bytes, and returns their ETag."""
+    clients = [cluster.s3(index % len(cluster.nodes)) for index in range(CLIENTS)]
+    bodies = [random_bytes(size, f"{number} {index}") for index in range(CLIENTS)]
+    start = threading.Barrier(CLIENTS, timeout=60)
+
+    def run(commit):
+        start.wait()
+        try:
+            return commit(**condition)["ResponseMetadata"]["HTTPStatusCode"]
+        except ClientError as error:
+            return error.response["ResponseMetadata"]["HTTPStatusCode"]
+
+    with ThreadPoolExecutor(CLIENTS) as pool:
+        commits = list(pool.map(lambda s3, body: prepare(s3, bucket, body), clients, bodies))
+        statuses = list(pool.map(run, commits))
+    assert sorted(statuses) == [200] + [412] * (CLIENTS - 1), f"round {number}"
+    for node in cluster.nodes:
+        stored = cluster.s3(node.index).get_object(Bucket=bucket, Key="target")
+        assert stored["Body"].read() == bodies[statuses.index(200)], f"round {number}"
+    return stored["ETag"]
+
+
+@pytest.mark.parametrize("prepare", [put, copy, complete])
+@pytest.mark.parametrize(
+    ("rounds", "size"),
+    [
+        (1, 100),
+        pytest.param(25, 100, marks=pytest.mark.slow),
+        # Large enough to be staged in chunks before the commit.
+        pytest.param(3, 600_000, marks=pytest.mark.slow),
+    ],
+)
+def test_exactly_one_conditional_write_wins(cluster, s3, bucket, prepare, rounds, size):
+    for number in range(0, 2 * rounds, 2):
+        etag = race(cluster, bucket, prepare, size, number, IfNoneMatch="*")
+        race(cluster, bucket, prepare, size, number + 1, IfMatch=etag)
+        s3.delete_object(Bucket=bucket, Key="target")
