@@ -7,11 +7,10 @@ import io
 import itertools
 import threading
 from concurrent.futures import ThreadPoolExecutor
-from pathlib import Path
 
 import pytest
 
-from harness import MIB, keys_of, random_bytes, until
+from harness import MIB, duckdb_with_httpfs, keys_of, random_bytes, until
 
 pytestmark = pytest.mark.slow
 
@@ -39,12 +38,7 @@ def arrow_file_system(cluster, node=0):
 
 
 def duckdb_connection(cluster, node):
-    import duckdb
-    import duckdb_extension_httpfs
-
-    connection = duckdb.connect()
-    [extension] = Path(duckdb_extension_httpfs.__path__[0]).rglob("httpfs.duckdb_extension")
-    connection.load_extension(str(extension))
+    connection = duckdb_with_httpfs()
     connection.execute(f"""
         CREATE SECRET (TYPE s3, ENDPOINT '{cluster.nodes[node].s3_address}', URL_STYLE 'path',
             USE_SSL false, KEY_ID '{cluster.admin_key.access_key}',
@@ -148,7 +142,7 @@ def test_no_deltalake_commit_is_lost_when_the_leader_is_killed(new_cluster):
             writer.result()
 
     table = DeltaTable(uri, storage_options=storage_options(cluster, survivor))
-    rows = table.to_pyarrow_dataset().to_table()["id"].to_pylist()
+    rows = table.to_pyarrow_table(engine="datafusion")["id"].to_pylist()
     assert sorted(row for row in rows if row not in failed) == sorted(acknowledged)
     # A commit that its writer was told had failed would be repeated, as a version without a new row.
     assert table.version() + 1 == len(rows)
@@ -166,7 +160,7 @@ def test_deltalake_compacts_and_vacuums(cluster, s3, bucket):
     table.delete("part = 'b'")
     table.optimize.compact()
     table.vacuum(retention_hours=0, enforce_retention_duration=False, dry_run=False, full=True)
-    assert sorted(table.to_pyarrow_dataset().to_table()["n"].to_pylist()) == [0, 1, 2, 3]
+    assert sorted(table.to_pyarrow_table(engine="datafusion")["n"].to_pylist()) == [0, 1, 2, 3]
     assert len(keys_of(s3, bucket, Prefix="table/part=")) == 1
 
 

@@ -4,62 +4,15 @@ import contextlib
 import json
 import os
 import sqlite3
-import subprocess
 
 import pytest
 
-from harness import MIB, keys_of, random_bytes, until
+from harness import MIB, Shell, keys_of, random_bytes, until
 
 pytestmark = pytest.mark.slow
 
 # Names whose order differs between a directory tree and S3, and names that need escaping.
 NAMES = ["a-b", "a.txt", "a/x", "a/y/z", "a0", "with space/a+b&c=d%20.txt", "ünïcode/日本語"]
-
-
-class Shell:
-    """Runs programs in a directory, with the environment that points them at one node."""
-
-    def __init__(self, cluster, directory, node=0):
-        self.directory = directory
-        self.url = cluster.nodes[node].s3_url
-        self.env = {
-            "PATH": os.environ["PATH"],
-            "HOME": str(directory),
-            "LANG": "C.UTF-8",
-            "AWS_ACCESS_KEY_ID": cluster.admin_key.access_key,
-            "AWS_SECRET_ACCESS_KEY": cluster.admin_key.secret_key,
-            "AWS_REGION": "us-east-1",
-            "AWS_ENDPOINT_URL": self.url,
-            "S3_ENDPOINT_URL": self.url,
-            "RCLONE_CONFIG_DFS_TYPE": "s3",
-            "RCLONE_CONFIG_DFS_PROVIDER": "Other",
-            "RCLONE_CONFIG_DFS_ENV_AUTH": "true",
-            "RCLONE_CONFIG_DFS_ENDPOINT": self.url,
-            # A retry would hide a fault.
-            "AWS_MAX_ATTEMPTS": "1",
-            "RCLONE_RETRIES": "1",
-            "RCLONE_LOW_LEVEL_RETRIES": "1",
-            "RESTIC_PASSWORD": "password",
-        }
-        if cluster.ca_file:
-            self.env |= dict.fromkeys(["AWS_CA_BUNDLE", "SSL_CERT_FILE"], str(cluster.ca_file))
-
-    @contextlib.contextmanager
-    def background(self, *command):
-        """Yields the process, and kills it at the end. Its errors go to the test's own output."""
-        options = {"cwd": self.directory, "env": self.env, "stdout": subprocess.PIPE, "text": True}
-        with subprocess.Popen(command, **options) as process:
-            try:
-                yield process
-            finally:
-                process.kill()
-
-    def __call__(self, *command):
-        """Runs a program that must succeed, and returns its standard output."""
-        with self.background(*command) as process:
-            output, _ = process.communicate(timeout=300)
-        assert process.returncode == 0, f"{command}: {output}"
-        return output
 
 
 @pytest.fixture

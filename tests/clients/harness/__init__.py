@@ -2,6 +2,7 @@
 
 from .checks import MIB, error_of, keys_of, random_bytes, until
 from .cluster import S3_DOMAIN, CORS_ORIGIN, Cluster, Key
+from .tools import Shell, duckdb_with_httpfs
 from .wire import Response, read_response
 
 __all__ = [
@@ -11,6 +12,8 @@ __all__ = [
     "Cluster",
     "Key",
     "Response",
+    "Shell",
+    "duckdb_with_httpfs",
     "error_of",
     "keys_of",
     "random_bytes",
