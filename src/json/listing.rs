@@ -126,3 +126,23 @@ impl<'a> TrashJson<'a> {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_list_says_when_older_ones_may_be_missing() {
+        let path = DfsPath::root();
+        let json = |more| {
+            let list = TrashJson {
+                path: &path,
+                deleted: Vec::new(),
+                more,
+            };
+            serde_json::to_string(&list).unwrap()
+        };
+        assert_eq!(json(false), r#"{"path":"/","deleted":[]}"#);
+        assert_eq!(json(true), r#"{"path":"/","deleted":[],"more":true}"#);
+    }
+}
