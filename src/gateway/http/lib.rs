@@ -1,1 +1,21 @@
-//! The HTTP API.
+//! The HTTP API: what the command line does to files, for programs in any language. It holds no
+//! state, and acts for the access key of each request. docs/guide/http.md is for its users, and
+//! docs/design/http.md gives the reasons.
+//!
+//! | module | contents |
+//! |---|---|
+//! | `router` | [`handler`]: joins the routes, and adds the headers of every response |
+//! | `openapi` | generates the OpenAPI document from the routes |
+//! | `routes/` | one file for each group of operations |
+//! | `request/` | authenticates a request, and parses its path, headers, query and body |
+//! | `state` | what all handlers share |
+//! | `problem` | turns an error into a status and an RFC 9457 document |
+
+mod openapi;
+mod problem;
+mod request;
+mod router;
+mod routes;
+mod state;
+
+pub use router::handler;

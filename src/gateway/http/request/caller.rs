@@ -1,0 +1,118 @@
+//! Authenticates a request, and parses the headers that every change accepts.
+
+use crate::problem::{Problem, Reply};
+use crate::request::headers;
+use crate::state::Api;
+use axum::extract::FromRequestParts;
+use dfs_client::types::DfsPath;
+use dfs_client::{Client, Code, Error, LockToken, OpIds, Result};
+use dfs_gateway_server::{Key, Peer};
+use dfs_json::lock_token;
+use http::request::Parts;
+use http::{HeaderMap, StatusCode};
+use std::sync::Arc;
+use utoipa::IntoParams;
+
+/// Enough for a UUID or a hash with a prefix.
+const IDEMPOTENCY_KEY_BYTES_MAX: usize = 255;
+
+/// The access key of a request. It comes only from `Authorization`, which a browser never adds on
+/// its own, so no link, form or frame of another page can act for a user.
+pub(crate) struct Caller(pub(crate) Arc<Key>);
+
+impl Caller {
+    /// Returns the client that acts for the key.
+    pub(crate) fn client(&self) -> &Client {
+        self.0.client()
+    }
+
+    /// Returns the client for a change of these paths, with the request's lock tokens.
+    ///
+    /// # Errors
+    /// `locked` if the tokens cover none of the paths, so that they would not fence the change.
+    pub(crate) fn changing<'a>(
+        &self,
+        change: &Change,
+        paths: impl IntoIterator<Item = &'a DfsPath>,
+    ) -> Result<Client> {
+        if !change.tokens.is_empty() {
+            let paths = Vec::from_iter(paths.into_iter().cloned());
+            lock_token::ensure_related(&change.tokens, &paths)?;
+        }
+        Ok(self.client().with_lock_tokens(change.tokens.clone()))
+    }
+}
+
+impl FromRequestParts<Api> for Caller {
+    type Rejection = Problem;
+
+    async fn from_request_parts(parts: &mut Parts, api: &Api) -> Reply<Caller> {
+        let value = headers::text(&parts.headers, "Authorization");
+        let value = value.ok().flatten().unwrap_or_default();
+        let Some((id, secret)) = bearer(&value) else {
+            let error = Error::new(Code::Denied, "the request has no access key")
+                .hint("send `Authorization: Bearer ACCESS_KEY:SECRET_KEY`, from `dfs key create`");
+            return Err(Problem::new(StatusCode::UNAUTHORIZED, error));
+        };
+        match api.gateway.authenticate(id, secret).await {
+            Ok(key) => Ok(Caller(key)),
+            Err(error) if error.code == Code::Denied => {
+                if let Some(peer) = parts.extensions.get::<Peer>() {
+                    api.gateway.node().audit_rejection(id, peer.remote);
+                }
+                Err(Problem::new(StatusCode::UNAUTHORIZED, error))
+            }
+            Err(error) => Err(error.into()),
+        }
+    }
+}
+
+/// Splits `Bearer ACCESS_KEY:SECRET_KEY`.
+fn bearer(value: &str) -> Option<(&str, &str)> {
+    let (scheme, token) = value.split_once(' ')?;
+    let token = scheme.eq_ignore_ascii_case("Bearer").then_some(token)?;
+    token.trim_start().split_once(':')
+}
+
+/// The headers that every change accepts.
+#[derive(IntoParams)]
+#[into_params(parameter_in = Header)]
+pub(crate) struct Change {
+    /// Makes the request safe to repeat. If the same user sends it again under this key within an
+    /// hour, through any node, it gets the first result and is not executed again.
+    #[param(rename = "Idempotency-Key", value_type = String, required = false)]
+    pub(crate) ids: OpIds,
+    /// The token of a lock. The locked paths are changed only if that lock is still held.
+    #[param(rename = "Lock-Token", value_type = String, required = false)]
+    tokens: Vec<LockToken>,
+}
+
+impl FromRequestParts<Api> for Change {
+    type Rejection = Problem;
+
+    async fn from_request_parts(parts: &mut Parts, _: &Api) -> Reply<Change> {
+        headers::reject(&parts.headers, &["If-Unmodified-Since"])?;
+        let key = headers::text(&parts.headers, "Idempotency-Key")?;
+        Ok(Change {
+            ids: OpIds::from_flag(key.as_deref().map(idempotency_key).transpose()?),
+            tokens: lock_tokens(&parts.headers)?,
+        })
+    }
+}
+
+/// Parses a key with or without the quotes that the IETF's draft of the header asks for.
+fn idempotency_key(value: &str) -> Result<String> {
+    let quoted = value.strip_prefix('"').and_then(|it| it.strip_suffix('"'));
+    let key = quoted.unwrap_or(value);
+    if !(1..=IDEMPOTENCY_KEY_BYTES_MAX).contains(&key.len()) {
+        let why = format!("an Idempotency-Key has 1 to {IDEMPOTENCY_KEY_BYTES_MAX} bytes");
+        return Err(Error::usage(why).hint("use a random UUID"));
+    }
+    Ok(key.to_owned())
+}
+
+/// Parses `Lock-Token`, which may be absent but not empty.
+pub(crate) fn lock_tokens(headers: &HeaderMap) -> Result<Vec<LockToken>> {
+    let text = headers::text(headers, "Lock-Token")?;
+    text.map_or(Ok(Vec::new()), |text| lock_token::parse(&text))
+}

@@ -1,0 +1,14 @@
+//! The extractors of the handlers. Each rejects what it cannot parse with a problem document.
+//!
+//! - `caller`: the access key, and the headers of a change
+//! - `url`: the path in the tree, and the query
+//! - `conditions`: `If-Match` and `If-None-Match`; `range`: `Range`
+//! - `body`: content and JSON
+//! - `headers`: the text of a header
+
+pub(crate) mod body;
+pub(crate) mod caller;
+pub(crate) mod conditions;
+pub(crate) mod headers;
+pub(crate) mod range;
+pub(crate) mod url;

@@ -1,0 +1,77 @@
+//! `/v1/batch`: applies several operations atomically.
+
+use crate::problem::{Problem, Reply};
+use crate::request::body::JsonBody;
+use crate::request::caller::{Caller, Change};
+use crate::request::conditions::NoConditions;
+use crate::request::url::{NoQuery, Params};
+use axum::Json;
+use axum::response::IntoResponse;
+use dfs_client::{AccountNames, BatchOp, NoProgress, PutOptions};
+use dfs_json::ChangedJson;
+use dfs_json::batch::{LocalFiles, Operation};
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+/// Operations that all commit or none.
+#[derive(Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub(super) struct Batch {
+    #[schema(min_items = 1, max_items = 10000)]
+    operations: Vec<Operation>,
+}
+
+/// An applied batch.
+#[derive(Serialize, ToSchema)]
+struct Applied<'a> {
+    /// One for each operation, in order.
+    results: Vec<ChangedJson<'a>>,
+}
+
+/// Apply several operations atomically
+///
+/// Conditions are checked against the state before the batch, and no two operations may change the
+/// same path. A problem names the index of the rejected operation.
+#[utoipa::path(
+    post, path = "/v1/batch", tag = "entries",
+    params(Change),
+    request_body = Batch,
+    responses((status = 200, description = "All operations were applied.", body = Applied)),
+)]
+pub(super) async fn run_batch(
+    caller: Caller,
+    _: Params<NoQuery>,
+    _: NoConditions,
+    change: Change,
+    body: JsonBody<Batch>,
+) -> Reply {
+    let operations = body.value.operations;
+    let needs_names = (operations.iter()).any(|op| matches!(op, Operation::Chown { .. }));
+    let names = match needs_names {
+        true => caller.client().all_account_names().await?,
+        false => caller.client().account_names(),
+    };
+    let ops = validate(operations, &names)?;
+    let paths = (ops.iter()).flat_map(|op| op.path().into_iter().chain(op.from()));
+    let client = caller.changing(&change, paths)?;
+    let options = PutOptions {
+        op: change.ids,
+        ..PutOptions::default()
+    };
+    let (op_id, outputs) = client.atomic_batch(&ops, &options, &NoProgress).await?;
+    let results = ops
+        .iter()
+        .zip(&outputs)
+        .filter_map(|(op, done)| Some(ChangedJson::new(op.path()?, done, &op_id).from(op.from())));
+    let results = results.collect();
+    Ok(Json(Applied { results }).into_response())
+}
+
+fn validate(operations: Vec<Operation>, names: &AccountNames) -> Reply<Vec<BatchOp>> {
+    let validate = |(index, operation): (usize, Operation)| {
+        let line = operation.validate(LocalFiles::Rejected);
+        let op = line.and_then(|line| line.into_op(names));
+        op.map_err(|error| Problem::from(error).of_operation(index))
+    };
+    operations.into_iter().enumerate().map(validate).collect()
+}

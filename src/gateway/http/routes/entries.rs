@@ -1,0 +1,97 @@
+//! `/v1/entries` and `/v1/rename`: what applies to entries of every kind.
+
+use crate::problem::Reply;
+use crate::request::body::JsonBody;
+use crate::request::caller::{Caller, Change};
+use crate::request::conditions::NoConditions;
+use crate::request::url::{NoQuery, Params, ReadQuery, TreePath, read_level};
+use crate::state::Api;
+use axum::Json;
+use axum::extract::State;
+use axum::response::IntoResponse;
+use dfs_client::types::{DfsPath, Replacement};
+use dfs_client::{Code, Error};
+use dfs_json::batch::replacement;
+use dfs_json::{ChangedJson, StatJson, learn_names, locks_on};
+use serde::Deserialize;
+use utoipa::ToSchema;
+
+/// Get the attributes of a file or directory
+///
+/// A symbolic link is described itself. A lock is shown without its token.
+#[utoipa::path(
+    get, path = "/v1/entries/{path}", tag = "entries",
+    params(ReadQuery),
+    responses((status = 200, description = "The entry.", body = StatJson)),
+)]
+pub(super) async fn stat(
+    caller: Caller,
+    State(api): State<Api>,
+    TreePath(path): TreePath,
+    Params(query): Params<ReadQuery>,
+) -> Reply {
+    let (client, level) = (caller.client(), read_level(query.read.as_deref())?);
+    let (mut names, now) = (client.account_names(), api.gateway.env().clock.wall());
+    let locks = locks_on(client, &mut names, std::slice::from_ref(&path), level, now);
+    let (info, locks) = futures::future::join(client.stat(&path, level), locks).await;
+    let info = client.with_child_shards(&path, info?, level).await?;
+    let lock = match locks {
+        // The name of a shard's root is locked in the parent shard, which can fail alone.
+        Err(error) if error.code == Code::Unavailable => None,
+        locks => locks?.pop().flatten(),
+    };
+    learn_names(&mut names, client, &info).await?;
+    Ok(Json(StatJson::new(&path, &info, &names, lock)).into_response())
+}
+
+/// A rename. Unless `if_match`, `overwrite` or `exchange` is given, `to` must not exist.
+#[derive(Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub(super) struct Rename {
+    from: String,
+    /// The new path, not the directory to move into.
+    to: String,
+    /// Replaces the file at `to` if it has this ETag.
+    if_match: Option<String>,
+    /// Lets a file replace a file, and a directory an empty directory.
+    #[serde(default)]
+    overwrite: bool,
+    /// Swaps the two entries, which must both exist.
+    #[serde(default)]
+    exchange: bool,
+}
+
+/// Rename a file or directory
+///
+/// The rename is atomic, and keeps inode numbers, versions and ETags.
+#[utoipa::path(
+    post, path = "/v1/rename", tag = "entries",
+    params(Change),
+    request_body = Rename,
+    responses((status = 200, description = "The entry was renamed.", body = ChangedJson)),
+)]
+pub(super) async fn rename(
+    caller: Caller,
+    _: Params<NoQuery>,
+    _: NoConditions,
+    change: Change,
+    body: JsonBody<Rename>,
+) -> Reply {
+    let rename = body.value;
+    let (from, to) = (DfsPath::parse(&rename.from)?, DfsPath::parse(&rename.to)?);
+    let replace = match (
+        replacement(rename.if_match, rename.overwrite)?,
+        rename.exchange,
+    ) {
+        (replace, false) => replace,
+        (Replacement::Never, true) => Replacement::Exchange,
+        (_, true) => {
+            let why = "\"exchange\" excludes \"if_match\" and \"overwrite\"";
+            return Err(Error::usage(why).into());
+        }
+    };
+    let client = caller.changing(&change, [&from, &to])?;
+    let renamed = client.rename(&from, &to, replace, &change.ids).await?;
+    let document = ChangedJson::new(&to, &renamed.done, &renamed.op_id).from(Some(&from));
+    Ok(Json(document).into_response())
+}

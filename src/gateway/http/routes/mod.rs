@@ -1,0 +1,49 @@
+//! The operations. The doc comment of a handler is its description in the OpenAPI document.
+//!
+//! - `files`: content; `dirs`: listings and directories; `entries`: attributes and renames
+//! - `history`: versions and the trash
+//! - `batch`, `locks`, `watch`: as the verbs of the command line
+//! - `node`: status, health and metrics
+//!
+//! `Caller` is the first extractor of a handler, so nothing else is parsed for an unknown client.
+
+mod batch;
+mod dirs;
+mod entries;
+mod files;
+mod history;
+mod locks;
+mod node;
+mod watch;
+
+use crate::state::Api;
+use utoipa_axum::router::UtoipaMethodRouter;
+use utoipa_axum::routes;
+
+/// Returns each handler with its description.
+pub(crate) fn all() -> Vec<UtoipaMethodRouter<Api>> {
+    vec![
+        routes!(files::get_file),
+        routes!(files::head_file),
+        routes!(files::put_file),
+        routes!(files::delete_file),
+        routes!(dirs::list_dir),
+        routes!(dirs::make_dir),
+        routes!(dirs::delete_dir),
+        routes!(entries::stat),
+        routes!(entries::rename),
+        routes!(history::list_versions),
+        routes!(history::restore),
+        routes!(history::list_trash),
+        routes!(history::undelete),
+        routes!(batch::run_batch),
+        routes!(locks::lock),
+        routes!(locks::renew_lock),
+        routes!(locks::unlock),
+        routes!(watch::watch),
+        routes!(node::status),
+        routes!(node::healthz),
+        routes!(node::readyz),
+        routes!(node::metrics),
+    ]
+}

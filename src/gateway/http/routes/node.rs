@@ -1,0 +1,66 @@
+//! The status of the cluster, and the health and metrics of the node that responds.
+
+use crate::problem::Reply;
+use crate::request::caller::Caller;
+use crate::request::url::{NoQuery, Params};
+use crate::state::Api;
+use axum::Json;
+use axum::extract::State;
+use axum::response::IntoResponse;
+use dfs_client::Error;
+use dfs_json::StatusJson;
+use http::header::CONTENT_TYPE;
+
+const OPENMETRICS: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
+
+/// Get the health of the cluster, its nodes and its shards
+///
+/// Needs a key without a prefix.
+#[utoipa::path(
+    get, path = "/v1/status", tag = "cluster",
+    responses((status = 200, description = "The status, whatever the health.", body = StatusJson)),
+)]
+pub(super) async fn status(caller: Caller, _: Params<NoQuery>) -> Reply {
+    let overview = caller.client().overview().await?;
+    Ok(Json(StatusJson::new(&overview)).into_response())
+}
+
+/// Check that this node runs
+#[utoipa::path(
+    get, path = "/healthz", tag = "cluster",
+    responses((status = 200, description = "It runs.", body = String, content_type = "text/plain")),
+)]
+pub(super) async fn healthz() -> &'static str {
+    "ok\n"
+}
+
+/// Check that this node can serve requests
+///
+/// Fails with 503 if it cannot, or is stopping.
+#[utoipa::path(
+    get, path = "/readyz", tag = "cluster",
+    responses((status = 200, description = "It can.", body = String, content_type = "text/plain")),
+)]
+pub(super) async fn readyz(State(api): State<Api>) -> Reply<&'static str> {
+    if api.gateway.stopping().is_cancelled() {
+        return Err(Error::unavailable("the node is stopping").into());
+    }
+    api.gateway.node().ensure_ready()?;
+    Ok("ok\n")
+}
+
+/// Get the metrics of this node
+///
+/// Any key will do. That of an administrator, without a prefix, also gets the errors of workers.
+#[utoipa::path(
+    get, path = "/metrics", tag = "cluster",
+    responses(
+        (status = 200, description = "The metrics, for Prometheus.", body = String,
+            content_type = "application/openmetrics-text"),
+    ),
+)]
+pub(super) async fn metrics(Caller(key): Caller, State(api): State<Api>) -> Reply {
+    let is_admin = key.caller().admin && key.scope().prefix.is_root();
+    let text = api.gateway.node().metrics(is_admin)?;
+    Ok(([(CONTENT_TYPE, OPENMETRICS)], text).into_response())
+}
