@@ -1,11 +1,11 @@
 //! Handlers for the requests that precede sending chunks: renews the ticket of an upload, and tells
-//! a user which chunks need not be sent.
+//! a user which chunks need not be sent. Also lists multipart uploads and their parts.
 
 use crate::caller::Caller;
 use crate::meta::component::Meta;
 use dfs_core::error::{Reason, Result};
 use dfs_core::types::{ChunkId, ChunkRange, GroupId, ReadLevel};
-use dfs_proto::{ClientResponse, UploadRef};
+use dfs_proto::{ClientResponse, MultipartQuery, MultipartResponse, UploadRef};
 use dfs_shard::read;
 use dfs_store::KeyspaceRead;
 use dfs_store::meta::ReadView;
@@ -27,6 +27,23 @@ impl Meta {
         }
         let ticket = self.cluster.signer(caller.uid).sign(id)?;
         Ok(ClientResponse::WriteTicket(ticket))
+    }
+
+    /// Lists multipart uploads, or the parts of one.
+    pub(crate) async fn query_multipart(
+        &self,
+        caller: &Caller,
+        query: MultipartQuery,
+    ) -> Result<MultipartResponse> {
+        let _permit = match query {
+            MultipartQuery::Parts { .. } => None,
+            MultipartQuery::Uploads { .. } => caller.acquire_read_permit().await,
+        };
+        let shard = self.shard_to_read(query.path(), ReadLevel::Linearizable)?;
+        let user = caller.principal();
+        let read =
+            move |view: &dyn KeyspaceRead| read::UserView::new(view, &user).multipart(&query);
+        shard.read_names(ReadLevel::Linearizable, read).await
     }
 
     /// Returns proofs only for the chunks that the user has already stored, so that a hash alone

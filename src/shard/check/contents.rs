@@ -6,6 +6,7 @@
 
 use crate::check::Check;
 use crate::schema::keys;
+use crate::schema::multipart::MultipartKeys;
 use crate::schema::records::{OldVersion, Page, PageIndex, Released, Upload, encode};
 use crate::state::{pages, versions};
 use bytes::Bytes;
@@ -43,13 +44,29 @@ impl Check<'_> {
     }
 
     /// Checks an upload and the pages that it has staged.
-    pub(super) fn upload(&mut self, dir: Inode, name: &Name, upload: &Upload) -> Result<()> {
+    pub(super) fn upload(
+        &mut self,
+        dir: Inode,
+        name: &Name,
+        key: &[u8],
+        upload: &Upload,
+    ) -> Result<()> {
         let what = format_args!("an upload of {name} in directory {dir}");
         let size = match &upload.pages {
             Some(paged) => self.pages(&what, paged, |_| true)?,
             None => Some(0),
         };
         self.size(&what, upload.size, size);
+        let is_sound = match MultipartKeys::parse(key) {
+            None => true,
+            Some((_, _, None)) => upload.details().is_ok(),
+            Some((rows, _, Some(_))) => {
+                upload.part_info(key).is_ok() && self.view.get(&rows.upload())?.is_some()
+            }
+        };
+        if !is_sound {
+            self.problem(format!("{what} lacks the details of its multipart upload"));
+        }
         Ok(())
     }
 

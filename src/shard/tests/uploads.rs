@@ -1,5 +1,7 @@
 //! Tests uploads: staging, the write that consumes them, aborts and expiry.
 
+mod multipart;
+
 use crate::read;
 use crate::schema::command::MaintenanceTask;
 use crate::schema::keys;

@@ -62,20 +62,30 @@ impl ContentWriter {
     /// Takes over the records of an upload and returns its content. The caller replaces or removes
     /// the upload's row.
     pub fn take(&mut self, batch: &mut WriteBatch<'_>, upload: &Upload) -> StepResult<Draft> {
+        let stored = self.take_unopened(batch, upload)?;
+        match &upload.pages {
+            // An open page can merge with its neighbours. Otherwise each small upload that is
+            // appended to a file would lengthen the file's index.
+            Some(Pages::One(page)) => Draft::opened(batch.open(page.id)?.extents),
+            Some(Pages::Index { .. }) | None => Ok(stored),
+        }
+    }
+
+    /// Like [`take`](Self::take), but reads no page.
+    pub fn take_unopened(
+        &mut self,
+        batch: &mut WriteBatch<'_>,
+        upload: &Upload,
+    ) -> StepResult<Draft> {
         let Some(paged) = &upload.pages else {
             return Ok(Draft::default());
         };
         let list = list(batch, paged)?;
         self.upload_pages.extend(list.iter().map(|page| page.id));
-        match paged {
-            // An open page can merge with its neighbours. Otherwise each small upload that is
-            // appended to a file would lengthen the file's index.
-            Pages::One(page) => Draft::opened(batch.open(page.id)?.extents),
-            Pages::Index { id, .. } => {
-                blobs::remove(batch, *id)?;
-                Ok(Draft::stored(&list))
-            }
+        if let Some(index) = pages::index_of(paged) {
+            blobs::remove(batch, index)?;
         }
+        Ok(Draft::stored(&list))
     }
 
     /// Stores a draft as the content of a file version.

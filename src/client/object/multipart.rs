@@ -1,0 +1,189 @@
+//! Multipart uploads. The cluster holds all their state, so any client of the same user can continue
+//! one.
+
+use crate::client::Client;
+use crate::error::unexpected_response;
+use crate::rpc::change::Change;
+use crate::upload::body::BodyReader;
+use bytes::Bytes;
+use dfs_core::error::{Code, Result};
+use dfs_core::types::{DfsPath, ETag, ReadLevel, UploadId, Xattrs};
+use dfs_proto::{
+    ClientRequest, ClientResponse, Completion, MultipartInfo, MultipartOp, MultipartQuery,
+    MultipartResponse, MultipartStep, Op, OpOutput, PartDigests, PartsPage,
+};
+use futures::Stream;
+
+/// Bytes at the start of an upload's id that hold its creation time in milliseconds.
+const ID_TIME_BYTES: usize = 6;
+
+/// Names a multipart upload.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct MultipartRef {
+    /// The path of its object.
+    pub path: DfsPath,
+    /// The id that [`Client::create_multipart`] returned.
+    pub id: UploadId,
+}
+
+impl MultipartRef {
+    fn op(&self, step: MultipartStep) -> Op {
+        Op::Multipart(Box::new(MultipartOp {
+            path: self.path.clone(),
+            upload: self.id,
+            step,
+        }))
+    }
+}
+
+impl Client {
+    /// Starts a multipart upload of the object at `path`, and creates its missing ancestors below
+    /// `bucket`. The upload keeps `xattrs` for the caller. Ids sort by creation time, and their last
+    /// byte is the caller's `label`.
+    ///
+    /// # Errors
+    /// As [`Client::put_object`].
+    pub async fn create_multipart(
+        &self,
+        bucket: &DfsPath,
+        path: &DfsPath,
+        xattrs: Xattrs,
+        label: u8,
+    ) -> Result<UploadId> {
+        let env = &self.core.env;
+        let (mut id, now) = (env.rng.bytes16(), env.clock.wall().0.to_be_bytes());
+        id[..ID_TIME_BYTES].copy_from_slice(&now[now.len() - ID_TIME_BYTES..]);
+        id[id.len() - 1] = label;
+        let (path, id) = (path.clone(), UploadId(id));
+        let create = MultipartRef { path, id }.op(MultipartStep::Create {
+            bucket_depth: bucket.depth() as u16,
+            xattrs,
+        });
+        self.send_shared(create).await.map(|_| id)
+    }
+
+    /// Stores a body as the part with this number, in place of any earlier one. `finish` runs after
+    /// the end of the body and before the part becomes visible.
+    ///
+    /// # Errors
+    /// `Reason::NoSuchMultipartUpload`; `Reason::OtherUsersUpload`; those of the body and of
+    /// `finish`; `usage` if the body does not have `size` bytes.
+    pub async fn upload_part(
+        &self,
+        upload: &MultipartRef,
+        number: u16,
+        (body, size): (impl Stream<Item = Result<Bytes>> + Send + Unpin, u64),
+        finish: impl FnOnce() -> Result<PartDigests> + Send,
+    ) -> Result<()> {
+        let reserve = |reservation| upload.op(MultipartStep::ReservePart { reservation });
+        let put = |data, _| {
+            let digests = finish()?;
+            Ok(upload.op(MultipartStep::PutPart {
+                number,
+                data,
+                digests,
+            }))
+        };
+        let body = BodyReader::new(body, Some(size)).without_hash();
+        let stored = self.commit_body(&upload.path, reserve, body, put);
+        stored.await.map(drop)
+    }
+
+    /// Writes the object from the named parts in one step, and ends the upload. A rejection leaves
+    /// the upload as it was.
+    ///
+    /// # Errors
+    /// `Reason::NoSuchMultipartUpload`, also if it is complete already; `Reason::InvalidPart`;
+    /// otherwise as [`Client::put_object`].
+    pub async fn complete_multipart(
+        &self,
+        upload: &MultipartRef,
+        completion: Completion,
+    ) -> Result<ETag> {
+        let complete = upload.op(MultipartStep::Complete(completion));
+        Ok(self.send_alone(complete).await?.etag)
+    }
+
+    /// Drops an upload with its parts.
+    ///
+    /// # Errors
+    /// `Reason::NoSuchMultipartUpload`; `Reason::OtherUsersUpload`.
+    pub async fn abort_multipart(&self, upload: &MultipartRef) -> Result<()> {
+        let abort = upload.op(MultipartStep::Abort);
+        self.send_alone(abort).await.map(drop)
+    }
+
+    /// Returns at most `limit` parts whose numbers are above `after`.
+    ///
+    /// # Errors
+    /// `Reason::NoSuchMultipartUpload`; `Reason::OtherUsersUpload`.
+    pub async fn list_parts(
+        &self,
+        upload: &MultipartRef,
+        after: u16,
+        limit: u16,
+    ) -> Result<PartsPage> {
+        let query = MultipartQuery::Parts {
+            path: upload.path.clone(),
+            upload: upload.id,
+            after,
+            limit,
+        };
+        match self.query_multipart(query).await? {
+            MultipartResponse::Parts(page) => Ok(page),
+            MultipartResponse::Uploads(_) => Err(unexpected_response("parts")),
+        }
+    }
+
+    /// Passes each of the user's multipart uploads below a directory to `visit`, in no particular
+    /// order. An administrator gets those of all users. An upload may be missed or repeated if its
+    /// directory is renamed or moves to another shard meanwhile.
+    ///
+    /// # Errors
+    /// As [`Client::list`] for `top`; `unavailable` if a shard below it is.
+    pub async fn visit_multipart_uploads(
+        &self,
+        top: &DfsPath,
+        mut visit: impl FnMut(MultipartInfo) + Send,
+    ) -> Result<()> {
+        let mut pending = vec![(top.clone(), None)];
+        while let Some((dir, from)) = pending.pop() {
+            let query = MultipartQuery::Uploads {
+                dir: dir.clone(),
+                from,
+            };
+            let page = match self.query_multipart(query).await {
+                Ok(MultipartResponse::Uploads(page)) => page,
+                Ok(MultipartResponse::Parts(_)) => return Err(unexpected_response("uploads")),
+                // A child shard that was removed meanwhile, or that belongs to other users.
+                Err(error)
+                    if dir != *top && matches!(error.code, Code::NotFound | Code::Denied) =>
+                {
+                    continue;
+                }
+                Err(error) => return Err(error),
+            };
+            page.uploads.into_iter().for_each(&mut visit);
+            pending.extend(page.child_shards.into_iter().map(|root| (root, None)));
+            pending.extend(page.next.map(|next| (dir, Some(next))));
+        }
+        Ok(())
+    }
+
+    async fn query_multipart(&self, query: MultipartQuery) -> Result<MultipartResponse> {
+        let path = query.path().clone();
+        let request = |_, _| ClientRequest::Multipart(query);
+        match self
+            .read_path(&path, ReadLevel::Linearizable, request)
+            .await?
+        {
+            ClientResponse::Multipart(response) => Ok(response),
+            _ => Err(unexpected_response("multipart uploads").at(&path)),
+        }
+    }
+
+    /// Sends an operation that may use up the work limit of a request, and so must not share one.
+    async fn send_alone(&self, op: Op) -> Result<OpOutput> {
+        Ok(self.send(&Change::new(vec![op])).await?.into_single()?.1)
+    }
+}

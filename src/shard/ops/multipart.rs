@@ -1,0 +1,286 @@
+//! Pure: applies `Op::Multipart`. [`schema::multipart`](crate::schema::multipart) describes the rows.
+//!
+//! 1. A part is visible only with all its content, and replaces its predecessor in the same step.
+//! 2. An object consists of exactly the parts that its writer has named by number and MD5.
+//! 3. The step that ends an upload hands every page of its parts to the object, or releases it.
+
+use crate::ops::uploads::{self, StoredUpload};
+use crate::ops::write::{self, NewObject};
+use crate::ops::{access, objects};
+use crate::schema::multipart::{MultipartKeys, PartDetails, UploadDetails};
+use crate::schema::records::{Upload, decode};
+use crate::schema::reject::{OpError, StepResult, reject};
+use crate::state::caller::Caller;
+use crate::state::draft::{ContentWriter, Draft, Packing};
+use crate::state::resolve::EntryLocation;
+use crate::state::write_batch::WriteBatch;
+use bytes::Bytes;
+use dfs_core::error::{Invalid, Reason, Result};
+use dfs_core::limits::{MULTIPART_TTL_MS, PART_CHECKSUM_BYTES_MAX, PARTS_MAX};
+use dfs_core::types::{
+    ETag, Extension, Extensions, Inode, Kind, MultipartUpload, Precondition, S3Checksum, ShardTime,
+    UploadId, Xattrs,
+};
+use dfs_proto::{Completion, Data, Effect, MultipartOp, MultipartStep, OpOutput, PartDigests};
+
+/// Dropping the row of a part costs about as much as rewriting this many extents.
+const EXTENTS_PER_PART: usize = 16;
+/// The parts of an object with at most this many chunks are packed into full pages, so that a reader
+/// needs few requests. That rewrites a reference for each chunk. A larger object keeps the pages of
+/// its parts.
+const PACKED_CHUNKS_MAX: u64 = 2_048;
+
+/// An upload that the caller may use.
+struct Found {
+    location: EntryLocation,
+    keys: MultipartKeys,
+    stored: StoredUpload,
+}
+
+/// Applies one step of a multipart upload.
+pub(crate) fn apply(
+    batch: &mut WriteBatch<'_>,
+    caller: &Caller<'_>,
+    op: &MultipartOp,
+) -> StepResult<OpOutput> {
+    match &op.step {
+        MultipartStep::Create {
+            bucket_depth,
+            xattrs,
+        } => create(batch, caller, op, *bucket_depth, xattrs)?,
+        MultipartStep::ReservePart { reservation } => {
+            let found = find(batch, caller, op)?;
+            extend(batch, found.stored)?;
+            return uploads::reserve_at(batch, caller, &found.location, *reservation);
+        }
+        MultipartStep::PutPart {
+            number,
+            data,
+            digests,
+        } => {
+            let found = find(batch, caller, op)?;
+            put_part(batch, caller, &found, (*number, data, digests))?;
+            extend(batch, found.stored)?;
+        }
+        MultipartStep::Complete(completion) => {
+            let found = find(batch, caller, op)?;
+            return complete(batch, caller, found, op.upload, completion);
+        }
+        MultipartStep::Abort => {
+            let found = find(batch, caller, op)?;
+            let parts = release_parts(batch, &found.keys, None)?;
+            batch.charge_extents(parts * EXTENTS_PER_PART)?;
+            uploads::release(batch, found.stored, None)?;
+        }
+    }
+    let (etag, effect) = (ETag::default(), Effect::Unchanged);
+    Ok(OpOutput { etag, effect })
+}
+
+/// Drops all parts of an upload and releases their pages. Returns their number. `stats_until` is as
+/// for [`uploads::release`].
+pub(crate) fn release_parts(
+    batch: &mut WriteBatch<'_>,
+    keys: &MultipartKeys,
+    stats_until: Option<Inode>,
+) -> Result<usize> {
+    let parts = parts(batch, keys)?;
+    let count = parts.len();
+    for part in parts {
+        uploads::release(batch, part, stats_until)?;
+    }
+    Ok(count)
+}
+
+fn create(
+    batch: &mut WriteBatch<'_>,
+    caller: &Caller<'_>,
+    op: &MultipartOp,
+    bucket_depth: u16,
+    xattrs: &Xattrs,
+) -> StepResult<()> {
+    if !xattrs.is_within_limit() {
+        let bytes = xattrs.bytes() as u64;
+        return reject(Reason::XattrsTooLarge { bytes });
+    }
+    let location = objects::target(batch, caller, &op.path, bucket_depth)?;
+    uploads::find_writable(batch, caller, &location, (Precondition::Any, Kind::File))?;
+    let key = MultipartKeys::new(location.parent, &location.name, op.upload).upload();
+    if let Some(stored) = get(batch, key.clone())? {
+        return match stored.row.user == caller.user.uid {
+            true => Ok(()),
+            false => reject(Reason::OtherUsersUpload),
+        };
+    }
+    let row = Upload {
+        user: caller.user.uid,
+        size: 0,
+        pages: None,
+        expires: batch.header().time.plus_ms(MULTIPART_TTL_MS),
+        extensions: with_field(&UploadDetails {
+            created: caller.wall,
+            xattrs: xattrs.clone(),
+        }),
+    };
+    Ok(uploads::set_row(batch, key, None, Some(&row), None)?)
+}
+
+fn put_part(
+    batch: &mut WriteBatch<'_>,
+    caller: &Caller<'_>,
+    found: &Found,
+    (number, data, digests): (u16, &Data, &PartDigests),
+) -> StepResult<()> {
+    if !(1..=PARTS_MAX).contains(&number.into()) || digests.checksum.len() > PART_CHECKSUM_BYTES_MAX
+    {
+        return reject(Reason::Invalid(Invalid::Part));
+    }
+    let mut records = ContentWriter::default();
+    let draft = write::draft_of(batch, caller, &found.location, &mut records, data)?;
+    let row = Upload {
+        user: caller.user.uid,
+        size: draft.size(),
+        pages: records.store_pages(batch, draft, Packing::Full)?,
+        expires: ShardTime(u64::MAX),
+        extensions: with_field(&PartDetails {
+            modified: caller.wall,
+            digests: digests.clone(),
+        }),
+    };
+    let key = found.keys.part(number);
+    if let Some(replaced) = get(batch, key.clone())? {
+        uploads::release(batch, replaced, None)?;
+    }
+    Ok(uploads::set_row(batch, key, None, Some(&row), None)?)
+}
+
+fn complete(
+    batch: &mut WriteBatch<'_>,
+    caller: &Caller<'_>,
+    found: Found,
+    id: UploadId,
+    completion: &Completion,
+) -> StepResult<OpOutput> {
+    let named = &completion.parts;
+    if !(1..=PARTS_MAX).contains(&named.len()) || !named.is_sorted_by(|one, next| one.0 < next.0) {
+        return reject(Reason::Invalid(Invalid::Part));
+    }
+    objects::clear_hidden(batch, caller, &found.location)?;
+    let mut fields = with_field(&MultipartUpload(id));
+    fields.set(&S3Checksum {
+        md5: completion.md5,
+        parts: named.len() as u16,
+    });
+    let object = NewObject {
+        precondition: completion.precondition,
+        xattrs: &completion.xattrs,
+        fields,
+        hash: None,
+    };
+    let output = write::write_object(
+        batch,
+        caller,
+        found.location,
+        object,
+        |batch, records, _| join_parts(batch, records, &found.keys, named),
+    )?;
+    uploads::release(batch, found.stored, None)?;
+    Ok(output)
+}
+
+/// Drops all parts. Returns the content of the named ones, and releases the pages of the others.
+fn join_parts(
+    batch: &mut WriteBatch<'_>,
+    records: &mut ContentWriter,
+    keys: &MultipartKeys,
+    named: &[(u16, [u8; 16])],
+) -> StepResult<Draft> {
+    let parts = parts(batch, keys)?;
+    batch.charge_extents(parts.len() * EXTENTS_PER_PART)?;
+    let pages = parts.iter().filter_map(|part| part.row.pages);
+    let is_packed = pages.map(|pages| pages.chunks().max(1)).sum::<u64>() <= PACKED_CHUNKS_MAX;
+    let (mut draft, mut named) = (Draft::default(), named.iter().peekable());
+    for part in parts {
+        let info = part.row.part_info(&part.key)?;
+        if named
+            .next_if_eq(&&(info.number, info.digests.md5))
+            .is_none()
+        {
+            uploads::release(batch, part, None)?;
+            continue;
+        }
+        uploads::set_row(batch, part.key, Some(&part.raw), None, None)?;
+        draft.append(match is_packed {
+            true => records.take(batch, &part.row)?,
+            false => records.take_unopened(batch, &part.row)?,
+        })?;
+    }
+    match named.next() {
+        Some(&(number, _)) => reject(Reason::InvalidPart { number }),
+        None => Ok(draft),
+    }
+}
+
+/// Looks up the upload of an operation, and rejects it unless the caller may take this step.
+fn find(batch: &mut WriteBatch<'_>, caller: &Caller<'_>, op: &MultipartOp) -> StepResult<Found> {
+    let location = match access::locate(batch, caller, &op.path) {
+        Err(OpError::Rejected(why))
+            if matches!(
+                why.reason,
+                Reason::NoSuchAncestor { .. } | Reason::AncestorNotDir { .. }
+            ) =>
+        {
+            None
+        }
+        located => located?,
+    };
+    let location = location.ok_or(Reason::NoSuchMultipartUpload)?;
+    let keys = MultipartKeys::new(location.parent, &location.name, op.upload);
+    let stored = get(batch, keys.upload())?.ok_or(Reason::NoSuchMultipartUpload)?;
+    let may_abort = caller.user.admin && op.step == MultipartStep::Abort;
+    if stored.row.user != caller.user.uid && !may_abort {
+        return reject(Reason::OtherUsersUpload);
+    }
+    Ok(Found {
+        location,
+        keys,
+        stored,
+    })
+}
+
+/// Restarts the idle time of an upload.
+fn extend(batch: &mut WriteBatch<'_>, stored: StoredUpload) -> Result<()> {
+    let row = Upload {
+        expires: batch.header().time.plus_ms(MULTIPART_TTL_MS),
+        ..stored.row
+    };
+    uploads::set_row(batch, stored.key, Some(&stored.raw), Some(&row), None)
+}
+
+fn get(batch: &WriteBatch<'_>, key: Bytes) -> Result<Option<StoredUpload>> {
+    let Some(raw) = batch.get(&key)? else {
+        return Ok(None);
+    };
+    let row = decode(&raw)?;
+    Ok(Some(StoredUpload { key, raw, row }))
+}
+
+/// Returns the parts of an upload in ascending order; at most `PARTS_MAX`.
+fn parts(batch: &WriteBatch<'_>, keys: &MultipartKeys) -> Result<Vec<StoredUpload>> {
+    let mut parts = Vec::new();
+    batch.scan(&keys.part(0), Some(&keys.upload()), &mut |key, raw| {
+        parts.push(StoredUpload {
+            key: Bytes::copy_from_slice(key),
+            raw: Bytes::copy_from_slice(raw),
+            row: decode(raw)?,
+        });
+        Ok(true)
+    })?;
+    Ok(parts)
+}
+
+fn with_field(field: &impl Extension) -> Extensions {
+    let mut fields = Extensions::default();
+    fields.set(field);
+    fields
+}
