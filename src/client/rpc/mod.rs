@@ -4,6 +4,7 @@
 //! - `followers`: offers follower and bounded reads to the followers
 //! - `change`: what a sender says about a change, and what it gets back
 //! - `mutate`: a change on one shard, exactly once; `fan_out`: changes on several shards
+//! - `shared`: one request for the small calls of concurrent callers
 //! - `route`: the shard of a path; `locate`: the owners of a chunk
 //! - `stored_reply`: the result of an earlier change
 //! - `busy`: waits for busy nodes
@@ -18,4 +19,5 @@ pub(crate) mod locate;
 pub(crate) mod mutate;
 pub(crate) mod renewal;
 pub(crate) mod route;
+mod shared;
 pub(crate) mod stored_reply;

@@ -6,6 +6,7 @@ mod levels;
 mod locks;
 pub(crate) mod owners;
 mod quorum;
+mod streams;
 mod writes;
 
 use crate::client::Client;

@@ -12,8 +12,8 @@ use crate::version::OpenVersion;
 use bytes::{Bytes, BytesMut};
 use dfs_core::error::{Error, Reason, Result};
 use dfs_core::limits::{EMBEDDED_BYTES_MAX, FILE_BYTES_MAX};
-use dfs_core::types::{ChunkHash, Extent, Pages, Precondition};
-use dfs_proto::{Data, LocatedExtent, Proof};
+use dfs_core::types::{ChunkHash, Extent, Pages, Precondition, UploadId};
+use dfs_proto::{Data, LocatedExtent, Op, OpOutput, Proof};
 use futures::TryStreamExt;
 
 /// Extents in one request. The leader confirms all their chunks before it responds.
@@ -25,6 +25,8 @@ pub(crate) struct Composer<'a> {
     writer: &'a Writer<'a>,
     target: WriteTarget,
     precondition: Precondition,
+    /// Makes the operation that starts the upload; `None`: `Op::Reserve`.
+    reserve: Option<&'a (dyn Fn(UploadId) -> Op + Sync)>,
     upload: Option<Box<Upload<'a>>>,
     /// Bytes that are staged, and how many of them are holes.
     staged_size: u64,
@@ -55,6 +57,7 @@ impl<'a> Composer<'a> {
             writer,
             target,
             precondition,
+            reserve: None,
             upload: None,
             staged_size: 0,
             staged_hole_bytes: 0,
@@ -63,8 +66,24 @@ impl<'a> Composer<'a> {
         }
     }
 
-    /// Adds the content of a regular file. After an error, call [`abandon`](Self::abandon).
+    /// Starts the upload, if one is needed, with this operation.
+    pub(crate) fn reserving_by(mut self, reserve: &'a (dyn Fn(UploadId) -> Op + Sync)) -> Self {
+        self.reserve = Some(reserve);
+        self
+    }
+
+    /// Adds the content of a regular file, and closes it. After an error, call
+    /// [`abandon`](Self::abandon).
     pub(crate) async fn add(&mut self, source: &OpenVersion) -> Result<()> {
+        self.add_open(source).await?;
+        if matches!(source.file.content.pages(), Some(Pages::Index { .. })) {
+            source.close().await;
+        }
+        Ok(())
+    }
+
+    /// Like [`add`](Self::add), for a version that others may still read.
+    pub(crate) async fn add_open(&mut self, source: &OpenVersion) -> Result<()> {
         source.ensure_regular()?;
         if source.file.size > FILE_BYTES_MAX - self.summary.size {
             return Err(Reason::FileTooLarge.into());
@@ -78,9 +97,6 @@ impl<'a> Composer<'a> {
                 LocatedExtent::Hole(_) | LocatedExtent::Inline(_) => None,
             };
             self.push(placed.extent.extent(), proof).await?;
-        }
-        if matches!(source.file.content.pages(), Some(Pages::Index { .. })) {
-            source.close().await;
         }
         Ok(())
     }
@@ -104,8 +120,12 @@ impl<'a> Composer<'a> {
         let upload = match &self.upload {
             Some(upload) => upload,
             None => {
-                let reserved = Upload::reserve(self.writer, &self.target.path, self.precondition);
-                self.upload.insert(Box::new(reserved.await?))
+                let (writer, path) = (self.writer, &self.target.path);
+                let reserved = match self.reserve {
+                    Some(reserve) => Upload::reserve_by(writer, path, reserve).await?,
+                    None => Upload::reserve(writer, path, self.precondition).await?,
+                };
+                self.upload.insert(Box::new(reserved))
             }
         };
         let (extents, proofs) = std::mem::take(&mut self.pending).finish();
@@ -138,6 +158,23 @@ impl<'a> Composer<'a> {
             upload: self.upload,
             ..PendingWrite::new(self.target, self.precondition, body)
         }
+    }
+
+    /// Executes the operation that `op` makes of all that was added. It must name its file by path.
+    pub(crate) async fn commit_as(self, op: impl FnOnce(Data) -> Op) -> Result<OpOutput> {
+        let (extents, proofs) = self.pending.finish();
+        let upload = self.upload.as_deref();
+        let staged = upload.map(|upload| upload.staged(self.staged_size, self.staged_hole_bytes));
+        let op = op(Data { staged, extents });
+        if let Some(upload) = upload {
+            return upload.commit_by_path(op, proofs, &mut []).await;
+        }
+        let change = Change {
+            proofs,
+            ..Change::new(vec![op])
+        };
+        let sent = self.writer.client.send_references(&change).await?;
+        Ok(sent.into_single()?.1)
     }
 
     /// Gives up after `error`, and returns it.

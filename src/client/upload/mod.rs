@@ -20,6 +20,7 @@
 //! # Files
 //! - `options`, `writer`: the settings and the shared state of one command
 //! - `put`, `compose`: prepare a write from a `source`, or from other files
+//! - `put_body`: the same for the `body` of a gateway's request, within a shared budget
 //! - `target`: where a write goes; `commit`: sends it; `replay`: finds its earlier result
 //! - `reservation`: one upload; `stage`: adds extents to it; `spool`: one for a file handle
 //! - `stream`: all chunks of a source; `chunk`: deduplication of one; `send`: its transmission
@@ -27,11 +28,13 @@
 //! - `attrs`: the attributes that a copy keeps; `read_only`: the modes of directories
 
 pub(crate) mod attrs;
+pub(crate) mod body;
 mod chunk;
 pub(crate) mod commit;
 pub(crate) mod compose;
 pub(crate) mod options;
 mod put;
+mod put_body;
 pub(crate) mod read_only;
 pub(crate) mod replay;
 mod reservation;

@@ -35,7 +35,7 @@ pub(crate) struct Upload<'a> {
     pub(super) reference: UploadRef,
     /// The size in which to cut the content.
     pub(super) chunk_bytes: u64,
-    /// The target did not exist at the reservation.
+    /// The target probably did not exist at the reservation.
     pub(super) is_new_file: bool,
     place: Mutex<Place>,
     /// `None`: one must be fetched. Locked meanwhile.
@@ -65,12 +65,24 @@ impl<'a> Upload<'a> {
         path: &DfsPath,
         precondition: Precondition,
     ) -> Result<Upload<'a>> {
-        let id = UploadId(writer.client.core.env.rng.bytes16());
-        let change = Change::new(vec![Op::Reserve {
+        let reserve = |upload| Op::Reserve {
             path: path.clone(),
-            upload: id,
+            upload,
             precondition,
-        }]);
+        };
+        let mut upload = Upload::reserve_by(writer, path, reserve).await?;
+        upload.is_new_file = precondition == Precondition::Absent;
+        Ok(upload)
+    }
+
+    /// Reserves `path` with an operation that has the effect of `Op::Reserve`.
+    pub(super) async fn reserve_by(
+        writer: &'a Writer<'a>,
+        path: &DfsPath,
+        reserve: impl FnOnce(UploadId) -> Op,
+    ) -> Result<Upload<'a>> {
+        let id = UploadId(writer.client.core.env.rng.bytes16());
+        let change = Change::new(vec![reserve(id)]);
         let mut sent = writer.client.send(&change).await?;
         let ticket = sent.tickets.pop();
         let (
@@ -89,7 +101,7 @@ impl<'a> Upload<'a> {
             writer,
             reference: UploadRef { entry, id },
             chunk_bytes,
-            is_new_file: precondition == Precondition::Absent,
+            is_new_file: true,
             place: Mutex::new(Place { origin, path }),
             ticket: ticket.into(),
         })

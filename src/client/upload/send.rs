@@ -54,7 +54,7 @@ impl Writer<'_> {
         let (mut busy_wait, mut rounds) = (BusyWait::begin(&client.core), 0);
         let mut chunk_send = ChunkSend {
             writer: self,
-            frame: codec::encode(request),
+            frame: client.encode_request(request),
             bytes,
             on_progress,
             high_water_bytes: 0,

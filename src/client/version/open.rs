@@ -1,13 +1,12 @@
 //! Opens file versions and lists their extents.
 
 use crate::client::Client;
-use crate::error::{unexpected_response, user_error};
 use crate::version::pin::Pin;
 use crate::version::ticket::{RENEW_AFTER, Ticket};
 use dfs_core::error::{Code, Error, Reason, Result};
-use dfs_core::limits::{BATCH_ITEMS_MAX, UNPINNED_READ_BYTES_MAX};
+use dfs_core::limits::UNPINNED_READ_BYTES_MAX;
 use dfs_core::types::{DfsPath, FileInfo, FileVersion, Kind, Pages, ReadLevel, Xattrs};
-use dfs_proto::{ClientRequest, ClientResponse, ExtentPage, LocatedExtent, Resolved};
+use dfs_proto::{ExtentPage, LocatedExtent, Resolved};
 use futures::stream::{self, BoxStream, StreamExt};
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -72,39 +71,21 @@ impl Client {
         files: &[(DfsPath, Option<FileVersion>)],
         level: ReadLevel,
     ) -> Result<Vec<Result<OpenVersion>>> {
-        let Some((first, _)) = files.first() else {
-            return Ok(Vec::new());
-        };
-        let shard = self.shard_of(first);
-        let others = files[1..].iter().take(BATCH_ITEMS_MAX - 1);
-        let others = others.take_while(|(path, _)| self.shard_of(path) == shard);
-        let files = &files[..=others.count()];
-        let (to, level) = self.read_destination(first, level);
-        let request = ClientRequest::Resolve {
-            files: files.to_vec(),
-            level,
-        };
-        let mut results = match self.call(to, &request).await.map_err(|e| e.at(first))? {
-            ClientResponse::Resolved(results) if (1..=files.len()).contains(&results.len()) => {
-                results
-            }
-            _ => return Err(unexpected_response("the content of files").at(first)),
-        };
-        // The routes were stale. The next request starts with that file, and is redirected.
-        let is_elsewhere = |result: &Result<_>| matches!(result, Err(e) if e.code.is_retryable());
-        if let Some(others) = results[1..].iter().position(is_elsewhere) {
-            results.truncate(1 + others);
-        }
+        let results = self.resolve_some(files, level).await?;
         let opened = results.into_iter().zip(files).map(|(result, (path, _))| {
             let opened = result.and_then(|resolved| OpenVersion::new(self, path, resolved));
-            opened.map_err(|e| user_error(e).at(path))
+            opened.map_err(|e| e.at(path))
         });
         Ok(opened.collect())
     }
 }
 
 impl OpenVersion {
-    fn new(client: &Client, path: &DfsPath, mut resolved: Resolved) -> Result<OpenVersion> {
+    pub(crate) fn new(
+        client: &Client,
+        path: &DfsPath,
+        mut resolved: Resolved,
+    ) -> Result<OpenVersion> {
         let first = Page::new(client, resolved.first, resolved.file.size)?;
         let renewal = resolved.file.attrs.extensions.take();
         let hold = resolved.ticket.map(|ticket| {

@@ -1,0 +1,312 @@
+//! Tests of what gateways use: bodies within the shared budget, streamed reads, copies, and shared
+//! requests.
+
+use crate::client::Client;
+use crate::state::budget::StreamBudget;
+use crate::testing::{CHUNK, INLINE, TestCluster};
+use crate::tests::{bytes, path, put};
+use crate::upload::compose::PENDING_EXTENTS_MAX;
+use crate::{Object, ObjectAttrs, ObjectTarget, OpIds, PutOptions};
+use bytes::Bytes;
+use dfs_core::error::{Code, Error, Reason, Result};
+use dfs_core::limits::{EMBEDDED_BYTES_MAX, KIB, MIB, PIN_TTL_MS};
+use dfs_core::types::{ChunkHash, ETag, Precondition, ReadLevel, S3Checksum, Xattrs};
+use futures::future::join_all;
+use futures::stream::{self, BoxStream};
+use futures::{StreamExt, TryStreamExt};
+use std::ops::Range;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+use tokio::time::{sleep, timeout};
+
+type Body = BoxStream<'static, Result<Bytes>>;
+
+fn body(data: &[u8]) -> Body {
+    let frames = data.chunks(50_000).map(Bytes::copy_from_slice);
+    stream::iter(Vec::from_iter(frames)).map(Ok).boxed()
+}
+
+fn target(at: &str) -> ObjectTarget {
+    ObjectTarget {
+        bucket: path("/d").clone(),
+        path: path(at).clone(),
+        precondition: Precondition::Supersede,
+    }
+}
+
+fn attrs(seed: u8) -> ObjectAttrs {
+    let (md5, parts) = ([seed; 16], 0);
+    ObjectAttrs {
+        xattrs: Xattrs([("user.seed".to_owned(), vec![seed].into())].into()),
+        checksum: Some(S3Checksum { md5, parts }),
+    }
+}
+
+async fn put_body(client: &Client, at: &str, body: Body, size: Option<u64>) -> Result<ETag> {
+    let target = target(at);
+    let put = client.put_object(&target, body, size, || Ok(attrs(1)));
+    put.await
+}
+
+async fn open(client: &Client, at: &str) -> Result<Object> {
+    let opened = client.open_object(path(at), None, ReadLevel::Linearizable);
+    opened.await
+}
+
+async fn read(object: &Object, range: Range<u64>) -> Result<Vec<u8>> {
+    let pieces: Vec<Bytes> = object.read(range)?.try_collect().await?;
+    Ok(pieces.concat())
+}
+
+/// Returns a client with these budgets, of a cluster with chunks of 4 MiB.
+async fn with_budget(upload_bytes: u64, read_bytes: u64) -> (TestCluster, Client) {
+    let cluster = TestCluster::with_chunk_bytes(1, 4 * MIB);
+    let mut client = cluster.client(None).await;
+    let budget = Arc::new(StreamBudget::new(upload_bytes, read_bytes));
+    Arc::get_mut(&mut client.core).unwrap().budget = budget;
+    (cluster, client)
+}
+
+fn calls(cluster: &TestCluster, name: &str) -> u32 {
+    let calls = &cluster.state().counts.calls;
+    calls.get(name).copied().unwrap_or(0)
+}
+
+fn uploads(cluster: &TestCluster) -> u64 {
+    cluster.state().shard.dir("/d").stats.uploads
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_object_of_any_size_is_stored_with_its_hash_and_attributes() {
+    let (cluster, client) = with_budget(16 * MIB, 16 * MIB).await;
+    let embedded = EMBEDDED_BYTES_MAX;
+    for size in [0, INLINE, embedded, embedded + 1, 4 * MIB, 9 * MIB + 7] {
+        for declared in [Some(size), None] {
+            let data = bytes(size, size + u64::from(declared.is_some()));
+            let etag = put_body(&client, "/d/a/b", body(&data), declared).await;
+            let object = open(&client, "/d/a/b").await.unwrap();
+            let file = object.file();
+            assert_eq!(file.etag(), etag.unwrap());
+            assert_eq!(file.hash(), Some(ChunkHash::of(&data)));
+            assert_eq!(file.chunks() == 0, size <= INLINE);
+            assert_eq!(file.attrs.extensions.get(), attrs(1).checksum);
+            assert_eq!(*object.xattrs(), attrs(1).xattrs);
+            for range in [0..size, size / 3..size - size / 5, size..size] {
+                let expected = &data[range.start as usize..range.end as usize];
+                assert!(read(&object, range).await.unwrap() == expected, "{size}");
+            }
+            let beyond = read(&object, 0..size + 1).await;
+            assert_eq!(beyond.unwrap_err().code, Code::Usage);
+        }
+    }
+    assert_eq!(uploads(&cluster), 0);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_body_is_verified_before_the_commit() {
+    let (cluster, client) = with_budget(16 * MIB, 0).await;
+    for size in [10, MIB, 4 * MIB, 5 * MIB] {
+        let data = bytes(size, 1);
+        for declared in [size - 1, size + 1] {
+            let put = put_body(&client, "/d/f", body(&data), Some(declared)).await;
+            assert_eq!(put.unwrap_err().code, Code::Usage, "{declared} for {size}");
+        }
+        // As a checksum in a trailer does, the error follows the last byte.
+        let failing = body(&data).chain(stream::iter([Err(Error::unavailable("cut off"))]));
+        let put = put_body(&client, "/d/f", failing.boxed(), Some(size)).await;
+        assert_eq!(put.unwrap_err().message, "cut off");
+        let (to, reject) = (target("/d/f"), || Err(Error::usage("bad digest")));
+        let put = client.put_object(&to, body(&data), None, reject).await;
+        assert_eq!(put.unwrap_err().message, "bad digest");
+        let missing = open(&client, "/d/f").await.unwrap_err();
+        assert_eq!((missing.code, uploads(&cluster)), (Code::NotFound, 0));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_large_body_that_would_be_rejected_is_not_read() {
+    let (_cluster, client) = with_budget(16 * MIB, 0).await;
+    put_body(&client, "/d/f", body(b"x"), None).await.unwrap();
+    let to = ObjectTarget {
+        precondition: Precondition::Absent,
+        ..target("/d/f")
+    };
+    let put = client.put_object(&to, stream::pending(), Some(MIB), || Ok(attrs(2)));
+    let put = timeout(Duration::from_secs(60), put).await.unwrap();
+    assert_eq!(put.unwrap_err().code, Code::Exists);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_chunk_that_is_lost_before_the_commit_is_sent_again() {
+    let (cluster, client) = with_budget(16 * MIB, 0).await;
+    for size in [MIB, 9 * MIB] {
+        let data = bytes(size, size);
+        cluster.faults(|faults| (faults.chunks_lost, faults.lost_replies) = (2, 2));
+        put_body(&client, "/d/f", body(&data), None).await.unwrap();
+        let object = open(&client, "/d/f").await.unwrap();
+        assert!(read(&object, 0..size).await.unwrap() == data);
+    }
+    let versions = cluster.state().shard.file("/d/f").version.0;
+    assert_eq!(versions, 2);
+}
+
+#[tokio::test(start_paused = true)]
+async fn uploads_read_no_more_than_the_budget_ahead_of_the_cluster() {
+    let (cluster, client) = with_budget(4 * MIB, 0).await;
+    cluster.faults(|faults| faults.chunk_streams_stall = true);
+    let received = Arc::new(AtomicU64::new(0));
+    let names = Vec::from_iter((0..16).map(|number| format!("/d/f{number}")));
+    let puts = names.iter().map(|name| {
+        let (received, frame) = (received.clone(), Bytes::from(bytes(64 * KIB, 1)));
+        let endless = stream::repeat_with(move || {
+            received.fetch_add(64 * KIB, Ordering::Relaxed);
+            Ok(frame.clone())
+        });
+        put_body(&client, name, endless.boxed(), Some(1 << 30))
+    });
+    let stalled = timeout(Duration::from_secs(5), join_all(puts)).await;
+    assert!(stalled.is_err());
+    let received = received.load(Ordering::Relaxed);
+    assert_eq!(received, 4 * MIB + 16 * EMBEDDED_BYTES_MAX);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_stalled_sender_does_not_starve_others() {
+    // It stalls within a chunk, and between its last byte and its end.
+    for sent in [300 * KIB, 4 * MIB] {
+        let (_cluster, client) = with_budget(4 * MIB, 0).await;
+        let data = bytes(4 * MIB, 1);
+        let (first, rest) = data.split_at(sent as usize);
+        let (first, rest) = (body(first), body(rest));
+        let rest = stream::once(async move {
+            sleep(Duration::from_secs(600)).await;
+            rest
+        });
+        let slow = first.chain(rest.flatten()).boxed();
+        let slow = put_body(&client, "/d/slow", slow, Some(4 * MIB));
+        let fast = async {
+            sleep(Duration::from_secs(10)).await;
+            let put = put_body(&client, "/d/fast", body(&bytes(8 * MIB, 2)), None);
+            timeout(Duration::from_secs(10), put).await
+        };
+        let (slow, fast) = tokio::join!(slow, fast);
+        fast.expect("it got no memory").unwrap();
+        slow.unwrap();
+        let object = open(&client, "/d/slow").await.unwrap();
+        assert_eq!(object.file().hash(), Some(ChunkHash::of(&data)));
+        assert!(read(&object, 0..4 * MIB).await.unwrap() == data);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_stream_under_a_repeated_id_is_written_once() {
+    let (_cluster, client) = with_budget(16 * MIB, 0).await;
+    for size in [10, 5 * MIB] {
+        let options = PutOptions {
+            op: OpIds::Given(format!("id-{size}")),
+            ..PutOptions::default()
+        };
+        let to = path(&format!("/d/f{size}"));
+        let put = |seed| client.put_stream(body(&bytes(size, seed)), None, to, &options);
+        let first = put(1).await.unwrap();
+        assert_eq!(first.hash, Some(ChunkHash::of(&bytes(size, 1))));
+        assert_eq!(put(1).await.unwrap().etag, first.etag);
+        assert!(put(2).await.unwrap_err().is(Reason::OpIdReused));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_stalled_read_keeps_its_version_and_blocks_no_other() {
+    let (cluster, client) = with_budget(16 * MIB, 2 * MIB).await;
+    let data = bytes(12 * MIB, 1);
+    put_body(&client, "/d/f", body(&data), None).await.unwrap();
+    let object = open(&client, "/d/f").await.unwrap();
+    let mut stalled = object.read(0..12 * MIB).unwrap();
+    let first = stalled.try_next().await.unwrap().unwrap();
+    put_body(&client, "/d/f", body(b"new"), None).await.unwrap();
+    sleep(Duration::from_millis(2 * PIN_TTL_MS)).await;
+    assert!(calls(&cluster, "Pin") > 1);
+    assert_eq!(cluster.counts().chunks_got, 4, "2 MiB in pieces of 512 KiB");
+    assert!(read(&object, 0..12 * MIB).await.unwrap() == data);
+    let rest: Vec<Bytes> = stalled.try_collect().await.unwrap();
+    assert!([first.to_vec(), rest.concat()].concat() == data);
+    assert!(client.core.budget.try_read_ahead(2 * MIB).is_some());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_read_returns_no_corrupt_bytes() {
+    let (cluster, client) = with_budget(16 * MIB, 16 * MIB).await;
+    let data = bytes(3 * MIB, 1);
+    put_body(&client, "/d/f", body(&data), None).await.unwrap();
+    let object = open(&client, "/d/f").await.unwrap();
+    cluster.faults(|faults| faults.flipped = 2);
+    assert!(read(&object, 0..3 * MIB).await.unwrap() == data);
+    cluster.faults(|faults| faults.flipped = u32::MAX);
+    let error = read(&object, 1..3 * MIB).await.unwrap_err();
+    assert_eq!(error.code, Code::Corrupt);
+    assert_eq!(error.path.as_deref(), Some("/d/f"));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_copy_has_the_opened_version_and_moves_no_chunk() {
+    let cluster = TestCluster::one();
+    let client = cluster.client(None).await;
+    // The last takes an upload.
+    for size in [
+        0,
+        INLINE,
+        3 * CHUNK,
+        (PENDING_EXTENTS_MAX as u64 + 9) * CHUNK,
+    ] {
+        let (from, data) = (format!("/d/from{size}"), vec![7; size as usize]);
+        let options = PutOptions::default();
+        put(&client, &data, &from, &options).await.unwrap();
+        let source = open(&client, &from).await.unwrap();
+        put_body(&client, &from, body(b"new"), None).await.unwrap();
+        cluster.counts();
+        let name = format!("/d/{size}/to");
+        let mut to = target(&name);
+        let etag = client.copy_object(&source, &to, attrs(2)).await.unwrap();
+        let counts = cluster.counts();
+        assert_eq!((counts.chunks_put, counts.chunks_got), (0, 0));
+        let copy = open(&client, &name).await.unwrap();
+        assert_eq!((copy.file().etag(), copy.file().size), (etag, size));
+        assert_eq!(copy.file().hash(), source.file().hash());
+        assert_eq!(*copy.xattrs(), attrs(2).xattrs);
+        let tail = size.saturating_sub(2 * CHUNK);
+        assert!(read(&copy, tail..size).await.unwrap() == data[tail as usize..]);
+        to.precondition = Precondition::Absent;
+        let again = client.copy_object(&source, &to, attrs(3)).await;
+        assert_eq!(again.unwrap_err().code, Code::Exists);
+    }
+    assert_eq!(uploads(&cluster), 0);
+}
+
+#[tokio::test(start_paused = true)]
+async fn concurrent_small_calls_share_requests_but_not_results() {
+    let cluster = TestCluster::new(3);
+    let client = cluster.client(None).await;
+    put_body(&client, "/d/0", body(b"0"), None).await.unwrap();
+    cluster.counts();
+    // The first lies below a file.
+    let names = (1..40).map(|number| format!("/d/{number}"));
+    let names = Vec::from_iter(std::iter::once("/d/0/x".to_owned()).chain(names));
+    let puts = (names.iter()).map(|name| put_body(&client, name, body(name.as_bytes()), None));
+    let puts = join_all(puts).await;
+    let opens = join_all(names.iter().map(|name| open(&client, name))).await;
+    let requests = (calls(&cluster, "Mutate"), calls(&cluster, "Resolve"));
+    assert!(matches!(requests, (1..=2, 1..=2)), "{requests:?}");
+    for (index, (put, opened)) in puts.into_iter().zip(opens).enumerate() {
+        let name = &names[index];
+        if index == 0 {
+            assert_eq!(put.unwrap_err().path.as_ref(), Some(name));
+            assert_eq!(opened.unwrap_err().path.as_ref(), Some(name));
+            continue;
+        }
+        let object = opened.unwrap();
+        assert_eq!(object.file().etag(), put.unwrap());
+        let content = read(&object, 0..object.file().size).await.unwrap();
+        assert_eq!(content, name.as_bytes());
+    }
+}
