@@ -8,13 +8,19 @@ use crate::conn::retry::{Backoff, Retry};
 use crate::conn::transport::{Bind, OsSockets, QuicDialer};
 use crate::in_flight::InFlightChanges;
 use crate::options::ConnectOptions;
+use crate::state::batcher::Batcher;
+use crate::state::budget::StreamBudget;
 use crate::state::locations::OwnersBatcher;
 use crate::state::sessions::Sessions;
 use crate::state::watermarks::ReadWatermarks;
+use bytes::Bytes;
+use dfs_core::codec;
 use dfs_core::error::{Code, Result};
 use dfs_core::limits::EMBEDDED_BYTES_MAX;
+use dfs_core::types::{DfsPath, FileVersion};
 use dfs_env::Env;
-use dfs_proto::{HelloResponse, LockToken};
+use dfs_net::ClientTls;
+use dfs_proto::{CallerInfo, ClientRequest, HelloResponse, LockToken, Op, OpOutput, Resolved};
 use parking_lot::Mutex;
 use std::sync::Arc;
 use std::time::Duration;
@@ -28,10 +34,13 @@ pub struct Client {
     lock_tokens: Option<Arc<[LockToken]>>,
 }
 
-/// The state that all clones of a client share.
+/// The state that all clones of a client share. Each access key has a core of its own: see
+/// [`Core::for_key`].
 pub(crate) struct Core {
     pub(crate) env: Env,
-    pub(crate) pool: ConnectionPool,
+    pub(crate) pool: Arc<ConnectionPool>,
+    /// The access key for which all requests are sent; `None`: the certificate's own user.
+    pub(crate) key: Option<ActingKey>,
     pub(crate) timeout: Duration,
     /// The largest file that a put embeds in its request. Tests lower it, to upload small files.
     pub(crate) embedded_bytes_max: u64,
@@ -39,9 +48,22 @@ pub(crate) struct Core {
     pub(crate) in_flight: InFlightChanges,
     pub(crate) owners: OwnersBatcher,
     pub(crate) watermarks: ReadWatermarks,
+    /// Small changes and opens that wait for a shared request.
+    pub(crate) changes: Batcher<Op, OpOutput>,
+    pub(crate) opens: Batcher<(DfsPath, Option<FileVersion>), Resolved>,
+    /// Shared with the cores of all access keys.
+    pub(crate) budget: Arc<StreamBudget>,
     /// When a chunk, or a request with small files, was last transferred successfully; `None`:
     /// never.
     pub(crate) last_transfer: Mutex<Option<Instant>>,
+}
+
+/// The access key that a client acts for.
+pub(crate) struct ActingKey {
+    id: String,
+    prefix: Option<DfsPath>,
+    /// Describes the key's user. The pool's hello response describes the node.
+    hello: HelloResponse,
 }
 
 impl std::fmt::Debug for Client {
@@ -90,15 +112,8 @@ impl Client {
         let mut pool = ConnectionPool::new(env.clone(), dialer, targets, cached);
         pool.incarnation = KnownIncarnation::new(options.state_dir);
         let core = Core {
-            pool,
-            env,
-            timeout: options.timeout,
-            embedded_bytes_max: EMBEDDED_BYTES_MAX,
-            sessions: Sessions::default(),
             in_flight: options.in_flight,
-            owners: OwnersBatcher::default(),
-            watermarks: ReadWatermarks::default(),
-            last_transfer: Mutex::default(),
+            ..Core::new(env, Arc::new(pool), options.timeout)
         };
         core.connect().await
     }
@@ -125,14 +140,95 @@ impl Client {
         self.lock_tokens.as_deref().unwrap_or_default()
     }
 
+    /// Returns a client that acts for the access key `id`, whose user is `caller`. The node that
+    /// serves a request checks the key and its scope, and accepts this only from a client with a
+    /// node's certificate. The new client has its own sessions and caches, and no lock tokens.
+    pub fn with_access_key(&self, id: &str, caller: &CallerInfo) -> Client {
+        let hello = self.with_hello(|own| HelloResponse {
+            user: (caller.uid, caller.user.clone()),
+            group: (caller.gid, caller.group.clone()),
+            admin: caller.admin,
+            version: own.version.clone(),
+            routes: Vec::new(),
+            nodes: Vec::new(),
+            down: Vec::new(),
+            ..*own
+        });
+        let id = id.to_owned();
+        let prefix = caller.key.as_ref().map(|key| key.scope.prefix.clone());
+        Client {
+            core: Arc::new(self.core.for_key(ActingKey { id, prefix, hello })),
+            lock_tokens: None,
+        }
+    }
+
+    /// Returns false for a path outside the prefix of the client's access key. A node denies the
+    /// entire request that names one, so it must not share a request with other paths.
+    pub(crate) fn is_in_scope(&self, path: &DfsPath) -> bool {
+        let prefix = self.core.key.as_ref().and_then(|key| key.prefix.as_ref());
+        prefix.is_none_or(|prefix| path.is_at_or_below(prefix))
+    }
+
+    /// Sets the certificate for future connections, of all clients that share them.
+    pub fn set_tls(&self, tls: ClientTls) {
+        self.core.pool.set_tls(tls);
+    }
+
+    /// Encodes a request for a connection or a bulk stream.
+    pub(crate) fn encode_request(&self, request: &ClientRequest) -> Vec<u8> {
+        let frame = codec::encode(request);
+        self.wrap_for_key(&frame).unwrap_or(frame)
+    }
+
+    /// Returns the frame to send instead of this one, if the client acts for an access key. The plain
+    /// frame would be executed with the rights of the node's certificate.
+    pub(crate) fn wrap_for_key(&self, frame: &[u8]) -> Option<Vec<u8>> {
+        Some(codec::encode(&ClientRequest::ForKey {
+            id: self.core.key.as_ref()?.id.clone(),
+            request: Bytes::copy_from_slice(frame),
+        }))
+    }
+
     /// Reads from the cached hello response without cloning it.
     pub(crate) fn with_hello<T>(&self, read: impl FnOnce(&HelloResponse) -> T) -> T {
+        if let Some(key) = &self.core.key {
+            return read(&key.hello);
+        }
         let cached = self.core.pool.hello(read);
         cached.expect("a client exists only after its first hello succeeded")
     }
 }
 
 impl Core {
+    pub(crate) fn new(env: Env, pool: Arc<ConnectionPool>, timeout: Duration) -> Core {
+        Core {
+            env,
+            pool,
+            key: None,
+            timeout,
+            embedded_bytes_max: EMBEDDED_BYTES_MAX,
+            sessions: Sessions::default(),
+            in_flight: InFlightChanges::default(),
+            owners: OwnersBatcher::default(),
+            watermarks: ReadWatermarks::default(),
+            changes: Batcher::default(),
+            opens: Batcher::default(),
+            budget: Arc::default(),
+            last_transfer: Mutex::default(),
+        }
+    }
+
+    /// Returns the core of an access key. Only what is named here is shared between keys, and none of
+    /// it may hold a user's requests, responses or errors.
+    fn for_key(&self, key: ActingKey) -> Core {
+        Core {
+            key: Some(key),
+            embedded_bytes_max: self.embedded_bytes_max,
+            budget: self.budget.clone(),
+            ..Core::new(self.env.clone(), self.pool.clone(), self.timeout)
+        }
+    }
+
     /// Connects to any node, retrying until the timeout.
     pub(crate) async fn connect(self) -> Result<Client> {
         let core = self;

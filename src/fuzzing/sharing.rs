@@ -257,6 +257,10 @@ pub(crate) fn requests() -> Vec<ClientRequest> {
             attrs: true,
             level,
         },
+        ClientRequest::ForKey {
+            id: access_key().id,
+            request: dfs_core::codec::encode(&ClientRequest::Accounts).into(),
+        },
         ClientRequest::Locks {
             paths: vec![(path("/locked"), scope)],
             level,

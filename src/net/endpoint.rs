@@ -10,6 +10,7 @@ use crate::peer::{ALPN_JOIN, ALPN_NODE, Peer, peer_of};
 use crate::resolve::resolve_all;
 use crate::runtime::YieldingRuntime;
 use crate::server::accept::Server;
+use crate::server::account::Account;
 use crate::server::service::ServerParts;
 use crate::settings::{DATAGRAM_BYTES_MAX, INCOMING_MAX, LINGER_TIMEOUT, Role, transport};
 use crate::socket::{self, ListenSocket};
@@ -176,6 +177,12 @@ impl Endpoint {
         self.listener
             .as_ref()
             .map_or(0, |listener| listener.server.recheck())
+    }
+
+    /// Returns the account that this peer's connections share; `None` if it is exempt from per-user
+    /// limits, or if the endpoint does not serve.
+    pub fn account(&self, peer: &Peer) -> Option<Arc<Account>> {
+        self.listener.as_ref()?.server.accounts.for_peer(peer)
     }
 
     /// Returns the bound address, with the actual port if port 0 was requested.

@@ -10,8 +10,10 @@ use crate::info::{
 use crate::lease::LockScope;
 use crate::lock_query::{LockInfo, LockQuery, LockResponse};
 use crate::lookup::{Recollection, RequestId, Scope};
+use crate::multipart::{MultipartQuery, MultipartResponse};
 use crate::op::{Mutation, UploadRef};
 use crate::reply::{OpResult, Origin};
+use crate::scan::{ScanPage, ScanRequest};
 use crate::ticket::{Proof, ReadTicket, RenewalTicket, WriteTicket};
 use crate::validator::StatTag;
 use crate::watch::{Position, WatchRequest, WatchResponse};
@@ -219,6 +221,16 @@ pub enum ClientRequest {
         attrs: bool,
         level: ReadLevel,
     },
+    /// Lists multipart uploads, or the parts of one.
+    Multipart(MultipartQuery),
+    /// Returns the next keys of a bucket, in S3's order.
+    Scan(Box<ScanRequest>),
+    /// Executes an encoded request for the holder of an access key, whose secret the sender has
+    /// checked. Only a node may send it. The response is that of the inner request.
+    ForKey {
+        id: String,
+        request: Bytes,
+    },
 }
 
 impl ClientRequest {
@@ -236,6 +248,7 @@ impl ClientRequest {
             | ClientRequest::Policy { level, .. }
             | ClientRequest::Versions { level, .. }
             | ClientRequest::Deleted { level, .. } => *level = new,
+            ClientRequest::Scan(request) => request.level = new,
             _ => {}
         }
         self
@@ -291,6 +304,7 @@ impl ClientRequest {
             | ClientRequest::Policy { level, .. }
             | ClientRequest::Versions { level, .. }
             | ClientRequest::Deleted { level, .. } => Some(*level),
+            ClientRequest::Scan(request) => Some(request.level),
             _ => None,
         }
     }
@@ -400,4 +414,6 @@ pub enum ClientResponse {
         /// The `known` of a later `List`. Unlike `dir`, it may cover the subdirectories.
         validator: DirTag,
     },
+    Multipart(MultipartResponse),
+    Scan(ScanPage),
 }

@@ -338,7 +338,7 @@ impl<S: Sink> ChunkFetch<'_, S> {
         part: ChunkRange,
         stall_timeout: Duration,
     ) -> Result<Bytes> {
-        let frame = codec::encode(&ClientRequest::GetChunk {
+        let frame = self.client.encode_request(&ClientRequest::GetChunk {
             proof: self.source.proof,
             range: part,
         });

@@ -274,6 +274,8 @@ impl Client {
         frame: &[u8],
         attempt_timeout: Duration,
     ) -> (Recipient, Result<ClientResponse>) {
+        let wrapped = self.wrap_for_key(frame);
+        let frame = wrapped.as_deref().unwrap_or(frame);
         let shard = match to {
             Destination::Shard(shard) => Some(shard),
             Destination::Path(path) => Some(self.shard_of(path)),

@@ -45,7 +45,7 @@ impl Client {
             .run_blocking(move || renewal.commit(&certificate))
             .await?;
         let tls = ClientTls::new(&renewed.credentials)?;
-        self.core.pool.set_tls(tls);
+        self.set_tls(tls);
         Ok(Some(renewed))
     }
 }

@@ -266,16 +266,10 @@ impl TestCluster {
         let address_cache = state_dir
             .as_deref()
             .map(|dir| AddressCache::new(dir, CLUSTER));
+        let pool = ConnectionPool::new(env.clone(), Box::new(self.clone()), targets, address_cache);
         let core = Core {
-            pool: ConnectionPool::new(env.clone(), Box::new(self.clone()), targets, address_cache),
-            env,
-            timeout,
             embedded_bytes_max,
-            sessions: Default::default(),
-            in_flight: Default::default(),
-            owners: Default::default(),
-            watermarks: Default::default(),
-            last_transfer: Default::default(),
+            ..Core::new(env, pool.into(), timeout)
         };
         core.connect().await.unwrap()
     }

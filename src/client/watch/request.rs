@@ -51,7 +51,7 @@ impl Client {
             WatchQuery::Poll { wait_ms, .. } => Duration::from_millis(wait_ms.into()),
             _ => Duration::ZERO,
         } + RESPONSE_TIMEOUT;
-        let frame = codec::encode(&ClientRequest::Watch(request));
+        let frame = self.encode_request(&ClientRequest::Watch(request));
         let mut target = first.or_else(|| pool.reachable_leader(shard));
         let (mut tried, mut retry) = (Vec::new(), None);
         loop {

@@ -5,7 +5,7 @@ use crate::budget::{Budget, Permit};
 use crate::error::{abort, close, reason_bytes};
 use crate::greeting::{GREETING_BYTES_MAX, respond_to_greeting};
 use crate::options::EndpointOptions;
-use crate::peer::{ALPN_JOIN, Peer, authorize_protocol};
+use crate::peer::{ALPN_JOIN, ALPN_NODE, Peer, authorize_protocol};
 use crate::rate::RateLimiter;
 use crate::server::account::{Accounts, Budgets};
 use crate::server::admission::{AdmissionCheck, AdmissionError};
@@ -65,7 +65,7 @@ pub(crate) struct Server {
     joiners: Arc<Budget>,
     /// The budgets of all users combined.
     users: Budgets,
-    accounts: Accounts,
+    pub(crate) accounts: Accounts,
     /// Number of unfinished handshakes per address.
     handshakes_by_address: Arc<Mutex<BTreeMap<IpAddr, usize>>>,
     /// Frame memory for other nodes, in KiB.
@@ -337,12 +337,13 @@ impl Server {
                 (memory, JOINER_FRAME_BYTES_MAX)
             }
             (_, Some(account)) => (account.budgets.frames.clone(), FRAME_BYTES_MAX),
-            (Peer::User { .. }, None) => {
-                let memory = self.users.frames.child(connection_kib_max);
+            (Peer::Node { .. }, None) if admitted.alpn == ALPN_NODE => {
+                let memory = self.node_frames.child(connection_kib_max);
                 (memory, FRAME_BYTES_MAX)
             }
-            (Peer::Node { .. }, None) => {
-                let memory = self.node_frames.child(connection_kib_max);
+            // An administrator, or a node's gateway, which must not take the memory of Raft.
+            (_, None) => {
+                let memory = self.users.frames.child(connection_kib_max);
                 (memory, FRAME_BYTES_MAX)
             }
         };

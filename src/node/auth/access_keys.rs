@@ -1,16 +1,16 @@
 //! Verifies and creates access keys. The keys arrive with the cluster view, so a node verifies a
 //! known key without the root group, and rejects a removed one as soon as it hears of the removal.
 
+use crate::auth::audit::request::key_id;
 use crate::auth::component::Auth;
 use crate::caller::Caller;
 use dfs_core::error::{Code, Error, Result};
 use dfs_core::limits::REQUEST_TIMEOUT;
 use dfs_core::types::{GroupId, SecretKey, WallTime};
 use dfs_identity::{AccessKeyCipher, access_key_id};
-use dfs_net::{Account, Peer};
+use dfs_net::Peer;
 use dfs_proto::{AccessKey, KeyInfo, KeyScope, NewKey, call};
 use dfs_root::{RootCommand, RootOutput};
-use std::sync::Arc;
 
 /// Returns the error for an unknown key or a wrong secret, which look the same.
 pub(crate) fn invalid_key() -> Error {
@@ -20,23 +20,30 @@ pub(crate) fn invalid_key() -> Error {
 
 impl Auth {
     /// Returns the secret of an access key, and the caller that the key stands for. A gateway calls
-    /// this for every request, and may use the caller only after the request has proved knowledge
-    /// of the secret. `account` is as in [`Caller::account`].
+    /// this for every request.
+    ///
+    /// # Errors
+    /// Those of [`Auth::identify_key`]; `unavailable` if this node cannot get the cipher.
+    pub(crate) async fn open_access_key(&self, id: &str) -> Result<(SecretKey, Caller)> {
+        let caller = self.identify_key(id).await?;
+        let sealed = &caller.key.as_ref().ok_or_else(invalid_key)?.sealed_secret;
+        let cipher = self.access_key_cipher().await?;
+        Ok((cipher.open(caller.uid, id, sealed)?, caller))
+    }
+
+    /// Returns the caller that an access key stands for. It may be used only for a request that has
+    /// proved knowledge of the secret. All keys and connections of a user share the user's limits.
     ///
     /// # Errors
     /// `denied` if the key is unknown, removed or expired; `unavailable` if this node has been cut
-    /// off from the root group for too long, or cannot get the cipher.
-    pub(crate) async fn open_access_key(
-        &self,
-        id: &str,
-        account: Option<Arc<Account>>,
-    ) -> Result<(SecretKey, Caller)> {
+    /// off from the root group for too long.
+    pub(crate) async fn identify_key(&self, id: &str) -> Result<Caller> {
         if !self.cluster.views().are_users_trusted(&self.env) {
             let why = "this node has not been able to check for removed keys within the last hour";
             return Err(Error::unavailable(why).hint("try another node"));
         }
         let mut found = self.key_index.find(&self.cluster.view().cluster, id);
-        if found.is_none() {
+        if found.is_none() && key_id(id).is_some() {
             // The key may have just been created through another node.
             self.cluster.catch_up_with_root().await?;
             found = self.key_index.find(&self.cluster.view().cluster, id);
@@ -52,11 +59,10 @@ impl Auth {
             admin: key.scope.admin,
             serial: 0,
         };
+        let account = self.cluster.endpoint().and_then(|it| it.account(&user));
         let mut caller = self.cluster.identify(&user, account).await?;
-        let cipher = self.access_key_cipher().await?;
-        let secret = cipher.open(caller.uid, id, &key.sealed_secret)?;
         caller.key = Some(key);
-        Ok((secret, caller))
+        Ok(caller)
     }
 
     /// Creates an access key. It has an administrator's rights only if both its creator and its

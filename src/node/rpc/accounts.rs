@@ -22,7 +22,7 @@ impl Node {
         request: AccountRequest,
     ) -> Result<AccountResponse> {
         match request {
-            AccountRequest::WhoAmI => Ok(self.describe(caller)),
+            AccountRequest::WhoAmI => Ok(AccountResponse::Caller(self.describe(caller).into())),
             AccountRequest::Groups => {
                 self.cluster.catch_up_with_root().await?;
                 let view = self.cluster.view();
@@ -49,19 +49,20 @@ impl Node {
                 Ok(AccountResponse::KeyRemoved)
             }
             AccountRequest::CheckKey { id, secret } => {
-                let (expected, holder) = self.auth.open_access_key(&id, None).await?;
+                let (expected, holder) = self.auth.open_access_key(&id).await?;
                 match secret == expected {
-                    true => Ok(self.describe(&holder)),
+                    true => Ok(AccountResponse::Caller(self.describe(&holder).into())),
                     false => Err(invalid_key()),
                 }
             }
         }
     }
 
-    fn describe(&self, caller: &Caller) -> AccountResponse {
+    /// Returns a caller's names and rights.
+    pub(crate) fn describe(&self, caller: &Caller) -> CallerInfo {
         let view = self.cluster.view();
         let name_of = |gid: &Gid| view.cluster.accounts.group_name(*gid);
-        AccountResponse::Caller(Box::new(CallerInfo {
+        CallerInfo {
             user: caller.user.clone(),
             uid: caller.uid,
             group: name_of(&caller.gid),
@@ -70,7 +71,7 @@ impl Node {
             admin: caller.admin,
             limits: caller.limits,
             key: (caller.key.as_ref()).map(|key| KeyInfo::new(&caller.user, key)),
-        }))
+        }
     }
 
     async fn list_keys(&self, caller: &Caller, user: Option<String>) -> Result<Vec<KeyInfo>> {

@@ -7,7 +7,7 @@ use crate::node::Node;
 use crate::rpc::key_scope::ensure_in_scope;
 use crate::rpc::{exchange, peer};
 use dfs_core::codec;
-use dfs_core::error::{Error, Result};
+use dfs_core::error::{Code, Error, Result};
 use dfs_core::types::GroupId;
 use dfs_net::{ALPN_JOIN, ALPN_NODE, Incoming, Peer, Service};
 use dfs_proto::{ClientRequest, ClientResponse, StatTag};
@@ -106,6 +106,7 @@ impl Node {
                 )
                 .await
             }
+            ClientRequest::Scan(request) => Box::pin(self.meta.scan(caller, *request)).await,
             ClientRequest::Watch(request) => Box::pin(self.meta.watch(caller, request)).await,
             ClientRequest::Resolve { files, level } => {
                 Box::pin(self.meta.resolve(caller, files, level)).await
@@ -185,10 +186,19 @@ impl Node {
             ClientRequest::Locks { paths, level } => {
                 Box::pin(self.meta.locks(caller, paths, level)).await
             }
+            ClientRequest::Multipart(query) => {
+                let response = Box::pin(self.meta.query_multipart(caller, query)).await;
+                response.map(ClientResponse::Multipart)
+            }
             ClientRequest::Admin(call) => {
                 let done = Box::pin(self.handle_admin_request(caller, call)).await;
                 done.map(ClientResponse::Admin)
             }
+            // `exchange` has unwrapped those that are allowed.
+            ClientRequest::ForKey { .. } => Err(Error::new(
+                Code::Denied,
+                "only a node may act for an access key",
+            )),
             ClientRequest::PutChunk { .. } | ClientRequest::GetChunk { .. } => {
                 unreachable!("requests with raw bytes are handled by the caller")
             }

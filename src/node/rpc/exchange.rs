@@ -8,6 +8,7 @@ use crate::node::Node;
 use crate::peers::reply_frame;
 use crate::replica::handle::Group;
 use crate::user_limits::rates::Bill;
+use bytes::Bytes;
 use dfs_core::codec;
 use dfs_core::error::{Error, Result};
 use dfs_core::limits::PACK_CHUNK_BYTES_MAX;
@@ -24,26 +25,24 @@ use std::sync::Arc;
 /// much memory as the largest of them.
 pub(super) async fn serve(node: Arc<Node>, mut incoming: Incoming) -> Result<()> {
     let (stream, from) = (&mut incoming.stream, (&incoming.peer, incoming.remote));
-    let (call, audited) = {
+    let (call, audited, key) = {
         let Some(frame) = stream.recv_frame().await? else {
             return Ok(());
         };
-        match codec::decode::<ClientRequest>(&frame) {
-            Ok(call) => {
-                let audited = Audited::new(frame, &call);
-                (call, audited)
-            }
-            Err(error) => {
-                let why = format!("cannot decode the request ({})", error.message);
-                return reject(stream, Error::usage(why)).await;
-            }
+        match decode(frame, from.0) {
+            Ok(decoded) => decoded,
+            Err(error) => return reject(stream, error).await,
         }
     };
     let started = node.env.clock.now();
-    let caller = match node.cluster.identify(from.0, incoming.account).await {
+    let identified = match key {
+        Some(id) => Box::pin(node.auth.identify_key(&id)).await,
+        None => node.cluster.identify(from.0, incoming.account).await,
+    };
+    let caller = match identified {
         Ok(caller) => caller,
         Err(error) => {
-            node.audit(from, audited, &ClientResponse::Failed(error.clone()));
+            node.audit(from, None, audited, &ClientResponse::Failed(error.clone()));
             return reject(stream, error).await;
         }
     };
@@ -60,7 +59,7 @@ pub(super) async fn serve(node: Arc<Node>, mut incoming: Incoming) -> Result<()>
         _ => None,
     };
     let response = node.execute(&caller, call, &mut bill, stream).await;
-    node.audit(from, audited, &response);
+    node.audit(from, Some(&caller), audited, &response);
     let mut failed = matches!(response, ClientResponse::Failed(_));
     if let (Some(range), false) = (range, failed) {
         failed = Box::pin(node.send_chunk(response, range, bill, incoming.stream)).await?;
@@ -75,6 +74,23 @@ pub(super) async fn serve(node: Arc<Node>, mut incoming: Incoming) -> Result<()>
     let took = node.env.clock.now().saturating_sub(started);
     node.status.metrics().record(kind, took, failed);
     Ok(())
+}
+
+/// Decodes a request. If a node has sent it for an access key, returns the request inside and the
+/// key's id. Any other `ForKey` stays as it is, and is denied.
+fn decode(frame: Bytes, peer: &Peer) -> Result<(ClientRequest, Audited, Option<String>)> {
+    let decode = |frame: &[u8]| {
+        codec::decode::<ClientRequest>(frame)
+            .map_err(|error| Error::usage(format!("cannot decode the request ({})", error.message)))
+    };
+    let (call, frame, key) = match (decode(&frame)?, peer) {
+        (ClientRequest::ForKey { id, request }, Peer::Node { .. }) => {
+            (decode(&request)?, request, Some(id))
+        }
+        (call, _) => (call, frame, None),
+    };
+    let audited = Audited::new(frame, &call);
+    Ok((call, audited, key))
 }
 
 /// Wraps a response that was just read from a replica with that replica's applied index. The index
@@ -128,11 +144,14 @@ impl Node {
     fn audit(
         &self,
         (peer, remote): (&Peer, SocketAddr),
+        caller: Option<&Caller>,
         request: Audited,
         response: &ClientResponse,
     ) {
         for (action, error) in request.records(response) {
-            let event = Event::new(Actor::new(peer, Some(remote)), action, error.as_ref());
+            let actor = caller.and_then(|caller| Actor::of_key(caller, remote));
+            let actor = actor.unwrap_or_else(|| Actor::new(peer, Some(remote)));
+            let event = Event::new(actor, action, error.as_ref());
             self.auth.audit().record(&event);
         }
     }
@@ -225,6 +244,35 @@ impl Node {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_a_node_may_act_for_an_access_key() {
+        let request = codec::encode(&ClientRequest::Accounts);
+        let wrapped = ClientRequest::ForKey {
+            id: "KEY".into(),
+            request: request.clone().into(),
+        };
+        let frame = Bytes::from(codec::encode(&wrapped));
+        // The layout in docs/reference/protocol.md.
+        assert_eq!(frame, [&[2, 40, 3][..], b"KEY", &[2], &request].concat());
+        let node = Peer::Node {
+            id: dfs_core::types::NodeId(1),
+            serial: 1,
+        };
+        let (call, _, key) = decode(frame.clone(), &node).unwrap();
+        assert_eq!(
+            (call, key.as_deref()),
+            (ClientRequest::Accounts, Some("KEY"))
+        );
+        let admin = Peer::User {
+            name: "admin".into(),
+            group: "admin".into(),
+            admin: true,
+            serial: 1,
+        };
+        let (call, _, key) = decode(frame, &admin).unwrap();
+        assert_eq!((call, key), (wrapped, None));
+    }
 
     #[test]
     fn a_waiting_stream_takes_little_memory() {

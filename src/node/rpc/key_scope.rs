@@ -23,7 +23,9 @@ pub(super) fn ensure_in_scope(scope: &KeyScope, request: &ClientRequest) -> Resu
         | ClientRequest::Policy { path, .. }
         | ClientRequest::Versions { path, .. }
         | ClientRequest::Deleted { path, .. } => ensure_in_prefix(scope, path),
+        ClientRequest::Scan(request) => ensure_in_prefix(scope, &request.top_dir()),
         ClientRequest::Watch(request) => ensure_in_prefix(scope, &request.scope.path),
+        ClientRequest::Multipart(query) => ensure_in_prefix(scope, query.path()),
         ClientRequest::StatMany { paths, .. } => {
             (paths.iter()).try_for_each(|path| ensure_in_prefix(scope, path))
         }
@@ -62,6 +64,8 @@ pub(super) fn ensure_in_scope(scope: &KeyScope, request: &ClientRequest) -> Resu
         | ClientRequest::ForShard { .. }
         // The root group rejects a wider key.
         | ClientRequest::Account(AccountRequest::WhoAmI | AccountRequest::CreateKey(_)) => Ok(()),
+        // It names the paths of all shards.
+        ClientRequest::Overview => ensure_no_prefix(scope),
         // A certificate would outlive the key.
         ClientRequest::Renew { .. } | ClientRequest::Admin(AdminRequest::CreateToken { .. }) => {
             Err(denied("an access key cannot obtain a certificate or a token"))

@@ -1,5 +1,6 @@
 //! Access keys as a gateway uses them: from the id to the secret and a restricted caller.
 
+use crate::boot::handle::NodeHandle;
 use crate::caller::Caller;
 use crate::node::Node;
 use crate::tests::support::ops::mutation;
@@ -41,7 +42,7 @@ async fn create(node: &Node, caller: &Caller, new: NewKey) -> Result<(String, Se
 /// Returns the caller that a new key of the first administrator stands for.
 async fn holder(node: &Node, new: NewKey) -> Caller {
     let (id, _) = create(node, &Caller::first_admin(), new).await.unwrap();
-    node.auth.open_access_key(&id, None).await.unwrap().1
+    node.auth.open_access_key(&id).await.unwrap().1
 }
 
 async fn is_denied(node: &Node, caller: &Caller, request: ClientRequest) -> bool {
@@ -67,7 +68,7 @@ fn a_key_stands_for_its_user_until_it_expires_or_is_removed() {
     run(async {
         let process = TestProcess::start(&SimDisk::new(3)).await.unwrap();
         let (node, carol) = (&process.node, add_carol(&process).await);
-        let open = async |id: &str| node.auth.open_access_key(id, None).await;
+        let open = async |id: &str| node.auth.open_access_key(id).await;
         let (id, secret) = create(node, &carol, new_key(1, "/")).await.unwrap();
         let retried = create(node, &carol, new_key(1, "/")).await.unwrap();
         assert_eq!(retried, (id.clone(), secret.clone()));
@@ -161,7 +162,12 @@ fn the_holder_of_a_key_stays_within_its_scope() {
             ttl_ms: 1_000,
         };
         let wider = AccountRequest::CreateKey(new_key(4, "/"));
+        let for_key = ClientRequest::ForKey {
+            id: callers[2].key.as_ref().unwrap().id.clone(),
+            request: codec::encode(&stat("/")).into(),
+        };
         for (request, denied) in [
+            (for_key, [true, true, true]),
             (change(1, mkdir("/a/b")), [true, false, false]),
             (change(2, mkdir("/ab")), [true, true, false]),
             (change(3, rename), [true, true, false]),
@@ -202,7 +208,7 @@ fn a_key_has_no_rights_that_its_creator_or_its_user_lacks() {
             ..Caller::first_admin()
         };
         let (id, _) = (create(node, &lesser_certificate, new_key(3, "/")).await).unwrap();
-        let (_, caller) = node.auth.open_access_key(&id, None).await.unwrap();
+        let (_, caller) = node.auth.open_access_key(&id).await.unwrap();
         assert!(!caller.admin);
         process.stop();
     });
@@ -221,6 +227,11 @@ fn no_new_command_is_proposed_while_a_node_is_too_old_for_it() {
         });
         view.version += 100;
         node.cluster.install_view(view).await.unwrap();
+        let handle = NodeHandle::new(node.clone(), "127.0.0.1:1".parse().unwrap());
+        assert_eq!(
+            handle.open_key("A").await.unwrap_err().code,
+            Code::Unavailable
+        );
         for request in [
             ClientRequest::Account(AccountRequest::CreateKey(new_key(1, "/"))),
             ClientRequest::Account(AccountRequest::RemoveKey("A".into())),

@@ -1,5 +1,6 @@
 //! Pure: one line of the audit log. Scripts rely on the field names.
 
+use crate::caller::Caller;
 use dfs_core::error::{Code, Error, Reason};
 use dfs_core::types::{DfsPath, WallTime};
 use dfs_net::{AdmissionError, Peer};
@@ -20,6 +21,9 @@ pub(crate) struct Actor {
     pub admin: bool,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub remote: Option<SocketAddr>,
+    /// The id of the access key with which the user came through the gateway at `remote`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub key: Option<String>,
 }
 
 impl Actor {
@@ -33,7 +37,19 @@ impl Actor {
             user,
             admin,
             remote,
+            key: None,
         }
+    }
+
+    /// Describes a caller whose access key the gateway at `remote` has verified; `None` if the
+    /// caller has a certificate.
+    pub(crate) fn of_key(caller: &Caller, remote: SocketAddr) -> Option<Actor> {
+        Some(Actor {
+            key: Some(caller.key.as_ref()?.id.clone()),
+            user: Some(caller.user.clone()),
+            admin: caller.admin,
+            remote: Some(remote),
+        })
     }
 }
 
@@ -181,6 +197,7 @@ mod tests {
     #[test]
     fn an_event_is_one_line_of_the_documented_json() {
         let actor = Actor {
+            key: None,
             user: Some("bob".into()),
             remote: "10.0.0.7:4000".parse().ok(),
             ..Actor::default()

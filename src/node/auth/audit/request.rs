@@ -10,7 +10,7 @@ use dfs_core::types::DfsPath;
 use dfs_identity::{JoinToken, access_key_id};
 use dfs_proto::{
     AccountRequest, AdminRequest, AdminResponse, ClientRequest, ClientResponse, LeaseOp, LockQuery,
-    Op, RecoveryRequest, TokenRole,
+    MultipartStep, ObjectStep, Op, RecoveryRequest, TokenRole,
 };
 use serde_json::json;
 
@@ -121,7 +121,7 @@ pub(crate) fn token_id(id: u64) -> String {
 }
 
 /// Returns the text if it has the form of a key's id. Any other may be a secret typed by mistake.
-fn key_id(text: &str) -> Option<&str> {
+pub(crate) fn key_id(text: &str) -> Option<&str> {
     let is_id_character = |c: char| c.is_ascii_digit() || c.is_ascii_uppercase();
     let is_id = text.len() == access_key_id(&[0; 16]).len() && text.chars().all(is_id_character);
     is_id.then_some(text)
@@ -146,12 +146,16 @@ fn actions(request: &ClientRequest) -> Vec<Action> {
             return files.iter().map(read).collect();
         }
         R::ForShard { request, .. } => return describe_encoded(request),
+        // Only a rejected one gets here: otherwise the request inside is described.
+        R::ForKey { id, .. } => named("key use").with(json!({"key": key_id(id)})),
         R::Admin(request) => administration(request),
         R::Account(request) => account(request),
         R::Gc { now } => Action::act("gc", json!({"now": now})),
         R::Stat { path, .. } | R::StatUnless { path, .. } => named("stat").at(path),
         R::List { path, .. } | R::ListWithPosition { path, .. } => named("ls").at(path),
+        R::Scan(request) => named("ls").at(&request.top_dir()),
         R::Watch(request) => named("watch").at(&request.scope.path),
+        R::Multipart(query) => named("upload").at(query.path()),
         R::Xattrs { path, .. } => named("xattr get").at(path),
         R::Policy { path, .. } => named("policy get").at(path),
         R::Versions { path, .. } => named("versions").at(path),
@@ -182,7 +186,19 @@ fn change(op: &Op) -> Action {
         Op::Mkdir { .. } => named("mkdir"),
         Op::Write(_) => named("write"),
         Op::Reserve { .. } | Op::Stage { .. } | Op::Abort(_) => named("upload"),
+        Op::Multipart(op) => match op.step {
+            MultipartStep::Complete(_) => named("write"),
+            _ => named("upload"),
+        },
         Op::Remove { .. } => named("remove"),
+        Op::Object(op) => match op.step {
+            ObjectStep::Reserve { .. } => named("upload"),
+            ObjectStep::Put(_) => named("write"),
+            ObjectStep::PutDirMarker { .. } => named("mkdir"),
+            ObjectStep::Delete { .. } | ObjectStep::DeleteDirMarker | ObjectStep::DeleteBucket => {
+                named("remove")
+            }
+        },
         Op::Rename { to, .. } => named("rename").with(json!({"to": to})),
         Op::SetAttrs { .. } => named("attributes set"),
         Op::SetPolicy { .. } => named("policy set"),

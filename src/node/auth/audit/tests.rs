@@ -24,6 +24,7 @@ fn start() -> (Arc<AuditLog>, SimDisk) {
 
 fn event(user: &str, is_denied: bool) -> Event {
     let actor = Actor {
+        key: None,
         user: Some(user.into()),
         admin: user == "admin",
         ..Actor::default()
