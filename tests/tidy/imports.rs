@@ -11,6 +11,8 @@ const LAYERS: &[&[&str]] = &[
     &["store", "net", "identity"],
     &["raft", "shard", "root"],
     &["client", "node"],
+    &["json", "gateway-server"],
+    &["gateway-s3", "gateway-http"],
     &["bench", "scale", "sim", "fuzzing"],
     &["cmd"],
 ];
@@ -21,7 +23,13 @@ type Module = Vec<String>;
 /// For each entry of one folder, the other entries it imports, each with one example.
 type Graph = BTreeMap<String, BTreeMap<String, String>>;
 
+/// Treats each folder of `src/gateway/` as a crate of its own: `src/gateway-s3/`.
+fn flatten(path: &str) -> String {
+    path.replacen("src/gateway/", "src/gateway-", 1)
+}
+
 fn module_of(path: &str) -> Module {
+    let path = flatten(path);
     let parts = path.trim_end_matches(".rs").split('/').skip(1);
     let parts = parts.filter(|part| !["lib", "mod"].contains(part));
     parts.map(String::from).collect()
@@ -135,14 +143,17 @@ fn crates_depend_only_on_lower_layers() {
     };
     let mut problems = Vec::new();
     for (path, text) in read(&["src"]) {
-        let ["src", name, "Cargo.toml"] = path.split('/').collect::<Vec<_>>()[..] else {
+        let flat = flatten(&path);
+        let ["src", name, "Cargo.toml"] = flat.split('/').collect::<Vec<_>>()[..] else {
             continue;
         };
         let own = layer(name);
         let production = text.split("[dev-dependencies]").next().unwrap();
         for line in production.lines().filter_map(|l| l.strip_prefix("dfs-")) {
             let used = line.split(['.', ' ']).next().unwrap();
-            if layer(used) >= own {
+            // A gateway stands on the client library alone.
+            let is_below_client = used != "client" && layer(used) <= layer("client");
+            if layer(used) >= own || (name.starts_with("gateway-") && is_below_client) {
                 problems.push(format!("{path}: {name} may not depend on {used}"));
             }
         }
@@ -174,4 +185,7 @@ fn the_cycle_check_finds_cycles_between_files_and_between_folders() {
         ("b.rs", "use crate::a::two::Two;"),
     ];
     assert_eq!(count(&folders), 2);
+    let gateway = [("a", "use crate::b::B;"), ("b", "use crate::a::A;")];
+    let gateway = gateway.map(|(name, text)| (format!("src/gateway/s3/{name}.rs"), text.into()));
+    assert_eq!(cycles(&gateway.into()).len(), 2);
 }

@@ -1,1 +1,32 @@
-//! What the gateways share: the HTTP listener, TLS, limits and access keys.
+//! What the S3 gateway and the HTTP API share: the HTTP/1.1 server, and the access keys for which
+//! they act. Each gateway turns a [`Gateway`] into a [`Handler`], and `cmd` serves that on a
+//! [`Listener`]. docs/design/gateways.md explains the design.
+//!
+//! | module | contents |
+//! |---|---|
+//! | `listener` | [`Listener`]: accepts a bounded number of connections, and stops gracefully |
+//! | `connection` | serves one connection, and runs each handler to its end |
+//! | `tls` | [`Tls`]: the certificate, which is reloaded when its files change |
+//! | `handler` | [`Handler`], and CORS |
+//! | `body` | [`RequestBody`] |
+//! | `pace` | time-outs for clients that stall or trickle |
+//! | `gateway` | [`Gateway`]: finds an access key, and the client that acts for it |
+
+#![warn(missing_docs)]
+
+mod body;
+mod connection;
+mod gateway;
+mod handler;
+mod listener;
+mod pace;
+#[cfg(test)]
+mod tests;
+mod tls;
+
+pub use body::RequestBody;
+pub use gateway::{Gateway, Key, LocalNode};
+pub use handler::{Handler, Peer};
+pub use listener::Listener;
+pub use tls::Tls;
+pub use tokio_util::sync::CancellationToken;

@@ -1,0 +1,162 @@
+//! Serves the requests of one connection.
+
+use crate::body::RequestBody;
+use crate::handler::{Handler, Peer, Reply};
+use crate::pace::PacedWrites;
+use dfs_client::Env;
+use futures::FutureExt;
+use futures::future::BoxFuture;
+use http::header::{CONNECTION, EXPECT};
+use http::{HeaderValue, Request};
+use hyper::body::Incoming;
+use hyper::server::conn::http1;
+use hyper::service::service_fn;
+use hyper_util::rt::{TokioIo, TokioTimer};
+use std::convert::Infallible;
+use std::panic::AssertUnwindSafe;
+use std::pin::{Pin, pin};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::task::{Context, Poll, ready};
+use std::time::Duration;
+use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
+use tokio::sync::OwnedSemaphorePermit;
+use tokio::time::timeout;
+use tokio_rustls::TlsAcceptor;
+use tokio_util::sync::CancellationToken;
+
+/// The limit of a request's line and headers, and the size of a connection's read buffer. S3 allows
+/// 8 KiB; a path of 4 KiB may take 12 KiB once it is encoded.
+pub(crate) const HEAD_BYTES_MAX: usize = 64 << 10;
+/// Each item of S3 user metadata is a header.
+const HEADERS_MAX: usize = 256;
+/// The time from the end of one request to the end of the next one's headers. It exceeds the 60 s
+/// after which common load balancers close an idle connection, so that they close it first.
+pub(crate) const IDLE_TIMEOUT: Duration = Duration::from_secs(75);
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long the rest of a rejected request is read after the response. Closing at once would reset
+/// the connection, and a client that is still sending would never see the response.
+const LINGER_MAX: Duration = Duration::from_secs(10);
+
+/// One connection. It lives until its socket is closed and its last handler has returned.
+pub(crate) struct Connection {
+    pub(crate) env: Env,
+    pub(crate) handler: Handler,
+    pub(crate) peer: Peer,
+    /// Once cancelled, the connection ends as soon as it has no request in flight.
+    pub(crate) closing: CancellationToken,
+    /// The client may still be sending a request that has been responded to.
+    pub(crate) has_unread_bytes: AtomicBool,
+    /// Counts this connection against the listener's limit.
+    pub(crate) _permit: OwnedSemaphorePermit,
+}
+
+impl Connection {
+    /// Serves requests until the connection ends.
+    pub(crate) async fn serve(
+        self,
+        socket: impl AsyncRead + AsyncWrite + Unpin,
+        tls: Option<TlsAcceptor>,
+    ) {
+        let _closed = self.peer.closed.clone().drop_guard();
+        let (this, socket) = (Arc::new(self), PacedWrites::new(socket));
+        let Some(tls) = tls else {
+            return this.serve_http(socket).await;
+        };
+        let handshake = Box::pin(timeout(HANDSHAKE_TIMEOUT, tls.accept(socket)));
+        let remote = this.peer.remote;
+        match this.closing.run_until_cancelled(handshake).await {
+            Some(Ok(Ok(socket))) => Box::pin(this.serve_http(socket)).await,
+            Some(Ok(Err(error))) => tracing::debug!(%remote, %error, "the TLS handshake failed"),
+            Some(Err(_)) | None => tracing::debug!(%remote, "the TLS handshake took too long"),
+        }
+    }
+
+    async fn serve_http(self: &Arc<Self>, mut socket: impl AsyncRead + AsyncWrite + Unpin) {
+        let this = self.clone();
+        let service = service_fn(move |request| RunToEnd {
+            connection: this.clone(),
+            response: Some(this.clone().respond(request).boxed()),
+        });
+        let served = {
+            let http = http1::Builder::new()
+                .timer(TokioTimer::new())
+                .header_read_timeout(IDLE_TIMEOUT)
+                .max_buf_size(HEAD_BYTES_MAX)
+                .max_headers(HEADERS_MAX)
+                .serve_connection(TokioIo::new(&mut socket), service);
+            let mut http = pin!(http);
+            tokio::select! {
+                biased;
+                served = &mut http => served,
+                () = self.closing.cancelled() => {
+                    http.as_mut().graceful_shutdown();
+                    http.await
+                }
+            }
+        };
+        if let Err(error) = &served {
+            tracing::debug!(remote = %self.peer.remote, %error, "an HTTP connection failed");
+        }
+        let is_malformed = served.is_err_and(|error| error.is_parse());
+        if is_malformed || self.has_unread_bytes.load(Ordering::Relaxed) {
+            let linger = timeout(LINGER_MAX, async {
+                // It fails if the socket is already shut down.
+                let _ = socket.shutdown().await;
+                tokio::io::copy(&mut socket, &mut tokio::io::sink()).await
+            });
+            // The socket is closed next, however this ends.
+            let _ = self.closing.run_until_cancelled(linger).await;
+        }
+    }
+
+    async fn respond(self: Arc<Self>, request: Request<Incoming>) -> Reply {
+        let (mut head, incoming) = request.into_parts();
+        head.extensions.insert(self.peer.clone());
+        let (body, unread) = RequestBody::new(incoming, head.headers.contains_key(EXPECT));
+        let mut reply = self.handler.call(Request::from_parts(head, body)).await;
+        if !unread.discard().await {
+            self.has_unread_bytes.store(true, Ordering::Relaxed);
+            let close = HeaderValue::from_static("close");
+            reply.headers_mut().insert(CONNECTION, close);
+        }
+        reply
+    }
+}
+
+/// Runs the work of one connection. A panic ends only that connection, and not the process as
+/// elsewhere: this work parses unauthenticated input, and holds none of the node's state.
+pub(crate) async fn contain_panic(work: impl Future<Output = ()>) {
+    if AssertUnwindSafe(work).catch_unwind().await.is_err() {
+        tracing::error!("closed an HTTP connection after a panic; this is a bug in dfs");
+    }
+}
+
+/// A response that continues in a task of its own if it is dropped. Other requests need no task.
+struct RunToEnd {
+    connection: Arc<Connection>,
+    /// `None`: it has finished.
+    response: Option<BoxFuture<'static, Reply>>,
+}
+
+impl Future for RunToEnd {
+    type Output = Result<Reply, Infallible>;
+
+    fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
+        let mut response = self.response.take().expect("not polled after its end");
+        let polled = response.poll_unpin(cx);
+        if polled.is_pending() {
+            self.response = Some(response);
+        }
+        Poll::Ready(Ok(ready!(polled)))
+    }
+}
+
+impl Drop for RunToEnd {
+    fn drop(&mut self) {
+        if let Some(response) = self.response.take() {
+            let rest = contain_panic(response.map(drop)).boxed();
+            self.connection.env.spawn.spawn("finish a request", rest);
+        }
+    }
+}

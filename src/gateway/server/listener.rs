@@ -1,0 +1,140 @@
+//! Accepts TCP connections up to a limit, and stops gracefully.
+
+use crate::connection::{Connection, contain_panic};
+use crate::handler::{Handler, Peer};
+use crate::tls::Tls;
+use dfs_client::{Env, Error, Result};
+use parking_lot::Mutex;
+use std::collections::BTreeMap;
+use std::io;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::net::{TcpListener, TcpSocket};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::time::timeout;
+use tokio_util::sync::CancellationToken;
+
+/// Connections that the kernel holds until they are accepted.
+const BACKLOG: u32 = 1_024;
+/// How long a new connection waits for an old one to close, before the next one is asked to.
+const EVICTION_INTERVAL: Duration = Duration::from_millis(10);
+/// The pause after a failure to accept, such as a lack of file descriptors.
+const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(500);
+/// The time that requests in flight get to finish at shutdown.
+const STOP_GRACE: Duration = Duration::from_secs(10);
+
+/// A bound TCP address. Connections wait in the kernel until [`Listener::serve`] is called.
+pub struct Listener {
+    socket: TcpListener,
+    address: SocketAddr,
+    tls: Option<Arc<Tls>>,
+    connections_max: u32,
+}
+
+/// The tokens that ask each open connection to close, oldest first.
+type Open = Mutex<BTreeMap<u64, CancellationToken>>;
+
+impl Listener {
+    /// Binds an address; port 0 picks a free port. Without `tls` it speaks plain HTTP.
+    ///
+    /// # Errors
+    /// `failed` if the address is in use, privileged, or not one of this machine.
+    pub fn bind(address: SocketAddr, tls: Option<Arc<Tls>>, connections_max: u32) -> Result<Self> {
+        let bind = || -> io::Result<Listener> {
+            let socket = match address {
+                SocketAddr::V4(_) => TcpSocket::new_v4()?,
+                SocketAddr::V6(_) => TcpSocket::new_v6()?,
+            };
+            // A restart must not wait for the previous process's connections to time out.
+            socket.set_reuseaddr(true)?;
+            // Accepted sockets inherit both.
+            socket.set_nodelay(true)?;
+            socket.set_keepalive(true)?;
+            socket.bind(address)?;
+            Ok(Listener {
+                address: socket.local_addr()?,
+                socket: socket.listen(BACKLOG)?,
+                tls,
+                connections_max,
+            })
+        };
+        bind().map_err(|error| {
+            Error::failed(format!("cannot listen on TCP address {address} ({error})"))
+                .hint("choose another address or port")
+        })
+    }
+
+    /// Returns the bound address.
+    pub fn address(&self) -> SocketAddr {
+        self.address
+    }
+
+    /// Serves until `stopping` is cancelled. Then closes the port and all idle connections, and waits
+    /// up to 10 s for the requests in flight.
+    pub async fn serve(self, env: &Env, handler: Handler, stopping: &CancellationToken) {
+        let permits = Arc::new(Semaphore::new(self.connections_max as usize));
+        let accepting = self.accept(env, &handler, &permits, stopping);
+        stopping.run_until_cancelled(accepting).await;
+        drop(self.socket);
+        let all_closed = permits.acquire_many(self.connections_max);
+        if timeout(STOP_GRACE, all_closed).await.is_err() {
+            tracing::warn!(address = %self.address, "stopping with HTTP requests in flight");
+        }
+    }
+
+    async fn accept(
+        &self,
+        env: &Env,
+        handler: &Handler,
+        permits: &Arc<Semaphore>,
+        stopping: &CancellationToken,
+    ) {
+        let open = Arc::new(Open::default());
+        for number in 0u64.. {
+            let (socket, remote) = match self.socket.accept().await {
+                Ok(accepted) => accepted,
+                Err(error) if error.kind() == io::ErrorKind::ConnectionAborted => continue,
+                Err(error) => {
+                    tracing::warn!(address = %self.address, %error, "cannot accept a connection");
+                    tokio::time::sleep(ACCEPT_RETRY_DELAY).await;
+                    continue;
+                }
+            };
+            let connection = Connection {
+                _permit: acquire_or_evict(permits, &open).await,
+                env: env.clone(),
+                handler: handler.clone(),
+                peer: Peer {
+                    remote: SocketAddr::new(remote.ip().to_canonical(), remote.port()),
+                    is_tls: self.tls.is_some(),
+                    closed: CancellationToken::new(),
+                },
+                closing: stopping.child_token(),
+                has_unread_bytes: false.into(),
+            };
+            open.lock().insert(number, connection.closing.clone());
+            let (open, tls) = (open.clone(), self.tls.as_deref().map(Tls::acceptor));
+            let task = async move {
+                contain_panic(connection.serve(socket, tls)).await;
+                open.lock().remove(&number);
+            };
+            env.spawn.spawn("serve an HTTP connection", Box::pin(task));
+        }
+    }
+}
+
+/// Waits for a permit. At the limit, asks the oldest connections to close after their current
+/// request, so that idle connections cannot lock new clients out.
+async fn acquire_or_evict(permits: &Arc<Semaphore>, open: &Open) -> OwnedSemaphorePermit {
+    loop {
+        if permits.available_permits() == 0
+            && let Some((_, oldest)) = open.lock().pop_first()
+        {
+            oldest.cancel();
+        }
+        if let Ok(permit) = timeout(EVICTION_INTERVAL, permits.clone().acquire_owned()).await {
+            return permit.expect("the semaphore is never closed");
+        }
+    }
+}
