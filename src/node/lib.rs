@@ -67,6 +67,7 @@ mod worker;
 
 pub use auth::enroll::enroll;
 pub use auth::local_login::identity_from_data_dir;
-pub use boot::serve::{Ready, Server, serve};
+pub use boot::handle::NodeHandle;
+pub use boot::serve::{Server, serve};
 pub use cluster::domains::Domains;
 pub use cluster::tolerance::Tolerance;

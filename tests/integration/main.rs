@@ -14,6 +14,7 @@ mod disks;
 mod distance;
 mod examples;
 mod five_nodes;
+mod gateways;
 mod get_tree;
 mod handle;
 mod host_faults;

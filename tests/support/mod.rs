@@ -19,6 +19,8 @@ pub struct Node {
     pub home: tempfile::TempDir,
     child: Option<Child>,
     pub address: String,
+    /// The line that the last start printed.
+    pub ready_line: String,
     listen: String,
     args: Vec<String>,
 }
@@ -134,6 +136,7 @@ impl Node {
         };
         // A client cannot connect to the wildcard address.
         self.address = address.replace("0.0.0.0:", "127.0.0.1:");
+        self.ready_line = line;
     }
 
     /// Kills the node with SIGKILL.
@@ -224,6 +227,7 @@ impl Node {
             home,
             child: None,
             address: String::new(),
+            ready_line: String::new(),
             listen: "127.0.0.1:0".to_owned(),
             args: Vec::new(),
         }

@@ -10,7 +10,7 @@ use tracing_subscriber::EnvFilter;
 ///
 /// `-v` does not raise the level of libraries; `DFS_LOG` can. openraft dumps internal state at
 /// `info`, warns about every heartbeat to a node that is down, and logs a message for a destroyed
-/// replica as an error.
+/// replica as an error. s3s logs every rejected request, such as one for a missing key, as an error.
 fn default_filter(serving: bool, quiet: bool, verbose: u8, json: bool) -> String {
     let level = match (serving, quiet, verbose) {
         (false, true, _) => return "off".into(),
@@ -21,7 +21,7 @@ fn default_filter(serving: bool, quiet: bool, verbose: u8, json: bool) -> String
         _ => "trace",
     };
     let libraries = match serving {
-        true => "warn,openraft=error,openraft::raft::raft_inner=off",
+        true => "warn,openraft=error,openraft::raft::raft_inner=off,s3s=off",
         false => "error",
     };
     format!("dfs={level},{libraries}")

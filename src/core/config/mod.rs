@@ -11,19 +11,21 @@
 //! tables, `[client]` and `[server]`. A key that is not in `KEYS` is an error, because silently
 //! ignoring a misspelt setting is worse than failing to start.
 //!
-//! [`units`] parses sizes and durations, `values` the other kinds of value, and `dirs` finds the
-//! XDG directories. docs/reference/settings.md describes every setting.
+//! [`units`] parses sizes and durations, `gateway` the gateways' values and `values` the others;
+//! `dirs` finds the XDG directories. docs/reference/settings.md describes every setting.
 
 mod dirs;
+mod gateway;
 pub mod units;
 mod values;
 
 pub use dirs::{config_dir, state_dir};
+pub use gateway::{GatewayConfig, gateway_address};
 pub use values::{address, addresses, advertise, capacity, failure_domain, listen};
 
 use crate::error::{Error, Result};
 use crate::limits as l;
-use crate::types::Policy;
+use crate::types::{DfsPath, Policy};
 use dirs::{data_dir, non_empty_var};
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -95,6 +97,8 @@ pub struct ServerConfig {
     pub split_rate: Option<u32>,
     /// `merge_entries`: entry count up to which an idle shard is merged automatically.
     pub merge_entries: Option<u32>,
+    /// `http`, `s3` and the other settings of the gateways.
+    pub gateway: GatewayConfig,
     /// Nodes of the cluster to join, and the join token. Set by flags only.
     pub join: Vec<String>,
     pub token: Option<String>,
@@ -162,7 +166,7 @@ type Key = (
 );
 
 /// All settings. Names are unique across both tables, so environment variables need no table name.
-const KEYS: [Key; 25] = [
+const KEYS: [Key; 32] = [
     ("client", "cluster", |c, text| {
         c.client.cluster = addresses(text)?;
         Ok(())
@@ -259,6 +263,29 @@ const KEYS: [Key; 25] = [
     }),
     ("server", "merge_entries", |c, text| {
         set(&mut c.server.merge_entries, count(text))
+    }),
+    ("server", "http", |c, text| {
+        set(&mut c.server.gateway.http, gateway_address(text))
+    }),
+    ("server", "s3", |c, text| {
+        set(&mut c.server.gateway.s3, gateway_address(text))
+    }),
+    ("server", "tls_cert", |c, text| {
+        set(&mut c.server.gateway.tls_cert, Ok(text.into()))
+    }),
+    ("server", "tls_key", |c, text| {
+        set(&mut c.server.gateway.tls_key, Ok(text.into()))
+    }),
+    ("server", "s3_directory", |c, text| {
+        set(&mut c.server.gateway.s3_directory, DfsPath::parse(text))
+    }),
+    ("server", "s3_domains", |c, text| {
+        c.server.gateway.s3_domains = gateway::domains(text)?;
+        Ok(())
+    }),
+    ("server", "cors_origins", |c, text| {
+        c.server.gateway.cors_origins = gateway::origins(text)?;
+        Ok(())
     }),
 ];
 

@@ -37,6 +37,12 @@ pub fn prepare_server() -> Result<()> {
     ensure_threads(processors + EXTRA_THREADS_MIN)
 }
 
+/// Returns how many files the process may open beyond those that a node needs.
+pub fn spare_open_files() -> u64 {
+    let limit = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
+    limit.saturating_sub(OPEN_FILES_MIN)
+}
+
 /// Makes a write beyond the limit on file size fail, instead of killing the process.
 fn ignore_file_size_signal() {
     // SAFETY: ignoring a signal installs no handler.

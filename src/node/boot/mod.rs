@@ -1,6 +1,7 @@
 //! Opens the data directory, assembles the node and starts its background tasks.
 //!
 //! - `serve`: the entry point; starts, registers and stops the node.
+//! - `handle`: what the gateways may ask of the running node.
 //! - `data_dir`: opens or initializes the data directory.
 //! - `preflight`, `chunk_disks`: check the file system of a new node, and the chunk directories.
 //! - `settings_check`: compares the settings of a restart with the cluster.
@@ -15,6 +16,7 @@ mod chunk_disks;
 mod components;
 pub(crate) mod config;
 mod data_dir;
+pub(crate) mod handle;
 mod lost_db;
 mod preflight;
 pub(crate) mod serve;

@@ -6,6 +6,7 @@ use crate::auth::identity::Identity as NodeIdentity;
 use crate::boot::advertise::{Advertised, advertised_address, monitor_address};
 use crate::boot::config::NodeConfig;
 use crate::boot::data_dir::{Opened, open};
+use crate::boot::handle::NodeHandle;
 use crate::boot::tasks;
 use crate::local::OnExit;
 use crate::node::Node;
@@ -15,7 +16,7 @@ use crate::work_limits::WorkLimits;
 use dfs_core::config::ServerSettings;
 use dfs_core::error::{Code, Error, Result};
 use dfs_core::limits::MERGE_AFTER;
-use dfs_core::types::{ClusterId, Extensions, GroupId, NodeId};
+use dfs_core::types::{Extensions, GroupId};
 use dfs_env::Env;
 use dfs_identity::{DirLock, NodeMeta};
 use dfs_net::{
@@ -29,7 +30,6 @@ use dfs_store::incarnation;
 use futures::future::BoxFuture;
 use futures::stream::{self, StreamExt};
 use std::io::Write;
-use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -50,17 +50,6 @@ const REGISTER_RETRY_INTERVAL: Duration = Duration::from_millis(100);
 /// Interval between warnings while registration is pending.
 const REGISTER_WARN_INTERVAL: Duration = Duration::from_secs(5);
 
-/// The details that are printed once the node is serving.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Ready {
-    /// This node's id.
-    pub node: NodeId,
-    /// The address that the node is bound to.
-    pub listen: SocketAddr,
-    /// The cluster that the node belongs to.
-    pub cluster: ClusterId,
-}
-
 /// A running node.
 pub struct Server {
     node: Arc<Node>,
@@ -68,17 +57,17 @@ pub struct Server {
     lock: Arc<DirLock>,
 }
 
-/// Runs a node until `stop` completes, and calls `ready` once it is serving. Raft and the log get a
-/// dedicated runtime. A stop during startup returns immediately: nothing is in flight yet, and
-/// startup may wait a long time for other nodes.
+/// Starts a node, calls `run` once it is serving, and stops it when `run` returns. Raft and the log
+/// get a dedicated runtime. If `stop` completes during startup, this returns immediately: nothing is
+/// in flight yet, and startup may wait a long time for other nodes.
 ///
 /// # Errors
 /// A problem with the data directory, its state or the listen address, in which case nothing was
-/// served. Later: the data directory disappeared, or the shutdown failed.
+/// served. Later: the data directory disappeared, `run` failed, or the shutdown did.
 pub async fn serve(
     env: Env,
     settings: ServerSettings,
-    ready: impl FnOnce(&Ready),
+    run: impl AsyncFnOnce(NodeHandle) -> Result<()>,
     stop: impl Future<Output = ()>,
 ) -> Result<()> {
     let raft = RaftRuntime::new()?;
@@ -88,9 +77,9 @@ pub async fn serve(
         started = Server::start(env, raft_env, &raft.handle, &settings, raft.on_exit()) => started?,
         () = &mut stop => return Ok(()),
     };
-    ready(&server.ready());
+    let handle = NodeHandle::new(server.node.clone(), server.endpoint.local_addr());
     tokio::select! {
-        () = &mut stop => server.stop().await,
+        ended = run(handle) => ended.and(server.stop().await),
         // Do not drain or flush: there is nowhere to store the result.
         gone = server.wait_for_dir_loss() => Err(gone),
     }
@@ -249,15 +238,6 @@ fn exit_process(error: &Error) {
 }
 
 impl Server {
-    /// Returns the details to print once the node is serving.
-    pub fn ready(&self) -> Ready {
-        Ready {
-            node: self.node.local.id,
-            listen: self.endpoint.local_addr(),
-            cluster: self.node.local.cluster,
-        }
-    }
-
     /// Waits until the data directory has been deleted or replaced. Writes and syncs to unlinked
     /// files succeed, so the node would acknowledge data that no restart can find.
     async fn wait_for_dir_loss(&self) -> Error {

@@ -1,16 +1,22 @@
 //! `dfs serve`: runs a node with the given settings, prints the ready line, and stops the node on a
 //! signal.
 
+mod gateways;
+
 use crate::output::error::Outcome;
 use crate::support::context::{Context, env_var};
 use crate::support::secret::TokenFlags;
+use dfs_core::config::{GatewayConfig, gateway_address};
 use dfs_core::config::{ServerConfig, address, advertise, capacity, failure_domain, listen};
 use dfs_core::error::{Code, Error, Result};
 use dfs_core::types::{ClusterId, NodeId};
-use dfs_node::Ready;
+use dfs_node::NodeHandle;
+use futures::FutureExt;
+use gateways::Gateways;
 use serde::Serialize;
 use std::net::SocketAddr;
 use std::path::PathBuf;
+use std::sync::Arc;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
 const EXAMPLES: &str = "\
@@ -23,6 +29,9 @@ dfs serve --data /var/lib/dfs --join 10.0.0.1:7440 --token \"$TOKEN\"
 # Keep metadata on an SSD and chunks on two other disks
 dfs serve --data /var/lib/dfs --chunks /mnt/disk1/dfs --chunks /mnt/disk2/dfs
 
+# Also serve S3 and the HTTP API, over TLS
+dfs serve --s3 0.0.0.0:7480 --http 0.0.0.0:7481 --tls-cert cert.pem --tls-key key.pem
+
 # Start a node for local experiments, on a free port
 dfs serve --data /tmp/dfs-test --listen 127.0.0.1:0";
 
@@ -30,9 +39,9 @@ dfs serve --data /tmp/dfs-test --listen 127.0.0.1:0";
 ///
 /// With an empty data directory, this creates a new cluster, or joins an existing one if --join and
 /// --token are given. A restart needs neither flag. When the node is ready, it prints one line to
-/// standard output: `ready node=ID listen=ADDR:PORT cluster=ID`. SIGTERM or Ctrl-C shuts it down
-/// gracefully. More settings are in the settings file; for chunk size and retention see `dfs
-/// policy`.
+/// standard output: `ready node=ID listen=ADDR:PORT cluster=ID`, followed by `http=ADDR:PORT` and
+/// `s3=ADDR:PORT` if it serves those. SIGTERM or Ctrl-C shuts it down gracefully. More settings are
+/// in the settings file; for chunk size and retention see `dfs policy`.
 #[derive(clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub struct Args {
@@ -63,6 +72,20 @@ pub struct Args {
     /// when the node first joins; change it later with `dfs node weight`
     #[arg(long, value_name = "SIZE", value_parser = capacity)]
     capacity: Option<u64>,
+    /// Serve the HTTP API on this TCP address; port 0 picks a free port
+    #[arg(long, value_name = "ADDR:PORT", value_parser = gateway_address)]
+    http: Option<SocketAddr>,
+    /// Serve S3 on this TCP address; port 0 picks a free port. Clients need a key from `dfs key
+    /// create`
+    #[arg(long, value_name = "ADDR:PORT", value_parser = gateway_address)]
+    s3: Option<SocketAddr>,
+    /// Serve --http and --s3 over TLS, with this certificate chain in PEM format. It is reloaded when
+    /// it changes
+    #[arg(long, value_name = "FILE")]
+    tls_cert: Option<PathBuf>,
+    /// Private key of --tls-cert, in PEM format
+    #[arg(long, value_name = "FILE")]
+    tls_key: Option<PathBuf>,
     /// Start even if the tail of the write-ahead log is corrupt; the changes in it are discarded.
     /// A group with an earlier corrupt entry and no other replica stays closed until `dfs recover`
     #[arg(long)]
@@ -80,8 +103,12 @@ struct ReadyJson {
     ready: bool,
     node: NodeId,
     listen: SocketAddr,
-    #[serde(serialize_with = "crate::output::entry::text")]
+    #[serde(serialize_with = "dfs_json::text")]
     cluster: ClusterId,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    http: Option<SocketAddr>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    s3: Option<SocketAddr>,
 }
 
 pub async fn run(args: Args, cx: &Context) -> Outcome {
@@ -100,6 +127,7 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
         ..apply_flags(args, cx.config.server.clone())
     };
     let has_default_dir = config.data.is_none();
+    let gateways = Gateways::bind(config.gateway.clone())?;
     let settings = config.settings(&env_var)?;
     if has_default_dir {
         let dir = settings.data.display();
@@ -108,12 +136,22 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
     // Install the handlers first, so that from here on a signal cannot kill the process directly.
     let mut signals = Signals::new()?;
     let (stop_tx, stop_rx) = tokio::sync::oneshot::channel::<()>();
-    let stop = async {
-        // The sender is dropped only when the command has ended.
-        let _ = stop_rx.await;
+    // The sender is dropped only when the command has ended.
+    let stop = stop_rx.map(drop).shared();
+    let stop_starting = stop.clone();
+    let run = async move |node: NodeHandle| {
+        let ready = ReadyJson {
+            ready: true,
+            node: node.id(),
+            listen: node.listen(),
+            cluster: node.cluster(),
+            http: gateways.http.as_ref().map(|it| it.address()),
+            s3: gateways.s3.as_ref().map(|it| it.address()),
+        };
+        let ready = || show_ready(cx, &ready);
+        gateways.serve(&cx.env, Arc::new(node), ready, stop).await
     };
-    let ready = |ready: &Ready| show_ready(cx, ready);
-    let serving = dfs_node::serve(cx.env.clone(), settings, ready, stop);
+    let serving = dfs_node::serve(cx.env.clone(), settings, run, stop_starting);
     tokio::pin!(serving);
     tokio::select! {
         result = &mut serving => return Ok(result?),
@@ -143,6 +181,13 @@ fn apply_flags(args: Args, settings: ServerConfig) -> ServerConfig {
         zone: args.zone.or(settings.zone),
         rack: args.rack.or(settings.rack),
         capacity: args.capacity.or(settings.capacity),
+        gateway: GatewayConfig {
+            http: args.http.or(settings.gateway.http),
+            s3: args.s3.or(settings.gateway.s3),
+            tls_cert: args.tls_cert.or(settings.gateway.tls_cert),
+            tls_key: args.tls_key.or(settings.gateway.tls_key),
+            ..settings.gateway
+        },
         join: args.join,
         accept_lost_tail: args.accept_lost_tail,
         ..settings
@@ -151,22 +196,15 @@ fn apply_flags(args: Args, settings: ServerConfig) -> ServerConfig {
 
 /// Prints the ready line, which the parent process waits for. A closed standard output does not
 /// stop the node.
-fn show_ready(cx: &Context, ready: &Ready) {
-    let Ready {
-        node,
-        listen,
-        cluster,
-    } = *ready;
+fn show_ready(cx: &Context, ready: &ReadyJson) {
     let written = if cx.json() {
-        cx.out.json(&ReadyJson {
-            ready: true,
-            node,
-            listen,
-            cluster,
-        })
+        cx.out.json(ready)
     } else {
+        let (node, listen, cluster) = (ready.node, ready.listen, ready.cluster);
+        let [http, s3] = [("http", ready.http), ("s3", ready.s3)]
+            .map(|(name, at)| at.map(|at| format!(" {name}={at}")).unwrap_or_default());
         cx.out.line(format_args!(
-            "ready node={node} listen={listen} cluster={cluster}"
+            "ready node={node} listen={listen} cluster={cluster}{http}{s3}"
         ))
     };
     if written.and_then(|()| cx.out.flush()).is_err() {

@@ -1,0 +1,185 @@
+//! Runs the S3 gateway and the HTTP API inside `dfs serve`.
+
+use dfs_client::{CallerInfo, Client, ClientTls, ConnectOptions};
+use dfs_core::config::GatewayConfig;
+use dfs_core::error::{Error, Result};
+use dfs_core::types::{DfsPath, SecretKey};
+use dfs_env::Env;
+use dfs_env::real::limits::spare_open_files;
+use dfs_gateway_s3::S3Options;
+use dfs_gateway_server::{Gateway, Listener, LocalNode, Tls};
+use dfs_node::NodeHandle;
+use futures::future::{BoxFuture, OptionFuture, join_all};
+use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::sync::Arc;
+use std::time::Duration;
+
+/// The connections of one gateway, if the limit on open files allows. Each may buffer 64 KiB.
+const CONNECTIONS_MAX: u64 = 4_096;
+/// With fewer, one S3 client could fill them all.
+const CONNECTIONS_MIN: u64 = 64;
+/// Interval between checks whether the node has renewed its certificate.
+const RENEWAL_CHECK_INTERVAL: Duration = Duration::from_secs(10);
+/// The directory of the buckets, unless `s3_directory` is set.
+const S3_DIRECTORY_DEFAULT: &str = "/s3";
+
+/// The gateways of a node, bound but not yet serving.
+pub(super) struct Gateways {
+    pub(super) http: Option<Listener>,
+    pub(super) s3: Option<Listener>,
+    tls: Option<Arc<Tls>>,
+    config: GatewayConfig,
+}
+
+impl Gateways {
+    /// Loads the certificate and binds the ports, so that a mistake shows before the node starts.
+    pub(super) fn bind(config: GatewayConfig) -> Result<Gateways> {
+        let tls = match (&config.tls_cert, &config.tls_key) {
+            (Some(_), Some(_)) if config.http.or(config.s3).is_none() => {
+                let error = Error::usage("a TLS certificate was given without a gateway to use it");
+                return Err(error.hint("add --s3 or --http; other traffic is always encrypted"));
+            }
+            (Some(certificate), Some(key)) => Some(Arc::new(Tls::load(certificate, key)?)),
+            (None, None) => None,
+            _ => {
+                let error = Error::usage("TLS needs both a certificate and its key");
+                return Err(error.hint("give --tls-cert and --tls-key"));
+            }
+        };
+        // The gateways must leave the node the files that it needs.
+        let connections = (spare_open_files() / 2).clamp(CONNECTIONS_MIN, CONNECTIONS_MAX) as u32;
+        let bind = |flag: &str, address: SocketAddr| {
+            let listener = Listener::bind(address, tls.clone(), connections)?;
+            if tls.is_none() && !address.ip().to_canonical().is_loopback() {
+                tracing::warn!(
+                    "{flag} {address} is not encrypted, so others on the network can read its \
+                     traffic; add --tls-cert and --tls-key"
+                );
+            }
+            Ok::<_, Error>(listener)
+        };
+        Ok(Gateways {
+            http: config.http.map(|at| bind("--http", at)).transpose()?,
+            s3: config.s3.map(|at| bind("--s3", at)).transpose()?,
+            tls,
+            config,
+        })
+    }
+
+    /// Calls `ready` once requests can be served. Serves them until `stop` completes, and then waits
+    /// for those in flight.
+    pub(super) async fn serve(
+        self,
+        env: &Env,
+        node: Arc<NodeHandle>,
+        ready: impl FnOnce(),
+        stop: impl Future<Output = ()>,
+    ) -> Result<()> {
+        if self.http.is_none() && self.s3.is_none() {
+            ready();
+            stop.await;
+            return Ok(());
+        }
+        tokio::pin!(stop);
+        let tls = ClientTls::new(&node.credentials())?;
+        let options = ConnectOptions::new(local_addresses(node.listen()), tls);
+        let client = tokio::select! {
+            connected = Client::connect(env.clone(), options) => connected?,
+            () = &mut stop => return Ok(()),
+        };
+        let gateway = Gateway::new(env.clone(), Arc::new(Local(node.clone())), client.clone());
+        let mut servers = Vec::new();
+        if let Some(listener) = self.http {
+            servers.push((listener, dfs_gateway_http::handler(gateway.clone())));
+        }
+        if let Some(listener) = self.s3 {
+            let options = S3Options {
+                directory: match self.config.s3_directory {
+                    Some(directory) => directory,
+                    None => DfsPath::parse(S3_DIRECTORY_DEFAULT)?,
+                },
+                domains: self.config.s3_domains,
+            };
+            servers.push((listener, dfs_gateway_s3::handler(gateway.clone(), options)?));
+        }
+        let mut serving = Vec::new();
+        for (listener, handler) in servers {
+            let handler = handler.with_cors(&self.config.cors_origins)?;
+            serving.push(listener.serve(env, handler, gateway.stopping()));
+        }
+        ready();
+        let until_stop = async {
+            let reloading = OptionFuture::from(self.tls.map(|tls| tls.watch(env.clone())));
+            let renewing = follow_renewals(env, &node, &client);
+            tokio::select! {
+                () = stop => {}
+                _ = futures::future::join(reloading, renewing) => {}
+            }
+            gateway.stopping().cancel();
+        };
+        tokio::join!(until_stop, join_all(serving));
+        Ok(())
+    }
+}
+
+/// Gives the client each new certificate of the node. Never returns.
+async fn follow_renewals(env: &Env, node: &NodeHandle, client: &Client) {
+    let mut known = None;
+    loop {
+        let credentials = node.credentials();
+        if known.as_ref() != Some(&credentials.chain) {
+            match ClientTls::new(&credentials) {
+                Ok(tls) => client.set_tls(tls),
+                Err(error) => tracing::warn!(%error, "the gateways cannot use the new certificate"),
+            }
+            known = Some(credentials.chain.clone());
+        }
+        env.wait_for_tick(RENEWAL_CHECK_INTERVAL).await;
+    }
+}
+
+/// Returns the addresses at which this process reaches its own node.
+fn local_addresses(listen: SocketAddr) -> Vec<String> {
+    let port = listen.port();
+    let v4 = SocketAddr::from((Ipv4Addr::LOCALHOST, port));
+    let addresses = match listen {
+        _ if !listen.ip().is_unspecified() => vec![listen],
+        SocketAddr::V4(_) => vec![v4],
+        // The machine may have only one of the two.
+        SocketAddr::V6(_) => vec![v4, (Ipv6Addr::LOCALHOST, port).into()],
+    };
+    addresses.iter().map(SocketAddr::to_string).collect()
+}
+
+struct Local(Arc<NodeHandle>);
+
+impl LocalNode for Local {
+    fn open_key<'a>(&'a self, id: &'a str) -> BoxFuture<'a, Result<(SecretKey, CallerInfo)>> {
+        Box::pin(self.0.open_key(id))
+    }
+
+    fn audit_rejection(&self, id: &str, remote: SocketAddr) {
+        self.0.audit_rejection(id, remote);
+    }
+
+    fn metrics(&self, is_admin: bool) -> Result<String> {
+        self.0.metrics(is_admin)
+    }
+
+    fn ensure_ready(&self) -> Result<()> {
+        self.0.ensure_ready()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_wildcard_is_reached_over_loopback() {
+        let of = |listen: &str| local_addresses(listen.parse().unwrap());
+        assert_eq!(of("10.0.0.1:7440"), ["10.0.0.1:7440"]);
+        assert_eq!(of("0.0.0.0:7440"), ["127.0.0.1:7440"]);
+        assert_eq!(of("[::]:7440"), ["127.0.0.1:7440", "[::1]:7440"]);
+    }
+}
