@@ -1,0 +1,324 @@
+//! A request body that verifies itself. Its stream ends without an error only if the length, the
+//! signature, `Content-MD5` and the checksum all hold, and an upload commits only after that end.
+
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll, ready};
+
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD as BASE64;
+use bytes::Bytes;
+use dfs_client::Error;
+use futures::{Stream, StreamExt};
+use http::{HeaderMap, StatusCode};
+use parking_lot::Mutex;
+use s3s::crypto::{Checksum as _, Md5};
+use s3s::dto::StreamingBlob;
+use s3s::{S3Error, S3Result, TrailingHeaders, s3_error};
+
+use crate::checksum::{Algorithm, Checksum, Hasher};
+use crate::error::{custom, not_implemented};
+
+/// How the body of a request is sent and signed, by its header `x-amz-content-sha256`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Payload {
+    /// The bytes themselves, signed by their SHA-256 or not at all.
+    Plain,
+    /// In the encoding `aws-chunked`, without signatures.
+    UnsignedChunks,
+    /// In the encoding `aws-chunked`, with a signature for each chunk.
+    SignedChunks,
+}
+
+impl Payload {
+    pub(crate) fn of(headers: &HeaderMap) -> Payload {
+        match text(headers, "x-amz-content-sha256") {
+            Some("STREAMING-UNSIGNED-PAYLOAD-TRAILER") => Payload::UnsignedChunks,
+            Some(value) if value.starts_with("STREAMING-") => Payload::SignedChunks,
+            _ => Payload::Plain,
+        }
+    }
+
+    /// Returns the error for a body that arrived completely, but that s3s has rejected. The types
+    /// of its errors are private.
+    pub(crate) fn rejected(self) -> S3Error {
+        match self {
+            Payload::Plain => custom(
+                "XAmzContentSHA256Mismatch",
+                StatusCode::BAD_REQUEST,
+                "the body does not match x-amz-content-sha256; send it again",
+            ),
+            Payload::UnsignedChunks => {
+                s3_error!(IncompleteBody, "the encoding aws-chunked is malformed")
+            }
+            Payload::SignedChunks => s3_error!(
+                SignatureDoesNotMatch,
+                "a chunk or the trailer does not match its signature; send it again"
+            ),
+        }
+    }
+}
+
+/// What was computed over a body that passed all checks.
+#[derive(Clone, Debug)]
+pub(crate) struct Digests {
+    pub(crate) md5: [u8; 16],
+    /// `None`: the request named no algorithm.
+    pub(crate) checksum: Option<Checksum>,
+}
+
+/// Tells the outcome of a [`Body`] after the upload has consumed it.
+#[derive(Clone, Default)]
+pub(crate) struct Verdict(Arc<Mutex<Option<S3Result<Digests>>>>);
+
+impl Verdict {
+    /// Returns the digests. Fails unless the body has ended without an error.
+    pub(crate) fn digests(&self) -> dfs_client::Result<Digests> {
+        match &*self.0.lock() {
+            Some(Ok(digests)) => Ok(digests.clone()),
+            _ => Err(Error::failed("the request body was not verified")),
+        }
+    }
+
+    /// Takes the reason why the body was rejected, if it was.
+    pub(crate) fn failure(&self) -> Option<S3Error> {
+        self.0.lock().take_if(|outcome| outcome.is_err())?.err()
+    }
+}
+
+/// Wraps the body of a PUT. `also` is an algorithm to compute even if the request names none.
+///
+/// # Errors
+/// 411 without a length; 400 for malformed or contradictory checksum headers.
+pub(crate) fn verified(
+    body: Option<StreamingBlob>,
+    headers: &HeaderMap,
+    trailers: Option<TrailingHeaders>,
+    also: Option<Algorithm>,
+) -> S3Result<(Body, Verdict)> {
+    let verdict = Verdict::default();
+    let body = Body {
+        stream: body.unwrap_or_else(|| s3s::Body::empty().into()),
+        payload: Payload::of(headers),
+        size: declared_size(headers)?,
+        received: 0,
+        checks: Some(Box::new(Checks::new(headers, also)?)),
+        trailers,
+        verdict: verdict.clone(),
+    };
+    Ok((body, verdict))
+}
+
+/// The decoded bytes of a request.
+pub(crate) struct Body {
+    stream: StreamingBlob,
+    payload: Payload,
+    size: u64,
+    received: u64,
+    /// `None`: the stream has ended.
+    checks: Option<Box<Checks>>,
+    trailers: Option<TrailingHeaders>,
+    verdict: Verdict,
+}
+
+impl Body {
+    /// Returns the declared number of bytes.
+    pub(crate) fn size(&self) -> u64 {
+        self.size
+    }
+
+    fn wrong_length(&self) -> S3Error {
+        let (size, received) = (self.size, self.received);
+        let how = if received > size { "longer" } else { "shorter" };
+        s3_error!(
+            IncompleteBody,
+            "the body is {how} than the declared {size} bytes; nothing was stored"
+        )
+    }
+}
+
+impl Stream for Body {
+    type Item = dfs_client::Result<Bytes>;
+
+    fn poll_next(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
+        let this = self.get_mut();
+        let Some(checks) = &mut this.checks else {
+            return Poll::Ready(None);
+        };
+        let outcome = match ready!(this.stream.poll_next_unpin(cx)) {
+            Some(Ok(bytes)) => {
+                this.received = this.received.saturating_add(bytes.len() as u64);
+                if this.received <= this.size {
+                    checks.update(&bytes);
+                    return Poll::Ready(Some(Ok(bytes)));
+                }
+                Err(this.wrong_length())
+            }
+            // If the connection failed, the guard reports that instead.
+            Some(Err(_)) => Err(this.payload.rejected()),
+            None if this.received < this.size => Err(this.wrong_length()),
+            None => {
+                let trailers = this.trailers.as_ref().and_then(TrailingHeaders::take);
+                let checks = this.checks.take().expect("the stream had not ended");
+                checks.finish(&trailers.unwrap_or_default())
+            }
+        };
+        let failed = outcome.is_err();
+        this.checks = None;
+        *this.verdict.0.lock() = Some(outcome);
+        Poll::Ready(failed.then(|| Err(Error::usage("the request body was rejected"))))
+    }
+}
+
+/// The digests that a request declares, and those of the bytes so far.
+pub(crate) struct Checks {
+    md5: Md5,
+    hasher: Option<Hasher>,
+    declared_md5: Option<[u8; 16]>,
+    declared: Option<Checksum>,
+    /// The algorithm whose digest must follow the body.
+    trailer: Option<Algorithm>,
+}
+
+impl Checks {
+    /// See [`verified`].
+    pub(crate) fn new(headers: &HeaderMap, also: Option<Algorithm>) -> S3Result<Checks> {
+        let declared = Checksum::from_headers(headers)?;
+        let trailer = text(headers, "x-amz-trailer").map(|name| {
+            let unknown = || not_implemented(format_args!("the trailer {name:?}"));
+            Algorithm::of_header(name).ok_or_else(unknown)
+        });
+        let trailer = trailer.transpose()?;
+        let sent = [declared.as_ref().map(|sum| sum.algorithm), trailer, also];
+        let mut sent = sent.into_iter().flatten();
+        let algorithm = match sent.next() {
+            Some(first) => Some(first),
+            None => {
+                let named = text(headers, "x-amz-sdk-checksum-algorithm");
+                named.map(Algorithm::parse).transpose()?
+            }
+        };
+        if let Some((first, other)) = algorithm.zip(sent.find(|other| Some(*other) != algorithm)) {
+            return Err(s3_error!(
+                InvalidRequest,
+                "the checksum algorithms {} and {} are both named; use one for the whole upload",
+                first.name(),
+                other.name()
+            ));
+        }
+        Ok(Checks {
+            md5: Md5::new(),
+            hasher: algorithm.map(Hasher::new),
+            declared_md5: declared_md5(headers)?,
+            declared,
+            trailer,
+        })
+    }
+
+    pub(crate) fn update(&mut self, bytes: &[u8]) {
+        self.md5.update(bytes);
+        if let Some(hasher) = &mut self.hasher {
+            hasher.update(bytes);
+        }
+    }
+
+    /// Compares the digests after the last byte.
+    pub(crate) fn finish(self, trailers: &HeaderMap) -> S3Result<Digests> {
+        let mismatch = |header: &str| {
+            s3_error!(
+                BadDigest,
+                "the body does not match {header}; nothing was stored, so send it again"
+            )
+        };
+        let md5 = self.md5.finalize();
+        if self.declared_md5.is_some_and(|declared| declared != md5) {
+            return Err(mismatch("Content-MD5"));
+        }
+        let trailing = Checksum::from_headers(trailers)?;
+        if let (Some(algorithm), None) = (self.trailer, &trailing) {
+            return Err(s3_error!(
+                IncompleteBody,
+                "the announced trailer {} is missing; nothing was stored",
+                algorithm.header()
+            ));
+        }
+        let checksum = self.hasher.map(Hasher::finish);
+        for declared in self.declared.iter().chain(&trailing) {
+            if Some(declared) != checksum.as_ref() {
+                return Err(mismatch(declared.algorithm.header()));
+            }
+        }
+        Ok(Digests { md5, checksum })
+    }
+}
+
+fn declared_size(headers: &HeaderMap) -> S3Result<u64> {
+    let name = match Payload::of(headers) {
+        Payload::Plain => "content-length",
+        Payload::UnsignedChunks | Payload::SignedChunks => "x-amz-decoded-content-length",
+    };
+    let size = text(headers, name).and_then(|size| size.parse().ok());
+    size.ok_or_else(|| s3_error!(MissingContentLength, "send the body's length in {name}"))
+}
+
+fn declared_md5(headers: &HeaderMap) -> S3Result<Option<[u8; 16]>> {
+    let Some(value) = headers.get("content-md5") else {
+        return Ok(None);
+    };
+    match BASE64.decode(value).map(<[u8; 16]>::try_from) {
+        Ok(Ok(md5)) => Ok(Some(md5)),
+        _ => Err(s3_error!(
+            InvalidDigest,
+            "Content-MD5 is not the base64 of 16 bytes"
+        )),
+    }
+}
+
+fn text<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a str> {
+    str::from_utf8(headers.get(name)?.as_bytes()).ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Reads the body `abc`, and returns the name of its error.
+    async fn fault(headers: &[(&'static str, &str)]) -> Option<String> {
+        let mut map = HeaderMap::new();
+        map.insert("content-length", 3.into());
+        for (name, value) in headers {
+            map.insert(*name, value.parse().unwrap());
+        }
+        let blob = s3s::Body::from("abc".to_owned()).into();
+        let (body, verdict) = verified(Some(blob), &map, None, None).unwrap();
+        assert!(verdict.digests().is_err(), "no digests before the end");
+        let pieces: Vec<_> = body.collect().await;
+        let failed = pieces.last().unwrap().is_err();
+        assert_eq!(verdict.digests().is_err(), failed);
+        let failure = verdict.failure();
+        assert_eq!(failure.is_some(), failed);
+        failure.map(|error| error.code().as_str().to_owned())
+    }
+
+    #[tokio::test]
+    async fn a_body_that_matches_its_headers_ends_without_an_error() {
+        let md5 = ("content-md5", "kAFQmDzST7DWlj99KOF/cg==");
+        assert_eq!(
+            fault(&[md5, ("x-amz-checksum-crc32", "NSRBwg==")]).await,
+            None
+        );
+    }
+
+    #[tokio::test]
+    async fn a_body_that_contradicts_its_headers_ends_with_an_error() {
+        for (header, name) in [
+            (("content-length", "2"), "IncompleteBody"),
+            (("content-length", "4"), "IncompleteBody"),
+            (("content-md5", "1B2M2Y8AsgTpgAmY7PhCfg=="), "BadDigest"),
+            (("x-amz-checksum-crc32", "AAAAAA=="), "BadDigest"),
+            (("x-amz-trailer", "x-amz-checksum-crc32"), "IncompleteBody"),
+        ] {
+            assert_eq!(fault(&[header]).await.as_deref(), Some(name), "{header:?}");
+        }
+    }
+}

@@ -1,0 +1,69 @@
+//! CreateBucket, HeadBucket and DeleteBucket.
+
+use dfs_client::types::{DfsPath, Xattrs};
+use dfs_client::{Code, Reason};
+use s3s::{S3ErrorCode, S3Request, S3Result, dto, s3_error};
+
+use super::settings::xattrs_for_location;
+use crate::context::Context;
+use crate::error::{by_code, to_s3};
+
+/// Creates a bucket. As in AWS's first region, it is no error if the caller has it already. There
+/// are no regions, so its location is only a label.
+pub(crate) async fn create_bucket(
+    cx: Context,
+    req: S3Request<dto::CreateBucketInput>,
+) -> S3Result<dto::CreateBucketOutput> {
+    let name = req.input.bucket;
+    let bucket = cx.bucket(&name)?;
+    let configuration = req.input.create_bucket_configuration;
+    let location = configuration.and_then(|configuration| configuration.location_constraint);
+    match create(&cx, &bucket, xattrs_for_location(location)?).await {
+        Ok(()) => {}
+        // rclone creates the bucket before an upload, also with a key that is limited to a part.
+        Err(error) if matches!(error.code, Code::Exists | Code::Denied) => {
+            if let Err(unusable) = cx.require_bucket(&bucket).await {
+                return Err(match (error.code, unusable.code()) {
+                    (_, S3ErrorCode::ServiceUnavailable | S3ErrorCode::SlowDown) => unusable,
+                    (Code::Denied, _) => by_code(&error),
+                    _ => s3_error!(
+                        BucketAlreadyExists,
+                        "{bucket}: another user or a file has this name; choose another"
+                    ),
+                });
+            }
+        }
+        Err(error) => return Err(by_code(&error)),
+    }
+    let location = Some(format!("/{name}"));
+    Ok(dto::CreateBucketOutput { location })
+}
+
+async fn create(cx: &Context, bucket: &DfsPath, xattrs: Xattrs) -> dfs_client::Result<()> {
+    match cx.client.create_bucket(bucket, xattrs.clone()).await {
+        Err(error) if matches!(error.reason, Some(Reason::NoSuchAncestor { .. })) => {
+            let node = cx.shared.gateway.node_client();
+            node.create_bucket_dir(&cx.shared.directory).await?;
+            cx.client.create_bucket(bucket, xattrs).await
+        }
+        result => result,
+    }
+}
+
+pub(crate) async fn head_bucket(
+    cx: Context,
+    req: S3Request<dto::HeadBucketInput>,
+) -> S3Result<dto::HeadBucketOutput> {
+    cx.require_bucket(&cx.bucket(&req.input.bucket)?).await?;
+    Ok(dto::HeadBucketOutput::default())
+}
+
+pub(crate) async fn delete_bucket(
+    cx: Context,
+    req: S3Request<dto::DeleteBucketInput>,
+) -> S3Result<dto::DeleteBucketOutput> {
+    let bucket = cx.bucket(&req.input.bucket)?;
+    let deleted = cx.client.delete_bucket(&bucket).await;
+    deleted.map_err(|error| to_s3(error, &bucket))?;
+    Ok(dto::DeleteBucketOutput::default())
+}

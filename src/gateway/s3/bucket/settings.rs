@@ -1,0 +1,127 @@
+//! The settings of a bucket that clients ask for. Only its tags can be changed.
+
+use dfs_client::types::{Precondition, Xattrs};
+use s3s::{S3Request, S3Result, dto, s3_error};
+
+use crate::context::{Context, LEVEL};
+use crate::error::to_s3;
+use crate::{acl, tags};
+
+/// The attribute that holds the location which a bucket was created with.
+const LOCATION_XATTR: &str = "user.s3.location";
+
+/// The most bytes of a location: a region is one label of a host name.
+const LOCATION_BYTES_MAX: usize = 63;
+
+/// Returns the attributes of a new bucket.
+pub(super) fn xattrs_for_location(
+    location: Option<dto::BucketLocationConstraint>,
+) -> S3Result<Xattrs> {
+    let name = location.as_ref().map_or("", |location| location.as_str());
+    match name {
+        "" => Ok(Xattrs::default()),
+        _ if is_location(name) => {
+            let value = name.to_owned().into();
+            Ok(Xattrs([(LOCATION_XATTR.to_owned(), value)].into()))
+        }
+        _ => Err(s3_error!(
+            InvalidLocationConstraint,
+            "{name:?} is no region; use lower-case letters, digits and `-`"
+        )),
+    }
+}
+
+/// Clients sign with the location as their region, so it must be one that s3s accepts.
+fn is_location(name: &str) -> bool {
+    let is_valid = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '-';
+    name.len() <= LOCATION_BYTES_MAX && name.chars().all(is_valid)
+}
+
+/// Clients take no location for `us-east-1`. Any region may sign a request.
+pub(crate) async fn get_bucket_location(
+    cx: Context,
+    req: S3Request<dto::GetBucketLocationInput>,
+) -> S3Result<dto::GetBucketLocationOutput> {
+    let bucket = cx.bucket(&req.input.bucket)?;
+    let xattrs = match cx.usable_bucket(&bucket).await? {
+        Some(dir) if dir.attrs.xattrs.is_some() => cx.client.xattrs(&bucket, LEVEL).await,
+        _ => Ok(Xattrs::default()),
+    };
+    let xattrs = xattrs.map_err(|error| to_s3(error, &bucket))?;
+    let name = xattrs.0.get(LOCATION_XATTR);
+    let name = name.and_then(|name| str::from_utf8(name).ok());
+    let name = name.filter(|name| is_location(name));
+    Ok(dto::GetBucketLocationOutput {
+        location_constraint: name.map(|name| name.to_owned().into()),
+    })
+}
+
+/// Answers that versioning was never enabled: old versions expire, and there are no delete markers.
+pub(crate) async fn get_bucket_versioning(
+    cx: Context,
+    req: S3Request<dto::GetBucketVersioningInput>,
+) -> S3Result<dto::GetBucketVersioningOutput> {
+    cx.require_bucket(&cx.bucket(&req.input.bucket)?).await?;
+    Ok(dto::GetBucketVersioningOutput::default())
+}
+
+pub(crate) async fn get_bucket_acl(
+    cx: Context,
+    req: S3Request<dto::GetBucketAclInput>,
+) -> S3Result<dto::GetBucketAclOutput> {
+    let dir = cx.bucket_dir(&cx.bucket(&req.input.bucket)?).await?;
+    let owner = cx.owner(dir.attrs.uid);
+    Ok(dto::GetBucketAclOutput {
+        grants: Some(acl::grants(&owner)),
+        owner: Some(owner),
+    })
+}
+
+pub(crate) async fn put_bucket_acl(
+    cx: Context,
+    req: S3Request<dto::PutBucketAclInput>,
+) -> S3Result<dto::PutBucketAclOutput> {
+    let input = req.input;
+    let canned = input.acl.as_ref().map(dto::BucketCannedACL::as_str);
+    let policy = input.access_control_policy.as_ref();
+    acl::require_private(&cx, &cx.bucket(&input.bucket)?, canned, policy).await?;
+    Ok(dto::PutBucketAclOutput::default())
+}
+
+pub(crate) async fn get_bucket_tagging(
+    cx: Context,
+    req: S3Request<dto::GetBucketTaggingInput>,
+) -> S3Result<dto::GetBucketTaggingOutput> {
+    let bucket = cx.bucket(&req.input.bucket)?;
+    cx.bucket_dir(&bucket).await?;
+    let xattrs = cx.client.xattrs(&bucket, LEVEL).await;
+    let tag_set = tags::of(&xattrs.map_err(|error| to_s3(error, &bucket))?);
+    match tag_set.is_empty() {
+        true => Err(s3_error!(NoSuchTagSet, "{bucket}: the bucket has no tags")),
+        false => Ok(dto::GetBucketTaggingOutput { tag_set }),
+    }
+}
+
+pub(crate) async fn put_bucket_tagging(
+    cx: Context,
+    req: S3Request<dto::PutBucketTaggingInput>,
+) -> S3Result<dto::PutBucketTaggingOutput> {
+    set_tags(&cx, &req.input.bucket, req.input.tagging.tag_set).await?;
+    Ok(dto::PutBucketTaggingOutput::default())
+}
+
+pub(crate) async fn delete_bucket_tagging(
+    cx: Context,
+    req: S3Request<dto::DeleteBucketTaggingInput>,
+) -> S3Result<dto::DeleteBucketTaggingOutput> {
+    set_tags(&cx, &req.input.bucket, Vec::new()).await?;
+    Ok(dto::DeleteBucketTaggingOutput::default())
+}
+
+async fn set_tags(cx: &Context, name: &str, set: dto::TagSet) -> S3Result<()> {
+    let value = tags::from_set(set, tags::BUCKET_TAGS_MAX)?;
+    let bucket = cx.bucket(name)?;
+    let same = Precondition::Is(cx.bucket_dir(&bucket).await?.attrs.id);
+    let stored = cx.set_tags(&bucket, same, value).await;
+    stored.map_err(|error| to_s3(error, &bucket))
+}

@@ -1,0 +1,185 @@
+//! What every operation is given: a client that acts for the request's access key, and the directory
+//! that holds the buckets.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use dfs_client::types::{self, DfsPath, Kind, Name, Precondition, ReadLevel, Uid};
+use dfs_client::{AttrChanges, Client, DirInfo, EntryInfo, Object, Op, OpIds, Reason, XattrChange};
+use dfs_gateway_server::{Gateway, Key as AccessKey};
+use s3s::{S3Result, dto, s3_error};
+
+use crate::error::{no_such_bucket, not_implemented, to_s3};
+use crate::key::Key;
+use crate::{etag, tags};
+
+/// S3 promises that a read sees every write that was acknowledged before it.
+pub(crate) const LEVEL: ReadLevel = ReadLevel::Linearizable;
+
+/// What all requests share.
+pub(crate) struct Shared {
+    pub(crate) gateway: Gateway,
+    /// The directory that holds the buckets.
+    pub(crate) directory: DfsPath,
+}
+
+/// An authenticated request.
+#[derive(Clone)]
+pub(crate) struct Context {
+    /// Acts for `access_key`.
+    pub(crate) client: Client,
+    pub(crate) access_key: Arc<AccessKey>,
+    pub(crate) shared: Arc<Shared>,
+}
+
+impl Context {
+    /// Returns the directory of a bucket.
+    pub(crate) fn bucket(&self, name: &str) -> S3Result<DfsPath> {
+        let path = Name::parse(name).and_then(|name| self.shared.directory.join(&name));
+        path.map_err(|error| s3_error!(InvalidBucketName, "{error}"))
+    }
+
+    /// Validates a key.
+    pub(crate) fn key(&self, bucket: &str, key: &str) -> S3Result<Key> {
+        Key::parse(self.bucket(bucket)?, key)
+    }
+
+    /// Returns the key and the version that `x-amz-copy-source` names.
+    pub(crate) fn source(&self, source: &dto::CopySource) -> S3Result<(Key, Option<types::ETag>)> {
+        let dto::CopySource::Bucket {
+            bucket,
+            key,
+            version_id,
+        } = source
+        else {
+            return Err(not_implemented("access points"));
+        };
+        let version = etag::parse_version_id(version_id.as_deref())?;
+        Ok((self.key(bucket, key)?, version))
+    }
+
+    /// Returns this node's time.
+    pub(crate) fn now(&self) -> types::Timestamp {
+        self.shared.gateway.env().clock.wall().into()
+    }
+
+    /// Describes a user. Only the caller's own name is known without another request.
+    pub(crate) fn owner(&self, uid: Uid) -> dto::Owner {
+        let caller = self.access_key.caller();
+        let id = uid.0.to_string();
+        let name = if uid == caller.uid { &caller.user } else { &id };
+        dto::Owner {
+            display_name: Some(name.clone()),
+            id: Some(id),
+        }
+    }
+
+    /// Opens the current or a given version of the object at a key that is no marker.
+    pub(crate) async fn open(&self, key: &Key, version: Option<types::ETag>) -> S3Result<Object> {
+        let number = version.map(|etag| etag.version);
+        let opened = self.client.open_object(&key.path, number, LEVEL).await;
+        let object = opened.map_err(|error| key.read_error(error))?;
+        if object.file().kind() != Kind::File {
+            return Err(key.not_found());
+        }
+        match version {
+            // An earlier file of this name had a version with the same number.
+            Some(wanted) if wanted != object.file().etag() => Err(s3_error!(
+                NoSuchVersion,
+                "the object has no version {wanted}; ListObjectVersions shows those that are kept"
+            )),
+            _ => Ok(object),
+        }
+    }
+
+    /// Returns when a key that ends in `/` was created, if it exists.
+    pub(crate) async fn marker(&self, key: &Key) -> S3Result<Option<dto::Timestamp>> {
+        let attrs = self.marker_attrs(key).await?;
+        Ok(attrs.map(|attrs| etag::time(attrs.created)))
+    }
+
+    /// Returns the attributes of a key that ends in `/`, if it exists.
+    pub(crate) async fn marker_attrs(&self, key: &Key) -> S3Result<Option<types::Attrs>> {
+        let text = format!("{}/", key.relative_path());
+        let found = self.client.stat_marker(&key.bucket, &text).await;
+        found.map_err(|error| key.error(error))
+    }
+
+    /// Replaces the tags of a bucket or object. `value` is their attribute; empty: there are none.
+    pub(crate) async fn set_tags(
+        &self,
+        path: &DfsPath,
+        precondition: Precondition,
+        value: Bytes,
+    ) -> dfs_client::Result<()> {
+        let name = tags::XATTR.to_owned();
+        let change = match value.is_empty() {
+            true => XattrChange::Remove(name),
+            false => XattrChange::Set { name, value },
+        };
+        let op = Op::SetAttrs {
+            path: path.clone(),
+            precondition,
+            attrs: AttrChanges {
+                xattrs: Some(Box::new(change)),
+                ..AttrChanges::default()
+            },
+        };
+        match self.client.change(op, &OpIds::Automatic).await {
+            Err(error) if error.is(Reason::NoSuchXattr) => Ok(()),
+            result => result.map(drop),
+        }
+    }
+
+    /// Fails unless the bucket exists and the caller may use it.
+    pub(crate) async fn require_bucket(&self, bucket: &DfsPath) -> S3Result<()> {
+        self.usable_bucket(bucket).await.map(drop)
+    }
+
+    /// Like [`Context::stat_bucket`], but fails if the caller may not read the bucket.
+    pub(crate) async fn usable_bucket(&self, bucket: &DfsPath) -> S3Result<Option<DirInfo>> {
+        match self.stat_bucket(bucket).await? {
+            Some(dir) if !dir.is_readable() => Err(s3_error!(
+                AccessDenied,
+                "{bucket}: you may not read this bucket; ask its owner"
+            )),
+            dir => Ok(dir),
+        }
+    }
+
+    /// Returns the directory of a bucket. `None`: it exists, but the access key is limited to a path
+    /// below it.
+    pub(crate) async fn stat_bucket(&self, bucket: &DfsPath) -> S3Result<Option<DirInfo>> {
+        let scope = &self.access_key.scope().prefix;
+        if scope == bucket || !scope.is_at_or_below(bucket) {
+            return match self.client.stat(bucket, LEVEL).await {
+                Ok(EntryInfo::Dir(dir)) => Ok(Some(dir)),
+                Ok(_) => Err(no_such_bucket(bucket)),
+                Err(error) => Err(to_s3(error, bucket)),
+            };
+        }
+        let Err(error) = self.client.stat(scope, LEVEL).await else {
+            return Ok(None);
+        };
+        match error.reason {
+            Some(Reason::NoSuchEntry) => Ok(None),
+            Some(Reason::NoSuchAncestor { depth } | Reason::AncestorNotDir { depth, .. })
+                if usize::from(depth) > bucket.depth() =>
+            {
+                Ok(None)
+            }
+            _ => Err(to_s3(error, bucket)),
+        }
+    }
+
+    /// Like [`Context::stat_bucket`], for a caller that needs the attributes.
+    pub(crate) async fn bucket_dir(&self, bucket: &DfsPath) -> S3Result<DirInfo> {
+        match self.stat_bucket(bucket).await? {
+            Some(dir) if dir.is_readable() => Ok(dir),
+            _ => Err(s3_error!(
+                AccessDenied,
+                "{bucket}: this access key may not read the whole bucket; use another key"
+            )),
+        }
+    }
+}

@@ -1,0 +1,200 @@
+//! Pure: translates the errors of the cluster into those of S3.
+
+use dfs_client::types::DfsPath;
+use dfs_client::{Code, Error, Reason};
+use http::header::{CONTENT_TYPE, RETRY_AFTER};
+use http::{HeaderMap, HeaderName, HeaderValue, StatusCode};
+use s3s::{S3Error, S3ErrorCode};
+
+/// Seconds after which a client should repeat a request that got 503. An election takes less.
+const RETRY_AFTER_SECONDS: HeaderValue = HeaderValue::from_static("1");
+
+/// Translates the error of a request on `bucket` or on a key in it.
+pub(crate) fn to_s3(error: Error, bucket: &DfsPath) -> S3Error {
+    use Reason as R;
+    use S3ErrorCode as S;
+    let Some(reason) = error.reason else {
+        return by_code(&error);
+    };
+    let is_bucket = error.path.as_deref() == Some(bucket.as_str());
+    let (code, text) = match reason {
+        R::NoSuchAncestor { depth } | R::AncestorNotDir { depth, .. }
+            if usize::from(depth) <= bucket.depth() =>
+        {
+            return no_such_bucket(bucket);
+        }
+        R::NoSuchEntry | R::NotDir { .. } if is_bucket => return no_such_bucket(bucket),
+        R::NoSuchEntry | R::NoSuchAncestor { .. } | R::ExpectedFileGone => {
+            (S::NoSuchKey, "no such key")
+        }
+        R::NoSuchVersion { .. } => (S::NoSuchVersion, "no such version (older ones expire)"),
+        R::NoSuchMultipartUpload => (S::NoSuchUpload, error.message.as_str()),
+        R::InvalidPart { .. } => (S::InvalidPart, error.message.as_str()),
+        // Not 409: clients do not retry it, and some take it for "the key exists".
+        R::FileExists { .. } | R::NameTaken => (
+            S::PreconditionFailed,
+            "the key exists, so `If-None-Match` does not hold",
+        ),
+        R::VersionMismatch { .. } | R::Replaced { .. } => (
+            S::PreconditionFailed,
+            "the object does not meet the condition on its ETag; read it again",
+        ),
+        R::PreconditionRequired => (
+            S::AccessDenied,
+            "the directory's policy forbids unconditional overwrites; send `If-Match`",
+        ),
+        R::AncestorNotDir { .. } | R::NotDir { .. } | R::NotRegularFile { .. } => {
+            let text = format!("{}; {A_BESIDE_A_B}", error.message);
+            return custom("KeyConflict", StatusCode::CONFLICT, at(&error, &text));
+        }
+        R::IsDir | R::DirExists => {
+            let text = format!("it is a directory; {A_BESIDE_A_B}");
+            return custom("KeyConflict", StatusCode::CONFLICT, at(&error, &text));
+        }
+        R::NotEmpty { .. } => (
+            S::BucketNotEmpty,
+            "the bucket is not empty; delete its objects first",
+        ),
+        R::XattrsTooLarge { .. } => (S::MetadataTooLarge, error.message.as_str()),
+        R::FileTooLarge => (S::EntityTooLarge, error.message.as_str()),
+        R::PathTooLong | R::TooDeep => (S::KeyTooLongError, error.message.as_str()),
+        R::RateLimited => return retry_later(S::SlowDown, error.to_string()),
+        R::ObjectsUnsupported => return retry_later(S::ServiceUnavailable, error.to_string()),
+        // The request met a concurrent change, and succeeds or fails for good if it is repeated.
+        R::DirRemoved | R::NoSuchUpload | R::VersionExpired | R::OpenFileLost => {
+            return retry_later(S::ServiceUnavailable, at(&error, &error.message));
+        }
+        _ => return by_code(&error),
+    };
+    S3Error::with_message(code, at(&error, text))
+}
+
+const A_BESIDE_A_B: &str = "the keys `a` and `a/b` cannot both exist, so delete one of them";
+
+/// Translates an error for which S3 has no exact name.
+pub(crate) fn by_code(error: &Error) -> S3Error {
+    use S3ErrorCode as S;
+    let text = error.to_string();
+    let code = match error.code {
+        Code::Usage => S::InvalidArgument,
+        Code::NotFound => S::NoSuchKey,
+        Code::Denied => S::AccessDenied,
+        Code::Conflict | Code::Exists | Code::NotEmpty => S::OperationAborted,
+        Code::Locked => return custom("Locked", StatusCode::LOCKED, at(error, &error.message)),
+        Code::NoSpace => {
+            return custom(
+                "InsufficientStorage",
+                StatusCode::INSUFFICIENT_STORAGE,
+                text,
+            );
+        }
+        Code::Unavailable | Code::Busy | Code::Redirect | Code::NotStored | Code::Interrupted => {
+            return retry_later(S::ServiceUnavailable, text);
+        }
+        Code::Failed | Code::Corrupt | Code::Partial | Code::HistoryGone => {
+            tracing::warn!(%error, "an S3 request failed");
+            S::InternalError
+        }
+    };
+    S3Error::with_message(code, printable(&text))
+}
+
+/// Returns the error for a bucket that does not exist.
+pub(crate) fn no_such_bucket(bucket: &DfsPath) -> S3Error {
+    let text = format!("{bucket}: no such bucket; create it first");
+    S3Error::with_message(S3ErrorCode::NoSuchBucket, text)
+}
+
+/// Returns the 501 for a feature, such as "server-side encryption".
+pub(crate) fn not_implemented(what: impl std::fmt::Display) -> S3Error {
+    let text = format!("dfs does not implement {what}; nothing was changed");
+    S3Error::with_message(S3ErrorCode::NotImplemented, printable(&text))
+}
+
+/// Returns an error whose name s3s does not know.
+pub(crate) fn custom(name: &'static str, status: StatusCode, text: impl AsRef<str>) -> S3Error {
+    let code = S3ErrorCode::Custom(name.into());
+    let mut error = S3Error::with_message(code, printable(text.as_ref()));
+    error.set_status_code(status);
+    error
+}
+
+/// Adds a header to the response of an error.
+pub(crate) fn with_header(mut error: S3Error, name: HeaderName, value: HeaderValue) -> S3Error {
+    // These headers replace all that s3s would send.
+    let xml =
+        || HeaderMap::from_iter([(CONTENT_TYPE, HeaderValue::from_static("application/xml"))]);
+    let mut headers = error.headers().cloned().unwrap_or_else(xml);
+    headers.insert(name, value);
+    error.set_headers(headers);
+    error
+}
+
+fn retry_later(code: S3ErrorCode, text: String) -> S3Error {
+    let error = S3Error::with_message(code, printable(&text));
+    with_header(error, RETRY_AFTER, RETRY_AFTER_SECONDS)
+}
+
+/// Words an error with `text` in place of its message and of its hint, which names flags of `dfs`.
+fn at(error: &Error, text: &str) -> String {
+    match &error.path {
+        Some(path) => printable(&format!("{path}: {text}")),
+        None => printable(text),
+    }
+}
+
+/// Replaces the characters that a key may contain but XML may not.
+pub(crate) fn printable(text: &str) -> String {
+    let is_illegal = |c: char| c.is_control() || matches!(c, '\u{fffe}' | '\u{ffff}');
+    text.replace(is_illegal, "\u{fffd}")
+}
+
+#[cfg(test)]
+mod tests {
+    use dfs_client::types::{ETag, GroupId, Kind};
+
+    use super::*;
+
+    fn translate(reason: Reason, path: &str) -> S3Error {
+        let error = Error::new(reason.code(), "text").because(reason).at(path);
+        to_s3(error, &DfsPath::parse("/s3/b").unwrap())
+    }
+
+    fn name(reason: Reason, path: &str) -> (u16, String) {
+        let error = translate(reason, path);
+        let status = error.status_code().unwrap().as_u16();
+        (status, error.code().as_str().to_owned())
+    }
+
+    #[test]
+    fn the_depth_of_a_missing_ancestor_tells_a_bucket_from_a_key() {
+        let missing = |depth| name(Reason::NoSuchAncestor { depth }, "/s3/b/d/k").1;
+        assert_eq!(missing(1), "NoSuchBucket");
+        assert_eq!(missing(2), "NoSuchBucket");
+        assert_eq!(missing(3), "NoSuchKey");
+        assert_eq!(name(Reason::NoSuchEntry, "/s3/b").1, "NoSuchBucket");
+        assert_eq!(name(Reason::NoSuchEntry, "/s3/b/k").1, "NoSuchKey");
+    }
+
+    #[test]
+    fn a_failed_condition_is_412_and_a_file_in_the_way_is_409() {
+        let (current, kind) = (ETag::default(), Kind::File);
+        assert_eq!(name(Reason::FileExists { current }, "/s3/b/k").0, 412);
+        assert_eq!(name(Reason::VersionMismatch { current }, "/s3/b/k").0, 412);
+        let below_file = Reason::AncestorNotDir { depth: 3, kind };
+        assert_eq!(name(below_file, "/s3/b/a/b").0, 409);
+    }
+
+    #[test]
+    fn a_lost_quorum_is_503_with_retry_after() {
+        let error = translate(Reason::NoQuorum { group: GroupId(1) }, "/s3/b/k");
+        assert_eq!(error.status_code(), Some(StatusCode::SERVICE_UNAVAILABLE));
+        assert_eq!(error.headers().unwrap()[RETRY_AFTER], "1");
+    }
+
+    #[test]
+    fn a_message_has_no_character_that_xml_forbids() {
+        let error = translate(Reason::NoSuchEntry, "/s3/b/\u{1}");
+        assert_eq!(error.message(), Some("/s3/b/\u{fffd}: no such key"));
+    }
+}

@@ -1,0 +1,49 @@
+//! Pure: the headers that ask for features which dfs does not have. To ignore one would break a
+//! promise, such as that an object is encrypted or locked.
+
+use s3s::S3Result;
+
+use crate::checksum::Algorithm;
+use crate::error::not_implemented;
+
+/// Fails with 501 if a header asks for a missing feature. `name` is in lower case.
+pub(super) fn check(name: &str, value: &[u8]) -> S3Result<()> {
+    match missing_feature(name, value) {
+        None => Ok(()),
+        Some(feature) => Err(not_implemented(format_args!("{feature} ({name})"))),
+    }
+}
+
+fn missing_feature(name: &str, value: &[u8]) -> Option<&'static str> {
+    const ACLS: &str = "ACLs, but only permission bits";
+    let unless = |allowed: &[&str], feature| {
+        let is_value = |allowed: &&str| allowed.as_bytes().eq_ignore_ascii_case(value);
+        (!value.is_empty() && !allowed.iter().any(is_value)).then_some(feature)
+    };
+    if name == "content-range" {
+        return Some("writes of a range");
+    }
+    match name.strip_prefix("x-amz-")? {
+        "acl" => unless(&["private", "bucket-owner-full-control"], ACLS),
+        "object-ownership" => unless(&["BucketOwnerEnforced"], ACLS),
+        "storage-class" => unless(&["STANDARD"], "storage classes"),
+        "bucket-object-lock-enabled" => unless(&["false"], "object lock"),
+        "website-redirect-location" => Some("websites"),
+        "write-offset-bytes" => Some("appends through S3"),
+        "mfa" => Some("multi-factor authentication"),
+        "source-expected-bucket-owner" => Some("a condition on the owner of a source"),
+        "checksum-mode" | "checksum-type" | "checksum-algorithm" => None,
+        rest if rest.starts_with("checksum-") && Algorithm::of_header(name).is_none() => {
+            Some("this checksum algorithm")
+        }
+        rest if rest.starts_with("grant-") => Some(ACLS),
+        rest if rest.starts_with("object-lock-") => Some("object lock"),
+        rest if rest
+            .trim_start_matches("copy-source-")
+            .starts_with("server-side-encryption") =>
+        {
+            Some("server-side encryption")
+        }
+        _ => None,
+    }
+}

@@ -1,0 +1,126 @@
+//! The calls that s3s makes while it prepares a request.
+
+use std::sync::Arc;
+
+use async_trait::async_trait;
+use dfs_client::Code;
+use dfs_gateway_server::Key as AccessKey;
+use s3s::access::{S3Access, S3AccessContext};
+use s3s::auth::{S3Auth, SecretKey};
+use s3s::host::{S3Host, VirtualHost};
+use s3s::{S3Result, s3_error};
+
+use super::exchange::Exchange;
+use super::operations;
+use crate::context::{Context, Shared};
+use crate::error::by_code;
+
+/// Supplies the secret of an access key, and gives each admitted request its [`Context`]. The node
+/// that serves a path checks the permissions.
+#[derive(Clone)]
+pub(crate) struct Access(pub(crate) Arc<Shared>);
+
+impl Access {
+    async fn key(&self, id: &str) -> S3Result<Arc<AccessKey>> {
+        let key = self.0.gateway.key(id).await;
+        key.map_err(|error| match error.code {
+            Code::Denied | Code::NotFound | Code::Usage => s3_error!(
+                InvalidAccessKeyId,
+                "the access key is unknown, expired or removed; `dfs key create` makes one"
+            ),
+            _ => by_code(&error),
+        })
+    }
+}
+
+#[async_trait]
+impl S3Auth for Access {
+    async fn get_secret_key(&self, id: &str) -> S3Result<SecretKey> {
+        Ok(self.key(id).await?.secret().into())
+    }
+}
+
+#[async_trait]
+impl S3Access for Access {
+    async fn check(&self, request: &mut S3AccessContext<'_>) -> S3Result<()> {
+        let exchange = request.extensions_mut().get::<Arc<Exchange>>().cloned();
+        let (Some(credentials), Some(exchange)) = (request.credentials(), exchange) else {
+            return Err(s3_error!(
+                AccessDenied,
+                "the request is not signed; `dfs key create` makes an access key"
+            ));
+        };
+        exchange.authenticated();
+        let operation = request.s3_op().name();
+        operations::check(
+            operation,
+            request.method(),
+            request.uri(),
+            request.headers(),
+        )?;
+        let access_key = self.key(&credentials.access_key).await?;
+        let cx = Context {
+            client: access_key.client().clone(),
+            access_key,
+            shared: self.0.clone(),
+        };
+        if let Some(expected) = request.headers().get("x-amz-expected-bucket-owner")
+            && let Some(bucket) = request.s3_path().get_bucket_name()
+        {
+            let owner = cx.bucket_dir(&cx.bucket(bucket)?).await?.attrs.uid.0;
+            if *expected != owner.to_string() {
+                return Err(s3_error!(
+                    AccessDenied,
+                    "the bucket belongs to uid {owner}, not to the expected owner"
+                ));
+            }
+        }
+        exchange.admitted();
+        request.extensions_mut().insert(cx);
+        Ok(())
+    }
+}
+
+/// The domains below which a host name is a bucket. Any other host name is the node's own, and the
+/// bucket is then in the path.
+pub(crate) struct Domains(Vec<String>);
+
+impl Domains {
+    pub(crate) fn new(domains: &[String]) -> Domains {
+        Domains(domains.iter().map(|name| name.to_lowercase()).collect())
+    }
+
+    fn bucket_in(&self, host: &str) -> Option<String> {
+        let name = host.split(':').next()?.to_lowercase();
+        if self.0.contains(&name) {
+            return None;
+        }
+        let before = |domain: &String| name.strip_suffix(domain.as_str())?.strip_suffix('.');
+        let buckets = self.0.iter().filter_map(before);
+        buckets.min_by_key(|bucket| bucket.len()).map(str::to_owned)
+    }
+}
+
+impl S3Host for Domains {
+    fn parse_host_header<'a>(&'a self, host: &'a str) -> S3Result<VirtualHost<'a>> {
+        Ok(match self.bucket_in(host) {
+            Some(bucket) => VirtualHost::new(host).with_bucket(bucket),
+            None => VirtualHost::new(host),
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_name_below_a_domain_is_a_bucket() {
+        let domains = Domains::new(&["example".into(), "S3.example".into()]);
+        let bucket = |host| domains.bucket_in(host);
+        assert_eq!(bucket("a.b.s3.example:9000").as_deref(), Some("a.b"));
+        assert_eq!(bucket("s3.example:9000"), None);
+        assert_eq!(bucket("node1:9000"), None);
+        assert_eq!(bucket("myexample"), None);
+    }
+}

@@ -1,0 +1,24 @@
+//! Decides which requests reach an operation. s3s alone is too lenient: it ignores query names and
+//! headers that it does not know, so an unknown operation on a key would run as PutObject or
+//! DeleteObject.
+//!
+//! - `exchange`: the request's id, and what went wrong with its body.
+//! - `received`, `chunks`: the body as it arrives, before s3s reads it.
+//! - `query`, `signature`: the query string, and what a signature must cover.
+//! - `operations`, `headers`: what is implemented.
+//! - `hooks`: the calls that s3s makes for the secret, the bucket in the host name, and access.
+
+mod chunks;
+mod exchange;
+mod headers;
+mod hooks;
+mod operations;
+mod query;
+mod received;
+mod signature;
+
+pub(crate) use exchange::Exchange;
+pub(crate) use hooks::{Access, Domains};
+pub(crate) use operations::is_rename;
+pub(crate) use received::admit;
+pub(crate) use signature::claimed_key;

@@ -1,0 +1,158 @@
+//! Pure: the operations that are implemented, each with the query names that it understands.
+
+use http::{HeaderMap, Method, Uri};
+use s3s::S3Result;
+
+use super::headers;
+use super::query::Query;
+use crate::conditions;
+use crate::error::not_implemented;
+
+/// Selects RenameObject, which s3s takes for PutObject.
+const RENAME: &str = "renameObject";
+
+/// The query names of every operation: the SDKs' name for it, and those of presigned URLs.
+const COMMON: &str = "x-id AWSAccessKeyId Expires Signature X-Amz-Algorithm X-Amz-Credential \
+    X-Amz-Date X-Amz-Expires X-Amz-Signature X-Amz-SignedHeaders";
+
+/// Returns the query names of an operation, separated by spaces. `None`: it is not implemented.
+fn query_names(operation: &str) -> Option<&'static str> {
+    Some(match operation {
+        "ListBuckets" => "bucket-region continuation-token max-buckets prefix",
+        "CreateBucket" | "HeadBucket" | "DeleteBucket" | "PutObject" | "CopyObject" => "",
+        "GetBucketLocation" => "location",
+        "GetBucketVersioning" => "versioning",
+        "GetBucketAcl" | "PutBucketAcl" => "acl",
+        "GetBucketTagging" | "PutBucketTagging" | "DeleteBucketTagging" => "tagging",
+        "ListObjects" => "delimiter encoding-type marker max-keys prefix",
+        "ListObjectsV2" => {
+            "list-type continuation-token delimiter encoding-type fetch-owner max-keys prefix \
+             start-after"
+        }
+        "ListObjectVersions" => {
+            "versions delimiter encoding-type key-marker max-keys prefix version-id-marker"
+        }
+        "GetObject" | "HeadObject" => {
+            "partNumber versionId response-cache-control response-content-disposition \
+             response-content-encoding response-content-language response-content-type \
+             response-expires"
+        }
+        "GetObjectAttributes" => "attributes versionId",
+        "GetObjectAcl" | "PutObjectAcl" => "acl versionId",
+        "GetObjectTagging" | "PutObjectTagging" | "DeleteObjectTagging" => "tagging versionId",
+        "RenameObject" => RENAME,
+        "DeleteObject" => "versionId",
+        "DeleteObjects" => "delete",
+        "CreateMultipartUpload" => "uploads",
+        "UploadPart" | "UploadPartCopy" => "uploadId partNumber",
+        "CompleteMultipartUpload" | "AbortMultipartUpload" => "uploadId",
+        "ListParts" => "uploadId encoding-type max-parts part-number-marker",
+        "ListMultipartUploads" => {
+            "uploads delimiter encoding-type key-marker max-uploads prefix upload-id-marker"
+        }
+        _ => return None,
+    })
+}
+
+/// Returns whether a request that s3s takes for PutObject is RenameObject.
+pub(crate) fn is_rename(uri: &Uri) -> bool {
+    Query::of(uri).has(RENAME)
+}
+
+/// Fails with 501 unless the operation that s3s has chosen implements all that the request asks for.
+pub(super) fn check(
+    operation: &str,
+    method: &Method,
+    uri: &Uri,
+    headers: &HeaderMap,
+) -> S3Result<()> {
+    let query = Query::of(uri);
+    let operation = match operation {
+        "PutObject" if query.has(RENAME) => "RenameObject",
+        other => other,
+    };
+    let known = query_names(operation).ok_or_else(|| not_implemented(operation))?;
+    for (name, value) in query.pairs() {
+        let mut known = known.split_whitespace().chain(COMMON.split_whitespace());
+        if !known.any(|known| known == name) && !is_redundant(name, value, headers) {
+            let what = format_args!("the query name {name:?} in this {method} request");
+            return Err(not_implemented(what));
+        }
+    }
+    for (name, value) in headers {
+        headers::check(name.as_str(), value.as_bytes())?;
+    }
+    if operation != "RenameObject" && headers.contains_key("x-amz-rename-source") {
+        return Err(not_implemented("x-amz-rename-source without ?renameObject"));
+    }
+    let takes_conditions = matches!(
+        operation,
+        "PutObject" | "CopyObject" | "RenameObject" | "DeleteObject" | "CompleteMultipartUpload"
+    );
+    let has_conditions =
+        conditions::TARGET.any_in(headers) || headers.contains_key("x-amz-if-match-initiated-time");
+    if has_conditions && !takes_conditions && !method.is_safe() {
+        return Err(not_implemented(format_args!("conditions on {operation}")));
+    }
+    Ok(())
+}
+
+/// Returns whether a query name is a header that an SDK has moved into a presigned URL, and that
+/// changes nothing.
+fn is_redundant(name: &str, value: &str, headers: &HeaderMap) -> bool {
+    let name = name.to_ascii_lowercase();
+    match name.as_str() {
+        "x-amz-user-agent" | "x-amz-checksum-mode" | "x-amz-sdk-checksum-algorithm" => true,
+        "x-amz-content-sha256" => value == "UNSIGNED-PAYLOAD",
+        // The SDK for JavaScript adds the checksum of the empty body that it has at that time.
+        "x-amz-checksum-crc32" if value == "AAAAAA==" => true,
+        "x-amz-acl" | "x-amz-storage-class" => headers::check(&name, value.as_bytes()).is_ok(),
+        // With signature version 2, boto3 copies the signed headers, which must be sent too.
+        _ if name.starts_with("x-amz-") || name.starts_with("content-") => {
+            headers.get(&name).is_some_and(|sent| sent == value)
+        }
+        _ => false,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn passes(operation: &str, uri: &str, pairs: &[(&'static str, &str)]) -> bool {
+        let mut headers = HeaderMap::new();
+        for (name, value) in pairs {
+            headers.append(*name, value.parse().unwrap());
+        }
+        check(operation, &Method::PUT, &uri.parse().unwrap(), &headers).is_ok()
+    }
+
+    #[test]
+    fn a_query_name_must_belong_to_the_operation_that_would_run() {
+        assert!(passes("PutObject", "/b/k?x-id=PutObject", &[]));
+        assert!(passes("PutObject", "/b/k?renameObject", &[]));
+        assert!(!passes("PutObject", "/b/k?annotation", &[]));
+        assert!(!passes("PutObject", "/b/k?uploadId=1", &[]));
+        assert!(!passes("CopyObject", "/b/k?renameObject", &[]));
+        assert!(!passes("DeleteObject", "/b/k?acl", &[]));
+        assert!(!passes("DeleteBucket", "/b?metadataConfiguration", &[]));
+        assert!(!passes("DeleteBucketPolicy", "/b?policy", &[]));
+    }
+
+    #[test]
+    fn metadata_in_a_url_is_not_dropped() {
+        let uri = "/b/k?x-amz-meta-a=1";
+        assert!(!passes("PutObject", uri, &[]));
+        assert!(passes("PutObject", uri, &[("x-amz-meta-a", "1")]));
+    }
+
+    #[test]
+    fn a_change_that_cannot_check_a_condition_rejects_it() {
+        assert!(passes("PutObject", "/b/k", &[("if-match", "e")]));
+        assert!(!passes(
+            "PutObjectTagging",
+            "/b/k?tagging",
+            &[("if-match", "e")]
+        ));
+    }
+}

@@ -1,0 +1,162 @@
+//! The checks that come before s3s, and the body as s3s gets it.
+
+use std::collections::VecDeque;
+use std::io;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll, ready};
+
+use bytes::Bytes;
+use dfs_gateway_server::RequestBody;
+use http::header::{CONTENT_LENGTH, CONTENT_TYPE, TRANSFER_ENCODING};
+use http::{HeaderMap, Method, Request};
+use http_body::{Body, Frame, SizeHint};
+use s3s::{S3Error, S3Result, s3_error};
+
+use super::chunks::Chunks;
+use super::exchange::Exchange;
+use super::query::Query;
+use super::signature;
+use crate::body::{Checks, Payload};
+use crate::error::not_implemented;
+
+/// The most bytes of a body without a length. s3s needs the length before it checks the signature,
+/// so such a body is read first, and should take no more memory than the connection's own buffer.
+const UNSIZED_BYTES_MAX: usize = 64 << 10;
+
+/// Checks what needs no access key, and prepares the request for s3s.
+pub(crate) async fn admit(
+    request: Request<RequestBody>,
+    exchange: &Arc<Exchange>,
+    now_seconds: i64,
+) -> S3Result<s3s::HttpRequest> {
+    let (mut head, body) = request.into_parts();
+    if head.method == Method::OPTIONS {
+        return Err(s3_error!(
+            InvalidRequest,
+            "OPTIONS is only for CORS, and needs an origin that the setting cors_origins allows"
+        ));
+    }
+    if head.method == Method::POST && is_form(&head.headers) {
+        // s3s would hold the whole file in memory.
+        return Err(not_implemented(
+            "uploads from HTML forms (use a presigned PUT)",
+        ));
+    }
+    let query = Query::of(&head.uri);
+    query.require_unique()?;
+    signature::check(&head.headers, &query, now_seconds)?;
+
+    let payload = Payload::of(&head.headers);
+    // s3s parses XML without comparing it with its digests.
+    let is_xml = payload == Payload::Plain && (query.has("delete") || query.has("tagging"));
+    let checks = is_xml.then(|| Checks::new(&head.headers, None).map(Box::new));
+    let mut body = match body.is_end_stream() {
+        true => s3s::Body::empty(),
+        false => s3s::Body::http_body(Received {
+            body,
+            chunks: (payload != Payload::Plain)
+                .then(|| Chunks::new(payload == Payload::SignedChunks)),
+            checks: checks.transpose()?,
+            ready: VecDeque::new(),
+            exchange: exchange.clone(),
+        }),
+    };
+    if payload == Payload::Plain && head.headers.contains_key(TRANSFER_ENCODING) {
+        let whole = body.store_all_limited(UNSIZED_BYTES_MAX).await;
+        let whole = whole.map_err(|_| {
+            exchange.take_failure().unwrap_or_else(|| {
+                s3_error!(
+                    MissingContentLength,
+                    "a body of over {UNSIZED_BYTES_MAX} bytes needs Content-Length"
+                )
+            })
+        })?;
+        head.headers.insert(CONTENT_LENGTH, whole.len().into());
+    }
+    head.extensions.insert(exchange.clone());
+    Ok(Request::from_parts(head, body))
+}
+
+fn is_form(headers: &HeaderMap) -> bool {
+    headers.get_all(CONTENT_TYPE).iter().any(|value| {
+        let lower = value.as_bytes().to_ascii_lowercase();
+        lower.trim_ascii_start().starts_with(b"multipart/")
+    })
+}
+
+/// Passes a body on, and tells the exchange why it failed.
+struct Received {
+    body: RequestBody,
+    chunks: Option<Chunks>,
+    checks: Option<Box<Checks>>,
+    /// What has arrived and is not passed on yet: the pieces of at most one read.
+    ready: VecDeque<Bytes>,
+    exchange: Arc<Exchange>,
+}
+
+impl Received {
+    /// Waits for the next piece; `None` is the end of a sound body.
+    fn poll_piece(&mut self, cx: &mut Context<'_>) -> Poll<S3Result<Option<Bytes>>> {
+        while self.ready.is_empty() {
+            let Some(frame) = ready!(Pin::new(&mut self.body).poll_frame(cx)) else {
+                self.chunks.as_ref().map(Chunks::finish).transpose()?;
+                if let Some(checks) = self.checks.take() {
+                    checks.finish(&HeaderMap::new())?;
+                }
+                return Poll::Ready(Ok(None));
+            };
+            // The trailers of HTTP itself mean nothing to S3.
+            let Ok(bytes) = frame.map_err(cut_off)?.into_data() else {
+                continue;
+            };
+            if let Some(checks) = &mut self.checks {
+                checks.update(&bytes);
+            }
+            match &mut self.chunks {
+                Some(chunks) => chunks.push(bytes, &mut self.ready)?,
+                None => return Poll::Ready(Ok(Some(bytes))),
+            }
+        }
+        Poll::Ready(Ok(self.ready.pop_front()))
+    }
+}
+
+impl Body for Received {
+    type Data = Bytes;
+    type Error = io::Error;
+
+    fn poll_frame(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<io::Result<Frame<Bytes>>>> {
+        let this = self.get_mut();
+        Poll::Ready(match ready!(this.poll_piece(cx)) {
+            Ok(piece) => piece.map(|bytes| Ok(Frame::data(bytes))),
+            Err(error) => {
+                this.exchange.fail(error);
+                Some(Err(io::ErrorKind::InvalidData.into()))
+            }
+        })
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        match self.chunks {
+            Some(_) => SizeHint::default(),
+            None => self.body.size_hint(),
+        }
+    }
+}
+
+fn cut_off(error: io::Error) -> S3Error {
+    match error.kind() {
+        io::ErrorKind::TimedOut => s3_error!(
+            RequestTimeout,
+            "the body arrived too slowly ({error}); nothing was stored"
+        ),
+        _ => s3_error!(
+            IncompleteBody,
+            "the body was cut off ({error}); nothing was stored"
+        ),
+    }
+}

@@ -1,0 +1,111 @@
+//! Leads from each operation of s3s to its function. `guard/operations.rs` must list it too.
+
+use std::sync::Arc;
+
+use async_trait::async_trait;
+use s3s::{S3, S3Request, S3Response, S3Result, dto, s3_error};
+
+use crate::context::Context;
+use crate::guard::{self, Exchange};
+use crate::{bucket, list, multipart, object};
+
+/// All operations.
+pub(crate) struct Handlers;
+
+/// Runs an operation with the context that the guard has attached to its request.
+async fn run<I, T, F: Future<Output = S3Result<T>>>(
+    mut request: S3Request<I>,
+    operation: impl FnOnce(Context, S3Request<I>) -> F,
+) -> S3Result<T> {
+    let extensions = &mut request.extensions;
+    let (Some(cx), Some(exchange)) = (extensions.remove(), extensions.remove::<Arc<Exchange>>())
+    else {
+        return Err(s3_error!(
+            InternalError,
+            "the request has not passed the guard"
+        ));
+    };
+    exchange.dispatched();
+    operation(cx, request).await.map_err(|mut error| {
+        error.set_request_id(exchange.id.as_str());
+        error
+    })
+}
+
+/// Implements `S3` with the listed functions, and with those that set headers of their own.
+macro_rules! operations {
+    ($($module:ident::$name:ident($input:ident) -> $output:ident;)*) => {
+        #[async_trait]
+        impl S3 for Handlers {
+            $(async fn $name(
+                &self,
+                request: S3Request<dto::$input>,
+            ) -> S3Result<S3Response<dto::$output>> {
+                run(request, $module::$name).await.map(S3Response::new)
+            })*
+
+            async fn get_object(
+                &self,
+                request: S3Request<dto::GetObjectInput>,
+            ) -> S3Result<S3Response<dto::GetObjectOutput>> {
+                run(request, object::get_object).await
+            }
+
+            async fn head_object(
+                &self,
+                request: S3Request<dto::HeadObjectInput>,
+            ) -> S3Result<S3Response<dto::HeadObjectOutput>> {
+                run(request, object::head_object).await
+            }
+
+            async fn get_object_attributes(
+                &self,
+                request: S3Request<dto::GetObjectAttributesInput>,
+            ) -> S3Result<S3Response<dto::GetObjectAttributesOutput>> {
+                run(request, object::get_object_attributes).await
+            }
+
+            async fn put_object(
+                &self,
+                request: S3Request<dto::PutObjectInput>,
+            ) -> S3Result<S3Response<dto::PutObjectOutput>> {
+                match guard::is_rename(&request.uri) {
+                    true => run(request, object::rename_object).await.map(S3Response::new),
+                    false => run(request, object::put_object).await,
+                }
+            }
+        }
+    };
+}
+
+operations! {
+    bucket::list_buckets(ListBucketsInput) -> ListBucketsOutput;
+    bucket::create_bucket(CreateBucketInput) -> CreateBucketOutput;
+    bucket::head_bucket(HeadBucketInput) -> HeadBucketOutput;
+    bucket::delete_bucket(DeleteBucketInput) -> DeleteBucketOutput;
+    bucket::get_bucket_location(GetBucketLocationInput) -> GetBucketLocationOutput;
+    bucket::get_bucket_versioning(GetBucketVersioningInput) -> GetBucketVersioningOutput;
+    bucket::get_bucket_acl(GetBucketAclInput) -> GetBucketAclOutput;
+    bucket::put_bucket_acl(PutBucketAclInput) -> PutBucketAclOutput;
+    bucket::get_bucket_tagging(GetBucketTaggingInput) -> GetBucketTaggingOutput;
+    bucket::put_bucket_tagging(PutBucketTaggingInput) -> PutBucketTaggingOutput;
+    bucket::delete_bucket_tagging(DeleteBucketTaggingInput) -> DeleteBucketTaggingOutput;
+    list::list_objects(ListObjectsInput) -> ListObjectsOutput;
+    list::list_objects_v2(ListObjectsV2Input) -> ListObjectsV2Output;
+    list::list_object_versions(ListObjectVersionsInput) -> ListObjectVersionsOutput;
+    object::copy_object(CopyObjectInput) -> CopyObjectOutput;
+    object::delete_object(DeleteObjectInput) -> DeleteObjectOutput;
+    object::delete_objects(DeleteObjectsInput) -> DeleteObjectsOutput;
+    object::get_object_acl(GetObjectAclInput) -> GetObjectAclOutput;
+    object::put_object_acl(PutObjectAclInput) -> PutObjectAclOutput;
+    object::get_object_tagging(GetObjectTaggingInput) -> GetObjectTaggingOutput;
+    object::put_object_tagging(PutObjectTaggingInput) -> PutObjectTaggingOutput;
+    object::delete_object_tagging(DeleteObjectTaggingInput) -> DeleteObjectTaggingOutput;
+    multipart::create_multipart_upload(CreateMultipartUploadInput) -> CreateMultipartUploadOutput;
+    multipart::upload_part(UploadPartInput) -> UploadPartOutput;
+    multipart::upload_part_copy(UploadPartCopyInput) -> UploadPartCopyOutput;
+    multipart::complete_multipart_upload(CompleteMultipartUploadInput) -> CompleteMultipartUploadOutput;
+    multipart::abort_multipart_upload(AbortMultipartUploadInput) -> AbortMultipartUploadOutput;
+    multipart::list_parts(ListPartsInput) -> ListPartsOutput;
+    multipart::list_multipart_uploads(ListMultipartUploadsInput) -> ListMultipartUploadsOutput;
+}

@@ -1,0 +1,163 @@
+//! CopyObject. The copy refers to the chunks of its source, so no content moves and any size works.
+
+use dfs_client::types::{Precondition, S3Checksum, Xattrs};
+use dfs_client::{Object, ObjectAttrs, ObjectTarget};
+use futures::TryStreamExt;
+use http::HeaderMap;
+use s3s::{S3ErrorCode, S3Request, S3Result, dto, s3_error};
+
+use crate::body::Checks;
+use crate::checksum::{Algorithm, Checksum, set_checksum};
+use crate::context::Context;
+use crate::key::Key;
+use crate::{conditions, etag, metadata, tags};
+
+pub(crate) async fn copy_object(
+    cx: Context,
+    req: S3Request<dto::CopyObjectInput>,
+) -> S3Result<dto::CopyObjectOutput> {
+    let (input, headers) = (req.input, &req.headers);
+    let key = cx.key(&input.bucket, &input.key)?;
+    let (from, version) = cx.source(&input.copy_source)?;
+    let precondition = conditions::for_write(headers)?;
+    let algorithm = input.checksum_algorithm.as_ref();
+    let algorithm = algorithm
+        .map(|name| Algorithm::parse(name.as_str()))
+        .transpose()?;
+    let replaces = Replaces {
+        metadata: is_replace(input.metadata_directive.as_ref().map(|d| d.as_str()))?,
+        tags: is_replace(input.tagging_directive.as_ref().map(|d| d.as_str()))?,
+    };
+    let is_in_place = from == key && version.is_none();
+    if is_in_place && !replaces.metadata && !replaces.tags && algorithm.is_none() {
+        return Err(s3_error!(
+            InvalidRequest,
+            "a copy of an object to itself would change nothing; use the directive REPLACE"
+        ));
+    }
+    if from.is_marker {
+        return copy_marker(&cx, &from, &key, precondition, headers).await;
+    }
+    key.require_file()?;
+
+    let source = cx.open(&from, version).await?;
+    conditions::check_source(headers, source.file())?;
+    let mut attrs = ObjectAttrs {
+        xattrs: xattrs_of_copy(source.xattrs(), replaces, headers)?,
+        checksum: source.file().attrs.extensions.get(),
+    };
+    let mut checksum = metadata::checksum_of(source.file(), source.xattrs());
+    if algorithm.is_some() && algorithm != checksum.as_ref().map(|sum| sum.algorithm) {
+        checksum = rehash(&from, &source, algorithm, &mut attrs).await?;
+    }
+    // A change of metadata must not bring back content that was replaced meanwhile.
+    let is_guarded = is_in_place && precondition == Precondition::Supersede;
+    let target = ObjectTarget {
+        bucket: key.bucket.clone(),
+        path: key.path.clone(),
+        precondition: match is_guarded {
+            true => Precondition::Matches(source.file().etag()),
+            false => precondition,
+        },
+    };
+    let content = attrs.checksum;
+    let copied = cx.client.copy_object(&source, &target, attrs).await;
+    let native = copied.map_err(|error| match key.error(error) {
+        error if is_guarded && *error.code() == S3ErrorCode::PreconditionFailed => s3_error!(
+            ConditionalRequestConflict,
+            "the object was replaced while it was copied to itself; try again"
+        ),
+        error => error,
+    })?;
+    let mut output = output(&cx, etag::of_parts(content, native), checksum.as_ref());
+    output.copy_source_version_id = version.map(etag::version_id);
+    Ok(output)
+}
+
+/// What a copy takes from the request instead of from its source.
+#[derive(Clone, Copy)]
+struct Replaces {
+    metadata: bool,
+    tags: bool,
+}
+
+fn is_replace(directive: Option<&str>) -> S3Result<bool> {
+    match directive {
+        None | Some("COPY") => Ok(false),
+        Some("REPLACE") => Ok(true),
+        Some(other) => Err(s3_error!(
+            InvalidArgument,
+            "{other:?} is no directive; use COPY or REPLACE"
+        )),
+    }
+}
+
+/// Returns the attributes of a copy. Only those in `user.*` are copied, since others need privileges.
+fn xattrs_of_copy(source: &Xattrs, replaces: Replaces, headers: &HeaderMap) -> S3Result<Xattrs> {
+    let mut xattrs = source.clone();
+    xattrs.0.retain(|name, _| name.starts_with("user."));
+    if replaces.metadata {
+        xattrs.0.retain(|name, _| !metadata::is_header(name));
+        xattrs.0.extend(metadata::from_headers(headers)?.0);
+    }
+    if replaces.tags {
+        xattrs.0.remove(tags::XATTR);
+        xattrs.0.extend(metadata::tags_of_request(headers)?);
+    }
+    Ok(xattrs)
+}
+
+/// Reads the source to compute a checksum that it lacks. The copy then counts as one PUT.
+async fn rehash(
+    from: &Key,
+    source: &Object,
+    algorithm: Option<Algorithm>,
+    attrs: &mut ObjectAttrs,
+) -> S3Result<Option<Checksum>> {
+    let (none, failed) = (HeaderMap::new(), |error| from.read_error(error));
+    let mut checks = Checks::new(&none, algorithm)?;
+    let mut content = source.read(0..source.file().size).map_err(failed)?;
+    while let Some(bytes) = content.try_next().await.map_err(failed)? {
+        checks.update(&bytes);
+    }
+    let digests = checks.finish(&none)?;
+    let md5 = digests.md5;
+    let content = *attrs.checksum.insert(S3Checksum { md5, parts: 0 });
+    if let Some(checksum) = &digests.checksum {
+        metadata::set_checksum(&mut attrs.xattrs, checksum, content);
+    }
+    Ok(digests.checksum)
+}
+
+/// Copies a key that ends in `/`, as tools do when they move a tree.
+async fn copy_marker(
+    cx: &Context,
+    from: &Key,
+    to: &Key,
+    precondition: Precondition,
+    headers: &HeaderMap,
+) -> S3Result<dto::CopyObjectOutput> {
+    let created = cx.marker(from).await?.ok_or_else(|| from.not_found())?;
+    if !to.is_marker {
+        from.require_file()?;
+    }
+    conditions::COPY_SOURCE.check(headers, &etag::of_marker(), &created)?;
+    let put = cx.client.put_dir_marker(&to.bucket, &to.path, precondition);
+    put.await.map_err(|error| to.error(error))?;
+    Ok(output(cx, etag::of_marker(), None))
+}
+
+/// The time is this node's, because another request for that of the commit could fail.
+fn output(cx: &Context, etag: dto::ETag, checksum: Option<&Checksum>) -> dto::CopyObjectOutput {
+    let mut result = dto::CopyObjectResult {
+        e_tag: Some(etag),
+        last_modified: Some(etag::time(cx.now())),
+        checksum_type: checksum.map(Checksum::kind),
+        ..Default::default()
+    };
+    set_checksum!(result, checksum);
+    dto::CopyObjectOutput {
+        copy_object_result: Some(result),
+        ..Default::default()
+    }
+}

@@ -1,0 +1,206 @@
+//! DeleteObject and DeleteObjects. A key that does not exist, or that names a directory without its
+//! `/`, is deleted already: that succeeds, whatever the conditions.
+
+use dfs_client::types::{self, Precondition};
+use futures::future::join_all;
+use http::StatusCode;
+use s3s::{S3Error, S3ErrorCode, S3Request, S3Result, dto, s3_error};
+
+use crate::context::Context;
+use crate::key::Key;
+use crate::{conditions, etag};
+
+/// The most keys in a request, as in AWS.
+const KEYS_MAX: usize = 1_000;
+
+/// The conditions of one deletion.
+struct Expected {
+    etag: Precondition,
+    size: Option<i64>,
+    modified: Option<dto::Timestamp>,
+}
+
+impl Expected {
+    fn check(&self, size: u64, modified: &dto::Timestamp) -> S3Result<()> {
+        let size_holds = self
+            .size
+            .is_none_or(|wanted| u64::try_from(wanted) == Ok(size));
+        match size_holds
+            && self
+                .modified
+                .as_ref()
+                .is_none_or(|wanted| wanted == modified)
+        {
+            true => Ok(()),
+            false => Err(unexpected()),
+        }
+    }
+}
+
+pub(crate) async fn delete_object(
+    cx: Context,
+    req: S3Request<dto::DeleteObjectInput>,
+) -> S3Result<dto::DeleteObjectOutput> {
+    let input = req.input;
+    let expected = Expected {
+        etag: match conditions::for_write(&req.headers)? {
+            Precondition::Supersede => Precondition::Any,
+            precondition => precondition,
+        },
+        size: input.if_match_size,
+        modified: input.if_match_last_modified_time,
+    };
+    let version_id = input.version_id;
+    delete(
+        &cx,
+        &input.bucket,
+        &input.key,
+        version_id.as_deref(),
+        expected,
+    )
+    .await?;
+    Ok(dto::DeleteObjectOutput {
+        version_id,
+        ..Default::default()
+    })
+}
+
+pub(crate) async fn delete_objects(
+    cx: Context,
+    req: S3Request<dto::DeleteObjectsInput>,
+) -> S3Result<dto::DeleteObjectsOutput> {
+    let (bucket, dto::Delete { objects, quiet }) = (req.input.bucket, req.input.delete);
+    if !(1..=KEYS_MAX).contains(&objects.len()) {
+        return Err(s3_error!(
+            MalformedXML,
+            "name 1 to {KEYS_MAX} keys in one request"
+        ));
+    }
+    // The client library combines these into few requests.
+    let deletions = objects.iter().map(|object| {
+        let etag = object.e_tag.as_ref().map(dto::ETag::value);
+        let expected = Expected {
+            etag: etag.map_or(Precondition::Any, conditions::matching),
+            size: object.size,
+            modified: object.last_modified_time.clone(),
+        };
+        delete(
+            &cx,
+            &bucket,
+            &object.key,
+            object.version_id.as_deref(),
+            expected,
+        )
+    });
+    let results = join_all(deletions.collect::<Vec<_>>()).await;
+    let (mut deleted, mut errors) = (Vec::new(), Vec::new());
+    for (object, result) in objects.into_iter().zip(results) {
+        let (key, version_id) = (Some(object.key), object.version_id);
+        match result {
+            Ok(()) if quiet == Some(true) => {}
+            Ok(()) => deleted.push(dto::DeletedObject {
+                key,
+                version_id,
+                ..Default::default()
+            }),
+            Err(error) if concerns_all_keys(&error) => return Err(error),
+            Err(error) => errors.push(dto::Error {
+                code: Some(error.code().as_str().to_owned()),
+                message: error.message().map(str::to_owned),
+                key,
+                version_id,
+            }),
+        }
+    }
+    Ok(dto::DeleteObjectsOutput {
+        deleted: Some(deleted),
+        errors: Some(errors),
+        request_charged: None,
+    })
+}
+
+/// Clients retry a request that gets 503, but not a key that is listed with that error.
+fn concerns_all_keys(error: &S3Error) -> bool {
+    *error.code() == S3ErrorCode::NoSuchBucket
+        || error.status_code() == Some(StatusCode::SERVICE_UNAVAILABLE)
+}
+
+async fn delete(
+    cx: &Context,
+    bucket: &str,
+    key: &str,
+    version_id: Option<&str>,
+    expected: Expected,
+) -> S3Result<()> {
+    let (key, version) = (cx.key(bucket, key)?, etag::parse_version_id(version_id)?);
+    if key.is_marker {
+        return delete_marker(cx, &key, version, expected).await;
+    }
+    let mut precondition = expected.etag;
+    if expected.size.is_some() || expected.modified.is_some() {
+        // The shard checks that the version which met the conditions is the one that it deletes.
+        let object = match cx.open(&key, version).await {
+            Ok(object) => object,
+            Err(error) if is_missing(&error) => return Ok(()),
+            Err(error) => return Err(error),
+        };
+        let file = object.file();
+        expected.check(file.size, &etag::time(file.committed()))?;
+        if !holds(precondition, &etag::of(file)) {
+            return Err(unexpected());
+        }
+        precondition = Precondition::Matches(file.etag());
+    }
+    let deleted = cx
+        .client
+        .delete_object(&key.bucket, &key.path, precondition, version);
+    deleted.await.map(drop).map_err(|error| key.error(error))
+}
+
+/// All markers have the same ETag and size, so the conditions need no check by the shard.
+async fn delete_marker(
+    cx: &Context,
+    key: &Key,
+    version: Option<types::ETag>,
+    expected: Expected,
+) -> S3Result<()> {
+    if version.is_some() {
+        return cx.require_bucket(&key.bucket).await;
+    }
+    if expected.etag != Precondition::Any || expected.size.is_some() || expected.modified.is_some()
+    {
+        let Some(created) = cx.marker(key).await? else {
+            return Ok(());
+        };
+        expected.check(0, &created)?;
+        if !holds(expected.etag, &etag::of_marker()) {
+            return Err(unexpected());
+        }
+    }
+    let deleted = cx.client.delete_dir_marker(&key.bucket, &key.path).await;
+    deleted.map_err(|error| key.error(error))
+}
+
+/// Returns whether a precondition holds for an object with this ETag.
+fn holds(precondition: Precondition, etag: &dto::ETag) -> bool {
+    let own = etag::parse(etag.value());
+    match precondition {
+        Precondition::Any | Precondition::Exists => true,
+        Precondition::DiffersFromS3(other) => own != Some(Precondition::MatchesS3(other)),
+        _ => own == Some(precondition),
+    }
+}
+
+fn is_missing(error: &S3Error) -> bool {
+    matches!(
+        error.code(),
+        S3ErrorCode::NoSuchKey | S3ErrorCode::NoSuchVersion
+    )
+}
+
+fn unexpected() -> S3Error {
+    s3_error!(
+        PreconditionFailed,
+        "the object does not meet the conditions; read it again"
+    )
+}

@@ -1,0 +1,23 @@
+//! The operations on one key, except those of multipart uploads.
+//!
+//! - `put`, `copy`, `rename`, `delete`: the changes.
+//! - `get`: GetObject and HeadObject; `attributes`: GetObjectAttributes.
+//! - `settings`: tags and the ACL.
+
+mod attributes;
+mod copy;
+mod delete;
+mod get;
+mod put;
+mod rename;
+mod settings;
+
+pub(crate) use attributes::{get_object_attributes, unquote_etag};
+pub(crate) use copy::copy_object;
+pub(crate) use delete::{delete_object, delete_objects};
+pub(crate) use get::{get_object, head_object};
+pub(crate) use put::put_object;
+pub(crate) use rename::rename_object;
+pub(crate) use settings::{
+    delete_object_tagging, get_object_acl, get_object_tagging, put_object_acl, put_object_tagging,
+};

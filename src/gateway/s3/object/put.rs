@@ -1,0 +1,74 @@
+//! PutObject. Nothing that can fail follows the commit: a client that got an error would send the
+//! request again, and its condition would then fail on its own write.
+
+use dfs_client::types::{Precondition, S3Checksum};
+use dfs_client::{ObjectAttrs, ObjectTarget};
+use futures::TryStreamExt;
+use s3s::{S3Request, S3Response, S3Result, dto};
+
+use crate::body::{self, Body};
+use crate::context::Context;
+use crate::key::Key;
+use crate::{conditions, etag, metadata};
+
+pub(crate) async fn put_object(
+    cx: Context,
+    req: S3Request<dto::PutObjectInput>,
+) -> S3Result<S3Response<dto::PutObjectOutput>> {
+    let key = cx.key(&req.input.bucket, &req.input.key)?;
+    let precondition = conditions::for_write(&req.headers)?;
+    let mut xattrs = metadata::from_request(&req.headers)?;
+    let (body, verdict) = body::verified(req.input.body, &req.headers, req.trailing_headers, None)?;
+    let size = body.size();
+    if size > 0 {
+        key.require_file()?;
+    }
+    let stored = if key.is_marker {
+        put_marker(&cx, &key, body, precondition).await
+    } else {
+        let target = ObjectTarget {
+            bucket: key.bucket.clone(),
+            path: key.path.clone(),
+            precondition,
+        };
+        let finish = || {
+            let digests = verdict.digests()?;
+            let content = whole(digests.md5);
+            if let Some(checksum) = &digests.checksum {
+                metadata::set_checksum(&mut xattrs, checksum, content);
+            }
+            let checksum = Some(content);
+            Ok(ObjectAttrs { xattrs, checksum })
+        };
+        let put = cx.client.put_object(&target, body, Some(size), finish);
+        put.await.map(drop)
+    };
+    let to_s3 = |error| verdict.failure().unwrap_or_else(|| key.error(error));
+    let digests = stored.and_then(|()| verdict.digests()).map_err(to_s3)?;
+    let mut response = S3Response::new(dto::PutObjectOutput {
+        e_tag: Some(etag::of_checksum(whole(digests.md5))),
+        ..Default::default()
+    });
+    if let Some(checksum) = digests.checksum {
+        checksum.add_to(&mut response.headers);
+    }
+    Ok(response)
+}
+
+/// Creates a key that ends in `/`. It is a directory, and keeps no metadata.
+async fn put_marker(
+    cx: &Context,
+    key: &Key,
+    body: Body,
+    precondition: Precondition,
+) -> dfs_client::Result<()> {
+    body.try_for_each(|_| async { Ok(()) }).await?;
+    let client = &cx.client;
+    client
+        .put_dir_marker(&key.bucket, &key.path, precondition)
+        .await
+}
+
+fn whole(md5: [u8; 16]) -> S3Checksum {
+    S3Checksum { md5, parts: 0 }
+}

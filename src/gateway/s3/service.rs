@@ -1,0 +1,124 @@
+//! Serves one HTTP request: the guard, then s3s, then what every response gets.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use dfs_client::types::DfsPath;
+use dfs_gateway_server::{Gateway, Handler, Peer, RequestBody};
+use http::header::CONTENT_RANGE;
+use http::{HeaderValue, Request, StatusCode};
+use s3s::config::{S3Config, StaticConfigProvider};
+use s3s::service::{S3Service, S3ServiceBuilder};
+use s3s::{HttpResponse, S3Error, s3_error};
+
+use crate::body::Payload;
+use crate::context::Shared;
+use crate::guard::{self, Access, Domains, Exchange};
+use crate::handlers::Handlers;
+use crate::object;
+
+/// The most bytes of an XML body: enough for 10,000 parts with checksums, or 1,000 long keys.
+const XML_BYTES_MAX: usize = 4 << 20;
+
+/// The settings of the S3 gateway.
+#[derive(Clone, Debug)]
+pub struct S3Options {
+    /// The directory that holds the buckets. It is created with the first bucket.
+    pub directory: DfsPath,
+    /// The host `BUCKET.DOMAIN` names a bucket. Empty: the bucket is always in the path.
+    pub domains: Vec<String>,
+}
+
+/// Returns the handler of S3 requests.
+///
+/// # Errors
+/// `usage` if a domain is not a host name.
+pub fn handler(gateway: Gateway, options: S3Options) -> dfs_client::Result<Handler> {
+    if let Some(domain) = options.domains.iter().find(|name| !is_host_name(name)) {
+        let error = dfs_client::Error::usage(format!("the S3 domain {domain:?} is no host name"));
+        return Err(error.hint("give it without a scheme and port, such as `s3.example.com`"));
+    }
+    let shared = Arc::new(Shared {
+        gateway,
+        directory: options.directory,
+    });
+    let mut config = S3Config::default();
+    config.xml_max_body_size = XML_BYTES_MAX;
+    let mut builder = S3ServiceBuilder::new(Handlers);
+    builder.set_config(Arc::new(StaticConfigProvider::new(Arc::new(config))));
+    builder.set_auth(Access(shared.clone()));
+    builder.set_access(Access(shared.clone()));
+    if !options.domains.is_empty() {
+        builder.set_host(Domains::new(&options.domains));
+    }
+    let service = Arc::new(Service {
+        s3s: builder.build(),
+        next_id: AtomicU64::new(shared.gateway.env().rng.u64()),
+        shared,
+    });
+    Ok(Handler::new(move |request| service.clone().serve(request)))
+}
+
+fn is_host_name(name: &str) -> bool {
+    let is_label = |label: &str| {
+        !label.is_empty() && label.chars().all(|c| c.is_ascii_alphanumeric() || c == '-')
+    };
+    name.split('.').all(is_label)
+}
+
+struct Service {
+    s3s: S3Service,
+    shared: Arc<Shared>,
+    /// The id of the next request. It starts at a random number.
+    next_id: AtomicU64,
+}
+
+impl Service {
+    async fn serve(self: Arc<Self>, request: Request<RequestBody>) -> HttpResponse {
+        let number = self.next_id.fetch_add(1, Ordering::Relaxed);
+        let exchange = Arc::new(Exchange::new(number, Payload::of(request.headers())));
+        let peer = request.extensions().get::<Peer>().map(|peer| peer.remote);
+        let signer = peer.zip(guard::claimed_key(request.headers(), request.uri()));
+        let mut response = match self.call(request, &exchange).await {
+            Ok(response) => response,
+            Err(error) => error_response(error, &exchange),
+        };
+        if response.status() == StatusCode::FORBIDDEN
+            && !exchange.is_authenticated()
+            && let Some((remote, key)) = signer
+        {
+            self.shared.gateway.node().audit_rejection(&key, remote);
+        }
+        // s3s sets this status only for GET.
+        if response.status() == StatusCode::OK && response.headers().contains_key(CONTENT_RANGE) {
+            *response.status_mut() = StatusCode::PARTIAL_CONTENT;
+        }
+        object::unquote_etag(&mut response);
+        let id = HeaderValue::from_str(&exchange.id).expect("an id is hexadecimal");
+        response.headers_mut().insert("x-amz-request-id", id);
+        response
+    }
+
+    async fn call(
+        &self,
+        request: Request<RequestBody>,
+        exchange: &Arc<Exchange>,
+    ) -> Result<HttpResponse, S3Error> {
+        let now_seconds = self.shared.gateway.env().clock.wall().0.div_euclid(1_000);
+        let request = guard::admit(request, exchange, now_seconds).await?;
+        let response = self.s3s.call(request).await.map_err(|error| {
+            let error = s3s::StdError::from(error);
+            tracing::warn!(%error, "cannot encode an S3 response");
+            s3_error!(InternalError, "cannot encode the response")
+        })?;
+        exchange
+            .cause_of(response.status())
+            .map_or(Ok(response), Err)
+    }
+}
+
+fn error_response(mut error: S3Error, exchange: &Exchange) -> HttpResponse {
+    error.set_request_id(exchange.id.as_str());
+    let response = error.to_http_response();
+    response.expect("encoding to memory cannot fail")
+}
