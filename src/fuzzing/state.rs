@@ -1,6 +1,7 @@
 //! Fuzz targets for replicated state: the commands of a shard, and all stored records.
 
 use crate::keyspace::MemoryKeyspace;
+use crate::multipart;
 use crate::root::root_keyspace;
 use crate::samples::{
     SESSION, USER, chunk, data, etag, file, name, ops, path, put, remove, request_of, time, upload,
@@ -58,7 +59,8 @@ fn proposal(at: u64, requests: Vec<Request>, tasks: Vec<MaintenanceTask>) -> Com
 }
 
 /// Returns a shard with a file of two versions, a directory with a file, a removed file, an upload
-/// with a staged chunk, a file of two pages, a released page, a pin, a lock and a locked range.
+/// with a staged chunk, a file of two pages, a released page, a pin, a lock, a locked range and a
+/// multipart upload with a part.
 pub(crate) fn sample_shard() -> &'static MemoryKeyspace {
     static SAMPLE: OnceLock<MemoryKeyspace> = OnceLock::new();
     SAMPLE.get_or_init(|| {
@@ -104,6 +106,7 @@ fn sample_ops() -> Vec<Op> {
     .chain([Op::Abort(upload())])
     .chain(staged_upload())
     .chain(sample_leases())
+    .chain(multipart::sample_upload())
     .collect()
 }
 
@@ -185,6 +188,7 @@ fn maintenance_tasks() -> Vec<MaintenanceTask> {
             records: 3,
         },
         pin(),
+        MaintenanceTask::PruneDirs(rows(keys::DIRS)),
         MaintenanceTask::DropLeases([rows(keys::LOCKS), rows(keys::RANGE_LOCKS)].concat()),
         MaintenanceTask::ExpireSessionSlots { slots: 2 },
         MaintenanceTask::TrimChanges {

@@ -2,9 +2,11 @@
 //! reorder.
 
 use crate::lease::LeaseOp;
+use crate::multipart::PartDigests;
+use crate::object::{ObjectOp, ObjectStep};
 use bytes::Bytes;
 use dfs_core::codec;
-use dfs_core::limits::{ATOMIC_BATCH_OPS_MAX, BATCH_ITEMS_MAX, REQUEST_EXTENTS_MAX};
+use dfs_core::limits::{ATOMIC_BATCH_OPS_MAX, BATCH_ITEMS_MAX, PARTS_MAX, REQUEST_EXTENTS_MAX};
 use dfs_core::types::{
     ChunkHash, ChunkRange, DfsPath, Extensions, Extent, Gid, Inode, MODE_BITS, Name, OpSeq, Policy,
     Precondition, Replacement, SessionId, SessionSlot, ShardTime, Special, Timestamp, Uid,
@@ -112,6 +114,16 @@ pub enum Op {
     Skip,
     /// Acquires, renews, releases or checks a lease. Needs state machine version 2.
     Lease(Box<LeaseOp>),
+    /// One step of a multipart upload. Needs state machine version 3.
+    Multipart(Box<MultipartOp>),
+    /// Changes a key of a bucket. Needs state machine version 3.
+    Object(Box<ObjectOp>),
+}
+
+impl From<ObjectOp> for Op {
+    fn from(op: ObjectOp) -> Op {
+        Op::Object(Box::new(op))
+    }
 }
 
 impl Op {
@@ -132,6 +144,8 @@ impl Op {
                 Target::Entry(_) => None,
             },
             Op::Lease(lease) => Some(lease.path()),
+            Op::Multipart(op) => Some(&op.path),
+            Op::Object(op) => Some(&op.path),
             Op::Stage { .. } | Op::Abort(_) | Op::Skip => None,
         }
     }
@@ -147,6 +161,21 @@ impl Op {
                 data.flat_map(|data| &data.extents).collect()
             }
             Op::Stage { extents, .. } => extents.iter().collect(),
+            Op::Object(op) => match &op.step {
+                ObjectStep::Put(put) => put.data.extents.iter().collect(),
+                ObjectStep::Reserve { .. }
+                | ObjectStep::Delete { .. }
+                | ObjectStep::PutDirMarker { .. }
+                | ObjectStep::DeleteDirMarker
+                | ObjectStep::DeleteBucket => Vec::new(),
+            },
+            Op::Multipart(op) => match &op.step {
+                MultipartStep::PutPart { data, .. } => data.extents.iter().collect(),
+                MultipartStep::Create { .. }
+                | MultipartStep::ReservePart { .. }
+                | MultipartStep::Complete(_)
+                | MultipartStep::Abort => Vec::new(),
+            },
             Op::Mkdir { .. }
             | Op::Reserve { .. }
             | Op::Abort(_)
@@ -158,6 +187,32 @@ impl Op {
             | Op::Check { .. }
             | Op::Lease(_)
             | Op::Skip => Vec::new(),
+        }
+    }
+
+    /// Returns whether this is an [`Op::Object`] or an [`Op::Multipart`]. An atomic batch has none.
+    pub fn is_on_object(&self) -> bool {
+        matches!(self, Op::Object(_) | Op::Multipart(_))
+    }
+
+    /// Returns whether the operation needs state machine version 3. An older build cannot decode
+    /// it, so no leader may propose it earlier.
+    pub fn needs_objects(&self) -> bool {
+        match self {
+            Op::Object(_) | Op::Multipart(_) => true,
+            Op::Rename { replace, .. } => matches!(replace, Replacement::Object { .. }),
+            Op::Write(write) => write.precondition.needs_objects(),
+            Op::Reserve { precondition, .. }
+            | Op::Remove { precondition, .. }
+            | Op::SetAttrs { precondition, .. }
+            | Op::Check { precondition, .. } => precondition.needs_objects(),
+            Op::Mkdir { .. }
+            | Op::Stage { .. }
+            | Op::Abort(_)
+            | Op::SetPolicy { .. }
+            | Op::Undelete { .. }
+            | Op::Skip
+            | Op::Lease(_) => false,
         }
     }
 
@@ -280,6 +335,53 @@ pub struct Staged {
     pub upload: UploadId,
     pub size: u64,
     pub hole_bytes: u64,
+}
+
+/// One step of the multipart upload `upload` of the object at `path`. Only the user who created the
+/// upload may continue it. It is invisible until it is completed, and expires when it is idle.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct MultipartOp {
+    pub path: DfsPath,
+    pub upload: UploadId,
+    pub step: MultipartStep,
+}
+
+/// What a [`MultipartOp`] does.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum MultipartStep {
+    /// Starts the upload, and creates missing ancestors as implicit directories.
+    Create {
+        /// The depth of the bucket, which must exist.
+        bucket_depth: u16,
+        /// Kept for the caller, who may pass them to `Complete`.
+        xattrs: Xattrs,
+    },
+    /// Starts an ordinary upload for the content of a part, as [`Op::Reserve`] does.
+    ReservePart { reservation: UploadId },
+    /// Adds a part, or replaces the one with this number.
+    PutPart {
+        /// 1 to `PARTS_MAX`.
+        number: u16,
+        data: Data,
+        digests: PartDigests,
+    },
+    /// Writes the object from some of the parts, and drops the others with the upload.
+    Complete(Completion),
+    /// Drops the upload with its parts. An administrator may abort the upload of any user.
+    Abort,
+}
+
+/// The object that a multipart upload becomes.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Completion {
+    /// The number and MD5 of at least one part, in ascending order.
+    #[serde(deserialize_with = "codec::at_most::<_, _, PARTS_MAX>")]
+    pub parts: Vec<(u16, [u8; 16])>,
+    /// The MD5 of the parts' MD5s, for the S3 ETag.
+    pub md5: [u8; 16],
+    pub precondition: Precondition,
+    /// All extended attributes of the object.
+    pub xattrs: Xattrs,
 }
 
 /// The attributes to change; the default changes none. Changing the owner or group of a regular

@@ -3,7 +3,9 @@
 use crate::lease::{LeaseOp, LeaseTarget, LockToken};
 use crate::op::Op;
 use dfs_core::error::{Error, Reason};
-use dfs_core::types::{DfsPath, ETag, GroupId, Inode, Revision};
+use dfs_core::types::{
+    ClusterIncarnation, DfsPath, ETag, FileId, FileVersion, GroupId, Inode, Revision,
+};
 use serde::{Deserialize, Serialize};
 
 /// The result of one operation.
@@ -16,6 +18,18 @@ pub struct OpOutput {
     /// only `id` is set; for an operation on an upload or a free name, nothing is.
     pub etag: ETag,
     pub effect: Effect,
+}
+
+impl OpOutput {
+    /// The output of an operation that found nothing to change.
+    pub const UNCHANGED: OpOutput = OpOutput {
+        etag: ETag {
+            id: FileId(0),
+            version: FileVersion(0),
+            incarnation: ClusterIncarnation(0),
+        },
+        effect: Effect::Unchanged,
+    };
 }
 
 /// What a successful operation did.

@@ -6,7 +6,7 @@
 //! did.
 
 use crate::gc::{expire, purge, released};
-use crate::ops::pins;
+use crate::ops::{objects, pins};
 use crate::schema::command::{
     ApplyOutput, Command, MaintenanceProgress, MaintenanceTask, Proposal,
 };
@@ -20,7 +20,7 @@ use crate::state::write_batch::WriteBatch;
 use crate::txn::{self, merge, split};
 use dfs_core::codec;
 use dfs_core::error::{Error, Result};
-use dfs_core::types::ShardTime;
+use dfs_core::types::{ShardTime, Timestamp};
 use dfs_proto::OpOutput;
 
 /// Decodes one log entry's command and applies it to the write batch.
@@ -87,7 +87,9 @@ fn propose(batch: &mut WriteBatch<'_>, proposal: &Proposal) -> Result<ApplyOutpu
         applied.requests.push(results);
     }
     for task in &proposal.tasks {
-        applied.tasks.push(run_maintenance(batch, task)?);
+        applied
+            .tasks
+            .push(run_maintenance(batch, task, proposal.wall)?);
     }
     for step in &proposal.steps {
         let output = txn::apply_step(batch, step, proposal.wall)?;
@@ -99,6 +101,7 @@ fn propose(batch: &mut WriteBatch<'_>, proposal: &Proposal) -> Result<ApplyOutpu
 fn run_maintenance(
     batch: &mut WriteBatch<'_>,
     task: &MaintenanceTask,
+    wall: Timestamp,
 ) -> Result<MaintenanceProgress> {
     use MaintenanceTask as Task;
     match task {
@@ -116,6 +119,7 @@ fn run_maintenance(
         } => pins::pin(batch, *inode, *version, *pin, *user, *release),
         Task::DropPins(rows) => pins::drop_pins(batch, rows),
         Task::DropLeases(rows) => expire::drop_leases(batch, rows),
+        Task::PruneDirs(rows) => objects::prune_dirs(batch, rows, wall),
         Task::ExpireSessionSlots { slots } => sessions::expire(batch, *slots),
         Task::TrimChanges { upto, rows } => changelog::trim(batch, *upto, *rows),
         Task::AddIds(range) => {

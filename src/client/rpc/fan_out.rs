@@ -269,13 +269,14 @@ impl Client {
     }
 
     /// Returns the shard that owns each of the operations at these indices.
-    fn route_ops(&self, change: &Change, indices: &[usize]) -> Vec<GroupId> {
+    pub(super) fn route_ops(&self, change: &Change, indices: &[usize]) -> Vec<GroupId> {
         self.core.pool.routes(|routes| {
             let target = |op: &Op| match (op, change.path_of(op)) {
                 // The attributes and the policy of a shard's root are in that shard; everything
                 // else is in the parent directory's shard.
                 (Op::SetAttrs { .. } | Op::SetPolicy { .. }, Some(path)) => routes.shard_of(path),
                 (Op::Lease(lease), Some(path)) if lease.enters_dir() => routes.shard_of(path),
+                (Op::Object(op), Some(path)) if op.enters_dir() => routes.shard_of(path),
                 (_, Some(path)) => routes.shard_of_entry(path),
                 (_, None) => GroupId::FIRST,
             };

@@ -252,6 +252,15 @@ pub enum Reason {
     OnlyOwnerLocksSticky,
     /// A shard cannot be merged while it tells the holders of advisory locks where their file went.
     HasMovedLocks,
+
+    // --- objects ---
+    /// The shard has not reached state machine version 3.
+    ObjectsUnsupported,
+    NoSuchMultipartUpload,
+    /// A multipart upload has no part with this number and the given MD5.
+    InvalidPart {
+        number: u16,
+    },
 }
 
 /// How a request is malformed.
@@ -275,6 +284,12 @@ pub enum Invalid {
     Tokens,
     /// An atomic batch acquires, renews or releases a lease.
     LeaseInBatch,
+    /// An atomic batch has an operation on an object.
+    ObjectInBatch,
+    /// The path of an object is not below its bucket.
+    Key,
+    /// A part's number or checksum is out of bounds, or a list of parts is empty or not ascending.
+    Part,
 }
 
 impl Reason {
@@ -337,7 +352,9 @@ impl Reason {
             R::InvalidTtl => Code::Usage,
             R::TooManyLeases { .. } => Code::NoSpace,
             R::OnlyAdminForcesUnlock => Code::Denied,
-            R::LeasesUnsupported => Code::Failed,
+            R::LeasesUnsupported | R::ObjectsUnsupported => Code::Failed,
+            R::NoSuchMultipartUpload => Code::NotFound,
+            R::InvalidPart { .. } => Code::Usage,
             R::Watch(why) => why.code(),
             R::HashMismatch => Code::Corrupt,
             R::BadProof

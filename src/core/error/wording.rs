@@ -207,6 +207,15 @@ fn message(reason: Reason, path: Option<&str>) -> String {
         R::TooManyLeases { max } => return format!("too many locks (the limit is {max})"),
         R::OnlyAdminForcesUnlock => "only an administrator may release a lock without its token",
         R::LeasesUnsupported => "locks are not available until all nodes run version 0.16 or later",
+        R::ObjectsUnsupported => {
+            "objects cannot be changed until all nodes run version 0.17 or later"
+        }
+        R::NoSuchMultipartUpload => {
+            "no such multipart upload (it was completed or aborted, or it has expired)"
+        }
+        R::InvalidPart { number } => {
+            return format!("part {number} was not uploaded, or has been replaced");
+        }
         R::OtherUsersUpload => "the upload belongs to another user",
         R::OtherUsersSession => "the session belongs to another user",
         R::Invalid(what) => return format!("bad request ({})", invalid(what)),
@@ -282,6 +291,9 @@ fn invalid(what: Invalid) -> String {
             format!("the lock tokens are malformed, or more than {REQUEST_TOKENS_MAX}")
         }
         Invalid::LeaseInBatch => "an atomic batch can check a lease, but not change it".into(),
+        Invalid::ObjectInBatch => "an atomic batch cannot have operations on objects".into(),
+        Invalid::Part => "the parts of the upload are out of bounds or out of order".into(),
+        Invalid::Key => "the key is not below its bucket".into(),
         Invalid::Payload => "the entries to be moved do not form a tree".into(),
     }
 }
@@ -334,7 +346,11 @@ fn hint(reason: Reason) -> Option<String> {
         R::InvalidTtl => "choose a TTL in that range; a lock can be renewed",
         R::TooManyLeases { .. } => "release some, or lock a directory's entries as a whole",
         R::OnlyAdminForcesUnlock => "pass the token, or wait until the lease ends",
-        R::LeasesUnsupported => "upgrade the remaining nodes; `dfs status` shows their versions",
+        R::LeasesUnsupported | R::ObjectsUnsupported => {
+            "upgrade the remaining nodes; `dfs status` shows their versions"
+        }
+        R::NoSuchMultipartUpload => "start a new upload",
+        R::InvalidPart { .. } => "list the parts of the upload, and send that one again",
         R::ReadRevoked => "ask its owner for read permission",
         R::OpenFileLost => "read it again under its new name",
         R::Watch(why) => why.hint(),

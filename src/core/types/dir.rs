@@ -70,8 +70,8 @@ pub struct RecursiveStats {
     pub uploads: u64,
     /// Locks, including expired ones that are not dropped yet. Advisory locks do not count.
     pub leases: u64,
-    /// Directory snapshots. This build creates none.
-    pub snapshots: u64,
+    /// Those of `dirs` that are [implicit](DirOrigin::Implicit).
+    pub implicit_dirs: u64,
 }
 
 impl RecursiveStats {
@@ -85,6 +85,20 @@ impl RecursiveStats {
         hash ^ (hash >> 31)
     }
 
+    /// Returns the number of entries that are neither implicit directories nor mount points. An
+    /// implicit directory is hidden if it has none, and if all shards mounted below it are hidden.
+    pub fn visible_entries(&self) -> u64 {
+        let hidden = self.implicit_dirs.saturating_add(self.mounts);
+        self.entries.saturating_sub(hidden)
+    }
+
+    /// Returns whether an object may take the name of a directory with these totals and this origin,
+    /// as far as its own shard knows: it is hidden, and has neither uploads nor locks.
+    pub fn is_replaceable(&self, origin: DirOrigin) -> bool {
+        let is_unused = self.uploads == 0 && self.leases == 0;
+        origin == DirOrigin::Implicit && self.visible_entries() == 0 && is_unused
+    }
+
     /// Combines two totals field by field, such as with `u64::wrapping_add`.
     pub fn zip(self, other: RecursiveStats, with: impl Fn(u64, u64) -> u64) -> RecursiveStats {
         RecursiveStats {
@@ -96,7 +110,7 @@ impl RecursiveStats {
             owner_sum: with(self.owner_sum, other.owner_sum),
             uploads: with(self.uploads, other.uploads),
             leases: with(self.leases, other.leases),
-            snapshots: with(self.snapshots, other.snapshots),
+            implicit_dirs: with(self.implicit_dirs, other.implicit_dirs),
         }
     }
 }

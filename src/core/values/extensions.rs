@@ -52,6 +52,11 @@ impl Extensions {
         }
     }
 
+    /// Adds or replaces all fields of `other`.
+    pub fn extend(&mut self, other: &Extensions) {
+        self.0.extend(other.0.clone());
+    }
+
     /// Drops the fields that describe a file's content. Every change of content must call this, or
     /// a condition on an old checksum would still hold.
     pub fn clear_content_fields(&mut self) {
@@ -92,6 +97,16 @@ pub struct ChangedRanges(pub Vec<(u64, u64)>);
 
 impl Extension for ChangedRanges {
     const TAG: u16 = 3;
+}
+
+/// The numbers of a file's versions that were erased out of order, as ascending ranges (start, end)
+/// without `end`. Only the current version has this field. The last range may be above that version:
+/// its numbers are not used again.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ErasedVersions(pub Vec<(u64, u64)>);
+
+impl Extension for ErasedVersions {
+    const TAG: u16 = 4;
 }
 
 /// The access time, if a client has set one. Reads never change it.

@@ -11,7 +11,7 @@ use bytes::Bytes;
 use dfs_core::error::{Code, Error, Reason, Result};
 use dfs_core::limits::EMBEDDED_BYTES_MAX;
 use dfs_core::types::{Ack, ChunkHash, ChunkRange, DfsPath, Extent, Settings};
-use dfs_proto::{Body, Data, Edit, EntryInfo, Op, Target, Write};
+use dfs_proto::{Body, Data, Edit, EntryInfo, MultipartStep, ObjectStep, Op, Target, Write};
 use dfs_shard::read;
 use dfs_shard::schema::keys;
 use dfs_shard::schema::records::{Entry, decode};
@@ -85,6 +85,28 @@ impl Cutter<'_> {
     fn cut_op(&mut self, op: &mut Op) -> Result<()> {
         match op {
             Op::Write(write) => self.cut_write(write),
+            Op::Object(op) => {
+                let ObjectStep::Put(put) = &mut op.step else {
+                    return Ok(());
+                };
+                let settings = self.settings_of(&Target::Path(op.path.clone()))?;
+                match size_of_data(&put.data) <= settings.inline_bytes
+                    || self.cut_whole(&mut put.data, put.hash, &settings)
+                {
+                    true => Ok(()),
+                    false => Err(Reason::HashMismatch.at(&op.path)),
+                }
+            }
+            // A small part is nearly always all of its object.
+            Op::Multipart(op) => {
+                let settings = self.settings_of(&Target::Path(op.path.clone()))?;
+                if let MultipartStep::PutPart { data, .. } = &mut op.step
+                    && size_of_data(data) > settings.inline_bytes
+                {
+                    self.cut(&mut data.extents, &settings);
+                }
+                Ok(())
+            }
             // The size of the file is not known yet, but small files need no upload.
             Op::Stage {
                 upload, extents, ..
@@ -109,17 +131,7 @@ impl Cutter<'_> {
         }
         match &mut write.body {
             Body::Replace { data, hash } => {
-                let content = whole_content(data);
-                self.cut(&mut data.extents, &settings);
-                // The state machine compares the hash of a single chunk, but cannot see the bytes.
-                let actual = content.map(|content| match &data.extents[..] {
-                    [Extent::Chunk(only)] => only.chunk.hash,
-                    _ => ChunkHash::of(&content),
-                });
-                if hash
-                    .zip(actual)
-                    .is_some_and(|(claim, actual)| claim != actual)
-                {
+                if !self.cut_whole(data, *hash, &settings) {
                     return Err(match &write.target {
                         Target::Path(path) => Reason::HashMismatch.at(path),
                         Target::Entry(_) => Reason::HashMismatch.into(),
@@ -136,6 +148,24 @@ impl Cutter<'_> {
             Body::Special(_) => {}
         }
         Ok(())
+    }
+
+    /// Cuts the entire content of a file. Returns false if it does not have the claimed hash.
+    fn cut_whole(
+        &mut self,
+        data: &mut Data,
+        claim: Option<ChunkHash>,
+        settings: &Settings,
+    ) -> bool {
+        let content = whole_content(data);
+        self.cut(&mut data.extents, settings);
+        // The state machine compares the hash of a single chunk, but cannot see the bytes.
+        claim
+            .zip(content)
+            .is_none_or(|(claim, content)| match &data.extents[..] {
+                [Extent::Chunk(only)] => claim == only.chunk.hash,
+                _ => claim == ChunkHash::of(&content),
+            })
     }
 
     /// Replaces each run of inline extents with chunks.

@@ -1,6 +1,7 @@
 //! Background maintenance of the shards that this node leads, including removed ones. It purges
 //! deletions; drops released pages and expired uploads, pins, leases, old versions, session slots
-//! and changelog rows; and requests new ids. It finds work with stale reads, which is safe because the
+//! and changelog rows; prunes implicit directories; and requests new ids.
+//! It finds work with stale reads, which is safe because the
 //! state machine validates each task again.
 //!
 //! Shards are served round-robin. Work that exceeds its time slice resumes as soon as the other
@@ -156,7 +157,7 @@ impl SweepSchedule {
 
 /// The leader's maintenance state for one shard.
 struct ShardMaintenance {
-    sweeps: [SweepSchedule; 5],
+    sweeps: [SweepSchedule; 6],
     next_expiry_at: Duration,
     next_version_scan_at: Duration,
     next_id_request_at: Duration,
@@ -181,6 +182,7 @@ impl Default for ShardMaintenance {
             Expiring::Pins,
             Expiring::Leases,
             Expiring::Released,
+            Expiring::Dirs,
         ];
         ShardMaintenance {
             sweeps: tables.map(SweepSchedule::new),
@@ -258,7 +260,7 @@ impl ShardMaintenance {
                     // Any entry may release pages or a pin, or shorten the delay.
                     Expiring::Released => applied != self.last_applied,
                     Expiring::Leases => header.fence != self.last_fence,
-                    Expiring::Uploads | Expiring::Pins => false,
+                    Expiring::Uploads | Expiring::Pins | Expiring::Dirs => false,
                 };
         }
         (self.last_applied, self.last_deletion) = (applied, header.next_deletion);

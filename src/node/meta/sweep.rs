@@ -28,6 +28,8 @@ pub(crate) enum Expiring {
     Pins,
     Leases,
     Released,
+    /// Implicit directories that hold nothing.
+    Dirs,
 }
 
 impl Expiring {
@@ -37,6 +39,7 @@ impl Expiring {
         match self {
             Expiring::Deletions { now } => MaintenanceTask::Purge { rows, records, now },
             Expiring::Uploads => MaintenanceTask::DropUploads(rows),
+            Expiring::Dirs => MaintenanceTask::PruneDirs(rows),
             Expiring::Pins => MaintenanceTask::DropPins(rows),
             Expiring::Leases => MaintenanceTask::DropLeases(rows),
             Expiring::Released => MaintenanceTask::DropReleased { rows, records },
@@ -48,6 +51,7 @@ impl Expiring {
         match self {
             Expiring::Deletions { now } => read::deletions_due(view, from, time, now, limit),
             Expiring::Uploads => read::uploads_due(view, from, time, limit),
+            Expiring::Dirs => read::dirs_due(view, from, limit),
             Expiring::Pins => read::pins_due(view, from, time, limit),
             Expiring::Leases => read::leases_due(view, from, time, limit),
             Expiring::Released => read::released_due(view, from, time, limit),

@@ -9,10 +9,11 @@ use dfs_core::codec;
 use dfs_core::error::{Code, Error, Invalid, Reason, Result};
 use dfs_core::limits::{BATCH_BYTES_MAX, REQUEST_EXTENTS_MAX, SESSION_SLOTS_MAX};
 use dfs_core::types::DfsPath;
-use dfs_proto::{Mutation, Op, Proof};
+use dfs_proto::{MultipartStep, Mutation, ObjectStep, Op, Proof};
 use dfs_shard::PARENT_DIRS_MAX;
 use dfs_shard::read::UserView;
 use dfs_shard::schema::command::Request;
+use dfs_shard::txn::trial::cleared_path;
 use std::collections::HashSet;
 
 /// Cost of creating one directory, counted in extents.
@@ -28,10 +29,10 @@ impl Meta {
     /// `usage` above the limit for one request.
     pub(super) async fn weight_of_parents(&self, shard: &Group, request: &Request) -> Result<u64> {
         let ops = &request.mutation.ops;
-        if let Some(dirs) = count_missing_ancestors(recursive_mkdirs(ops), |_| Ok(false))? {
+        if let Some(dirs) = count_missing_ancestors(paths_with_parents(ops), |_| Ok(false))? {
             return Ok(dirs * EXTENTS_PER_DIR);
         }
-        let paths: Vec<DfsPath> = recursive_mkdirs(ops).cloned().collect();
+        let paths: Vec<DfsPath> = paths_with_parents(ops).cloned().collect();
         let (machine, user) = (shard.machine.clone(), request.user.clone());
         let count = move || {
             let view = machine.view()?;
@@ -59,15 +60,16 @@ fn exists(view: UserView<'_>, path: &str) -> Result<bool> {
     }
 }
 
-/// Returns the paths of the mkdir operations that also create their ancestors.
-fn recursive_mkdirs(ops: &[Op]) -> impl Iterator<Item = &DfsPath> {
+/// Returns the paths of the operations that also create their ancestors.
+fn paths_with_parents(ops: &[Op]) -> impl Iterator<Item = &DfsPath> {
     ops.iter().filter_map(|op| match op {
         Op::Mkdir {
             path,
             parents: true,
             ..
         } => Some(path),
-        _ => None,
+        Op::Object(op) if matches!(op.step, ObjectStep::PutDirMarker { .. }) => Some(&op.path),
+        _ => cleared_path(op),
     })
 }
 
@@ -101,6 +103,22 @@ fn count_missing_ancestors<'p>(
 
 /// Returns whether an operation adds data. All other operations must work on a full disk.
 pub(super) fn needs_space(op: &Op) -> bool {
+    if let Op::Object(op) = op {
+        return match &op.step {
+            ObjectStep::Reserve { .. } | ObjectStep::PutDirMarker { .. } => true,
+            ObjectStep::Put(put) => put.data.staged.is_none(),
+            ObjectStep::Delete { .. } | ObjectStep::DeleteDirMarker | ObjectStep::DeleteBucket => {
+                false
+            }
+        };
+    }
+    if let Op::Multipart(op) = op {
+        return match &op.step {
+            MultipartStep::Create { .. } | MultipartStep::ReservePart { .. } => true,
+            MultipartStep::PutPart { data, .. } => data.staged.is_none(),
+            MultipartStep::Complete(_) | MultipartStep::Abort => false,
+        };
+    }
     matches!(op, Op::Mkdir { .. } | Op::Reserve { .. } | Op::Stage { .. })
         // A write that only commits an upload has its data stored already.
         || matches!(op, Op::Write(write) if write.body.data().iter().all(|it| it.staged.is_none()))
@@ -116,6 +134,9 @@ pub(super) fn validate_mutation(mutation: &Mutation) -> Result<()> {
     }
     if mutation.slot.0 >= SESSION_SLOTS_MAX {
         return Err(Reason::Invalid(Invalid::Slot).into());
+    }
+    if mutation.atomic && mutation.ops.iter().any(Op::is_on_object) {
+        return Err(Reason::Invalid(Invalid::ObjectInBatch).into());
     }
     let bytes = codec::encoded_len(mutation);
     if bytes > MUTATION_BYTES_MAX {
@@ -180,13 +201,13 @@ mod tests {
         let limit = PARENT_DIRS_MAX / 254;
         let fits: Vec<Op> = (0..limit).map(deep).collect();
         let above =
-            |ops: &[Op]| count_missing_ancestors(recursive_mkdirs(ops), |_| Ok(false)).unwrap();
+            |ops: &[Op]| count_missing_ancestors(paths_with_parents(ops), |_| Ok(false)).unwrap();
         assert_eq!(above(&fits), Some(limit * 254));
         let more: Vec<Op> = (0..=limit).map(deep).collect();
         assert_eq!(above(&more), None);
         // All but the deepest 100 ancestors of each path exist.
         let exists = |path: &str| Ok(path.matches("/d").count() < 154);
-        let missing = count_missing_ancestors(recursive_mkdirs(&more), exists).unwrap();
+        let missing = count_missing_ancestors(paths_with_parents(&more), exists).unwrap();
         assert_eq!(missing, Some((limit + 1) * 100));
         // A shared ancestor counts once, and the named directories do not count.
         let sibling = |at: u64| mkdir_p(&format!("/a/b/c/{at}"));

@@ -11,9 +11,12 @@ use crate::replica::handle::Group;
 use dfs_core::codec;
 use dfs_core::error::{Code, Error, Reason, Result};
 use dfs_core::types::{Ack, ChunkHash, Epoch, GroupId, ReadLevel, SessionId, ShardTime, UploadId};
-use dfs_proto::{ClientResponse, LockTokens, Mutation, Op, OpResult, Proof};
+use dfs_proto::{
+    ClientResponse, LockTokens, MultipartStep, Mutation, ObjectStep, Op, OpResult, Proof,
+};
 use dfs_shard::schema::command::{CHUNK_PIN_MS, Request};
 use dfs_shard::schema::cross_shard::CrossShard;
+use dfs_shard::schema::records::Header;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -56,7 +59,7 @@ impl Meta {
         let shard = self.replicas.shard(shard)?;
         ensure_leader(&shard)?;
         validate_mutation(&mutation)?;
-        ensure_leases_supported(&shard, &mutation).await?;
+        ensure_supported(&shard, &mutation).await?;
         mutation.session = user_scoped_session(caller, mutation.session);
         let request = Request {
             mutation,
@@ -113,7 +116,7 @@ impl Meta {
                 Ok(attempt) => attempt,
                 Err(error) => return cached_reply_or(shard, request, error).await,
             };
-            let finished = match self.finish_attempt(shard, attempt, ack).await {
+            let finished = match self.finish_attempt(shard, attempt, ack, tries > 0).await {
                 Err(error) if error.code == Code::NotStored => {
                     return cached_reply_or(shard, request, error).await;
                 }
@@ -176,9 +179,16 @@ impl Meta {
         shard: &Arc<Group>,
         mut attempt: Attempt,
         ack: Ack,
+        is_retry: bool,
     ) -> Result<Result<Applied>> {
         let request = &mut attempt.request;
-        let preparation = match self.coordinator.prepare_cross_shard(shard, request).await {
+        // An operation on an object rarely removes a child shard, so it is first proposed without
+        // preparation. If it does remove one, the state machine has it retried.
+        let preparation = match !is_retry && request.mutation.ops.iter().all(Op::is_on_object) {
+            true => Ok(None),
+            false => self.coordinator.prepare_cross_shard(shard, request).await,
+        };
+        let preparation = match preparation {
             Err(error) if error.code == Code::Busy => return Ok(Err(error)),
             preparation => preparation?,
         };
@@ -240,22 +250,28 @@ impl Meta {
     }
 }
 
-/// Rejects lease operations and lock tokens while the shard may have a replica that cannot decode the
-/// former and would ignore the latter.
-async fn ensure_leases_supported(shard: &Group, mutation: &Mutation) -> Result<()> {
-    let has_lease_op = mutation.ops.iter().any(|op| matches!(op, Op::Lease(_)));
-    let needs_leases = has_lease_op || mutation.extensions.contains::<LockTokens>();
-    if !needs_leases || shard.applied_header()?.checks_access() {
+/// Rejects what the shard's state machine version lacks. The shard may have a replica that cannot
+/// decode such an operation, and would ignore lock tokens.
+async fn ensure_supported(shard: &Group, mutation: &Mutation) -> Result<()> {
+    let needs_leases = has_lease_ops(mutation) || mutation.extensions.contains::<LockTokens>();
+    let needs_objects = mutation.ops.iter().any(Op::needs_objects);
+    let missing = |header: &Header| {
+        if needs_objects && !header.has_objects() {
+            Some(Reason::ObjectsUnsupported)
+        } else if needs_leases && !header.checks_access() {
+            Some(Reason::LeasesUnsupported)
+        } else {
+            None
+        }
+    };
+    if !(needs_leases || needs_objects) || missing(&shard.applied_header()?).is_none() {
         return Ok(());
     }
     // A new leader may not have applied the upgrade yet.
     let header = shard.read(ReadLevel::Linearizable, |view| {
         dfs_shard::read::header(view)
     });
-    match header.await?.checks_access() {
-        true => Ok(()),
-        false => Err(Reason::LeasesUnsupported.into()),
-    }
+    missing(&header.await?).map_or(Ok(()), |reason| Err(reason.into()))
 }
 
 /// Returns the cached reply of a request that could not be proposed, or else the reason. A retry
@@ -304,6 +320,14 @@ fn has_lease_ops(mutation: &Mutation) -> bool {
 fn upload_of(op: &Op) -> Option<UploadId> {
     match op {
         Op::Reserve { upload, .. } => Some(*upload),
+        Op::Object(op) => match op.step {
+            ObjectStep::Reserve { upload, .. } => Some(upload),
+            _ => None,
+        },
+        Op::Multipart(op) => match op.step {
+            MultipartStep::ReservePart { reservation } => Some(reservation),
+            _ => None,
+        },
         _ => None,
     }
 }

@@ -1,19 +1,23 @@
 //! Checks the permissions that depend on the root directories of child shards.
 //!
 //! A shard stores neither the owner nor the mode of its mount points, so its operations pass them.
-//! The shards that a request renames or removes are frozen anyway, and are then asked.
+//! The shards that a request renames or removes are frozen anyway, and are then asked. So are those
+//! that an operation on an object removes because they seem to hold no keys.
 
 use crate::replica::handle::Group;
 use crate::txn::coordinator::Coordinator;
 use crate::txn::finish::{PreparedTxns, join_bounded};
 use crate::txn::plan::{Denials, Obstacle};
+use crate::txn::step::{must_retry, unexpected_response};
 use dfs_core::error::{Reason, Result};
-use dfs_core::types::{DfsPath, ReadLevel};
-use dfs_proto::{Op, Rejection};
+use dfs_core::types::{DfsPath, DirOrigin, GroupId, ReadLevel};
+use dfs_proto::{ObjectStep, Op, Rejection};
 use dfs_shard::read;
 use dfs_shard::schema::command::Request;
 use dfs_shard::schema::cross_shard::Remount;
-use dfs_shard::txn::query::Query;
+use dfs_shard::txn::query::{Query, Response};
+use dfs_shard::txn::trial::cleared_path;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 impl Coordinator {
@@ -38,8 +42,67 @@ impl Coordinator {
             Err(Obstacle::NotEmpty(found)) => asked.retain(|it| found.contains_key(&it.shard)),
             Err(_) => return frozen,
         }
+        let mut keys = BTreeMap::new();
+        if frozen.is_ok() {
+            keys = self.count_keys(request, &mut asked).await?;
+        }
         self.check_child_roots(shard, request, known, asked).await?;
-        frozen
+        match keys.is_empty() {
+            true => frozen,
+            false => Err(Obstacle::NotEmpty(keys)),
+        }
+    }
+
+    /// Asks the frozen shards that are removed as a bucket or as a hidden directory what they hold.
+    /// Returns all shards of each tree that must stay, with its number of entries. Marks those that
+    /// were asked as removed only if empty, which needs no permission for their contents.
+    async fn count_keys(
+        &self,
+        request: &Request,
+        frozen: &mut [Remount],
+    ) -> Result<BTreeMap<GroupId, u64>> {
+        let mut must_stay = BTreeMap::new();
+        for op in &request.mutation.ops {
+            let Some(top) = cleared_path(op) else {
+                continue;
+            };
+            let is_bucket = matches!(op, Op::Object(op) if op.step == ObjectStep::DeleteBucket);
+            let root_of = |it: &Remount| DfsPath::parse(&it.from.as_ref()?.prefix()).ok();
+            let is_below = |it: &Remount| root_of(it).is_some_and(|root| root.is_at_or_below(top));
+            let mut tree = Vec::from_iter(
+                frozen
+                    .iter_mut()
+                    .filter(|it| it.to.is_none() && is_below(it)),
+            );
+            // The operation is rejected already, and another one removes these shards.
+            if (tree.iter()).any(|it| request.cross_shard.not_empty.contains_key(&it.shard)) {
+                continue;
+            }
+            let queries = tree
+                .iter()
+                .map(|it| (it.shard, root_of(it).as_ref() == Some(top)));
+            let queries = Vec::from_iter(queries)
+                .into_iter()
+                .map(|(shard, is_top)| async move {
+                    (is_top, self.send_query(shard, Query::Root).await)
+                });
+            let mut entries = 0;
+            for (is_top, response) in join_bounded(queries.collect()).await {
+                let Response::Root(origin, stats) = response?.map_err(must_retry)? else {
+                    return Err(unexpected_response());
+                };
+                let is_in_use = match is_bucket {
+                    true => !is_top && origin != DirOrigin::Implicit,
+                    false => !stats.is_replaceable(origin),
+                };
+                entries += stats.visible_entries().max(is_in_use.into());
+            }
+            for remount in &mut tree {
+                remount.require_empty = true;
+                must_stay.extend((entries > 0).then_some((remount.shard, entries)));
+            }
+        }
+        Ok(must_stay)
     }
 
     async fn check_child_roots(
@@ -107,6 +170,7 @@ fn cause(
                 false
             }
             Op::Rename { to, .. } if root.is_at_or_below(to) => true,
+            _ if cleared_path(op).is_some_and(|path| root.is_at_or_below(path)) => false,
             _ => return None,
         };
         Some((index, Rejection { reason, at_target }))

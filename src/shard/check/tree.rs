@@ -134,7 +134,7 @@ impl Check<'_> {
                 DirDelta::checksum(self.entry(dir, &name, &row.entry, false)?.checksum)
             }
             Ok((name, DirRow::Upload(upload))) => {
-                self.upload(dir.inode, &name, &upload)?;
+                self.upload(dir.inode, &name, key, &upload)?;
                 let mut added = DirDelta::default();
                 added.stats.uploads = 1;
                 added

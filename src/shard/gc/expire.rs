@@ -1,10 +1,12 @@
 //! Pure: drops expired uploads and leases, and old versions that are past retention.
 
 use crate::gc::task::{Budget, changeable_row};
+use crate::ops::multipart;
 use crate::ops::uploads::{self, StoredUpload};
 use crate::schema::command::MaintenanceProgress;
 use crate::schema::keys;
 use crate::schema::leases::LeaseRow;
+use crate::schema::multipart::MultipartKeys;
 use crate::schema::records::{Entry, Upload, decode, encode};
 use crate::state::dir_delta::DirDelta;
 use crate::state::resolve;
@@ -14,7 +16,8 @@ use bytes::Bytes;
 use dfs_core::error::Result;
 use dfs_core::types::{Inode, Name};
 
-/// Uploads or versions that one task drops. Each changes a few records.
+/// Uploads or versions that one task drops. Each changes a few records. The parts of a multipart
+/// upload count too, but are dropped all at once.
 const TASK_DROPS_MAX: u32 = 1_000;
 
 /// Applies `MaintenanceTask::DropUploads`.
@@ -33,6 +36,9 @@ pub(crate) fn drop_uploads(
         let row: Upload = decode(&raw)?;
         if row.expires <= batch.header().time {
             let stats_until = resolve::removed_ancestor(batch, keys::inode_of(key)?)?;
+            if let Some((rows, _, None)) = MultipartKeys::parse(key) {
+                budget.take(multipart::release_parts(batch, &rows, stats_until)? as u64);
+            }
             let key = key.clone();
             uploads::release(batch, StoredUpload { key, raw, row }, stats_until)?;
             budget.take(1);

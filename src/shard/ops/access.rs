@@ -18,7 +18,7 @@ use crate::state::precondition;
 use crate::state::resolve::{self, EntryLocation, StoredEntry};
 use crate::state::write_batch::WriteBatch;
 use dfs_core::error::{Reason, Result};
-use dfs_core::types::{Attrs, DfsPath, ETag, Precondition, RecursiveStats};
+use dfs_core::types::{Attrs, DfsPath, ETag, FileInfo, Inode, Precondition, RecursiveStats};
 use dfs_proto::{Effect, EntryRef, OpOutput};
 
 // --- paths ---
@@ -126,6 +126,33 @@ pub(crate) fn unlink(
     ensure(caller, may, Reason::StickyDir)
 }
 
+/// Like [`unlink`], for a directory that must also be writable. It has no location if it is the
+/// shard's root.
+pub(crate) fn unlink_dir(
+    batch: &mut WriteBatch<'_>,
+    caller: &Caller<'_>,
+    location: Option<&EntryLocation>,
+    inode: Inode,
+) -> StepResult<()> {
+    let parent = match location {
+        Some(location) => location.parent_permissions(),
+        None => {
+            let link = batch.parent_link()?;
+            let step = link.as_ref().and_then(|link| link.dirs.last());
+            Permissions::from(&step.ok_or(Reason::IsRoot)?.within)
+        }
+    };
+    let (user, attrs) = (caller.user, &batch.dir(inode)?.attrs);
+    ensure(
+        caller,
+        user.may(parent, WRITE),
+        Reason::NoParentWritePermission,
+    )?;
+    let may = parent.mode & STICKY == 0 || user.owns(parent) || user.owns(attrs);
+    ensure(caller, may, Reason::StickyDir)?;
+    require(caller, attrs, WRITE)
+}
+
 /// Rejects unless the caller may become the owner of a file's old versions, by replacing it with
 /// another kind. The mode of the current version guards them, and the caller would choose the next.
 pub(crate) fn take_over(caller: &Caller<'_>, entry: &Entry) -> StepResult<()> {
@@ -203,16 +230,28 @@ pub(crate) fn precondition(
     if let Some(file) = entry.and_then(Entry::file) {
         let is_visible = caller.user.may_see_etag(&file.attrs);
         match wanted {
-            Precondition::Any | Precondition::Supersede => {}
+            Precondition::Any | Precondition::Supersede | Precondition::Exists => {}
             Precondition::Is(id) if id == file.attrs.id => {}
             Precondition::Absent => ensure(caller, is_visible, Reason::NameTaken)?,
             Precondition::Is(_) | Precondition::Matches(_) => {
                 ensure(caller, is_visible, Reason::NoReadPermission)?;
             }
-            Precondition::MatchesS3(_) => require(caller, &file.attrs, READ)?,
+            Precondition::MatchesS3(_) | Precondition::DiffersFromS3(_) => {
+                require(caller, &file.attrs, READ)?;
+            }
         }
     }
     precondition::check(wanted, entry)
+}
+
+/// Rejects unless the caller may learn the ETag of an entry.
+pub(crate) fn ensure_etag_visible(caller: &Caller<'_>, entry: &Entry) -> StepResult<()> {
+    let is_visible = |file: &FileInfo| caller.user.may_see_etag(&file.attrs);
+    ensure(
+        caller,
+        entry.file().is_none_or(is_visible),
+        Reason::NoReadPermission,
+    )
 }
 
 /// Like [`precondition()`], for an operation that needs an entry. Returns that entry.

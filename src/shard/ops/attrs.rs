@@ -9,7 +9,7 @@ use crate::state::resolve::{self, EntryLocation, StoredEntry};
 use crate::state::write_batch::WriteBatch;
 use crate::state::{attrs, blobs, changelog, entries, mounts, versions};
 use dfs_core::error::{Invalid, Reason};
-use dfs_core::types::{DfsPath, Inode, Kind, Policy, Precondition};
+use dfs_core::types::{DfsPath, DirOrigin, Inode, Kind, Policy, Precondition};
 use dfs_proto::{AttrChanges, Effect, OpOutput};
 
 /// Applies `Op::SetAttrs`.
@@ -89,8 +89,9 @@ pub(crate) fn change_file(
     Ok(true)
 }
 
-/// Stores a directory's record if it differs from the current one, and returns whether it does.
-fn change_dir(
+/// Stores a directory's record if it differs from the current one, and returns whether it does. An
+/// implicit directory becomes a plain one, or pruning would lose what its owner has set.
+pub(crate) fn change_dir(
     batch: &mut WriteBatch<'_>,
     caller: &Caller<'_>,
     location: Option<EntryLocation>,
@@ -100,6 +101,9 @@ fn change_dir(
     let before = batch.dir(inode)?;
     if *before == record {
         return Ok(false);
+    }
+    if (before.origin, record.origin) == (DirOrigin::Implicit, DirOrigin::Implicit) {
+        record.origin = DirOrigin::Plain;
     }
     let old_xattrs = before.attrs.xattrs;
     if before.inherited() != record.inherited() {
@@ -144,7 +148,8 @@ fn find_subject(
     }
 }
 
-fn effect(is_changed: bool) -> Effect {
+/// Returns the effect of a change that may have left everything as it was.
+pub(crate) fn effect(is_changed: bool) -> Effect {
     match is_changed {
         true => Effect::Changed,
         false => Effect::Unchanged,

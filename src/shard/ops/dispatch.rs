@@ -1,7 +1,7 @@
 //! Pure: runs one operation by calling the function for its kind, and rolls it back if it is
 //! rejected.
 
-use crate::ops::{attrs, check, dirs, leases, remove, rename, uploads, write};
+use crate::ops::{attrs, check, dirs, leases, multipart, objects, remove, rename, uploads, write};
 use crate::schema::reject::{StepResult, reject};
 use crate::state::caller::Caller;
 use crate::state::intents::ensure_mounted;
@@ -16,6 +16,9 @@ pub(crate) fn run_op(batch: &mut WriteBatch<'_>, caller: &Caller<'_>, op: &Op) -
 
 fn dispatch(batch: &mut WriteBatch<'_>, caller: &Caller<'_>, op: &Op) -> StepResult<OpOutput> {
     ensure_mounted(batch)?;
+    if op.needs_objects() && !batch.header().has_objects() {
+        return reject(Reason::ObjectsUnsupported);
+    }
     match op {
         Op::Mkdir {
             path,
@@ -50,6 +53,8 @@ fn dispatch(batch: &mut WriteBatch<'_>, caller: &Caller<'_>, op: &Op) -> StepRes
         Op::Undelete { path } => remove::undelete(batch, caller, path),
         Op::Check { path, precondition } => check::check(batch, caller, path, *precondition),
         Op::Lease(op) => leases::apply(batch, caller, op),
+        Op::Multipart(op) => multipart::apply(batch, caller, op),
+        Op::Object(op) => objects::apply(batch, caller, op),
         Op::Skip => reject(Reason::WrongShard),
     }
 }

@@ -5,6 +5,8 @@
 //! - `dirs`: creates directories.
 //! - `write`: creates files and their versions.
 //! - `uploads`: reserves, stages and aborts uploads.
+//! - `multipart`: uploads in numbered parts, as in S3.
+//! - `objects`: keys and buckets, with their implicit directories.
 //! - `pins`: keeps dropped versions for their readers.
 //! - [`leases`]: locks, and the check of all other operations against them.
 //! - `attrs`: sets attributes and policies.
@@ -21,6 +23,8 @@ pub(crate) mod dirs;
 pub(crate) mod dispatch;
 pub mod leases;
 pub(crate) mod move_across;
+pub(crate) mod multipart;
+pub(crate) mod objects;
 pub(crate) mod path_limits;
 pub(crate) mod pins;
 pub(crate) mod remove;

@@ -2,7 +2,7 @@
 //! shard's half of a cross-shard rename. [`txn`](crate::txn) describes the protocol.
 
 use crate::ops::rename::{
-    authorize_source, find_source, resolve_source, validate_paths, validate_target,
+    authorize_source, check_source, find_source, resolve_source, validate_paths, validate_target,
 };
 use crate::ops::{access, dispatch, leases, path_limits};
 use crate::schema::command::Request;
@@ -159,6 +159,7 @@ fn apply_half(
         validate_target(batch, caller, kind, to, *replace)?
     } else {
         let (location, found) = find_source(batch, caller, from)?;
+        check_source(caller, &found.entry, *replace)?;
         authorize_source(batch, caller, (&location, &found.entry), true)?;
         mounts::before_change(batch, &found.entry)?;
         (location, Some(found))
@@ -202,6 +203,7 @@ fn apply_half(
     if let Some(arrived) = &incoming {
         add_child_row(batch, &location, arrived);
         ranges::follow(batch, arrived, &location)?;
+        entries::keep_renamed(batch, stamp, arrived)?;
     }
     match present {
         None => {}

@@ -6,6 +6,7 @@ use crate::schema::history::{Moved, OtherEnd};
 use crate::schema::records::{Change, Entry};
 use crate::schema::reject::{StepResult, reject};
 use crate::state::caller::Caller;
+use crate::state::resolve::{EntryLocation, StoredEntry};
 use crate::state::write_batch::WriteBatch;
 use crate::state::{changelog, entries, mounts, resolve, trash};
 use dfs_core::error::Reason;
@@ -47,11 +48,22 @@ pub(crate) fn remove(
         true => 0,
         false => location.settings().trash_ms,
     };
+    discard(batch, caller, &location, found, trash_ms)
+}
+
+/// Moves an entry that may be removed to the trash.
+pub(crate) fn discard(
+    batch: &mut WriteBatch<'_>,
+    caller: &Caller<'_>,
+    location: &EntryLocation,
+    found: StoredEntry,
+    trash_ms: u64,
+) -> StepResult<OpOutput> {
     let id = found.entry.id();
-    let stamp = changelog::record(batch, caller, id, &location, Change::Removed);
-    entries::set(batch, stamp, &location, Some(&found), None)?;
+    let stamp = changelog::record(batch, caller, id, location, Change::Removed);
+    entries::set(batch, stamp, location, Some(&found), None)?;
     let output = access::output(caller, &found.entry, Effect::Removed { trash_ms });
-    trash::discard(batch, &location, found.entry, caller.user.uid, trash_ms)?;
+    trash::discard(batch, location, found.entry, caller.user.uid, trash_ms)?;
     Ok(output)
 }
 

@@ -2,7 +2,7 @@
 //! whatever is below the entry. Identities, versions and times stay as they are.
 
 use crate::ops::remove::before_rmdir;
-use crate::ops::{access, path_limits};
+use crate::ops::{access, objects, path_limits};
 use crate::schema::history::{Moved, OtherEnd};
 use crate::schema::records::{Change, Entry};
 use crate::schema::reject::{OpError, StepResult, reject};
@@ -13,7 +13,7 @@ use crate::state::resolve::{self, EntryLocation, StoredEntry};
 use crate::state::write_batch::WriteBatch;
 use crate::state::{entries, mounts, trash};
 use dfs_core::error::{Reason, Result};
-use dfs_core::types::{DfsPath, Kind, Precondition, Replacement};
+use dfs_core::types::{DfsPath, Kind, OverwriteRule, Precondition, Replacement};
 use dfs_proto::{Effect, OpOutput};
 
 /// Applies `Op::Rename`.
@@ -26,10 +26,14 @@ pub(crate) fn rename(
 ) -> StepResult<OpOutput> {
     validate_paths(from, to, replace)?;
     let (source, moved) = find_source(batch, caller, from)?;
+    check_source(caller, &moved.entry, replace)?;
     if from == to {
-        if let Replacement::Matching(etag) = replace {
-            access::precondition(caller, Precondition::Matches(etag), Some(&moved.entry))?;
-        }
+        let wanted = match replace {
+            Replacement::Matching(etag) => Precondition::Matches(etag),
+            Replacement::Object { target, .. } => target,
+            Replacement::Never | Replacement::Posix | Replacement::Exchange => Precondition::Any,
+        };
+        access::precondition(caller, wanted, Some(&moved.entry))?;
         return Ok(access::output(caller, &moved.entry, Effect::Unchanged));
     }
     mounts::before_change(batch, &moved.entry)?;
@@ -98,6 +102,10 @@ pub(crate) fn validate_paths(from: &DfsPath, to: &DfsPath, replace: Replacement)
     if from.is_root() || to.is_root() {
         return reject(Reason::IsRoot);
     }
+    if matches!(replace, Replacement::Object { .. }) && from != to && from.is_at_or_below(to) {
+        // The source keeps that directory from being hidden.
+        return Err(OpError::from(Reason::IsDir).at_target());
+    }
     let is_nested =
         to.is_at_or_below(from) || replace == Replacement::Exchange && from.is_at_or_below(to);
     match is_nested && from != to {
@@ -124,6 +132,19 @@ pub(crate) fn find_source(
 ) -> StepResult<(EntryLocation, StoredEntry)> {
     access::locate(batch, caller, from)?;
     resolve_source(batch, from)
+}
+
+/// Rejects the source of a rename of an object unless it is one, and its precondition holds.
+pub(crate) fn check_source(
+    caller: &Caller<'_>,
+    entry: &Entry,
+    replace: Replacement,
+) -> StepResult<()> {
+    match replace {
+        Replacement::Object { .. } if entry.kind() != Kind::File => reject(Reason::NoSuchEntry),
+        Replacement::Object { source, .. } => access::precondition(caller, source, Some(entry)),
+        _ => Ok(()),
+    }
 }
 
 /// Rejects unless the caller may move an entry away from its name.
@@ -164,13 +185,25 @@ fn find_target(
     to: &DfsPath,
     replace: Replacement,
 ) -> StepResult<(EntryLocation, Option<StoredEntry>)> {
-    let target = access::target(batch, caller, to)?;
+    let target = match replace {
+        Replacement::Object { bucket_depth, .. } => {
+            objects::target(batch, caller, to, bucket_depth)?
+        }
+        _ => access::target(batch, caller, to)?,
+    };
+    let is_guarded = || target.settings().overwrite == OverwriteRule::Conditional;
     let existing = resolve::find(batch, target.parent, &target.name)?;
     let precondition = match replace {
         Replacement::Exchange if existing.is_none() => return reject(Reason::NoSuchEntry),
         Replacement::Exchange | Replacement::Posix => Precondition::Any,
         Replacement::Never => Precondition::Absent,
         Replacement::Matching(etag) => Precondition::Matches(etag),
+        Replacement::Object { target, .. }
+            if target.supersedes() && existing.is_some() && is_guarded() =>
+        {
+            return reject(Reason::PreconditionRequired);
+        }
+        Replacement::Object { target, .. } => target,
     };
     let entry = existing.as_ref().map(|found| &found.entry);
     access::precondition(caller, precondition, entry)?;
@@ -212,5 +245,6 @@ fn link(
         mounts::update_child_row(batch, *shard, location.parent, &location.name)?;
     }
     ranges::follow(batch, entry, location)?;
-    entries::set(batch, stamp, location, old, Some(entry))
+    entries::set(batch, stamp, location, old, Some(entry))?;
+    entries::keep_renamed(batch, stamp, entry)
 }

@@ -39,7 +39,17 @@ pub(crate) fn reserve(
 ) -> StepResult<OpOutput> {
     let location = access::target(batch, caller, path)?;
     find_writable(batch, caller, &location, (precondition, Kind::File))?;
-    let (stored, settings) = (find(batch, caller, &location, id)?, location.settings());
+    reserve_at(batch, caller, &location, id)
+}
+
+/// Like [`reserve`], at a location where the caller may write.
+pub(crate) fn reserve_at(
+    batch: &mut WriteBatch<'_>,
+    caller: &Caller<'_>,
+    location: &EntryLocation,
+    id: UploadId,
+) -> StepResult<OpOutput> {
+    let (stored, settings) = (find(batch, caller, location, id)?, location.settings());
     let expires = batch.header().time.plus_ms(settings.upload_ttl_ms);
     let row = match &stored {
         Some(stored) => Upload {
@@ -122,7 +132,7 @@ pub(crate) fn find_writable(
         return reject(Reason::IsDir);
     }
     if entry.is_some()
-        && precondition == Precondition::Supersede
+        && precondition.supersedes()
         && location.settings().overwrite == OverwriteRule::Conditional
     {
         return reject(Reason::PreconditionRequired);
@@ -201,7 +211,7 @@ fn find(
 }
 
 /// Creates, replaces or removes an upload's row, and updates the directories above it.
-fn set_row(
+pub(crate) fn set_row(
     batch: &mut WriteBatch<'_>,
     key: Bytes,
     old: Option<&Bytes>,

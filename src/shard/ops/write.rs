@@ -13,10 +13,10 @@ use crate::state::{attrs, changelog, entries, versions};
 use dfs_core::error::{Invalid, Reason};
 use dfs_core::limits::LINK_TARGET_BYTES_MAX;
 use dfs_core::types::{
-    Attrs, ChunkHash, Content, FileId, FileInfo, FileVersion, Inode, Kind, Precondition,
-    SET_ID_BITS, Special,
+    Attrs, ChunkHash, Content, Extensions, FileId, FileInfo, FileVersion, Inode, Kind,
+    Precondition, SET_ID_BITS, Special, Xattrs,
 };
-use dfs_proto::{AttrChanges, Body, Data, Edit, Effect, OpOutput, Target, Write};
+use dfs_proto::{AttrChanges, Body, Data, Edit, Effect, OpOutput, Target, Write, XattrChange};
 use std::borrow::Cow;
 
 /// Old versions that one write drops at most. It adds one, so a file catches up with a lowered
@@ -36,7 +36,10 @@ enum NewContent {
 /// A write whose target is resolved and whose precondition holds.
 struct Writer<'a> {
     caller: &'a Caller<'a>,
-    write: &'a Write,
+    precondition: Precondition,
+    attrs: &'a AttrChanges,
+    /// The fields that describe the content of an object; `None` for any other write.
+    object: Option<Extensions>,
     location: EntryLocation,
     found: Option<StoredEntry>,
     /// The kind of the new version.
@@ -65,14 +68,16 @@ pub(crate) fn write(
     };
     let writer = Writer {
         caller,
-        write,
+        precondition: write.precondition,
+        attrs: &write.attrs,
+        object: None,
         found: uploads::find_writable(batch, caller, &location, (write.precondition, kind))?,
         kind,
         has_owners: batch.header().checks_access(),
         location,
     };
     let mut records = ContentWriter::default();
-    let new = writer.build(batch, &mut records)?;
+    let new = writer.build(batch, &mut records, &write.body)?;
     if write.skip_if_equal
         && let (Some(found), Some(current)) = (&writer.found, writer.current())
         && writer.may_compare(current)
@@ -83,6 +88,85 @@ pub(crate) fn write(
         return Ok(output(current, false));
     }
     writer.commit(batch, records, new)
+}
+
+/// A version of an object, without its content.
+pub(crate) struct NewObject<'a> {
+    pub precondition: Precondition,
+    /// All its extended attributes.
+    pub xattrs: &'a Xattrs,
+    /// The fields that describe its content, such as its S3 ETag.
+    pub fields: Extensions,
+    pub hash: Option<ChunkHash>,
+}
+
+/// Creates an object or its next version. `content` is called once the precondition holds.
+pub(crate) fn write_object(
+    batch: &mut WriteBatch<'_>,
+    caller: &Caller<'_>,
+    location: EntryLocation,
+    object: NewObject<'_>,
+    content: impl FnOnce(&mut WriteBatch<'_>, &mut ContentWriter, &EntryLocation) -> StepResult<Draft>,
+) -> StepResult<OpOutput> {
+    let precondition = object.precondition;
+    if matches!(precondition, Precondition::Any | Precondition::Is(_)) {
+        return reject(Reason::PreconditionRequired);
+    }
+    let attrs = AttrChanges {
+        xattrs: Some(Box::new(XattrChange::Replace(object.xattrs.clone()))),
+        ..AttrChanges::default()
+    };
+    let writer = Writer {
+        caller,
+        precondition,
+        attrs: &attrs,
+        object: Some(object.fields),
+        found: uploads::find_writable(batch, caller, &location, (precondition, Kind::File))?,
+        kind: Kind::File,
+        has_owners: true,
+        location,
+    };
+    let mut records = ContentWriter::default();
+    let draft = content(batch, &mut records, &writer.location)?;
+    let new = whole_content(batch, draft, object.hash)?;
+    writer.commit(batch, records, new)
+}
+
+/// Returns the content of `data`, and consumes its upload.
+pub(crate) fn draft_of(
+    batch: &mut WriteBatch<'_>,
+    caller: &Caller<'_>,
+    location: &EntryLocation,
+    records: &mut ContentWriter,
+    data: &Data,
+) -> StepResult<Draft> {
+    let rest = Draft::requested(&data.extents, caller.user.uid)?;
+    let Some(staged) = &data.staged else {
+        return Ok(rest);
+    };
+    let upload = uploads::consume(batch, caller, location, staged)?;
+    let mut draft = records.take(batch, &upload)?;
+    draft.resize(batch, staged.size)?;
+    draft.append(rest)?;
+    Ok(draft)
+}
+
+/// Returns a content that replaces all of a file. Verifies its hash if that is possible here.
+fn whole_content(
+    batch: &mut WriteBatch<'_>,
+    draft: Draft,
+    hash: Option<ChunkHash>,
+) -> StepResult<NewContent> {
+    if let Some(claimed) = hash
+        && draft.hash(batch)?.is_some_and(|actual| actual != claimed)
+    {
+        return reject(Reason::HashMismatch);
+    }
+    Ok(NewContent::Regular {
+        draft,
+        packing: Packing::Full,
+        hash,
+    })
 }
 
 impl Writer<'_> {
@@ -112,10 +196,10 @@ impl Writer<'_> {
     /// keeps its owner and mode; it gets only what describes the new content.
     fn changes(&self) -> Cow<'_, AttrChanges> {
         match self.is_foreign() && !self.takes_over() {
-            false => Cow::Borrowed(&self.write.attrs),
+            false => Cow::Borrowed(self.attrs),
             true => Cow::Owned(AttrChanges {
-                mtime: self.write.attrs.mtime,
-                xattrs: self.write.attrs.xattrs.clone(),
+                mtime: self.attrs.mtime,
+                xattrs: self.attrs.xattrs.clone(),
                 ..AttrChanges::default()
             }),
         }
@@ -125,28 +209,23 @@ impl Writer<'_> {
         &self,
         batch: &mut WriteBatch<'_>,
         records: &mut ContentWriter,
+        body: &Body,
     ) -> StepResult<NewContent> {
-        let (draft, packing, hash) = match &self.write.body {
+        match body {
             Body::Special(special) => {
                 validate_special(self.caller, special)?;
-                return Ok(NewContent::Special(special.clone()));
+                Ok(NewContent::Special(special.clone()))
             }
             Body::Replace { data, hash } => {
                 let draft = self.data(batch, records, data)?;
-                if let Some(claimed) = hash
-                    && draft.hash(batch)?.is_some_and(|actual| actual != *claimed)
-                {
-                    return reject(Reason::HashMismatch);
-                }
-                (draft, Packing::Full, *hash)
+                whole_content(batch, draft, *hash)
             }
-            Body::Edit(edits) => (self.edit(batch, records, edits)?, Packing::Amortized, None),
-        };
-        Ok(NewContent::Regular {
-            draft,
-            packing,
-            hash,
-        })
+            Body::Edit(edits) => Ok(NewContent::Regular {
+                draft: self.edit(batch, records, edits)?,
+                packing: Packing::Amortized,
+                hash: None,
+            }),
+        }
     }
 
     fn edit(
@@ -171,22 +250,13 @@ impl Writer<'_> {
         Ok(draft)
     }
 
-    /// Returns the content of `data`, and consumes its upload.
     fn data(
         &self,
         batch: &mut WriteBatch<'_>,
         records: &mut ContentWriter,
         data: &Data,
     ) -> StepResult<Draft> {
-        let rest = Draft::requested(&data.extents, self.caller.user.uid)?;
-        let Some(staged) = &data.staged else {
-            return Ok(rest);
-        };
-        let upload = uploads::consume(batch, self.caller, &self.location, staged)?;
-        let mut draft = records.take(batch, &upload)?;
-        draft.resize(batch, staged.size)?;
-        draft.append(rest)?;
-        Ok(draft)
+        draft_of(batch, self.caller, &self.location, records, data)
     }
 
     /// Stores the new version and makes it the current one.
@@ -200,8 +270,8 @@ impl Writer<'_> {
             Some(found) => found.entry.inode(),
             None => batch.next_inode()?,
         };
-        let file = self.next_version(batch, inode, records, new)?;
-        let old_versions = self.archive(batch, &file)?;
+        let mut file = self.next_version(batch, inode, records, new)?;
+        let old_versions = self.archive(batch, &mut file)?;
         let change = match self.found {
             Some(_) => Change::Wrote(file.version),
             None => Change::Created(file.kind()),
@@ -247,10 +317,14 @@ impl Writer<'_> {
         };
         let mut attrs = self.base_attrs(batch, inode);
         attrs::apply(batch, self.caller, &mut attrs, self.kind, &self.changes())?;
+        if let Some(fields) = &self.object {
+            attrs.extensions.extend(fields);
+        }
         let current = self.current();
+        let next = |file: &FileInfo| versions::number_after(file.version, file);
         Ok(FileInfo {
             attrs,
-            version: current.map_or(FileVersion(1), |file| file.version.next()),
+            version: current.map_or(FileVersion(1), next),
             incarnation: batch.header().incarnation,
             attr_changes: 0,
             author: self.caller.user.uid,
@@ -264,7 +338,12 @@ impl Writer<'_> {
     /// Returns the attributes of the new version before the write's own changes.
     fn base_attrs(&self, batch: &WriteBatch<'_>, inode: Inode) -> Attrs {
         let kind = self.kind;
-        let default_mode = if kind == Kind::Symlink { 0o777 } else { 0o644 };
+        let default_mode = match kind {
+            Kind::Symlink => 0o777,
+            // A user who may write to the directory of an object may write its next version.
+            _ if self.object.is_some() => self.location.parent_permissions().mode & 0o666 | 0o644,
+            _ => 0o644,
+        };
         let Some(current) = self.current().filter(|_| !self.takes_over()) else {
             let id = self.current().map_or(FileId(inode.0), |old| old.attrs.id);
             let mut attrs = attrs::new(self.caller, id, default_mode);
@@ -284,7 +363,7 @@ impl Writer<'_> {
 
     /// Turns the current version into an old one and applies retention. Returns the number of old
     /// versions.
-    fn archive(&self, batch: &mut WriteBatch<'_>, new: &FileInfo) -> StepResult<u32> {
+    fn archive(&self, batch: &mut WriteBatch<'_>, new: &mut FileInfo) -> StepResult<u32> {
         let Some(Entry::File {
             inode,
             old_versions,
@@ -293,15 +372,16 @@ impl Writer<'_> {
         else {
             return Ok(0);
         };
-        let old = OldVersion {
+        let mut old = OldVersion {
             file: file.clone(),
             superseded: batch.header().time,
-            unseen: self.write.precondition == Precondition::Supersede,
+            unseen: self.precondition.supersedes(),
         };
+        versions::pass_on_gaps((*old_versions, &mut old.file), new);
         versions::put_old(batch, *inode, &old);
         let (count, settings) = (old_versions + 1, self.location.settings());
         let dropped =
-            versions::drop_expired(batch, *inode, (count, new), &settings, WRITE_DROPS_MAX)?;
+            versions::drop_expired(batch, *inode, (count, &*new), &settings, WRITE_DROPS_MAX)?;
         Ok(count - dropped)
     }
 }

@@ -4,15 +4,16 @@
 //! Each finder scans at most `scan_limit` rows, starting at the key `from` (`None`: at the first).
 //! All fail only with `corrupt`, for a corrupt record.
 
+use crate::read::paths::dir_path;
 use crate::read::policy::settings_in;
-use crate::read::records::header;
+use crate::read::records::{dir_record, header};
 use crate::schema::keys;
 use crate::schema::leases::LeaseRow;
 use crate::schema::records::{Deleted, DirRecord, Entry, Pin, Released, Upload, decode};
 use crate::schema::reject::{WALK_MAX, unreachable_dir};
-use crate::state::{leases, released, versions};
+use crate::state::{leases, released, trash, versions};
 use bytes::Bytes;
-use dfs_core::error::Result;
+use dfs_core::error::{Code, Result};
 use dfs_core::limits::RELEASE_DELAY_MIN_MS;
 use dfs_core::types::{Inode, Name, Settings, ShardTime};
 use dfs_store::KeyspaceRead;
@@ -115,6 +116,37 @@ pub fn uploads_due(
 ) -> Result<Due> {
     let expires = |row: &[u8]| Ok(decode::<Upload>(row)?.expires);
     Scan::new(time, scan_limit).dir_rows(view, keys::UPLOADS, from, expires)
+}
+
+/// Returns the records of the implicit directories that hold nothing.
+pub fn dirs_due(view: &dyn KeyspaceRead, from: Option<Bytes>, scan_limit: usize) -> Result<Due> {
+    let header = header(view)?;
+    if !header.has_objects() || dir_record(view, header.root)?.stats.implicit_dirs == 0 {
+        return Ok(Due::default());
+    }
+    let (now, never) = (ShardTime(0), ShardTime(u64::MAX));
+    let empty = Scan::new(now, scan_limit).dir_rows(view, keys::DIRS, from, |row| {
+        let DirRecord { origin, stats, .. } = decode(row)?;
+        let is_empty = stats.entries == 0 && stats.is_replaceable(origin);
+        Ok(if is_empty { now } else { never })
+    })?;
+    let mut due = Due {
+        next: empty.next,
+        ..Due::default()
+    };
+    for key in empty.found {
+        let dir = keys::inode_of(&key)?;
+        if trash::has_rows(view, dir)? {
+            continue;
+        }
+        match dir_path(view, dir) {
+            Ok(Some(_)) => due.found.push(key),
+            Err(error) if error.code == Code::Corrupt => return Err(error),
+            // It is in the trash, or the shard is frozen.
+            Ok(None) | Err(_) => {}
+        }
+    }
+    Ok(due)
 }
 
 /// Returns the released rows whose delay is over and that no pin covers. The rows are in the order

@@ -113,6 +113,9 @@ pub enum MaintenanceTask {
     ForgetChild(GroupId),
     /// Drops the records of locks and advisory locks with these keys if they have expired.
     DropLeases(Vec<Bytes>),
+    /// Drops the directories whose records have these keys, and then their ancestors, if they are
+    /// implicit and hold nothing. Needs state machine version 3.
+    PruneDirs(Vec<Bytes>),
 }
 
 /// The output of applying one command.

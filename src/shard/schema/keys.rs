@@ -21,7 +21,8 @@
 //! reachable is defined in one place, [`subtree`](crate::state::subtree).
 //!
 //! The rows of a directory start with (directory, name), so they can be found by name and divided
-//! by name range. The parts of a multipart upload will append a part number to the upload's key.
+//! by name range. The rows of a [multipart upload](crate::schema::multipart) append a number to an
+//! upload's key.
 //!
 //! # Tables of one shard
 //! | byte | table | key | value | after a split |

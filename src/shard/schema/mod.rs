@@ -15,6 +15,7 @@ pub mod cross_shard;
 pub mod history;
 pub mod keys;
 pub mod leases;
+pub mod multipart;
 pub mod payload;
 pub mod records;
 pub(crate) mod reject;

@@ -4,7 +4,7 @@
 use crate::schema::keys;
 use crate::schema::records::{DirRecord, Entry, Newest};
 use dfs_core::codec;
-use dfs_core::types::{Inode, Kind, RecursiveStats};
+use dfs_core::types::{DirOrigin, Inode, Kind, RecursiveStats};
 use dfs_store::record::record_hash;
 
 /// The change to the fields of a directory and its ancestors that describe their subtrees.
@@ -32,6 +32,7 @@ impl DirDelta {
         let own = RecursiveStats {
             entries: 1,
             dirs: 1,
+            implicit_dirs: (record.origin == DirOrigin::Implicit).into(),
             owner_sum: RecursiveStats::owner_hash(record.attrs.uid),
             ..RecursiveStats::default()
         };

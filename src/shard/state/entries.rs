@@ -110,6 +110,21 @@ pub(crate) fn update_dir(
     checksum::propagate(batch, parent, delta.plus(touched))
 }
 
+/// Makes an entry that a user has renamed a plain directory, if it is an implicit one. It may have
+/// left its bucket, or have become one, and must not be pruned.
+pub(crate) fn keep_renamed(batch: &mut WriteBatch<'_>, stamp: Stamp, entry: &Entry) -> Result<()> {
+    match *entry {
+        Entry::Dir { inode, .. } if batch.dir(inode)?.origin == DirOrigin::Implicit => {
+            let record = DirRecord {
+                origin: DirOrigin::Plain,
+                ..batch.dir(inode)?.clone()
+            };
+            update_dir(batch, stamp, inode, record)
+        }
+        _ => Ok(()),
+    }
+}
+
 /// Raises a directory's version and nothing else, so that cached listings become invalid.
 pub(crate) fn invalidate_listing(batch: &mut WriteBatch<'_>, dir: Inode) -> Result<()> {
     let hash = batch.touch_dir(dir, None)?;

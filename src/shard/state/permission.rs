@@ -20,8 +20,15 @@ pub(crate) const SET_GID: u16 = 0o2000;
 
 /// The first state machine version that checks permissions and locks.
 const SHARED_USE_VERSION: u32 = 2;
+/// The first state machine version that has the operations on objects.
+const OBJECTS_VERSION: u32 = 3;
 
 impl Header {
+    /// Returns whether the shard accepts the operations of [`Op::needs_objects`](dfs_proto::Op).
+    pub fn has_objects(&self) -> bool {
+        self.state_machine >= OBJECTS_VERSION
+    }
+
     /// Returns whether the shard checks permissions and has locks. It does not until all nodes of
     /// the cluster run a build that can.
     pub fn checks_access(&self) -> bool {

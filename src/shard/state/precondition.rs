@@ -12,28 +12,31 @@ pub(crate) fn check(precondition: Precondition, entry: Option<&Entry>) -> StepRe
     use Precondition as P;
     let Some(entry) = entry else {
         return match precondition {
-            P::Absent | P::Any | P::Supersede => Ok(()),
-            P::Matches(_) | P::Is(_) | P::MatchesS3(_) => reject(Reason::ExpectedFileGone),
+            P::Absent | P::Any | P::Supersede | P::DiffersFromS3(_) => Ok(()),
+            P::Matches(_) | P::Is(_) | P::MatchesS3(_) | P::Exists => {
+                reject(Reason::ExpectedFileGone)
+            }
         };
     };
     let Some(file) = entry.file() else {
         return match precondition {
-            P::Any | P::Supersede => Ok(()),
+            P::Any | P::Supersede | P::DiffersFromS3(_) => Ok(()),
             P::Is(id) if id == entry.id() => Ok(()),
             P::Is(_) => reject(Reason::DirReplaced),
             P::Absent => reject(Reason::DirExists),
-            P::Matches(_) | P::MatchesS3(_) => reject(Reason::IsDir),
+            P::Matches(_) | P::MatchesS3(_) | P::Exists => reject(Reason::IsDir),
         };
     };
     let current = file.etag();
     match precondition {
-        P::Any | P::Supersede => Ok(()),
+        P::Any | P::Supersede | P::Exists => Ok(()),
         P::Absent => reject(Reason::FileExists { current }),
         P::Is(id) if id == current.id => Ok(()),
         P::Matches(etag) if etag == current => Ok(()),
         P::MatchesS3(checksum) if file.attrs.extensions.get() == Some(checksum) => Ok(()),
         P::Matches(etag) if etag.id == current.id => reject(Reason::VersionMismatch { current }),
-        P::MatchesS3(_) => reject(Reason::VersionMismatch { current }),
+        P::DiffersFromS3(checksum) if file.attrs.extensions.get() != Some(checksum) => Ok(()),
+        P::MatchesS3(_) | P::DiffersFromS3(_) => reject(Reason::VersionMismatch { current }),
         P::Is(_) | P::Matches(_) => reject(Reason::Replaced { current }),
     }
 }

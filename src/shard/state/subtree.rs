@@ -249,13 +249,14 @@ impl SubtreeIter {
             self.push_owned(versions::owned(&current, None, list)?);
             return Ok(());
         }
-        let next = match from.next() == current.version {
+        let number = versions::number_after(from, &current).min(current.version);
+        let next = match number == current.version {
             true => Some(FileInfo::clone(&current)),
-            false => versions::find(view, inode, from.next())?.map(|next| next.file),
+            false => versions::find(view, inode, number)?.map(|next| next.file),
         };
         self.0.push(Task::Versions {
             inode,
-            from: from.next(),
+            from: number,
             current,
         });
         if let Some(row) = self.push_record(view, keys::version(inode, from))? {

@@ -10,6 +10,7 @@ use crate::state::{checksum, entries};
 use bytes::Bytes;
 use dfs_core::error::Result;
 use dfs_core::types::{Inode, Name, Uid};
+use dfs_store::KeyspaceRead;
 
 /// A decoded deletion with its key and stored bytes.
 #[derive(Clone, Debug)]
@@ -65,6 +66,16 @@ pub(crate) fn take(batch: &mut WriteBatch<'_>, found: &StoredDeletion) -> Result
     let hash = checksum::replace(batch, found.key.clone(), Some(&found.raw), None);
     let delta = DirDelta::checksum(hash.wrapping_sub(below));
     checksum::propagate(batch, keys::inode_of(&found.key)?, delta)
+}
+
+/// Returns whether a directory has a row, even one that is due.
+pub(crate) fn has_rows(view: &dyn KeyspaceRead, dir: Inode) -> Result<bool> {
+    let (prefix, mut found) = (keys::rows_of(keys::DELETED, dir), false);
+    view.scan(&prefix, keys::after(&prefix).as_deref(), &mut |_, _| {
+        found = true;
+        Ok(false)
+    })?;
+    Ok(found)
 }
 
 /// Returns the newest deletion of a name that can still be undeleted.

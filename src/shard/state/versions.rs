@@ -1,8 +1,10 @@
 //! Pure: the old versions of a file, their retention, and the records that versions share.
 //!
-//! 1. Old versions are numbered consecutively up to the current one, and dropped oldest first.
+//! 1. Old versions are numbered consecutively up to the current one, except for the numbers that
+//!    the current one lists as [`ErasedVersions`]. Retention drops them oldest first.
 //! 2. A version shares records only with its predecessor: pages that an edit did not touch, and
 //!    extended attributes that did not change. Inline content and indexes are never shared.
+//! 3. No number is given to two versions of a file, not even after the current one was erased.
 //!
 //! So a record is named by a run of consecutive versions. The newest of them *owns* it, and a
 //! comparison with the next version shows what a version owns. No reference counts are needed.
@@ -14,8 +16,8 @@ use crate::state::write_batch::WriteBatch;
 use crate::state::{blobs, checksum, pages, released};
 use dfs_core::error::Result;
 use dfs_core::types::{
-    Attrs, BlobId, Content, FileInfo, FileVersion, Inode, PageId, PageRef, Pages, Settings,
-    ShardTime,
+    Attrs, BlobId, Content, ErasedVersions, FileInfo, FileVersion, Inode, PageId, PageRef, Pages,
+    Settings, ShardTime,
 };
 use dfs_store::KeyspaceRead;
 use std::collections::HashSet;
@@ -59,8 +61,85 @@ pub(crate) fn numbers(
     old_versions: u32,
     current: &FileInfo,
 ) -> impl DoubleEndedIterator<Item = FileVersion> + use<> {
-    let end = current.version.0;
-    (end.saturating_sub(old_versions.into())..end).map(FileVersion)
+    let (mut runs, mut left, mut end) = (Vec::new(), u64::from(old_versions), current.version.0);
+    for (gap_start, gap_end) in gaps(current).into_iter().rev() {
+        if gap_start < end {
+            let count = end.saturating_sub(gap_end).min(left);
+            runs.push(end - count..end);
+            (left, end) = (left - count, gap_start);
+        }
+    }
+    let oldest = end.saturating_sub(left)..end;
+    let newer = runs.into_iter().rev().flatten();
+    oldest.chain(newer).map(FileVersion)
+}
+
+/// Returns the number that follows one of a file's versions. For the current version, that is the
+/// number of the next write (rule 3).
+pub(crate) fn number_after(number: FileVersion, current: &FileInfo) -> FileVersion {
+    let next = number.next();
+    let gap = gaps(current).into_iter().find(|gap| gap.0 == next.0);
+    gap.map_or(next, |(_, end)| next.max(FileVersion(end)))
+}
+
+fn gaps(current: &FileInfo) -> Vec<(u64, u64)> {
+    let ErasedVersions(gaps) = current.attrs.extensions.get().unwrap_or_default();
+    gaps
+}
+
+/// Lists in a version the gaps between `numbers`: those of all kept versions, then the next one.
+fn set_gaps(current: &mut FileInfo, numbers: &[FileVersion]) {
+    let between = numbers.windows(2).map(|pair| (pair[0].0 + 1, pair[1].0));
+    let gaps = between.filter(|(start, end)| start < end).collect();
+    (current.attrs.extensions).set_or_remove(&ErasedVersions(gaps));
+}
+
+/// Moves the list of gaps from a version to the `new` one that supersedes it.
+pub(crate) fn pass_on_gaps((old_versions, old): (u32, &mut FileInfo), new: &mut FileInfo) {
+    if old.attrs.extensions.contains::<ErasedVersions>() {
+        let kept = numbers(old_versions, old).chain([old.version, new.version]);
+        set_gaps(new, &kept.collect::<Vec<_>>());
+        old.attrs.extensions.take::<ErasedVersions>();
+    }
+}
+
+/// Erases one version of a file that has old ones. Returns the version that is current then, which
+/// the caller stores in the file's entry, with one old version less.
+pub(crate) fn erase(
+    batch: &mut WriteBatch<'_>,
+    inode: Inode,
+    (old_versions, current): (u32, &FileInfo),
+    erased: &FileInfo,
+) -> Result<FileInfo> {
+    let mut kept = Vec::from_iter(numbers(old_versions, current).chain([current.version]));
+    kept.retain(|number| *number != erased.version);
+    let read = |number: &FileVersion| match *number == current.version {
+        true => Ok(current.clone()),
+        false => old(batch, inode, *number).map(|old| old.file),
+    };
+    let (older, newer) = kept.split_at(kept.partition_point(|number| *number < erased.version));
+    let previous = older.last().map(read).transpose()?;
+    let next = newer.first().map(read).transpose()?;
+
+    let list = |paged: &Pages| pages::list(batch, paged);
+    let mut alone = owned(erased, next.as_ref(), list)?;
+    let since_previous = owned(erased, previous.as_ref(), list)?;
+    let new_pages: HashSet<PageId> = since_previous.pages.into_iter().collect();
+    alone.blobs.retain(|id| since_previous.blobs.contains(id));
+    alone.pages.retain(|id| new_pages.contains(id));
+    release_owned(batch, inode, alone, number_after(erased.version, current))?;
+
+    let mut left = match (next, previous) {
+        (Some(_), _) => current.clone(),
+        (None, Some(previous)) => previous,
+        (None, None) => return Err(corrupt_record(format!("file {inode} has no old version"))),
+    };
+    // The row of the erased version goes, or that of the version that is current again.
+    let row = keys::version(inode, erased.version.min(left.version));
+    checksum::set_content(batch, row, None)?;
+    kept.push(number_after(current.version, current));
+    set_gaps(&mut left, &kept);
+    Ok(left)
 }
 
 /// Reads an old version, if it is kept.
@@ -139,7 +218,8 @@ pub(crate) fn drop_file(
         let oldest = old(batch, inode, number)?;
         drop_oldest(batch, inode, &oldest.file, current)?;
     }
-    release(batch, inode, current, None)
+    let owned = owned(current, None, |paged| pages::list(batch, paged))?;
+    release_owned(batch, inode, owned, number_after(current.version, current))
 }
 
 fn drop_oldest(
@@ -148,30 +228,29 @@ fn drop_oldest(
     oldest: &FileInfo,
     current: &FileInfo,
 ) -> Result<()> {
-    match oldest.version.next() {
-        next if next == current.version => release(batch, inode, oldest, Some(current))?,
-        next => {
-            let next = old(batch, inode, next)?;
-            release(batch, inode, oldest, Some(&next.file))?;
-        }
-    }
+    let number = number_after(oldest.version, current);
+    let next = (number != current.version).then(|| old(batch, inode, number));
+    let next = next.transpose()?;
+    let next = next.as_ref().map_or(current, |next| &next.file);
+    let owned = owned(oldest, Some(next), |paged| pages::list(batch, paged))?;
+    release_owned(batch, inode, owned, number)?;
     checksum::set_content(batch, keys::version(inode, oldest.version), None)
 }
 
 /// Gives up the records that a version owns. Its blobs go at once, because a reader gets them when
-/// it resolves the version. Its pages and index are read later, so they are released.
-fn release(
+/// it resolves the version. Its pages and index are read later, so they are released. Any
+/// version before `next` may have named them, even an erased one that is still being read.
+fn release_owned(
     batch: &mut WriteBatch<'_>,
     inode: Inode,
-    file: &FileInfo,
-    next: Option<&FileInfo>,
+    owned: Owned,
+    next: FileVersion,
 ) -> Result<()> {
-    let owned = owned(file, next, |paged| pages::list(batch, paged))?;
     for blob in owned.blobs {
         blobs::remove(batch, blob)?;
     }
     let row = Released {
-        of: Some((inode, file.version)),
+        of: Some((inode, FileVersion(next.0.saturating_sub(1)))),
         index: owned.index,
         pages: owned.pages,
     };
@@ -190,7 +269,7 @@ pub(crate) fn drop_replaced_xattrs(
     let Some(replaced) = before.attrs.xattrs.filter(|id| Some(*id) != after.xattrs) else {
         return Ok(());
     };
-    let previous = FileVersion(before.version.0.saturating_sub(1));
+    let previous = numbers(1, before).next().unwrap_or_default();
     match find(batch, inode, previous)? {
         Some(previous) if previous.file.attrs.xattrs == Some(replaced) => Ok(()),
         _ => blobs::remove(batch, replaced),

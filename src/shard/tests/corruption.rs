@@ -314,7 +314,7 @@ fn wrong_stats_and_checksums_are_reported_at_any_depth() {
         |dir| &mut dir.stats.owner_sum,
         |dir| &mut dir.stats.uploads,
         |dir| &mut dir.stats.leases,
-        |dir| &mut dir.stats.snapshots,
+        |dir| &mut dir.stats.implicit_dirs,
         |dir| &mut dir.checksum,
     ];
     assert_eq!(

@@ -13,6 +13,7 @@ mod listings;
 mod maintenance;
 mod model;
 mod namespace;
+mod objects;
 mod pages;
 mod range_locks;
 mod read_access;

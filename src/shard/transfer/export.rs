@@ -17,7 +17,7 @@ use bytes::Bytes;
 use dfs_core::codec;
 use dfs_core::error::{Reason, Result};
 use dfs_core::limits::{MOVED_NAMES_MAX, REQUEST_EXTENTS_MAX};
-use dfs_core::types::{Content, FileInfo, FileVersion, Inode, Name, PageId, PageRef, Pages};
+use dfs_core::types::{Content, FileInfo, Inode, Name, PageId, PageRef, Pages};
 use dfs_store::KeyspaceRead;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
@@ -238,8 +238,8 @@ impl Exporter<'_> {
     fn next_version(&mut self, link: &Link, inode: Inode, current: &FileInfo) -> Result<bool> {
         let view = self.view;
         let old = |back: u32| {
-            let number = current.version.0.saturating_sub(u64::from(back));
-            let old = (back > 0).then(|| versions::old(view, inode, FileVersion(number)));
+            let number = versions::numbers(back, current).next();
+            let old = number.map(|number| versions::old(view, inode, number));
             old.transpose()
         };
         let this = old(self.cursor.versions)?;

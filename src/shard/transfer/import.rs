@@ -297,7 +297,9 @@ fn is_consistent(version: &ExportedVersion) -> bool {
             sizes.try_fold(0, u64::checked_add)
         }),
     };
-    file.version.0 <= NUMBER_MAX && size == Some(file.size)
+    file.version.0 <= NUMBER_MAX
+        && versions::number_after(file.version, file).0 <= NUMBER_MAX + 1
+        && size == Some(file.size)
 }
 
 /// Adds a version before the oldest one of the file in a slot.
@@ -308,7 +310,11 @@ fn add_oldest_version(batch: &mut WriteBatch<'_>, slot: Slot, old: &OldVersion) 
             inode,
             old_versions,
             file,
-        } if old.file.version.0 + u64::from(*old_versions) + 1 == file.version.0 => {
+        } if versions::numbers(*old_versions + 1, file)
+            .rev()
+            .nth(*old_versions as usize)
+            == Some(old.file.version) =>
+        {
             *old_versions += 1;
             versions::put_old(batch, *inode, old);
             Ok(())

@@ -19,7 +19,7 @@
 //! to destroy. The leader of the shard with that row then has the root group destroy it.
 
 use crate::ops::path_limits::ensure_dir_fits;
-use crate::schema::cross_shard::Participant;
+use crate::schema::cross_shard::{Participant, Remount};
 use crate::schema::history::OwnMount;
 use crate::schema::keys;
 use crate::schema::records::{Change, DirRecord, ParentLink, encode};
@@ -35,7 +35,7 @@ use crate::state::mounts::{add_former_child, children_under, mounted_children};
 use crate::state::transactions::commits;
 use crate::state::write_batch::WriteBatch;
 use dfs_core::error::{Reason, Result};
-use dfs_core::types::{GroupId, Timestamp, TxnId};
+use dfs_core::types::{DirOrigin, GroupId, Timestamp, TxnId};
 
 /// Applies `TxnStep::Freeze` or, with `is_merge`, `TxnStep::FreezeForMerge`.
 pub(super) fn freeze(
@@ -135,7 +135,23 @@ pub(super) fn finish(
     }
     if let Some(to) = frozen.to {
         let name = to.dirs.last().map(|step| step.name.clone());
-        let hash = batch.set_dir(root, Some(DirRecord { name, ..record }))?;
+        let remount = Remount {
+            shard: batch.header().group,
+            from,
+            to: Some(to.clone()),
+            require_empty: false,
+        };
+        // As in `entries::keep_renamed`.
+        let origin = match record.origin {
+            DirOrigin::Implicit if remount.unlinks_root() => DirOrigin::Plain,
+            origin => origin,
+        };
+        let record = DirRecord {
+            name,
+            origin,
+            ..record
+        };
+        let hash = batch.set_dir(root, Some(record))?;
         batch.apply_delta(root, DirDelta::checksum(hash))?;
         batch.put(keys::parent_link(), encode(&to));
     }

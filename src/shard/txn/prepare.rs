@@ -56,6 +56,9 @@ pub(super) fn prepare(
     if !request.ops.iter().all(|(op, _)| is_allowed_in_batch(op)) {
         return reject(Reason::Invalid(Invalid::LeaseInBatch));
     }
+    if request.ops.iter().any(|(op, _)| op.is_on_object()) {
+        return reject(Reason::Invalid(Invalid::ObjectInBatch));
+    }
     ensure_mounted(batch)?;
     let txn = TxnId(batch.next_id()?);
     let (ids, next_ids) = (batch.header().ids, batch.header().next_ids);

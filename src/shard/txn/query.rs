@@ -21,7 +21,10 @@ use crate::txn::merge;
 use bytes::Bytes;
 use dfs_core::error::{Reason, Result};
 use dfs_core::limits::MOVED_NAMES_MAX;
-use dfs_core::types::{DfsPath, Inode, Kind, Replacement, Revision, ShardTime, Timestamp, TxnId};
+use dfs_core::types::{
+    DfsPath, DirOrigin, Inode, Kind, RecursiveStats, Replacement, Revision, ShardTime, Timestamp,
+    TxnId,
+};
 use dfs_proto::Rejection;
 use dfs_store::KeyspaceRead;
 use serde::{Deserialize, Serialize};
@@ -76,6 +79,8 @@ pub enum Query {
         remount: Box<Remount>,
         is_purge: bool,
     },
+    /// The origin and the totals of the shard's root, also while it is frozen.
+    Root,
 }
 
 /// The response to the [`Query`] of the same name.
@@ -101,6 +106,7 @@ pub enum Response {
     Lookup(Found),
     Trace(Traced),
     MayFindDir(bool),
+    Root(DirOrigin, RecursiveStats),
 }
 
 /// An entry that is about to leave its shard, as read from one state.
@@ -180,6 +186,10 @@ pub fn respond(
             merge::ensure_frozen_by(view, txn)?;
             let (slots, next) = lookup::export_slots(view, from)?;
             Ok(Response::MergeSlots { slots, next })
+        }
+        Query::Root => {
+            let root = batch.dir(batch.header().root)?;
+            Ok(Response::Root(root.origin, root.stats))
         }
         Query::HasPins => Ok(Response::HasPins(read::has_live_pins(view, now)?)),
         // No other shard could tell which slots this one has evicted.

@@ -13,8 +13,8 @@ use crate::state::mounts;
 use crate::state::write_batch::WriteBatch;
 use crate::state::write_batch::remount_log::RemountLog;
 use dfs_core::error::{Code, Result};
-use dfs_core::types::{DfsPath, GroupId, ShardTime, Timestamp};
-use dfs_proto::{LockToken, Op, OpResult};
+use dfs_core::types::{DfsPath, GroupId, Replacement, ShardTime, Timestamp};
+use dfs_proto::{LockToken, MultipartStep, ObjectStep, Op, OpResult, Rejection};
 use dfs_store::KeyspaceRead;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -74,7 +74,8 @@ pub fn of_request(view: &dyn KeyspaceRead, request: &Request) -> Result<Trial> {
 }
 
 /// Returns the operations of a request that its coordinator would reject at shard time `now` for a
-/// lock or a missing permission, before any other shard has a say.
+/// lock or a missing permission, before any other shard has a say. The rename of an object may also
+/// fail the condition on its source.
 ///
 /// Such a rename must not be prepared unless the request is atomic: the request would go on after
 /// the rejection, and commit the other half.
@@ -94,7 +95,12 @@ pub fn forbidden_ops(
     batch.attempt_all(|batch| {
         for (at, op) in request.mutation.ops.iter().enumerate() {
             let result = move_across::run_part(batch, &caller, op, None)?;
-            if result.is_err_and(|why| matches!(why.reason.code(), Code::Locked | Code::Denied)) {
+            let is_forbidden = |why: Rejection| match why.reason.code() {
+                Code::Locked | Code::Denied => true,
+                Code::Busy | Code::Redirect => false,
+                _ => op.needs_objects(),
+            };
+            if result.is_err_and(is_forbidden) {
                 forbidden.insert(at);
             }
         }
@@ -120,6 +126,7 @@ pub fn remounted_paths(op: &Op) -> Vec<&DfsPath> {
         | Op::Undelete { path }
         | Op::SetAttrs { path, .. }
         | Op::SetPolicy { path, .. } => vec![path],
+        Op::Object(_) | Op::Multipart(_) => Vec::from_iter(cleared_path(op)),
         Op::Mkdir { .. }
         | Op::Write(_)
         | Op::Reserve { .. }
@@ -128,6 +135,31 @@ pub fn remounted_paths(op: &Op) -> Vec<&DfsPath> {
         | Op::Check { .. }
         | Op::Lease(_)
         | Op::Skip => Vec::new(),
+    }
+}
+
+/// Returns the path at which an operation removes a directory, provided that it holds no keys. The
+/// leader must verify that for the shards at or below it.
+pub fn cleared_path(op: &Op) -> Option<&DfsPath> {
+    match op {
+        Op::Rename {
+            to,
+            replace: Replacement::Object { .. },
+            ..
+        } => Some(to),
+        Op::Object(op) => match op.step {
+            ObjectStep::Reserve { .. } | ObjectStep::Put(_) | ObjectStep::DeleteBucket => {
+                Some(&op.path)
+            }
+            ObjectStep::Delete { .. }
+            | ObjectStep::PutDirMarker { .. }
+            | ObjectStep::DeleteDirMarker => None,
+        },
+        Op::Multipart(op) => match op.step {
+            MultipartStep::Create { .. } | MultipartStep::Complete(_) => Some(&op.path),
+            _ => None,
+        },
+        _ => None,
     }
 }
 

@@ -5,4 +5,5 @@ mod cross_shard;
 mod depth_limit;
 mod in_doubt;
 mod leases;
+mod objects;
 mod split;

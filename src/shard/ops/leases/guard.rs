@@ -19,8 +19,11 @@ use crate::state::resolve::{self, EntryLocation};
 use crate::state::write_batch::WriteBatch;
 use dfs_core::error::{Code, Invalid, Reason, Result};
 use dfs_core::limits::REQUEST_TOKENS_MAX;
-use dfs_core::types::DfsPath;
-use dfs_proto::{LeaseTarget, LockScope, LockToken, LockTokens, Mutation, Op, OpResult, Target};
+use dfs_core::types::{DfsPath, Replacement};
+use dfs_proto::{
+    LeaseTarget, LockScope, LockToken, LockTokens, MultipartStep, Mutation, ObjectStep, Op,
+    OpResult, Target,
+};
 
 /// Returns the tokens of a request.
 ///
@@ -103,16 +106,40 @@ fn check(
         },
         Op::Remove { path, .. } | Op::Undelete { path } => check_tree(batch, caller, path),
         Op::Rename { from, to, .. } if from == to => check_path(batch, caller, from).map(drop),
-        Op::Rename { from, to, .. } => {
+        Op::Rename { from, to, replace } => {
             if half.is_none_or(|half| !half.is_target) {
                 check_tree(batch, caller, from)?;
             }
             if half.is_none_or(|half| half.is_target) {
-                check_tree(batch, caller, to).map_err(OpError::at_target)?;
+                let checked = match replace {
+                    Replacement::Object { .. } => check_object(batch, caller, to),
+                    _ => check_tree(batch, caller, to),
+                };
+                checked.map_err(OpError::at_target)?;
             }
             Ok(())
         }
         Op::SetAttrs { path, .. } | Op::SetPolicy { path, .. } => check_attrs(batch, caller, path),
+        Op::Object(op) => match op.step {
+            ObjectStep::Reserve { .. } | ObjectStep::Put(_) => {
+                check_object(batch, caller, &op.path)
+            }
+            ObjectStep::Delete { .. } => check_path(batch, caller, &op.path).map(drop),
+            ObjectStep::PutDirMarker { .. } => match check_attrs(batch, caller, &op.path) {
+                Err(OpError::Rejected(why)) if why.reason.code() == Code::NotFound => {
+                    check_mkdir_all(batch, caller, &op.path)
+                }
+                checked => checked,
+            },
+            ObjectStep::DeleteDirMarker => check_attrs(batch, caller, &op.path),
+            ObjectStep::DeleteBucket => check_tree(batch, caller, &op.path),
+        },
+        Op::Multipart(op) => match op.step {
+            MultipartStep::Create { .. } | MultipartStep::Complete(_) => {
+                check_object(batch, caller, &op.path)
+            }
+            _ => Ok(()),
+        },
         // An upload is invisible until its write.
         Op::Stage { .. } | Op::Abort(_) | Op::Check { .. } | Op::Lease(_) | Op::Skip => Ok(()),
     }
@@ -127,6 +154,17 @@ fn check_path(
     let location = resolve::locate(batch, path)?.ok_or(Reason::IsRoot)?;
     check_name(batch, caller, &location, |token| token.covers(path))?;
     Ok(location)
+}
+
+/// Checks a write that also creates the missing ancestors of its path. A directory with a lock in it
+/// is not replaced anyway.
+fn check_object(batch: &mut WriteBatch<'_>, caller: &Caller<'_>, path: &DfsPath) -> StepResult<()> {
+    match check_path(batch, caller, path) {
+        Err(OpError::Rejected(why)) if matches!(why.reason, Reason::NoSuchAncestor { .. }) => {
+            check_mkdir_all(batch, caller, path)
+        }
+        checked => checked.map(drop),
+    }
 }
 
 /// Checks a write that names its directory by inode. If the lease has ended, that directory may

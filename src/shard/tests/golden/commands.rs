@@ -2,7 +2,7 @@
 
 use super::records::{IDS, dir, former_child, link, page, slot_row};
 use super::values::{PAGE, extensions, file, name, time};
-use super::{golden, golden_grown, golden_variants, leases};
+use super::{golden, golden_by_version, golden_grown, golden_variants, leases};
 use crate::schema::command::{Command, MaintenanceTask, Principal, Proposal, Request};
 use crate::schema::cross_shard::{CrossShard, Incoming, Move, Participant, Remount, Role, Staging};
 use crate::schema::payload::{
@@ -167,8 +167,9 @@ fn maintenance_task_encoding_is_stable() {
         },
         Task::ForgetChild(GroupId(1)),
         Task::DropLeases(rows()),
+        Task::PruneDirs(rows()),
     ];
-    golden_grown("tasks", 13, tasks);
+    golden_by_version("tasks", [13, 14], tasks);
 }
 
 #[test]

@@ -6,6 +6,8 @@
 mod commands;
 mod history;
 mod leases;
+mod multipart;
+mod objects;
 mod ops;
 mod records;
 mod values;
@@ -30,6 +32,15 @@ fn golden_variants<T: Serialize + DeserializeOwned + PartialEq + Debug>(name: &s
 fn golden_grown<T: Serialize + DeserializeOwned + PartialEq + Debug>(
     name: &str,
     first: usize,
+    all: Vec<T>,
+) {
+    golden_by_version(name, [first, all.len()], all);
+}
+
+/// Like [`golden_grown`], given the numbers of variants in state machine versions 1 and 2.
+fn golden_by_version<T: Serialize + DeserializeOwned + PartialEq + Debug>(
+    name: &str,
+    [first, second]: [usize; 2],
     mut all: Vec<T>,
 ) {
     for (value, index) in all.iter().zip(0..) {
@@ -39,9 +50,11 @@ fn golden_grown<T: Serialize + DeserializeOwned + PartialEq + Debug>(
     next[0] = all.len() as u8;
     let missing = postcard::from_bytes::<T>(&next).ok();
     assert_eq!(missing, None, "a variant has no golden bytes");
-    let added = all.split_off(first);
-    golden(name, &all);
-    if !added.is_empty() {
-        golden(&format!("{name}-v2"), &added);
+    for (version, before) in [(3, second), (2, first)] {
+        let added = all.split_off(before);
+        if !added.is_empty() {
+            golden(&format!("{name}-v{version}"), &added);
+        }
     }
+    golden(name, &all);
 }

@@ -1,7 +1,7 @@
 //! The operations in the log, and the results in session slots.
 
 use super::values::{ETAG, POLICY, S3_CHECKSUM, extents, name, time, xattrs};
-use super::{golden_grown, golden_variants, leases};
+use super::{golden_by_version, golden_grown, golden_variants, leases};
 use crate::testing::path;
 use dfs_core::error::{Invalid, Reason, WatchEnd};
 use dfs_core::types::{
@@ -91,8 +91,14 @@ fn operation_encoding_is_stable() {
         },
         Op::Skip,
         Op::Lease(Box::new(dfs_proto::LeaseOp::Check(leases::token()))),
+        Op::Multipart(Box::new(dfs_proto::MultipartOp {
+            path: at(),
+            upload: UploadId([1; 16]),
+            step: dfs_proto::MultipartStep::Abort,
+        })),
+        super::objects::op(),
     ];
-    golden_grown("ops", 12, ops);
+    golden_by_version("ops", [12, 13], ops);
 }
 
 #[test]
@@ -107,10 +113,18 @@ fn argument_encoding_is_stable() {
         Any,
         Supersede,
         MatchesS3(S3_CHECKSUM),
+        Precondition::Exists,
+        Precondition::DiffersFromS3(S3_CHECKSUM),
     ];
-    golden_variants("preconditions", conditions);
+    golden_by_version("preconditions", [6, 6], conditions);
     golden_variants("removals", vec![File, FileOrEmptyDir, EmptyDir, Tree]);
-    golden_variants("replacements", vec![Never, Posix, Matching(ETAG), Exchange]);
+    let object = Replacement::Object {
+        bucket_depth: 1,
+        source: Any,
+        target: Supersede,
+    };
+    let replacements = vec![Never, Posix, Matching(ETAG), Exchange, object];
+    golden_by_version("replacements", [4, 4], replacements);
     golden_variants(
         "targets",
         vec![Target::Path(path("/a")), Target::Entry(entry())],
@@ -212,14 +226,20 @@ fn reason_encoding_is_stable() {
         I::Range,
         I::Tokens,
         I::LeaseInBatch,
+        I::ObjectInBatch,
+        I::Key,
+        I::Part,
     ];
-    golden_grown("invalid", 10, invalid);
+    golden_by_version("invalid", [10, 13], invalid);
     let first = [reasons_of_operations(), reasons_of_requests()].concat();
-    golden_grown(
-        "reasons",
-        first.len(),
-        [first, reasons_of_version_2()].concat(),
-    );
+    let second = [&first[..], &reasons_of_version_2()].concat();
+    let added = [
+        Reason::ObjectsUnsupported,
+        Reason::NoSuchMultipartUpload,
+        Reason::InvalidPart { number: 1 },
+    ];
+    let all = [&second[..], &added].concat();
+    golden_by_version("reasons", [first.len(), second.len()], all);
 }
 
 fn reasons_of_version_2() -> Vec<Reason> {

@@ -44,7 +44,7 @@ pub fn dir() -> DirRecord {
             owner_sum: 10,
             uploads: 11,
             leases: 12,
-            snapshots: 13,
+            implicit_dirs: 13,
         },
         newest: Newest {
             revision: Revision(14),

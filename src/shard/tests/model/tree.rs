@@ -146,7 +146,9 @@ impl Model {
                 path, precondition, ..
             } => writable(self.place(path)?.node(), *precondition),
             Op::Stage { .. } | Op::Abort(_) => Ok(()),
-            Op::Skip | Op::Lease(_) => unreachable!("no step has this operation"),
+            Op::Skip | Op::Object(_) | Op::Multipart(_) | Op::Lease(_) => {
+                unreachable!("no step has this operation")
+            }
             Op::Remove {
                 path,
                 what,

@@ -1,0 +1,112 @@
+//! The changes of buckets and keys that move no content. Each is one operation of one shard, and
+//! takes effect at most once. All fail like [`Client::change`].
+
+use crate::client::Client;
+use crate::options::OpIds;
+use crate::rpc::change::Change;
+use dfs_core::error::{Reason, Result};
+use dfs_core::types::{DfsPath, ETag, Precondition, Replacement, Xattrs};
+use dfs_proto::{AttrChanges, Effect, ObjectOp, ObjectStep, Op, XattrChange};
+
+/// The mode of the directory of all buckets: all users may create one, and remove only their own.
+const BUCKET_DIR_MODE: u16 = 0o1777;
+/// The mode of a new bucket, which is private.
+const BUCKET_MODE: u16 = 0o700;
+
+impl Client {
+    /// Creates the directory of all buckets with its ancestors, unless it exists.
+    pub async fn create_bucket_dir(&self, dir: &DfsPath) -> Result<()> {
+        let made = self.mkdir(dir, BUCKET_DIR_MODE, true, &OpIds::Automatic);
+        made.await.map(drop)
+    }
+
+    /// Creates a bucket that only the caller can use.
+    ///
+    /// # Errors
+    /// `exists`; [`Reason::NoSuchAncestor`] without the directory of all buckets.
+    pub async fn create_bucket(&self, bucket: &DfsPath, xattrs: Xattrs) -> Result<()> {
+        let op = Op::Mkdir {
+            path: bucket.clone(),
+            parents: false,
+            attrs: AttrChanges {
+                xattrs: Some(Box::new(XattrChange::Replace(xattrs))),
+                ..AttrChanges::mode(BUCKET_MODE)
+            },
+        };
+        self.change(op, &OpIds::Automatic).await.map(drop)
+    }
+
+    /// Moves a bucket to the trash, in the same step that finds it without keys.
+    ///
+    /// # Errors
+    /// `not_empty`; `not_found`.
+    pub async fn delete_bucket(&self, bucket: &DfsPath) -> Result<()> {
+        let op = ObjectOp::new(bucket, bucket, ObjectStep::DeleteBucket);
+        self.change(op.into(), &OpIds::Automatic).await.map(drop)
+    }
+
+    /// Moves an object to the trash, or erases one `version` of it. Returns the ETag of what was
+    /// removed, or `None` if there is no such object or version; `precondition` is then not checked.
+    ///
+    /// # Errors
+    /// [`Reason::NoSuchAncestor`] without the bucket.
+    pub async fn delete_object(
+        &self,
+        bucket: &DfsPath,
+        path: &DfsPath,
+        precondition: Precondition,
+        version: Option<ETag>,
+    ) -> Result<Option<ETag>> {
+        let step = ObjectStep::Delete {
+            precondition,
+            version,
+        };
+        let op = ObjectOp::new(bucket, path, step);
+        let output = self.send_shared(op.into()).await?;
+        Ok((output.effect != Effect::Unchanged).then_some(output.etag))
+    }
+
+    /// Creates the key `path/`, which stays while objects come and go below it.
+    ///
+    /// # Errors
+    /// [`Reason::NotDir`] if `path` is a file.
+    pub async fn put_dir_marker(
+        &self,
+        bucket: &DfsPath,
+        path: &DfsPath,
+        precondition: Precondition,
+    ) -> Result<()> {
+        let op = ObjectOp::new(bucket, path, ObjectStep::PutDirMarker { precondition });
+        self.send_shared(op.into()).await.map(drop)
+    }
+
+    /// Removes the key `path/` if it exists, and nothing below it.
+    pub async fn delete_dir_marker(&self, bucket: &DfsPath, path: &DfsPath) -> Result<()> {
+        let op = ObjectOp::new(bucket, path, ObjectStep::DeleteDirMarker);
+        self.send_shared(op.into()).await.map(drop)
+    }
+
+    /// Renames an object with all its versions, if both preconditions hold. An object that it
+    /// replaces goes to the trash. Returns its ETag, which does not change.
+    ///
+    /// # Errors
+    /// [`Reason::NoSuchEntry`] if `from` is no object. An error has the path that it concerns.
+    pub async fn rename_object(
+        &self,
+        bucket: &DfsPath,
+        from: &DfsPath,
+        to: &DfsPath,
+        source: Precondition,
+        target: Precondition,
+    ) -> Result<ETag> {
+        let replace = Replacement::Object {
+            bucket_depth: u16::try_from(bucket.depth()).map_err(|_| Reason::TooDeep.at(bucket))?,
+            source,
+            target,
+        };
+        let (from, to) = (from.clone(), to.clone());
+        // A rename between shards would delay the operations that shared its request.
+        let change = Change::new(vec![Op::Rename { from, to, replace }]);
+        Ok(self.send(&change).await?.into_single()?.1.etag)
+    }
+}

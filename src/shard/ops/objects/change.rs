@@ -1,0 +1,185 @@
+//! Pure: applies `Op::Object`: puts and deletes objects, and deletes buckets.
+
+use crate::ops::objects::{markers, paths};
+use crate::ops::write::{self, NewObject};
+use crate::ops::{access, remove, uploads};
+use crate::schema::keys;
+use crate::schema::records::{Change, Entry, encode};
+use crate::schema::reject::{StepResult, reject};
+use crate::state::caller::Caller;
+use crate::state::dir_delta::DirDelta;
+use crate::state::resolve::{self, EntryLocation, StoredEntry};
+use crate::state::write_batch::WriteBatch;
+use crate::state::{changelog, checksum, entries, mounts, precondition, versions};
+use dfs_core::error::Reason;
+use dfs_core::types::{DfsPath, ETag, Extensions, FileInfo, Kind, Precondition, SET_ID_BITS};
+use dfs_proto::{Effect, ObjectOp, ObjectStep, OpOutput, PutObject};
+
+/// Applies `Op::Object`.
+pub(crate) fn apply(
+    batch: &mut WriteBatch<'_>,
+    caller: &Caller<'_>,
+    op: &ObjectOp,
+) -> StepResult<OpOutput> {
+    match &op.step {
+        ObjectStep::Reserve {
+            upload,
+            precondition,
+        } => {
+            let location = paths::target(batch, caller, &op.path, op.bucket_depth)?;
+            uploads::find_writable(batch, caller, &location, (*precondition, Kind::File))?;
+            uploads::reserve_at(batch, caller, &location, *upload)
+        }
+        ObjectStep::Put(object) => put(batch, caller, op, object),
+        ObjectStep::Delete {
+            precondition,
+            version,
+        } => delete(batch, caller, op, *precondition, *version),
+        ObjectStep::PutDirMarker { precondition } => markers::put(batch, caller, op, *precondition),
+        ObjectStep::DeleteDirMarker => markers::delete(batch, caller, op),
+        ObjectStep::DeleteBucket => delete_bucket(batch, caller, &op.path),
+    }
+}
+
+fn put(
+    batch: &mut WriteBatch<'_>,
+    caller: &Caller<'_>,
+    op: &ObjectOp,
+    object: &PutObject,
+) -> StepResult<OpOutput> {
+    let location = paths::target(batch, caller, &op.path, op.bucket_depth)?;
+    let mut fields = Extensions::default();
+    if let Some(checksum) = &object.checksum {
+        fields.set(checksum);
+    }
+    let new = NewObject {
+        precondition: object.precondition,
+        xattrs: &object.xattrs,
+        fields,
+        hash: object.hash,
+    };
+    write::write_object(batch, caller, location, new, |batch, records, location| {
+        write::draft_of(batch, caller, location, records, &object.data)
+    })
+}
+
+/// Removes an object or one of its versions. A directory is never removed: clients send the names
+/// of directories with those of the objects in them.
+fn delete(
+    batch: &mut WriteBatch<'_>,
+    caller: &Caller<'_>,
+    op: &ObjectOp,
+    wanted: Precondition,
+    version: Option<ETag>,
+) -> StepResult<OpOutput> {
+    // With `Absent`, which is `If-None-Match: *`, nothing is ever deleted.
+    if wanted != Precondition::Absent {
+        precondition::validate_for_existing(wanted)?;
+    }
+    let Some(location) = paths::locate_existing(batch, caller, &op.path, op.bucket_depth)? else {
+        return Ok(OpOutput::UNCHANGED);
+    };
+    let found = resolve::find(batch, location.parent, &location.name)?;
+    let Some(found) = found.filter(|found| found.entry.kind() == Kind::File) else {
+        return Ok(OpOutput::UNCHANGED);
+    };
+    access::unlink(batch, caller, &location, &found.entry)?;
+    if let Some(version) = version {
+        if matches!(
+            found.entry,
+            Entry::File {
+                old_versions: 1..,
+                ..
+            }
+        ) {
+            return erase_version(batch, caller, (&location, &found), wanted, version);
+        }
+        // As a guess of an ETag, this needs permission.
+        access::ensure_etag_visible(caller, &found.entry)?;
+        if found.entry.file().map(FileInfo::etag) != Some(version) {
+            return Ok(OpOutput::UNCHANGED);
+        }
+    }
+    access::precondition(caller, wanted, Some(&found.entry))?;
+    let trash_ms = location.settings().trash_ms;
+    remove::discard(batch, caller, &location, found, trash_ms)
+}
+
+/// Erases one of several versions of a file. That bypasses the trash, as a purge does.
+fn erase_version(
+    batch: &mut WriteBatch<'_>,
+    caller: &Caller<'_>,
+    (location, found): (&EntryLocation, &StoredEntry),
+    wanted: Precondition,
+    etag: ETag,
+) -> StepResult<OpOutput> {
+    access::purge(batch, caller, location, &found.entry)?;
+    access::ensure_etag_visible(caller, &found.entry)?;
+    let Entry::File {
+        inode,
+        old_versions,
+        file: ref current,
+    } = found.entry
+    else {
+        return reject(Reason::IsDir);
+    };
+    let is_current = etag.version == current.version;
+    let erased = match is_current {
+        true => Some(current.clone()),
+        false => versions::find(batch, inode, etag.version)?.map(|old| old.file),
+    };
+    let Some(erased) = erased.filter(|file| file.etag() == etag) else {
+        return Ok(OpOutput::UNCHANGED);
+    };
+    let entry_of = |file| Entry::File {
+        inode,
+        old_versions: old_versions - 1,
+        file,
+    };
+    access::precondition(caller, wanted, Some(&entry_of(erased.clone())))?;
+    let mut left = versions::erase(batch, inode, (old_versions, current), &erased)?;
+    if is_current {
+        // The mode of a link would open the older versions to all.
+        if left.kind() != Kind::File {
+            return reject(Reason::NotRegularFile { kind: left.kind() });
+        }
+        // No user gains access: to read an old version, both modes must permit it.
+        left.attrs.mode &= current.attrs.mode & !SET_ID_BITS;
+        left.attrs.ctime = caller.wall;
+        left.attr_changes += 1;
+        let change = Change::Wrote(left.version);
+        let stamp = changelog::record(batch, caller, left.attrs.id, location, change);
+        entries::set(batch, stamp, location, Some(found), Some(&entry_of(left)))?;
+    } else {
+        // No listing shows old versions, so there is no change row, as when they expire.
+        let (key, row) = (keys::entry(location.parent, &location.name), entry_of(left));
+        let hash = checksum::replace(batch, key, Some(&found.raw), Some(encode(&row)));
+        checksum::propagate(batch, location.parent, DirDelta::checksum(hash))?;
+    }
+    let effect = Effect::Removed { trash_ms: 0 };
+    Ok(OpOutput { etag, effect })
+}
+
+/// Removes a directory that has no keys. Uploads in it do not count, and can no longer be completed.
+fn delete_bucket(
+    batch: &mut WriteBatch<'_>,
+    caller: &Caller<'_>,
+    path: &DfsPath,
+) -> StepResult<OpOutput> {
+    let location = access::locate(batch, caller, path)?.ok_or(Reason::IsRoot)?;
+    let found = resolve::find(batch, location.parent, &location.name)?;
+    let found = found.ok_or(Reason::NoSuchEntry)?;
+    access::unlink(batch, caller, &location, &found.entry)?;
+    let own = match &found.entry {
+        Entry::File { file, .. } => return reject(Reason::NotDir { kind: file.kind() }),
+        Entry::Dir { inode, .. } => batch.dir(*inode)?.stats.visible_entries(),
+        Entry::Mount { .. } => 0,
+    };
+    let entries = own.saturating_add(paths::known_entries_in_shards(batch, &found.entry)?);
+    if entries > 0 {
+        return reject(Reason::NotEmpty { entries });
+    }
+    mounts::before_change(batch, &found.entry)?;
+    let trash_ms = location.settings().trash_ms;
+    remove::discard(batch, caller, &location, found, trash_ms)
+}

@@ -1,0 +1,135 @@
+//! Pure: resolves the paths of keys. Creates their missing ancestors, and replaces hidden
+//! directories.
+//!
+//! 1. A bucket is never created implicitly.
+//! 2. A directory is replaced only if nothing but trash and implicit directories is below it. It
+//!    goes to the trash itself, so what was deleted in it can still be restored.
+
+use crate::ops::{access, dirs, remove};
+use crate::schema::records::Entry;
+use crate::schema::reject::{OpError, StepResult, reject};
+use crate::state::caller::Caller;
+use crate::state::mounts;
+use crate::state::resolve::{self, EntryLocation};
+use crate::state::write_batch::WriteBatch;
+use dfs_core::error::{Invalid, Reason};
+use dfs_core::types::{DfsPath, DirOrigin};
+use dfs_proto::AttrChanges;
+
+/// Returns the location for the object at `path`, after creating its missing ancestors and removing
+/// a hidden directory that has its name.
+pub(crate) fn target(
+    batch: &mut WriteBatch<'_>,
+    caller: &Caller<'_>,
+    path: &DfsPath,
+    bucket_depth: u16,
+) -> StepResult<EntryLocation> {
+    let location = locate_creating(batch, caller, path, bucket_depth)?;
+    clear_hidden(batch, caller, &location)?;
+    Ok(location)
+}
+
+/// Like [`access::target`], but creates the missing ancestors below the bucket (rule 1).
+pub(super) fn locate_creating(
+    batch: &mut WriteBatch<'_>,
+    caller: &Caller<'_>,
+    path: &DfsPath,
+    bucket_depth: u16,
+) -> StepResult<EntryLocation> {
+    ensure_below_bucket(path, bucket_depth)?;
+    let is_in_bucket =
+        |reason| matches!(reason, Reason::NoSuchAncestor { depth } if depth > bucket_depth);
+    match access::target(batch, caller, path) {
+        Err(OpError::Rejected(why)) if is_in_bucket(why.reason) => {}
+        located => return located,
+    }
+    resolve::walk_to_parent(batch, path, |batch, missing, _| {
+        create_dir(batch, caller, missing, DirOrigin::Implicit).map(|dir| dir.inode())
+    })?;
+    access::target(batch, caller, path)
+}
+
+/// Like [`access::locate`], but returns `None` if no directory in the bucket holds the key.
+pub(super) fn locate_existing(
+    batch: &mut WriteBatch<'_>,
+    caller: &Caller<'_>,
+    path: &DfsPath,
+    bucket_depth: u16,
+) -> StepResult<Option<EntryLocation>> {
+    ensure_below_bucket(path, bucket_depth)?;
+    let is_in_bucket = |reason| match reason {
+        Reason::NoSuchAncestor { depth } | Reason::AncestorNotDir { depth, .. } => {
+            depth > bucket_depth
+        }
+        _ => false,
+    };
+    match access::locate(batch, caller, path) {
+        Err(OpError::Rejected(why)) if is_in_bucket(why.reason) => Ok(None),
+        located => located,
+    }
+}
+
+/// Rejects a path that has no component after those of its bucket.
+pub(super) fn ensure_below_bucket(path: &DfsPath, bucket_depth: u16) -> StepResult<()> {
+    match path.depth() > usize::from(bucket_depth) {
+        true => Ok(()),
+        false => reject(Reason::Invalid(Invalid::Key)),
+    }
+}
+
+/// Creates a directory that is open to all who can reach it, and to the writers of its parent. So
+/// the mode of a bucket decides for all its keys.
+pub(super) fn create_dir(
+    batch: &mut WriteBatch<'_>,
+    caller: &Caller<'_>,
+    location: &EntryLocation,
+    origin: DirOrigin,
+) -> StepResult<Entry> {
+    let mode = AttrChanges::mode(location.parent_permissions().mode | 0o755);
+    dirs::create(batch, caller, location, &mode, origin)
+}
+
+/// Frees a name that a hidden directory has (rule 2). Rejects any other directory.
+pub(crate) fn clear_hidden(
+    batch: &mut WriteBatch<'_>,
+    caller: &Caller<'_>,
+    location: &EntryLocation,
+) -> StepResult<()> {
+    let found = resolve::find(batch, location.parent, &location.name)?;
+    let Some(found) = found.filter(|found| found.entry.file().is_none()) else {
+        return Ok(());
+    };
+    if let Entry::Dir { inode, .. } = found.entry {
+        let dir = batch.dir(inode)?;
+        if !dir.stats.is_replaceable(dir.origin) {
+            return reject(Reason::IsDir);
+        }
+    }
+    if known_entries_in_shards(batch, &found.entry)? > 0 {
+        return reject(Reason::IsDir);
+    }
+    access::unlink(batch, caller, location, &found.entry)?;
+    mounts::before_change(batch, &found.entry)?;
+    let trash_ms = location.settings().trash_ms;
+    remove::discard(batch, caller, location, found, trash_ms).map(drop)
+}
+
+/// Returns the number of visible entries that the leader has found in the shards at or below an
+/// entry; it notes their total for each. A request that removes these shards commits only if the
+/// leader has frozen and asked them.
+pub(super) fn known_entries_in_shards(
+    batch: &mut WriteBatch<'_>,
+    entry: &Entry,
+) -> StepResult<u64> {
+    let shards = match *entry {
+        Entry::Dir { inode, .. } => {
+            let children = mounts::children_under(batch, inode)?.into_iter();
+            children.map(|child| child.shard).collect()
+        }
+        Entry::Mount { shard, .. } => vec![shard],
+        Entry::File { .. } => Vec::new(),
+    };
+    let found = &batch.remount_log.not_empty;
+    let entries = shards.iter().filter_map(|shard| found.get(shard).copied());
+    Ok(entries.max().unwrap_or(0))
+}

@@ -1,0 +1,43 @@
+//! The operations on objects.
+
+use super::values::{ETAG, S3_CHECKSUM, extents, xattrs};
+use super::{golden, golden_variants};
+use crate::testing::path;
+use dfs_core::types::{ChunkHash, ErasedVersions, Extensions, Precondition, UploadId};
+use dfs_proto::{Data, ObjectOp, ObjectStep, Op, PutObject};
+
+pub fn op() -> Op {
+    ObjectOp::new(&path("/a"), &path("/a/b"), ObjectStep::DeleteDirMarker).into()
+}
+
+#[test]
+fn object_encoding_is_stable() {
+    let precondition = Precondition::Supersede;
+    let steps = vec![
+        ObjectStep::Reserve {
+            upload: UploadId([1; 16]),
+            precondition,
+        },
+        ObjectStep::Put(PutObject {
+            precondition,
+            data: Data {
+                staged: None,
+                extents: extents(),
+            },
+            hash: Some(ChunkHash::of(b"a")),
+            xattrs: xattrs(),
+            checksum: Some(S3_CHECKSUM),
+        }),
+        ObjectStep::Delete {
+            precondition,
+            version: Some(ETAG),
+        },
+        ObjectStep::PutDirMarker { precondition },
+        ObjectStep::DeleteDirMarker,
+        ObjectStep::DeleteBucket,
+    ];
+    golden_variants("object-steps", steps);
+    let mut extensions = Extensions::default();
+    extensions.set(&ErasedVersions(vec![(2, 3), (5, 8)]));
+    golden("erased-versions", &extensions);
+}
