@@ -114,6 +114,26 @@ def test_lost_condition_keeps_the_object_and_the_upload(s3, bucket):
     assert upload.read() == b"new"
 
 
+def test_lock_stops_the_completion_but_not_the_parts(cluster, s3, bucket):
+    upload, path = Upload(s3, bucket), f"/s3/{bucket}/d/k"
+    token = cluster.json("lock", path)["token"]
+    upload.put(1, FIRST[:MIB])
+    assert error_of(upload.complete) == (423, "Locked")
+    cluster.dfs("unlock", "--token", token, path)
+    upload.complete()
+
+
+def test_native_append_outdates_all_that_described_the_parts(cluster, s3, bucket):
+    upload = Upload(s3, bucket, ChecksumAlgorithm="CRC32")
+    upload.put(1, b"a")
+    etag = upload.complete()["ETag"]
+    cluster.dfs("append", "-", f"/s3/{bucket}/d/k", input=b"b")
+    head = s3.head_object(**upload.object, ChecksumMode="ENABLED")
+    assert head["ETag"] != etag and "ChecksumCRC32" not in head
+    assert upload.read(PartNumber=1) == b"ab"
+    assert error_of(upload.complete) == NO_SUCH_UPLOAD
+
+
 def test_bad_list_of_parts_gets_an_error_status(s3, bucket):
     upload = Upload(s3, bucket)
     upload.put(1, b"a")
@@ -172,6 +192,9 @@ def test_key_that_the_tree_cannot_hold_is_refused(s3, bucket):
     for key, status in [("a", 409), ("a/b/c", 409), ("d/", 400), ("d//k", 400)]:
         assert error_of(Upload, s3, bucket, key)[0] == status
     assert error_of(upload.complete)[0] == 409
+    # The directory of an open upload is not listed, but a file may not replace it.
+    Upload(s3, bucket, "open/k")
+    assert error_of(s3.put_object, Bucket=bucket, Key="open", Body=b"")[0] == 409
     assert error_of(Upload, s3, "no-such-bucket") == (404, "NoSuchBucket")
 
 
