@@ -132,6 +132,16 @@ pub const CONCAT_SOURCES_MAX: usize = 10_000;
 /// The first uid and gid that is assigned automatically, above those of imported trees.
 pub const AUTOMATIC_ID_MIN: u32 = 1 << 30;
 
+// --- multipart uploads ---
+
+/// Parts of one upload, and the highest part number, as in S3.
+pub const PARTS_MAX: usize = 10_000;
+/// Length of the checksum that is stored with a part: a SHA-512 and the name of its algorithm.
+pub const PART_CHECKSUM_BYTES_MAX: usize = 80;
+/// An upload expires after this much shard time without a new part, so that a client can resume it
+/// after a long weekend.
+pub const MULTIPART_TTL_MS: u64 = 7 * 24 * 3_600_000;
+
 // --- readers ---
 
 /// The pages of a dropped version stay for this long, so that a reader has time to pin them.
