@@ -18,8 +18,6 @@ pub const UNIMPLEMENTED: &[&str] = &[
     "put --compress",
     "put --ec",
     "put --replicas",
-    "serve --http",
-    "serve --s3",
     "gc --op-id",
     "node drain --op-id",
     "node remove --op-id",

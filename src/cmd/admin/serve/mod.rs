@@ -29,8 +29,8 @@ dfs serve --data /var/lib/dfs --join 10.0.0.1:7440 --token \"$TOKEN\"
 # Keep metadata on an SSD and chunks on two other disks
 dfs serve --data /var/lib/dfs --chunks /mnt/disk1/dfs --chunks /mnt/disk2/dfs
 
-# Also serve S3 and the HTTP API, over TLS
-dfs serve --s3 0.0.0.0:7480 --http 0.0.0.0:7481 --tls-cert cert.pem --tls-key key.pem
+# Also serve S3, over TLS
+dfs serve --s3 0.0.0.0:7480 --tls-cert cert.pem --tls-key key.pem
 
 # Start a node for local experiments, on a free port
 dfs serve --data /tmp/dfs-test --listen 127.0.0.1:0";
