@@ -39,6 +39,7 @@
 //!
 //! | module | contents |
 //! |---|---|
+//! | `object/` | the tree as an object store, for gateways: [`Client::put_object`], [`Object`] |
 //! | `handle/` | [`FileHandle`]: positional reads and writes, with read-ahead and a cache |
 //! | `lock/` | [`LockGuard`] and [`RangeLocks`]: leases that are renewed in the background |
 //! | `sync/` | [`Client::sync`]: compares two trees, and copies only what differs |
@@ -50,7 +51,7 @@
 //! | `rpc/` | sends a request to the right shard or node, and retries it safely |
 //! | `client` | the `Client` type and the state that its clones share |
 //! | `conn/` | the connection pool: dialling, leader lookup, liveness |
-//! | `state/` | routes, sessions, chunk locations and read watermarks |
+//! | `state/` | routes, sessions, chunk locations, read watermarks, batches and the shared budget |
 //! | `options`, `report`, `in_flight`, `error` | arguments, results and error classes |
 //!
 //! # Exactly once
@@ -70,7 +71,8 @@
 //! # Memory
 //! Memory is bounded by the window of each transfer (128 MiB by default) plus one page of
 //! extents per file, regardless of file size. A tree download holds one listing page per open
-//! directory level, regardless of directory size.
+//! directory level, regardless of directory size. [`Client::put_object`], [`Client::put_stream`] and
+//! [`Object::read`] share a budget of 64 MiB in each direction, plus 256 KiB for each call.
 //!
 //! The client may access local files directly (`std::fs` on the blocking pool); everything else
 //! goes through [`dfs_env::Env`].
@@ -87,6 +89,7 @@ mod handle;
 mod in_flight;
 mod local;
 mod lock;
+mod object;
 mod options;
 mod report;
 mod rpc;
@@ -112,7 +115,9 @@ pub use fs::list::Pages;
 pub use handle::{CacheStats, ChunkCache, FileHandle, HandleOptions};
 pub use in_flight::{InFlightChanges, PendingChange};
 pub use local::remove_part_files;
-pub use lock::{LockGuard, LockOptions, RangeLocks};
+pub use lock::{HeldLock, LockGuard, LockOptions, RangeLocks};
+pub use object::{KeyPage, MultipartRef, ScanOptions};
+pub use object::{Object, ObjectAttrs, ObjectStream, ObjectTarget};
 pub use options::{ConnectOptions, ListOptions, OpIds};
 pub use report::{ChangeReport, Listing, OpState, Page};
 pub use rpc::mutate::op_status_hint;
@@ -137,3 +142,6 @@ pub use dfs_proto::{
     Held, HelloResponse, LockInfo, LockScope, LockToken, ModeChange, Op, OpOutput, OpResult,
     RangeMode, Rejection, Removal, StatTag, Target, Write, XattrChange,
 };
+pub use dfs_proto::{CallerInfo, KeyInfo, KeyScope};
+pub use dfs_proto::{Completion, MultipartInfo, PartDigests, PartInfo, PartsPage};
+pub use dfs_proto::{ScanEntry, ScanItem, ScanRequest};

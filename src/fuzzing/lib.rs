@@ -7,12 +7,14 @@
 //!
 //! The targets are in `wire` (network messages), `state` and `root` (replicated commands and
 //! records), `watch`, `disk` (files of a node) and `text` (identities, certificates, access keys,
-//! settings and names). `samples`, `sharing` and `keyspace` support them.
+//! settings and names). `samples`, `scan`, `sharing` and `keyspace` support them.
 
 mod disk;
 mod keyspace;
+mod multipart;
 mod root;
 mod samples;
+mod scan;
 mod sharing;
 mod state;
 mod text;

@@ -1,11 +1,12 @@
 //! Fuzz targets for the wire protocol: the messages of clients, joiners and peers, and the ranges of
 //! chunks that nodes send.
 
+use crate::multipart;
 use crate::root::sample_view;
 use crate::samples::{
     SESSION, USER, chunk, etag, file, name, ops, pages, path, request_of, upload, xattrs,
 };
-use crate::sharing;
+use crate::{scan, sharing};
 use bytes::Bytes;
 use dfs_core::codec;
 use dfs_core::error::{Error, Reason};
@@ -180,7 +181,7 @@ pub(crate) fn client_requests() -> Vec<Vec<u8>> {
         namespace_requests(),
         content_requests(),
         admin_requests(),
-        sharing::requests(),
+        [sharing::requests(), multipart::requests(), scan::requests()].concat(),
     ]
     .concat();
     requests.iter().map(codec::encode).collect()
@@ -315,7 +316,12 @@ pub(crate) fn client_responses() -> Vec<Vec<u8>> {
     let responses = [
         namespace_responses(),
         content_responses(),
-        sharing::responses(),
+        [
+            sharing::responses(),
+            multipart::responses(),
+            scan::responses(),
+        ]
+        .concat(),
     ]
     .concat();
     responses.iter().map(codec::encode).collect()
@@ -469,9 +475,12 @@ pub(crate) fn peer_messages() -> Vec<Vec<u8>> {
 }
 
 pub(crate) fn shard_requests() -> Vec<Vec<u8>> {
-    (ops().into_iter().chain(sharing::lease_ops()))
-        .map(|op| codec::encode(&request_of(1, vec![op])))
-        .collect()
+    (ops()
+        .into_iter()
+        .chain(sharing::lease_ops())
+        .chain(multipart::ops()))
+    .map(|op| codec::encode(&request_of(1, vec![op])))
+    .collect()
 }
 
 /// Returns Raft messages as literal bytes, because their types are private to `raft`.

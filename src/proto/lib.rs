@@ -16,12 +16,15 @@
 //! | `accounts` | users, groups and access keys |
 //! | `op`, `reply` | the changes of the namespace, and their results |
 //! | `lease`, `lock_query` | locks and their tokens; waiting for a lock, and asking who holds it |
+//! | `multipart` | the listings of multipart uploads and their parts |
 //! | `info`, `ticket` | the data in those responses, and the tickets for chunk access |
+//! | `scan` | the keys of a bucket in S3's order |
 //! | `validator` | the tag with which a client validates cached attributes |
 //! | [`watch`] | the requests of watchers, their cursors, and the order of their events |
 //! | `peer`, `heartbeat` | the messages between nodes |
 //! | `view` | the state of the cluster that every node caches |
 //! | [`call`] | a typed call for each request between nodes |
+//! | `object` | the changes of the tree as an object store sees it |
 //! | `recovery` | the recovery from a lost quorum |
 //! | `join` | the request of a peer that has no certificate yet |
 
@@ -35,10 +38,13 @@ mod join;
 mod lease;
 mod lock_query;
 mod lookup;
+mod multipart;
+mod object;
 mod op;
 mod peer;
 mod recovery;
 mod reply;
+mod scan;
 mod ticket;
 mod validator;
 mod view;
@@ -69,9 +75,13 @@ pub use lease::{
 };
 pub use lock_query::{LockInfo, LockQuery, LockResponse};
 pub use lookup::{Recollection, RequestId, Scope, StoredReply};
+pub use multipart::{
+    MultipartInfo, MultipartQuery, MultipartResponse, PartDigests, PartInfo, PartsPage, UploadsPage,
+};
+pub use object::{ObjectOp, ObjectStep, PutObject};
 pub use op::{
-    AttrChanges, Body, Data, Edit, EntryRef, ModeChange, Mutation, Op, Removal, Staged, Target,
-    UploadRef, Write, XattrChange,
+    AttrChanges, Body, Completion, Data, Edit, EntryRef, ModeChange, MultipartOp, MultipartStep,
+    Mutation, Op, Removal, Staged, Target, UploadRef, Write, XattrChange,
 };
 pub use peer::{
     CheckedChunks, CheckedRecords, ChunkCheck, LogEnd, PeerRequest, PeerResponse, RaftMessage,
@@ -79,6 +89,9 @@ pub use peer::{
 };
 pub use recovery::{RecoveredGroup, RecoveryInfo, RecoveryOutcome, RecoveryRequest};
 pub use reply::{Effect, OpOutput, OpResult, Origin, Rejection, is_rejected, was_redirected};
+pub use scan::{
+    ScanEntry, ScanItem, ScanPage, ScanRequest, position_after_key, position_after_prefix,
+};
 pub use ticket::{
     OpenFile, Proof, ReadTicket, RenewalTicket, SeenAt, Signed, VersionRef, WriteTicket,
 };

@@ -190,7 +190,7 @@ impl Client {
     }
 
     /// Sends a read of one path to a replica that can serve it at this level.
-    async fn read_path(
+    pub(crate) async fn read_path(
         &self,
         path: &DfsPath,
         level: ReadLevel,

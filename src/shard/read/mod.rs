@@ -9,7 +9,9 @@
 //! - `trace`: checks the permissions of what a client names by id, wherever it is by now.
 //! - `policy`: the policies and settings that apply to a path.
 //! - `list`: directory listings.
+//! - `scan`: the keys of a bucket, in S3's order.
 //! - `content`: file versions, their contents and extended attributes.
+//! - `multipart`: multipart uploads and their parts.
 //! - `references`: the chunks that the shard refers to.
 //! - `due`, `changes`: find work for maintenance tasks.
 //! - `split_point`: chooses where to split a large shard.
@@ -18,10 +20,12 @@ mod changes;
 mod content;
 mod due;
 mod list;
+mod multipart;
 mod paths;
 mod policy;
 mod records;
 mod references;
+mod scan;
 mod split_point;
 mod trace;
 mod unchecked;
@@ -31,7 +35,8 @@ pub use content::{
     ResolvedContent, has_live_pins, page_at, page_extents, page_index, splits_after, upload,
 };
 pub use due::{
-    Due, VersionsWalk, deletions_due, is_own, leases_due, pins_due, released_due, uploads_due,
+    Due, VersionsWalk, deletions_due, dirs_due, is_own, leases_due, pins_due, released_due,
+    uploads_due,
 };
 pub use list::{ListQuery, Listing};
 pub use paths::{LookupResult, UserView, dir_path};
