@@ -7,7 +7,7 @@ use bytes::Bytes;
 use dfs_client::types::{self, DfsPath, Kind, Name, Precondition, ReadLevel, Uid};
 use dfs_client::{AttrChanges, Client, DirInfo, EntryInfo, Object, Op, OpIds, Reason, XattrChange};
 use dfs_gateway_server::{Gateway, Key as AccessKey};
-use s3s::{S3Result, dto, s3_error};
+use s3s::{S3ErrorCode, S3Result, dto, s3_error};
 
 use crate::error::{no_such_bucket, not_implemented, to_s3};
 use crate::key::Key;
@@ -76,6 +76,20 @@ impl Context {
 
     /// Opens the current or a given version of the object at a key that is no marker.
     pub(crate) async fn open(&self, key: &Key, version: Option<types::ETag>) -> S3Result<Object> {
+        let opened = self.open_key(key, version).await;
+        // A read does not say which part of a path is missing.
+        if matches!(&opened, Err(error) if *error.code() == S3ErrorCode::NoSuchKey) {
+            self.stat_bucket(&key.bucket).await?;
+        }
+        opened
+    }
+
+    /// Like [`Context::open`], but always one request: a missing bucket is `NoSuchKey` too.
+    pub(crate) async fn open_key(
+        &self,
+        key: &Key,
+        version: Option<types::ETag>,
+    ) -> S3Result<Object> {
         let number = version.map(|etag| etag.version);
         let opened = self.client.open_object(&key.path, number, LEVEL).await;
         let object = opened.map_err(|error| key.read_error(error))?;

@@ -13,12 +13,9 @@ use s3s::{HttpResponse, S3Error, s3_error};
 
 use crate::body::Payload;
 use crate::context::Shared;
-use crate::guard::{self, Access, Domains, Exchange};
+use crate::guard::{self, Access, Domains, Exchange, XML_BYTES_MAX};
 use crate::handlers::Handlers;
 use crate::object;
-
-/// The most bytes of an XML body: enough for 10,000 parts with checksums, or 1,000 long keys.
-const XML_BYTES_MAX: usize = 4 << 20;
 
 /// The settings of the S3 gateway.
 #[derive(Clone, Debug)]

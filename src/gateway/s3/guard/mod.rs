@@ -19,6 +19,6 @@ mod signature;
 
 pub(crate) use exchange::Exchange;
 pub(crate) use hooks::{Access, Domains};
-pub(crate) use operations::is_rename;
+pub(crate) use operations::{XML_BYTES_MAX, is_rename};
 pub(crate) use received::admit;
 pub(crate) use signature::claimed_key;

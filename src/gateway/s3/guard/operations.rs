@@ -1,12 +1,15 @@
 //! Pure: the operations that are implemented, each with the query names that it understands.
 
 use http::{HeaderMap, Method, Uri};
-use s3s::S3Result;
+use s3s::{S3Result, s3_error};
 
 use super::headers;
 use super::query::Query;
 use crate::conditions;
 use crate::error::not_implemented;
+
+/// The most bytes of an XML body: enough for 10,000 parts with checksums, or 1,000 long keys.
+pub(crate) const XML_BYTES_MAX: usize = 4 << 20;
 
 /// Selects RenameObject, which s3s takes for PutObject.
 const RENAME: &str = "renameObject";
@@ -59,7 +62,8 @@ pub(crate) fn is_rename(uri: &Uri) -> bool {
     Query::of(uri).has(RENAME)
 }
 
-/// Fails with 501 unless the operation that s3s has chosen implements all that the request asks for.
+/// Fails with 501 unless the operation that s3s has chosen implements all that the request asks for,
+/// and with 400 if its XML is too large.
 pub(super) fn check(
     operation: &str,
     method: &Method,
@@ -93,6 +97,15 @@ pub(super) fn check(
         conditions::TARGET.any_in(headers) || headers.contains_key("x-amz-if-match-initiated-time");
     if has_conditions && !takes_conditions && !method.is_safe() {
         return Err(not_implemented(format_args!("conditions on {operation}")));
+    }
+    // s3s enforces the limit too, but reports an internal error.
+    let length = headers.get("content-length");
+    let length = length.and_then(|length| length.to_str().ok()?.parse::<usize>().ok());
+    if length > Some(XML_BYTES_MAX) && !matches!(operation, "PutObject" | "UploadPart") {
+        return Err(s3_error!(
+            MaxMessageLengthExceeded,
+            "the body of {operation} has at most {XML_BYTES_MAX} bytes; send less at once"
+        ));
     }
     Ok(())
 }

@@ -25,6 +25,7 @@ struct Query<'a> {
     range: Option<dto::Range>,
     part_number: Option<i32>,
     headers: &'a HeaderMap,
+    is_head: bool,
 }
 
 /// What both answer.
@@ -55,6 +56,7 @@ pub(crate) async fn get_object(
         range: input.range,
         part_number: input.part_number,
         headers: &req.headers,
+        is_head: false,
     };
     let mut answer = answer(&cx, &query).await?;
     let body = match &answer.object {
@@ -105,6 +107,7 @@ pub(crate) async fn head_object(
         range: input.range,
         part_number: input.part_number,
         headers: &req.headers,
+        is_head: true,
     };
     let answer = answer(&cx, &query).await?;
     let output = dto::HeadObjectOutput {
@@ -185,7 +188,11 @@ async fn find(cx: &Context, query: &Query<'_>) -> S3Result<Answer> {
             headers,
         });
     }
-    let object = cx.open(key, version).await?;
+    let object = match query.is_head {
+        // The response has no body to name what is missing.
+        true => cx.open_key(key, version).await?,
+        false => cx.open(key, version).await?,
+    };
     let file = object.file();
     let has_md5 = file.attrs.extensions.contains::<S3Checksum>();
     Ok(Answer {
