@@ -14,7 +14,7 @@
 //! |---|---|
 //! | `client`, `admin` | the requests of users and administrators, and their responses |
 //! | `accounts` | users, groups and access keys |
-//! | `op`, `reply` | the changes of the namespace, and their results |
+//! | `op`, `data`, `reply` | the changes of the namespace, and their results |
 //! | `lease`, `lock_query` | locks and their tokens; waiting for a lock, and asking who holds it |
 //! | `multipart` | the listings of multipart uploads and their parts |
 //! | `info`, `ticket` | the data in those responses, and the tickets for chunk access |
@@ -32,6 +32,7 @@ mod accounts;
 mod admin;
 pub mod call;
 mod client;
+mod data;
 mod heartbeat;
 mod info;
 mod join;
@@ -59,6 +60,7 @@ pub use admin::{
     RepairInfo, RingInfo, ScrubInfo, ShareInfo, TokenInfo, TokenRole, UserInfo,
 };
 pub use client::{ClientRequest, ClientResponse};
+pub use data::{Data, Staged};
 pub use heartbeat::{
     ChunkSpace, GroupLocation, HandshakeRequest, HandshakeResponse, HeartbeatResponse, Incarnation,
     LocationCursor, LocationDelta, NodeHeartbeat, NodeReport, ReplicaReport,
@@ -80,8 +82,8 @@ pub use multipart::{
 };
 pub use object::{ObjectOp, ObjectStep, PutObject};
 pub use op::{
-    AttrChanges, Body, Completion, Data, Edit, EntryRef, ModeChange, MultipartOp, MultipartStep,
-    Mutation, Op, Removal, Staged, Target, UploadRef, Write, XattrChange,
+    AttrChanges, Body, Completion, Edit, EntryRef, ModeChange, MultipartOp, MultipartStep,
+    Mutation, Op, Removal, Target, UploadRef, Write, XattrChange,
 };
 pub use peer::{
     CheckedChunks, CheckedRecords, ChunkCheck, LogEnd, PeerRequest, PeerResponse, RaftMessage,

@@ -1,7 +1,7 @@
 //! The changes of the tree as an object store sees it. Shards store them in their logs: append
 //! variants, never reorder. `docs/design/objects.md` has the rules.
 
-use crate::op::Data;
+use crate::data::Data;
 use dfs_core::types::{ChunkHash, DfsPath, ETag, Precondition, S3Checksum, UploadId, Xattrs};
 use serde::{Deserialize, Serialize};
 

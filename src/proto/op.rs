@@ -1,6 +1,7 @@
 //! The changes that a client can request. Shards store them in their logs: append variants, never
 //! reorder.
 
+use crate::data::Data;
 use crate::lease::LeaseOp;
 use crate::multipart::PartDigests;
 use crate::object::{ObjectOp, ObjectStep};
@@ -305,36 +306,6 @@ pub enum Edit {
     Append(Data),
     /// Cuts the file to this size, or extends it with a hole.
     Truncate(u64),
-}
-
-/// Bytes to be written: the content of an upload, if any, followed by `extents`.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Data {
-    /// An upload that was reserved for the same name. The write consumes it.
-    pub staged: Option<Staged>,
-    /// Inline extents total at most `EMBEDDED_BYTES_MAX`. The leader stores them as chunks, unless
-    /// the file is small enough to stay in the metadata.
-    #[serde(deserialize_with = "codec::at_most::<_, _, REQUEST_EXTENTS_MAX>")]
-    pub extents: Vec<Extent>,
-}
-
-impl From<Bytes> for Data {
-    fn from(bytes: Bytes) -> Data {
-        let extents = (!bytes.is_empty()).then_some(Extent::Inline(bytes));
-        Data {
-            staged: None,
-            extents: extents.into_iter().collect(),
-        }
-    }
-}
-
-/// An upload, with the totals that its writer expects. They reveal a [`Op::Stage`] that is missing,
-/// which would otherwise leave a hole.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Staged {
-    pub upload: UploadId,
-    pub size: u64,
-    pub hole_bytes: u64,
 }
 
 /// One step of the multipart upload `upload` of the object at `path`. Only the user who created the
