@@ -1,5 +1,6 @@
 """Checks the HTTP API against its OpenAPI document."""
 
+import random
 import subprocess
 import sys
 from pathlib import Path
@@ -83,3 +84,64 @@ def test_successful_responses_fit_their_schemas(cluster, directory):
         for description, value in described:
             schema = description["content"]["application/json"]["schema"]
             jsonschema.validate(value, schema | {"components": document["components"]})
+
+
+@pytest.mark.slow
+def test_well_formed_requests_in_any_order_get_no_server_error(new_cluster):
+    """Most requests of schemathesis fail to parse. These reach the tree, in all its states."""
+    cluster, rng = new_cluster(nodes=1), random.Random(1)
+    keys = [cluster.admin_key, cluster.key(user="other")]
+    paths = ["/", "/a", "/a", "/b", "/b", "/a/a", "/a/b", "/b/a", "/a/a/a", "/.snap", "/" + "n" * 255]
+    etags, tokens, succeeded = ["1-1"], [], set()
+
+    def operation():
+        path, other = rng.choice(paths), rng.choice(paths)
+        condition = rng.choice([{}, {"overwrite": True}, {"if_match": rng.choice(etags[-3:])}])
+        return rng.choice(
+            [
+                {"op": "put", "path": path, "data": "x", **condition},
+                {"op": "append", "path": path, "data": ""},
+                {"op": "symlink", "path": path, "target": rng.choice(["", "a"]), **condition},
+                {"op": rng.choice(["mv", "cp"]), "from": path, "to": other, **condition},
+                {"op": "exchange", "from": path, "to": other},
+                {"op": "restore", "path": path, "version": rng.choice([0, 1, 2**64 - 1])},
+                {"op": "chmod", "path": path, "mode": rng.choice(["0", "777", "7777"])},
+                {"op": rng.choice(["mkdir", "rm", "rmdir", "undelete", "check", "chown"]), "path": path},
+            ]
+        )
+
+    requests = [
+        ("GET", "files", ["", "version=1"]),
+        ("PUT", "files", ["", "mode=666"]),
+        ("DELETE", "files", ["", "purge=true"]),
+        ("GET", "dirs", ["", "limit=1&after=a"]),
+        ("PUT", "dirs", ["mode=777", "parents=true"]),
+        ("DELETE", "dirs", ["", "recursive=true"]),
+        ("GET", "entries", ["", "read=stale"]),
+        ("GET", "versions", [""]),
+        ("POST", "restore", ["version=1"]),
+        ("GET", "trash", [""]),
+        ("POST", "undelete", [""]),
+        ("POST", "locks", ["ttl=1h"]),
+        ("DELETE", "locks", ["", "force=true"]),
+        ("POST", "batch", [""]),
+    ]
+    weights = [{"PUT": 3, "DELETE": 1}.get(method, 2) for method, _, _ in requests[:-3]] + [0.3, 3, 5]
+    for _ in range(1_500):
+        [(method, resource, queries)] = rng.choices(requests, weights)
+        target, body = f"/v1/{resource}{rng.choice(paths)}?{rng.choice(queries)}", b""
+        if resource == "batch":
+            target, body = "/v1/batch", {"operations": [operation() for _ in range(rng.randint(1, 2))]}
+        headers = rng.choice(
+            [{}] * 5
+            + [{"if-match": rng.choice(etags[-3:])}, {"idempotency-key": rng.randrange(100)}]
+            + [{"lock-token": token} for token in tokens[-1:]]
+        )
+        response = cluster.api(method, target, body, headers, key=rng.choices(keys, [3, 1])[0])
+        assert response.status < 500, (method, target, body, headers, response.body)
+        if response.status < 300:
+            succeeded.add((method, resource))
+            if method != "GET":
+                etags.append(response.json().get("etag", etags[-1]))
+                tokens += filter(None, [response.json().get("token")])
+    assert succeeded == {(method, resource) for method, resource, _ in requests}
