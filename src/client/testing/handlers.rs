@@ -153,6 +153,16 @@ impl State {
                 let resolved = files.iter().map(|file| self.resolve(node, file));
                 ClientResponse::Resolved(resolved.collect())
             }
+            ClientRequest::Scan(mut request) => {
+                let second = self.second.as_ref().filter(|second| second.no_quorum);
+                let root = second.and_then(|second| second.root.as_ref());
+                if root.is_some_and(|root| request.start_dir().is_at_or_below(root)) {
+                    return Err(Error::unavailable("the shard has no quorum"));
+                }
+                // A node may stop early.
+                request.limit = 1;
+                ClientResponse::Scan(read::UserView::unchecked(keyspace).scan(&request)?)
+            }
             ClientRequest::Versions { path, .. } => {
                 ClientResponse::Versions(read::versions(keyspace, &path)?)
             }
@@ -303,6 +313,11 @@ impl State {
             self.store_embedded(op);
             if let Op::Reserve { upload, .. } = op {
                 reserved.push((index, *upload));
+            }
+            if let Op::Object(op) = op
+                && let dfs_proto::ObjectStep::Reserve { upload, .. } = op.step
+            {
+                reserved.push((index, upload));
             }
         }
         self.shard.time += 1;

@@ -6,7 +6,7 @@ use crate::meta::component::Meta;
 use crate::replica::handle::Group;
 use dfs_core::error::{Code, Reason, Result};
 use dfs_core::types::{DfsPath, DirTag, Name, ReadLevel};
-use dfs_proto::ClientResponse;
+use dfs_proto::{ClientResponse, ScanRequest};
 use dfs_shard::read::{ListQuery, Listing, UserView};
 use dfs_store::KeyspaceRead;
 use std::sync::Arc;
@@ -103,6 +103,21 @@ impl Meta {
                 time: self.env.clock.wall(),
             },
         })
+    }
+
+    /// Returns the next keys of a bucket.
+    pub(crate) async fn scan(
+        &self,
+        caller: &Caller,
+        request: ScanRequest,
+    ) -> Result<ClientResponse> {
+        let (start, level) = (request.start_dir(), request.level);
+        let shard = self.shard_to_read(&start, level)?;
+        shard.load.record(1, |_| Some(start.clone()));
+        let user = caller.principal();
+        let read = move |view: &dyn KeyspaceRead| UserView::new(view, &user).scan(&request);
+        let page = shard.read_names(level, read).await?;
+        Ok(ClientResponse::Scan(page))
     }
 
     /// Returns the extended attributes of a file or directory.

@@ -4,6 +4,7 @@
 //! - `coordinator`: runs the protocols in steps, as a node does.
 //! - `comparison`: random histories, against one shard that has the entire tree.
 //! - `lease_model`: random histories with locks, against a map of paths.
+//! - `scan`: listings in S3's order, against a sorted map of keys.
 
 mod access;
 mod atomic_batch;
@@ -13,10 +14,12 @@ mod lease_model;
 mod leases;
 mod lookup;
 mod merge;
+mod objects;
 mod path_limits;
 mod recovery;
 mod remount;
 mod rename;
+mod scan;
 mod shard_set;
 mod split;
 mod watch;

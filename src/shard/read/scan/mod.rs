@@ -1,0 +1,299 @@
+//! Pure: lists the keys of a bucket in S3's order, which is the byte order of whole keys.
+//!
+//! The scan walks the tree depth first, and keeps a position: all keys before it are done. It stops
+//! at the limit of items, at the bound on its work, and where another shard's keys begin. It never
+//! skips what it cannot read, because clients delete their copies of the keys that a listing omits.
+//!
+//! - `entries`: the entries of one directory, in the order of their keys.
+
+mod entries;
+
+use crate::read::paths::{LookupResult, UserView, file_info, may_read};
+use crate::read::records::{dir_record, prefix};
+use crate::schema::keys;
+use crate::schema::records::{DirRecord, Entry};
+use crate::schema::steps::Principal;
+use crate::state::permission::{READ, SEARCH};
+use crate::state::write_batch::has_intents;
+use dfs_core::error::{Error, Reason, Result};
+use dfs_core::limits::{PAGE_BYTES_MAX, PAGE_ENTRIES_MAX};
+use dfs_core::types::{DfsPath, DirOrigin, Inode, Kind};
+use dfs_proto::{
+    ScanEntry, ScanItem, ScanPage, ScanRequest, position_after_key, position_after_prefix,
+};
+use dfs_store::KeyspaceRead;
+use entries::OrderedEntries;
+
+/// Records after which a scan stops, however few keys it has found: about the cost of the largest
+/// page of a directory with attributes.
+const RECORDS_MAX: usize = 2 * PAGE_ENTRIES_MAX;
+
+/// Upper estimate of the bytes of an item without its key.
+const ITEM_BYTES: usize = 256;
+
+impl DirRecord {
+    /// Returns whether the directory is a key itself. One that mkdir has made is a key while it is
+    /// empty, apart from hidden directories, so that S3 clients can see and delete it.
+    pub fn is_key(&self) -> bool {
+        match self.origin {
+            DirOrigin::Marker => true,
+            DirOrigin::Plain => self.is_empty(),
+            DirOrigin::Implicit => false,
+        }
+    }
+
+    fn is_empty(&self) -> bool {
+        (self.stats.visible_entries(), self.stats.mounts) == (0, 0)
+    }
+}
+
+impl UserView<'_> {
+    /// Returns the next keys of a bucket that this shard has. The user needs read and search
+    /// permission on the directory of the prefix, and on each below it that no common prefix covers.
+    ///
+    /// # Errors
+    /// As [`lookup`](Self::lookup) for the bucket, and `conflict` if that is a file; `denied` for a
+    /// directory without those permissions; `redirect` if the position is in another shard; `busy`
+    /// while a name that could be on the page has an intent.
+    pub fn scan(&self, request: &ScanRequest) -> Result<ScanPage> {
+        self.scan_within(request, RECORDS_MAX)
+    }
+
+    /// Like [`scan`](Self::scan), with another bound on the number of records.
+    pub(crate) fn scan_within(&self, request: &ScanRequest, records: usize) -> Result<ScanPage> {
+        let (top, start) = (request.top_dir(), request.start_dir());
+        let root = DfsPath::parse(&format!("{}/", prefix(self.view)?))?;
+        if !start.is_at_or_below(&root) {
+            return Err(Reason::WrongShard.at(&start));
+        }
+        let is_below_top = root.depth() > top.depth();
+        let base = if is_below_top { root } else { top };
+        let (inode, record, user) = match self.walk(&base, |_| {}) {
+            Ok((LookupResult::Dir { inode, record }, user)) => (inode, record, user),
+            Ok((LookupResult::Mount { .. }, _)) => return Err(Reason::WrongShard.at(&start)),
+            Err(error) if !is_absent(&error) => return Err(error),
+            _ => return self.empty_page(&request.bucket),
+        };
+        let names = base.names().skip(request.bucket.depth());
+        let mut walk = Walk {
+            view: self.view,
+            user,
+            request,
+            has_intents: has_intents(self.view)?,
+            key: names.map(|name| format!("{name}/")).collect(),
+            position: request.from.clone(),
+            items: Vec::new(),
+            items_left: (request.limit as usize).clamp(1, PAGE_ENTRIES_MAX),
+            bytes: 0,
+            records_left: records,
+            is_stopped: false,
+        };
+        if walk.is_within_prefix() {
+            walk.run(inode, record)?;
+        }
+        if is_below_top && !walk.is_stopped {
+            walk.position = walk.position.max(position_after_prefix(&walk.key));
+        }
+        let has_more = (is_below_top || walk.is_stopped) && walk.is_within_prefix();
+        Ok(ScanPage {
+            items: walk.items,
+            next: has_more.then_some(walk.position),
+        })
+    }
+
+    /// Returns the response for a prefix that names no directory, unless the bucket is missing too.
+    fn empty_page(&self, bucket: &DfsPath) -> Result<ScanPage> {
+        match self.lookup(bucket) {
+            Ok(LookupResult::File { file, .. }) => {
+                Err(Reason::NotDir { kind: file.kind() }.at(bucket))
+            }
+            // A shard that is mounted below the bucket proves that it exists.
+            Err(error) if !error.is(Reason::WrongShard) => Err(error),
+            _ => Ok(ScanPage::default()),
+        }
+    }
+}
+
+fn is_absent(error: &Error) -> bool {
+    matches!(
+        error.reason,
+        Some(Reason::NoSuchEntry | Reason::AncestorNotDir { .. })
+    )
+}
+
+/// The state of one scan.
+struct Walk<'a> {
+    view: &'a dyn KeyspaceRead,
+    user: &'a Principal,
+    request: &'a ScanRequest,
+    has_intents: bool,
+    /// The key of the entry that is being visited.
+    key: String,
+    /// All keys before it are done.
+    position: Vec<u8>,
+    items: Vec<ScanItem>,
+    items_left: usize,
+    /// Estimated size of the items.
+    bytes: usize,
+    records_left: usize,
+    is_stopped: bool,
+}
+
+/// A directory on the path to the current key.
+struct OpenDir {
+    entries: OrderedEntries,
+    /// The length of its own key.
+    key_len: usize,
+    /// The first of its keys that has an intent.
+    locked: Option<String>,
+}
+
+impl Walk<'_> {
+    fn is_within_prefix(&self) -> bool {
+        self.position.starts_with(self.request.prefix.as_bytes())
+    }
+
+    /// Returns whether a key is done, and for a directory all keys below it too.
+    fn is_done(&self, key: &str) -> bool {
+        let is_dir = key.is_empty() || key.ends_with('/');
+        key.as_bytes() < &self.position[..]
+            && !(is_dir && self.position.starts_with(key.as_bytes()))
+    }
+
+    /// Walks the directory with the current key. It does not recurse, because the deepest tree
+    /// could overflow the stack.
+    fn run(&mut self, inode: Inode, record: DirRecord) -> Result<()> {
+        let mut open = Vec::from_iter(self.visit_dir(inode, record)?);
+        while !self.is_stopped
+            && let Some(dir) = open.last_mut()
+        {
+            self.key.truncate(dir.key_len);
+            match self.next_entry(dir)? {
+                Some(entry) => open.extend(self.visit(entry)?),
+                None => drop(open.pop()),
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the directory if its entries must be read.
+    fn visit_dir(&mut self, inode: Inode, record: DirRecord) -> Result<Option<OpenDir>> {
+        let is_readable = self.user.may(&record.attrs, READ | SEARCH);
+        let is_covered = self.request.common_prefix(&self.key).is_some();
+        // The totals do not include a transaction that has committed in another shard.
+        let has_files = record.stats.files > 0 && !self.has_intents;
+        let is_empty = record.is_empty() && !self.has_intents;
+        if is_covered && (has_files || !is_readable) {
+            self.emit(ScanEntry::CommonPrefix);
+            return Ok(None);
+        }
+        if !is_readable {
+            return Err(Reason::NoReadPermission.at(self.path()));
+        }
+        if record.is_key() && !self.key.is_empty() && self.key.as_bytes() >= &self.position[..] {
+            self.emit(ScanEntry::Marker(record.attrs));
+        }
+        if is_empty {
+            return Ok(None);
+        }
+        Ok(Some(OpenDir {
+            entries: OrderedEntries::new(inode),
+            key_len: self.key.len(),
+            locked: self.first_locked_key(inode)?,
+        }))
+    }
+
+    /// Returns the next entry of the directory with the current key, and appends its name to that.
+    fn next_entry(&mut self, dir: &mut OpenDir) -> Result<Option<Entry>> {
+        if self.is_done(&self.key) {
+            return Ok(None);
+        }
+        let rest = self.position.strip_prefix(self.key.as_bytes());
+        let next = (dir.entries).next(self.view, rest.unwrap_or(&[]), &mut self.records_left)?;
+        if let Some((name, _)) = &next {
+            self.key.push_str(name);
+        }
+        if let Some(locked) = &dir.locked
+            && (next.is_none() || *locked <= self.key)
+        {
+            self.key.clone_from(locked);
+            return Err(Reason::NameLocked.at(self.path()));
+        }
+        Ok(next.map(|(_, entry)| entry))
+    }
+
+    /// Returns the entry if it is a directory whose entries must be read.
+    fn visit(&mut self, entry: Entry) -> Result<Option<OpenDir>> {
+        if self.is_done(&self.key) {
+            return Ok(None);
+        }
+        // Each response must advance the position, whatever it costs to reach it.
+        let is_progress = self.key.as_bytes() > &self.request.from[..];
+        let is_mount = matches!(entry, Entry::Mount { .. });
+        if !self.key.starts_with(&self.request.prefix)
+            || is_progress && (is_mount || self.records_left == 0)
+        {
+            (self.position, self.is_stopped) = (self.key.clone().into(), true);
+            return Ok(None);
+        }
+        match entry {
+            Entry::File {
+                file, old_versions, ..
+            } if file.kind() == Kind::File => {
+                let is_readable = may_read(self.user, &file);
+                self.emit(ScanEntry::Object {
+                    file: file_info(self.user, file),
+                    old_versions: if is_readable { old_versions } else { 0 },
+                });
+                Ok(None)
+            }
+            // Symbolic links and special files are not objects.
+            Entry::File { .. } => Ok(None),
+            Entry::Dir { inode, .. } => {
+                self.records_left = self.records_left.saturating_sub(1);
+                self.visit_dir(inode, dir_record(self.view, inode)?)
+            }
+            Entry::Mount { .. } => Err(Reason::WrongShard.at(self.path())),
+        }
+    }
+
+    /// Adds the current key to the page, or else the common prefix that replaces it.
+    fn emit(&mut self, entry: ScanEntry) {
+        let (key, entry, position) = match self.request.common_prefix(&self.key) {
+            Some(key) => (key, ScanEntry::CommonPrefix, position_after_prefix(key)),
+            None => (self.key.as_str(), entry, position_after_key(&self.key)),
+        };
+        let key = key.to_owned();
+        self.bytes += key.len() + ITEM_BYTES;
+        self.items.push(ScanItem { key, entry });
+        self.position = position;
+        self.items_left -= 1;
+        self.is_stopped = self.items_left == 0 || self.bytes >= PAGE_BYTES_MAX;
+    }
+
+    /// Returns the first key of the current directory that has an intent and may still matter to
+    /// the scan. The transaction may make the name a file or a directory.
+    fn first_locked_key(&self, dir: Inode) -> Result<Option<String>> {
+        let mut first = None;
+        if self.has_intents {
+            let matters = |key: &str| key.starts_with(&self.request.prefix) && !self.is_done(key);
+            let rows = keys::rows_of(keys::INTENTS, dir);
+            let end = keys::after(&rows);
+            self.view.scan(&rows, end.as_deref(), &mut |row, _| {
+                let key = format!("{}{}", self.key, keys::name_of(row)?);
+                first = matters(&format!("{key}/")).then_some(key);
+                Ok(first.is_none())
+            })?;
+        }
+        Ok(first)
+    }
+
+    /// Returns the path of the current key, for an error.
+    fn path(&self) -> String {
+        let bucket = self.request.bucket.as_str().trim_end_matches('/');
+        match self.key.trim_end_matches('/') {
+            "" => self.request.bucket.to_string(),
+            key => format!("{bucket}/{key}"),
+        }
+    }
+}
