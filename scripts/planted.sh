@@ -73,8 +73,8 @@ run() {
         crate=sim
         test=(tests::the_seed_of_this_process --ignored)
     fi
-    (cd "$tree/src/$crate" &&
-        DFS_PLANTED=$1 DFS_SIM_SEED=$2 timeout 900 "$work/dfs_$crate" --exact "${test[@]}") \
+    (cd "$tree/src/${crate//-//}" &&
+        DFS_PLANTED=$1 DFS_SIM_SEED=$2 timeout 900 "$work/dfs_${crate//-/_}" --exact "${test[@]}") \
         >"$work/log" 2>&1
 }
 
