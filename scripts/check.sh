@@ -20,3 +20,5 @@ RUSTDOCFLAGS="-D warnings" step cargo doc --locked --workspace --no-deps --docum
 # Many tests of real clusters spend their time waiting for timeouts, so run more tests than cores.
 step cargo nextest run --locked --workspace --test-threads $(($(nproc) + 4))
 step cargo test --locked --workspace --doc
+# The integration tests have built this binary.
+DFS=${CARGO_TARGET_DIR:-target}/debug/dfs step scripts/clients.sh --quick

@@ -60,8 +60,10 @@ def test_a_request_outside_a_keys_prefix_does_not_fail_concurrent_ones_inside(cl
         list(pool.map(work, range(64)))
 
 
-def test_denials_and_failed_authentication_are_audited(cluster, bucket):
-    key = cluster.key("--read-only")
+def test_denials_and_failed_authentication_are_audited(new_cluster):
+    # In the shared cluster, other tests may have used up the audit log's lines for this minute.
+    cluster = new_cluster(nodes=1)
+    key, bucket = cluster.key("--read-only"), cluster.bucket()
     assert cluster.raw("PUT", f"/{bucket}/a", b"x", key=key).status == 403
     expected = {"user": "admin", "key": key.access_key, "path": f"/s3/{bucket}/a"}.items()
     until(
