@@ -9,7 +9,7 @@ use crate::conn::transport::{Bind, OsSockets, QuicDialer};
 use crate::in_flight::InFlightChanges;
 use crate::options::ConnectOptions;
 use crate::state::batcher::Batcher;
-use crate::state::budget::StreamBudget;
+use crate::state::budget::{Allowance, StreamBudget};
 use crate::state::locations::OwnersBatcher;
 use crate::state::sessions::Sessions;
 use crate::state::watermarks::ReadWatermarks;
@@ -53,6 +53,8 @@ pub(crate) struct Core {
     pub(crate) opens: Batcher<(DfsPath, Option<FileVersion>), Resolved>,
     /// Shared with the cores of all access keys.
     pub(crate) budget: Arc<StreamBudget>,
+    /// `None`: no limit but the budget.
+    pub(crate) allowance: Option<Allowance>,
     /// When a chunk, or a request with small files, was last transferred successfully; `None`:
     /// never.
     pub(crate) last_transfer: Mutex<Option<Instant>>,
@@ -156,8 +158,10 @@ impl Client {
         });
         let id = id.to_owned();
         let prefix = caller.key.as_ref().map(|key| key.scope.prefix.clone());
+        let mut core = self.core.for_key(ActingKey { id, prefix, hello });
+        core.allowance = Allowance::for_rate(caller.limits.bytes_per_second);
         Client {
-            core: Arc::new(self.core.for_key(ActingKey { id, prefix, hello })),
+            core: Arc::new(core),
             lock_tokens: None,
         }
     }
@@ -214,6 +218,7 @@ impl Core {
             changes: Batcher::default(),
             opens: Batcher::default(),
             budget: Arc::default(),
+            allowance: None,
             last_transfer: Mutex::default(),
         }
     }

@@ -155,6 +155,10 @@ impl State {
                 }
                 Body::Special(_) => Vec::new(),
             },
+            Op::Object(op) => match &mut op.step {
+                dfs_proto::ObjectStep::Put(put) => vec![&mut put.data.extents],
+                _ => Vec::new(),
+            },
             _ => Vec::new(),
         };
         let settings = read::settings_at(&self.shard.keyspace, &DfsPath::root()).unwrap();

@@ -86,6 +86,8 @@ impl<'b> BodyReader<'b> {
         share: &Share<'a>,
         chunk_bytes: u64,
     ) -> Result<Option<BodyChunk<'a>>> {
+        self.head
+            .reserve(HEAD_BYTES.saturating_sub(self.head.len()));
         self.fill_head(HEAD_BYTES).await?;
         if self.head.is_empty() {
             return Ok(None);
@@ -231,7 +233,7 @@ mod tests {
                 if let Some(small) = reader.read_if_small(EMBEDDED_BYTES_MAX).await.unwrap() {
                     return small.to_vec();
                 }
-                let (share, mut all) = (budget.join(), Vec::new());
+                let (share, mut all) = (budget.join(None), Vec::new());
                 while let Some(chunk) = reader.next_chunk(&share, chunk_bytes).await.unwrap() {
                     assert_eq!(chunk.offset, all.len() as u64);
                     assert!((1..=chunk_bytes).contains(&(chunk.bytes.len() as u64)));
@@ -241,7 +243,7 @@ mod tests {
                 all
             };
             let compete = async {
-                let share = budget.join();
+                let share = budget.join(None);
                 loop {
                     drop(share.acquire(4 * MIB).await);
                     tokio::time::sleep(Duration::from_millis(100)).await;

@@ -160,7 +160,8 @@ impl<'a> Upload<'a> {
     /// Stores all of `body`, and returns the data that a write needs to take it over.
     async fn store_body(&self, body: &mut BodyReader<'_>) -> Result<Streamed<'a>> {
         let client: &'a Client = self.writer.client;
-        let (share, stager) = (client.core.budget.join(), Stager::default());
+        let share = client.core.budget.join(client.core.allowance.as_ref());
+        let stager = Stager::default();
         let (mut summary, mut last) = (ContentSummary::default(), None);
         let work = async {
             let mut chunks = self.store_chunks(body, &share, &stager);
@@ -212,7 +213,8 @@ impl<'a> Upload<'a> {
             body.hasher = hasher;
             Ok(Some(((hash, chunk), body)))
         });
-        let stored = hashed.map_ok(move |(hash, chunk)| self.store_chunk(hash, chunk, stager));
+        let stored =
+            hashed.map_ok(move |(hash, chunk)| self.store_chunk(hash, chunk, share, stager));
         stored.try_buffer_unordered(CHUNKS_AHEAD_MAX).boxed()
     }
 
@@ -221,6 +223,7 @@ impl<'a> Upload<'a> {
         &'t self,
         hash: ChunkHash,
         chunk: BodyChunk<'a>,
+        share: &'t Share<'a>,
         stager: &'t Stager,
     ) -> BoxFuture<'t, Result<Stored<'a>>> {
         let BodyChunk {
@@ -231,7 +234,9 @@ impl<'a> Upload<'a> {
         } = chunk;
         let store = async move {
             let len = bytes.len() as u64;
+            let sending = share.admit_send().await;
             let mut held = self.store(hash, bytes, is_last && offset == 0).await?;
+            drop(sending);
             if is_last {
                 // The commit counts its bytes, because it may send them again.
                 return Ok(Stored {
