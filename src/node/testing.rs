@@ -228,6 +228,7 @@ impl Opened {
             limits: WorkLimits {
                 piece_bytes: PIECE_BYTES,
                 ids_per_range: IDS_PER_RANGE,
+                prunes_eagerly: true,
                 ..WorkLimits::SMALL
             },
             raft: GroupOptions::small(),

@@ -16,6 +16,8 @@ pub(crate) struct WorkLimits {
     pub piece_bytes: usize,
     /// Ids that a shard uses of each range that the root group allocates. Default: all.
     pub ids_per_range: u64,
+    /// Look for directories to prune after any change. Default: only once a minute.
+    pub prunes_eagerly: bool,
 }
 
 impl WorkLimits {
@@ -26,6 +28,7 @@ impl WorkLimits {
         merged_names_max: 2_000,
         piece_bytes: MOVED_BYTES_MAX,
         ids_per_range: ID_RANGE_LEN,
+        prunes_eagerly: false,
     };
 
     /// Returns the part of an allocated range that a shard uses.
@@ -42,6 +45,7 @@ impl Default for WorkLimits {
             merged_names_max: 2 * MERGED_ENTRIES_MAX as usize,
             piece_bytes: MOVED_BYTES_MAX,
             ids_per_range: ID_RANGE_LEN,
+            prunes_eagerly: false,
         }
     }
 }

@@ -15,6 +15,7 @@ use crate::workload::appends::Appends;
 use crate::workload::cross_shard_rename::{RenameItems, parent_dirs, path};
 use crate::workload::locks::{self, Locks};
 use crate::workload::modes;
+use crate::workload::objects::{self, state::Objects};
 use crate::workload::recorder::Recorder;
 use crate::workload::subtree_rename::Subtrees;
 use crate::workload::watchers::Watcher;
@@ -57,7 +58,7 @@ pub struct Report {
     pub unknown: usize,
     /// Number of node process starts.
     pub node_starts: u64,
-    /// Directories whose histories were too complex for the checker.
+    /// Directories and buckets whose histories were too complex for the checker.
     pub undecided: usize,
     /// Successful operations of the cross-shard-rename and subtree-rename workloads.
     pub moved: usize,
@@ -111,6 +112,7 @@ pub fn run(seed: u64, size: Size) -> Report {
         appends: Appends::default(),
         rename_items: RenameItems::default(),
         subtrees: Subtrees::default(),
+        objects: objects::is_enabled(seed, schedule.has_splits()).then(Objects::default),
         is_sharded: schedule.has_splits(),
         hosts,
         seed,
@@ -151,6 +153,7 @@ impl Run {
             invariants::mirrors::check(self);
             invariants::exclusion::check(self);
             invariants::contents::check(self);
+            invariants::objects::check(self);
             invariants::renames::check(self);
             invariants::health::check(self);
             invariants::replicas::check(self);
@@ -198,10 +201,13 @@ impl Run {
 
     /// Creates what the workloads share, and lists `/` for its watcher.
     fn prepare_workloads(&mut self) -> Result<()> {
-        let watcher = self.watchers[0].clone();
+        let (watcher, shared) = (self.watchers[0].clone(), self.objects.clone());
         self.task("preparing the workloads", |client| async move {
             modes::prepare(&client).await?;
             locks::prepare(&client).await?;
+            if let Some(shared) = &shared {
+                objects::prepare(&client, shared).await?;
+            }
             (client.mkdir(&parent_dirs()[0], 0o755, false, &OpIds::Automatic)).await?;
             watcher.resume(&client).await.map(drop)
         })

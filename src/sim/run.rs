@@ -10,6 +10,7 @@ use crate::workload::appends::Appends;
 use crate::workload::cross_shard_rename::{self, RenameItems};
 use crate::workload::files::{FAR, Worker};
 use crate::workload::locks::Locks;
+use crate::workload::objects::{self, ObjectWorker, state::Objects};
 use crate::workload::recorder::Recorder;
 use crate::workload::subtree_rename::{self, Subtrees};
 use crate::workload::watchers::Watcher;
@@ -29,6 +30,8 @@ pub const RECOVERY_TIMEOUT: Duration = Duration::from_secs(10);
 pub const STATUS_CHECK_INTERVAL_MS: u32 = 8;
 /// Tasks of the file workload per client. A run with shards has one less, and other workloads.
 const WORKERS: usize = 2;
+/// The client whose object workload acts for an access key.
+const GATEWAY_CLIENT: usize = 2;
 
 /// A run in progress.
 pub struct Run {
@@ -39,6 +42,8 @@ pub struct Run {
     pub rename_items: RenameItems,
     pub subtrees: Subtrees,
     pub locks: Locks,
+    /// `None`: the run lacks the object workload.
+    pub objects: Option<Objects>,
     /// One for each client. The first watches `/`.
     pub watchers: Vec<Watcher>,
     /// Whether the run has shards, and so the cross-shard-rename and subtree-rename workloads.
@@ -73,6 +78,7 @@ impl Run {
         let (appends, is_sharded) = (self.appends.clone(), self.is_sharded);
         let has_batches = self.has_batch_workload();
         let start_shared_use = self.shared_use_workloads(client);
+        let start_objects = self.object_workload(client);
         let work = move |connector: Connector| async move {
             let mut shared = connector.connect().await;
             // The first client leaves it to the leader to cut content into chunks.
@@ -90,6 +96,7 @@ impl Run {
                 ));
             }
             start_shared_use(&connector, &shared, seed(16));
+            start_objects(&connector, &shared, seed(17));
             spawn(Box::pin(appends.work(connection(), log(), seed(10))));
             if client > 0 {
                 spawn(Box::pin(edits::work(
@@ -151,6 +158,41 @@ impl Run {
                     modes::work(client, user.connect().await, recorder, seed).await;
                 }));
             }
+        }
+    }
+
+    /// Returns a function that starts the object workload of a client, if the run has it.
+    fn object_workload(&self, number: usize) -> impl FnOnce(&Connector, &Client, u64) + use<> {
+        let (shared, recorder) = (self.objects.clone(), self.recorder.clone());
+        let reshards = self.is_sharded && number == 0;
+        let is_gateway = shared.is_some() && number == GATEWAY_CLIENT;
+        let tls = is_gateway.then(|| self.cluster.node_tls()).flatten();
+        move |connector: &Connector, client: &Client, seed: u64| {
+            let Some(shared) = shared else {
+                return;
+            };
+            let gateway = tls.map(|tls| connector.with_identity(tls));
+            let (mut client, env) = (client.clone(), connector.env.clone());
+            let start = async move {
+                if let Some(gateway) = gateway {
+                    let node = gateway.connect().await.with_embedded_bytes_max(CHUNK_BYTES);
+                    client = objects::act_for_key(&node, &shared);
+                }
+                let worker = ObjectWorker {
+                    client,
+                    number,
+                    recorder,
+                    objects: shared,
+                };
+                let spawn = |task: BoxFuture<'static, ()>| env.spawn.spawn("workload", task);
+                for task in 1..=objects::TASKS {
+                    spawn(Box::pin(worker.clone().work(seed ^ task << 60)));
+                }
+                if reshards {
+                    spawn(Box::pin(worker.reshard(seed)));
+                }
+            };
+            connector.env.spawn.spawn("workload", Box::pin(start));
         }
     }
 

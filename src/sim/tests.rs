@@ -3,7 +3,8 @@
 
 use crate::driver::{Report, run};
 use crate::harness::rng;
-use crate::nemesis::schedule::Size;
+use crate::nemesis::schedule::{self, Size};
+use crate::workload::objects;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::process::Command;
@@ -140,6 +141,17 @@ fn regression_seeds_pass_and_are_deterministic() {
         repeated += 1;
     }
     assert!(repeated > 0, "no seed runs twice");
+}
+
+#[test]
+fn a_third_of_the_seeds_and_a_regression_seed_with_shards_have_objects() {
+    let is_sharded = |seed| schedule::generate(seed, Size::of(seed)).has_splits();
+    let has_objects = |seed| objects::is_enabled(seed, is_sharded(seed));
+    let seeds = (1..=300).filter(|seed| has_objects(*seed));
+    let seeds: Vec<(u64, bool)> = seeds.map(|seed| (seed, is_sharded(seed))).collect();
+    println!("seeds with objects, and whether they have shards: {seeds:?}");
+    assert!((75..=125).contains(&seeds.len()));
+    assert!(regression_seeds().any(|(seed, _)| seeds.contains(&(seed, true))));
 }
 
 /// The entry point of the child processes.

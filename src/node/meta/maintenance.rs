@@ -219,7 +219,7 @@ impl ShardMaintenance {
             tracing::warn!(shard = %shard.id, %error, "cannot get more ids; retrying later");
             errors.record(&error);
         }
-        self.note_changes(now, applied, &header);
+        self.note_changes(meta, now, applied, &header);
         let mut more = false;
         for sweep in &mut self.sweeps {
             more |= !sweep.run(env, shard).await?;
@@ -252,7 +252,8 @@ impl ShardMaintenance {
     }
 
     /// Marks the tables in which a row may now be due earlier than the last sweep found.
-    fn note_changes(&mut self, now: Duration, applied: u64, header: &Header) {
+    fn note_changes(&mut self, meta: &Meta, now: Duration, applied: u64, header: &Header) {
+        let prunes_eagerly = meta.coordinator.limits.prunes_eagerly;
         for sweep in &mut self.sweeps {
             sweep.is_outdated |= now >= self.next_expiry_at
                 || match sweep.rows {
@@ -260,7 +261,8 @@ impl ShardMaintenance {
                     // Any entry may release pages or a pin, or shorten the delay.
                     Expiring::Released => applied != self.last_applied,
                     Expiring::Leases => header.fence != self.last_fence,
-                    Expiring::Uploads | Expiring::Pins | Expiring::Dirs => false,
+                    Expiring::Dirs => prunes_eagerly && applied != self.last_applied,
+                    Expiring::Uploads | Expiring::Pins => false,
                 };
         }
         (self.last_applied, self.last_deletion) = (applied, header.next_deletion);

@@ -141,8 +141,8 @@ pub enum Response {
 
 /// How an operation ended.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Outcome {
-    Responded(Response),
+pub enum Outcome<R = Response> {
+    Responded(R),
     /// The operation had no effect and reveals nothing about the state.
     NotDone,
     /// No response came. The operation may have happened, may happen later, or may never happen.
@@ -151,16 +151,16 @@ pub enum Outcome {
 
 /// One operation in a history. Times are logical: they number the events in order.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Event {
+pub struct Event<O = Operation, R = Response> {
     pub client: usize,
-    pub op: Operation,
+    pub op: O,
     pub invoked: u64,
     /// Time of the response; meaningless for [`Outcome::Unknown`].
     pub returned: u64,
-    pub outcome: Outcome,
+    pub outcome: Outcome<R>,
 }
 
-impl Event {
+impl<O, R> Event<O, R> {
     /// Returns the time by which the operation has taken effect, if it got a response.
     pub fn completed_at(&self) -> Option<u64> {
         match self.outcome {

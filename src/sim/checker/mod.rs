@@ -7,7 +7,9 @@
 //! replicas agree.
 //!
 //! `history` is the input, `model` the specification, `search` the algorithm, `report` the output.
+//! `bucket` has the operations and the specification for the keys of a bucket.
 
+pub(crate) mod bucket;
 pub(crate) mod history;
 mod model;
 mod report;
@@ -15,5 +17,6 @@ mod search;
 #[cfg(test)]
 mod tests;
 
+pub use model::Directory;
 pub use report::report;
-pub use search::{EVENTS_MAX, Verdict, search};
+pub use search::{EVENTS_MAX, Model, Verdict, search_with};

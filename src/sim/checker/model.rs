@@ -5,6 +5,7 @@ use crate::checker::history::{
     ContentId, Entry, NAMES, NameId, ObservedFile, Operation, Outcome, PutCondition, Replace,
     Response, Tag, UNHASHED, half_of,
 };
+use crate::checker::search::Model;
 use dfs_core::error::Code;
 
 /// What a name refers to in the model.
@@ -23,6 +24,19 @@ pub enum Item {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Directory {
     items: [Option<Item>; NAMES.len()],
+}
+
+impl Model for Directory {
+    type Op = Operation;
+    type Response = Response;
+
+    fn after(&self, op: Operation, outcome: &Outcome) -> Option<Directory> {
+        self.step(op, outcome)
+    }
+
+    fn changes_nothing(op: Operation, outcome: &Outcome) -> bool {
+        op.is_read() || matches!(outcome, Outcome::Responded(Response::Rejected(_)))
+    }
 }
 
 impl Directory {

@@ -1,16 +1,16 @@
 //! Pure: formats a non-linearizable history for people to read. Called at the end of a run.
 
 use crate::checker::history::{Event, Outcome};
-use std::fmt::Write;
+use std::fmt::{Debug, Write};
 
 /// Lists all operations in invocation order. `+` marks those in the longest valid order. The first
 /// operation without that mark is usually the culprit.
-pub fn report(directory: u32, events: &[Event], longest: &[usize]) -> String {
+pub fn report<O: Debug, R: Debug>(what: &str, events: &[Event<O, R>], longest: &[usize]) -> String {
     let mut lines: Vec<(u64, usize)> = (events.iter().enumerate())
         .map(|(at, event)| (event.invoked, at))
         .collect();
     lines.sort_unstable();
-    let mut text = format!("directory {directory} is not linearizable:\n");
+    let mut text = format!("{what} is not linearizable:\n");
     for (_, at) in lines {
         let event = &events[at];
         let place = longest.iter().position(|taken| *taken == at);

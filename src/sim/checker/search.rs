@@ -1,4 +1,4 @@
-//! Pure: searches for an order of a directory's operations in which each takes effect between its
+//! Pure: searches for an order of a history's operations in which each takes effect between its
 //! invocation and its response, and the model gives the same responses. This is Wing and Gong's
 //! search with Lowe's cache of failed configurations.
 //!
@@ -6,14 +6,29 @@
 //! linearized at once; it changes nothing, so that rules out no order. Operations of unknown
 //! outcome are optional and are tried last.
 
-use crate::checker::history::{Event, Outcome, Response};
-use crate::checker::model::Directory;
+use crate::checker::history::{Event, Outcome};
 use std::collections::HashSet;
+use std::fmt::Debug;
+use std::hash::Hash;
 
 /// Configurations explored before the search gives up.
 const NODES_MAX: u64 = 400_000;
-/// Most operations in one directory's history.
+/// Most operations in one history.
 pub const EVENTS_MAX: usize = 256;
+
+/// The state of a sequential specification. The default is the initial state.
+pub trait Model: Clone + Default + Eq + Hash {
+    type Op: Copy + Debug;
+    type Response: Debug + PartialEq;
+
+    /// Returns the state after an operation, or `None` if it cannot have this outcome here.
+    fn after(&self, op: Self::Op, outcome: &Outcome<Self::Response>) -> Option<Self>;
+
+    /// Returns whether an operation is a read or was rejected.
+    fn changes_nothing(op: Self::Op, outcome: &Outcome<Self::Response>) -> bool;
+}
+
+type EventOf<M> = Event<<M as Model>::Op, <M as Model>::Response>;
 
 /// The result of a search.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -42,33 +57,35 @@ impl EventSet {
     }
 }
 
-struct Search<'a> {
+struct Search<'a, M: Model> {
     /// In invocation order.
-    events: Vec<(usize, &'a Event)>,
-    dead_ends: HashSet<(EventSet, Directory)>,
+    events: Vec<(usize, &'a EventOf<M>)>,
+    dead_ends: HashSet<(EventSet, M)>,
     nodes: u64,
     order: Vec<usize>,
     longest: Vec<usize>,
 }
 
-/// Checks the history of one directory that was initially empty.
-pub fn search(events: &[Event]) -> Verdict {
-    let mut sorted: Vec<(usize, &Event)> = (events.iter().enumerate())
+/// Checks one history against a model.
+pub fn search_with<M: Model>(events: &[EventOf<M>]) -> Verdict {
+    let mut sorted: Vec<(usize, &EventOf<M>)> = (events.iter().enumerate())
         .filter(|(_, event)| event.outcome != Outcome::NotDone)
-        .filter(|(_, event)| !(event.outcome == Outcome::Unknown && event.op.is_read()))
+        .filter(|(_, event)| {
+            event.completed_at().is_some() || !M::changes_nothing(event.op, &event.outcome)
+        })
         .collect();
     sorted.sort_by_key(|(_, event)| event.invoked);
     if sorted.len() > EVENTS_MAX {
         return Verdict::Undecided;
     }
-    let mut search = Search {
+    let mut search = Search::<M> {
         events: sorted,
         dead_ends: HashSet::new(),
         nodes: 0,
         order: Vec::new(),
         longest: Vec::new(),
     };
-    match search.explore(EventSet::default(), Directory::default()) {
+    match search.explore(EventSet::default(), M::default()) {
         Some(true) => Verdict::Linearizable,
         Some(false) => Verdict::NotLinearizable {
             longest: search.longest,
@@ -77,10 +94,10 @@ pub fn search(events: &[Event]) -> Verdict {
     }
 }
 
-impl Search<'_> {
+impl<M: Model> Search<'_, M> {
     /// Returns whether all remaining completed operations can be linearized, or `None` if the
     /// search gave up.
-    fn explore(&mut self, taken: EventSet, state: Directory) -> Option<bool> {
+    fn explore(&mut self, taken: EventSet, state: M) -> Option<bool> {
         let before = self.order.len();
         let found = self.extend_order(taken, state);
         if found != Some(true) {
@@ -89,7 +106,7 @@ impl Search<'_> {
         found
     }
 
-    fn extend_order(&mut self, mut taken: EventSet, state: Directory) -> Option<bool> {
+    fn extend_order(&mut self, mut taken: EventSet, state: M) -> Option<bool> {
         let mut candidates;
         loop {
             candidates = self.candidates(&taken);
@@ -97,10 +114,9 @@ impl Search<'_> {
                 let event = self.events[at].1;
                 // Take only reads and rejections early. A mutation that has no effect now may be
                 // needed later.
-                let rejected = matches!(event.outcome, Outcome::Responded(Response::Rejected(_)));
                 event.completed_at().is_some()
-                    && (rejected || event.op.is_read())
-                    && state.step(event.op, &event.outcome).as_ref() == Some(&state)
+                    && M::changes_nothing(event.op, &event.outcome)
+                    && state.after(event.op, &event.outcome).as_ref() == Some(&state)
             });
             let Some(at) = read_only else { break };
             taken = taken.with(at);
@@ -125,7 +141,7 @@ impl Search<'_> {
         candidates.sort_by_key(|&at| self.events[at].1.completed_at().unwrap_or(u64::MAX));
         for at in candidates {
             let (number, event) = self.events[at];
-            let Some(next) = state.step(event.op, &event.outcome) else {
+            let Some(next) = state.after(event.op, &event.outcome) else {
                 continue;
             };
             self.order.push(number);

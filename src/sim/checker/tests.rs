@@ -6,13 +6,17 @@ use crate::checker::history::{
     half_of,
 };
 use crate::checker::model::Directory;
-use crate::checker::search::{Verdict, search};
+use crate::checker::search::{Verdict, search_with};
 use dfs_core::error::Code;
 use proptest::prelude::*;
 use std::collections::BTreeMap;
 
 const A: u8 = 0;
 const B: u8 = 1;
+
+fn search(events: &[Event]) -> Verdict {
+    search_with::<Directory>(events)
+}
 
 fn event(op: Operation, invoked: u64, returned: u64, outcome: Outcome) -> Event {
     Event {

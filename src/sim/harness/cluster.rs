@@ -304,6 +304,13 @@ impl SimCluster {
         self.user_tls.clone()
     }
 
+    /// Returns the identity of a node that has joined, with which its gateways connect.
+    pub fn node_tls(&self) -> Option<ClientTls> {
+        let mut used = self.nodes.iter().filter(|node| node.in_use);
+        let node = used.find_map(|node| node.credentials.lock().clone())?;
+        Some(ClientTls::new(&node.credentials).unwrap())
+    }
+
     pub fn stop_client(&mut self, number: usize) {
         self.trace
             .record(self.world.now(), format_args!("client {number} stops"));

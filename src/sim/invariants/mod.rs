@@ -9,6 +9,7 @@
 //! | `served` | a new client is served within 10 s | after faults |
 //! | `members` | decommissioned nodes are removed, and all others serve | after faults |
 //! | `contents` | every file version is readable and is what was written | at the end |
+//! | `objects` | every version of an object, and every part of an upload, is what was written | at the end |
 //! | `renames` | everything that was renamed is complete and in one place | at the end |
 //! | `exclusion` | only the newest holder of a lock has written | at the end |
 //! | `mirrors` | a mirror that is kept by a watch equals its tree | at the end, after a recovery |
@@ -16,12 +17,12 @@
 //! | `replicas` | replicas reach the same index and have the same records there | at the end |
 //! | `links` | what a shard has stored about its ancestors equals their records | at the end |
 //! | `epochs` | a chunk sent under a closed ring epoch is rejected | at the end |
-//! | `histories` | each directory's history is linearizable | at the end |
+//! | `histories` | the history of each directory and bucket is linearizable | at the end |
 //! | `recovered` | what the survivors had is kept, and nothing is issued twice | after a recovery |
 //!
 //! In addition, the harness reports every panic, and the file workload checks that every read
 //! returns content that a client wrote. The workloads also check `fences`, `modes`, and those parts
-//! of `exclusion` and `mirrors` that concern a single guard or event.
+//! of `objects`, `exclusion` and `mirrors` that concern a single response, guard or event.
 
 pub mod contents;
 pub mod epochs;
@@ -31,6 +32,7 @@ pub mod histories;
 pub mod links;
 pub mod members;
 pub mod mirrors;
+pub mod objects;
 pub mod owners;
 pub mod recovered;
 pub mod renames;

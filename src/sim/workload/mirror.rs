@@ -3,6 +3,7 @@
 //!
 //! It keeps what is removed, because an undelete or the second half of a rename brings it back.
 
+use crate::workload::objects::state::BUCKET_DIR;
 use dfs_client::{EventKind, WatchEvent};
 use dfs_core::types::{DfsPath, FileId, FileVersion, Kind, Name};
 use std::collections::BTreeMap;
@@ -52,7 +53,9 @@ impl Mirror {
             EventKind::Update { version } => {
                 self.expect(at, id)?;
                 let before = self.node(id).version.replace(*version);
-                if before.is_some_and(|before| before.next() != *version) {
+                // In a bucket, a delete makes an old version current, and leaves a gap after it.
+                let may_jump = at.as_str().starts_with(BUCKET_DIR) && before != Some(*version);
+                if before.is_some_and(|before| before.next() != *version) && !may_jump {
                     return Err("it is not the next version");
                 }
             }

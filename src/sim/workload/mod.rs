@@ -4,6 +4,7 @@
 //! - `edits`, `appends`, `long_read`: changes to parts of files, and reads that outlive them
 //! - `cross_shard_rename`, `subtree_rename`, `batch`: operations that span shards
 //! - `locks`, `modes`: contention for locks, and the access of an ordinary user
+//! - `objects`: the keys of a bucket, as S3 gateways use them
 //! - `watchers`: each keeps a `mirror` of what the others change
 //! - `witnesses`: changes around a lost quorum
 
@@ -17,6 +18,7 @@ pub(crate) mod locks;
 pub(crate) mod long_read;
 pub(crate) mod mirror;
 pub(crate) mod modes;
+pub(crate) mod objects;
 pub(crate) mod recorder;
 pub(crate) mod subtree_rename;
 pub(crate) mod watchers;

@@ -171,6 +171,11 @@ impl Recorder {
         self.state.lock().checks.clone()
     }
 
+    /// Adds a line to the trace.
+    pub fn trace(&self, what: std::fmt::Arguments<'_>) {
+        self.trace.record(self.network.now(), what);
+    }
+
     /// Records a violation.
     pub fn violation(&self, text: String) {
         self.trace
