@@ -241,3 +241,21 @@ def test_minio_uploads_in_parts_and_lists(cluster, bucket):
     client.put_object(bucket, "a b/large", io.BytesIO(body), len(body))
     assert [entry.object_name for entry in client.list_objects(bucket)] == ["a b/"]
     assert client.get_object(bucket, "a b/large").data == body
+
+
+def test_libraries_tell_a_plus_from_a_space_in_a_copy_source(cluster, s3, bucket):
+    from minio import Minio
+    from minio.commonconfig import CopySource
+    from obstore.store import S3Store
+
+    options, key = storage_options(cluster), cluster.admin_key
+    store = S3Store(bucket, client_options={"allow_http": options.pop("allow_http")}, config=options)
+    minio = Minio(cluster.nodes[0].s3_address, key.access_key, key.secret_key, secure=False)
+    for name in ("a b", "a+b"):
+        s3.put_object(Bucket=bucket, Key=name, Body=name.encode())
+    for name in ("a b", "a+b"):
+        arrow_file_system(cluster).copy_file(f"{bucket}/{name}", f"{bucket}/pyarrow")
+        store.copy(name, "obstore")
+        minio.copy_object(bucket, "minio", CopySource(bucket, name))
+        for copy in ("pyarrow", "obstore", "minio"):
+            assert s3.get_object(Bucket=bucket, Key=copy)["Body"].read() == name.encode(), copy

@@ -7,6 +7,7 @@ use bytes::Bytes;
 use dfs_client::types::{self, DfsPath, Kind, Name, Precondition, ReadLevel, Uid};
 use dfs_client::{AttrChanges, Client, DirInfo, EntryInfo, Object, Op, OpIds, Reason, XattrChange};
 use dfs_gateway_server::{Gateway, Key as AccessKey};
+use http::HeaderMap;
 use s3s::{S3ErrorCode, S3Result, dto, s3_error};
 
 use crate::error::{no_such_bucket, not_implemented, to_s3};
@@ -44,13 +45,18 @@ impl Context {
         Key::parse(self.bucket(bucket)?, key)
     }
 
-    /// Returns the key and the version that `x-amz-copy-source` names.
-    pub(crate) fn source(&self, source: &dto::CopySource) -> S3Result<(Key, Option<types::ETag>)> {
+    /// Returns the key and the version that `x-amz-copy-source` names. Unlike s3s, it takes `+` for
+    /// a space, which is how s5cmd writes one; see `findings/s5cmd-copy-source.sh`.
+    pub(crate) fn source(&self, headers: &HeaderMap) -> S3Result<(Key, Option<types::ETag>)> {
+        let header = headers.get("x-amz-copy-source");
+        let text = header.and_then(|value| str::from_utf8(value.as_bytes()).ok());
+        let source = dto::CopySource::parse(&text.unwrap_or_default().replace('+', "%20"))
+            .map_err(|error| s3_error!(InvalidArgument, "x-amz-copy-source: {error}"))?;
         let dto::CopySource::Bucket {
             bucket,
             key,
             version_id,
-        } = source
+        } = &source
         else {
             return Err(not_implemented("access points"));
         };

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use dfs_client::types::DfsPath;
 use dfs_gateway_server::{Gateway, Handler, Peer, RequestBody};
-use http::header::CONTENT_RANGE;
+use http::header::{CONTENT_LENGTH, CONTENT_RANGE};
 use http::{HeaderValue, Request, StatusCode};
 use s3s::config::{S3Config, StaticConfigProvider};
 use s3s::service::{S3Service, S3ServiceBuilder};
@@ -91,6 +91,7 @@ impl Service {
             *response.status_mut() = StatusCode::PARTIAL_CONTENT;
         }
         object::unquote_etag(&mut response);
+        escape_carriage_returns(&mut response);
         let id = HeaderValue::from_str(&exchange.id).expect("an id is hexadecimal");
         response.headers_mut().insert("x-amz-request-id", id);
         response
@@ -111,6 +112,19 @@ impl Service {
         exchange
             .cause_of(response.status())
             .map_or(Ok(response), Err)
+    }
+}
+
+/// s3s writes a carriage return into XML as it is, and a parser would read it as a line feed, so as
+/// part of another key; see `findings/s3s-carriage-return.sh`. The content of an object is never
+/// changed: unlike XML, it has a `Content-Length` already.
+fn escape_carriage_returns(response: &mut HttpResponse) {
+    if !response.headers().contains_key(CONTENT_LENGTH)
+        && let Some(xml) = response.body().bytes()
+        && xml.contains(&b'\r')
+    {
+        let escaped = String::from_utf8_lossy(&xml).replace('\r', "&#13;");
+        *response.body_mut() = escaped.into();
     }
 }
 

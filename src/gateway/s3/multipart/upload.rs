@@ -89,7 +89,7 @@ pub(crate) async fn upload_part_copy(
     let input = req.input;
     let number = part_number(input.part_number)?;
     let target = Target::new(&cx, &input.bucket, &input.key, &input.upload_id).await?;
-    let (from, version) = cx.source(&input.copy_source)?;
+    let (from, version) = cx.source(&req.headers)?;
     let source = cx.open(&from, version).await?;
     conditions::check_source(&req.headers, source.file())?;
     let range = source_range(input.copy_source_range.as_deref(), source.file().size)?;

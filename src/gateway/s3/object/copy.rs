@@ -18,7 +18,7 @@ pub(crate) async fn copy_object(
 ) -> S3Result<dto::CopyObjectOutput> {
     let (input, headers) = (req.input, &req.headers);
     let key = cx.key(&input.bucket, &input.key)?;
-    let (from, version) = cx.source(&input.copy_source)?;
+    let (from, version) = cx.source(headers)?;
     let precondition = conditions::for_write(headers)?;
     let algorithm = input.checksum_algorithm.as_ref();
     let algorithm = algorithm
