@@ -56,7 +56,7 @@ pub const TARGETS: &[Target] = &[
     target(
         "raft_message",
         dfs_raft::fuzz_message,
-        wire::raft_messages,
+        samples::raft_messages,
         2_000,
     ),
     target(

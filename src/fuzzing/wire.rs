@@ -482,28 +482,3 @@ pub(crate) fn shard_requests() -> Vec<Vec<u8>> {
     .map(|op| codec::encode(&request_of(1, vec![op])))
     .collect()
 }
-
-/// Returns Raft messages as literal bytes, because their types are private to `raft`.
-pub(crate) fn raft_messages() -> Vec<Vec<u8>> {
-    let append: &[u8] = &[
-        2, 9, 1, 3, 0, 2, 1, 1, 1, 2, 1, 4, 1, 2, 1, 5, 4, 2, 1, 1, b'x', 1, 2, 1, 4, 0,
-    ];
-    let vote: &[u8] = &[2, 9, 1, 3, 1, 2, 1, 0, 1, 2, 1, 4, 0, 0];
-    let members: &[u8] = &[
-        2, 0, 1, 3, 2, 7, 2, 2, 1, 2, 2, 1, 3, 3, 1, 11, 2, 12, 3, 13,
-    ];
-    let entry: &[u8] = &[2, 2, 2, 2, 1, 2, 2, 1, 3, 3, 1, 11, 2, 12, 3, 13];
-    let (read_index, index): (&[u8], &[u8]) = (&[2, 9, 1, 3, 7, 0], &[2, 6, 2, 1, 5]);
-    [
-        append,
-        vote,
-        members,
-        entry,
-        &[2, 3, 2, 1],
-        &[2, 0, 0],
-        read_index,
-        index,
-    ]
-    .map(<[u8]>::to_vec)
-    .into()
-}
