@@ -6,7 +6,7 @@ use crate::schema::records::{Change, Entry, OldVersion};
 use crate::schema::reject::{StepResult, reject};
 use crate::state::caller::Caller;
 use crate::state::draft::{self, ContentWriter, Draft, Packing};
-use crate::state::permission::READ;
+use crate::state::permission::{READ, STICKY};
 use crate::state::resolve::{EntryLocation, StoredEntry};
 use crate::state::write_batch::WriteBatch;
 use crate::state::{attrs, changelog, entries, versions};
@@ -337,11 +337,11 @@ impl Writer<'_> {
 
     /// Returns the attributes of the new version before the write's own changes.
     fn base_attrs(&self, batch: &WriteBatch<'_>, inode: Inode) -> Attrs {
-        let kind = self.kind;
+        let (kind, parent) = (self.kind, self.location.parent_permissions().mode);
         let default_mode = match kind {
             Kind::Symlink => 0o777,
-            // A user who may write to the directory of an object may write its next version.
-            _ if self.object.is_some() => self.location.parent_permissions().mode & 0o666 | 0o644,
+            // A user who may remove an object may write its next version.
+            _ if self.object.is_some() && parent & STICKY == 0 => parent & 0o666 | 0o644,
             _ => 0o644,
         };
         let Some(current) = self.current().filter(|_| !self.takes_over()) else {

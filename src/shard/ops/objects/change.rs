@@ -8,6 +8,7 @@ use crate::schema::records::{Change, Entry, encode};
 use crate::schema::reject::{StepResult, reject};
 use crate::state::caller::Caller;
 use crate::state::dir_delta::DirDelta;
+use crate::state::permission::READ;
 use crate::state::resolve::{self, EntryLocation, StoredEntry};
 use crate::state::write_batch::WriteBatch;
 use crate::state::{changelog, checksum, entries, mounts, precondition, versions};
@@ -143,7 +144,15 @@ fn erase_version(
         if left.kind() != Kind::File {
             return reject(Reason::NotRegularFile { kind: left.kind() });
         }
-        // No user gains access: to read an old version, both modes must permit it.
+        // A former owner must not get the file back. The present one gets the content, as by a
+        // restore, so the caller must be able to read it.
+        let owner = (current.attrs.uid, current.attrs.gid);
+        if owner != (left.attrs.uid, left.attrs.gid) {
+            access::require(caller, &current.attrs, READ)?;
+            access::require(caller, &left.attrs, READ)?;
+            (left.attrs.uid, left.attrs.gid) = owner;
+        }
+        // To read an old version, both modes must permit it.
         left.attrs.mode &= current.attrs.mode & !SET_ID_BITS;
         left.attrs.ctime = caller.wall;
         left.attr_changes += 1;

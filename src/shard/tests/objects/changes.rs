@@ -318,6 +318,20 @@ fn the_mode_of_a_bucket_decides_for_its_keys() {
 }
 
 #[test]
+fn a_sticky_bucket_protects_the_objects_of_each_user() {
+    let mut shard = bucket();
+    shard.op(set_attrs("/b", AttrChanges::mode(0o1777)));
+    for key in ["/b/f", "/b/d/f"] {
+        shard.user = ann();
+        shard.op(put_object(key, "ann", Absent));
+        shard.user = bob();
+        shard.rejected_with(put_object(key, "bob", Supersede), Reason::NoWritePermission);
+        shard.rejected_with(delete(key, Any, None), Reason::StickyDir);
+    }
+    shard.op(put_object("/b/d/g", "bob", Absent));
+}
+
+#[test]
 fn locks_stop_every_change_of_a_key() {
     let mut shard = bucket();
     shard.op(put_object("/b/f", "x", Absent));

@@ -3,7 +3,7 @@
 
 use super::{bucket, delete, put_object};
 use crate::read;
-use crate::testing::{TestShard, path, set_attrs, undelete, write};
+use crate::testing::{TestShard, admin, bob, path, set_attrs, undelete, write};
 use crate::tests::content_support::{append, chunks, data, keeping};
 use dfs_core::error::Reason;
 use dfs_core::types::Precondition::{Absent, Any, Supersede};
@@ -65,6 +65,36 @@ fn a_version_that_is_current_again_is_open_to_no_more_users() {
         delete(KEY, Any, Some(etag)),
         Reason::NotRegularFile { kind },
     );
+}
+
+#[test]
+fn erasing_the_current_version_does_not_return_a_file_to_its_former_owner() {
+    for (mode, may_read) in [(0o644, true), (0o600, false)] {
+        let mut shard = bucket();
+        shard.op(set_attrs("/b", AttrChanges::mode(0o777)));
+        shard.op(put_object(KEY, "1", Absent));
+        shard.op(set_attrs(KEY, AttrChanges::mode(mode)));
+        let erase = delete(
+            KEY,
+            Any,
+            Some(shard.op(put_object(KEY, "2", Supersede)).etag),
+        );
+        let chown = AttrChanges {
+            uid: Some(bob().uid),
+            gid: Some(bob().gid),
+            ..AttrChanges::default()
+        };
+        shard.user = admin();
+        shard.op(set_attrs(KEY, chown));
+        shard.user = bob();
+        if may_read {
+            shard.op(erase);
+        } else {
+            shard.rejected_with(erase, Reason::NoReadPermission);
+        }
+        let attrs = shard.file(KEY).attrs;
+        assert_eq!((attrs.uid, attrs.gid), (bob().uid, bob().gid));
+    }
 }
 
 #[derive(Clone, Debug)]
