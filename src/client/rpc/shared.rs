@@ -3,7 +3,7 @@
 
 use crate::client::Client;
 use crate::error::{unexpected_response, user_error};
-use crate::rpc::change::Change;
+use crate::rpc::change::{Change, is_redirect};
 use dfs_core::codec;
 use dfs_core::error::{Error, Result};
 use dfs_core::limits::BATCH_ITEMS_MAX;
@@ -20,21 +20,32 @@ impl Client {
     /// Its rejection; otherwise as for [`Client::send`].
     pub(crate) async fn send_shared(&self, op: Op) -> Result<OpOutput> {
         let (path, bytes) = (op.path().cloned(), codec::encoded_len(&op));
-        let mut change = Change::new(vec![op]);
+        let at_path = |error| path.iter().fold(error, Error::at);
+        let change = Change::new(vec![op]);
         // Tokens apply to an entire request.
-        let sent = if self.lock_tokens().is_empty() && path.iter().all(|it| self.is_in_scope(it)) {
+        if self.lock_tokens().is_empty() && path.iter().all(|it| self.is_in_scope(it)) {
             let (client, shard) = (self.clone(), self.route_ops(&change, &[0])[0]);
+            // The batch follows no redirect: if another shard failed, the callers whose operations
+            // this one has applied would get an error.
             let send = move |ops| {
                 let client = client.clone();
-                async move { Ok(client.send(&Change::new(ops)).await?.results) }
+                async move {
+                    let sent = client.send_to_shard(shard, &Change::new(ops)).await?;
+                    if sent.results.iter().any(is_redirect) {
+                        client.refresh_routes(shard).await;
+                    }
+                    Ok(sent.results)
+                }
             };
-            let (core, op) = (&self.core, change.ops.remove(0));
-            core.changes.call(&core.env, (shard, bytes), op, send).await
-        } else {
-            let sent = Box::pin(self.send(&change)).await;
-            sent.and_then(|sent| Ok(sent.into_single()?.1))
-        };
-        sent.map_err(|error| path.iter().fold(error, Error::at))
+            let (core, op) = (&self.core, change.ops[0].clone());
+            let sent = core.changes.call(&core.env, (shard, bytes), op, send).await;
+            if !is_redirect(&sent) {
+                return sent.map_err(at_path);
+            }
+        }
+        let sent = Box::pin(self.send(&change)).await;
+        sent.and_then(|sent| Ok(sent.into_single()?.1))
+            .map_err(at_path)
     }
 
     /// Resolves a version of a file.

@@ -3,7 +3,7 @@
 
 use crate::client::Client;
 use crate::state::budget::StreamBudget;
-use crate::testing::{CHUNK, INLINE, TestCluster};
+use crate::testing::{CHUNK, INLINE, SecondShard, TestCluster};
 use crate::tests::{bytes, path, put};
 use crate::upload::compose::PENDING_EXTENTS_MAX;
 use crate::{Object, ObjectAttrs, ObjectTarget, OpIds, PutOptions};
@@ -308,5 +308,24 @@ async fn concurrent_small_calls_share_requests_but_not_results() {
         assert_eq!(object.file().etag(), put.unwrap());
         let content = read(&object, 0..object.file().size).await.unwrap();
         assert_eq!(content, name.as_bytes());
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_put_that_was_applied_succeeds_although_another_of_its_request_cannot() {
+    for no_quorum in [true, false] {
+        let cluster = TestCluster::one();
+        let client = cluster.client(None).await;
+        put_body(&client, "/d/s/0", body(b"0"), None).await.unwrap();
+        // The client does not know of this split.
+        cluster.state().second = Some(SecondShard {
+            root: Some(path("/d/s").clone()),
+            no_quorum,
+            ..SecondShard::default()
+        });
+        let puts = ["/d/a", "/d/s/b"].map(|name| put_body(&client, name, body(b"x"), None));
+        let puts = join_all(puts).await;
+        assert_eq!(puts[0], Ok(cluster.state().shard.etag("/d/a")));
+        assert_eq!(puts[1].is_err(), no_quorum, "{puts:?}");
     }
 }

@@ -99,7 +99,12 @@ impl Meta {
         ack: Ack,
     ) -> Result<Applied> {
         if request.mutation.ops.iter().any(needs_space) {
-            self.replicas.ensure_leader_has_space(&shard.raft)?;
+            match self.replicas.ensure_leader_has_space(&shard.raft) {
+                Err(full) if full.code == Code::NoSpace => {
+                    return Box::pin(cached_reply_or(shard, request, full)).await;
+                }
+                checked => checked?,
+            }
         }
         caller
             .check_session_slot_limit(&self.env, shard, &request.mutation)

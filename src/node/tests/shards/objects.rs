@@ -3,7 +3,7 @@
 use crate::tests::support::user::{User, eventually};
 use crate::tests::{bob, run};
 use bytes::Bytes;
-use dfs_core::error::Reason;
+use dfs_core::error::{Code, Reason};
 use dfs_core::types::Precondition::{self, Absent, Any, Supersede};
 use dfs_core::types::{DirOrigin, Replacement, Xattrs};
 use dfs_proto::ObjectStep::{DeleteBucket, DeleteDirMarker};
@@ -164,6 +164,22 @@ fn maintenance_prunes_implicit_directories_but_not_a_renamed_shard() {
                 if record.stats.entries == 0 && record.origin == DirOrigin::Plain)
         };
         eventually(200, is_pruned).await;
+        user.stop();
+    });
+}
+
+/// The first attempt may be what has filled the disk, and its sender must learn that it was applied.
+#[test]
+fn a_full_leader_gives_a_retry_its_cached_reply() {
+    run(async {
+        let mut user = start(6, &[]).await;
+        let request = user.next_request(vec![put("/b/f")]);
+        let first = user.mutate(&request, &[]).await.unwrap();
+        user.process.node.storage.set_low_on_space(true);
+        assert_eq!(user.mutate(&request, &[]).await, Ok(first));
+        user.process.node.storage.set_low_on_space(true);
+        let rejected = user.try_change(put("/b/g")).await.unwrap_err();
+        assert_eq!(rejected.code, Code::NoSpace);
         user.stop();
     });
 }
