@@ -52,7 +52,6 @@ def test_a_bucket_is_private_until_its_mode_changes(cluster):
     cluster.dfs("chmod", "755", f"/s3/{first}")
     assert first in names(bob)
     assert bob.get_object(Bucket=first, Key="d/k")["Body"].read() == b"1"
-    assert error_of(ann.put_bucket_acl, Bucket=first, ACL="private") == (501, "NotImplemented")
 
 
 def test_buckets_are_listed_in_pages(cluster, s3):

@@ -1,41 +1,85 @@
-//! ACLs. Permission bits decide who may do what, so the only ACL is the one that gives the owner full
-//! control.
+//! ACLs. Permission bits decide what users may do, so an ACL says only whether a request without a
+//! signature may read: `public-read` or `private`.
 
-use dfs_client::types::DfsPath;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use dfs_client::Code;
+use dfs_client::types::{DfsPath, Precondition, Uid, Xattrs};
+use dfs_gateway_server::Key as AccessKey;
 use s3s::{S3Result, dto};
 
-use crate::context::Context;
-use crate::error::not_implemented;
+use crate::context::{Context, Shared};
+use crate::error::{by_code, not_implemented, to_s3};
+use crate::public::{self, PUBLIC_READ, Subject};
 
-/// The permission bits of the group and of others.
-const SHARED_BITS: u16 = 0o077;
+/// The grantee of `public-read`.
+const ALL_USERS: &str = "http://acs.amazonaws.com/groups/global/AllUsers";
 
-/// Returns the grants of every bucket and object.
-pub(crate) fn grants(owner: &dto::Owner) -> dto::Grants {
-    let grantee = dto::Grantee {
-        display_name: owner.display_name.clone(),
-        id: owner.id.clone(),
-        type_: dto::Type::from_static(dto::Type::CANONICAL_USER),
-        email_address: None,
-        uri: None,
+/// Returns the valid access key that has published a subject with these attributes, if one has.
+pub(crate) async fn publisher(
+    shared: &Shared,
+    subject: &Subject,
+    xattrs: &Xattrs,
+) -> S3Result<Option<Arc<AccessKey>>> {
+    let Some(id) = public::claimed_key(xattrs) else {
+        return Ok(None);
     };
-    vec![dto::Grant {
-        grantee: Some(grantee),
-        permission: Some(dto::Permission::from_static(dto::Permission::FULL_CONTROL)),
-    }]
+    match shared.gateway.key(id).await {
+        Ok(key) => Ok(subject.is_signed(xattrs, key.secret()).then_some(key)),
+        Err(error) if matches!(error.code, Code::Denied | Code::NotFound | Code::Usage) => Ok(None),
+        Err(error) => Err(by_code(&error)),
+    }
 }
 
-/// Accepts a request to set an ACL only if there is nothing to do: it asks for `private`, and no other
-/// user can use the bucket.
-pub(crate) async fn require_private(
+/// Returns the owner and the grants of a bucket or object.
+pub(crate) async fn describe(
     cx: &Context,
-    bucket: &DfsPath,
+    uid: Uid,
+    subject: &Subject,
+    xattrs: &Xattrs,
+) -> S3Result<(dto::Owner, dto::Grants)> {
+    let grant = |kind, permission, who: dto::Owner, uri: Option<&str>| dto::Grant {
+        grantee: Some(dto::Grantee {
+            display_name: who.display_name,
+            id: who.id,
+            type_: dto::Type::from_static(kind),
+            email_address: None,
+            uri: uri.map(str::to_owned),
+        }),
+        permission: Some(dto::Permission::from_static(permission)),
+    };
+    let (owner, mut grants) = (cx.owner(uid), Vec::new());
+    if publisher(&cx.shared, subject, xattrs).await?.is_some() {
+        let (group, read) = (dto::Type::GROUP, dto::Permission::READ);
+        grants.push(grant(group, read, dto::Owner::default(), Some(ALL_USERS)));
+    }
+    let (user, all) = (dto::Type::CANONICAL_USER, dto::Permission::FULL_CONTROL);
+    grants.push(grant(user, all, owner.clone(), None));
+    Ok((owner, grants))
+}
+
+/// Returns whether PutBucketAcl or PutObjectAcl asks for `public-read` rather than `private`.
+pub(crate) fn is_public(
     canned: Option<&str>,
     policy: Option<&dto::AccessControlPolicy>,
-) -> S3Result<()> {
-    let mode = cx.bucket_dir(bucket).await?.attrs.mode;
+) -> S3Result<bool> {
     match (canned, policy) {
-        (Some("private"), None) if mode & SHARED_BITS == 0 => Ok(()),
-        _ => Err(not_implemented("ACLs (`dfs chmod` changes who has access)")),
+        (Some("private"), None) => Ok(false),
+        (Some(PUBLIC_READ), None) => Ok(true),
+        _ => Err(not_implemented(
+            "ACLs other than private and public-read (`dfs chmod` gives users access)",
+        )),
     }
+}
+
+/// Publishes the listing of a bucket, or ends that.
+pub(crate) async fn set_on_bucket(cx: &Context, bucket: &DfsPath, is_public: bool) -> S3Result<()> {
+    let id = cx.bucket_dir(bucket).await?.attrs.id;
+    let value = match is_public {
+        true => cx.sign(&Subject::bucket(id)),
+        false => Bytes::new(),
+    };
+    let stored = cx.set_xattr(bucket, Precondition::Is(id), public::XATTR, value);
+    stored.await.map_err(|error| to_s3(error, bucket))
 }

@@ -257,7 +257,15 @@ fn declared_size(headers: &HeaderMap) -> S3Result<u64> {
         Payload::Plain => "content-length",
         Payload::UnsignedChunks | Payload::SignedChunks => "x-amz-decoded-content-length",
     };
-    let size = text(headers, name).and_then(|size| size.parse().ok());
+    let number = |name| text(headers, name).and_then(|size| size.parse::<u64>().ok());
+    let (size, decoded) = (number(name), number("x-amz-decoded-content-length"));
+    // The framing of the chunks would be stored as content.
+    if decoded.is_some() && decoded != size {
+        return Err(s3_error!(
+            InvalidRequest,
+            "the encoding aws-chunked needs an x-amz-content-sha256 that starts with STREAMING-"
+        ));
+    }
     size.ok_or_else(|| s3_error!(MissingContentLength, "send the body's length in {name}"))
 }
 

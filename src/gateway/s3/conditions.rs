@@ -75,6 +75,16 @@ impl Names {
         all.any(|name| headers.contains_key(name))
     }
 
+    /// Fails with 400 if a condition on the time is no HTTP date. [`Names::check`] ignores such a one.
+    pub(crate) fn require_dates(&self, headers: &HeaderMap) -> S3Result<()> {
+        let is_date = |name| (headers.get_all(name).iter()).all(|it| date(it.as_bytes()).is_some());
+        let mut names = [self.modified_since, self.unmodified_since].into_iter();
+        match names.find(|name| !is_date(*name)) {
+            None => Ok(()),
+            Some(name) => Err(s3_error!(InvalidArgument, "{name} is not an HTTP date")),
+        }
+    }
+
     /// Checks the conditions against an object. A condition on the ETag overrides that on the time.
     pub(crate) fn check(
         &self,

@@ -8,11 +8,12 @@ use dfs_client::types::{self, DfsPath, Kind, Name, Precondition, ReadLevel, Uid}
 use dfs_client::{AttrChanges, Client, DirInfo, EntryInfo, Object, Op, OpIds, Reason, XattrChange};
 use dfs_gateway_server::{Gateway, Key as AccessKey};
 use http::HeaderMap;
-use s3s::{S3ErrorCode, S3Result, dto, s3_error};
+use s3s::{S3Error, S3ErrorCode, S3Result, dto, s3_error};
 
 use crate::error::{no_such_bucket, not_implemented, to_s3};
+use crate::etag;
 use crate::key::Key;
-use crate::{etag, tags};
+use crate::public::{self, Subject};
 
 /// S3 promises that a read sees every write that was acknowledged before it.
 pub(crate) const LEVEL: ReadLevel = ReadLevel::Linearizable;
@@ -24,12 +25,22 @@ pub(crate) struct Shared {
     pub(crate) directory: DfsPath,
 }
 
-/// An authenticated request.
+/// Returns the error for a request without a signature that may not be served.
+pub(crate) fn not_public() -> S3Error {
+    s3_error!(
+        AccessDenied,
+        "the request is not signed; `dfs key create` makes an access key"
+    )
+}
+
+/// An admitted request.
 #[derive(Clone)]
 pub(crate) struct Context {
     /// Acts for `access_key`.
     pub(crate) client: Client,
     pub(crate) access_key: Arc<AccessKey>,
+    /// The request has no signature, and reads what `access_key` has published.
+    pub(crate) is_anonymous: bool,
     pub(crate) shared: Arc<Shared>,
 }
 
@@ -102,6 +113,13 @@ impl Context {
         if object.file().kind() != Kind::File {
             return Err(key.not_found());
         }
+        // The guard may have seen another version.
+        if self.is_anonymous {
+            let subject = Subject::object(&etag::of(object.file()));
+            if !subject.is_signed(object.xattrs(), self.access_key.secret()) {
+                return Err(not_public());
+            }
+        }
         match version {
             // An earlier file of this name had a version with the same number.
             Some(wanted) if wanted != object.file().etag() => Err(s3_error!(
@@ -125,14 +143,26 @@ impl Context {
         found.map_err(|error| key.error(error))
     }
 
-    /// Replaces the tags of a bucket or object. `value` is their attribute; empty: there are none.
-    pub(crate) async fn set_tags(
+    /// Returns the attribute that publishes a subject in the name of the request's key.
+    pub(crate) fn sign(&self, subject: &Subject) -> Bytes {
+        subject.sign(self.access_key.id(), self.access_key.secret())
+    }
+
+    /// Adds the ACL `public-read` to the attributes of an object with this content.
+    pub(crate) fn publish(&self, xattrs: &mut types::Xattrs, content: types::S3Checksum) {
+        let value = self.sign(&Subject::object(&etag::of_checksum(content)));
+        xattrs.0.insert(public::XATTR.to_owned(), value);
+    }
+
+    /// Sets an attribute of a bucket or object. An empty value removes it, if it is there.
+    pub(crate) async fn set_xattr(
         &self,
         path: &DfsPath,
         precondition: Precondition,
+        name: &str,
         value: Bytes,
     ) -> dfs_client::Result<()> {
-        let name = tags::XATTR.to_owned();
+        let name = name.to_owned();
         let change = match value.is_empty() {
             true => XattrChange::Remove(name),
             false => XattrChange::Set { name, value },

@@ -10,10 +10,10 @@
 //! | `handlers` | leads from each S3 operation to its function |
 //! | `guard/` | rejects what is not implemented or not signed, and bounds what s3s buffers |
 //! | `bucket/`, `object/`, `list`, `multipart/` | the operations |
-//! | `acl` | the one ACL that there is |
+//! | `acl` | the ACLs `private` and `public-read` |
 //! | `context` | the access key of a request, and the paths that its names refer to |
 //! | `body` | a request body that verifies its length and checksums |
-//! | `metadata`, `tags` | headers and tags as extended attributes |
+//! | `metadata`, `tags`, `public` | headers, tags and `public-read` as extended attributes |
 //! | `conditions` | `If-Match` and its relatives |
 //! | `key`, `etag`, `checksum`, `error` | conversions between the values of S3 and of dfs |
 
@@ -34,6 +34,7 @@ mod list;
 mod metadata;
 mod multipart;
 mod object;
+mod public;
 mod service;
 mod tags;
 

@@ -78,8 +78,8 @@ impl Gateway {
         &*self.0.node
     }
 
-    /// Returns the node's own client, which has an administrator's rights. It must never serve a
-    /// path that a request names.
+    /// Returns the node's own client, which has an administrator's rights. Nothing that it
+    /// reads from a path that a request names may reach the response.
     pub fn node_client(&self) -> &Client {
         &self.0.client
     }

@@ -6,7 +6,8 @@ use s3s::{S3ErrorCode, S3Request, S3Result, dto, s3_error};
 
 use super::settings::xattrs_for_location;
 use crate::context::Context;
-use crate::error::{by_code, to_s3};
+use crate::error::{by_code, not_implemented, to_s3};
+use crate::{acl, public};
 
 /// Creates a bucket. As in AWS's first region, it is no error if the caller has it already. There
 /// are no regions, so its location is only a label.
@@ -17,6 +18,9 @@ pub(crate) async fn create_bucket(
     let name = req.input.bucket;
     let bucket = cx.bucket(&name)?;
     let configuration = req.input.create_bucket_configuration;
+    if (configuration.as_ref()).is_some_and(|it| it.bucket.is_some() || it.location.is_some()) {
+        return Err(not_implemented("directory buckets"));
+    }
     let location = configuration.and_then(|configuration| configuration.location_constraint);
     match create(&cx, &bucket, xattrs_for_location(location)?).await {
         Ok(()) => {}
@@ -34,6 +38,11 @@ pub(crate) async fn create_bucket(
             }
         }
         Err(error) => return Err(by_code(&error)),
+    }
+    // The signature names the directory, which must exist first. `private` does not undo it here,
+    // because rclone sends that before every upload.
+    if public::is_requested(&req.headers) {
+        acl::set_on_bucket(&cx, &bucket, true).await?;
     }
     let location = Some(format!("/{name}"));
     Ok(dto::CreateBucketOutput { location })

@@ -1,10 +1,11 @@
-//! The settings of a bucket that clients ask for. Only its tags can be changed.
+//! The settings of a bucket that clients ask for. Only its ACL and tags can be changed.
 
 use dfs_client::types::{Precondition, Xattrs};
 use s3s::{S3Request, S3Result, dto, s3_error};
 
 use crate::context::{Context, LEVEL};
 use crate::error::to_s3;
+use crate::public::Subject;
 use crate::{acl, tags};
 
 /// The attribute that holds the location which a bucket was created with.
@@ -69,10 +70,14 @@ pub(crate) async fn get_bucket_acl(
     cx: Context,
     req: S3Request<dto::GetBucketAclInput>,
 ) -> S3Result<dto::GetBucketAclOutput> {
-    let dir = cx.bucket_dir(&cx.bucket(&req.input.bucket)?).await?;
-    let owner = cx.owner(dir.attrs.uid);
+    let bucket = cx.bucket(&req.input.bucket)?;
+    let attrs = cx.bucket_dir(&bucket).await?.attrs;
+    let xattrs = cx.client.xattrs(&bucket, LEVEL).await;
+    let xattrs = xattrs.map_err(|error| to_s3(error, &bucket))?;
+    let subject = Subject::bucket(attrs.id);
+    let (owner, grants) = acl::describe(&cx, attrs.uid, &subject, &xattrs).await?;
     Ok(dto::GetBucketAclOutput {
-        grants: Some(acl::grants(&owner)),
+        grants: Some(grants),
         owner: Some(owner),
     })
 }
@@ -84,7 +89,8 @@ pub(crate) async fn put_bucket_acl(
     let input = req.input;
     let canned = input.acl.as_ref().map(dto::BucketCannedACL::as_str);
     let policy = input.access_control_policy.as_ref();
-    acl::require_private(&cx, &cx.bucket(&input.bucket)?, canned, policy).await?;
+    let is_public = acl::is_public(canned, policy)?;
+    acl::set_on_bucket(&cx, &cx.bucket(&input.bucket)?, is_public).await?;
     Ok(dto::PutBucketAclOutput::default())
 }
 
@@ -122,6 +128,6 @@ async fn set_tags(cx: &Context, name: &str, set: dto::TagSet) -> S3Result<()> {
     let value = tags::from_set(set, tags::BUCKET_TAGS_MAX)?;
     let bucket = cx.bucket(name)?;
     let same = Precondition::Is(cx.bucket_dir(&bucket).await?.attrs.id);
-    let stored = cx.set_tags(&bucket, same, value).await;
+    let stored = cx.set_xattr(&bucket, same, tags::XATTR, value).await;
     stored.map_err(|error| to_s3(error, &bucket))
 }

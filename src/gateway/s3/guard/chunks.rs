@@ -17,6 +17,8 @@ const SIGNED_CHUNK_BYTES_MAX: u64 = 4 << 20;
 /// The most bytes of the line before a chunk. With a signature it has under 100.
 const LINE_BYTES_MAX: usize = 256;
 
+/// The most digits of a chunk's size. s3s reads no more, and must find the same chunks.
+const SIZE_DIGITS_MAX: usize = 8;
 const CRLF: &[u8] = b"\r\n";
 
 /// Follows the framing of one body.
@@ -105,6 +107,9 @@ impl Chunks {
 
 fn size_of_chunk(line: &[u8], is_signed: bool) -> S3Result<u64> {
     let digits = line.split(|byte| *byte == b';').next().unwrap_or_default();
+    if is_signed && digits.len() > SIZE_DIGITS_MAX {
+        return Err(malformed());
+    }
     let digits = str::from_utf8(digits).map_err(|_| malformed())?;
     let size = u64::from_str_radix(digits, 16).map_err(|_| malformed())?;
     if is_signed && size > SIGNED_CHUNK_BYTES_MAX {

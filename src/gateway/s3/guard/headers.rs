@@ -15,7 +15,7 @@ pub(super) fn check(name: &str, value: &[u8]) -> S3Result<()> {
 }
 
 fn missing_feature(name: &str, value: &[u8]) -> Option<&'static str> {
-    const ACLS: &str = "ACLs, but only permission bits";
+    const ACLS: &str = "this ACL";
     let unless = |allowed: &[&str], feature| {
         let is_value = |allowed: &&str| allowed.as_bytes().eq_ignore_ascii_case(value);
         (!value.is_empty() && !allowed.iter().any(is_value)).then_some(feature)

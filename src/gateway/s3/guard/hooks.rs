@@ -11,7 +11,7 @@ use s3s::host::{S3Host, VirtualHost};
 use s3s::{S3Result, s3_error};
 
 use super::exchange::Exchange;
-use super::operations;
+use super::{anonymous, operations};
 use crate::context::{Context, Shared};
 use crate::error::by_code;
 
@@ -44,24 +44,20 @@ impl S3Auth for Access {
 impl S3Access for Access {
     async fn check(&self, request: &mut S3AccessContext<'_>) -> S3Result<()> {
         let exchange = request.extensions_mut().get::<Arc<Exchange>>().cloned();
-        let (Some(credentials), Some(exchange)) = (request.credentials(), exchange) else {
-            return Err(s3_error!(
-                AccessDenied,
-                "the request is not signed; `dfs key create` makes an access key"
-            ));
+        let exchange = exchange.ok_or_else(|| s3_error!(InternalError, "no request id"))?;
+        let (operation, uri) = (request.s3_op().name(), request.uri());
+        let access_key = match request.credentials() {
+            Some(credentials) => {
+                exchange.authenticated();
+                self.key(&credentials.access_key).await?
+            }
+            None => anonymous::publisher(&self.0, operation, request.s3_path(), uri).await?,
         };
-        exchange.authenticated();
-        let operation = request.s3_op().name();
-        operations::check(
-            operation,
-            request.method(),
-            request.uri(),
-            request.headers(),
-        )?;
-        let access_key = self.key(&credentials.access_key).await?;
+        operations::check(operation, request.method(), uri, request.headers())?;
         let cx = Context {
             client: access_key.client().clone(),
             access_key,
+            is_anonymous: request.credentials().is_none(),
             shared: self.0.clone(),
         };
         if let Some(expected) = request.headers().get("x-amz-expected-bucket-owner")

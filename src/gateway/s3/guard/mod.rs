@@ -4,10 +4,13 @@
 //!
 //! - `exchange`: the request's id, and what went wrong with its body.
 //! - `received`, `chunks`: the body as it arrives, before s3s reads it.
+//! - `xml`: the checks of an XML body that s3s lacks.
 //! - `query`, `signature`: the query string, and what a signature must cover.
 //! - `operations`, `headers`: what is implemented.
+//! - `anonymous`: the access key for a request without a signature.
 //! - `hooks`: the calls that s3s makes for the secret, the bucket in the host name, and access.
 
+mod anonymous;
 mod chunks;
 mod exchange;
 mod headers;
@@ -16,6 +19,7 @@ mod operations;
 mod query;
 mod received;
 mod signature;
+mod xml;
 
 pub(crate) use exchange::Exchange;
 pub(crate) use hooks::{Access, Domains};

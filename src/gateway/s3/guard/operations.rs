@@ -5,8 +5,11 @@ use s3s::{S3Result, s3_error};
 
 use super::headers;
 use super::query::Query;
+use crate::body::Payload;
+use crate::checksum::Algorithm;
 use crate::conditions;
 use crate::error::not_implemented;
+use crate::public::PUBLIC_READ;
 
 /// The most bytes of an XML body: enough for 10,000 parts with checksums, or 1,000 long keys.
 pub(crate) const XML_BYTES_MAX: usize = 4 << 20;
@@ -63,7 +66,7 @@ pub(crate) fn is_rename(uri: &Uri) -> bool {
 }
 
 /// Fails with 501 unless the operation that s3s has chosen implements all that the request asks for,
-/// and with 400 if its XML is too large.
+/// and with 400 if its body is too large.
 pub(super) fn check(
     operation: &str,
     method: &Method,
@@ -83,31 +86,70 @@ pub(super) fn check(
             return Err(not_implemented(what));
         }
     }
+    let takes_acl = matches!(
+        operation,
+        "CreateBucket"
+            | "PutBucketAcl"
+            | "PutObject"
+            | "CopyObject"
+            | "CreateMultipartUpload"
+            | "PutObjectAcl"
+    );
     for (name, value) in headers {
-        headers::check(name.as_str(), value.as_bytes())?;
+        if !(takes_acl && name == "x-amz-acl" && value == PUBLIC_READ) {
+            headers::check(name.as_str(), value.as_bytes())?;
+        }
     }
-    if operation != "RenameObject" && headers.contains_key("x-amz-rename-source") {
-        return Err(not_implemented("x-amz-rename-source without ?renameObject"));
+    if let Some(name) = headers
+        .keys()
+        .find(|name| ignores(operation, name.as_str()))
+    {
+        return Err(not_implemented(format_args!("{name} on {operation}")));
     }
     let takes_conditions = matches!(
         operation,
         "PutObject" | "CopyObject" | "RenameObject" | "DeleteObject" | "CompleteMultipartUpload"
     );
-    let has_conditions =
-        conditions::TARGET.any_in(headers) || headers.contains_key("x-amz-if-match-initiated-time");
-    if has_conditions && !takes_conditions && !method.is_safe() {
+    if conditions::TARGET.any_in(headers) && !takes_conditions && !method.is_safe() {
         return Err(not_implemented(format_args!("conditions on {operation}")));
     }
-    // s3s enforces the limit too, but reports an internal error.
+    check_body(operation, headers)
+}
+
+/// Returns whether a header is one that only other operations act on.
+fn ignores(operation: &str, header: &str) -> bool {
+    let is_copy = matches!(operation, "CopyObject" | "UploadPartCopy");
+    match header.strip_prefix("x-amz-").unwrap_or_default() {
+        "copy-source-range" => operation != "UploadPartCopy",
+        "if-match-size" | "if-match-last-modified-time" => operation != "DeleteObject",
+        "if-match-initiated-time" => true,
+        rest if rest.starts_with("copy-source") => !is_copy,
+        rest if rest.starts_with("rename-source") => operation != "RenameObject",
+        _ => is_copy && Algorithm::of_header(header).is_some(),
+    }
+}
+
+/// Rejects a body that the operation would drop, or that s3s cannot read.
+fn check_body(operation: &str, headers: &HeaderMap) -> S3Result<()> {
     let length = headers.get("content-length");
     let length = length.and_then(|length| length.to_str().ok()?.parse::<usize>().ok());
-    if length > Some(XML_BYTES_MAX) && !matches!(operation, "PutObject" | "UploadPart") {
-        return Err(s3_error!(
+    match operation {
+        "PutObject" | "UploadPart" => Ok(()),
+        "CopyObject" | "UploadPartCopy" | "RenameObject" if length > Some(0) => Err(s3_error!(
+            InvalidRequest,
+            "{operation} takes no body; send either a source or content"
+        )),
+        "CopyObject" | "UploadPartCopy" | "RenameObject" => Ok(()),
+        _ if Payload::of(headers) != Payload::Plain => Err(not_implemented(format_args!(
+            "the encoding aws-chunked on {operation}"
+        ))),
+        // s3s enforces the limit too, but reports an internal error.
+        _ if length > Some(XML_BYTES_MAX) => Err(s3_error!(
             MaxMessageLengthExceeded,
             "the body of {operation} has at most {XML_BYTES_MAX} bytes; send less at once"
-        ));
+        )),
+        _ => Ok(()),
     }
-    Ok(())
 }
 
 /// Returns whether a query name is a header that an SDK has moved into a presigned URL, and that
@@ -119,7 +161,9 @@ fn is_redundant(name: &str, value: &str, headers: &HeaderMap) -> bool {
         "x-amz-content-sha256" => value == "UNSIGNED-PAYLOAD",
         // The SDK for JavaScript adds the checksum of the empty body that it has at that time.
         "x-amz-checksum-crc32" if value == "AAAAAA==" => true,
-        "x-amz-acl" | "x-amz-storage-class" => headers::check(&name, value.as_bytes()).is_ok(),
+        "x-amz-acl" | "x-amz-storage-class" if headers::check(&name, value.as_bytes()).is_ok() => {
+            true
+        }
         // With signature version 2, boto3 copies the signed headers, which must be sent too.
         _ if name.starts_with("x-amz-") || name.starts_with("content-") => {
             headers.get(&name).is_some_and(|sent| sent == value)

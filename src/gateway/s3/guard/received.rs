@@ -6,7 +6,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 use dfs_gateway_server::RequestBody;
 use http::header::{CONTENT_LENGTH, CONTENT_TYPE, TRANSFER_ENCODING};
 use http::{HeaderMap, Method, Request};
@@ -17,12 +17,16 @@ use super::chunks::Chunks;
 use super::exchange::Exchange;
 use super::query::Query;
 use super::signature;
-use crate::body::{Checks, Payload};
+use super::xml::XmlChecks;
+use crate::body::Payload;
 use crate::error::not_implemented;
 
 /// The most bytes of a body without a length. s3s needs the length before it checks the signature,
 /// so such a body is read first, and should take no more memory than the connection's own buffer.
 const UNSIZED_BYTES_MAX: usize = 64 << 10;
+/// Smaller pieces are joined. s3s keeps each piece of a signed chunk or an XML body, and a piece of
+/// any size keeps the whole buffer that it was read into.
+const PIECE_BYTES_MIN: usize = 16 << 10;
 
 /// Checks what needs no access key, and prepares the request for s3s.
 pub(crate) async fn admit(
@@ -48,16 +52,15 @@ pub(crate) async fn admit(
     signature::check(&head.headers, &query, now_seconds)?;
 
     let payload = Payload::of(&head.headers);
-    // s3s parses XML without comparing it with its digests.
-    let is_xml = payload == Payload::Plain && (query.has("delete") || query.has("tagging"));
-    let checks = is_xml.then(|| Checks::new(&head.headers, None).map(Box::new));
+    let checks = XmlChecks::of(&head.method, &query, &head.headers);
     let mut body = match body.is_end_stream() {
         true => s3s::Body::empty(),
         false => s3s::Body::http_body(Received {
             body,
             chunks: (payload != Payload::Plain)
                 .then(|| Chunks::new(payload == Payload::SignedChunks)),
-            checks: checks.transpose()?,
+            checks: checks.transpose()?.map(Box::new),
+            joined: BytesMut::new(),
             ready: VecDeque::new(),
             exchange: exchange.clone(),
         }),
@@ -89,7 +92,9 @@ fn is_form(headers: &HeaderMap) -> bool {
 struct Received {
     body: RequestBody,
     chunks: Option<Chunks>,
-    checks: Option<Box<Checks>>,
+    checks: Option<Box<XmlChecks>>,
+    /// Small pieces that wait for more.
+    joined: BytesMut,
     /// What has arrived and is not passed on yet: the pieces of at most one read.
     ready: VecDeque<Bytes>,
     exchange: Arc<Exchange>,
@@ -99,19 +104,15 @@ impl Received {
     /// Waits for the next piece; `None` is the end of a sound body.
     fn poll_piece(&mut self, cx: &mut Context<'_>) -> Poll<S3Result<Option<Bytes>>> {
         while self.ready.is_empty() {
-            let Some(frame) = ready!(Pin::new(&mut self.body).poll_frame(cx)) else {
+            let Some(bytes) = ready!(self.poll_joined(cx))? else {
                 self.chunks.as_ref().map(Chunks::finish).transpose()?;
                 if let Some(checks) = self.checks.take() {
-                    checks.finish(&HeaderMap::new())?;
+                    checks.finish()?;
                 }
                 return Poll::Ready(Ok(None));
             };
-            // The trailers of HTTP itself mean nothing to S3.
-            let Ok(bytes) = frame.map_err(cut_off)?.into_data() else {
-                continue;
-            };
             if let Some(checks) = &mut self.checks {
-                checks.update(&bytes);
+                checks.update(&bytes)?;
             }
             match &mut self.chunks {
                 Some(chunks) => chunks.push(bytes, &mut self.ready)?,
@@ -119,6 +120,23 @@ impl Received {
             }
         }
         Poll::Ready(Ok(self.ready.pop_front()))
+    }
+
+    /// Waits for at least `PIECE_BYTES_MIN` of the body, or for all that is left.
+    fn poll_joined(&mut self, cx: &mut Context<'_>) -> Poll<S3Result<Option<Bytes>>> {
+        while self.joined.len() < PIECE_BYTES_MIN
+            && let Some(frame) = ready!(Pin::new(&mut self.body).poll_frame(cx))
+        {
+            // The trailers of HTTP itself mean nothing to S3.
+            let bytes = frame.map_err(cut_off)?.into_data().unwrap_or_default();
+            let is_enough = bytes.len() >= PIECE_BYTES_MIN || self.body.is_end_stream();
+            if is_enough && self.joined.is_empty() {
+                return Poll::Ready(Ok(Some(bytes)));
+            }
+            self.joined.extend_from_slice(&bytes);
+        }
+        let joined = std::mem::take(&mut self.joined).freeze();
+        Poll::Ready(Ok((!joined.is_empty()).then_some(joined)))
     }
 }
 

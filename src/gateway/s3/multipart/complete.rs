@@ -7,7 +7,7 @@ use crate::multipart::layout::{self, StoredPart};
 use crate::multipart::scheme::{self, Scheme};
 use crate::multipart::target::Target;
 use crate::multipart::upload::part_number;
-use crate::{conditions, etag, metadata};
+use crate::{conditions, etag, metadata, public};
 use dfs_client::limits::{MIB, PARTS_MAX};
 use dfs_client::types::{self, MultipartUpload, S3Checksum, Xattrs};
 use dfs_client::{Code, Completion, Error, PartInfo, Reason};
@@ -82,6 +82,9 @@ async fn commit(
         Ok(page) => (page.parts, page.xattrs),
         Err(error) => return Ok(Err(error)),
     };
+    if xattrs.0.contains_key(public::XATTR) {
+        cx.publish(&mut xattrs, content);
+    }
     let parts = select(named, &stored)?;
     let size: u128 = parts.iter().map(|part| u128::from(part.size)).sum();
     if (input.mpu_object_size).is_some_and(|claim| u128::try_from(claim) != Ok(size)) {

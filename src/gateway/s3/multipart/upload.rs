@@ -6,7 +6,7 @@ use crate::context::Context;
 use crate::error::not_implemented;
 use crate::multipart::scheme::{self, Scheme};
 use crate::multipart::target::{Target, id_text};
-use crate::{conditions, etag, metadata};
+use crate::{conditions, etag, metadata, public};
 use dfs_client::PartDigests;
 use dfs_client::limits::PARTS_MAX;
 use dfs_client::types::S3Checksum;
@@ -40,7 +40,12 @@ pub(crate) async fn create_multipart_upload(
             ));
         }
     };
-    let (xattrs, label) = (metadata::from_request(&req.headers)?, Scheme::label(scheme));
+    let (mut xattrs, label) = (metadata::from_request(&req.headers)?, Scheme::label(scheme));
+    if public::is_requested(&req.headers) {
+        // Complete replaces it with a signature, once the ETag is known.
+        let wanted = public::PUBLIC_READ.into();
+        xattrs.0.insert(public::XATTR.to_owned(), wanted);
+    }
     let created = (cx.client).create_multipart(&key.bucket, &key.path, xattrs, label);
     let id = created.await.map_err(|error| key.error(error))?;
     Ok(CreateMultipartUploadOutput {

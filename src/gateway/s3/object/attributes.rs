@@ -39,7 +39,10 @@ pub(crate) async fn get_object_attributes(
     let version = etag::parse_version_id(input.version_id.as_deref())?;
     let mut output = dto::GetObjectAttributesOutput::default();
     let (etag, size) = if key.is_marker {
-        output.last_modified = Some(cx.marker(&key).await?.ok_or_else(|| key.not_found())?);
+        let created = cx.marker(&key).await?.filter(|_| version.is_none());
+        let created = created.ok_or_else(|| key.not_found())?;
+        conditions::TARGET.check(&req.headers, &etag::of_marker(), &created)?;
+        output.last_modified = Some(created);
         (etag::of_marker(), 0)
     } else {
         let object = cx.open(&key, version).await?;

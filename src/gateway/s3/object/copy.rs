@@ -10,7 +10,7 @@ use crate::body::Checks;
 use crate::checksum::{Algorithm, Checksum, set_checksum};
 use crate::context::Context;
 use crate::key::Key;
-use crate::{conditions, etag, metadata, tags};
+use crate::{conditions, etag, metadata, public, tags};
 
 pub(crate) async fn copy_object(
     cx: Context,
@@ -35,9 +35,14 @@ pub(crate) async fn copy_object(
             "a copy of an object to itself would change nothing; use the directive REPLACE"
         ));
     }
-    if from.is_marker {
+    if from.is_marker && version.is_some() {
+        return Err(from.not_found());
+    }
+    let is_public = public::is_requested(headers);
+    if from.is_marker && !is_public {
         return copy_marker(&cx, &from, &key, precondition, headers).await;
     }
+    from.require_file()?;
     key.require_file()?;
 
     let source = cx.open(&from, version).await?;
@@ -47,11 +52,17 @@ pub(crate) async fn copy_object(
         checksum: source.file().attrs.extensions.get(),
     };
     let mut checksum = metadata::checksum_of(source.file(), source.xattrs());
-    if algorithm.is_some() && algorithm != checksum.as_ref().map(|sum| sum.algorithm) {
+    let is_new = algorithm.is_some() && algorithm != checksum.as_ref().map(|sum| sum.algorithm);
+    // The ACL names the ETag, which is known before the commit only if it is an MD5.
+    if is_new || (is_public && attrs.checksum.is_none()) {
         checksum = rehash(&from, &source, algorithm, &mut attrs).await?;
     }
+    if let Some(content) = attrs.checksum.filter(|_| is_public) {
+        cx.publish(&mut attrs.xattrs, content);
+    }
     // A change of metadata must not bring back content that was replaced meanwhile.
-    let is_guarded = is_in_place && precondition == Precondition::Supersede;
+    let is_guarded =
+        is_in_place && matches!(precondition, Precondition::Supersede | Precondition::Exists);
     let target = ObjectTarget {
         bucket: key.bucket.clone(),
         path: key.path.clone(),
@@ -93,9 +104,11 @@ fn is_replace(directive: Option<&str>) -> S3Result<bool> {
 }
 
 /// Returns the attributes of a copy. Only those in `user.*` are copied, since others need privileges.
+/// The ACL is not.
 fn xattrs_of_copy(source: &Xattrs, replaces: Replaces, headers: &HeaderMap) -> S3Result<Xattrs> {
     let mut xattrs = source.clone();
     xattrs.0.retain(|name, _| name.starts_with("user."));
+    xattrs.0.remove(public::XATTR);
     if replaces.metadata {
         xattrs.0.retain(|name, _| !metadata::is_header(name));
         xattrs.0.extend(metadata::from_headers(headers)?.0);

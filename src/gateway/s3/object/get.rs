@@ -63,28 +63,7 @@ pub(crate) async fn get_object(
         Some(object) => body_of(object, answer.bytes.clone()).await,
         None => Ok(s3s::Body::empty()),
     };
-    // s3s sets the headers of the `response-*` query names, and ours would replace them.
-    for (header, is_overridden) in [
-        ("cache-control", input.response_cache_control.is_some()),
-        (
-            "content-disposition",
-            input.response_content_disposition.is_some(),
-        ),
-        (
-            "content-encoding",
-            input.response_content_encoding.is_some(),
-        ),
-        (
-            "content-language",
-            input.response_content_language.is_some(),
-        ),
-        ("content-type", input.response_content_type.is_some()),
-        ("expires", input.response_expires.is_some()),
-    ] {
-        if is_overridden {
-            answer.headers.remove(header);
-        }
-    }
+    override_headers(&req.uri, &mut answer.headers)?;
     let output = dto::GetObjectOutput {
         body: Some(body.map_err(|error| query.key.read_error(error))?.into()),
         content_length: answer.content_length(),
@@ -109,7 +88,8 @@ pub(crate) async fn head_object(
         headers: &req.headers,
         is_head: true,
     };
-    let answer = answer(&cx, &query).await?;
+    let mut answer = answer(&cx, &query).await?;
+    override_headers(&req.uri, &mut answer.headers)?;
     let output = dto::HeadObjectOutput {
         content_length: answer.content_length(),
         e_tag: Some(answer.etag),
@@ -118,6 +98,23 @@ pub(crate) async fn head_object(
         ..Default::default()
     };
     Ok(S3Response::with_headers(output, answer.headers))
+}
+
+/// Sets the headers of the query names `response-*`, which s3s does only for GET. The guard admits
+/// only those that S3 has.
+fn override_headers(uri: &http::Uri, headers: &mut HeaderMap) -> S3Result<()> {
+    for (name, value) in form_urlencoded::parse(uri.query().unwrap_or_default().as_bytes()) {
+        if let Some(header) = name.strip_prefix("response-") {
+            let parsed = header
+                .parse::<http::HeaderName>()
+                .ok()
+                .zip(value.parse::<HeaderValue>().ok());
+            let (header, value) =
+                parsed.ok_or_else(|| s3_error!(InvalidArgument, "{name} cannot be a header"))?;
+            headers.insert(header, value);
+        }
+    }
+    Ok(())
 }
 
 async fn answer(cx: &Context, query: &Query<'_>) -> S3Result<Answer> {

@@ -9,7 +9,7 @@ use s3s::{S3Request, S3Response, S3Result, dto};
 use crate::body::{self, Body};
 use crate::context::Context;
 use crate::key::Key;
-use crate::{conditions, etag, metadata};
+use crate::{conditions, etag, metadata, public};
 
 pub(crate) async fn put_object(
     cx: Context,
@@ -20,7 +20,8 @@ pub(crate) async fn put_object(
     let mut xattrs = metadata::from_request(&req.headers)?;
     let (body, verdict) = body::verified(req.input.body, &req.headers, req.trailing_headers, None)?;
     let size = body.size();
-    if size > 0 {
+    let is_public = public::is_requested(&req.headers);
+    if size > 0 || is_public {
         key.require_file()?;
     }
     let stored = if key.is_marker {
@@ -36,6 +37,9 @@ pub(crate) async fn put_object(
             let content = whole(digests.md5);
             if let Some(checksum) = &digests.checksum {
                 metadata::set_checksum(&mut xattrs, checksum, content);
+            }
+            if is_public {
+                cx.publish(&mut xattrs, content);
             }
             let checksum = Some(content);
             Ok(ObjectAttrs { xattrs, checksum })

@@ -1,5 +1,6 @@
 //! The tags and the ACL of an object.
 
+use bytes::Bytes;
 use dfs_client::Reason;
 use dfs_client::types::{Precondition, Uid, Xattrs};
 use s3s::{S3Request, S3Result, dto};
@@ -7,6 +8,7 @@ use s3s::{S3Request, S3Result, dto};
 use crate::context::Context;
 use crate::error::not_implemented;
 use crate::key::Key;
+use crate::public::{self, Subject};
 use crate::{acl, etag, tags};
 
 pub(crate) async fn get_object_tagging(
@@ -15,7 +17,7 @@ pub(crate) async fn get_object_tagging(
 ) -> S3Result<dto::GetObjectTaggingOutput> {
     let key = cx.key(&req.input.bucket, &req.input.key)?;
     let version_id = req.input.version_id;
-    let (_, xattrs) = owner_and_xattrs(&cx, &key, version_id.as_deref()).await?;
+    let (_, _, xattrs) = look_up(&cx, &key, version_id.as_deref()).await?;
     Ok(dto::GetObjectTaggingOutput {
         tag_set: tags::of(&xattrs),
         version_id,
@@ -47,10 +49,10 @@ pub(crate) async fn get_object_acl(
     req: S3Request<dto::GetObjectAclInput>,
 ) -> S3Result<dto::GetObjectAclOutput> {
     let key = cx.key(&req.input.bucket, &req.input.key)?;
-    let (uid, _) = owner_and_xattrs(&cx, &key, req.input.version_id.as_deref()).await?;
-    let owner = cx.owner(uid);
+    let (uid, etag, xattrs) = look_up(&cx, &key, req.input.version_id.as_deref()).await?;
+    let (owner, grants) = acl::describe(&cx, uid, &Subject::object(&etag), &xattrs).await?;
     Ok(dto::GetObjectAclOutput {
-        grants: Some(acl::grants(&owner)),
+        grants: Some(grants),
         owner: Some(owner),
         request_charged: None,
     })
@@ -62,30 +64,41 @@ pub(crate) async fn put_object_acl(
 ) -> S3Result<dto::PutObjectAclOutput> {
     let input = req.input;
     let key = cx.key(&input.bucket, &input.key)?;
-    owner_and_xattrs(&cx, &key, input.version_id.as_deref()).await?;
     let canned = input.acl.as_ref().map(dto::ObjectCannedACL::as_str);
-    acl::require_private(
-        &cx,
-        &key.bucket,
-        canned,
-        input.access_control_policy.as_ref(),
-    )
-    .await?;
+    let is_public = acl::is_public(canned, input.access_control_policy.as_ref())?;
+    key.require_file()?;
+    let version = etag::parse_version_id(input.version_id.as_deref())?;
+    let file = cx.open(&key, version).await?.file().clone();
+    let value = match is_public {
+        true => cx.sign(&Subject::object(&etag::of(&file))),
+        false => Bytes::new(),
+    };
+    let same = Precondition::Matches(file.etag());
+    let stored = cx.set_xattr(&key.path, same, public::XATTR, value).await;
+    stored.map_err(|error| match error.reason {
+        Some(Reason::VersionMismatch { .. }) if version.is_some() => {
+            not_implemented("changes to the ACL of an old version")
+        }
+        _ => key.read_error(error),
+    })?;
     Ok(dto::PutObjectAclOutput::default())
 }
 
-async fn owner_and_xattrs(
+/// Returns the owner, the ETag and the attributes of an object or marker.
+async fn look_up(
     cx: &Context,
     key: &Key,
     version_id: Option<&str>,
-) -> S3Result<(Uid, Xattrs)> {
+) -> S3Result<(Uid, dto::ETag, Xattrs)> {
     let version = etag::parse_version_id(version_id)?;
     if key.is_marker {
         let attrs = cx.marker_attrs(key).await?.filter(|_| version.is_none());
-        return Ok((attrs.ok_or_else(|| key.not_found())?.uid, Xattrs::default()));
+        let uid = attrs.ok_or_else(|| key.not_found())?.uid;
+        return Ok((uid, etag::of_marker(), Xattrs::default()));
     }
     let object = cx.open(key, version).await?;
-    Ok((object.file().attrs.uid, object.xattrs().clone()))
+    let file = object.file();
+    Ok((file.attrs.uid, etag::of(file), object.xattrs().clone()))
 }
 
 async fn set_tags(
@@ -98,7 +111,9 @@ async fn set_tags(
     let value = tags::from_set(set, tags::OBJECT_TAGS_MAX)?;
     let version = etag::parse_version_id(version_id)?;
     let precondition = version.map_or(Precondition::Exists, Precondition::Matches);
-    let stored = cx.set_tags(&key.path, precondition, value).await;
+    let stored = cx
+        .set_xattr(&key.path, precondition, tags::XATTR, value)
+        .await;
     stored.map_err(|error| match error.reason {
         Some(Reason::VersionMismatch { .. } | Reason::Replaced { .. }) => {
             not_implemented("changes to the tags of an old version")

@@ -1,0 +1,81 @@
+//! Finds the access key that a request without a signature is served as. The node's own client only
+//! looks for the signature of `public-read`; nothing else that it reads reaches the response.
+
+use std::sync::Arc;
+
+use dfs_client::types::{DfsPath, Name};
+use dfs_client::{Code, EntryInfo, Error};
+use dfs_gateway_server::Key as AccessKey;
+use http::Uri;
+use s3s::S3Result;
+use s3s::path::S3Path;
+
+use super::query::Query;
+use crate::context::{LEVEL, Shared, not_public};
+use crate::error::by_code;
+use crate::key::Key;
+use crate::public::Subject;
+use crate::{acl, etag};
+
+/// Returns the key that has published what the request reads. Any other request gets the same 403,
+/// so that it does not learn what exists. Only a public bucket admits that a key is missing.
+pub(super) async fn publisher(
+    shared: &Shared,
+    operation: &str,
+    path: &S3Path,
+    uri: &Uri,
+) -> S3Result<Arc<AccessKey>> {
+    let is_reserved = |name: &str| name == "versionId" || name.starts_with("response-");
+    if Query::of(uri).pairs().any(|(name, _)| is_reserved(name)) {
+        return Err(not_public());
+    }
+    let name = Name::parse(path.get_bucket_name().unwrap_or_default());
+    let bucket = name.and_then(|name| shared.directory.join(&name));
+    let bucket = bucket.map_err(|_| not_public())?;
+    let found = match (operation, path.get_object_key()) {
+        ("ListObjects" | "ListObjectsV2" | "HeadBucket", _) => of_bucket(shared, &bucket).await?,
+        ("GetObject" | "HeadObject", Some(key)) => {
+            of_object(shared, &Key::parse(bucket, key)?).await?
+        }
+        _ => None,
+    };
+    found.ok_or_else(not_public)
+}
+
+async fn of_bucket(shared: &Shared, bucket: &DfsPath) -> S3Result<Option<Arc<AccessKey>>> {
+    let node = shared.gateway.node_client();
+    let Some(EntryInfo::Dir(dir)) = found(node.stat(bucket, LEVEL).await)? else {
+        return Ok(None);
+    };
+    if dir.attrs.xattrs.is_none() {
+        return Ok(None);
+    }
+    let xattrs = found(node.xattrs(bucket, LEVEL).await)?.unwrap_or_default();
+    acl::publisher(shared, &Subject::bucket(dir.attrs.id), &xattrs).await
+}
+
+async fn of_object(shared: &Shared, key: &Key) -> S3Result<Option<Arc<AccessKey>>> {
+    if key.is_marker {
+        return Ok(None);
+    }
+    let node = shared.gateway.node_client();
+    if let Some(object) = found(node.open_object(&key.path, None, LEVEL).await)? {
+        let subject = Subject::object(&etag::of(object.file()));
+        return acl::publisher(shared, &subject, object.xattrs()).await;
+    }
+    // The bucket's publisher finds the key missing too, or may not look there.
+    of_bucket(shared, &key.bucket).await
+}
+
+/// Takes what does not exist, or is of another kind, for absent.
+fn found<T>(result: dfs_client::Result<T>) -> S3Result<Option<T>> {
+    match result {
+        Ok(value) => Ok(Some(value)),
+        Err(error) if matches!(error.code, Code::NotFound | Code::Conflict) => Ok(None),
+        // Its message may name nodes and paths.
+        Err(error) => {
+            let bare = Error::new(error.code, "the request cannot be served now");
+            Err(by_code(&bare.hint("try again")))
+        }
+    }
+}
