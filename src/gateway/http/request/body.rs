@@ -25,6 +25,8 @@ const SMALL_JSON_BYTES_MAX: u64 = 64 * KIB;
 const JSON_VALUES_MAX: usize = 10 * ATOMIC_BATCH_OPS_MAX;
 /// How long a large JSON body waits for its share of the budget.
 const BUDGET_TIMEOUT: Duration = Duration::from_secs(10);
+/// The digests of RFC 1864, 3230 and 9530. None is verified, so none is accepted.
+const DIGEST_HEADERS: [&str; 4] = ["Content-MD5", "Digest", "Content-Digest", "Repr-Digest"];
 
 /// The bytes of a body. The stream fails if the client is cut off or too slow.
 pub(crate) struct Content {
@@ -58,6 +60,7 @@ impl FromRequest<Api> for Content {
     async fn from_request(request: Request, _: &Api) -> Reply<Content> {
         // With either, the body is not the file.
         headers::reject(request.headers(), &["Content-Range", "Content-Encoding"])?;
+        headers::reject(request.headers(), &DIGEST_HEADERS)?;
         Ok(Content::new(request.into_body()))
     }
 }
@@ -73,6 +76,27 @@ impl Stream for Content {
             Error::usage(format!("cannot read the body of the request ({cause})"))
                 .hint("nothing was changed; send it again")
         })
+    }
+}
+
+/// Rejects the body of a change that takes none. It may be content or options that would be lost.
+pub(crate) struct NoBody;
+
+impl FromRequest<Api> for NoBody {
+    type Rejection = Problem;
+
+    async fn from_request(request: Request, _: &Api) -> Reply<NoBody> {
+        let mut content = Content::new(request.into_body());
+        match content.next().await {
+            None => Ok(NoBody),
+            Some(Err(error)) => Err(content.explain(error.into())),
+            Some(Ok(_)) => {
+                let error = Error::usage("this operation takes no body");
+                Err(error
+                    .hint("put options in the query, and send content to /v1/files/PATH")
+                    .into())
+            }
+        }
     }
 }
 

@@ -26,17 +26,23 @@ impl Caller {
         self.0.client()
     }
 
-    /// Returns the client for a change of these paths, with the request's lock tokens.
+    /// Returns the client for a change of these paths, with the request's lock tokens. A change
+    /// outside the key's prefix loses its idempotency key: it must be denied, and not get the result
+    /// of another key of the same user.
     ///
     /// # Errors
     /// `locked` if the tokens cover none of the paths, so that they would not fence the change.
     pub(crate) fn changing<'a>(
         &self,
-        change: &Change,
+        change: &mut Change,
         paths: impl IntoIterator<Item = &'a DfsPath>,
     ) -> Result<Client> {
+        let paths = Vec::from_iter(paths.into_iter().cloned());
+        let prefix = &self.0.scope().prefix;
+        if !paths.iter().all(|path| path.is_at_or_below(prefix)) {
+            change.ids = OpIds::Automatic;
+        }
         if !change.tokens.is_empty() {
-            let paths = Vec::from_iter(paths.into_iter().cloned());
             lock_token::ensure_related(&change.tokens, &paths)?;
         }
         Ok(self.client().with_lock_tokens(change.tokens.clone()))

@@ -41,7 +41,10 @@ impl FromRequestParts<Api> for NoConditions {
     type Rejection = Problem;
 
     async fn from_request_parts(parts: &mut Parts, _: &Api) -> Reply<NoConditions> {
-        headers::reject(&parts.headers, &["If-Match", "If-None-Match"])?;
+        headers::reject(
+            &parts.headers,
+            &["If-Match", "If-None-Match", "If-Unmodified-Since"],
+        )?;
         Ok(NoConditions)
     }
 }

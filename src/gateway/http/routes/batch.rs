@@ -42,7 +42,7 @@ pub(super) async fn run_batch(
     caller: Caller,
     _: Params<NoQuery>,
     _: NoConditions,
-    change: Change,
+    mut change: Change,
     body: JsonBody<Batch>,
 ) -> Reply {
     let operations = body.value.operations;
@@ -53,7 +53,7 @@ pub(super) async fn run_batch(
     };
     let ops = validate(operations, &names)?;
     let paths = (ops.iter()).flat_map(|op| op.path().into_iter().chain(op.from()));
-    let client = caller.changing(&change, paths)?;
+    let client = caller.changing(&mut change, paths)?;
     let options = PutOptions {
         op: change.ids,
         ..PutOptions::default()

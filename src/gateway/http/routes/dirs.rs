@@ -1,6 +1,7 @@
 //! `/v1/dirs`: lists, makes and removes directories.
 
 use crate::problem::Reply;
+use crate::request::body::NoBody;
 use crate::request::caller::{Caller, Change};
 use crate::request::conditions::{NoConditions, quoted, tags};
 use crate::request::headers;
@@ -132,10 +133,11 @@ pub(super) async fn make_dir(
     TreePath(path): TreePath,
     Params(query): Params<MakeQuery>,
     _: NoConditions,
-    change: Change,
+    mut change: Change,
+    _: NoBody,
 ) -> Reply {
     let mode = query.mode.as_deref().map_or(Ok(0o755), parse_mode)?;
-    let client = caller.changing(&change, [&path])?;
+    let client = caller.changing(&mut change, [&path])?;
     let made = client
         .mkdir(&path, mode, query.parents, &change.ids)
         .await?;
@@ -176,9 +178,10 @@ pub(super) async fn delete_dir(
     TreePath(path): TreePath,
     Params(DeleteQuery { recursive, purge }): Params<DeleteQuery>,
     _: NoConditions,
-    change: Change,
+    mut change: Change,
+    _: NoBody,
 ) -> Reply {
-    let (client, ids) = (caller.changing(&change, [&path])?, &change.ids);
+    let (client, ids) = (caller.changing(&mut change, [&path])?, &change.ids);
     let first_failure = OnceLock::new();
     let removed = if recursive {
         let on_failure = |error: &Error| {

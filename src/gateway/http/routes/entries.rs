@@ -74,7 +74,7 @@ pub(super) async fn rename(
     caller: Caller,
     _: Params<NoQuery>,
     _: NoConditions,
-    change: Change,
+    mut change: Change,
     body: JsonBody<Rename>,
 ) -> Reply {
     let rename = body.value;
@@ -90,7 +90,7 @@ pub(super) async fn rename(
             return Err(Error::usage(why).into());
         }
     };
-    let client = caller.changing(&change, [&from, &to])?;
+    let client = caller.changing(&mut change, [&from, &to])?;
     let renamed = client.rename(&from, &to, replace, &change.ids).await?;
     let document = ChangedJson::new(&to, &renamed.done, &renamed.op_id).from(Some(&from));
     Ok(Json(document).into_response())

@@ -1,7 +1,7 @@
 //! `/v1/files`: reads, writes and removes files.
 
 use crate::problem::{Problem, Reply};
-use crate::request::body::Content;
+use crate::request::body::{Content, NoBody};
 use crate::request::caller::{Caller, Change};
 use crate::request::conditions::{Conditions, quoted, tags};
 use crate::request::headers;
@@ -216,7 +216,7 @@ pub(super) async fn put_file(
     TreePath(path): TreePath,
     Params(query): Params<PutQuery>,
     conditions: Conditions,
-    change: Change,
+    mut change: Change,
     url: Uri,
     mut content: Content,
 ) -> Reply {
@@ -224,7 +224,7 @@ pub(super) async fn put_file(
         let error = Error::usage("the URL of a file cannot end in `/`").at(&path);
         return Err(error.hint("add the name of the file").into());
     }
-    let client = caller.changing(&change, [&path])?;
+    let client = caller.changing(&mut change, [&path])?;
     let options = PutOptions {
         overwrite: conditions.for_write(&path)?,
         mode: query.mode.as_deref().map(parse_mode).transpose()?,
@@ -266,7 +266,8 @@ pub(super) async fn delete_file(
     TreePath(path): TreePath,
     Params(query): Params<DeleteQuery>,
     conditions: Conditions,
-    change: Change,
+    mut change: Change,
+    _: NoBody,
 ) -> Reply {
     let op = Op::Remove {
         path: path.clone(),
@@ -274,7 +275,7 @@ pub(super) async fn delete_file(
         precondition: conditions.for_removal(&path)?,
         purge: query.purge,
     };
-    let client = caller.changing(&change, [&path])?;
+    let client = caller.changing(&mut change, [&path])?;
     let removed = client.change(op, &change.ids).await?;
     Ok(Json(ChangedJson::new(&path, &removed.done, &removed.op_id)).into_response())
 }

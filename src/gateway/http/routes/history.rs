@@ -1,6 +1,7 @@
 //! Lists and brings back old versions and removed entries.
 
 use crate::problem::Reply;
+use crate::request::body::NoBody;
 use crate::request::caller::{Caller, Change};
 use crate::request::conditions::{NoConditions, quoted};
 use crate::request::url::{NoQuery, Params, ReadQuery, TreePath, read_level};
@@ -59,10 +60,11 @@ pub(super) async fn restore(
     TreePath(path): TreePath,
     Params(query): Params<RestoreQuery>,
     _: NoConditions,
-    change: Change,
+    mut change: Change,
+    _: NoBody,
 ) -> Reply {
     let version = parse_version(&query.version)?;
-    let client = caller.changing(&change, [&path])?;
+    let client = caller.changing(&mut change, [&path])?;
     let file = client.restore(&path, version, &change.ids).await?;
     Ok(([(ETAG, quoted(file.etag))], Json(PutJson::new(&file))).into_response())
 }
@@ -96,9 +98,10 @@ pub(super) async fn undelete(
     TreePath(path): TreePath,
     _: Params<NoQuery>,
     _: NoConditions,
-    change: Change,
+    mut change: Change,
+    _: NoBody,
 ) -> Reply {
-    let client = caller.changing(&change, [&path])?;
+    let client = caller.changing(&mut change, [&path])?;
     let back = client.undelete(&path, &change.ids).await?;
     Ok(Json(ChangedJson::new(&path, &back.done, &back.op_id)).into_response())
 }

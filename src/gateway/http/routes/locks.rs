@@ -1,6 +1,7 @@
 //! `/v1/locks`: takes, renews and releases locks. The client renews them; the gateway never does.
 
 use crate::problem::Reply;
+use crate::request::body::NoBody;
 use crate::request::caller::{Caller, lock_tokens};
 use crate::request::conditions::NoConditions;
 use crate::request::headers;
@@ -47,8 +48,8 @@ pub(super) async fn lock(
     Extension(peer): Extension<Peer>,
     TreePath(path): TreePath,
     Params(query): Params<LockQuery>,
-    _: NoConditions,
     headers: HeaderMap,
+    _: (NoConditions, NoBody),
 ) -> Reply {
     // A token is a secret, so no stored reply has it.
     headers::reject(&headers, &["Idempotency-Key"])?;
@@ -92,8 +93,8 @@ pub(super) async fn renew_lock(
     caller: Caller,
     TreePath(path): TreePath,
     Params(query): Params<RenewQuery>,
-    _: NoConditions,
     headers: HeaderMap,
+    _: (NoConditions, NoBody),
 ) -> Reply {
     let tokens = tokens_of(&headers, &path, Code::Locked)?;
     let held = HeldLock::renew(caller.client(), &tokens, ttl(query.ttl.as_deref())?).await?;
@@ -131,9 +132,11 @@ pub(super) async fn unlock(
     caller: Caller,
     TreePath(path): TreePath,
     Params(query): Params<UnlockQuery>,
-    _: NoConditions,
     headers: HeaderMap,
+    _: (NoConditions, NoBody),
 ) -> Reply {
+    // No result is stored, and a repeated `force` would end the next holder's lock.
+    headers::reject(&headers, &["Idempotency-Key"])?;
     if query.force {
         caller.client().force_unlock(&path).await?;
     } else {
