@@ -64,7 +64,9 @@ impl Metrics {
             ClientRequest::Stat { .. }
             | ClientRequest::StatUnless { .. }
             | ClientRequest::StatMany { .. } => 2,
-            ClientRequest::List { .. } | ClientRequest::ListWithPosition { .. } => 3,
+            ClientRequest::List { .. }
+            | ClientRequest::ListWithPosition { .. }
+            | ClientRequest::Scan(_) => 3,
             ClientRequest::Resolve { .. } => 4,
             ClientRequest::PutChunk { .. } => 5,
             ClientRequest::GetChunk { .. } => 6,
