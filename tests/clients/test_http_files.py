@@ -102,6 +102,13 @@ def test_an_idempotency_key_repeats_the_result_on_any_node(cluster, directory, s
     assert cluster.api("GET", url).status == 404
 
 
+def test_a_repeated_write_keeps_its_first_mode(cluster, directory):
+    for mode in [600, 644]:
+        url = f"/v1/files{directory}/f?mode={mode}"
+        assert cluster.api("PUT", url, b"x", {"idempotency-key": directory}).status == 201
+    assert cluster.api("GET", f"/v1/entries{directory}/f").json()["mode"] == "0600"
+
+
 def test_documents_equal_those_of_the_command_line(cluster, directory):
     path = f"{directory}/f"
     put = cluster.api("PUT", f"/v1/files{path}?mode=600", b"x").json()

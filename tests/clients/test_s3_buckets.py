@@ -99,3 +99,19 @@ def test_a_host_below_the_domain_names_a_bucket(cluster, bucket):
     assert cluster.raw("PUT", "/d/k", b"1", {"host": f"{bucket}.{S3_DOMAIN}:9000"}).status == 200
     for host in [S3_DOMAIN, "node1.elsewhere.test"]:
         assert cluster.raw("GET", f"/{bucket}/d/k", headers={"host": host}).body == b"1"
+
+
+def test_a_bucket_is_created_with_its_tags(cluster, s3, bucket):
+    name = f"{bucket}-tagged"
+    for value in ["new & first", "again"]:
+        tags = [{"Key": "k", "Value": value}]
+        s3.create_bucket(Bucket=name, CreateBucketConfiguration={"LocationConstraint": "eu", "Tags": tags})
+        assert s3.get_bucket_tagging(Bucket=name)["TagSet"] == tags
+    for xml, error in [
+        ("<Tags><Tag><Value>v</Value></Tag></Tags>", (400, "InvalidTag")),
+        ("<Tags><Tag><Key>a<![CDATA[b]]></Key></Tag></Tags>", (501, "NotImplemented")),
+        ("<Unknown/>", (501, "NotImplemented")),
+    ]:
+        body = f"<CreateBucketConfiguration>{xml}</CreateBucketConfiguration>".encode()
+        assert cluster.raw("PUT", f"/{bucket}-bad", body).error == error
+    assert error_of(s3.head_bucket, Bucket=f"{bucket}-bad")[0] == 404

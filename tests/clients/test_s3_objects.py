@@ -248,3 +248,26 @@ def test_a_lock_stops_changes_through_s3(cluster, s3, bucket):
     for call in [s3.put_object, s3.delete_object]:
         assert error_of(call, Bucket=bucket, Key="k") == (423, "Locked")
     assert read(s3, bucket, "k") == b"1"
+
+
+@pytest.mark.parametrize("is_conditional", [False, True])
+def test_a_repeated_rename_gets_its_first_result(cluster, s3, bucket, is_conditional):
+    etag = s3.put_object(Bucket=bucket, Key="a", Body=b"1")["ETag"]
+    request = {"Bucket": bucket, "Key": "b", "RenameSource": "a", "ClientToken": bucket}
+    if is_conditional:
+        request |= {"SourceIfMatch": etag, "DestinationIfNoneMatch": "*"}
+    s3.rename_object(**request)
+    cluster.s3(1).rename_object(**request)
+    assert error_of(s3.rename_object, **request | {"ClientToken": f"{bucket}-new"}) == NO_KEY
+    assert error_of(s3.rename_object, **request | {"Key": "c"}) == (400, "IdempotencyParameterMismatch")
+    s3.put_object(Bucket=bucket, Key="a", Body=b"2")
+    s3.rename_object(**request)
+    assert (read(s3, bucket, "a"), read(s3, bucket, "b")) == (b"2", b"1")
+
+
+def test_a_key_with_a_prefix_renames_with_a_token(cluster, s3, bucket):
+    s3.put_object(Bucket=bucket, Key="in/a")
+    limited = cluster.s3(key=cluster.key("--prefix", f"/s3/{bucket}/in"))
+    for _ in range(2):
+        limited.rename_object(Bucket=bucket, Key="in/b", RenameSource="in/a", ClientToken="token")
+    assert keys_of(s3, bucket) == ["in/b"]

@@ -184,6 +184,9 @@ def test_signed_chunks(cluster, s3, bucket):
     assert keys_of(s3, bucket) == []
     assert put(chunks).status == 200
     assert s3.get_object(Bucket=bucket, Key="k")["Body"].read() == b"one two"
+    large = [random_bytes(size) for size in [200_000, 5, 140_000]]  # Two need a share of memory.
+    assert put(large).status == 200
+    assert s3.get_object(Bucket=bucket, Key="k")["Body"].read() == b"".join(large)
 
 
 def test_xml_is_verified_and_bounded(cluster, s3, bucket):

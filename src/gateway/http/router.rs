@@ -30,7 +30,7 @@ const HEADERS: [(HeaderName, &str); 3] = [
 
 /// Returns the handler of the HTTP API.
 pub fn handler(gateway: Gateway) -> Handler {
-    let router = router().with_state::<()>(Api::new(gateway));
+    let router = router().with_state::<()>(Api { gateway });
     Handler::new(move |request: Request<RequestBody>| {
         let responding = router.clone().oneshot(request);
         responding.map(|Ok(response)| with_headers(response))

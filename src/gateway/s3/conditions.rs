@@ -14,7 +14,7 @@ use crate::error::not_implemented;
 use crate::etag;
 
 /// The condition for an ETag that no object can have: an upload has at most 10,000 parts.
-const NEVER: Precondition = Precondition::MatchesS3(S3Checksum {
+pub(crate) const NEVER: Precondition = Precondition::MatchesS3(S3Checksum {
     md5: [0; 16],
     parts: u16::MAX,
 });

@@ -58,7 +58,15 @@ pub(crate) fn to_s3(error: Error, bucket: &DfsPath) -> S3Error {
         R::XattrsTooLarge { .. } => (S::MetadataTooLarge, error.message.as_str()),
         R::FileTooLarge => (S::EntityTooLarge, error.message.as_str()),
         R::PathTooLong | R::TooDeep => (S::KeyTooLongError, error.message.as_str()),
-        R::RateLimited => return retry_later(S::SlowDown, error.to_string()),
+        R::OpIdReused => {
+            let text = "x-amz-client-token was used for another request; use a new one";
+            return custom(
+                "IdempotencyParameterMismatch",
+                StatusCode::BAD_REQUEST,
+                text,
+            );
+        }
+        R::RateLimited => return slow_down(&error),
         R::ObjectsUnsupported => return retry_later(S::ServiceUnavailable, error.to_string()),
         // The request met a concurrent change, and succeeds or fails for good if it is repeated.
         R::DirRemoved | R::NoSuchUpload | R::VersionExpired | R::OpenFileLost => {
@@ -97,6 +105,11 @@ pub(crate) fn by_code(error: &Error) -> S3Error {
         }
     };
     S3Error::with_message(code, printable(&text))
+}
+
+/// Translates an error that a client avoids by sending fewer requests at once.
+pub(crate) fn slow_down(error: &Error) -> S3Error {
+    retry_later(S3ErrorCode::SlowDown, error.to_string())
 }
 
 /// Returns the error for a bucket that does not exist.

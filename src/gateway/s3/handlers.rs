@@ -32,7 +32,7 @@ async fn run<I, T, F: Future<Output = S3Result<T>>>(
     })
 }
 
-/// Implements `S3` with the listed functions, and with those that set headers of their own.
+/// Implements `S3` with the listed functions, and with those that need more than their input and output.
 macro_rules! operations {
     ($($module:ident::$name:ident($input:ident) -> $output:ident;)*) => {
         #[async_trait]
@@ -43,6 +43,19 @@ macro_rules! operations {
             ) -> S3Result<S3Response<dto::$output>> {
                 run(request, $module::$name).await.map(S3Response::new)
             })*
+
+            async fn create_bucket(
+                &self,
+                request: S3Request<dto::CreateBucketInput>,
+            ) -> S3Result<S3Response<dto::CreateBucketOutput>> {
+                let exchange = request.extensions.get::<Arc<Exchange>>();
+                let xml = exchange.map(|exchange| exchange.take_copy()).unwrap_or_default();
+                let create = |cx, request| async move {
+                    let tags = guard::bucket_tags(&xml)?;
+                    bucket::create_bucket(cx, request, tags).await
+                };
+                run(request, create).await.map(S3Response::new)
+            }
 
             async fn get_object(
                 &self,
@@ -80,7 +93,6 @@ macro_rules! operations {
 
 operations! {
     bucket::list_buckets(ListBucketsInput) -> ListBucketsOutput;
-    bucket::create_bucket(CreateBucketInput) -> CreateBucketOutput;
     bucket::head_bucket(HeadBucketInput) -> HeadBucketOutput;
     bucket::delete_bucket(DeleteBucketInput) -> DeleteBucketOutput;
     bucket::get_bucket_location(GetBucketLocationInput) -> GetBucketLocationOutput;

@@ -1,5 +1,6 @@
 //! What a gateway needs from its node: access keys, and a client that acts for each.
 
+use crate::budget::{Budget, Quota, Share};
 use dfs_client::types::SecretKey;
 use dfs_client::{CallerInfo, Client, Code, Env, Error, KeyInfo, KeyScope, Result};
 use futures::future::BoxFuture;
@@ -45,6 +46,7 @@ struct Shared {
     node: Arc<dyn LocalNode>,
     client: Client,
     keys: Cache<String, Arc<Key>>,
+    budget: Budget,
     stopping: CancellationToken,
 }
 
@@ -54,6 +56,7 @@ pub struct Key {
     secret: SecretKey,
     info: KeyInfo,
     caller: CallerInfo,
+    quota: Quota,
 }
 
 impl Gateway {
@@ -64,6 +67,7 @@ impl Gateway {
             node,
             client,
             keys: Cache::new(CACHED_KEYS_MAX),
+            budget: Budget::new(),
             stopping: CancellationToken::new(),
         }))
     }
@@ -104,6 +108,7 @@ impl Gateway {
         let info = caller.key.clone().ok_or_else(invalid_key)?;
         let key = Arc::new(Key {
             client: self.0.client.with_access_key(&info.id, &caller),
+            quota: self.0.budget.quota(caller.uid.0),
             secret,
             info,
             caller,
@@ -149,6 +154,15 @@ impl Key {
     /// Returns the key's user.
     pub fn caller(&self) -> &CallerInfo {
         &self.caller
+    }
+
+    /// Reserves memory for bytes of a request that are held as a whole. Call it only after the
+    /// request has proved knowledge of the secret, and while it holds no other share.
+    ///
+    /// # Errors
+    /// `unavailable` if the user's quota or the node's budget stays exhausted for 10 s.
+    pub async fn reserve(&self, bytes: u64) -> Result<Share> {
+        self.quota.reserve(bytes).await
     }
 }
 

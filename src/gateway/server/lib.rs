@@ -10,11 +10,13 @@
 //! | `handler` | [`Handler`], and CORS |
 //! | `body` | [`RequestBody`] |
 //! | `pace` | time-outs for clients that stall or trickle |
+//! | `budget` | [`Share`]: the memory for bodies that are held as a whole |
 //! | `gateway` | [`Gateway`]: finds an access key, and the client that acts for it |
 
 #![warn(missing_docs)]
 
 mod body;
+mod budget;
 mod connection;
 mod gateway;
 mod handler;
@@ -25,6 +27,7 @@ mod tests;
 mod tls;
 
 pub use body::RequestBody;
+pub use budget::Share;
 pub use gateway::{Gateway, Key, LocalNode};
 pub use handler::{Handler, Peer};
 pub use listener::Listener;

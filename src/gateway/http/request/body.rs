@@ -8,14 +8,13 @@ use axum::extract::{FromRequest, Request};
 use bytes::Bytes;
 use dfs_client::limits::{ATOMIC_BATCH_OPS_MAX, KIB, MIB};
 use dfs_client::{Error, Result};
+use dfs_gateway_server::{Key, Share};
 use futures::{Stream, StreamExt};
 use http::StatusCode;
 use serde::de::DeserializeOwned;
 use std::io;
 use std::pin::Pin;
 use std::task::{Context, Poll};
-use std::time::Duration;
-use tokio::sync::OwnedSemaphorePermit;
 
 /// The largest JSON body: the 8 MiB of a batch in base64, and the JSON around them.
 const JSON_BYTES_MAX: u64 = 16 * MIB;
@@ -23,8 +22,6 @@ const JSON_BYTES_MAX: u64 = 16 * MIB;
 const SMALL_JSON_BYTES_MAX: u64 = 64 * KIB;
 /// The most values in a JSON body. Parsing takes up to 64 bytes for a value of two bytes.
 const JSON_VALUES_MAX: usize = 10 * ATOMIC_BATCH_OPS_MAX;
-/// How long a large JSON body waits for its share of the budget.
-const BUDGET_TIMEOUT: Duration = Duration::from_secs(10);
 /// The digests of RFC 1864, 3230 and 9530. None is verified, so none is accepted.
 const DIGEST_HEADERS: [&str; 4] = ["Content-MD5", "Digest", "Content-Digest", "Repr-Digest"];
 
@@ -104,14 +101,12 @@ impl FromRequest<Api> for NoBody {
 pub(crate) struct JsonBody<T> {
     pub(crate) value: T,
     /// Must be kept for as long as the value, or what is made of it.
-    _share: Option<OwnedSemaphorePermit>,
+    _share: Option<Share>,
 }
 
-impl<T: DeserializeOwned> FromRequest<Api> for JsonBody<T> {
-    type Rejection = Problem;
-
-    async fn from_request(request: Request, api: &Api) -> Reply<Self> {
-        let mut content = Content::from_request(request, api).await?;
+impl<T: DeserializeOwned> JsonBody<T> {
+    /// Reads and parses the body. A large one counts against the quota of the key's user.
+    pub(crate) async fn read(mut content: Content, key: &Key) -> Reply<Self> {
         let limit = content.size.unwrap_or(JSON_BYTES_MAX);
         if limit > JSON_BYTES_MAX {
             return Err(too_large());
@@ -123,7 +118,7 @@ impl<T: DeserializeOwned> FromRequest<Api> for JsonBody<T> {
             if length > limit {
                 return Err(too_large());
             } else if length > SMALL_JSON_BYTES_MAX && share.is_none() {
-                share = Some(reserve(api, limit).await?);
+                share = Some(key.reserve(limit).await?);
             }
             text.extend_from_slice(&bytes);
         }
@@ -138,17 +133,6 @@ impl<T: DeserializeOwned> FromRequest<Api> for JsonBody<T> {
             value,
             _share: share,
         })
-    }
-}
-
-async fn reserve(api: &Api, bytes: u64) -> Result<OwnedSemaphorePermit> {
-    let permits = u32::try_from(bytes).expect("a JSON body is smaller than 4 GiB");
-    let waiting = api.json_budget.clone().acquire_many_owned(permits);
-    match tokio::time::timeout(BUDGET_TIMEOUT, waiting).await {
-        Ok(Ok(share)) => Ok(share),
-        _ => Err(Error::unavailable(
-            "the node is busy with other large batches",
-        )),
     }
 }
 

@@ -1,7 +1,7 @@
 //! `/v1/batch`: applies several operations atomically.
 
 use crate::problem::{Problem, Reply};
-use crate::request::body::JsonBody;
+use crate::request::body::{Content, JsonBody};
 use crate::request::caller::{Caller, Change};
 use crate::request::conditions::NoConditions;
 use crate::request::url::{NoQuery, Params};
@@ -43,8 +43,9 @@ pub(super) async fn run_batch(
     _: Params<NoQuery>,
     _: NoConditions,
     mut change: Change,
-    body: JsonBody<Batch>,
+    content: Content,
 ) -> Reply {
+    let body = JsonBody::<Batch>::read(content, &caller.0).await?;
     let operations = body.value.operations;
     let needs_names = (operations.iter()).any(|op| matches!(op, Operation::Chown { .. }));
     let names = match needs_names {

@@ -1,7 +1,7 @@
 //! `/v1/entries` and `/v1/rename`: what applies to entries of every kind.
 
 use crate::problem::Reply;
-use crate::request::body::JsonBody;
+use crate::request::body::{Content, JsonBody};
 use crate::request::caller::{Caller, Change};
 use crate::request::conditions::NoConditions;
 use crate::request::url::{NoQuery, Params, ReadQuery, TreePath, read_level};
@@ -75,8 +75,9 @@ pub(super) async fn rename(
     _: Params<NoQuery>,
     _: NoConditions,
     mut change: Change,
-    body: JsonBody<Rename>,
+    content: Content,
 ) -> Reply {
+    let body = JsonBody::<Rename>::read(content, &caller.0).await?;
     let rename = body.value;
     let (from, to) = (DfsPath::parse(&rename.from)?, DfsPath::parse(&rename.to)?);
     let replace = match (

@@ -4,16 +4,17 @@ use dfs_client::types::{DfsPath, Xattrs};
 use dfs_client::{Code, Reason};
 use s3s::{S3ErrorCode, S3Request, S3Result, dto, s3_error};
 
-use super::settings::xattrs_for_location;
+use super::settings::{set_tags, xattrs_for_location};
 use crate::context::Context;
 use crate::error::{by_code, not_implemented, to_s3};
-use crate::{acl, public};
+use crate::{acl, public, tags};
 
 /// Creates a bucket. As in AWS's first region, it is no error if the caller has it already. There
 /// are no regions, so its location is only a label.
 pub(crate) async fn create_bucket(
     cx: Context,
     req: S3Request<dto::CreateBucketInput>,
+    tag_set: dto::TagSet,
 ) -> S3Result<dto::CreateBucketOutput> {
     let name = req.input.bucket;
     let bucket = cx.bucket(&name)?;
@@ -22,7 +23,12 @@ pub(crate) async fn create_bucket(
         return Err(not_implemented("directory buckets"));
     }
     let location = configuration.and_then(|configuration| configuration.location_constraint);
-    match create(&cx, &bucket, xattrs_for_location(location)?).await {
+    let mut xattrs = xattrs_for_location(location)?;
+    if !tag_set.is_empty() {
+        let value = tags::from_set(tag_set.clone(), tags::BUCKET_TAGS_MAX)?;
+        xattrs.0.insert(tags::XATTR.to_owned(), value);
+    }
+    match create(&cx, &bucket, xattrs).await {
         Ok(()) => {}
         // rclone creates the bucket before an upload, also with a key that is limited to a part.
         Err(error) if matches!(error.code, Code::Exists | Code::Denied) => {
@@ -35,6 +41,9 @@ pub(crate) async fn create_bucket(
                         "{bucket}: another user or a file has this name; choose another"
                     ),
                 });
+            }
+            if !tag_set.is_empty() {
+                set_tags(&cx, &name, tag_set).await?;
             }
         }
         Err(error) => return Err(by_code(&error)),

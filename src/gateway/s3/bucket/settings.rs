@@ -124,7 +124,7 @@ pub(crate) async fn delete_bucket_tagging(
     Ok(dto::DeleteBucketTaggingOutput::default())
 }
 
-async fn set_tags(cx: &Context, name: &str, set: dto::TagSet) -> S3Result<()> {
+pub(super) async fn set_tags(cx: &Context, name: &str, set: dto::TagSet) -> S3Result<()> {
     let value = tags::from_set(set, tags::BUCKET_TAGS_MAX)?;
     let bucket = cx.bucket(name)?;
     let same = Precondition::Is(cx.bucket_dir(&bucket).await?.attrs.id);

@@ -25,6 +25,8 @@ const CRLF: &[u8] = b"\r\n";
 pub(super) struct Chunks {
     is_signed: bool,
     state: State,
+    /// The size of the latest signed chunk, until it is taken.
+    announced: Option<u64>,
 }
 
 enum State {
@@ -41,8 +43,16 @@ enum State {
 
 impl Chunks {
     pub(super) fn new(is_signed: bool) -> Chunks {
-        let state = State::Line(Vec::new());
-        Chunks { is_signed, state }
+        Chunks {
+            is_signed,
+            state: State::Line(Vec::new()),
+            announced: None,
+        }
+    }
+
+    /// Returns the size of the current signed chunk, if it has started since the last call.
+    pub(super) fn take_announced(&mut self) -> Option<u64> {
+        self.announced.take()
     }
 
     /// Takes the next bytes of the body, and adds those for s3s to `out`.
@@ -58,7 +68,9 @@ impl Chunks {
                 State::Line(line) => {
                     line.push(bytes.get_u8());
                     if let Some(line) = line.strip_suffix(CRLF) {
-                        self.state = match size_of_chunk(line, self.is_signed)? {
+                        let size = size_of_chunk(line, self.is_signed)?;
+                        self.announced = self.is_signed.then_some(size);
+                        self.state = match size {
                             0 => {
                                 emit(Bytes::from_static(b"0\r\n"));
                                 State::Trailers
@@ -186,6 +198,20 @@ mod tests {
         #[test]
         fn a_body_without_its_last_chunk_is_rejected(body in "[1-3\r\n;x]{0,30}", is_signed: bool) {
             prop_assert!(pass(body.as_bytes(), 3, is_signed).is_err());
+        }
+    }
+
+    #[test]
+    fn only_a_signed_chunk_is_announced_and_only_once() {
+        for is_signed in [true, false] {
+            let mut chunks = Chunks::new(is_signed);
+            let mut announced = |piece: &'static str| {
+                chunks.push(piece.into(), &mut VecDeque::new()).unwrap();
+                chunks.take_announced()
+            };
+            assert_eq!(announced("1\r\na\r\n3\r\na"), is_signed.then_some(3));
+            assert_eq!(announced("bc\r\n0"), None);
+            assert_eq!(announced("\r\n"), is_signed.then_some(0));
         }
     }
 

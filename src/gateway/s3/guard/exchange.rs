@@ -1,12 +1,18 @@
 //! What the layers around s3s tell each other about one request.
 
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
 
+use dfs_gateway_server::{Key as AccessKey, Share};
 use http::StatusCode;
 use parking_lot::Mutex;
-use s3s::S3Error;
+use s3s::{S3Error, S3Result, s3_error};
 
 use crate::body::Payload;
+use crate::error::slow_down;
+
+/// Up to this many bytes need no share of the budget. The signed chunks of SDKs are no larger.
+const UNRESERVED_BYTES_MAX: u64 = 128 << 10;
 
 /// One request. It travels in the request's extensions.
 pub(crate) struct Exchange {
@@ -17,6 +23,12 @@ pub(crate) struct Exchange {
     failure: Mutex<Option<S3Error>>,
     is_authenticated: AtomicBool,
     is_reading_xml: AtomicBool,
+    /// The key that the request is served as, once it has passed the guard.
+    key: OnceLock<Arc<AccessKey>>,
+    /// Covers what s3s holds: the XML body, or the current signed chunk.
+    share: Mutex<Option<Share>>,
+    /// A copy of the body so far; `None`: no copy is needed.
+    copy: Mutex<Option<Vec<u8>>>,
 }
 
 impl Exchange {
@@ -27,6 +39,9 @@ impl Exchange {
             failure: Mutex::new(None),
             is_authenticated: AtomicBool::new(false),
             is_reading_xml: AtomicBool::new(false),
+            key: OnceLock::new(),
+            share: Mutex::new(None),
+            copy: Mutex::new(None),
         }
     }
 
@@ -48,8 +63,39 @@ impl Exchange {
     }
 
     /// Notes that the request has passed the guard. s3s reads an XML body next, if there is one.
-    pub(super) fn admitted(&self) {
+    pub(super) fn admitted(&self, key: &Arc<AccessKey>) {
+        self.key.get_or_init(|| key.clone());
         self.is_reading_xml.store(true, Ordering::Relaxed);
+    }
+
+    /// Waits until s3s may hold this many bytes, in place of those that it has held so far.
+    pub(super) async fn reserve(self: Arc<Self>, bytes: u64) -> S3Result<()> {
+        *self.share.lock() = None;
+        if bytes > UNRESERVED_BYTES_MAX {
+            let Some(key) = self.key.get().filter(|_| self.is_authenticated()) else {
+                return Err(s3_error!(AccessDenied, "a large body needs a signature"));
+            };
+            let share = key.reserve(bytes).await;
+            *self.share.lock() = Some(share.map_err(|error| slow_down(&error))?);
+        }
+        Ok(())
+    }
+
+    /// Starts a copy of the body, unless there is one. s3s gives an operation only what it knows.
+    pub(super) fn keep_copy(&self) {
+        self.copy.lock().get_or_insert_default();
+    }
+
+    /// Adds the next bytes of the body to its copy, if there is one.
+    pub(super) fn received(&self, bytes: &[u8]) {
+        if let Some(copy) = &mut *self.copy.lock() {
+            copy.extend_from_slice(bytes);
+        }
+    }
+
+    /// Returns the body of CreateBucket.
+    pub(crate) fn take_copy(&self) -> Vec<u8> {
+        self.copy.lock().take().unwrap_or_default()
     }
 
     /// Notes that s3s has handed the request to its operation.

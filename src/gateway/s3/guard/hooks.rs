@@ -5,6 +5,7 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use dfs_client::Code;
 use dfs_gateway_server::Key as AccessKey;
+use http::header::CONTENT_LENGTH;
 use s3s::access::{S3Access, S3AccessContext};
 use s3s::auth::{S3Auth, SecretKey};
 use s3s::host::{S3Host, VirtualHost};
@@ -71,7 +72,15 @@ impl S3Access for Access {
                 ));
             }
         }
-        exchange.admitted();
+        exchange.admitted(&cx.access_key);
+        if operation == "CreateBucket" {
+            exchange.keep_copy();
+        }
+        if !request.method().is_safe() && !matches!(operation, "PutObject" | "UploadPart") {
+            let length = request.headers().get(CONTENT_LENGTH);
+            let length = length.and_then(|length| length.to_str().ok()?.parse::<u64>().ok());
+            exchange.reserve(length.unwrap_or(0)).await?;
+        }
         request.extensions_mut().insert(cx);
         Ok(())
     }

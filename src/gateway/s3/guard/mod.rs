@@ -2,7 +2,7 @@
 //! headers that it does not know, so an unknown operation on a key would run as PutObject or
 //! DeleteObject.
 //!
-//! - `exchange`: the request's id, and what went wrong with its body.
+//! - `exchange`: the request's id, its share of memory, and what went wrong with its body.
 //! - `received`, `chunks`: the body as it arrives, before s3s reads it.
 //! - `xml`: the checks of an XML body that s3s lacks.
 //! - `query`, `signature`: the query string, and what a signature must cover.
@@ -26,3 +26,4 @@ pub(crate) use hooks::{Access, Domains};
 pub(crate) use operations::{XML_BYTES_MAX, is_rename};
 pub(crate) use received::admit;
 pub(crate) use signature::claimed_key;
+pub(crate) use xml::bucket_tags;

@@ -62,10 +62,13 @@ pub(crate) async fn admit(
             checks: checks.transpose()?.map(Box::new),
             joined: BytesMut::new(),
             ready: VecDeque::new(),
+            reserving: None,
             exchange: exchange.clone(),
         }),
     };
     if payload == Payload::Plain && head.headers.contains_key(TRANSFER_ENCODING) {
+        // The operation is not known yet.
+        exchange.keep_copy();
         let whole = body.store_all_limited(UNSIZED_BYTES_MAX).await;
         let whole = whole.map_err(|_| {
             exchange.take_failure().unwrap_or_else(|| {
@@ -88,6 +91,9 @@ fn is_form(headers: &HeaderMap) -> bool {
     })
 }
 
+/// The wait for the memory of a signed chunk. s3s needs a body that is `Sync`.
+type Reserving = Pin<Box<dyn Future<Output = S3Result<()>> + Send + Sync>>;
+
 /// Passes a body on, and tells the exchange why it failed.
 struct Received {
     body: RequestBody,
@@ -97,6 +103,7 @@ struct Received {
     joined: BytesMut,
     /// What has arrived and is not passed on yet: the pieces of at most one read.
     ready: VecDeque<Bytes>,
+    reserving: Option<Reserving>,
     exchange: Arc<Exchange>,
 }
 
@@ -104,6 +111,7 @@ impl Received {
     /// Waits for the next piece; `None` is the end of a sound body.
     fn poll_piece(&mut self, cx: &mut Context<'_>) -> Poll<S3Result<Option<Bytes>>> {
         while self.ready.is_empty() {
+            ready!(self.poll_reserved(cx))?;
             let Some(bytes) = ready!(self.poll_joined(cx))? else {
                 self.chunks.as_ref().map(Chunks::finish).transpose()?;
                 if let Some(checks) = self.checks.take() {
@@ -114,12 +122,27 @@ impl Received {
             if let Some(checks) = &mut self.checks {
                 checks.update(&bytes)?;
             }
+            self.exchange.received(&bytes);
             match &mut self.chunks {
                 Some(chunks) => chunks.push(bytes, &mut self.ready)?,
                 None => return Poll::Ready(Ok(Some(bytes))),
             }
         }
         Poll::Ready(Ok(self.ready.pop_front()))
+    }
+
+    /// Waits for the memory of the current signed chunk. When s3s asks for more, it has passed on
+    /// all earlier chunks, and holds at most one piece of this one.
+    fn poll_reserved(&mut self, cx: &mut Context<'_>) -> Poll<S3Result<()>> {
+        if let Some(size) = self.chunks.as_mut().and_then(Chunks::take_announced) {
+            self.reserving = Some(Box::pin(self.exchange.clone().reserve(size)));
+        }
+        let Some(reserving) = &mut self.reserving else {
+            return Poll::Ready(Ok(()));
+        };
+        let reserved = ready!(reserving.as_mut().poll(cx));
+        self.reserving = None;
+        Poll::Ready(reserved)
     }
 
     /// Waits for at least `PIECE_BYTES_MIN` of the body, or for all that is left.

@@ -1,7 +1,8 @@
 //! Pure: the checks of an XML body that s3s lacks.
 
 use http::{HeaderMap, Method};
-use s3s::S3Result;
+use s3s::xml::{DeError, Deserializer};
+use s3s::{S3Result, dto};
 
 use super::query::Query;
 use crate::body::Checks;
@@ -9,6 +10,7 @@ use crate::error::not_implemented;
 
 /// Begins a CDATA section. s3s drops its text; see `findings/s3s-cdata.sh`.
 const CDATA_START: [u8; 3] = *b"<![";
+const CDATA: &str = "CDATA sections (escape the text instead)";
 
 /// s3s parses XML without comparing it with its digests, and drops some of its text.
 pub(super) struct XmlChecks {
@@ -44,7 +46,7 @@ impl XmlChecks {
         for byte in bytes {
             self.recent = [self.recent[1], self.recent[2], *byte];
             if self.recent == CDATA_START {
-                return Err(not_implemented("CDATA sections (escape the text instead)"));
+                return Err(not_implemented(CDATA));
             }
         }
         Ok(())
@@ -54,4 +56,25 @@ impl XmlChecks {
     pub(super) fn finish(self) -> S3Result<()> {
         self.digests.finish(&HeaderMap::new()).map(drop)
     }
+}
+
+/// Returns the tags in a body of CreateBucket that s3s has accepted. s3s skips them, as it does every
+/// element that it does not know. Fails with 501 at any other such element.
+pub(crate) fn bucket_tags(xml: &[u8]) -> S3Result<dto::TagSet> {
+    let mut tags = dto::TagSet::new();
+    if xml.is_empty() {
+        return Ok(tags);
+    }
+    if xml.windows(CDATA_START.len()).any(|it| it == CDATA_START) {
+        return Err(not_implemented(CDATA));
+    }
+    let parsed = Deserializer::new(xml).named_element("CreateBucketConfiguration", |root| {
+        root.for_each_element(|element, name| match name {
+            b"LocationConstraint" => element.content::<String>().map(drop),
+            b"Tags" => (element.list_content::<dto::Tag>("Tag")).map(|list| tags.extend(list)),
+            _ => Err(DeError::UnexpectedTagName),
+        })
+    });
+    let what = "a bucket configuration other than LocationConstraint and well-formed Tags";
+    parsed.map(|()| tags).map_err(|_| not_implemented(what))
 }

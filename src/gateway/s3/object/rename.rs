@@ -1,12 +1,17 @@
 //! RenameObject: the atomic rename of dfs. s3s does not know it, and parses it as PutObject.
 
-use dfs_client::types::Precondition;
+use dfs_client::types::{Precondition, Replacement};
+use dfs_client::{Op, OpIds, OpState, Reason};
+use http::HeaderMap;
 use percent_encoding::percent_decode;
 use s3s::{S3ErrorCode, S3Request, S3Result, dto, s3_error};
 
 use crate::conditions::{self, RENAME_SOURCE};
 use crate::context::Context;
 use crate::key::Key;
+
+/// The longest client token, as in AWS.
+const TOKEN_BYTES_MAX: usize = 64;
 
 pub(crate) async fn rename_object(
     cx: Context,
@@ -27,23 +32,84 @@ pub(crate) async fn rename_object(
     to.require_file()?;
     let target = conditions::for_write(headers)?;
     RENAME_SOURCE.require_dates(headers)?;
-    let source = if RENAME_SOURCE.any_in(headers) {
-        // The shard checks that the version which met the conditions is still the current one.
-        let object = cx.open(&from, None).await?;
-        RENAME_SOURCE.check_file(headers, object.file())?;
-        Precondition::Matches(object.file().etag())
-    } else {
-        Precondition::Any
+    let ids = op_ids(&cx, headers)?;
+    let source = match source_condition(&cx, &from, headers).await {
+        Ok(condition) => condition,
+        // An earlier attempt may have moved the source. Its stored result is returned then.
+        Err(unmet) => {
+            let state = cx
+                .client
+                .op_status_at(&ids, std::slice::from_ref(&from.path));
+            match state.await.map_err(|error| from.error(error))? {
+                OpState::Applied(_) => conditions::NEVER,
+                OpState::Started | OpState::Unknown => return Err(unmet),
+            }
+        }
     };
-    let client = &cx.client;
-    let renamed = client.rename_object(&to.bucket, &from.path, &to.path, source, target);
-    match renamed.await {
-        Ok(_) => Ok(dto::PutObjectOutput::default()),
+    let renamed = if ids == OpIds::Automatic {
+        let renamed = cx
+            .client
+            .rename_object(&to.bucket, &from.path, &to.path, source, target);
+        renamed.await.map(drop)
+    } else {
+        let bucket_depth = u16::try_from(to.bucket.depth());
+        let rename = Op::Rename {
+            from: from.path.clone(),
+            to: to.path.clone(),
+            replace: Replacement::Object {
+                bucket_depth: bucket_depth.map_err(|_| to.error(Reason::TooDeep.into()))?,
+                source,
+                target,
+            },
+        };
+        let command = (&from.path, &to.path, conditions_in(headers));
+        let results = cx
+            .client
+            .change_many_for(&command, vec![rename], &ids)
+            .await;
+        results.and_then(|results| results.into_iter().try_for_each(|result| result.map(drop)))
+    };
+    match renamed {
+        Ok(()) => Ok(dto::PutObjectOutput::default()),
         Err(error) if error.path.as_deref() == Some(from.path.as_str()) => {
             Err(from.read_error(error))
         }
         Err(error) => Err(to.error(error)),
     }
+}
+
+/// Makes `x-amz-client-token` the operation id. Each access key has its own tokens, so that none gets
+/// a result from outside its scope.
+fn op_ids(cx: &Context, headers: &HeaderMap) -> S3Result<OpIds> {
+    let token = headers.get("x-amz-client-token");
+    match token.map(|token| token.to_str().unwrap_or_default()) {
+        None => Ok(OpIds::Automatic),
+        Some(token) if (1..=TOKEN_BYTES_MAX).contains(&token.len()) => {
+            Ok(OpIds::Given(format!("{}:{token}", cx.access_key.id())))
+        }
+        Some(_) => Err(s3_error!(
+            InvalidArgument,
+            "x-amz-client-token has 1 to {TOKEN_BYTES_MAX} ASCII characters; use a random UUID"
+        )),
+    }
+}
+
+/// Checks the conditions on the source. The shard then requires the version that has met them.
+async fn source_condition(cx: &Context, from: &Key, headers: &HeaderMap) -> S3Result<Precondition> {
+    if !RENAME_SOURCE.any_in(headers) {
+        return Ok(Precondition::Any);
+    }
+    let object = cx.open(from, None).await?;
+    RENAME_SOURCE.check_file(headers, object.file())?;
+    Ok(Precondition::Matches(object.file().etag()))
+}
+
+/// Returns the conditional headers, in an order that every attempt shares.
+fn conditions_in(headers: &HeaderMap) -> Vec<(&str, &[u8])> {
+    let mut all = Vec::from_iter((headers.iter()).map(|(name, it)| (name.as_str(), it.as_bytes())));
+    all.retain(|(name, _)| name.starts_with("if-") || name.starts_with("x-amz-rename-source-if-"));
+    all.sort_unstable();
+    all
 }
 
 /// Clients send `KEY` or `BUCKET/KEY`, with or without a leading slash. Fails with 400 if what looks

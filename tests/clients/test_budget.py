@@ -1,0 +1,49 @@
+"""Bodies that a gateway holds whole count against a quota for each user."""
+
+import contextlib
+import json
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+
+from harness import MIB, read_response
+
+PADDING = b" " * 200_000  # Makes a body need a share.
+DELETE = b"<Delete><Object><Key>k</Key></Object></Delete>"
+
+
+@pytest.mark.slow
+def test_a_user_who_stalls_delays_only_its_own_large_bodies(cluster, bucket, directory):
+    key = cluster.key(user="staller")
+    own = cluster.bucket(key)
+    batch = json.dumps({"operations": [{"op": "mkdir", "path": f"{directory}/d"}]}).encode() + PADDING
+
+    def start_delete(signed):
+        headers = {"content-length": 4 * MIB, "expect": "100-continue"}
+        return cluster.start_raw("POST", f"/{own}?delete", headers=headers, key=key, signed=signed)
+
+    def put_chunk():
+        headers = {
+            "x-amz-content-sha256": "STREAMING-AWS4-HMAC-SHA256-PAYLOAD",
+            "x-amz-decoded-content-length": len(PADDING),
+        }
+        body = b"%x;chunk-signature=%b\r\n%b" % (len(PADDING), b"0" * 64, PADDING)
+        return cluster.raw("PUT", f"/{own}/k", body, headers, key=key)
+
+    def delete(bucket, padding, **options):
+        return cluster.raw("POST", f"/{bucket}?delete", DELETE + padding, **options)
+
+    with contextlib.ExitStack() as stalled, ThreadPoolExecutor() as pool:
+        assert read_response(stalled.enter_context(start_delete(signed=False))).status == 403
+        for _ in range(8):
+            # The gateway asks for a body once it has the memory.
+            assert stalled.enter_context(start_delete(signed=True)).recv(12) == b"HTTP/1.1 100"
+        xml = pool.submit(delete, own, PADDING, key=key)
+        chunk = pool.submit(put_chunk)
+        in_json = pool.submit(cluster.api, "POST", "/v1/batch", batch, key=key)
+        assert delete(own, b"", key=key).status == 200
+        assert delete(bucket, PADDING).status == 200
+        assert cluster.api("POST", "/v1/batch", batch).status == 200
+        assert xml.result().error == chunk.result().error == (503, "SlowDown")
+        assert in_json.result().status == 503
+    assert delete(own, PADDING, key=key).status == 200
