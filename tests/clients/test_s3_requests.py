@@ -69,6 +69,15 @@ def test_an_error_has_the_id_of_its_request(cluster, bucket):
     assert f"/s3/{bucket}/missing" in response.xml().findtext("Message")
 
 
+def test_errors_of_the_signature_and_the_path_say_what_is_wrong(cluster, bucket):
+    def message(target, **options):
+        return cluster.raw("PUT", target, **options).xml().findtext("Message", "")
+
+    assert "secret key" in message(f"/{bucket}/k", key=Key(cluster.admin_key.access_key, "wrong"))
+    assert "lowercase" in message("/My_Bucket")
+    assert "1,024" in message(f"/{bucket}/" + "a/" * 512 + "k")
+
+
 def test_only_a_valid_signature_is_accepted(cluster, bucket):
     def get(**options):
         return cluster.raw("GET", f"/{bucket}", **options).error

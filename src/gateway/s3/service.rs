@@ -9,7 +9,7 @@ use http::header::{CONTENT_LENGTH, CONTENT_RANGE};
 use http::{HeaderValue, Request, StatusCode};
 use s3s::config::{S3Config, StaticConfigProvider};
 use s3s::service::{S3Service, S3ServiceBuilder};
-use s3s::{HttpResponse, S3Error, s3_error};
+use s3s::{HttpResponse, S3Error, S3ErrorCode, s3_error};
 
 use crate::body::Payload;
 use crate::context::Shared;
@@ -109,10 +109,35 @@ impl Service {
             tracing::warn!(%error, "cannot encode an S3 response");
             s3_error!(InternalError, "cannot encode the response")
         })?;
-        exchange
-            .cause_of(response.status())
+        let cause = exchange.cause_of(response.status());
+        cause
+            .or_else(|| explain(&response))
             .map_or(Ok(response), Err)
     }
+}
+
+/// Returns an error with a message in place of one that s3s has sent without. aws-cli would print
+/// "Unknown" for it.
+fn explain(response: &HttpResponse) -> Option<S3Error> {
+    if response.status().is_success() {
+        return None;
+    }
+    let xml = response.body().bytes()?;
+    let start = str::from_utf8(&xml).ok()?.strip_suffix("</Code></Error>")?;
+    let code = S3ErrorCode::from_bytes(start.rsplit_once("<Code>")?.1.as_bytes())?;
+    let text = match code {
+        S3ErrorCode::SignatureDoesNotMatch => {
+            "the signature is wrong; check the secret key, and that no proxy changes the host name \
+             or the path"
+        }
+        S3ErrorCode::InvalidBucketName => {
+            "a bucket name has 3 to 63 lowercase letters, digits, hyphens and dots"
+        }
+        S3ErrorCode::KeyTooLongError => "a key has at most 1,024 bytes",
+        S3ErrorCode::InvalidURI => "the path is not percent-encoded UTF-8",
+        _ => return None,
+    };
+    Some(S3Error::with_message(code, text))
 }
 
 /// s3s writes a carriage return into XML as it is, and a parser would read it as a line feed, so as
