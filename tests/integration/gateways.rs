@@ -88,7 +88,10 @@ async fn only_a_node_acts_for_a_key_and_then_has_no_more_than_the_keys_rights() 
 
     node.dfs(&["key", "rm", "--yes", &id]).ok();
     let deadline = tokio::time::Instant::now() + Duration::from_secs(30);
-    while bob.stat(&file, ReadLevel::Linearizable).await.is_ok() {
+    loop {
+        if let Err(error) = bob.stat(&file, ReadLevel::Linearizable).await {
+            break assert_eq!(error.code, Code::Denied, "{error}");
+        }
         assert!(
             tokio::time::Instant::now() < deadline,
             "the key still works"
