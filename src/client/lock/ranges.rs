@@ -23,15 +23,15 @@ use std::time::Duration;
 /// it is lost, every call fails until [`unlock_all`](RangeLocks::unlock_all). Dropping the value
 /// releases all ranges in the background.
 ///
-/// A change is *in doubt* if it fails with `may_have_happened`, or if its future is dropped. It may
-/// then take effect later. An unlock or a shared lock that is in doubt therefore loses the lease.
+/// A change has an unknown outcome if it fails with `may_have_happened`, or if its future is dropped.
+/// It may then take effect later. Such an unlock or shared lock therefore loses the lease.
 pub struct RangeLocks {
     client: Client,
     file: FileId,
     ttl: Duration,
     state: Mutex<State>,
     /// Held while a change is in flight, but not while it waits for another owner. True if
-    /// there is no lease, but a change is in doubt that may have started one.
+    /// there is no lease, but a change of unknown outcome may have started one.
     changing: tokio::sync::Mutex<bool>,
 }
 
@@ -182,8 +182,8 @@ impl RangeLocks {
         }
     }
 
-    /// Ends the lease that a change in doubt may have started. The next one gets another id, so that
-    /// it does not inherit that range. If this fails, the range ends with its TTL.
+    /// Ends the lease that a change of unknown outcome may have started. The next one gets another
+    /// id, so that it does not inherit that range. If this fails, the range ends with its TTL.
     async fn settle(&self, is_in_doubt: &mut bool) -> Result<()> {
         if !std::mem::take(is_in_doubt) {
             return Ok(());
