@@ -67,20 +67,13 @@ impl Coordinator {
                 continue;
             };
             let is_bucket = matches!(op, Op::Object(op) if op.step == ObjectStep::DeleteBucket);
-            let root_of = |it: &Remount| DfsPath::parse(&it.from.as_ref()?.prefix()).ok();
-            let is_below = |it: &Remount| root_of(it).is_some_and(|root| root.is_at_or_below(top));
-            let mut tree = Vec::from_iter(
-                frozen
-                    .iter_mut()
-                    .filter(|it| it.to.is_none() && is_below(it)),
-            );
+            let tree = removed_at_or_below(frozen, top)?;
             // The operation is rejected already, and another one removes these shards.
-            if (tree.iter()).any(|it| request.cross_shard.not_empty.contains_key(&it.shard)) {
+            let not_empty = &request.cross_shard.not_empty;
+            if tree.iter().any(|(it, _)| not_empty.contains_key(&it.shard)) {
                 continue;
             }
-            let queries = tree
-                .iter()
-                .map(|it| (it.shard, root_of(it).as_ref() == Some(top)));
+            let queries = tree.iter().map(|(it, is_top)| (it.shard, *is_top));
             let queries = Vec::from_iter(queries)
                 .into_iter()
                 .map(|(shard, is_top)| async move {
@@ -97,7 +90,7 @@ impl Coordinator {
                 };
                 entries += stats.visible_entries().max(is_in_use.into());
             }
-            for remount in &mut tree {
+            for (remount, _) in tree {
                 remount.require_empty = true;
                 must_stay.extend((entries > 0).then_some((remount.shard, entries)));
             }
@@ -153,6 +146,27 @@ pub(super) async fn is_restricted(shard: &Group, request: &Request) -> Result<bo
     Ok(header.await?.checks_access())
 }
 
+/// Returns the shards that are removed from `top` or below it, each with whether `top` is its root.
+///
+/// # Errors
+/// If the path of a removed shard is invalid. Skipping that shard could remove its keys.
+fn removed_at_or_below<'a>(
+    remounts: &'a mut [Remount],
+    top: &DfsPath,
+) -> Result<Vec<(&'a mut Remount, bool)>> {
+    let mut tree = Vec::new();
+    for remount in remounts {
+        let (Some(from), None) = (&remount.from, &remount.to) else {
+            continue;
+        };
+        let root = DfsPath::parse(&from.prefix())?;
+        if root.is_at_or_below(top) {
+            tree.push((remount, root == *top));
+        }
+    }
+    Ok(tree)
+}
+
 /// Returns the first operation that renames, replaces or removes the shard at `root` and is not yet
 /// denied, with its rejection.
 fn cause(
@@ -175,4 +189,22 @@ fn cause(
         };
         Some((index, Rejection { reason, at_target }))
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use dfs_shard::schema::records::ParentLink;
+
+    #[test]
+    fn a_removed_shard_with_an_invalid_path_is_an_error() {
+        let (parent, dirs) = (GroupId::FIRST, Vec::new());
+        let mut remounts = [Remount {
+            shard: GroupId(2),
+            from: Some(ParentLink { parent, dirs }),
+            to: None,
+            require_empty: false,
+        }];
+        assert!(removed_at_or_below(&mut remounts, &DfsPath::root()).is_err());
+    }
 }
