@@ -8,7 +8,7 @@ use crate::replica::handle::Group;
 use dfs_core::codec;
 use dfs_core::error::{Code, Error, Invalid, Reason, Result};
 use dfs_core::limits::{BATCH_BYTES_MAX, REQUEST_EXTENTS_MAX, SESSION_SLOTS_MAX};
-use dfs_core::types::DfsPath;
+use dfs_core::types::{DfsPath, Replacement};
 use dfs_proto::{MultipartStep, Mutation, ObjectStep, Op, Proof};
 use dfs_shard::PARENT_DIRS_MAX;
 use dfs_shard::read::UserView;
@@ -138,6 +138,10 @@ pub(super) fn validate_mutation(mutation: &Mutation) -> Result<()> {
     if mutation.atomic && mutation.ops.iter().any(Op::is_on_object) {
         return Err(Reason::Invalid(Invalid::ObjectInBatch).into());
     }
+    if clears_after_move(&mutation.ops) {
+        let why = "an operation on an object cannot follow a rename or an undelete in one request";
+        return Err(Error::usage(why).hint("send them in separate requests"));
+    }
     let bytes = codec::encoded_len(mutation);
     if bytes > MUTATION_BYTES_MAX {
         return Err(Error::usage(format!(
@@ -145,6 +149,18 @@ pub(super) fn validate_mutation(mutation: &Mutation) -> Result<()> {
         )));
     }
     Ok(())
+}
+
+/// Returns whether an operation that removes a directory without keys follows one that may move a
+/// directory. The leader finds the child shards to check for keys by their paths before the request,
+/// so it would miss one that the request has moved there.
+fn clears_after_move(ops: &[Op]) -> bool {
+    let may_move_dir = |op: &Op| match op {
+        Op::Rename { replace, .. } => !matches!(replace, Replacement::Object { .. }),
+        _ => matches!(op, Op::Undelete { .. }),
+    };
+    let mut rest = ops.iter().skip_while(|op| !may_move_dir(op));
+    rest.any(|op| cleared_path(op).is_some())
 }
 
 /// Counts the extents of a request. Call it after embedded content was cut into chunks: no replica

@@ -9,7 +9,7 @@ use dfs_core::types::{DirOrigin, Replacement, Xattrs};
 use dfs_proto::ObjectStep::{DeleteBucket, DeleteDirMarker};
 use dfs_proto::{AttrChanges, ObjectOp, ObjectStep, Op, PutObject, Removal};
 use dfs_shard::read::{self, LookupResult};
-use dfs_shard::testing::{mkdir, path, remove, rename, set_attrs};
+use dfs_shard::testing::{mkdir, path, remove, rename, set_attrs, undelete};
 
 fn on_key(at: &str, step: ObjectStep) -> Op {
     ObjectOp::new(&path("/b"), &path(at), step).into()
@@ -125,6 +125,22 @@ fn a_request_that_removes_a_tree_and_puts_its_name_ends() {
         let request = user.next_request(vec![remove("/b/d", Removal::Tree), put("/b/d")]);
         let results = user.mutate(&request, &[]).await.unwrap();
         assert!(results.iter().all(Result::is_ok), "{results:?}");
+        user.stop();
+    });
+}
+
+#[test]
+fn a_request_cannot_move_a_shard_and_then_replace_it_with_an_object() {
+    run(async {
+        let mut user = start(7, &["/b/d"]).await;
+        user.change(put("/b/source")).await;
+        for first in [rename("/b/d", "/b/x", Replacement::Never), undelete("/b/x")] {
+            for second in [put("/b/x"), rename_object("/b/source", "/b/x", Any)] {
+                let request = user.next_request(vec![first.clone(), second]);
+                let error = user.mutate(&request, &[]).await.unwrap_err();
+                assert_eq!(error.code, Code::Usage);
+            }
+        }
         user.stop();
     });
 }
