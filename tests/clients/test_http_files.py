@@ -102,10 +102,14 @@ def test_an_idempotency_key_repeats_the_result_on_any_node(cluster, directory, s
     assert cluster.api("GET", url).status == 404
 
 
-def test_a_repeated_write_keeps_its_first_mode(cluster, directory):
-    for mode in [600, 644]:
-        url = f"/v1/files{directory}/f?mode={mode}"
-        assert cluster.api("PUT", url, b"x", {"idempotency-key": directory}).status == 201
+@pytest.mark.parametrize("size", [3, 300_000])
+def test_a_write_with_another_mode_is_another_request(cluster, directory, size):
+    def put(query):
+        url = f"/v1/files{directory}/f{query}"
+        return cluster.api("PUT", url, b"a" * size, {"idempotency-key": directory})
+
+    assert put("?mode=600").status == put("?mode=0600").status == 201
+    assert put("?mode=644").status == put("").status == 422
     assert cluster.api("GET", f"/v1/entries{directory}/f").json()["mode"] == "0600"
 
 

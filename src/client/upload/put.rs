@@ -135,6 +135,7 @@ impl<'a> Writer<'a> {
     pub(crate) fn replacing(&self, to: &DfsPath, attrs: CopiedAttrs) -> WriteTarget {
         WriteTarget {
             attrs,
+            requested_mode: self.options.mode,
             ..WriteTarget::new(to, Placement::Replace(self.options.overwrite))
         }
     }

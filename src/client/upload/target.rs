@@ -23,6 +23,8 @@ pub(crate) struct WriteTarget {
     pub(crate) path: DfsPath,
     pub(crate) placement: Placement,
     pub(crate) attrs: CopiedAttrs,
+    /// The permission bits that the caller has named; `None`: `attrs` has those of the source, if any.
+    pub(crate) requested_mode: Option<u16>,
     /// Equal content makes no new version. Only a plain overwrite sets this: of two writers that
     /// name the same ETag, exactly one must win.
     pub(crate) skip_if_equal: bool,
@@ -41,6 +43,7 @@ impl WriteTarget {
             path: path.clone(),
             placement,
             attrs: CopiedAttrs::default(),
+            requested_mode: None,
             skip_if_equal: placement == Placement::Replace(Overwrite::Current),
             from: None,
             is_in_tree: false,
@@ -58,9 +61,14 @@ impl WriteTarget {
     }
 
     /// Returns the digest of writing `content` here. It leaves out what differs between two runs of
-    /// one command: the version that `Overwrite::Current` finds, and the times of the source.
+    /// one command: the version that `Overwrite::Current` finds, and the source's attributes.
     pub(crate) fn digest(&self, content: &impl Serialize) -> u64 {
-        digest_of(&(&self.path, self.placement, content))
+        let write = (&self.path, self.placement, content);
+        match self.requested_mode {
+            Some(mode) => digest_of(&(write, mode)),
+            // Equals the digest of earlier versions, so a command can be repeated after an upgrade.
+            None => digest_of(&write),
+        }
     }
 
     /// Returns the body that writes `data`, which has this hash.
