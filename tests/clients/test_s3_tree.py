@@ -20,6 +20,37 @@ def test_directories_follow_their_keys(cluster, s3, bucket):
     assert cluster.dfs("cat", f"{top}/d").stdout == b"second"
 
 
+def test_undelete_below_a_deleted_bucket_says_to_undelete_the_bucket(cluster, s3, bucket):
+    top = f"/s3/{bucket}"
+    s3.put_object(Bucket=bucket, Key="d/f", Body=b"1")
+    s3.delete_object(Bucket=bucket, Key="d/f")
+    s3.delete_bucket(Bucket=bucket)
+    message = cluster.dfs("undelete", f"{top}/d/f", status=3).stderr.decode()
+    assert f"{top} does not exist; if it was removed, undelete it first" in message
+    response = cluster.api("POST", f"/v1/undelete{top}/d/f")
+    assert (response.status, response.json()["hint"]) == (404, "if it was removed, undelete it first")
+    cluster.dfs("undelete", top)
+    cluster.dfs("undelete", f"{top}/d/f")
+    assert keys_of(s3, bucket) == ["d/f"]
+
+
+def test_a_copy_of_an_old_version_has_its_md5_and_metadata_but_a_restore_has_not(cluster, s3, bucket):
+    key = {"Bucket": bucket, "Key": "f"}
+
+    def current():
+        got = s3.get_object(**key, ChecksumMode="ENABLED")
+        return got["Body"].read(), got["Metadata"], got["ETag"]
+
+    etag = s3.put_object(**key, Body=b"1", Metadata={"a": "1"})["ETag"]
+    [first] = s3.list_object_versions(Bucket=bucket)["Versions"]
+    s3.put_object(**key, Body=b"2", Metadata={"a": "2"})
+    cluster.dfs("restore", f"/s3/{bucket}/f", "--version", 1)
+    body, metadata, native = current()
+    assert (body, metadata) == (b"1", {"a": "2"}) and native.endswith('-1"')
+    s3.copy_object(**key, CopySource=key | {"VersionId": first["VersionId"]})
+    assert current() == (b"1", {"a": "1"}, etag)
+
+
 def test_a_lock_stops_s3(cluster, s3, bucket):
     cluster.json("lock", f"/s3/{bucket}/locked")
     for key in ["locked", "locked/below"]:

@@ -6,7 +6,7 @@ use crate::output::text::Escaped;
 use crate::support::context::Context;
 use crate::support::items::show_changed;
 use dfs_core::config::units::human_duration;
-use dfs_core::error::{Code, Error};
+use dfs_core::error::{Code, Error, Reason};
 use dfs_core::limits::PAGE_ENTRIES_MAX;
 use dfs_core::types::{DfsPath, Kind, ReadLevel};
 use dfs_json::TrashJson;
@@ -52,8 +52,11 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
 }
 
 fn hint(error: Error) -> Error {
-    match error.code {
-        Code::Exists => replace_hint(error, "rename it, then undelete"),
+    match (error.code, error.reason) {
+        (Code::Exists, _) => replace_hint(error, "rename it, then undelete"),
+        (_, Some(Reason::NoSuchAncestor { .. })) => {
+            replace_hint(error, "if it was removed, undelete it first")
+        }
         _ => error,
     }
 }

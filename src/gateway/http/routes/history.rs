@@ -1,14 +1,16 @@
 //! Lists and brings back old versions and removed entries.
 
-use crate::problem::Reply;
+use crate::problem::{Problem, Reply};
 use crate::request::body::NoBody;
 use crate::request::caller::{Caller, Change};
 use crate::request::conditions::{NoConditions, quoted};
 use crate::request::url::{NoQuery, Params, ReadQuery, TreePath, read_level};
 use axum::Json;
 use axum::response::IntoResponse;
+use dfs_client::{Error, Reason};
 use dfs_json::values::parse_version;
 use dfs_json::{ChangedJson, PutJson, TrashJson, VersionsJson};
+use http::StatusCode;
 use http::header::ETAG;
 use serde::Deserialize;
 use utoipa::IntoParams;
@@ -102,6 +104,16 @@ pub(super) async fn undelete(
     _: NoBody,
 ) -> Reply {
     let client = caller.changing(&mut change, [&path])?;
-    let back = client.undelete(&path, &change.ids).await?;
+    let back = client.undelete(&path, &change.ids).await;
+    let back = back.map_err(undelete_problem)?;
     Ok(Json(ChangedJson::new(&path, &back.done, &back.op_id)).into_response())
+}
+
+/// Replaces the usual hint to create a missing directory: a new one would have an empty trash.
+fn undelete_problem(mut error: Error) -> Problem {
+    if !matches!(error.reason, Some(Reason::NoSuchAncestor { .. })) {
+        return error.into();
+    }
+    error.hint = Some("if it was removed, undelete it first".into());
+    Problem::new(StatusCode::NOT_FOUND, error)
 }
