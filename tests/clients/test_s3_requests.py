@@ -1,6 +1,7 @@
 """What is checked before an operation takes effect: its support, its signature and its body."""
 
 import base64
+import email.utils
 import hashlib
 import hmac
 import socket
@@ -9,7 +10,7 @@ import zlib
 
 import pytest
 
-from harness import MIB, Key, error_of, keys_of, random_bytes, read_response, wire
+from harness import MIB, S3_DOMAIN, Key, error_of, keys_of, random_bytes, read_response, wire
 
 NOT_IMPLEMENTED = (501, "NotImplemented")
 BAD_DIGEST = (400, "BadDigest")
@@ -88,6 +89,20 @@ def test_only_a_valid_signature_is_accepted(cluster, bucket):
     old = cluster.s3(signature_version="s3")
     old.put_object(Bucket=bucket, Key="k", Body=b"1", Metadata={"a": "1"})
     assert old.get_object(Bucket=bucket, Key="k")["Body"].read() == b"1"
+
+
+def test_version_2_must_sign_the_path_of_a_bucket_as_it_is_sent(cluster, bucket):
+    def get(sent, signed, **headers):
+        key, date = cluster.admin_key, email.utils.formatdate(usegmt=True)
+        digest = hmac.digest(key.secret_key.encode(), f"GET\n\n\n{date}\n{signed}".encode(), "sha1")
+        headers |= {"date": date, "authorization": f"AWS {key.access_key}:{b64(digest)}"}
+        return cluster.raw("GET", f"{sent}?list-type=2", headers=headers, signed=False)
+
+    path = f"/{bucket}"
+    assert get(path, path).status == get(f"{path}/", f"{path}/").status == 200
+    assert get("/", f"{path}/", host=f"{bucket}.{S3_DOMAIN}").status == 200
+    # boto3 does this: see findings/botocore-sigv2-bucket-path.sh.
+    assert get(path, f"{path}/").error == (403, "SignatureDoesNotMatch")
 
 
 @pytest.mark.parametrize("version", ["s3", "s3v4"])
