@@ -38,6 +38,16 @@ def watch(cluster, target, **options):
             yield (event for event in stream if event[0] != "progress")
 
 
+def changes_until(events, kind, path):
+    """Returns the data of the events up to and including this change."""
+    changes = []
+    for _, _, change in events:
+        changes.append(change)
+        if (change.get("kind"), change.get("path")) == (kind, path):
+            break
+    return changes
+
+
 def test_a_lock_is_taken_used_renewed_and_released_on_different_nodes(cluster, directory):
     lock, file = f"/v1/locks{directory}/f", f"/v1/files{directory}/f"
     held = cluster.api("POST", f"{lock}?ttl=10m").json()
@@ -86,6 +96,60 @@ def test_a_watch_resumes_on_another_node_and_ends_with_its_directory(cluster, di
     created = [change["path"] for _, _, change in changes if change["kind"] == "create"]
     assert created == [f"{directory}/d", f"{directory}/d/b"]
     assert (name, problem["code"]) == ("error", "not_found")
+
+
+def test_watches_report_the_changes_of_s3(cluster, s3, bucket):
+    top = f"/s3/{bucket}"
+    revision = cluster.api("GET", f"/v1/dirs{top}").json()["revision"]
+    with watch(cluster, f"{top}?recursive=true", node=1) as events:
+        for body in (b"1", b"2"):
+            s3.put_object(Bucket=bucket, Key="a/k", Body=body)
+        upload = {"Bucket": bucket, "Key": "b/k"}
+        upload["UploadId"] = s3.create_multipart_upload(**upload)["UploadId"]
+        part = {"PartNumber": 1, "ETag": s3.upload_part(**upload, PartNumber=1, Body=b"3")["ETag"]}
+        s3.complete_multipart_upload(**upload, MultipartUpload={"Parts": [part]})
+        s3.put_object(Bucket=bucket, Key="b/stays")
+        s3.rename_object(Bucket=bucket, Key="c/k", RenameSource="b/k")
+        s3.delete_object(Bucket=bucket, Key="a/k")
+        s3.put_object(Bucket=bucket, Key="d/marker/")
+        s3.delete_object(Bucket=bucket, Key="d/marker/")
+        s3.put_object(Bucket=bucket, Key="end")
+        changes = changes_until(events, "create", f"{top}/end")
+    assert [(it["kind"], it["path"].removeprefix(top)) for it in changes] == [
+        ("create", "/a"),
+        ("create", "/a/k"),
+        ("update", "/a/k"),
+        ("create", "/b"),
+        ("create", "/b/k"),
+        ("create", "/b/stays"),
+        ("create", "/c"),
+        ("rename", "/c/k"),
+        ("remove", "/a/k"),
+        ("create", "/d"),
+        ("create", "/d/marker"),
+        ("attrs", "/d/marker"),  # It becomes implicit, and is then pruned.
+        ("remove", "/d/marker"),
+        ("remove", "/d"),
+        ("create", "/end"),
+    ]
+    printed = cluster.dfs("--json", "watch", "-r", top, "--from", revision, "--limit", len(changes))
+    assert [json.loads(line) for line in printed.stdout.splitlines()] == changes
+
+
+@pytest.mark.slow
+def test_a_watch_reports_the_directories_that_the_leader_prunes(cluster, s3, bucket):
+    top = f"/s3/{bucket}"
+    s3.put_object(Bucket=bucket, Key="a/b/k")
+    revision = cluster.api("GET", f"/v1/dirs{top}").json()["revision"]
+    s3.rename_object(Bucket=bucket, Key="k", RenameSource="a/b/k")
+    until(lambda: cluster.api("GET", f"/v1/entries{top}/a").status == 404, "it is pruned", 180)
+    printed = cluster.dfs("--json", "watch", "-r", top, "--from", revision, "--limit", 3)
+    changes = [json.loads(line) for line in printed.stdout.splitlines()]
+    assert [(it["kind"], it["path"].removeprefix(top)) for it in changes] == [
+        ("rename", "/k"),
+        ("remove", "/a/b"),
+        ("remove", "/a"),
+    ]
 
 
 def test_a_watch_from_an_unknown_revision_gets_410(cluster, directory):

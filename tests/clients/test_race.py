@@ -1,4 +1,4 @@
-"""Sixteen clients send the same conditional write through three nodes, and exactly one wins."""
+"""Clients write the same key at the same time, through three nodes."""
 
 import threading
 from concurrent.futures import ThreadPoolExecutor
@@ -6,7 +6,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 from botocore.exceptions import ClientError
 
-from harness import random_bytes
+from harness import random_bytes, read_response
 
 CLIENTS = 16
 
@@ -73,3 +73,25 @@ def test_exactly_one_conditional_write_wins(cluster, s3, bucket, prepare, rounds
         etag = race(cluster, bucket, prepare, size, number, IfNoneMatch="*")
         race(cluster, bucket, prepare, size, number + 1, IfMatch=etag)
         s3.delete_object(Bucket=bucket, Key="target")
+
+
+@pytest.mark.parametrize("condition", [{}, {"if-match": "*"}])
+def test_a_copy_onto_itself_never_undoes_a_put(cluster, bucket, condition):
+    target = f"/{bucket}/target"
+    headers = {"x-amz-copy-source": target, "x-amz-metadata-directive": "REPLACE"} | condition
+    assert cluster.raw("PUT", target, b"first").status == 200
+    conflicts = 0
+    # Only a round with a conflict is known to have had the PUT between the copy's read and commit.
+    for number in range(500):
+        body = f"round {number}".encode()
+        with cluster.start_raw("PUT", target, body, node=number % 3) as writer:
+            writer.sendall(body)
+            copy = cluster.raw("PUT", target, headers=headers, node=number // 3 % 3)
+            assert read_response(writer).status == 200
+        if copy.status != 200:
+            assert copy.error == (409, "ConditionalRequestConflict")
+            conflicts += 1
+        assert cluster.raw("GET", target).body == body
+        if conflicts == 10:
+            break
+    assert conflicts > 0

@@ -55,6 +55,17 @@ def crc32(data):
     return zlib.crc32(data).to_bytes(4, "big")
 
 
+def crc64nvme(data):
+    """The CRC of the NVM Command Set Specification. botocore has it only with awscrt."""
+    table, ones = list(range(256)), 2**64 - 1
+    for _ in range(8):
+        table = [(entry >> 1) ^ (0x9A6C9329AC4BC9B5 * (entry & 1)) for entry in table]
+    crc = ones
+    for byte in data:
+        crc = table[(crc ^ byte) & 0xFF] ^ (crc >> 8)
+    return (crc ^ ones).to_bytes(8, "big")
+
+
 def text(digest):
     return base64.b64encode(digest).decode()
 
@@ -216,6 +227,24 @@ def test_checksum_of_the_object_follows_from_those_of_its_parts(s3, bucket):
         parts = s3.get_object_attributes(**upload.object, ObjectAttributes=["ObjectParts"])["ObjectParts"]
         assert parts["Parts"][1] == {"PartNumber": 2, "Size": 3, field: text(last)}
     refused = error_of(Upload, s3, bucket, ChecksumAlgorithm="SHA256", ChecksumType="FULL_OBJECT")
+    assert refused == (400, "InvalidRequest")
+
+
+def test_crc64nvme_of_the_object_is_that_of_all_its_bytes(s3, bucket):
+    assert crc64nvme(b"123456789").hex() == "ae8b14860a799888"
+    field = "ChecksumCRC64NVME"
+    first, last, whole = (text(crc64nvme(data)) for data in (FIRST, b"end", FIRST + b"end"))
+    upload = Upload(s3, bucket, ChecksumAlgorithm="CRC64NVME")
+    assert error_of(upload.put, 2, b"end", **{field: first}) == (400, "BadDigest")
+    for number, body, checksum in [(1, FIRST, first), (2, b"end", last)]:
+        assert upload.put(number, body, **{field: checksum})[field] == checksum
+        upload.parts[number][field] = checksum
+    assert [part[field] for part in s3.list_parts(**upload.names)["Parts"]] == [first, last]
+    assert error_of(upload.complete, **{field: last}) == (400, "BadDigest")
+    completed = upload.complete(**{field: whole}, ChecksumType="FULL_OBJECT")
+    for response in (completed, s3.head_object(**upload.object, ChecksumMode="ENABLED")):
+        assert (response[field], response["ChecksumType"]) == (whole, "FULL_OBJECT")
+    refused = error_of(Upload, s3, bucket, ChecksumAlgorithm="CRC64NVME", ChecksumType="COMPOSITE")
     assert refused == (400, "InvalidRequest")
 
 
