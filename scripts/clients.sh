@@ -58,6 +58,7 @@ if [ "${1:-}" = --quick ]; then
     pytest=("$(python3 -c 'import sys; print(sys.executable)')" -S -m pytest -m "not slow")
     set_up dev
 else
+    need faketime faketime
     install_once install_all "$tests"/{programs,requirements,requirements-quick}.txt
     PATH=$prefix/libraries/bin:$prefix/programs/bin:$PATH
     pytest=(python -m pytest)

@@ -51,7 +51,7 @@ class Cluster:
         settings.touch()
         self.env = {"PATH": os.environ["PATH"], "HOME": str(self.dir), "DFS_CONFIG": str(settings)}
 
-    def start(self, nodes=3, tls=False, args=(), env=None):
+    def start(self, nodes=3, tls=False, args=(), env=None, gateways=True):
         """Starts the nodes with extra arguments and environment, and waits until they are healthy."""
         if tls:
             self.scheme = "https"
@@ -63,7 +63,7 @@ class Cluster:
             if index > 0:
                 token = self.dfs("token", "create", "-q").stdout.decode().strip()
                 join = ["--join", self.nodes[0].listen, "--token", token]
-            self.nodes.append(Node(self, index, args, env or {}))
+            self.nodes.append(Node(self, index, args, env or {}, gateways))
             self.nodes[index].start(*join)
         if nodes >= 3:  # A smaller cluster is never green.
             self.wait_until_healthy()

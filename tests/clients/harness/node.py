@@ -12,11 +12,12 @@ TIMEOUT_SECONDS = 60
 
 
 class Node:
-    def __init__(self, cluster, index, args, env):
+    def __init__(self, cluster, index, args, env, gateways):
         self.cluster = cluster
         self.index = index  # In `cluster.nodes`; not the node's ID.
         self.args = list(args)
         self.env = dict(env)
+        self.gateways = gateways  # False for a release that has none.
         self.data = cluster.dir / f"node{index}"
         self.log_file = cluster.dir / f"node{index}.log"
         self.process = None
@@ -35,7 +36,9 @@ class Node:
         """Starts the node. If it needs other nodes to become ready, call `wait_until_ready` later."""
         assert self.process is None, f"node {self.index} is running"
         command = [self.cluster.binary, "serve", "--data", self.data, "--listen", self.listen]
-        command += ["--s3", self.s3_address, "--http", self.http_address, *self.args, *args]
+        if self.gateways:
+            command += ["--s3", self.s3_address, "--http", self.http_address]
+        command += [*self.args, *args]
         with self.log_file.open("ab") as log:
             self.process = subprocess.Popen(
                 command, stdout=subprocess.PIPE, stderr=log, env=self.cluster.env | self.env
@@ -49,9 +52,9 @@ class Node:
         assert line.startswith("ready "), f"node {self.index} is not ready: {line!r}\n{self.log()}"
         fields = dict(word.split("=", 1) for word in line.split()[1:])
         self.id = int(fields["node"])
-        self.listen, self.s3_address, self.http_address = (
-            fields[name] for name in ("listen", "s3", "http")
-        )
+        self.listen = fields["listen"]
+        if self.gateways:
+            self.s3_address, self.http_address = fields["s3"], fields["http"]
 
     def kill(self):
         """Kills the node with SIGKILL."""
