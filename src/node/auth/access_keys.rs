@@ -45,7 +45,7 @@ impl Auth {
         let mut found = self.key_index.find(&self.cluster.view().cluster, id);
         if found.is_none() && key_id(id).is_some() {
             // The key may have just been created through another node.
-            self.cluster.catch_up_with_root().await?;
+            Box::pin(self.cluster.catch_up_with_root()).await?;
             found = self.key_index.find(&self.cluster.view().cluster, id);
         }
         let (name, key) = found.ok_or_else(invalid_key)?;
@@ -122,7 +122,8 @@ impl Auth {
                 let fetched = self
                     .cluster
                     .call_leader(GroupId::ROOT, call, REQUEST_TIMEOUT);
-                let key = fetched.await.map_err(|cause| {
+                // Boxed, because every request of a gateway would otherwise copy this future.
+                let key = Box::pin(fetched).await.map_err(|cause| {
                     let why = "no node with the file `ca.seal` is available to decrypt access keys";
                     Error::unavailable(format!("{why} ({})", cause.message))
                         .hint("see `dfs status`")
