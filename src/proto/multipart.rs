@@ -59,6 +59,15 @@ impl MultipartQuery {
             MultipartQuery::Parts { path, .. } | MultipartQuery::Uploads { dir: path, .. } => path,
         }
     }
+
+    /// Returns the directory whose shard serves the query. An upload is stored with the parent of
+    /// its target, also if the target is the root of another shard.
+    pub fn dir(&self) -> DfsPath {
+        match self {
+            MultipartQuery::Parts { path, .. } => path.parent().unwrap_or_else(DfsPath::root),
+            MultipartQuery::Uploads { dir, .. } => dir.clone(),
+        }
+    }
 }
 
 /// The response to the [`MultipartQuery`] of the same name.

@@ -171,14 +171,14 @@ impl Client {
     }
 
     async fn query_multipart(&self, query: MultipartQuery) -> Result<MultipartResponse> {
-        let path = query.path().clone();
+        let dir = query.dir();
         let request = |_, _| ClientRequest::Multipart(query);
         match self
-            .read_path(&path, ReadLevel::Linearizable, request)
+            .read_path(&dir, ReadLevel::Linearizable, request)
             .await?
         {
             ClientResponse::Multipart(response) => Ok(response),
-            _ => Err(unexpected_response("multipart uploads").at(&path)),
+            _ => Err(unexpected_response("multipart uploads").at(&dir)),
         }
     }
 

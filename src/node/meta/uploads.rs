@@ -39,7 +39,7 @@ impl Meta {
             MultipartQuery::Parts { .. } => None,
             MultipartQuery::Uploads { .. } => caller.acquire_read_permit().await,
         };
-        let shard = self.shard_to_read(query.path(), ReadLevel::Linearizable)?;
+        let shard = self.shard_to_read(&query.dir(), ReadLevel::Linearizable)?;
         let user = caller.principal();
         let read =
             move |view: &dyn KeyspaceRead| read::UserView::new(view, &user).multipart(&query);
