@@ -313,3 +313,18 @@ def test_upload_survives_a_split_and_the_loss_of_its_leader(new_cluster):
     leader.start()
     cluster.wait_until_healthy()
     cluster.dfs("fsck")
+
+
+def test_an_upload_continues_when_its_key_becomes_the_root_of_a_shard(cluster, s3, bucket):
+    completed, aborted = Upload(s3, bucket, "d/k"), Upload(s3, bucket, "d/k")
+    s3.put_object(Bucket=bucket, Key="d/k/below")
+    for root in ["d", "d/k"]:
+        cluster.dfs("shard", "split", f"/s3/{bucket}/{root}")
+    completed.put(1, b"part")
+    assert completed.listed() == [(1, 4)]
+    s3.abort_multipart_upload(**aborted.names)
+    assert [it["UploadId"] for it in s3.list_multipart_uploads(Bucket=bucket)["Uploads"]] == [completed.id]
+    assert error_of(completed.complete) == (409, "KeyConflict")
+    s3.delete_object(Bucket=bucket, Key="d/k/below")
+    completed.complete()
+    assert completed.read() == b"part"
