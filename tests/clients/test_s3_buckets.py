@@ -63,6 +63,7 @@ def test_buckets_are_listed_in_pages(cluster, s3):
     page = s3.list_buckets(Prefix="paged-", ContinuationToken=page["ContinuationToken"])
     assert [bucket["Name"] for bucket in page["Buckets"]] == ["paged-c"]
     assert "ContinuationToken" not in page
+    assert error_of(s3.list_buckets, ContinuationToken="not/a token") == (400, "InvalidArgument")
 
 
 def test_a_key_stays_within_its_prefix(cluster, s3, bucket):

@@ -29,6 +29,12 @@ pub(crate) async fn list_buckets(
     };
     // The token is the name of the last bucket.
     let after = input.continuation_token.unwrap_or_default();
+    if !after.is_empty() && !check_bucket_name(&after) {
+        return Err(s3_error!(
+            InvalidArgument,
+            "the continuation token is not valid; list from the start"
+        ));
+    }
     let prefix = input.prefix.as_deref().unwrap_or_default();
     let is_wanted =
         |name: &str| name > after.as_str() && name.starts_with(prefix) && check_bucket_name(name);
