@@ -79,7 +79,7 @@ fn fsck_names_a_file_of_a_child_shard_once() {
 /// GC deletes the chunks of removed files and no others. Slow, because a chunk is kept for at least
 /// a minute.
 #[test]
-#[ignore = "takes more than a minute; run with --ignored"]
+#[ignore = "takes more than a minute; scripts/torture.sh runs it"]
 fn chunks_of_removed_files_go_after_gc_now() {
     let node = Node::start();
     node.write("a", &bytes(1, 2_000_000));

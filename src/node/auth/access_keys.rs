@@ -44,7 +44,8 @@ impl Auth {
         }
         let mut found = self.key_index.find(&self.cluster.view().cluster, id);
         if found.is_none() && key_id(id).is_some() {
-            // The key may have just been created through another node.
+            // The key may have just been created through another node. The rare case is boxed to
+            // keep the future of every request small.
             Box::pin(self.cluster.catch_up_with_root()).await?;
             found = self.key_index.find(&self.cluster.view().cluster, id);
         }
