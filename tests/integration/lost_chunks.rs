@@ -60,20 +60,42 @@ fn fsck_names_a_file_of_a_child_shard_once() {
     node.write("a", &bytes(1, 2_000_000));
     node.dfs(&["put", "a", "/dir/"]).ok();
     node.dfs(&["shard", "split", "/dir"]).ok();
+    assert_eq!(files_without_the_chunk(&mut node), ["/dir/a"]);
+}
+
+/// Each shard keeps a hidden copy of what has left it. These directories return to their shards.
+#[test]
+fn fsck_names_the_path_of_a_file_that_has_hidden_copies() {
+    let mut node = Node::start();
+    node.write("a", &bytes(1, 2_000_000));
+    node.dfs(&["mkdir", "/one", "/two"]).ok();
+    node.dfs(&["shard", "split", "/one"]).ok();
+    node.dfs(&["shard", "split", "/two"]).ok();
+    for (home, away) in [("/one/x", "/two/x"), ("/two/y", "/one/y")] {
+        node.dfs(&["put", "a", &format!("{home}/")]).ok();
+        node.dfs(&["mv", home, away]).ok();
+        node.dfs(&["mv", away, home]).ok();
+    }
+    let mut files = files_without_the_chunk(&mut node);
+    files.retain(|file| file.starts_with('/'));
+    assert_eq!(files, ["/one/x/a", "/two/y/a"]);
+}
+
+/// Deletes the node's only chunk. Returns the files for which fsck reports that, sorted.
+fn files_without_the_chunk(node: &mut Node) -> Vec<String> {
     assert_eq!(node.stop(), 0);
-    std::fs::remove_file(chunk_file(&node)).unwrap();
+    std::fs::remove_file(chunk_file(node)).unwrap();
     node.run();
     let report = node.dfs(&["--json", "fsck", "--quick"]);
     assert_eq!(report.status, 8);
     let report: serde_json::Value = serde_json::from_str(&report.stdout).unwrap();
     let problems = report["problems"].as_array().unwrap().iter();
-    let missing: Vec<_> = (problems.filter_map(|problem| problem.as_str()))
+    let mut files: Vec<_> = (problems.filter_map(|problem| problem.as_str()))
         .filter(|problem| problem.ends_with("is missing"))
+        .filter_map(|problem| Some(problem.split_once(": ")?.0.to_owned()))
         .collect();
-    assert!(
-        matches!(missing[..], [only] if only.starts_with("/dir/a: ")),
-        "{missing:?}"
-    );
+    files.sort();
+    files
 }
 
 /// GC deletes the chunks of removed files and no others. Slow, because a chunk is kept for at least

@@ -45,7 +45,6 @@ pub(super) fn files_of(
 /// Names those of these files that belong to this shard.
 fn names_of(view: &dyn KeyspaceRead, ids: &BTreeSet<FileId>) -> Result<BTreeMap<FileId, String>> {
     let (root, mut names) = (header(view)?.root, BTreeMap::new());
-    // The trash comes first, so that a path replaces the inode.
     for table in [keys::DELETED, keys::ENTRIES] {
         let (start, mut rows) = (keys::table(table), Vec::new());
         view.scan(&start, keys::after(&start).as_deref(), &mut |key, value| {
@@ -59,14 +58,14 @@ fn names_of(view: &dyn KeyspaceRead, ids: &BTreeSet<FileId>) -> Result<BTreeMap<
             if !is_own(view, root, dir)? {
                 continue;
             }
-            // A frozen shard has no paths, but the finding must still be reported.
-            let name = match dir_path(view, dir) {
+            match dir_path(view, dir) {
                 Ok(Some(dir)) if table == keys::ENTRIES => {
-                    format!("{}/{name}", dir.as_str().trim_end_matches('/'))
+                    names.insert(id, format!("{}/{name}", dir.as_str().trim_end_matches('/')));
                 }
-                _ => format!("inode {id}"),
-            };
-            names.insert(id, name);
+                // A frozen shard has no paths, but the finding must still be reported. A rename
+                // between shards leaves hidden copies, which must not replace the file's path.
+                _ => drop(names.entry(id).or_insert_with(|| format!("inode {id}"))),
+            }
         }
     }
     Ok(names)

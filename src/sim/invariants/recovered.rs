@@ -69,7 +69,10 @@ pub async fn check_kept(
         if let Err(error) = content
             && !problems.iter().any(names_it)
         {
-            violations.push(format!("{file} cannot be read: {error}"));
+            let found = problems.join("; ");
+            violations.push(format!(
+                "{file} cannot be read: {error}; fsck finds: {found}"
+            ));
         }
     }
     for (file, (etag, content)) in before {
