@@ -106,7 +106,7 @@ impl Client {
 
     /// Completes a listing with the attributes of mount points and the recursive stats of child
     /// shards. An entry whose shard is unavailable is left without attributes, so that the rest can
-    /// still be listed.
+    /// still be listed. So is one that has lost its name since the page was read.
     pub(crate) async fn fill_child_shard_attrs(
         &self,
         dir: &DfsPath,
@@ -128,6 +128,7 @@ impl Client {
             .collect::<Result<_>>()?;
         let fetch = |(at, path, id): (usize, DfsPath, FileId)| async move {
             let found = match self.stat(&path, level).await {
+                Ok(found) if found.id() != id => Err(Reason::NoSuchEntry.at(&path)),
                 Ok(found) => self.with_child_shards(&path, found, level).await,
                 Err(error) => Err(error),
             };

@@ -16,7 +16,7 @@ use crate::{GetOptions, GetReport, ListOptions, OpIds, OpState, Overwrite, PutOp
 use bytes::Bytes;
 use dfs_core::error::{Code, Error, Result};
 use dfs_core::types::{ChunkHash, DfsPath, FileVersion, Gid, Name, Precondition, ReadLevel, Uid};
-use dfs_proto::Removal;
+use dfs_proto::{EntryInfo, Removal};
 use parking_lot::Mutex;
 use std::collections::VecDeque;
 use std::ffi::OsStr;
@@ -730,6 +730,21 @@ async fn a_file_that_changes_while_it_is_put_is_not_stored() {
             .keys(dfs_shard::schema::keys::UPLOADS)
             .is_empty()
     );
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_mount_point_does_not_get_the_attributes_of_what_has_replaced_it() {
+    let node = TestCluster::one();
+    node.state().shard.mkdir("/d");
+    let (client, level) = (node.client(None).await, ReadLevel::Linearizable);
+    let present = client.stat(path("/d"), level).await.unwrap();
+    let (name, kind) = (path("/d").name().unwrap(), present.kind());
+    let former = dfs_core::types::FileId(present.id().0 + 1);
+    let bare = |id| EntryInfo::Bare { id, kind };
+    let mut entries = [(name.clone(), bare(present.id())), (name, bare(former))];
+    let filled = client.fill_child_shard_attrs(path("/"), &mut entries, level);
+    filled.await.unwrap();
+    assert_eq!(entries.map(|(_, info)| info), [present, bare(former)]);
 }
 
 #[tokio::test(start_paused = true)]

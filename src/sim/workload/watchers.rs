@@ -108,6 +108,7 @@ impl Watcher {
             Some(cursor) => cursor,
             None => {
                 let (tree, cursor) = self.list(client).await?;
+                (self.recorder).trace(format_args!("listing at {cursor}: {tree:?}"));
                 let mut state = self.state.lock();
                 state.mirror = Some((Mirror::new(&self.top, &tree), cursor.clone()));
                 state.is_recovered = false;
@@ -197,6 +198,7 @@ impl Watcher {
             (EventKind::Rename { .. }, Some(_)) => "watched renames across shards",
             _ => "watched changes",
         });
+        (self.recorder).trace(format_args!("watch of {}: {event:?}", self.top));
         let applied = (self.state.lock().mirror.as_mut()).map(|(mirror, _)| mirror.apply(&event));
         if let Some(Err(why)) = applied {
             self.fail(format!("{why}: {event:?}"));
