@@ -10,7 +10,7 @@ use crate::workload::appends::Appends;
 use crate::workload::cross_shard_rename::{self, RenameItems};
 use crate::workload::files::{FAR, Worker};
 use crate::workload::locks::Locks;
-use crate::workload::objects::{self, ObjectWorker, state::Objects};
+use crate::workload::objects::{self, GATEWAY_CLIENT, ObjectWorker, state::Objects};
 use crate::workload::recorder::Recorder;
 use crate::workload::subtree_rename::{self, Subtrees};
 use crate::workload::watchers::Watcher;
@@ -30,8 +30,6 @@ pub const RECOVERY_TIMEOUT: Duration = Duration::from_secs(10);
 pub const STATUS_CHECK_INTERVAL_MS: u32 = 8;
 /// Tasks of the file workload per client. A run with shards has one less, and other workloads.
 const WORKERS: usize = 2;
-/// The client whose object workload acts for an access key.
-const GATEWAY_CLIENT: usize = 2;
 
 /// A run in progress.
 pub struct Run {

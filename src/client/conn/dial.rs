@@ -401,7 +401,10 @@ fn combine_dial_errors(failures: &[(String, Error)]) -> Error {
                 true => "by every node".to_owned(),
                 false => format!("at {rejected} of {tried} addresses"),
             };
-            let error = Error::new(Code::Denied, format!("rejected {by} ({listed})"));
+            let error = Error {
+                reason: first.reason,
+                ..Error::new(Code::Denied, format!("rejected {by} ({listed})"))
+            };
             error.hint(
                 first
                     .hint

@@ -73,7 +73,8 @@ impl Problem {
 }
 
 impl From<Error> for Problem {
-    fn from(mut error: Error) -> Problem {
+    fn from(error: Error) -> Problem {
+        let mut error = dfs_gateway_server::error_for_caller(error);
         if let Some(hint) = hint_of(&error) {
             error.hint = Some(hint.to_owned());
         }
@@ -184,6 +185,7 @@ mod tests {
             (Reason::IsRoot, 400),
             (Reason::OpIdReused, 422),
             (Reason::RateLimited, 429),
+            (Reason::NodeRemoved, 503),
             (Reason::Watch(WatchEnd::Trimmed), 410),
         ] {
             assert_eq!(Problem::from(reason.at("/a")).status, status, "{reason:?}");

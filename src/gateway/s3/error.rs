@@ -2,6 +2,7 @@
 
 use dfs_client::types::DfsPath;
 use dfs_client::{Code, Error, Reason};
+use dfs_gateway_server::error_for_caller;
 use http::header::{CONTENT_TYPE, RETRY_AFTER};
 use http::{HeaderMap, HeaderName, HeaderValue, StatusCode};
 use s3s::{S3Error, S3ErrorCode};
@@ -82,6 +83,7 @@ const A_BESIDE_A_B: &str = "the keys `a` and `a/b` cannot both exist, so delete 
 /// Translates an error for which S3 has no exact name.
 pub(crate) fn by_code(error: &Error) -> S3Error {
     use S3ErrorCode as S;
+    let error = &error_for_caller(error.clone());
     let text = error.to_string();
     let code = match error.code {
         Code::Usage => S::InvalidArgument,
@@ -196,6 +198,13 @@ mod tests {
         assert_eq!(name(Reason::VersionMismatch { current }, "/s3/b/k").0, 412);
         let below_file = Reason::AncestorNotDir { depth: 3, kind };
         assert_eq!(name(below_file, "/s3/b/a/b").0, 409);
+    }
+
+    #[test]
+    fn a_removed_node_does_not_deny_its_callers() {
+        for reason in [Reason::NodeRemoved, Reason::NodeLost] {
+            assert_eq!(name(reason, "/s3/b/k").0, 503);
+        }
     }
 
     #[test]

@@ -2,7 +2,7 @@
 
 use crate::budget::{Budget, Quota, Share};
 use dfs_client::types::SecretKey;
-use dfs_client::{CallerInfo, Client, Code, Env, Error, KeyInfo, KeyScope, Result};
+use dfs_client::{CallerInfo, Client, Code, Env, Error, KeyInfo, KeyScope, Reason, Result};
 use futures::future::BoxFuture;
 use quick_cache::sync::Cache;
 use std::net::SocketAddr;
@@ -100,7 +100,7 @@ impl Gateway {
     /// # Errors
     /// `denied` if the key is unknown, removed or expired; `unavailable` if the node cannot tell.
     pub async fn key(&self, id: &str) -> Result<Arc<Key>> {
-        let (secret, caller) = self.0.node.open_key(id).await?;
+        let (secret, caller) = self.0.node.open_key(id).await.map_err(error_for_caller)?;
         let is_current = |key: &Arc<Key>| key.caller == caller && key.secret == secret;
         if let Some(key) = self.0.keys.get(id).filter(is_current) {
             return Ok(key);
@@ -163,6 +163,19 @@ impl Key {
     /// `unavailable` if the user's quota or the node's budget stays exhausted for 10 s.
     pub async fn reserve(&self, bytes: u64) -> Result<Share> {
         self.quota.reserve(bytes).await
+    }
+}
+
+/// Converts an error of the cluster into the one that the gateway's caller gets. A node that was
+/// removed keeps serving for a few heartbeats, while the others deny its certificate. That says
+/// nothing about the caller's rights, so the caller gets `unavailable` and can try another node.
+pub fn error_for_caller(error: Error) -> Error {
+    if !error.is(Reason::NodeRemoved) && !error.is(Reason::NodeLost) {
+        return error;
+    }
+    Error {
+        may_have_happened: error.may_have_happened,
+        ..Error::unavailable("this node is no longer in the cluster").hint("try another node")
     }
 }
 

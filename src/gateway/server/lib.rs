@@ -28,7 +28,7 @@ mod tls;
 
 pub use body::RequestBody;
 pub use budget::Share;
-pub use gateway::{Gateway, Key, LocalNode};
+pub use gateway::{Gateway, Key, LocalNode, error_for_caller};
 pub use handler::{Handler, Peer};
 pub use listener::Listener;
 pub use tls::Tls;

@@ -16,7 +16,7 @@ use crate::workload::cross_shard_rename::{path, pause};
 use crate::workload::edits::toggle_shard;
 use crate::workload::recorder::Recorder;
 use dfs_client::{Client, OpIds};
-use dfs_core::error::{Code, Error, Result};
+use dfs_core::error::{Code, Error, Reason, Result};
 use dfs_core::types::{Policy, Xattrs};
 use dfs_proto::{AccountRequest, AccountResponse, NewKey};
 use rand::rngs::StdRng;
@@ -24,6 +24,8 @@ use rand::{Rng, SeedableRng};
 use session::Session;
 use state::{BUCKET_DIR, KEYS, Objects};
 
+/// The client that acts for an access key, with the certificate of a node.
+pub const GATEWAY_CLIENT: usize = 2;
 /// Tasks per client. Those of one client share requests.
 pub const TASKS: u64 = 2;
 /// The longest pause between two steps of a task, and between two splits or merges.
@@ -150,8 +152,11 @@ impl ObjectWorker {
 
 /// Reports an error unless the faults explain it.
 fn report<T>(session: &Session, result: Result<T>) {
+    // The node whose certificate the gateway uses may be removed.
+    let is_gateway = session.number == GATEWAY_CLIENT;
     if let Err(error) = result
         && !session.recorder.is_excused(&error)
+        && !(is_gateway && error.is(Reason::NodeRemoved))
     {
         session.violation(&format!("{:?} {:?} {error}", error.code, error.reason));
     }
