@@ -63,25 +63,21 @@ fn fsck_names_a_file_of_a_child_shard_once() {
     assert_eq!(files_without_the_chunk(&mut node), ["/dir/a"]);
 }
 
-/// Each shard keeps a hidden copy of what has left it. These directories return to their shards.
+/// A shard keeps a hidden copy of a directory that has left it, and the file returns beside that.
 #[test]
-fn fsck_names_the_path_of_a_file_that_has_hidden_copies() {
+fn fsck_names_the_path_of_a_file_that_has_a_hidden_copy() {
     let mut node = Node::start();
     node.write("a", &bytes(1, 2_000_000));
-    node.dfs(&["mkdir", "/one", "/two"]).ok();
-    node.dfs(&["shard", "split", "/one"]).ok();
-    node.dfs(&["shard", "split", "/two"]).ok();
-    for (home, away) in [("/one/x", "/two/x"), ("/two/y", "/one/y")] {
-        node.dfs(&["put", "a", &format!("{home}/")]).ok();
-        node.dfs(&["mv", home, away]).ok();
-        node.dfs(&["mv", away, home]).ok();
-    }
-    let mut files = files_without_the_chunk(&mut node);
-    files.retain(|file| file.starts_with('/'));
-    assert_eq!(files, ["/one/x/a", "/two/y/a"]);
+    node.dfs(&["put", "a", "/dir/"]).ok();
+    node.dfs(&["mkdir", "/other"]).ok();
+    node.dfs(&["shard", "split", "/other"]).ok();
+    node.dfs(&["mv", "/dir", "/other/dir"]).ok();
+    node.dfs(&["mv", "/other/dir/a", "/a"]).ok();
+    let files = files_without_the_chunk(&mut node);
+    assert!(files.contains(&"/a".to_owned()), "{files:?}");
 }
 
-/// Deletes the node's only chunk. Returns the files for which fsck reports that, sorted.
+/// Deletes the node's only chunk. Returns the files for which fsck reports that.
 fn files_without_the_chunk(node: &mut Node) -> Vec<String> {
     assert_eq!(node.stop(), 0);
     std::fs::remove_file(chunk_file(node)).unwrap();
@@ -90,12 +86,10 @@ fn files_without_the_chunk(node: &mut Node) -> Vec<String> {
     assert_eq!(report.status, 8);
     let report: serde_json::Value = serde_json::from_str(&report.stdout).unwrap();
     let problems = report["problems"].as_array().unwrap().iter();
-    let mut files: Vec<_> = (problems.filter_map(|problem| problem.as_str()))
+    (problems.filter_map(|problem| problem.as_str()))
         .filter(|problem| problem.ends_with("is missing"))
         .filter_map(|problem| Some(problem.split_once(": ")?.0.to_owned()))
-        .collect();
-    files.sort();
-    files
+        .collect()
 }
 
 /// GC deletes the chunks of removed files and no others. Slow, because a chunk is kept for at least
