@@ -15,9 +15,9 @@ pytestmark = pytest.mark.slow
 NODE_DAYS = 3650
 
 
-@pytest.mark.skipif("DFS_0_16" not in os.environ, reason="DFS_0_16 must name a binary of dfs 0.16")
+@pytest.mark.skipif("OLD_DFS" not in os.environ, reason="OLD_DFS must name a binary of dfs 0.16")
 def test_s3_changes_nothing_until_all_nodes_are_upgraded():
-    with contextlib.closing(Cluster(os.environ["DFS_0_16"])) as cluster:
+    with contextlib.closing(Cluster(os.environ["OLD_DFS"])) as cluster:
         cluster.start(gateways=False)
         cluster.dfs("mkdir", "-p", "/s3/old")
         cluster.dfs("put", "-", "/s3/old/f", input=b"old")
