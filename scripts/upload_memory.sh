@@ -43,7 +43,8 @@ sample_memory() {
         "/proc/${node_pid[1]}/status" "/proc/${node_pid[2]}/status" "/proc/${node_pid[3]}/status"
 }
 
-is_uploading() { kill -0 "${pids[@]}" 2>/dev/null; }
+# Asks the shell and not the kernel, which may have given the id of a finished upload to another process.
+is_uploading() { grep --quiet --line-regexp --file <(jobs -pr) <<<"$(printf '%s\n' "${pids[@]}")"; }
 
 start_node 1 --s3 127.0.0.1:0
 join_node 2
