@@ -12,7 +12,7 @@ const LAYERS: &[&[&str]] = &[
     &["raft", "shard", "root"],
     &["client", "node"],
     &["json", "gateway-server"],
-    &["gateway-s3", "gateway-http"],
+    &["gateway-s3", "gateway-http", "gateway-fuse"],
     &["bench", "scale", "sim", "fuzzing"],
     &["cmd"],
 ];
