@@ -1,0 +1,168 @@
+//! Turns the cluster's errors into error numbers, and logs what a number cannot tell.
+
+use dfs_client::limits::NAME_BYTES_MAX;
+use dfs_client::types::Name;
+use dfs_client::{Code, Error, Reason};
+use fuser::Errno;
+use parking_lot::Mutex;
+use std::ffi::OsStr;
+
+/// The result of a request of the kernel.
+pub type Result<T> = std::result::Result<T, Errno>;
+
+/// The error that was logged last, and how often in a row it has occurred.
+static LAST_LOGGED: Mutex<Option<(Error, u64)>> = Mutex::new(None);
+
+/// Returns the error number that a local file system gives in the same situation.
+pub fn of(error: &Error) -> Errno {
+    match error.may_have_happened {
+        // Any other number would claim that nothing has changed.
+        true => Errno::EIO,
+        false => (error.reason.and_then(of_reason)).unwrap_or_else(|| of_code(error.code)),
+    }
+}
+
+/// Like [`of`], and logs the error of the system call `call` unless its number says everything. An
+/// error that keeps recurring is logged at each doubling of its count.
+pub fn report(call: &str, error: &Error) -> Errno {
+    let errno = of(error);
+    if !needs_log(error, errno) {
+        tracing::debug!("{call} failed: {error}");
+        return errno;
+    }
+    let mut last = LAST_LOGGED.lock();
+    let times = match &*last {
+        Some((last, times)) if last == error => times + 1,
+        _ => 1,
+    };
+    *last = Some((error.clone(), times));
+    drop(last);
+    if times.is_power_of_two() {
+        tracing::warn!(times, "{call} failed: {error}");
+    }
+    errno
+}
+
+/// Validates a name from the kernel.
+///
+/// # Errors
+/// `ENAMETOOLONG` beyond 255 bytes; `EILSEQ` if it is not UTF-8.
+pub fn name(name: &OsStr) -> Result<Name> {
+    if name.len() > NAME_BYTES_MAX {
+        return Err(Errno::ENAMETOOLONG);
+    }
+    Name::parse(name.to_str().ok_or(Errno::EILSEQ)?).map_err(|_| Errno::EINVAL)
+}
+
+fn needs_log(error: &Error, errno: Errno) -> bool {
+    let is_rejected_identity = error.code == Code::Denied && error.reason.is_none();
+    let limits = [Errno::ENOSPC, Errno::ENOLCK, Errno::EBUSY, Errno::EIO];
+    is_rejected_identity
+        || limits.contains(&errno)
+        || matches!(
+            error.reason,
+            Some(
+                Reason::OpenFileLost
+                    | Reason::VersionExpired
+                    | Reason::ReadRevoked
+                    | Reason::ReservedName
+                    | Reason::PathTooLong
+                    | Reason::TooDeep
+                    | Reason::DepthUnknown
+            )
+        )
+}
+
+/// Returns `None` if the reason's code decides.
+fn of_reason(reason: Reason) -> Option<Errno> {
+    use Reason as R;
+    Some(match reason {
+        R::AncestorNotDir { .. } | R::NotDir { .. } => Errno::ENOTDIR,
+        R::IsDir => Errno::EISDIR,
+        R::NotRegularFile { .. } => Errno::EINVAL,
+        R::IsRoot | R::Locked { .. } | R::LockedBelow | R::TokenBelow => Errno::EBUSY,
+        R::PathTooLong | R::TooDeep => Errno::ENAMETOOLONG,
+        // `mv` then copies the tree.
+        R::DepthUnknown => Errno::EXDEV,
+        R::StalePath
+        | R::Replaced { .. }
+        | R::DirReplaced
+        | R::ExpectedFileGone
+        | R::NoSuchVersion { .. }
+        | R::VersionExpired
+        | R::OpenFileLost => Errno::ESTALE,
+        R::FileTooLarge => Errno::EFBIG,
+        R::XattrsTooLarge { .. } => Errno::E2BIG,
+        R::NoSuchXattr => Errno::ENODATA,
+        R::OnlyAdminGivesAway
+        | R::OnlyAdminCreatesDevices
+        | R::OnlyAdminSetsPrivilegedXattrs
+        | R::OnlyOwnerSetsSetId
+        | R::StickyDir
+        | R::NotOwner
+        | R::NoUserXattrs => Errno::EPERM,
+        R::RangeLocked { .. } => Errno::EAGAIN,
+        R::TooManyLeases { .. } => Errno::ENOLCK,
+        // The caller's arguments did not cause these.
+        R::NoSuchUpload
+        | R::BadProof
+        | R::TicketExpired
+        | R::UnalignedEdit
+        | R::TooManyExtents
+        | R::OpIdReused => Errno::EIO,
+        _ => return None,
+    })
+}
+
+fn of_code(code: Code) -> Errno {
+    match code {
+        Code::Usage => Errno::EINVAL,
+        Code::NotFound => Errno::ENOENT,
+        Code::Exists => Errno::EEXIST,
+        Code::NotEmpty => Errno::ENOTEMPTY,
+        Code::Denied => Errno::EACCES,
+        Code::NoSpace => Errno::ENOSPC,
+        Code::Interrupted => Errno::EINTR,
+        Code::Failed
+        | Code::Conflict
+        | Code::Unavailable
+        | Code::Locked
+        | Code::Corrupt
+        | Code::Partial
+        | Code::Busy
+        | Code::Redirect
+        | Code::NotStored
+        | Code::HistoryGone => Errno::EIO,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::os::unix::ffi::OsStrExt;
+
+    #[test]
+    fn a_reason_wins_over_its_code() {
+        assert_eq!(of(&Reason::NoSuchEntry.into()), Errno::ENOENT);
+        assert_eq!(of(&Reason::NoSuchXattr.into()), Errno::ENODATA);
+        assert_eq!(of(&Reason::NoWritePermission.into()), Errno::EACCES);
+        assert_eq!(of(&Reason::StickyDir.into()), Errno::EPERM);
+        assert_eq!(of(&Reason::LeaseLost.into()), Errno::EIO);
+        assert_eq!(of(&Error::corrupt("no good copy")), Errno::EIO);
+    }
+
+    #[test]
+    fn an_unknown_outcome_is_always_an_io_error() {
+        let denied = Error::new(Code::Denied, "the user was removed");
+        assert_eq!(of(&denied), Errno::EACCES);
+        assert_eq!(of(&denied.unknown_outcome()), Errno::EIO);
+    }
+
+    #[test]
+    fn names_are_utf8_of_at_most_255_bytes() {
+        let checked = |bytes: &[u8]| name(OsStr::from_bytes(bytes)).err();
+        assert_eq!(checked(&[b'a'; 255]), None);
+        assert_eq!(checked(&[b'a'; 256]), Some(Errno::ENAMETOOLONG));
+        assert_eq!(checked(b"caf\xe9"), Some(Errno::EILSEQ));
+    }
+}

@@ -1,0 +1,22 @@
+//! The requests on names and attributes. Those that concern an open file consult `files` first.
+//!
+//! | file | requests |
+//! |---|---|
+//! | `lookup` | lookup, forget, getattr, access, readlink |
+//! | `create` | mkdir, mknod, symlink, link |
+//! | `remove` | unlink, rmdir, rename |
+//! | `setattr`, `xattrs`, `statfs` | those of the same names |
+//! | `readdir` | opendir, readdir, releasedir; `offsets` maps its offsets to names |
+//! | `state` | the [`Namespace`] type, which the others extend |
+
+mod create;
+mod lookup;
+mod offsets;
+mod readdir;
+mod remove;
+mod setattr;
+mod state;
+mod statfs;
+mod xattrs;
+
+pub use state::Namespace;

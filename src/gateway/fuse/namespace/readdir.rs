@@ -1,0 +1,168 @@
+//! OPENDIR, READDIR, READDIRPLUS and RELEASEDIR. A reader holds one page, whatever the directory's size.
+//!
+//! A reader sees every entry that exists from its `opendir` or `rewinddir` until it gets there, once.
+
+use super::offsets::FIRST_ENTRY;
+use super::state::{Namespace, OpenDir};
+use crate::attr::Stat;
+use crate::errno::{self, Result};
+use crate::kernel::{Caller, Entry, Opened};
+use crate::nodes::{Found, Known, MAX_AGE, Page};
+use dfs_client::limits::PAGE_ENTRIES_MAX;
+use dfs_client::types::{FileId, Kind, Name};
+use fuser::{Errno, FopenFlags};
+use std::ffi::OsStr;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+/// Entries to read in place of a page that is outdated. The reader is then slow or changes the
+/// directory, so a full page would soon be outdated too.
+const REREAD_ENTRIES: usize = 256;
+
+/// Adds an entry to the reply, with the offset at which the listing continues after it. Returns false
+/// if the reply is full.
+type Add<'a> = &'a mut (dyn FnMut(u64, &OsStr, &Entry) -> bool + Send);
+
+/// A page from which a reply is made.
+struct Current {
+    page: Arc<Page>,
+    validated: Duration,
+    /// It was read for this very request, so it is not outdated by definition.
+    is_new: bool,
+}
+
+impl Namespace {
+    /// Opens a directory. Always asks the cluster, which also validates a cached listing.
+    pub async fn opendir(&self, _: &Caller, node: u64) -> Result<Opened> {
+        let (nodes, opened) = (&self.nodes, self.nodes.start());
+        let id = nodes.file_id(node);
+        // The kernel lists a directory as empty once it has removed it.
+        if !nodes.is_removed(id) {
+            let fetch = async {
+                let known = nodes.fetch(id).await?;
+                nodes.path_by_name(id).map(|_| known)
+            };
+            let known = (fetch.await).map_err(|error| errno::report("opendir", &error))?;
+            if !nodes.ids.may(&known.stat, libc::R_OK) {
+                return Err(Errno::EACCES);
+            }
+        }
+        let dir = OpenDir {
+            opened,
+            ..OpenDir::default()
+        };
+        let handle = self.next_dir_handle.fetch_add(1, Ordering::Relaxed);
+        self.dirs.lock().insert(handle, Arc::new(dir.into()));
+        let flags = FopenFlags::empty();
+        Ok(Opened { handle, flags })
+    }
+
+    /// Closes a directory.
+    pub fn releasedir(&self, handle: u64) {
+        self.dirs.lock().remove(&handle);
+    }
+
+    /// Passes the entries from `offset` on to `add`, until that is full. Passes none at the end. With
+    /// `plus`, counts a lookup for each that was added.
+    pub async fn readdir(
+        &self,
+        _: &Caller,
+        node: u64,
+        handle: u64,
+        offset: u64,
+        plus: bool,
+        add: Add<'_>,
+    ) -> Result<()> {
+        let dir = self.dirs.lock().get(&handle).cloned();
+        let dir = dir.ok_or(Errno::EBADF)?;
+        let (id, mut dir) = (self.nodes.file_id(node), dir.lock().await);
+        if offset == 0 && dir.was_read {
+            *dir = OpenDir::default();
+            dir.opened = self.nodes.start();
+        }
+        dir.was_read = true;
+        let (mut position, mut after) = dir.offsets.seek(offset);
+        let Current {
+            page,
+            validated,
+            is_new,
+        } = loop {
+            let current = self.page(id, &mut dir, after.as_ref()).await?;
+            let entries = current.page.after(after.as_ref());
+            let skipped = offset.saturating_sub(position).min(entries.len() as u64);
+            if let Some(last) = entries[..skipped as usize].last() {
+                (position, after) = (position + skipped, Some(last.name.clone()));
+            }
+            if skipped == 0 || !current.page.more && position < offset {
+                break current;
+            }
+        };
+        if !self.add_dots(id, offset, add) {
+            return Ok(());
+        }
+        for (index, listed) in page.after(after.as_ref()).iter().enumerate() {
+            // The next request reads it again. An empty reply would end the listing.
+            if index > 0 && !is_new && self.nodes.is_outdated(id, listed, validated) {
+                break;
+            }
+            let found = self.nodes.listed(id, (&page, validated), listed);
+            let entry = match plus {
+                true => self.entry(id, &listed.name, found),
+                false => self.nodes.uncounted_entry(&found),
+            };
+            position += 1;
+            if !add(position, OsStr::new(listed.name.as_str()), &entry) {
+                self.nodes.forget(entry.attr.ino.0, plus.into());
+                break;
+            }
+            dir.offsets.record(position, &listed.name);
+        }
+        Ok(())
+    }
+
+    /// Adds those of `.` and `..` that are at or after `offset`. Returns false if the reply is full.
+    fn add_dots(&self, id: FileId, offset: u64, add: Add<'_>) -> bool {
+        let parent = self.nodes.place(id).map_or(id, |(parent, _)| parent);
+        let dots = [(1, ".", id), (FIRST_ENTRY, "..", parent)].into_iter();
+        (dots.filter(|(next, ..)| offset < *next)).all(|(next, name, id)| {
+            // The kernel uses only their numbers and types, and counts no lookup.
+            let (stat, ttl) = (Stat::bare(id, Kind::Dir), Duration::ZERO);
+            let (known, entry_ttl) = (Known { stat, ttl }, ttl);
+            let entry = self.nodes.uncounted_entry(&Found { known, entry_ttl });
+            add(next, OsStr::new(name), &entry)
+        })
+    }
+
+    /// Returns a page whose first entry after a name is current, or which ends the directory there.
+    async fn page(&self, id: FileId, dir: &mut OpenDir, after: Option<&Name>) -> Result<Current> {
+        let nodes = &self.nodes;
+        let held = dir.page.take().filter(|(page, _)| page.continues(after));
+        let mut limit = PAGE_ENTRIES_MAX;
+        if let Some((page, validated)) = held.or_else(|| nodes.cached_page(id, after, dir.opened)) {
+            let is_current = page.after(after).first().is_none_or(|next| {
+                nodes.start() < validated + MAX_AGE && !nodes.is_outdated(id, next, validated)
+            });
+            if is_current {
+                dir.page = Some((page.clone(), validated));
+                let is_new = false;
+                return Ok(Current {
+                    page,
+                    validated,
+                    is_new,
+                });
+            }
+            limit = REREAD_ENTRIES;
+        }
+        let page = Box::pin(nodes.fetch_page(id, after, limit)).await;
+        let page = page.map_err(|error| errno::report("readdir", &error))?;
+        let validated = page.read_at;
+        dir.page = Some((page.clone(), validated));
+        let is_new = true;
+        Ok(Current {
+            page,
+            validated,
+            is_new,
+        })
+    }
+}

@@ -1,0 +1,207 @@
+//! UNLINK, RMDIR and RENAME: the requests that take a name from an entry.
+//!
+//! `files` must know which file loses its name, so each request expects the files that the kernel has
+//! seen. If another client has changed a name meanwhile, the request acts on what has the name now.
+
+use super::state::Namespace;
+use crate::errno::{self, Result};
+use crate::kernel::Caller;
+use dfs_client::types::{FileId, Name, Precondition, Replacement, Timestamp};
+use dfs_client::{Code, Effect, Op, OpOutput, PosixOptions, Reason, Removal};
+use fuser::{Errno, RenameFlags};
+use std::ffi::OsStr;
+
+/// Attempts of one call. Each further one needs another client to have changed a name in between.
+const ATTEMPTS_MAX: usize = 16;
+
+/// A name in a directory, and the file that it must refer to; `None`: any.
+struct Expected {
+    dir: FileId,
+    name: Name,
+    id: Option<FileId>,
+}
+
+impl Expected {
+    fn place(&self) -> (FileId, &Name) {
+        (self.dir, &self.name)
+    }
+}
+
+impl Namespace {
+    /// Moves a file to the trash.
+    pub async fn unlink(&self, _: &Caller, parent: u64, name: &OsStr) -> Result<()> {
+        self.remove("unlink", parent, name, Removal::File).await
+    }
+
+    /// Moves an empty directory to the trash.
+    pub async fn rmdir(&self, _: &Caller, parent: u64, name: &OsStr) -> Result<()> {
+        self.remove("rmdir", parent, name, Removal::EmptyDir).await
+    }
+
+    async fn remove(&self, call: &str, parent: u64, name: &OsStr, what: Removal) -> Result<()> {
+        let mut entry = self.expected(call, parent, name).await?;
+        for _ in 0..ATTEMPTS_MAX {
+            let path = self.nodes.child_path(entry.dir, &entry.name);
+            let op = Op::Remove {
+                path: path.map_err(|error| errno::report(call, &error))?,
+                what,
+                precondition: Precondition::Any,
+                purge: false,
+            };
+            let op = op.posix(PosixOptions {
+                dir: Some(entry.dir),
+                entry: entry.id,
+                ..PosixOptions::default()
+            });
+            let request = async {
+                let output = self.nodes.client.change_shared(op).await?;
+                (self.nodes).removed(entry.place(), output.etag.id, changed_at(&output));
+                Ok(())
+            };
+            let Err(error) = self.removing(entry.id, request).await else {
+                return Ok(());
+            };
+            self.nodes.expire_name(entry.dir, &entry.name);
+            if !error.is(Reason::StalePath) {
+                return Err(errno::report(call, &error));
+            }
+            self.expect_again(call, &mut entry).await?;
+        }
+        Err(Errno::ESTALE)
+    }
+
+    /// Renames an entry, or exchanges two.
+    pub async fn rename(
+        &self,
+        _: &Caller,
+        parent: u64,
+        name: &OsStr,
+        new_parent: u64,
+        new_name: &OsStr,
+        flags: RenameFlags,
+    ) -> Result<()> {
+        let replace = match flags {
+            _ if flags.is_empty() => Replacement::Posix,
+            RenameFlags::RENAME_NOREPLACE => Replacement::Never,
+            RenameFlags::RENAME_EXCHANGE => Replacement::Exchange,
+            _ => return Err(Errno::EINVAL),
+        };
+        let mut from = self.expected("rename", parent, name).await?;
+        let mut to = self.expected("rename", new_parent, new_name).await?;
+        // The kernel has not checked whether the caller may replace a file that has appeared since.
+        let must_stay_free =
+            replace == Replacement::Posix && to.id.is_none() && self.checks_each_entry(to.dir);
+        let replace = match must_stay_free {
+            true => Replacement::Never,
+            false => replace,
+        };
+        for _ in 0..ATTEMPTS_MAX {
+            let dirs = [from.dir, to.dir].map(|dir| self.nodes.path_by_name(dir));
+            if let Some(error) = dirs.into_iter().find_map(|path| path.err()) {
+                return Err(errno::report("rename", &error));
+            }
+            let exchanged = to.id.filter(|_| replace == Replacement::Exchange);
+            // A file must not get its final name before its content.
+            for id in from.id.into_iter().chain(exchanged) {
+                self.files.commit(id).await?;
+            }
+            let replaced = to.id.filter(|_| replace == Replacement::Posix);
+            let request = self.send_rename(&from, &to, replace);
+            let Err(error) = self.removing(replaced, request).await else {
+                return Ok(());
+            };
+            self.nodes.expire_name(from.dir, &from.name);
+            self.nodes.expire_name(to.dir, &to.name);
+            if must_stay_free && error.code == Code::Exists {
+                return Err(Errno::ESTALE);
+            } else if !error.is(Reason::StalePath) {
+                return Err(errno::report("rename", &error));
+            }
+            self.expect_again("rename", &mut from).await?;
+            self.expect_again("rename", &mut to).await?;
+        }
+        Err(Errno::ESTALE)
+    }
+
+    async fn send_rename(
+        &self,
+        from: &Expected,
+        to: &Expected,
+        replace: Replacement,
+    ) -> dfs_client::Result<()> {
+        let nodes = &self.nodes;
+        let _renaming = nodes.renaming().await;
+        let path = |entry: &Expected| {
+            let dir = nodes.path(entry.dir)?;
+            (dir.join(&entry.name)).map_err(|_| Reason::PathTooLong.at(&dir))
+        };
+        let op = Op::Rename {
+            from: path(from)?,
+            to: path(to)?,
+            replace,
+        };
+        let other = to.id.filter(|_| replace != Replacement::Never);
+        let op = op.posix(PosixOptions {
+            dir: Some(from.dir),
+            entry: from.id,
+            to_dir: Some(to.dir),
+            to_entry: other,
+            ..PosixOptions::default()
+        });
+        let output = nodes.client.change_shared(op).await?;
+        nodes.renamed(
+            (from.place(), output.etag.id),
+            (to.place(), other),
+            replace == Replacement::Exchange,
+            changed_at(&output),
+        );
+        Ok(())
+    }
+
+    /// Runs a request that takes the last name of the file `id`.
+    async fn removing(
+        &self,
+        id: Option<FileId>,
+        request: impl Future<Output = dfs_client::Result<()>> + Send,
+    ) -> dfs_client::Result<()> {
+        match id {
+            Some(id) => self.files.removing(id, request).await,
+            None => request.await,
+        }
+    }
+
+    /// Returns a name with the file that the kernel has seen there.
+    async fn expected(&self, call: &str, parent: u64, name: &OsStr) -> Result<Expected> {
+        let (dir, name) = (self.nodes.file_id(parent), errno::name(name)?);
+        let id = self.nodes.child(dir, &name).await;
+        let id = id.map_err(|error| errno::report(call, &error))?;
+        Ok(Expected { dir, name, id })
+    }
+
+    /// Reads a name again after a mismatch, which also finds its directory if that has moved.
+    async fn expect_again(&self, call: &str, entry: &mut Expected) -> Result<()> {
+        let found = self.nodes.fetch_entry(entry.dir, &entry.name).await;
+        let found = found.map_err(|error| errno::report(call, &error))?;
+        let id = found.map(|found| found.known.stat.id);
+        if id != entry.id {
+            if self.checks_each_entry(entry.dir) {
+                return Err(Errno::ESTALE);
+            }
+            // Expecting a file that is not open would starve the call while the name keeps changing.
+            entry.id = id.filter(|id| self.files.is_open(*id));
+        }
+        Ok(())
+    }
+
+    fn checks_each_entry(&self, dir: FileId) -> bool {
+        let dir = self.nodes.cached(dir).map(|known| known.stat);
+        self.nodes.ids.checks_each_entry(dir.as_ref())
+    }
+}
+
+fn changed_at(output: &OpOutput) -> Option<Timestamp> {
+    match output.effect {
+        Effect::ChangedAt(time) => Some(time),
+        _ => None,
+    }
+}

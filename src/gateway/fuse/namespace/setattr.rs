@@ -1,0 +1,71 @@
+//! SETATTR: chmod, chown, utimens and truncate.
+
+use super::state::Namespace;
+use crate::errno::{self, Result};
+use crate::kernel::{Attr, Caller, SetAttr};
+use dfs_client::types::{FileId, Kind, Precondition};
+use dfs_client::{AttrChanges, Op, OpOutput, PosixOptions};
+use fuser::TimeOrNow;
+
+impl Namespace {
+    /// Changes the attributes of a node. `files` handles sizes, and what can join a file's next commit.
+    pub async fn setattr(&self, caller: &Caller, node: u64, set: SetAttr) -> Result<Attr> {
+        let nodes = &self.nodes;
+        let changes = nodes.ids.changes(&set, nodes.now());
+        if let Some(known) = self.files.setattr(caller, node, &set, &changes).await {
+            return Ok(nodes.attr(&known?));
+        }
+        let id = nodes.file_id(node);
+        let touch = (set.atime, set.mtime) == (Some(TimeOrNow::Now), Some(TimeOrNow::Now));
+        let output = self.set_attrs("setattr", id, &changes, touch).await?;
+        let mut is_exact = false;
+        let amended = nodes.amend(id, |stat| {
+            let is_same_version = stat.kind == Kind::Dir || stat.version == output.etag.version.0;
+            is_exact = is_same_version && stat.set(&output);
+            stat.atime = match touch {
+                // The cluster may have used its own clock.
+                true => stat.mtime,
+                false => changes.atime.unwrap_or(stat.atime),
+            };
+        });
+        let known = match amended.filter(|_| is_exact) {
+            Some(known) => known,
+            None => {
+                nodes.changed(id, None);
+                let known = nodes.fetch(id).await;
+                known.map_err(|error| errno::report("setattr", &error))?
+            }
+        };
+        self.files.attrs_changed(id);
+        // An open file may show another version, and have changes of its own.
+        let known = self.files.getattr(node, None).await.unwrap_or(Ok(known))?;
+        Ok(nodes.attr(&known))
+    }
+
+    /// Sends a change of attributes for the system call `call`. The caller records a success in the
+    /// cache. With `touch`, write permission suffices to set both times.
+    pub(super) async fn set_attrs(
+        &self,
+        call: &str,
+        id: FileId,
+        changes: &AttrChanges,
+        touch: bool,
+    ) -> Result<OpOutput> {
+        let request = |path| {
+            let op = Op::SetAttrs {
+                path,
+                precondition: Precondition::Is(id),
+                attrs: changes.clone(),
+            };
+            let options = PosixOptions {
+                touch,
+                ..PosixOptions::default()
+            };
+            self.nodes.client.change_shared(op.posix(options))
+        };
+        self.nodes.with_entry(id, request).await.map_err(|error| {
+            self.nodes.changed(id, None);
+            errno::report(call, &error)
+        })
+    }
+}

@@ -1,0 +1,58 @@
+//! The `Namespace` type and its state.
+
+use super::offsets::Offsets;
+use crate::files::Files;
+use crate::nodes::{Nodes, Page};
+use dfs_client::Capacity;
+use dfs_client::types::{BlobId, Xattrs};
+use parking_lot::Mutex;
+use quick_cache::sync::Cache;
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
+use std::time::Duration;
+
+/// Cached sets of extended attributes, of at most 64 KiB each. Programs read those of one file with
+/// several calls in a row.
+const XATTR_SETS_MAX: usize = 64;
+
+/// Serves the requests on names and attributes.
+pub struct Namespace {
+    pub(super) nodes: Arc<Nodes>,
+    pub(super) files: Arc<Files>,
+    /// Open directories by handle.
+    pub(super) dirs: Mutex<HashMap<u64, Arc<tokio::sync::Mutex<OpenDir>>>>,
+    pub(super) next_dir_handle: AtomicU64,
+    pub(super) xattrs: Cache<BlobId, Arc<Xattrs>>,
+    /// The cluster's capacity when it was last read.
+    pub(super) capacity: Arc<Mutex<Option<(Capacity, Duration)>>>,
+    /// Held while the capacity is read.
+    pub(super) capacity_request: Arc<tokio::sync::Mutex<()>>,
+}
+
+/// The state of one reader of a directory.
+#[derive(Default)]
+pub(super) struct OpenDir {
+    /// When it was opened or rewound. The reader sees every change before that.
+    pub opened: Duration,
+    /// Whether it has been read. The next read from the start is then a rewind.
+    pub was_read: bool,
+    /// The page that is being read, and when it was validated.
+    pub page: Option<(Arc<Page>, Duration)>,
+    pub offsets: Offsets,
+}
+
+impl Namespace {
+    /// Creates the namespace of a mount. Sends no request.
+    pub fn new(nodes: Arc<Nodes>, files: Arc<Files>) -> Namespace {
+        Namespace {
+            nodes,
+            files,
+            dirs: Mutex::default(),
+            next_dir_handle: AtomicU64::new(1),
+            xattrs: Cache::new(XATTR_SETS_MAX),
+            capacity: Arc::default(),
+            capacity_request: Arc::default(),
+        }
+    }
+}

@@ -1,0 +1,119 @@
+//! Extended attributes. An entry's attributes tell whether it has any, so `ls -l` and `cp -a` need no
+//! request for those that have none.
+
+use super::state::Namespace;
+use crate::attr::Stat;
+use crate::errno::{self, Result};
+use crate::kernel::Caller;
+use bytes::Bytes;
+use dfs_client::types::{DfsPath, ReadLevel, Xattrs};
+use dfs_client::{AttrChanges, Reason, XattrChange};
+use fuser::Errno;
+use std::ffi::OsStr;
+use std::sync::Arc;
+
+impl Namespace {
+    /// Returns the value of an extended attribute.
+    pub async fn getxattr(&self, _: &Caller, node: u64, name: &OsStr) -> Result<Vec<u8>> {
+        let name = supported(name.to_str().ok_or(Errno::ENODATA)?)?;
+        let xattrs = self.xattrs_of_node("getxattr", node).await?;
+        Ok(xattrs.0.get(name).ok_or(Errno::ENODATA)?.to_vec())
+    }
+
+    /// Returns the names of the extended attributes that the caller may see, each followed by NUL.
+    pub async fn listxattr(&self, caller: &Caller, node: u64) -> Result<Vec<u8>> {
+        let xattrs = self.xattrs_of_node("listxattr", node).await?;
+        let is_visible = |name: &&String| {
+            supported(name).is_ok() && (caller.uid == 0 || !name.starts_with("trusted."))
+        };
+        let names = xattrs.0.keys().filter(is_visible);
+        Ok(names.flat_map(|name| name.bytes().chain([0])).collect())
+    }
+
+    /// Sets an extended attribute. `XATTR_CREATE` and `XATTR_REPLACE` are checked just before the
+    /// change, not atomically with it.
+    pub async fn setxattr(
+        &self,
+        _: &Caller,
+        node: u64,
+        name: &OsStr,
+        value: &[u8],
+        flags: i32,
+    ) -> Result<()> {
+        let name = supported(name.to_str().ok_or(Errno::EILSEQ)?)?.to_owned();
+        if flags & (libc::XATTR_CREATE | libc::XATTR_REPLACE) != 0 {
+            let known = self.nodes.fetch(self.nodes.file_id(node)).await;
+            let known = known.map_err(|error| errno::report("setxattr", &error))?;
+            let xattrs = self.xattrs_of("setxattr", &known.stat).await?;
+            match xattrs.0.contains_key(&name) {
+                true if flags & libc::XATTR_CREATE != 0 => return Err(Errno::EEXIST),
+                false if flags & libc::XATTR_REPLACE != 0 => return Err(Errno::ENODATA),
+                _ => {}
+            }
+        }
+        let value = Bytes::copy_from_slice(value);
+        (self.change_xattrs("setxattr", node, XattrChange::Set { name, value })).await
+    }
+
+    /// Removes an extended attribute.
+    pub async fn removexattr(&self, _: &Caller, node: u64, name: &OsStr) -> Result<()> {
+        let name = supported(name.to_str().ok_or(Errno::ENODATA)?)?.to_owned();
+        (self.change_xattrs("removexattr", node, XattrChange::Remove(name))).await
+    }
+
+    async fn change_xattrs(&self, call: &str, node: u64, change: XattrChange) -> Result<()> {
+        let id = self.nodes.file_id(node);
+        // A mode that has not been committed may be what permits the change.
+        self.files.commit(id).await?;
+        let changes = AttrChanges {
+            xattrs: Some(Box::new(change)),
+            ..AttrChanges::default()
+        };
+        self.set_attrs(call, id, &changes, false).await?;
+        self.nodes.changed(id, None);
+        self.files.attrs_changed(id);
+        Ok(())
+    }
+
+    async fn xattrs_of_node(&self, call: &str, node: u64) -> Result<Arc<Xattrs>> {
+        let stat = self.known(call, node, None).await?.stat;
+        self.xattrs_of(call, &stat).await
+    }
+
+    /// Returns the extended attributes of a file: those that `stat` names, or newer ones. A removed file
+    /// has none.
+    pub(super) async fn xattrs_of(&self, call: &str, stat: &Stat) -> Result<Arc<Xattrs>> {
+        let Some(blob) = stat.xattrs.filter(|_| stat.nlink > 0) else {
+            return Ok(Arc::default());
+        };
+        let nodes = &self.nodes;
+        if let Some(cached) = self.xattrs.get(&blob)
+            && nodes.ids.may(stat, libc::R_OK)
+        {
+            return Ok(cached);
+        }
+        let request = |path: DfsPath| async move {
+            let xattrs = Arc::new(nodes.client.xattrs(&path, ReadLevel::Linearizable).await?);
+            // That response does not say whose attributes it has.
+            let info = nodes.client.stat(&path, ReadLevel::Linearizable).await?;
+            if info.id() != stat.id {
+                return Err(Reason::StalePath.at(&path));
+            }
+            if info.attrs().is_some_and(|attrs| attrs.xattrs == Some(blob)) {
+                self.xattrs.insert(blob, xattrs.clone());
+            }
+            Ok(xattrs)
+        };
+        let xattrs = Box::pin(nodes.with_entry(stat.id, request)).await;
+        xattrs.map_err(|error| errno::report(call, &error))
+    }
+}
+
+/// Rejects the names of ACLs and SELinux labels. The cluster would store them but not enforce them, and
+/// `cp -p` sets the mode only if it cannot set an ACL.
+fn supported(name: &str) -> Result<&str> {
+    match name.starts_with("system.") || name == "security.selinux" {
+        true => Err(Errno::EOPNOTSUPP),
+        false => Ok(name),
+    }
+}

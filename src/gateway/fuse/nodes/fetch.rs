@@ -1,0 +1,332 @@
+//! Reads attributes, names and listings from the cluster, unless a cache has them.
+
+use super::cache::{Found, Known};
+use super::listings::{Listed, Page};
+use super::paths::is_stale;
+use super::state::Nodes;
+use crate::attr::{Ids, Rights, Stat};
+use crate::errno;
+use crate::kernel::{Caller, Notifier};
+use crate::options::MountOptions;
+use dfs_client::limits::PAGE_ENTRIES_MAX;
+use dfs_client::types::{DfsPath, FileId, Kind, Name, ReadLevel};
+use dfs_client::{AccountRequest, AccountResponse, AttrChanges, Client, EntryInfo, Env};
+use dfs_client::{Error, ListOptions, Reason, Result};
+use fuser::Errno;
+use rustix::process::{getegid, geteuid};
+use std::sync::Arc;
+use std::time::Duration;
+
+/// How long a stat of the mounted directory waits for the cluster. `umount` needs an answer.
+const ROOT_WAIT_MAX: Duration = Duration::from_secs(1);
+/// How often a mount that is in use reads the groups of its identity.
+const RIGHTS_MAX_AGE: Duration = Duration::from_secs(5);
+
+impl Nodes {
+    /// Reads the directory to mount and the rights of the client's identity.
+    ///
+    /// # Errors
+    /// Those of a stat of that directory; `conflict` if it is no directory.
+    pub async fn new(
+        client: Client,
+        env: Env,
+        options: Arc<MountOptions>,
+        notifier: Notifier,
+    ) -> Result<Arc<Nodes>> {
+        let root = stat_of(&client.stat(&options.root, ReadLevel::Linearizable).await?)?;
+        if root.kind != Kind::Dir {
+            return Err(Reason::NotDir { kind: root.kind }.at(&options.root));
+        }
+        let hello = client.who_am_i();
+        let own = (hello.user.0, hello.group.0);
+        let local = (geteuid().as_raw(), getegid().as_raw());
+        let ids = Ids::new(own, local, rights(&client).await?, options.allow_other);
+        let nodes = Nodes::with_root((client, env), options, notifier, ids, root);
+        Ok(Arc::new(nodes))
+    }
+
+    // --- attributes ---
+
+    /// Returns attributes of a file that are young enough. Those of the mounted directory are the last
+    /// known ones if the cluster has no others soon.
+    ///
+    /// # Errors
+    /// As for [`with_entry`](Self::with_entry).
+    pub async fn stat(&self, id: FileId) -> Result<Known> {
+        let ttl = Duration::ZERO;
+        let cached = self.locked(|state, now| match state.table.last_attrs(id).cloned() {
+            Some(stat) => Some(Known { stat, ttl }),
+            None => (state.cache.attrs(id, now)).filter(|known| !known.ttl.is_zero()),
+        });
+        if let Some(known) = cached {
+            return Ok(known);
+        }
+        let fetch = Box::pin(self.fetch(id));
+        if id != self.root {
+            return fetch.await;
+        }
+        match tokio::time::timeout(ROOT_WAIT_MAX, fetch).await {
+            Ok(Ok(known)) => {
+                self.state.lock().root_stat = known.stat.clone();
+                return Ok(known);
+            }
+            Ok(Err(error)) => self.report_root(&error),
+            Err(_) => {}
+        }
+        let cached = self.cached(id).map(|known| known.stat);
+        let stat = cached.unwrap_or_else(|| self.state.lock().root_stat.clone());
+        Ok(Known { stat, ttl })
+    }
+
+    fn report_root(&self, error: &Error) {
+        let error = match error.is(Reason::DirRemoved) {
+            true => &Error::failed("the mounted directory was removed")
+                .at(&self.options.root)
+                .hint("undelete it, or unmount"),
+            false => error,
+        };
+        errno::report("stat", error);
+    }
+
+    /// Reads the attributes of a file from the cluster. Fails like [`with_entry`](Self::with_entry).
+    pub async fn fetch(&self, id: FileId) -> Result<Known> {
+        let request = |path: DfsPath| async move {
+            let started = self.start();
+            let mut infos = self.client.stat_shared(vec![path.clone()]).await?;
+            Ok(self.learn(started, expect_file(infos.pop(), id, &path)?))
+        };
+        self.with_entry(id, request).await
+    }
+
+    /// Returns the attributes of an entry that `caller` creates in `dir`. Fails like
+    /// [`stat`](Self::stat).
+    pub async fn for_new(
+        &self,
+        caller: &Caller,
+        dir: FileId,
+        mode: Option<u32>,
+    ) -> Result<AttrChanges> {
+        let parent = match self.ids.kernel_checks {
+            true => Some(self.stat(dir).await?.stat),
+            false => None,
+        };
+        Ok(self.ids.for_new(caller, parent.as_ref(), mode))
+    }
+
+    /// Returns the error number for an OPEN of a file that has failed at its path. It is `ESTALE` if
+    /// the name may refer to something else now; the kernel then looks it up again, but only once.
+    pub async fn stale_open(&self, id: FileId, error: Error) -> Errno {
+        if !is_stale(&error) {
+            return errno::report("open", &error);
+        }
+        self.changed(id, None);
+        // The retry must not fail because an ancestor has moved.
+        if let Some((dir, _)) = self.place(id)
+            && let Err(error) = self.fetch(dir).await
+            && !is_stale(&error)
+            && !error.is(Reason::OpenFileLost)
+        {
+            return errno::report("open", &error);
+        }
+        self.state.lock().table.take_displaced(id);
+        Errno::ESTALE
+    }
+
+    // --- names ---
+
+    /// Looks a name up; `None`: it is free. Fails like [`fetch_entry`](Self::fetch_entry).
+    pub async fn lookup(self: &Arc<Self>, dir: FileId, name: &Name) -> Result<Option<Found>> {
+        if let Some(found) = self.locked(|state, now| state.cache.lookup(dir, name, now)) {
+            return Ok(Some(found));
+        }
+        self.refresh_rights();
+        let found = Box::pin(self.fetch_entry(dir, name)).await?;
+        if (found.as_ref()).is_some_and(|found| found.known.stat.kind != Kind::Dir) {
+            self.prefetch_listing(dir);
+        }
+        Ok(found)
+    }
+
+    /// Returns the file that the kernel takes a name to refer to; `None`: it is free. Fails like
+    /// [`fetch_entry`](Self::fetch_entry).
+    pub async fn child(&self, dir: FileId, name: &Name) -> Result<Option<FileId>> {
+        let told = self.state.lock().cache.name(dir, name);
+        match told {
+            Some(id) => Ok(id),
+            None => Ok((self.fetch_entry(dir, name).await?).map(|found| found.known.stat.id)),
+        }
+    }
+
+    /// Looks a name up in the cluster; `None`: it is free. The same request verifies the directory, and
+    /// so validates its listing.
+    ///
+    /// # Errors
+    /// As for [`with_entry`](Self::with_entry) on the directory. For a free name, also as for
+    /// [`path_by_name`](Self::path_by_name), because it may exist in a directory that has taken the path.
+    pub async fn fetch_entry(&self, dir: FileId, name: &Name) -> Result<Option<Found>> {
+        let request = |path: DfsPath| async move {
+            let child = path.join(name).map_err(|_| Reason::PathTooLong.at(&path))?;
+            let started = self.start();
+            let mut infos = self.client.stat_shared(vec![path.clone(), child]).await?;
+            let child = infos.pop();
+            self.learn(started, expect_file(infos.pop(), dir, &path)?);
+            let stat = match child.ok_or_else(no_attrs)? {
+                Ok(info) => stat_of(&info)?,
+                Err(error) if error.is(Reason::NoSuchEntry) => return Ok(Ok(None)),
+                Err(error) if is_stale(&error) => return Err(error),
+                Err(error) => return Ok(Err(error)),
+            };
+            let found = self.locked(|state, now| state.cache.found(dir, name, stat, started, now));
+            Ok(Ok(Some(found)))
+        };
+        let found = self.with_entry(dir, request).await??;
+        if found.is_none() {
+            self.path_by_name(dir)?;
+            self.state.lock().cache.told(dir, name, None);
+        }
+        Ok(found)
+    }
+
+    // --- listings ---
+
+    /// Reads at most `limit` entries of a directory that follow a name. They are bare if the identity
+    /// may list the directory but not search it. Fails like [`with_entry`](Self::with_entry).
+    pub async fn fetch_page(
+        &self,
+        dir: FileId,
+        after: Option<&Name>,
+        limit: usize,
+    ) -> Result<Arc<Page>> {
+        let request = |path: DfsPath| async move {
+            let read_at = self.start();
+            let page = match self.list(&path, after, limit, true).await {
+                Err(error) if matches!(error.reason, Some(Reason::NoSearchPermission { .. })) => {
+                    self.list(&path, after, limit, false).await?
+                }
+                page => page?,
+            };
+            match page.dir.id == dir {
+                true => Ok((page, read_at)),
+                false => Err(Reason::StalePath.at(&path)),
+            }
+        };
+        let (page, read_at) = self.with_entry(dir, request).await?;
+        let entries = page.entries.into_iter().map(|(name, info)| {
+            let stat = Stat::of(&info);
+            Listed {
+                name,
+                is_bare: stat.is_none(),
+                stat: stat.unwrap_or_else(|| Stat::bare(info.id(), info.kind())),
+            }
+        });
+        let mut entries = Vec::from_iter(entries);
+        // Collecting may reuse the larger allocation of the response.
+        entries.shrink_to_fit();
+        let page = Arc::new(Page {
+            after: after.cloned(),
+            entries,
+            more: page.more,
+            version: page.dir.version.0,
+            read_at,
+        });
+        if !page.continues(after) {
+            return Err(Error::failed("the listing of a directory does not advance"));
+        }
+        if !self.options.strict {
+            self.state.lock().cache.listings.insert(dir, &page);
+        }
+        Ok(page)
+    }
+
+    async fn list(
+        &self,
+        path: &DfsPath,
+        after: Option<&Name>,
+        limit: usize,
+        attrs: bool,
+    ) -> Result<dfs_client::Page> {
+        let options = ListOptions {
+            attrs,
+            ..ListOptions::default()
+        };
+        let page = (self.client).list_page(path, after, limit as u32, None, &options);
+        Box::pin(page).await?.ok_or_else(no_attrs)
+    }
+
+    /// Counts a lookup that has needed a request, and lists its directory in the background once that
+    /// is cheaper. `git status` and `make` stat many files without listing them.
+    fn prefetch_listing(self: &Arc<Self>, dir: FileId) {
+        let after = self.locked(|state, now| {
+            let stat = state.cache.attrs(dir, now)?.stat;
+            let is_due = self.ids.may(&stat, libc::R_OK) && state.cache.count_miss(&stat);
+            is_due.then(|| state.cache.listings.missing_after(dir))?
+        });
+        if let Some(after) = after
+            && let Ok(permit) = self.prefetches.clone().try_acquire_owned()
+        {
+            let nodes = self.clone();
+            let task = async move {
+                let page = nodes.fetch_page(dir, after.as_ref(), PAGE_ENTRIES_MAX);
+                if let Err(error) = page.await {
+                    tracing::debug!("cannot list a directory in advance: {error}");
+                }
+                drop(permit);
+            };
+            self.env.spawn.spawn("mount-listing", Box::pin(task));
+        }
+    }
+
+    // --- rights ---
+
+    /// Reads the identity's rights in the background, unless that was done a moment ago.
+    fn refresh_rights(self: &Arc<Self>) {
+        let is_due = self.locked(|state, now| {
+            let is_due = now >= state.rights_read_at + RIGHTS_MAX_AGE;
+            if is_due {
+                state.rights_read_at = now;
+            }
+            is_due
+        });
+        if is_due {
+            let nodes = self.clone();
+            let task = async move {
+                match rights(&nodes.client).await {
+                    Ok(rights) => nodes.ids.set_rights(rights),
+                    // The lookup has the same fault, and reports it.
+                    Err(error) => tracing::debug!("cannot read the identity's groups: {error}"),
+                }
+            };
+            self.env.spawn.spawn("mount-rights", Box::pin(task));
+        }
+    }
+}
+
+async fn rights(client: &Client) -> Result<Rights> {
+    let AccountResponse::Caller(me) = client.account(AccountRequest::WhoAmI).await? else {
+        return Err(Error::failed(
+            "unexpected response from the node (expected a user)",
+        ));
+    };
+    let (admin, mut groups) = (me.admin, vec![me.gid]);
+    if !me.groups.is_empty() {
+        let names = client.all_account_names().await?;
+        groups.extend(me.groups.iter().filter_map(|group| names.gid(group)));
+    }
+    Ok(Rights { admin, groups })
+}
+
+/// Returns the attributes in the result of a stat of `path`, if they are those of the file `id`.
+fn expect_file(info: Option<Result<EntryInfo>>, id: FileId, path: &DfsPath) -> Result<Stat> {
+    match info.ok_or_else(no_attrs)?? {
+        info if info.id() == id => stat_of(&info),
+        _ => Err(Reason::StalePath.at(path)),
+    }
+}
+
+fn stat_of(info: &EntryInfo) -> Result<Stat> {
+    Stat::of(info).ok_or_else(no_attrs)
+}
+
+fn no_attrs() -> Error {
+    Error::failed("unexpected response from the node (expected attributes)")
+}

@@ -1,0 +1,211 @@
+//! Runs requests at the path of a file, and finds the file again when that path is stale.
+//!
+//! The kernel names files by node id, and the cluster by path. Every request therefore states the ids
+//! that it expects on its path, or its reply is checked for them. [`Follow::retry`] handles a mismatch.
+
+use super::state::Nodes;
+use dfs_client::types::{DfsPath, FileId, Name, ReadLevel};
+use dfs_client::{Code, Error, Located, Reason, Result, lacks_permission};
+use std::time::Duration;
+use tokio::sync::RwLockReadGuard;
+
+/// Attempts of one request. Each further one needs another rename to have intervened.
+const ATTEMPTS_MAX: u32 = 32;
+/// How long a search waits for the mount's own renames, one of which may be stuck in another shard.
+const RENAMES_WAIT_MAX: Duration = Duration::from_secs(1);
+
+/// The path of a file during the attempts of one request.
+pub struct Follow<'a> {
+    nodes: &'a Nodes,
+    id: FileId,
+    path: DfsPath,
+    attempts: u32,
+}
+
+impl Follow<'_> {
+    /// Returns the path for the next attempt.
+    pub fn path(&self) -> &DfsPath {
+        &self.path
+    }
+
+    /// Prepares another attempt, if `error` came from a stale path.
+    ///
+    /// # Errors
+    /// `error` if it has another cause; `NoSuchEntry` if the file was removed; `OpenFileLost` if it
+    /// cannot be found below the mounted directory.
+    pub async fn retry(&mut self, error: Error) -> Result<()> {
+        let is_stale = is_stale(&error);
+        // A denial may concern another file that has taken the path.
+        if !is_stale && !lacks_permission(&error) {
+            return Err(error);
+        }
+        self.attempts += 1;
+        if self.attempts >= ATTEMPTS_MAX {
+            return Err(self.lost("it keeps being renamed"));
+        }
+        let (nodes, id) = (self.nodes, self.id);
+        let _renames = tokio::time::timeout(RENAMES_WAIT_MAX, nodes.renames.write()).await;
+        if nodes.path(id)? == self.path {
+            match Box::pin(nodes.client.locate(id, &self.path)).await? {
+                Located::At(path) if path != self.path => self.attach(&path).await?,
+                Located::At(_) | Located::Unknown if !is_stale => return Err(error),
+                // It has been renamed, and is back.
+                Located::At(_) => {}
+                Located::Unknown => return Err(self.lost("its new path is not known")),
+                Located::Removed => return Err(Reason::NoSuchEntry.at(&self.path)),
+            }
+        }
+        self.path = nodes.path(id)?;
+        Ok(())
+    }
+
+    /// Moves the file's node and its ancestors to `path`, unless the file has moved on.
+    async fn attach(&self, path: &DfsPath) -> Result<()> {
+        let ancestors = std::iter::successors(Some(path.clone()), DfsPath::parent);
+        let mut paths = Vec::from_iter(ancestors.filter(|above| !above.is_root()));
+        paths.reverse();
+        let infos = self.nodes.client.stat_many(&paths, ReadLevel::Linearizable);
+        let infos = Box::pin(infos).await?.into_iter();
+        let ids: Result<Vec<FileId>> = infos.map(|info| Ok(info?.id())).collect();
+        match ids {
+            Ok(ids) if ids.last() == Some(&self.id) => {
+                let left = self.nodes.state.lock().table.attach(path, &ids);
+                let left = left.ok_or_else(|| self.lost("it has left the mounted directory"))?;
+                self.nodes.expire_in_kernel(left);
+                Ok(())
+            }
+            Err(error) if !is_stale(&error) => Err(error),
+            _ => Ok(()),
+        }
+    }
+
+    fn lost(&self, why: &str) -> Error {
+        let message = format!("it was renamed elsewhere and cannot be followed ({why})");
+        Error::new(Code::Conflict, message)
+            .at(&self.path)
+            .because(Reason::OpenFileLost)
+            .hint("open, enter or mount it again under its new path")
+    }
+}
+
+impl Nodes {
+    /// Starts a request on a file. Fails like [`path`](Self::path).
+    pub fn follow(&self, id: FileId) -> Result<Follow<'_>> {
+        Ok(Follow {
+            nodes: self,
+            id,
+            path: self.path(id)?,
+            attempts: 0,
+        })
+    }
+
+    /// Runs `request` at the path of a file, wherever it is by now. The request must fail if it finds
+    /// another file there. Fails like [`Follow::retry`].
+    pub async fn with_path<T, F: Future<Output = Result<T>>>(
+        &self,
+        id: FileId,
+        mut request: impl FnMut(DfsPath) -> F,
+    ) -> Result<T> {
+        let mut at = self.follow(id)?;
+        loop {
+            let error = match request(at.path.clone()).await {
+                Ok(output) => return Ok(output),
+                Err(error) => error,
+            };
+            at.retry(error).await?;
+        }
+    }
+
+    /// Like [`with_path`](Self::with_path), for a system call that may have reached the file by its
+    /// name. If the file is gone and another has that name, the error is `StalePath`, so that the kernel
+    /// looks the name up again: a name that is replaced atomically must never seem free.
+    pub async fn with_entry<T, F: Future<Output = Result<T>>>(
+        &self,
+        id: FileId,
+        request: impl FnMut(DfsPath) -> F,
+    ) -> Result<T> {
+        match self.with_path(id, request).await {
+            Err(error) if error.is(Reason::NoSuchEntry) => {}
+            result => return result,
+        }
+        let path = self.path(id).map_err(|_| Reason::StalePath)?;
+        match Box::pin(self.client.stat(&path, ReadLevel::Linearizable)).await {
+            _ if id == self.root => Err(Reason::DirRemoved.at(&path)),
+            Err(error) if error.code == Code::NotFound => Err(error),
+            _ => Err(Reason::StalePath.at(&path)),
+        }
+    }
+
+    /// Runs `request`, which creates `name` in `dir`, at that path. The request must fail with
+    /// `StalePath` in another directory. Fails like [`with_entry`](Self::with_entry) and
+    /// [`path_by_name`](Self::path_by_name).
+    pub async fn in_dir<T, F: Future<Output = Result<T>>>(
+        &self,
+        dir: FileId,
+        name: &Name,
+        mut request: impl FnMut(DfsPath) -> F,
+    ) -> Result<T> {
+        let attempt = |_| {
+            let path = self.child_path(dir, name);
+            let running = path.map(&mut request);
+            async move {
+                match running {
+                    Ok(running) => match running.await {
+                        Err(error) if error.is(Reason::StalePath) => Err(error),
+                        result => Ok(result),
+                    },
+                    Err(error) => Ok(Err(error)),
+                }
+            }
+        };
+        self.with_entry(dir, attempt).await?
+    }
+
+    /// Like [`path`](Self::path), for a system call that resolves a path and must act on what that path
+    /// names now.
+    ///
+    /// # Errors
+    /// Also `StalePath`, once after the file or an ancestor was found to have moved. The kernel then
+    /// resolves the path again. If it starts at a descriptor or at the working directory, it arrives at
+    /// the same node, and the second call succeeds.
+    pub fn path_by_name(&self, id: FileId) -> Result<DfsPath> {
+        let mut state = self.state.lock();
+        let path = state.table.path(id)?;
+        match state.table.take_displaced(id) {
+            true => Err(Reason::StalePath.at(&path)),
+            false => Ok(path),
+        }
+    }
+
+    /// Like [`path_by_name`](Self::path_by_name), for a name in a directory.
+    pub fn child_path(&self, dir: FileId, name: &Name) -> Result<DfsPath> {
+        let dir = self.path_by_name(dir)?;
+        dir.join(name).map_err(|_| Reason::PathTooLong.at(&dir))
+    }
+
+    /// Returns a guard to hold from before a rename takes its paths until it has been recorded.
+    pub async fn renaming(&self) -> RwLockReadGuard<'_, ()> {
+        self.renames.read().await
+    }
+}
+
+/// Returns whether an error shows that the expected file was not at the path of the request.
+pub(super) fn is_stale(error: &Error) -> bool {
+    use Reason as R;
+    matches!(
+        error.reason,
+        Some(
+            R::StalePath
+                | R::NoSuchEntry
+                | R::NoSuchAncestor { .. }
+                | R::AncestorNotDir { .. }
+                | R::ExpectedFileGone
+                | R::Replaced { .. }
+                | R::DirReplaced
+                | R::DirRemoved
+                | R::IsDir
+                | R::NotDir { .. }
+                | R::NotRegularFile { .. }
+        )
+    )
+}

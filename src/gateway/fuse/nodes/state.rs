@@ -1,0 +1,345 @@
+//! [`Nodes`]: the node table and the caches behind one lock, and everything that needs no request.
+
+use super::cache::{Cache, Found, Known, MAX_AGE};
+use super::listings::{Listed, Page};
+use super::table::{Place, Table};
+use crate::attr::{Ids, Stat};
+use crate::kernel::{Attr, Entry, Notifier};
+use crate::options::MountOptions;
+use dfs_client::types::{DfsPath, FileId, Kind, Name, Timestamp};
+use dfs_client::{Client, Env, Result};
+use fuser::INodeNo;
+use parking_lot::Mutex;
+use std::ffi::OsStr;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::{RwLock, Semaphore};
+
+/// Listings that are read at once in expectation of lookups. Each takes up to 2 MiB meanwhile.
+const PREFETCHES_MAX: usize = 4;
+
+/// The files that the kernel remembers, and what all parts of a mount share.
+pub struct Nodes {
+    pub client: Client,
+    pub env: Env,
+    pub options: Arc<MountOptions>,
+    pub notifier: Notifier,
+    pub ids: Ids,
+    /// The mounted directory.
+    pub root: FileId,
+    pub(super) state: Mutex<State>,
+    /// Shared by the mount's renames from their request until the table shows their result. Exclusive
+    /// while the cluster is asked where a file has gone.
+    pub(super) renames: RwLock<()>,
+    pub(super) prefetches: Arc<Semaphore>,
+}
+
+pub(super) struct State {
+    pub table: Table,
+    pub cache: Cache,
+    /// The last attributes of the mounted directory, for when the cluster does not answer.
+    pub root_stat: Stat,
+    /// When the identity's rights were last requested.
+    pub rights_read_at: Duration,
+}
+
+/// Keeps the path of a file known after the kernel has forgotten it.
+pub struct Held(Option<(Arc<Nodes>, FileId)>);
+
+impl Drop for Held {
+    fn drop(&mut self) {
+        if let Some((nodes, id)) = &self.0 {
+            nodes.state.lock().table.release(*id, 1);
+        }
+    }
+}
+
+impl Nodes {
+    pub(super) fn with_root(
+        (client, env): (Client, Env),
+        options: Arc<MountOptions>,
+        notifier: Notifier,
+        ids: Ids,
+        root_stat: Stat,
+    ) -> Nodes {
+        let (root, now) = (root_stat.id, env.clock.now());
+        let max_age = match options.strict {
+            true => Duration::ZERO,
+            false => MAX_AGE,
+        };
+        let state = State {
+            table: Table::new(root, options.root.clone()),
+            cache: Cache::new(max_age),
+            root_stat,
+            rights_read_at: now,
+        };
+        Nodes {
+            client,
+            env,
+            options,
+            notifier,
+            ids,
+            root,
+            state: Mutex::new(state),
+            renames: RwLock::new(()),
+            prefetches: Arc::new(Semaphore::new(PREFETCHES_MAX)),
+        }
+    }
+
+    /// Returns the wall-clock time, for the times of files.
+    pub fn now(&self) -> Timestamp {
+        self.env.clock.wall().into()
+    }
+
+    /// Returns the monotonic time. Take it before a request whose reply goes to [`learn`](Self::learn).
+    pub fn start(&self) -> Duration {
+        self.env.clock.now()
+    }
+
+    /// Runs `work` under the lock, with a time that is no earlier than that of any earlier call.
+    pub(super) fn locked<T>(&self, work: impl FnOnce(&mut State, Duration) -> T) -> T {
+        let mut state = self.state.lock();
+        work(&mut state, self.start())
+    }
+
+    // --- the table ---
+
+    /// Returns the file of a node id, which may be the root or an alias.
+    pub fn file_id(&self, node: u64) -> FileId {
+        self.state.lock().table.file_id(node)
+    }
+
+    /// Returns the node id that a lookup of the file gives now.
+    pub fn node_of(&self, id: FileId) -> u64 {
+        self.state.lock().table.node_of(id)
+    }
+
+    /// Makes later lookups of this node's file return a new node id, which has its own page cache.
+    pub fn retire(&self, node: u64) {
+        self.state.lock().table.retire(node);
+    }
+
+    /// Returns the path at which a file was last seen.
+    ///
+    /// # Errors
+    /// `NoSuchEntry` if this mount has removed it; `PathTooLong`.
+    pub fn path(&self, id: FileId) -> Result<DfsPath> {
+        self.state.lock().table.path(id)
+    }
+
+    /// Returns the directory in which a file was last seen, and its name there. `None` for the mounted
+    /// directory, and for a file that this mount has removed.
+    pub fn place(&self, id: FileId) -> Option<(FileId, Name)> {
+        let state = self.state.lock();
+        let place = state.table.place(id);
+        place.map(|(dir, name)| (dir, name.clone()))
+    }
+
+    /// Returns whether this mount has removed or replaced a file that the kernel still remembers.
+    pub fn is_removed(&self, id: FileId) -> bool {
+        self.state.lock().table.is_removed(id)
+    }
+
+    /// Keeps a file in the table, if it is there.
+    pub fn hold(self: &Arc<Self>, id: FileId) -> Held {
+        let is_held = self.state.lock().table.hold(id);
+        Held(is_held.then(|| (self.clone(), id)))
+    }
+
+    /// Takes back lookups that [`entry`](Self::entry) has counted.
+    pub fn forget(&self, node: u64, lookups: u64) {
+        self.state.lock().table.forget(node, lookups);
+    }
+
+    // --- replies ---
+
+    /// Returns the reply to a GETATTR or SETATTR. `st_ino` is the file id, whatever the node id.
+    pub fn attr(&self, known: &Known) -> Attr {
+        let (attr, ttl) = (self.ids.file_attr(&known.stat), known.ttl);
+        Attr { attr, ttl }
+    }
+
+    /// Returns the reply for an entry that the mount has just created, and counts a lookup.
+    pub fn entry(&self, dir: FileId, name: &Name, known: &Known) -> Entry {
+        let entry_ttl = self.locked(|state, now| state.cache.ttl(now, now));
+        let known = known.clone();
+        self.found_entry(dir, name, &Found { known, entry_ttl })
+    }
+
+    /// Returns the reply to a lookup, and counts it.
+    pub fn found_entry(&self, dir: FileId, name: &Name, found: &Found) -> Entry {
+        let id = found.known.stat.id;
+        let (node, previous) = {
+            let mut state = self.state.lock();
+            state.cache.told(dir, name, Some(id));
+            state.table.enter(id, dir, name)
+        };
+        self.expire_in_kernel(previous);
+        let mut entry = self.uncounted_entry(found);
+        if node != id.0 {
+            // fuser sends one number as both node id and `st_ino`. The next GETATTR corrects that.
+            (entry.attr.ino, entry.attr_ttl) = (INodeNo(node), Duration::ZERO);
+        }
+        entry
+    }
+
+    /// Returns an entry of a plain READDIR, from which the kernel learns no node id.
+    pub fn uncounted_entry(&self, found: &Found) -> Entry {
+        let stat = &found.known.stat;
+        Entry {
+            attr: self.ids.file_attr(stat),
+            attr_ttl: found.known.ttl,
+            entry_ttl: found.entry_ttl,
+            // The kernel keeps the target of a link until it sees another generation.
+            generation: match stat.kind {
+                Kind::Symlink => stat.version,
+                _ => 0,
+            },
+        }
+    }
+
+    /// Makes the kernel look these names up again.
+    pub(super) fn expire_in_kernel(&self, places: impl IntoIterator<Item = Place>) {
+        for (dir, name) in places {
+            (self.notifier).expire_entry(self.node_of(dir), OsStr::new(name.as_str()));
+        }
+    }
+
+    // --- the caches ---
+
+    /// Returns the cached attributes of a file, however old they are.
+    pub fn cached(&self, id: FileId) -> Option<Known> {
+        self.locked(|state, now| state.cache.attrs(id, now))
+    }
+
+    /// Caches the reply to a request that was `started` then. Returns the best attributes known.
+    pub fn learn(&self, started: Duration, stat: Stat) -> Known {
+        self.locked(|state, now| state.cache.learn(stat, started, now))
+    }
+
+    /// Returns a cached page that is valid for a reader who has opened `dir` at `opened`, and when it
+    /// was validated.
+    pub fn cached_page(
+        &self,
+        dir: FileId,
+        after: Option<&Name>,
+        opened: Duration,
+    ) -> Option<(Arc<Page>, Duration)> {
+        self.locked(|state, now| state.cache.page(dir, after, opened, now))
+    }
+
+    /// Returns whether the mount has changed an entry of a page since the page was validated.
+    pub fn is_outdated(&self, dir: FileId, entry: &Listed, validated: Duration) -> bool {
+        let state = self.state.lock();
+        (state.cache).entry_changed(dir, &entry.name, entry.stat.id, validated)
+    }
+
+    /// Returns an entry of a page, which was validated at the given time, as a lookup would.
+    pub fn listed(&self, dir: FileId, page: (&Page, Duration), entry: &Listed) -> Found {
+        self.locked(|state, now| state.cache.listed(dir, page, entry, now))
+    }
+
+    // --- the mount's own changes ---
+
+    /// Records a change of a file, or an attempt. `stat` has its attributes if they are exactly known.
+    pub fn changed(&self, id: FileId, stat: Option<Stat>) {
+        self.locked(|state, now| state.cache.change(id, stat, now));
+    }
+
+    /// Records a change of some attributes. Returns all of them, if the others were cached.
+    pub fn amend(&self, id: FileId, change: impl FnOnce(&mut Stat)) -> Option<Known> {
+        self.locked(|state, now| {
+            // A directory's listing answers lookups, which its new mode may forbid.
+            state.cache.listings.remove(id);
+            state.cache.amend(id, now, change);
+            state.cache.attrs(id, now)
+        })
+    }
+
+    /// Records a new entry. Its attributes are cached only if they are `exact`.
+    pub fn created(&self, dir: FileId, name: &Name, stat: Stat, exact: bool) -> Known {
+        self.locked(|state, now| {
+            let time = (exact && stat.kind != Kind::Dir).then_some(stat.created);
+            state.change_name(dir, name, time, now);
+            state
+                .cache
+                .change(stat.id, exact.then(|| stat.clone()), now);
+            let ttl = match exact {
+                true => state.cache.ttl(now, now),
+                false => Duration::ZERO,
+            };
+            Known { stat, ttl }
+        })
+    }
+
+    /// Records that a name and its directory may have changed in an unknown way.
+    pub fn expire_name(&self, dir: FileId, name: &Name) {
+        self.locked(|state, now| state.change_name(dir, name, None, now));
+    }
+
+    /// Records the removal of an entry. `time` is the new modification time of the directory.
+    pub fn removed(&self, (dir, name): (FileId, &Name), id: FileId, time: Option<Timestamp>) {
+        self.locked(|state, now| {
+            let time = time.filter(|_| state.is_known_file(id, now));
+            state.change_name(dir, name, time, now);
+            state.unlink(id, now);
+        });
+    }
+
+    /// Records a rename of `moved`. `other` had the target's name, and now has that of the source if the
+    /// two were `exchanged`. `time` is the new modification time of the directories.
+    pub fn renamed(
+        &self,
+        (from, moved): ((FileId, &Name), FileId),
+        (to, other): ((FileId, &Name), Option<FileId>),
+        exchanged: bool,
+        time: Option<Timestamp>,
+    ) {
+        self.locked(|state, now| {
+            let is_file = |id| state.is_known_file(id, now);
+            let time = time.filter(|_| is_file(moved) && other.is_none_or(is_file));
+            state.change_name(from.0, from.1, time, now);
+            state.change_name(to.0, to.1, time, now);
+            // The source's directory must stay in the table until its name has been given away.
+            let is_held = state.table.hold(from.0);
+            state.table.relink(moved, to.0, to.1);
+            state.cache.told(to.0, to.1, Some(moved));
+            match other.filter(|other| *other != moved) {
+                Some(other) if exchanged => {
+                    state.table.relink(other, from.0, from.1);
+                    state.cache.told(from.0, from.1, Some(other));
+                }
+                Some(other) => state.unlink(other, now),
+                None => {}
+            }
+            state.table.release(from.0, is_held.into());
+        });
+    }
+}
+
+impl State {
+    /// Without a `time`, the directory's attributes are read again. That is needed after a change of
+    /// its subdirectories, which its link count shows.
+    fn change_name(&mut self, dir: FileId, name: &Name, time: Option<Timestamp>, now: Duration) {
+        self.cache.change_name(dir, name, now);
+        match time {
+            Some(time) => self.cache.amend(dir, now, |stat| {
+                if stat.ctime <= time {
+                    (stat.mtime, stat.ctime) = (time, time);
+                }
+            }),
+            None => self.cache.change(dir, None, now),
+        }
+    }
+
+    fn is_known_file(&self, id: FileId, now: Duration) -> bool {
+        (self.cache.attrs(id, now)).is_some_and(|known| known.stat.kind != Kind::Dir)
+    }
+
+    fn unlink(&mut self, id: FileId, now: Duration) {
+        let last = self.cache.attrs(id, now).map(|known| known.stat);
+        self.table.unlink(id, last);
+        self.cache.change(id, None, now);
+        self.cache.listings.remove(id);
+    }
+}

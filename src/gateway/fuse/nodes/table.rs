@@ -1,0 +1,368 @@
+//! Pure: the parent and name of each file that the kernel remembers, and the node ids of files.
+//!
+//! A file's node id is its file id, except that the mounted directory is node 1, and that a file
+//! whose node was retired has an alias.
+
+use crate::attr::Stat;
+use dfs_client::types::{DfsPath, FileId, Name};
+use dfs_client::{Reason, Result};
+use std::collections::{BTreeMap, HashMap, HashSet};
+
+/// The node id of the mounted directory, fixed by FUSE.
+const ROOT_NODE: u64 = 1;
+/// The first alias. File ids are counted up from 1, and never get this far.
+const FIRST_ALIAS: u64 = 1 << 63;
+/// No file has this id. It is the parent of those that have lost their names.
+const NO_FILE: FileId = FileId(0);
+
+/// A directory and a name in it.
+pub(super) type Place = (FileId, Name);
+
+/// Invariants:
+/// 1. Following the parents of a node ends at the root or at a node without a name.
+/// 2. A node exists exactly while it has references. The root has no node.
+pub(super) struct Table {
+    root: FileId,
+    root_path: DfsPath,
+    /// Not a hash map, which would need three times its size while it doubles, and never shrinks.
+    nodes: BTreeMap<FileId, Node>,
+    aliases: HashMap<u64, Alias>,
+    /// The alias that lookups of a file return.
+    current: HashMap<FileId, u64>,
+    next_alias: u64,
+    /// The last attributes of removed entries, for `fstat` of a directory or FIFO that is still open.
+    removed: HashMap<FileId, Stat>,
+    /// Nodes that another client has moved, so that the kernel may know them by a wrong name.
+    displaced: HashSet<FileId>,
+}
+
+struct Node {
+    parent: FileId,
+    name: Name,
+    /// The kernel's lookups of all its node ids, its children in this table, and holds.
+    references: u64,
+}
+
+struct Alias {
+    file: FileId,
+    lookups: u64,
+}
+
+impl Table {
+    pub fn new(root: FileId, root_path: DfsPath) -> Table {
+        Table {
+            root,
+            root_path,
+            nodes: BTreeMap::new(),
+            aliases: HashMap::new(),
+            current: HashMap::new(),
+            next_alias: FIRST_ALIAS,
+            removed: HashMap::new(),
+            displaced: HashSet::new(),
+        }
+    }
+
+    // --- node ids ---
+
+    pub fn file_id(&self, node: u64) -> FileId {
+        match node {
+            ROOT_NODE => self.root,
+            FIRST_ALIAS.. => self.aliases.get(&node).map_or(NO_FILE, |alias| alias.file),
+            _ => FileId(node),
+        }
+    }
+
+    pub fn node_of(&self, id: FileId) -> u64 {
+        match id == self.root {
+            true => ROOT_NODE,
+            false => self.current.get(&id).copied().unwrap_or(id.0),
+        }
+    }
+
+    /// Gives a file a new alias, unless lookups already return another node id than `node`.
+    pub fn retire(&mut self, node: u64) {
+        let file = self.file_id(node);
+        if self.node_of(file) == node && self.nodes.contains_key(&file) {
+            let lookups = 0;
+            self.aliases
+                .insert(self.next_alias, Alias { file, lookups });
+            self.current.insert(file, self.next_alias);
+            self.next_alias += 1;
+            self.drop_unused_alias(node);
+        }
+    }
+
+    /// Counts a lookup that has found `id` under this name. Returns its node id, and its previous
+    /// place if that was another.
+    pub fn enter(&mut self, id: FileId, parent: FileId, name: &Name) -> (u64, Option<Place>) {
+        let previous = self.acquire(id, parent, name);
+        let node = self.node_of(id);
+        if let Some(alias) = self.aliases.get_mut(&node) {
+            alias.lookups += 1;
+        }
+        (node, previous)
+    }
+
+    pub fn forget(&mut self, node: u64, lookups: u64) {
+        let id = self.file_id(node);
+        if let Some(alias) = self.aliases.get_mut(&node) {
+            alias.lookups = alias.lookups.saturating_sub(lookups);
+            self.drop_unused_alias(node);
+        }
+        self.release(id, lookups);
+    }
+
+    fn drop_unused_alias(&mut self, node: u64) {
+        if let Some(alias) = self.aliases.get(&node)
+            && alias.lookups == 0
+            && self.node_of(alias.file) != node
+        {
+            self.aliases.remove(&node);
+        }
+    }
+
+    // --- references ---
+
+    /// Adds a reference to a node. Returns false if there is no such node.
+    pub fn hold(&mut self, id: FileId) -> bool {
+        let node = self.nodes.get_mut(&id);
+        node.map(|node| node.references += 1).is_some()
+    }
+
+    /// Drops references to a node, and with the last one the node and its reference to its parent.
+    pub fn release(&mut self, mut id: FileId, mut references: u64) {
+        while let Some(node) = self.nodes.get_mut(&id) {
+            node.references = node.references.saturating_sub(references);
+            if node.references > 0 {
+                return;
+            }
+            let parent = node.parent;
+            self.nodes.remove(&id);
+            self.removed.remove(&id);
+            self.displaced.remove(&id);
+            if let Some(alias) = self.current.remove(&id) {
+                self.aliases.remove(&alias);
+            }
+            (id, references) = (parent, 1);
+        }
+    }
+
+    /// Adds a reference to a node at this place. Returns its previous place if that was another.
+    fn acquire(&mut self, id: FileId, parent: FileId, name: &Name) -> Option<Place> {
+        if id == self.root || self.hold(id) {
+            return self.relink(id, parent, name);
+        }
+        let is_known = parent == self.root || self.hold(parent);
+        let node = Node {
+            parent: if is_known { parent } else { NO_FILE },
+            name: name.clone(),
+            references: 1,
+        };
+        self.nodes.insert(id, node);
+        None
+    }
+
+    // --- places ---
+
+    /// Moves a node, if there is one. Returns its previous place if that was another.
+    pub fn relink(&mut self, id: FileId, parent: FileId, name: &Name) -> Option<Place> {
+        let node = self.nodes.get(&id)?;
+        if (node.parent, &node.name) == (parent, name) {
+            return None;
+        }
+        // The parent's own place may be outdated, and below this node (invariant 1).
+        if self.ancestors(parent).any(|above| above == id) {
+            return None;
+        }
+        if parent != self.root && !self.hold(parent) {
+            return None;
+        }
+        self.removed.remove(&id);
+        let node = self.nodes.get_mut(&id)?;
+        let old_parent = std::mem::replace(&mut node.parent, parent);
+        let old_name = std::mem::replace(&mut node.name, name.clone());
+        self.release(old_parent, 1);
+        (old_parent != NO_FILE).then_some((old_parent, old_name))
+    }
+
+    /// Takes a node's name away. `last` has its attributes, if they are known.
+    pub fn unlink(&mut self, id: FileId, last: Option<Stat>) {
+        if let Some(node) = self.nodes.get_mut(&id) {
+            let parent = std::mem::replace(&mut node.parent, NO_FILE);
+            self.removed
+                .extend(last.map(|last| (id, Stat { nlink: 0, ..last })));
+            self.release(parent, 1);
+        }
+    }
+
+    /// Moves the nodes on `path`, whose names have these `ids` now. Returns the places that nodes have
+    /// left, or `None` if the path does not lead through the mounted directory.
+    pub fn attach(&mut self, path: &DfsPath, ids: &[FileId]) -> Option<Vec<Place>> {
+        let root_depth = match self.root == FileId::ROOT {
+            true => 0,
+            false => 1 + ids.iter().position(|id| *id == self.root)?,
+        };
+        let mut ancestors = std::iter::successors(Some(path.clone()), DfsPath::parent);
+        self.root_path = ancestors.find(|above| above.depth() == root_depth)?;
+        let (mut parent, mut left) = (self.root, Vec::new());
+        for (id, name) in ids.iter().zip(path.names()).skip(root_depth) {
+            if let Some(previous) = self.acquire(*id, parent, &name) {
+                self.displaced.insert(*id);
+                left.push(previous);
+            }
+            parent = *id;
+        }
+        for id in &ids[root_depth..] {
+            self.release(*id, 1);
+        }
+        Some(left)
+    }
+
+    /// Returns whether [`attach`](Self::attach) has moved the node or an ancestor since the last call.
+    pub fn take_displaced(&mut self, id: FileId) -> bool {
+        let before = self.displaced.len();
+        if before > 0 {
+            for above in Vec::from_iter(self.ancestors(id)) {
+                self.displaced.remove(&above);
+            }
+        }
+        self.displaced.len() < before
+    }
+
+    /// Returns `None` for the root, and for a file without a node or a name.
+    pub fn place(&self, id: FileId) -> Option<(FileId, &Name)> {
+        let node = self.nodes.get(&id).filter(|node| node.parent != NO_FILE)?;
+        Some((node.parent, &node.name))
+    }
+
+    pub fn is_removed(&self, id: FileId) -> bool {
+        (self.nodes.get(&id)).is_some_and(|node| node.parent == NO_FILE)
+    }
+
+    pub fn last_attrs(&self, id: FileId) -> Option<&Stat> {
+        self.removed.get(&id)
+    }
+
+    /// Returns the path at which a file was last seen.
+    ///
+    /// # Errors
+    /// `NoSuchEntry` if it or an ancestor has lost its name; `PathTooLong`.
+    pub fn path(&self, mut id: FileId) -> Result<DfsPath> {
+        let mut names = Vec::new();
+        while id != self.root {
+            let (parent, name) = self.place(id).ok_or(Reason::NoSuchEntry)?;
+            names.push(name.as_str());
+            id = parent;
+        }
+        if names.is_empty() {
+            return Ok(self.root_path.clone());
+        }
+        names.push(self.root_path.as_str().trim_end_matches('/'));
+        names.reverse();
+        DfsPath::try_from(names.join("/")).map_err(|_| Reason::PathTooLong.at(&self.root_path))
+    }
+
+    /// Returns a file and the directories above it.
+    fn ancestors(&self, id: FileId) -> impl Iterator<Item = FileId> {
+        std::iter::successors(Some(id), |id| Some(self.place(*id)?.0))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use proptest::prelude::*;
+
+    const ROOT: FileId = FileId(10);
+
+    fn name(text: &str) -> Name {
+        Name::parse(text).unwrap()
+    }
+
+    fn path(text: &str) -> DfsPath {
+        DfsPath::parse(text).unwrap()
+    }
+
+    /// `/m` is mounted, and has the directory `a` (11) with the entry `b` (12).
+    fn table() -> Table {
+        let mut table = Table::new(ROOT, path("/m"));
+        table.enter(FileId(11), ROOT, &name("a"));
+        table.enter(FileId(12), FileId(11), &name("b"));
+        table
+    }
+
+    #[test]
+    fn a_child_keeps_the_path_of_a_forgotten_parent() {
+        let mut table = table();
+        table.forget(11, 1);
+        assert_eq!(table.path(FileId(12)).unwrap(), path("/m/a/b"));
+        table.forget(12, 1);
+        assert!(table.nodes.is_empty());
+    }
+
+    #[test]
+    fn a_retired_node_keeps_its_file_while_lookups_get_one_alias() {
+        let mut table = table();
+        table.retire(12);
+        let (alias, _) = table.enter(FileId(12), FileId(11), &name("b"));
+        table.retire(12);
+        assert!(alias >= FIRST_ALIAS);
+        assert_eq!(table.node_of(FileId(12)), alias);
+        assert_eq!([12, alias].map(|node| table.file_id(node)), [FileId(12); 2]);
+        table.forget(12, 1);
+        assert_eq!(table.path(FileId(12)).unwrap(), path("/m/a/b"));
+    }
+
+    #[test]
+    fn attaching_follows_the_mounted_directory_and_reports_a_move_once() {
+        let mut table = table();
+        let ids = [9, 10, 13, 11].map(FileId);
+        let left = table.attach(&path("/x/y/new/c"), &ids).unwrap();
+        assert_eq!(left, [(ROOT, name("a"))]);
+        assert_eq!(table.path(FileId(12)).unwrap(), path("/x/y/new/c/b"));
+        assert!(table.take_displaced(FileId(12)));
+        assert!(!table.take_displaced(FileId(12)));
+    }
+
+    #[test]
+    fn a_file_outside_the_mounted_directory_is_not_followed() {
+        let mut table = table();
+        assert_eq!(table.attach(&path("/m/a"), &[9, 11].map(FileId)), None);
+    }
+
+    proptest! {
+        #[test]
+        fn no_sequence_of_replies_makes_a_cycle_or_leaks_a_node(
+            steps in prop::collection::vec((0..7_u8, 11..16_u64, 10..16_u64), 0..60),
+        ) {
+            let mut table = Table::new(ROOT, path("/m"));
+            let mut lookups: Vec<u64> = Vec::new();
+            for (action, id, other) in steps {
+                let (id, other, new_name) = (FileId(id), FileId(other), name("n"));
+                match action {
+                    0 | 1 if id != other => lookups.push(table.enter(id, other, &new_name).0),
+                    2 => drop(table.relink(id, other, &new_name)),
+                    3 => table.unlink(id, None),
+                    4 => table.retire(table.node_of(id)),
+                    5 if id != other && other != ROOT => {
+                        table.attach(&path("/m/x/y"), &[ROOT, other, id]);
+                    }
+                    6 if !lookups.is_empty() => {
+                        table.forget(lookups.swap_remove(id.0 as usize % lookups.len()), 1);
+                    }
+                    _ => {}
+                }
+                for node in &lookups {
+                    let id = table.file_id(*node);
+                    prop_assert!(table.nodes.contains_key(&id));
+                    prop_assert!(table.ancestors(id).take(10).count() < 10);
+                }
+            }
+            for node in lookups {
+                table.forget(node, 1);
+            }
+            prop_assert!(table.nodes.is_empty() && table.displaced.is_empty());
+            prop_assert!(table.aliases.is_empty() && table.current.is_empty());
+        }
+    }
+}
