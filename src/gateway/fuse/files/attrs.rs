@@ -1,0 +1,203 @@
+//! What `namespace` asks and tells about files that may be open.
+
+use std::time::Duration;
+
+use dfs_client::AttrChanges;
+use dfs_client::types::{FileId, Name};
+use fuser::OpenFlags;
+
+use super::file::{Home, OpenFile, View};
+use super::follow::is_transient;
+use super::io::Change;
+use super::table::Files;
+use crate::attr::Stat;
+use crate::errno::Result;
+use crate::kernel::{Caller, SetAttr};
+use crate::nodes::Known;
+
+/// The set-user-id and set-group-id bits.
+const SET_ID: u16 = 0o6000;
+
+impl Files {
+    /// Returns what a lookup must find, if it is the one between two attempts of the caller's open.
+    pub fn retried(&self, caller: &Caller, parent: FileId, name: &Name) -> Option<Stat> {
+        self.retries.peek(caller.pid, self.clock(), (parent, name))
+    }
+
+    /// Takes note of what a lookup has found, before its node id is chosen. A new generation gets a
+    /// new node id while the old one is open.
+    pub fn saw(&self, stat: &Stat) {
+        for file in self.files_of(stat.id) {
+            let mut view = file.view.lock();
+            // While the file is dirty, the version may be that of its own commit.
+            if view.dirty_since.is_some() || stat.version <= view.stat.version {
+                continue;
+            }
+            view.expire(self.clock());
+            let is_replaced = stat.generation != view.stat.generation;
+            drop(view);
+            if is_replaced {
+                self.nodes.retire(file.node);
+            }
+        }
+    }
+
+    /// Replaces the attributes of a node with those of its open file, if it has one.
+    pub fn amend(&self, node: u64, known: &mut Known) {
+        if let Some(file) = self.file(known.stat.id, node) {
+            let open = self.known(&file);
+            let ttl = open.ttl.min(known.ttl);
+            *known = Known { ttl, ..open };
+        }
+    }
+
+    /// Returns the attributes of a node if it is open. `fh` is given before a read from the cache.
+    pub async fn getattr(&self, node: u64, fh: Option<u64>) -> Option<Result<Known>> {
+        let file = self.file(self.nodes.file_id(node), node)?;
+        let known = async {
+            self.follow_if_due(&file).await?;
+            if let Some(fh) = fh {
+                let descriptor = self.descriptor(fh)?;
+                if !descriptor.is_direct {
+                    descriptor.ensure_current()?;
+                }
+            }
+            Ok(self.known(&file))
+        };
+        Some(known.await)
+    }
+
+    fn known(&self, file: &OpenFile) -> Known {
+        let view = file.view.lock();
+        let mut stat = view.stat.clone();
+        if view.home == Home::Unlinked || view.is_gone {
+            stat.nlink = 0;
+        }
+        // A stale descriptor must ask before each read, or it would get another's pages.
+        let ttl = match view.stale_descriptors {
+            0 => self.ttl(&view),
+            _ => Duration::ZERO,
+        };
+        Known { stat, ttl }
+    }
+
+    /// Changes the size, or adds attribute changes to an open file's next commit. Returns `None` if
+    /// the caller must send the changes itself; earlier ones are then committed.
+    pub async fn setattr(
+        &self,
+        caller: &Caller,
+        node: u64,
+        request: &SetAttr,
+        changes: &AttrChanges,
+    ) -> Option<Result<Known>> {
+        if let Some(size) = request.size {
+            return Some(match request.handle {
+                Some(fh) => self.truncate_open(fh, size).await,
+                None => Box::pin(self.truncate(caller, node, size)).await,
+            });
+        }
+        let file = self.file(self.nodes.file_id(node), node)?;
+        let mut content = file.content.lock().await;
+        if self.can_stage(&file.view.lock(), changes) {
+            self.stage(&file, &mut content, changes.clone());
+            return Some(Ok(self.known(&file)));
+        }
+        self.commit_content(&file, &mut content)
+            .await
+            .err()
+            .map(Err)
+    }
+
+    /// Returns whether a commit is coming that will surely accept these changes.
+    fn can_stage(&self, view: &View, changes: &AttrChanges) -> bool {
+        let (ids, stat) = (&self.nodes.ids, &view.stat);
+        let is_coming = view.writers > 0 && (view.is_new || view.dirty_since.is_some());
+        let keeps_owner = changes.uid.is_none_or(|uid| uid == stat.uid)
+            && changes.gid.is_none_or(|gid| gid == stat.gid);
+        let is_allowed = ids.is_admin() || (ids.is_owner(stat) && keeps_owner);
+        // Writes and changes of owner clear these bits, so their order matters.
+        let has_set_id = (stat.mode | changes.mode.set) & SET_ID != 0;
+        view.home != Home::File || (is_coming && is_allowed && !has_set_id)
+    }
+
+    async fn truncate_open(&self, fh: u64, size: u64) -> Result<Known> {
+        let descriptor = self.descriptor(fh)?;
+        let file = &descriptor.file;
+        let mut content = file.content.lock().await;
+        descriptor.ensure_current()?;
+        (self.change(file, &mut content, Change::Resize(size))).await?;
+        Ok(self.known(file))
+    }
+
+    /// Truncates by name, through a descriptor of its own. The kernel retries it like an open.
+    async fn truncate(&self, caller: &Caller, node: u64, size: u64) -> Result<Known> {
+        let opened = self.open(caller, node, OpenFlags(libc::O_WRONLY)).await?;
+        let fh = opened.handle;
+        let truncated = async {
+            self.truncate_open(fh, size).await?;
+            self.fsync(fh).await?;
+            Ok(self.known(&self.descriptor(fh)?.file))
+        };
+        let truncated = truncated.await;
+        if truncated.is_err() {
+            self.forget_truncation(fh).await;
+        }
+        let released = self.release(fh).await;
+        truncated.and_then(|known| released.map(|()| known))
+    }
+
+    /// Keeps the release from repeating a truncation whose caller is about to get an error.
+    async fn forget_truncation(&self, fh: u64) {
+        if let Ok(descriptor) = self.descriptor(fh) {
+            let mut content = descriptor.file.content.lock().await;
+            let is_alone = descriptor.file.view.lock().descriptors == 1;
+            content
+                .unsaved
+                .take_if(|bytes| is_alone && bytes.is_empty());
+        }
+    }
+
+    /// Takes note that this mount has changed a file's attributes in the cluster.
+    pub fn attrs_changed(&self, id: FileId) {
+        for file in self.files_of(id) {
+            file.view.lock().expire(self.clock());
+        }
+    }
+
+    /// Runs the request that unlinks or replaces a file. Its descriptors keep working afterwards.
+    pub async fn removing<T>(
+        &self,
+        id: FileId,
+        request: impl Future<Output = dfs_client::Result<T>>,
+    ) -> dfs_client::Result<T> {
+        let files = self.files_of(id);
+        // Held until the response, because a commit in between would save a conflict copy.
+        let mut contents = Vec::new();
+        for file in &files {
+            let mut content = file.content.lock().await;
+            let is_needed = {
+                let view = file.view.lock();
+                view.home == Home::File && view.descriptors > 0
+            };
+            if is_needed {
+                match self.resolve(file, &mut content).await {
+                    Err(error) if is_transient(&error) => return Err(error),
+                    Err(error) => tracing::debug!(%error, "cannot pin a file before its removal"),
+                    Ok(()) => {}
+                }
+            }
+            contents.push(content);
+        }
+        let removed = match files.is_empty() {
+            true => request.await?,
+            false => self.bounded(request).await?,
+        };
+        for file in &files {
+            let mut view = file.view.lock();
+            if view.home == Home::File {
+                (view.home, view.dirty_since) = (Home::Unlinked, None);
+            }
+        }
+        Ok(removed)
+    }
+}

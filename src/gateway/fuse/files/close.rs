@@ -1,0 +1,224 @@
+//! Decides when to commit: at a close, an fsync, a timer and the unmount.
+
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use dfs_client::Error;
+use fuser::Errno;
+use futures::future::join_all;
+use tokio::time::{sleep, timeout};
+
+use super::file::{Content, Home, OpenFile};
+use super::process;
+use super::ranges::Owner;
+use super::table::{Descriptor, Files};
+use crate::errno::Result;
+use crate::kernel::Caller;
+use crate::nodes::Nodes;
+
+/// How long changes stay uncommitted while their file is open, as Linux's `dirty_expire_centisecs`.
+const DIRTY_MAX: Duration = Duration::from_secs(30);
+
+/// Interval of the timer, and between attempts to commit a closed file.
+const TICK: Duration = Duration::from_secs(1);
+
+/// How long a FLUSH waits for `/proc`. A process in `execve` can block that until the FLUSH returns.
+const PROC_TIMEOUT: Duration = Duration::from_millis(500);
+
+/// How long an unmount waits for the cluster at most. systemd kills a service after 90 s, and local
+/// copies take time too.
+const UNMOUNT_TIMEOUT: Duration = Duration::from_secs(45);
+
+impl Files {
+    /// Returns an empty table, and starts its commit timer.
+    pub fn new(nodes: Arc<Nodes>) -> Arc<Files> {
+        let files = Arc::new(Files::empty(nodes));
+        let timer = Box::pin(run_timer(Arc::downgrade(&files)));
+        files.nodes.env.spawn.spawn("commit timer", timer);
+        files
+    }
+
+    /// Handles one close(), of which a descriptor can have many. Its error reaches the program.
+    pub async fn flush(&self, caller: &Caller, fh: u64, lock_owner: u64) -> Result<()> {
+        let descriptor = self.descriptor(fh)?;
+        let file = &descriptor.file;
+        let mut committed = Ok(());
+        if descriptor.can_write {
+            let mut content = file.content.lock().await;
+            if !self.expects_writes(caller, &descriptor, &content).await {
+                file.view.lock().is_new = false;
+                committed = self.commit_content(file, &mut content).await;
+            }
+        }
+        // POSIX ends a process's locks with any close of the file, and the kernel sends no unlock.
+        let owner = Owner::Fcntl(lock_owner);
+        if committed.is_err() {
+            self.end_lease(file, owner).await;
+            return committed;
+        }
+        self.unlock_all(file, owner).await
+    }
+
+    /// Returns whether the file was only truncated, and a process can still write to it. A shell
+    /// closes the descriptor of `> file` once before the command writes through its duplicate.
+    async fn expects_writes(&self, caller: &Caller, of: &Descriptor, content: &Content) -> bool {
+        let (true, Some(name)) = (
+            content.handle.is_only_replaced(),
+            content.handle.path().name(),
+        ) else {
+            return false;
+        };
+        let (pids, inodes) = ([of.opener, caller.pid], [of.file.id.0, of.file.node]);
+        let is_writing = move |pid| process::is_writing(pid, inodes, name.as_str());
+        let asked = (self.nodes.env).run_blocking(move || pids.into_iter().any(is_writing));
+        timeout(PROC_TIMEOUT, asked).await.unwrap_or(false)
+    }
+
+    /// Makes the file's changes durable on a quorum.
+    pub async fn fsync(&self, fh: u64) -> Result<()> {
+        self.commit_file(&self.descriptor(fh)?.file).await
+    }
+
+    /// Ends a descriptor. No program sees the result, so the last one keeps trying to commit.
+    pub async fn release(&self, fh: u64) -> Result<()> {
+        let descriptor = self.remove_descriptor(fh)?;
+        let file = &descriptor.file;
+        // The owners of `flock` and open file description locks end here.
+        let owners = file.owners.using(Some(fh));
+        let releasing = match owners.is_empty() {
+            true => None,
+            false => Some(file.owners.releasing.read().await),
+        };
+        let is_last = self.leave(&descriptor);
+        for owner in owners {
+            // A failed commit is logged, and tried again below or by the timer.
+            let _ = self.unlock_all(file, owner).await;
+        }
+        drop(releasing);
+        if descriptor.can_write || is_last {
+            self.commit_released(file).await?;
+        }
+        let view = file.view.lock();
+        if let Some(etag) = descriptor.opened_at
+            && (view.home, view.dirty_since) == (Home::File, None)
+            && view.stat.version == etag.version.0
+        {
+            self.cached_pages.insert(file.node, etag);
+        }
+        Ok(())
+    }
+
+    /// Stops counting a descriptor, and returns whether it was the last of its file.
+    fn leave(&self, descriptor: &Descriptor) -> bool {
+        let mut view = descriptor.file.view.lock();
+        view.descriptors -= 1;
+        view.writers -= usize::from(descriptor.can_write);
+        if descriptor.epoch.load(Ordering::Relaxed) != view.epoch {
+            view.stale_descriptors = view.stale_descriptors.saturating_sub(1);
+        }
+        view.descriptors == 0
+    }
+
+    /// Commits what a mapping or a failed close has left. Once the file has no descriptor, this
+    /// does not return before the content is stored somewhere, or all ways to do so have failed.
+    async fn commit_released(&self, file: &OpenFile) -> Result<()> {
+        loop {
+            let mut content = file.content.lock().await;
+            let Err(errno) = self.commit_content(file, &mut content).await else {
+                return Ok(());
+            };
+            let is_ours = {
+                let view = file.view.lock();
+                view.descriptors == 0 && view.home == Home::File
+            };
+            if !is_ours || content.unsaved.is_none() || self.given_up.is_cancelled() {
+                return Err(errno);
+            }
+            if errno == Errno::ENOSPC {
+                // Waiting for space would keep memory that all other writers need.
+                let cause = Error::failed("the file is closed and the cluster is full");
+                let cause = cause.at(content.handle.path());
+                self.divert(file, &mut content, &cause).await;
+                return Err(errno);
+            }
+            drop(content);
+            sleep(TICK).await;
+        }
+    }
+
+    /// Commits all files and releases all locks. Saves elsewhere what cannot be committed.
+    ///
+    /// # Errors
+    /// If the changes of any file were not committed.
+    pub async fn close_all(&self) -> dfs_client::Result<()> {
+        let files = self.all_files();
+        let closing = join_all(files.iter().map(|file| self.close_at_unmount(file)));
+        let giving_up = async {
+            sleep(self.nodes.options.timeout.min(UNMOUNT_TIMEOUT)).await;
+            self.given_up.cancel();
+            std::future::pending().await
+        };
+        let closed: Vec<bool> = tokio::select! {
+            closed = closing => closed,
+            never = giving_up => never,
+        };
+        match closed.iter().filter(|is_committed| !**is_committed).count() {
+            0 => Ok(()),
+            count => {
+                let error = Error::failed(format!("cannot commit {count} of the open files"));
+                Err(error.hint("the log says where their content was saved"))
+            }
+        }
+    }
+
+    /// Returns false if the file has changes that it cannot commit.
+    async fn close_at_unmount(&self, file: &OpenFile) -> bool {
+        let mut content = file.content.lock().await;
+        let is_dirty = file.view.lock().dirty_since.is_some();
+        let is_committed = !is_dirty || self.commit_content(file, &mut content).await.is_ok();
+        if !is_committed && file.view.lock().home == Home::File {
+            let cause = Error::failed("the mount is ending").at(content.handle.path());
+            self.divert(file, &mut content, &cause).await;
+        }
+        drop(content);
+        // The commit of another node id of this file may still need the leases.
+        for other in self.files_of(file.id) {
+            drop(other.content.lock().await);
+        }
+        for owner in file.owners.using(None) {
+            let ended = self.end_lease(file, owner);
+            self.given_up.run_until_cancelled(ended).await;
+        }
+        is_committed
+    }
+}
+
+/// Commits the files that have been dirty for too long, until the table is dropped.
+async fn run_timer(files: Weak<Files>) {
+    loop {
+        sleep(TICK).await;
+        let Some(files) = files.upgrade() else {
+            return;
+        };
+        let now = files.clock();
+        files.retries.drop_expired(now);
+        for file in files.all_files() {
+            let dirty_since = file.view.lock().dirty_since;
+            let is_due = dirty_since.is_some_and(|since| since + DIRTY_MAX <= now);
+            if is_due && !file.is_timed.swap(true, Ordering::Relaxed) {
+                let table = files.clone();
+                let commit = async move {
+                    let mut content = file.content.lock().await;
+                    // A truncation before a lock waits for that lock; see `Files::lock`.
+                    if !content.handle.is_only_replaced() || file.owners.using(None).is_empty() {
+                        // A failure is logged, and the next fsync or close meets it again.
+                        let _ = table.commit_content(&file, &mut content).await;
+                    }
+                    file.is_timed.store(false, Ordering::Relaxed);
+                };
+                files.nodes.env.spawn.spawn("commit", Box::pin(commit));
+            }
+        }
+    }
+}

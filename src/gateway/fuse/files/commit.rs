@@ -1,0 +1,155 @@
+//! Makes the changes of an open file its next version.
+
+use std::time::Duration;
+
+use dfs_client::limits::REQUEST_TOKENS_MAX;
+use dfs_client::types::FileId;
+use dfs_client::{Code, Error, Reason};
+use fuser::Errno;
+
+use super::file::{Content, Home, OpenFile};
+use super::follow::is_transient;
+use super::table::Files;
+use crate::errno::{self, Result};
+
+/// A truncation to zero that is this recent counts as concurrent with the version that it has
+/// missed, and is repeated on it. It has no bytes that a conflict copy could keep.
+const CONCURRENT_WITHIN: Duration = Duration::from_secs(1);
+
+/// How often that is tried.
+const TRUNCATIONS_MAX: usize = 8;
+
+impl Files {
+    /// Commits the changes that this mount has for a file, as before it is renamed.
+    pub async fn commit(&self, id: FileId) -> Result<()> {
+        for file in self.files_of(id) {
+            let mut content = file.content.lock().await;
+            let home = file.view.lock().home;
+            if home == Home::File {
+                self.commit_content(&file, &mut content).await?;
+            }
+        }
+        Ok(())
+    }
+
+    pub(super) async fn commit_file(&self, file: &OpenFile) -> Result<()> {
+        let mut content = file.content.lock().await;
+        self.commit_content(file, &mut content).await
+    }
+
+    /// # Errors
+    /// EIO if the content went to a conflict copy, now or earlier. After any other failure the file
+    /// keeps its changes for another attempt.
+    pub(super) async fn commit_content(
+        &self,
+        file: &OpenFile,
+        content: &mut Content,
+    ) -> Result<()> {
+        let home = file.view.lock().home;
+        let error = match home {
+            Home::File if content.handle.is_dirty() => {
+                match Box::pin(self.send(file, content)).await {
+                    Ok(()) => return Ok(()),
+                    Err(error) => error,
+                }
+            }
+            Home::File | Home::Unlinked => {
+                content.mark_committed();
+                file.view.lock().dirty_since = None;
+                return Ok(());
+            }
+            Home::Copy => {
+                self.save(file, content).await;
+                return Err(Errno::EIO);
+            }
+        };
+        if self.nodes.is_removed(file.id) {
+            // The unlink ran at the same time as the open.
+            let mut view = file.view.lock();
+            (view.home, view.dirty_since) = (Home::Unlinked, None);
+            return Ok(());
+        }
+        self.nodes.changed(file.id, None);
+        if is_transient(&error) || error.code == Code::NoSpace {
+            file.view.lock().dirty_since = Some(self.clock());
+            return Err(errno::report("commit", &error));
+        }
+        if content.unsaved.is_some() {
+            self.divert(file, content, &error).await;
+            return Err(Errno::EIO);
+        }
+        // Attributes alone are not worth a copy, and mean nothing for a file that is gone.
+        content.handle.take_attrs();
+        content.mark_committed();
+        let mut view = file.view.lock();
+        view.dirty_since = None;
+        view.expire(self.clock());
+        match error.code {
+            Code::NotFound => Ok(()),
+            _ => Err(errno::report("commit", &error)),
+        }
+    }
+
+    async fn send(&self, file: &OpenFile, content: &mut Content) -> dfs_client::Result<()> {
+        // The leases are kept until the commit succeeds. If it fails and the lock is released, a
+        // later attempt must not land in the next holder's transaction.
+        for token in file.owners.writers_tokens() {
+            let is_known = content.tokens.iter().any(|known| known.id == token.id);
+            if !is_known && content.tokens.len() < REQUEST_TOKENS_MAX {
+                content.tokens.push(token);
+            }
+        }
+        let (started, dirty_since) = (self.clock(), file.view.lock().dirty_since);
+        let is_recent = dirty_since.is_some_and(|since| started < since + CONCURRENT_WITHIN);
+        let may_repeat = is_recent && content.unsaved.is_some() && content.handle.size() == 0;
+        let mut sent = self.bounded(self.send_once(file, content)).await;
+        for _ in 0..TRUNCATIONS_MAX {
+            if !(may_repeat && sent.as_ref().is_err_and(is_outdated)) {
+                break;
+            }
+            self.truncate_newest(file, content).await?;
+            sent = self.bounded(self.send_once(file, content)).await;
+        }
+        sent?;
+
+        let exact = {
+            let mut view = file.view.lock();
+            let generation = view.stat.generation;
+            view.dirty_since = None;
+            view.load(&content.handle, self.nodes.now());
+            // An append lands in whatever generation the file has.
+            if view.stat.generation != generation && !content.is_replacing {
+                view.leave_generation();
+            }
+            // A change of attributes alone does not show whether the version is still the newest.
+            let is_exact = content.unsaved.is_some() && view.checked.is_some();
+            is_exact.then(|| {
+                view.confirm(started);
+                view.stat.clone()
+            })
+        };
+        content.mark_committed();
+        self.nodes.changed(file.id, exact);
+        self.nodes.notifier.invalidate_attrs(file.node);
+        if content.handle.take_foreign_changes() {
+            self.note_foreign_bytes(file);
+        }
+        Ok(())
+    }
+
+    /// Commits at the file's current path.
+    async fn send_once(&self, file: &OpenFile, content: &mut Content) -> dfs_client::Result<()> {
+        let mut at = self.nodes.follow(file.id)?;
+        loop {
+            content.handle.set_path(at.path().clone());
+            match content.handle.commit_with(content.tokens.clone()).await {
+                Ok(_) => return Ok(()),
+                Err(error) => at.retry(error).await?,
+            }
+        }
+    }
+}
+
+fn is_outdated(error: &Error) -> bool {
+    matches!(error.reason, Some(Reason::VersionMismatch { .. }))
+}

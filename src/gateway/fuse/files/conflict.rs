@@ -1,0 +1,266 @@
+//! Saves content that cannot become a version of its file: beside the file, else on the local disk.
+
+use std::fs::{DirBuilder, File};
+use std::ops::Range;
+use std::os::unix::fs::{DirBuilderExt, FileExt, OpenOptionsExt};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use dfs_client::limits::NAME_BYTES_MAX;
+use dfs_client::types::{DfsPath, Name};
+use dfs_client::{AttrChanges, Code, Error, FileHandle, Result};
+
+use super::file::{Content, Home, OpenFile};
+use super::table::Files;
+
+/// Names to try, for conflicts of one file and host within a second.
+const NAMES_MAX: u32 = 100;
+
+/// Bytes that are copied to the local disk at a time.
+const PIECE_BYTES: u64 = 4 << 20;
+
+/// How long a local copy waits for a piece. The cluster may be the reason why it is needed.
+const PIECE_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Ends the name of a local copy until it has all the content.
+const PARTIAL: &str = ".partial";
+
+impl Files {
+    /// Separates an open file from its file for good, because of `cause`, and saves its content.
+    pub(super) async fn divert(&self, file: &OpenFile, content: &mut Content, cause: &Error) {
+        tracing::error!(error = %cause, "cannot commit the changes of an open file");
+        if let Ok(path) = self.nodes.path(file.id) {
+            content.handle.set_path(path);
+        }
+        file.view.lock().home = Home::Copy;
+        content.tokens.clear();
+        self.nodes.retire(file.node);
+        self.nodes.changed(file.id, None);
+        self.expire_name(file.id);
+        self.save(file, content).await;
+    }
+
+    /// Saves the unsaved changes of a diverted file, and logs where they are.
+    pub(super) async fn save(&self, file: &OpenFile, content: &mut Content) {
+        if content.unsaved.is_none() {
+            file.view.lock().dirty_since = None;
+            return;
+        }
+        let path = content.handle.path().clone();
+        let saved = match self.bounded(self.save_in_cluster(file, content)).await {
+            Ok(()) => Ok(()),
+            Err(error) => {
+                tracing::warn!(%error, "cannot store a conflict copy in the cluster");
+                Box::pin(self.save_locally(file, content)).await
+            }
+        };
+        match &saved {
+            Ok(()) => content.unsaved = None,
+            Err(error) => tracing::error!(
+                %path,
+                %error,
+                "cannot save the uncommitted content; it is lost once the file is closed"
+            ),
+        }
+        file.view.lock().dirty_since = saved.is_err().then(|| self.clock());
+    }
+
+    async fn save_in_cluster(&self, file: &OpenFile, content: &mut Content) -> Result<()> {
+        if content.is_on_copy {
+            match content.handle.commit().await {
+                // The copy itself was changed or removed.
+                Err(error) if matches!(error.code, Code::Conflict | Code::NotFound) => {}
+                done => return done.map(drop),
+            }
+        }
+        let path = content.handle.path().clone();
+        let staged = content.handle.take_attrs();
+        content.handle.set_attrs(AttrChanges {
+            mtime: staged.mtime,
+            ..self.attrs_of_copy(file)
+        });
+        if let Some((parent, _)) = self.nodes.place(file.id) {
+            content.handle.set_parent(parent);
+        }
+        let mut number = 1;
+        let copy = loop {
+            let name = Name::parse(&self.name_of_copy(&path, number, NAME_BYTES_MAX))?;
+            let copy = path.parent().unwrap_or_else(DfsPath::root).join(&name)?;
+            match content.handle.commit_as(&copy).await {
+                Ok(_) => break copy,
+                Err(error) if error.code == Code::Exists && number < NAMES_MAX => number += 1,
+                Err(error) => return Err(error),
+            }
+        };
+        content.is_on_copy = true;
+        tracing::error!(%path, %copy, "saved the content as a conflict copy; compare the two");
+        Ok(())
+    }
+
+    /// Returns attributes that open the copy to no user who cannot read the file. Only an
+    /// administrator can always give it the file's owner and group.
+    fn attrs_of_copy(&self, file: &OpenFile) -> AttrChanges {
+        let stat = file.view.lock().stat.clone();
+        match self.nodes.ids.is_admin() {
+            true => AttrChanges {
+                uid: Some(stat.uid),
+                gid: Some(stat.gid),
+                ..AttrChanges::mode(stat.mode & 0o777)
+            },
+            false => AttrChanges::mode(0o600),
+        }
+    }
+
+    fn name_of_copy(&self, path: &DfsPath, number: u32, bytes_max: usize) -> String {
+        let system = rustix::system::uname();
+        let (host, name) = (system.nodename().to_string_lossy(), path.name());
+        let name = name.as_ref().map_or("", Name::as_str);
+        copy_name(name, &host, self.nodes.now().seconds(), number, bytes_max)
+    }
+
+    async fn save_locally(&self, file: &OpenFile, content: &mut Content) -> Result<()> {
+        let path = content.handle.path().clone();
+        let Some(dir) = &self.nodes.options.state_dir else {
+            let error = Error::failed("there is no local state directory");
+            return Err(error.hint("set HOME or XDG_STATE_HOME for the mount"));
+        };
+        let copy = content.local_copy.get_or_insert_with(|| {
+            // Files of the same name in other directories have other node ids.
+            let name = self.name_of_copy(&path, 1, NAME_BYTES_MAX - 32);
+            dir.join("conflicts").join(format!("{name}-{}", file.node))
+        });
+        let (copy, handle) = (copy.clone(), &content.handle);
+        let mut partial = copy.clone().into_os_string();
+        partial.push(PARTIAL);
+        let (partial, size) = (PathBuf::from(partial), handle.size());
+        let local = self.on_disk(&partial, move |path| create(path, size));
+        let local = (Arc::new(local.await?), partial.as_path());
+
+        // The changed bytes first: they are the only ones that exist nowhere else.
+        let changed = content.unsaved.clone().unwrap_or_default();
+        let changed = changed.start.min(size)..changed.end.min(size);
+        self.copy_out(handle, changed.clone(), &local).await?;
+        let rest = async {
+            self.copy_out(handle, 0..changed.start, &local).await?;
+            self.copy_out(handle, changed.end..size, &local).await
+        };
+        let rest = rest.await;
+        let (written, target) = (local.0.clone(), rest.is_ok().then(|| copy.clone()));
+        let finished = self.on_disk(&partial, move |path| finish(&written, path, target));
+        finished.await?;
+        match rest {
+            Ok(()) => {
+                let copy = copy.display();
+                tracing::error!(%path, %copy, "saved the content on this machine; copy it back");
+            }
+            Err(error) => {
+                let (copy, start, end) = (partial.display(), changed.start, changed.end);
+                let message = "saved only the changed range on this machine, at its offset";
+                tracing::error!(%path, %copy, start, end, %error, "{message}");
+            }
+        }
+        Ok(())
+    }
+
+    /// Copies these bytes to the same offsets of a local file, and skips holes.
+    async fn copy_out(
+        &self,
+        handle: &FileHandle,
+        mut bytes: Range<u64>,
+        (local, path): &(Arc<File>, &Path),
+    ) -> Result<()> {
+        while !bytes.is_empty() {
+            let piece = async {
+                let data = handle.seek_data(bytes.start).await?;
+                let start = data.unwrap_or(bytes.end).min(bytes.end);
+                let len = PIECE_BYTES.min(bytes.end - start) as usize;
+                Ok::<_, Error>((start, handle.read_at(start, len).await?))
+            };
+            let piece = tokio::time::timeout(PIECE_TIMEOUT, piece).await;
+            let late = |_| Error::unavailable("cannot read the content from the cluster");
+            let (start, data) = piece.map_err(late)??;
+            bytes.start = start + data.len() as u64;
+            let local = local.clone();
+            let written = self.on_disk(path, move |_| {
+                ensure_space(&local)?;
+                local.write_all_at(&data, start)
+            });
+            written.await?;
+        }
+        Ok(())
+    }
+
+    async fn on_disk<T: Send + 'static>(
+        &self,
+        path: &Path,
+        work: impl FnOnce(&Path) -> std::io::Result<T> + Send + 'static,
+    ) -> Result<T> {
+        let owned = path.to_owned();
+        let done = self.nodes.env.run_blocking(move || work(&owned)).await;
+        done.map_err(|error| Error::io("write", path, &error))
+    }
+}
+
+fn create(path: &Path, size: u64) -> std::io::Result<File> {
+    if let Some(dir) = path.parent() {
+        DirBuilder::new().recursive(true).mode(0o700).create(dir)?;
+    }
+    let mut options = File::options();
+    let options = options.write(true).create(true).truncate(true).mode(0o600);
+    let file = options.open(path)?;
+    file.set_len(size)?;
+    Ok(file)
+}
+
+/// Fails before a copy fills the local disk: a file in the cluster can be far larger than that.
+fn ensure_space(file: &File) -> std::io::Result<()> {
+    let disk = rustix::fs::fstatvfs(file)?;
+    match disk.f_bavail.saturating_mul(disk.f_frsize) < 64 * PIECE_BYTES {
+        true => Err(std::io::ErrorKind::StorageFull.into()),
+        false => Ok(()),
+    }
+}
+
+/// Makes a local copy durable, under the name `target` if there is one.
+fn finish(file: &File, path: &Path, target: Option<PathBuf>) -> std::io::Result<()> {
+    file.sync_all()?;
+    if let Some(target) = target {
+        std::fs::rename(path, target)?;
+    }
+    (path.parent()).map_or(Ok(()), |dir| File::open(dir)?.sync_all())
+}
+
+/// Returns `NAME.conflict-HOST-TIME`, with `-NUMBER` from 2 on. Shortens NAME to fit.
+fn copy_name(name: &str, host: &str, seconds: i64, number: u32, bytes_max: usize) -> String {
+    let is_plain = |c: &char| c.is_ascii_alphanumeric() || *c == '-';
+    let host: String = host.chars().take_while(is_plain).collect();
+    let time = jiff::Timestamp::from_second(seconds).unwrap_or_default();
+    let mut suffix = format!(".conflict-{host}-{}", time.strftime("%Y%m%dT%H%M%SZ"));
+    if number > 1 {
+        suffix += &format!("-{number}");
+    }
+    let kept = name.floor_char_boundary(bytes_max.saturating_sub(suffix.len()));
+    format!("{}{suffix}", &name[..kept])
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_copy_is_named_after_its_file_host_and_time() {
+        let name = |number| copy_name("a.txt", "web-1.example.org", 86_461, number, 255);
+        assert_eq!(name(1), "a.txt.conflict-web-1-19700102T000101Z");
+        assert_eq!(name(2), "a.txt.conflict-web-1-19700102T000101Z-2");
+    }
+
+    #[test]
+    fn a_long_name_is_shortened_between_characters() {
+        for host in ["a", "ab", "abc/d"] {
+            let name = copy_name(&"€".repeat(85), host, 0, 1, NAME_BYTES_MAX);
+            assert!(name.len() > NAME_BYTES_MAX - 3, "{name}");
+            Name::parse(&name).unwrap();
+        }
+    }
+}

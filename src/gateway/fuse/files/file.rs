@@ -1,0 +1,178 @@
+//! The state of one open file, which its descriptors share.
+
+use std::ops::Range;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+use std::time::Duration;
+
+use dfs_client::types::{FileId, Timestamp};
+use dfs_client::{AttrChanges, FileHandle, LockToken};
+use parking_lot::Mutex;
+
+use super::owners::Owners;
+use crate::attr::Stat;
+use crate::nodes::Held;
+
+/// An open file under one node id, and so with one page cache in the kernel.
+pub(super) struct OpenFile {
+    pub node: u64,
+    pub id: FileId,
+    pub owners: Arc<Owners>,
+    /// Locked across requests to the cluster, but never while waiting for the kernel: an
+    /// invalidation of pages waits for reads and writes, which wait for this.
+    pub content: tokio::sync::Mutex<Content>,
+    /// Locked only briefly, so lookups can read it. Lock `content` first.
+    pub view: Mutex<View>,
+    /// Whether the timer has a commit of this file in flight.
+    pub is_timed: AtomicBool,
+    /// A commit needs the path, and may outlast the kernel's memory of the node.
+    pub _held: Held,
+}
+
+/// The bytes of an open file.
+pub(super) struct Content {
+    pub handle: FileHandle,
+    /// Covers all bytes that were changed and are stored nowhere yet. It is empty after a mere
+    /// truncation, and `None` if at most attributes have changed.
+    pub unsaved: Option<Range<u64>>,
+    /// Whether the next commit starts a new generation.
+    pub is_replacing: bool,
+    /// The leases under which the unsaved bytes were written. They outlast the locks.
+    pub tokens: Vec<LockToken>,
+    /// Whether `handle` has left the file for a conflict copy.
+    pub is_on_copy: bool,
+    /// Where the content was saved when the cluster did not take it.
+    pub local_copy: Option<PathBuf>,
+}
+
+/// Where the changes of an open file go.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Home {
+    /// To the file.
+    File,
+    /// Nowhere: this mount has removed the file.
+    Unlinked,
+    /// To a conflict copy. Every commit gives EIO.
+    Copy,
+}
+
+/// What is known about an open file without waiting for its content.
+pub(super) struct View {
+    /// With the uncommitted changes.
+    pub stat: Stat,
+    pub home: Home,
+    /// Whether another client has removed the file.
+    pub is_gone: bool,
+    /// Whether this mount has created the file, and no descriptor was flushed since.
+    pub is_new: bool,
+    /// Whether the kernel may have cached attributes from before the last ones that arrived.
+    pub is_kernel_behind: bool,
+    /// When the last request that showed the newest version was started. `None`: it is outdated.
+    pub checked: Option<Duration>,
+    /// Requests that were started before this may show outdated attributes.
+    outdated_at: Duration,
+    /// When the oldest uncommitted change was made, or the last commit failed.
+    pub dirty_since: Option<Duration>,
+    pub descriptors: usize,
+    /// Descriptors that can write.
+    pub writers: usize,
+    /// Descriptors that were opened on a generation which the file has left.
+    pub stale_descriptors: usize,
+    /// Counts the times that this has happened.
+    pub epoch: u64,
+    /// Counts the times that other writers' bytes have arrived.
+    pub moves: u64,
+    /// The value of `moves` before the last invalidation of pages that is known to be complete.
+    pub invalidated_moves: u64,
+}
+
+impl Content {
+    pub(super) fn new(handle: FileHandle) -> Content {
+        Content {
+            handle,
+            unsaved: None,
+            is_replacing: false,
+            tokens: Vec::new(),
+            is_on_copy: false,
+            local_copy: None,
+        }
+    }
+
+    pub(super) fn mark_committed(&mut self) {
+        (self.unsaved, self.is_replacing) = (None, false);
+        self.tokens.clear();
+    }
+
+    pub(super) fn add_unsaved(&mut self, bytes: Range<u64>) {
+        self.unsaved = Some(match self.unsaved.take() {
+            Some(old) if bytes.is_empty() => old,
+            Some(old) if !old.is_empty() => old.start.min(bytes.start)..old.end.max(bytes.end),
+            _ => bytes,
+        });
+    }
+}
+
+impl View {
+    pub(super) fn new(stat: Stat, checked: Duration) -> View {
+        View {
+            stat,
+            home: Home::File,
+            is_gone: false,
+            is_new: false,
+            is_kernel_behind: true,
+            checked: Some(checked),
+            outdated_at: Duration::ZERO,
+            dirty_since: None,
+            descriptors: 0,
+            writers: 0,
+            stale_descriptors: 0,
+            epoch: 0,
+            moves: 0,
+            invalidated_moves: 0,
+        }
+    }
+
+    /// Takes over the attributes of the handle's version, with the changes that are staged there.
+    pub(super) fn load(&mut self, handle: &FileHandle, now: Timestamp) {
+        match handle.info() {
+            Some(info) => self.stat = Stat::of_file(info),
+            None => self.checked = None,
+        }
+        if handle.is_dirty() {
+            self.stat.apply(handle.staged_attrs(), now);
+        }
+        self.stat.size = handle.size();
+    }
+
+    /// Records that the view was true at some time after `started`.
+    pub(super) fn confirm(&mut self, started: Duration) {
+        if started >= self.outdated_at {
+            self.checked = self.checked.max(Some(started));
+        }
+    }
+
+    /// Records that the cluster has newer attributes.
+    pub(super) fn expire(&mut self, now: Duration) {
+        (self.checked, self.outdated_at) = (None, now);
+    }
+
+    /// Makes all descriptors stale, because another writer's generation has replaced theirs.
+    pub(super) fn leave_generation(&mut self) {
+        self.epoch += 1;
+        self.stale_descriptors = self.descriptors;
+    }
+
+    /// Returns whether the cluster can have a newer version for this open file.
+    pub(super) fn can_follow(&self) -> bool {
+        self.home == Home::File && !self.is_gone
+    }
+}
+
+/// Returns the change that sets only the modification time.
+pub(super) fn modified_at(now: Timestamp) -> AttrChanges {
+    AttrChanges {
+        mtime: Some(now),
+        ..AttrChanges::default()
+    }
+}

@@ -1,0 +1,247 @@
+//! Moves an open file to newer versions, and tells the kernel.
+//!
+//! An invalidation makes the kernel ignore the replies to GETATTRs in flight, and the reads that have
+//! sent them then end at the old size. So each change gets at most one invalidation, and a reply that
+//! depends on it waits for it.
+
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use dfs_client::types::{DfsPath, FileId, Kind, ReadLevel};
+use dfs_client::{Code, EntryInfo, Error, FileHandle, Follow, Reason, Refreshed};
+
+use super::file::{Content, OpenFile, View, modified_at};
+use super::table::{Descriptor, Files};
+use crate::attr::Stat;
+use crate::errno::{self, Result};
+use crate::nodes::MAX_AGE;
+
+/// Returns whether the same request may succeed later, and nothing is lost by waiting for that.
+pub(super) fn is_transient(error: &Error) -> bool {
+    let is_down = matches!(error.code, Code::Unavailable | Code::Busy | Code::NotStored);
+    is_down || error.may_have_happened
+}
+
+/// Returns the attributes of the version that a handle has just opened or created.
+pub(super) fn stat_of(handle: &FileHandle) -> dfs_client::Result<Stat> {
+    let missing = || Error::failed("the cluster did not send the file's attributes");
+    let stat = handle.info().map(Stat::of_file);
+    stat.ok_or_else(|| missing().at(handle.path()))
+}
+
+impl Files {
+    /// Returns for how long the kernel may use what the view shows.
+    pub(super) fn ttl(&self, view: &View) -> Duration {
+        match view.checked {
+            _ if self.nodes.options.strict => Duration::ZERO,
+            Some(checked) => (checked + MAX_AGE).saturating_sub(self.clock()),
+            None => Duration::ZERO,
+        }
+    }
+
+    /// Opens the newest version at a path, also of a file that the identity may only write.
+    pub(super) async fn open_at(&self, path: &DfsPath) -> dfs_client::Result<FileHandle> {
+        let (client, options) = (&self.nodes.client, &self.handle_options);
+        let denied = match client.open(path, options).await {
+            Err(error) if error.is(Reason::NoReadPermission) => error,
+            opened => return opened,
+        };
+        match Box::pin(client.stat(path, ReadLevel::Linearizable)).await? {
+            EntryInfo::File(file)
+                if file.kind() == Kind::File
+                    && self.nodes.ids.may(&Stat::of_file(&file), libc::W_OK) =>
+            {
+                Ok(client.open_known(path, file, options))
+            }
+            _ => Err(denied),
+        }
+    }
+
+    /// Opens the newest version of a file, wherever that is now.
+    pub(super) async fn open_by_id(&self, id: FileId) -> dfs_client::Result<FileHandle> {
+        let open = |path: DfsPath| async move {
+            let handle = self.open_at(&path).await?;
+            match stat_of(&handle)?.id == id {
+                true => Ok(handle),
+                false => Err(Reason::StalePath.at(&path)),
+            }
+        };
+        self.bounded(self.nodes.with_path(id, open)).await
+    }
+
+    /// Makes sure that the stored content can be read. The handle resolves a version that it has
+    /// committed only when it needs it, and the file may have been renamed or changed by then.
+    pub(super) async fn resolve(
+        &self,
+        file: &OpenFile,
+        content: &mut Content,
+    ) -> dfs_client::Result<()> {
+        let can_follow = file.view.lock().can_follow();
+        match self.bounded(content.handle.pin()).await {
+            Err(error) if can_follow && is_unresolved(&error) => {
+                self.follow_edits(file, content).await?;
+                self.bounded(content.handle.pin()).await
+            }
+            pinned => pinned,
+        }
+    }
+
+    /// Follows the file within its generation, unless that was done recently enough.
+    pub(super) async fn follow_if_due(&self, file: &OpenFile) -> Result<()> {
+        let arrived = self.clock();
+        let is_due = || {
+            let view = file.view.lock();
+            view.can_follow() && self.ttl(&view).is_zero() && view.checked < Some(arrived)
+        };
+        if !is_due() {
+            return Ok(());
+        }
+        let mut content = file.content.lock().await;
+        // A holder whose lock is lost must not see what the next holder is writing.
+        if !is_due() || file.owners.has_lost_lease() {
+            return Ok(());
+        }
+        let started = self.clock();
+        match self.follow_edits(file, &mut content).await {
+            Err(error) if is_transient(&error) => return Err(errno::report("refresh", &error)),
+            // As in POSIX, a descriptor keeps working after its file is removed or made unreadable.
+            Err(error) => tracing::debug!(%error, "an open file keeps its version"),
+            Ok(()) => return Ok(()),
+        }
+        file.view.lock().confirm(started);
+        Ok(())
+    }
+
+    /// Moves the file to its newest version of any generation, for a descriptor that has just got a
+    /// lock. The kernel has no older page or size when this returns.
+    pub(super) async fn follow_for_lock(&self, descriptor: &Descriptor) -> Result<()> {
+        let file = &descriptor.file;
+        let mut content = file.content.lock().await;
+        let (generation, can_follow) = {
+            let view = file.view.lock();
+            (view.stat.generation, view.can_follow())
+        };
+        let followed = match content.handle.is_only_replaced() {
+            _ if !can_follow => Ok(Refreshed::Unchanged),
+            true => (self.truncate_newest(file, &mut content).await).map(|()| Refreshed::Unchanged),
+            false => (self.follow(file, &mut content, Follow::AnyGeneration)).await,
+        };
+        if followed.map_err(|error| errno::report("lock", &error))? == Refreshed::Kept {
+            // Another thread has written meanwhile, and its commit will be a conflict.
+            return Err(fuser::Errno::ESTALE);
+        }
+        let moves = {
+            let mut view = file.view.lock();
+            if view.stat.generation != generation && !content.handle.is_only_replaced() {
+                view.leave_generation();
+            }
+            if descriptor.epoch.swap(view.epoch, Ordering::Relaxed) != view.epoch {
+                view.stale_descriptors = view.stale_descriptors.saturating_sub(1);
+            }
+            (view.moves > view.invalidated_moves).then_some(view.moves)
+        };
+        drop(content);
+        if let Some(moves) = moves {
+            self.nodes.notifier.invalidate_pages(file.node).await?;
+            let mut view = file.view.lock();
+            view.invalidated_moves = view.invalidated_moves.max(moves);
+            view.is_kernel_behind &= view.moves != moves;
+        }
+        Ok(())
+    }
+
+    /// Repeats a truncation to zero on the newest version. The content must be empty.
+    pub(super) async fn truncate_newest(
+        &self,
+        file: &OpenFile,
+        content: &mut Content,
+    ) -> dfs_client::Result<()> {
+        let mut newest = self.open_by_id(file.id).await?;
+        if newest.etag() != content.handle.etag() {
+            newest.replace().await?;
+            newest.set_attrs(content.handle.staged_attrs().clone());
+            newest.set_attrs(modified_at(self.nodes.now()));
+            (content.handle, content.is_replacing) = (newest, true);
+            file.view.lock().load(&content.handle, self.nodes.now());
+        }
+        Ok(())
+    }
+
+    /// Follows the file within its generation, without waiting for the kernel.
+    async fn follow_edits(&self, file: &OpenFile, content: &mut Content) -> dfs_client::Result<()> {
+        let (moves, size) = (file.view.lock().moves, content.handle.size());
+        Box::pin(self.follow(file, content, Follow::SameGeneration)).await?;
+        // The kernel drops the pages by itself when it sees another size.
+        if file.view.lock().moves != moves && content.handle.size() == size {
+            self.nodes.notifier.invalidate_pages_later(file.node);
+        }
+        Ok(())
+    }
+
+    async fn follow(
+        &self,
+        file: &OpenFile,
+        content: &mut Content,
+        how: Follow,
+    ) -> dfs_client::Result<Refreshed> {
+        let (started, cache_started) = (self.clock(), self.nodes.start());
+        let newest = match self.open_by_id(file.id).await {
+            Err(error) if error.code == Code::NotFound => {
+                file.view.lock().is_gone = true;
+                self.expire_name(file.id);
+                return Err(error);
+            }
+            opened => opened?,
+        };
+        self.nodes.learn(cache_started, stat_of(&newest)?);
+        self.adopt(file, content, newest, how, started).await
+    }
+
+    /// Moves the file to the version of `newest`, which was asked for at `started`. If the file must
+    /// keep its version, retires its node id. The caller sees to the kernel's pages.
+    pub(super) async fn adopt(
+        &self,
+        file: &OpenFile,
+        content: &mut Content,
+        newest: FileHandle,
+        how: Follow,
+        started: Duration,
+    ) -> dfs_client::Result<Refreshed> {
+        content.handle.set_path(newest.path().clone());
+        let order = |handle: &FileHandle| handle.etag().map(|it| (it.incarnation.0, it.version));
+        if order(&newest) < order(&content.handle) {
+            // This mount has committed since.
+            return Ok(Refreshed::Unchanged);
+        }
+        let refreshed = self.bounded(content.handle.follow(newest, how)).await?;
+        let has_moved = content.handle.take_foreign_changes() || refreshed == Refreshed::Moved;
+        {
+            let mut view = file.view.lock();
+            let before = view.stat.clone();
+            view.is_gone = false;
+            view.confirm(started);
+            view.load(&content.handle, self.nodes.now());
+            // The change time of a dirty file is only an estimate.
+            if content.handle.is_dirty() && !has_moved {
+                view.stat.ctime = before.ctime;
+            }
+            view.is_kernel_behind |= view.stat != before;
+            view.moves += u64::from(has_moved);
+        }
+        if refreshed == Refreshed::Kept {
+            self.nodes.retire(file.node);
+        }
+        Ok(refreshed)
+    }
+
+    /// Invalidates the file's pages in the background, because they lack another writer's bytes.
+    pub(super) fn note_foreign_bytes(&self, file: &OpenFile) {
+        file.view.lock().moves += 1;
+        self.nodes.notifier.invalidate_pages_later(file.node);
+    }
+}
+
+/// Returns whether a read has failed because the handle could not find its version.
+pub(super) fn is_unresolved(error: &Error) -> bool {
+    error.is(Reason::StalePath) || error.is(Reason::VersionExpired)
+}

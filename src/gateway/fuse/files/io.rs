@@ -1,0 +1,220 @@
+//! Reads and changes of an open file's content.
+
+use std::ops::Range;
+
+use bytes::Bytes;
+use dfs_client::FileSlice;
+use fuser::{Errno, OpenFlags, WriteFlags};
+use tokio::sync::MutexGuard;
+
+use super::file::{Content, OpenFile, modified_at};
+use super::follow::is_unresolved;
+use super::table::{Descriptor, Files};
+use crate::errno::{self, Result};
+use crate::kernel::Caller;
+
+/// A change of the content.
+pub(super) enum Change<'a> {
+    Write(u64, &'a [u8]),
+    Append(&'a [u8]),
+    Copy(u64, FileSlice),
+    PunchHole(Range<u64>),
+    Resize(u64),
+    /// Empties the file and starts a new generation, as `O_TRUNC` does.
+    Replace,
+}
+
+impl Files {
+    /// Returns `size` bytes, or fewer at the end of the file.
+    pub async fn read(&self, _: &Caller, fh: u64, offset: u64, size: u32) -> Result<Bytes> {
+        let descriptor = self.descriptor(fh)?;
+        // Before a read through the page cache, the kernel asks for attributes that have expired.
+        if descriptor.is_direct {
+            self.follow_if_due(&descriptor.file).await?;
+        }
+        let file = &descriptor.file;
+        let slice = {
+            let content = file.content.lock().await;
+            descriptor.ensure_current()?;
+            content.handle.slice(offset, size.into())
+        };
+        let mut read = slice.read().await;
+        if read.as_ref().is_err_and(is_unresolved) {
+            let content = self.readable(&descriptor).await?;
+            let slice = content.handle.slice(offset, size.into());
+            drop(content);
+            read = slice.read().await;
+        }
+        read.map_err(|error| errno::report("read", &error))
+    }
+
+    /// Locks the content of a descriptor, and makes sure that it can be read.
+    async fn readable<'a>(&self, descriptor: &'a Descriptor) -> Result<MutexGuard<'a, Content>> {
+        let mut content = descriptor.file.content.lock().await;
+        descriptor.ensure_current()?;
+        let resolved = self.resolve(&descriptor.file, &mut content).await;
+        resolved.map_err(|error| errno::report("read", &error))?;
+        Ok(content)
+    }
+
+    /// Writes all of `data`, and returns its length.
+    pub async fn write(
+        &self,
+        _: &Caller,
+        fh: u64,
+        offset: u64,
+        data: Bytes,
+        write_flags: WriteFlags,
+        flags: OpenFlags,
+    ) -> Result<u32> {
+        let descriptor = self.descriptor(fh)?;
+        let file = &descriptor.file;
+        let mut content = file.content.lock().await;
+        // For the pages of a mapping, the kernel names any descriptor that can write.
+        let is_mapped = write_flags.contains(WriteFlags::FUSE_WRITE_CACHE);
+        let appends = !is_mapped && flags.0 & libc::O_APPEND != 0;
+        if !is_mapped && !appends {
+            descriptor.ensure_current()?;
+        }
+        // For an append, the kernel's offset is a size that it has cached.
+        let is_misplaced = appends && offset != content.handle.size();
+        let change = match appends {
+            true => Change::Append(&data),
+            false => Change::Write(offset, &data),
+        };
+        self.change(file, &mut content, change).await?;
+        if is_misplaced && !descriptor.is_direct {
+            self.note_foreign_bytes(file);
+        }
+        // The kernel sends no FSYNC after a direct write. `O_SYNC` includes the bit of `O_DSYNC`.
+        if !is_mapped && flags.0 & libc::O_DSYNC != 0 {
+            self.commit_content(file, &mut content).await?;
+        }
+        Ok(data.len() as u32)
+    }
+
+    /// Extends the file or punches a hole. Reserves no space, since each write stores new chunks.
+    pub async fn fallocate(
+        &self,
+        _: &Caller,
+        fh: u64,
+        offset: u64,
+        len: u64,
+        mode: i32,
+    ) -> Result<()> {
+        let zeroing = libc::FALLOC_FL_PUNCH_HOLE | libc::FALLOC_FL_ZERO_RANGE;
+        if mode & !(zeroing | libc::FALLOC_FL_KEEP_SIZE) != 0 {
+            return Err(Errno::EOPNOTSUPP);
+        }
+        let end = offset.checked_add(len).ok_or(Errno::EFBIG)?;
+        let descriptor = self.descriptor(fh)?;
+        let file = &descriptor.file;
+        let mut content = file.content.lock().await;
+        descriptor.ensure_current()?;
+        let size = content.handle.size();
+        if mode & libc::FALLOC_FL_KEEP_SIZE == 0 && end > size {
+            self.change(file, &mut content, Change::Resize(end)).await?;
+        }
+        if mode & zeroing != 0 && offset < size {
+            let hole = Change::PunchHole(offset..end.min(size));
+            self.change(file, &mut content, hole).await?;
+        }
+        Ok(())
+    }
+
+    /// Finds the next data or hole. The kernel does the other kinds of seek itself.
+    pub async fn lseek(&self, fh: u64, offset: u64, whence: i32) -> Result<u64> {
+        let descriptor = self.descriptor(fh)?;
+        self.follow_if_due(&descriptor.file).await?;
+        let content = self.readable(&descriptor).await?;
+        let found = match whence {
+            libc::SEEK_DATA => self.bounded(content.handle.seek_data(offset)).await,
+            libc::SEEK_HOLE => self.bounded(content.handle.seek_hole(offset)).await,
+            _ => return Err(Errno::EINVAL),
+        };
+        let found = found.map_err(|error| errno::report("lseek", &error))?;
+        found.ok_or(Errno::ENXIO)
+    }
+
+    /// Copies by reference, and returns the number of bytes: fewer at the end of the source.
+    pub async fn copy_file_range(
+        &self,
+        _: &Caller,
+        fh_in: u64,
+        offset_in: u64,
+        fh_out: u64,
+        offset_out: u64,
+        len: u64,
+    ) -> Result<u64> {
+        let (source, target) = (self.descriptor(fh_in)?, self.descriptor(fh_out)?);
+        self.follow_if_due(&source.file).await?;
+        let slice = self.readable(&source).await?.handle.slice(offset_in, len);
+        let copied = slice.len();
+        if copied > 0 {
+            let mut content = target.file.content.lock().await;
+            target.ensure_current()?;
+            let copy = Change::Copy(offset_out, slice);
+            self.change(&target.file, &mut content, copy).await?;
+        }
+        Ok(copied)
+    }
+
+    /// Makes a change, and stamps the modification time.
+    pub(super) async fn change(
+        &self,
+        file: &OpenFile,
+        content: &mut Content,
+        change: Change<'_>,
+    ) -> Result<()> {
+        let (size, handle) = (content.handle.size(), &mut content.handle);
+        let span = |start: u64, len: u64| start..start.saturating_add(len);
+        let bytes = match &change {
+            Change::Write(offset, data) => span(*offset, data.len() as u64),
+            Change::Append(data) => span(size, data.len() as u64),
+            Change::Copy(offset, slice) => span(*offset, slice.len()),
+            Change::PunchHole(bytes) => bytes.clone(),
+            Change::Resize(_) | Change::Replace => 0..0,
+        };
+        let is_void = match change {
+            Change::Resize(new) => new == size,
+            // Lock files are opened like this on many machines at once, which is no conflict.
+            Change::Replace => size == 0,
+            _ => false,
+        };
+        let replaces = matches!(change, Change::Replace);
+        let changed = self.bounded(async {
+            match change {
+                _ if is_void => Ok(()),
+                Change::Write(offset, data) => handle.write_at(offset, data).await,
+                Change::Append(data) => handle.append(data).await,
+                Change::Copy(offset, slice) => handle.copy_from(offset, slice).await,
+                Change::PunchHole(hole) => {
+                    (handle.punch_hole(hole.start, hole.end - hole.start)).await
+                }
+                Change::Resize(size) => handle.truncate(size).await,
+                Change::Replace => handle.replace().await,
+            }
+        });
+        (changed.await).map_err(|error| errno::report("write", &error))?;
+        if !is_void {
+            content.add_unsaved(bytes);
+            content.is_replacing |= replaces;
+            self.hide_set_id(file);
+        }
+        // Without a change of the content, only the owner may set the time.
+        let stamps = !is_void || self.nodes.ids.is_owner(&file.view.lock().stat);
+        if stamps {
+            self.stage(file, content, modified_at(self.nodes.now()));
+        }
+        Ok(())
+    }
+
+    /// Shows at once that the commit will clear the set-user-id and set-group-id bits.
+    fn hide_set_id(&self, file: &OpenFile) {
+        let mut view = file.view.lock();
+        if view.stat.mode & 0o6000 != 0 {
+            view.stat.mode &= !0o6000;
+            self.nodes.notifier.invalidate_attrs(file.node);
+        }
+    }
+}

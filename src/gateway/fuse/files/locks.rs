@@ -1,0 +1,348 @@
+//! `fcntl` and `flock` locks, which hold across machines.
+//!
+//! A lock is also where programs expect to exchange data. So the file is committed before any
+//! change of its locks, and moves to the newest version after a lock is granted.
+
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use dfs_client::limits::FILE_RANGES_MAX;
+use dfs_client::{ByteRange, Code, Error, Held, RangeLocks, RangeMode, Reason};
+use fuser::Errno;
+
+use super::file::{Home, OpenFile};
+use super::ranges::{Locked, Owner};
+use super::table::{Descriptor, Files};
+use crate::errno::{self, Result};
+use crate::kernel::{Caller, Lock, LockKind};
+
+/// How long the locks of a dead mount block others. A living one has three fifths of this to get
+/// through a change of leader.
+const LEASE_TTL: Duration = Duration::from_secs(30);
+
+/// How long a request for a lock goes on after a signal. A healthy cluster ends it in order by then.
+const SIGNAL_GRACE: Duration = Duration::from_secs(2);
+
+/// The end of the bytes that `fcntl` can lock: the largest `off_t`, plus one.
+const FCNTL_END: u64 = 1 << 63;
+
+/// What `flock` locks. On Linux it does not conflict with `fcntl`, and some programs take both.
+const FLOCK_RANGE: ByteRange = ByteRange {
+    start: FCNTL_END,
+    end: FCNTL_END + 1,
+};
+
+impl Files {
+    /// Returns a lock that would block this one. The pid is 0 for a lock of another machine.
+    pub async fn getlk(&self, _: &Caller, fh: u64, lock: Lock) -> Result<Option<Lock>> {
+        let descriptor = self.descriptor(fh)?;
+        let (file, owner, range) = (&descriptor.file, Owner::Fcntl(lock.owner), range_of(&lock)?);
+        let Some(mode) = mode_of(lock.kind) else {
+            // `F_OFD_GETLK` with `F_UNLCK` asks for the owner's own lock.
+            let mut own = file.owners.held_by(owner).into_iter();
+            let own = own.find(|held| held.range.overlaps(range));
+            return Ok(own.map(|held| describe(held.range, held.mode, held.pid)));
+        };
+        drop(file.owners.releasing.write().await);
+        let pid = lock.pid;
+        if let Some(held) = file.owners.blocker(&Locked {
+            owner,
+            range,
+            mode,
+            pid,
+        }) {
+            return Ok(Some(describe(held.range, held.mode, held.pid)));
+        }
+        if file.view.lock().home == Home::Unlinked {
+            return Ok(None);
+        }
+        let lease = file.owners.lease(owner);
+        let lease = lease.unwrap_or_else(|| Arc::new(self.new_lease(file)));
+        let blocker = self.at_path(file, &lease, || lease.query(range, mode));
+        let blocker = blocker.await.map_err(|error| errno_of(&error))?;
+        Ok(blocker.and_then(|info| match info.held {
+            Held::Range(range, mode) => Some(describe(range, mode, 0)),
+            Held::Lock(_) => None,
+        }))
+    }
+
+    /// Takes or releases an `fcntl` lock.
+    pub async fn setlk(&self, c: &Caller, fh: u64, lock: Lock, wait: bool) -> Result<()> {
+        let (owner, range) = (Owner::Fcntl(lock.owner), range_of(&lock)?);
+        self.set(c, fh, owner, range, lock, wait).await
+    }
+
+    /// Takes or releases a `flock` lock.
+    pub async fn flock(&self, c: &Caller, fh: u64, lock: Lock, wait: bool) -> Result<()> {
+        let owner = Owner::Flock(fh);
+        if wait && lock.kind == LockKind::Write {
+            // As on Linux, a shared lock is given up before the wait for an exclusive one. Two
+            // holders that both upgrade would otherwise wait for each other.
+            let file = self.descriptor(fh)?.file.clone();
+            let held = file.owners.held_by(owner);
+            if held.iter().any(|held| held.mode == RangeMode::Shared) {
+                match self.set(c, fh, owner, FLOCK_RANGE, lock, false).await {
+                    Err(errno) if errno == Errno::EAGAIN => self.unlock_all(&file, owner).await?,
+                    done => return done,
+                }
+            }
+        }
+        self.set(c, fh, owner, FLOCK_RANGE, lock, wait).await
+    }
+
+    async fn set(
+        &self,
+        caller: &Caller,
+        fh: u64,
+        owner: Owner,
+        range: ByteRange,
+        lock: Lock,
+        wait: bool,
+    ) -> Result<()> {
+        let descriptor = self.descriptor(fh)?;
+        let Some(mode) = mode_of(lock.kind) else {
+            return self.unlock(&descriptor.file, owner, range).await;
+        };
+        let wanted = Locked {
+            owner,
+            range,
+            mode,
+            pid: lock.pid,
+        };
+        let stuck = async {
+            caller.interrupted().await;
+            tokio::time::sleep(SIGNAL_GRACE).await;
+        };
+        let owners = &descriptor.file.owners;
+        let had_ranges = !owners.held_by(owner).is_empty();
+        let locked = tokio::select! {
+            biased;
+            locked = Box::pin(self.lock(caller, fh, &descriptor, wanted, wait)) => locked,
+            () = stuck => Err(Errno::EINTR),
+        };
+        // The cluster may have granted a range that the program does not know of.
+        if locked.is_err_and(|errno| errno != Errno::EAGAIN)
+            && !had_ranges
+            && owners.held_by(owner).iter().all(|held| *held == wanted)
+            && let Some(lease) = owners.remove(owner)
+        {
+            let released = Box::pin(async move { release(&lease).await });
+            self.nodes.env.spawn.spawn("unlock", released);
+        }
+        locked
+    }
+
+    async fn lock(
+        &self,
+        caller: &Caller,
+        fh: u64,
+        descriptor: &Descriptor,
+        wanted: Locked,
+        wait: bool,
+    ) -> Result<()> {
+        let (file, owner) = (&*descriptor.file, wanted.owner);
+        {
+            // With `open(O_TRUNC)` and then a lock, the truncation must not hit the current holder.
+            let mut content = file.content.lock().await;
+            if !content.handle.is_only_replaced() {
+                self.commit_content(file, &mut content).await?;
+            }
+        }
+        // close() returns before its RELEASE is handled.
+        drop(file.owners.releasing.write().await);
+        loop {
+            let lease = file.owners.enter(owner, fh, || self.new_lease(file));
+            if file.view.lock().home == Home::Unlinked {
+                return lock_locally(caller, file, wanted, wait).await;
+            }
+            let Err(errno) = self.acquire(caller, file, &lease, wanted, wait).await else {
+                match file.owners.granted(wanted, &lease) {
+                    true => break,
+                    // Dropping the lease releases it.
+                    false => continue,
+                }
+            };
+            // An unlink holds the content until it has its response.
+            drop(file.content.lock().await);
+            if errno == Errno::EINTR || file.view.lock().home != Home::Unlinked {
+                return Err(errno);
+            }
+        }
+        self.follow_for_lock(descriptor).await
+    }
+
+    async fn acquire(
+        &self,
+        caller: &Caller,
+        file: &OpenFile,
+        lease: &RangeLocks,
+        wanted: Locked,
+        wait: bool,
+    ) -> Result<()> {
+        if !wait && file.owners.blocker(&wanted).is_some() {
+            return Err(Errno::EAGAIN);
+        }
+        let signalled = tokio_util::sync::CancellationToken::new();
+        let attempt = || {
+            let give_up = async {
+                if wait {
+                    caller.interrupted().await;
+                    signalled.cancel();
+                }
+            };
+            lease.lock(wanted.range, wanted.mode, give_up)
+        };
+        match self.at_path(file, lease, attempt).await {
+            Ok(()) => Ok(()),
+            Err(_) if signalled.is_cancelled() => Err(Errno::EINTR),
+            Err(error) => Err(errno_of(&error)),
+        }
+    }
+
+    async fn unlock(&self, file: &OpenFile, owner: Owner, range: ByteRange) -> Result<()> {
+        let (Some(lease), held) = (file.owners.lease(owner), file.owners.held_by(owner)) else {
+            return Ok(());
+        };
+        if !held.iter().any(|held| held.range.overlaps(range)) {
+            return Ok(());
+        }
+        let is_within =
+            |held: &Locked| range.start <= held.range.start && held.range.end <= range.end;
+        let ends_lease = held.iter().all(is_within);
+        let committed = self.commit_under_locks(file).await;
+        let is_local = file.view.lock().home == Home::Unlinked;
+        let unlocked = match is_local {
+            true => Ok(()),
+            false => (lease.unlock(range).await).map_err(|error| errno_of(&error)),
+        };
+        match (unlocked, ends_lease) {
+            (Ok(()), _) => file.owners.unlock(owner, range),
+            // This is how an owner recovers from a lost lease.
+            (Err(_), true) => self.end_lease(file, owner).await,
+            (Err(_), false) => {}
+        }
+        committed.and(unlocked)
+    }
+
+    /// Commits the file and releases all locks of an owner, as when it closes the file.
+    pub(super) async fn unlock_all(&self, file: &OpenFile, owner: Owner) -> Result<()> {
+        let committed = match file.owners.held_by(owner).is_empty() {
+            true => Ok(()),
+            false => self.commit_under_locks(file).await,
+        };
+        self.end_lease(file, owner).await;
+        committed
+    }
+
+    /// Releases all locks of an owner, without a commit.
+    pub(super) async fn end_lease(&self, file: &OpenFile, owner: Owner) {
+        if let Some(lease) = file.owners.remove(owner) {
+            release(&lease).await;
+        }
+    }
+
+    /// Commits all node ids of the file, since they share its locks.
+    async fn commit_under_locks(&self, file: &OpenFile) -> Result<()> {
+        let own = self.commit_file(file).await;
+        for other in self.files_of(file.id) {
+            if other.node != file.node {
+                // A failure is logged, and reaches the descriptors of that node.
+                let _ = self.commit_file(&other).await;
+            }
+        }
+        own
+    }
+
+    fn new_lease(&self, file: &OpenFile) -> RangeLocks {
+        // `at_path` sets the path.
+        let root = &self.nodes.options.root;
+        self.nodes.client.range_locks(root, file.id, LEASE_TTL)
+    }
+
+    /// Sends a request of a lease to the file's current path.
+    async fn at_path<T, F: Future<Output = dfs_client::Result<T>>>(
+        &self,
+        file: &OpenFile,
+        lease: &RangeLocks,
+        request: impl Fn() -> F,
+    ) -> dfs_client::Result<T> {
+        let mut at = self.nodes.follow(file.id)?;
+        // A lease that has ranges may know a newer path.
+        if lease.token().is_none() {
+            lease.set_path(at.path().clone());
+        }
+        loop {
+            let error = match request().await {
+                Err(error) if matches!(error.code, Code::NotFound | Code::Conflict) => {
+                    Reason::StalePath.at(at.path())
+                }
+                done => return done,
+            };
+            at.retry(error).await?;
+            lease.set_path(at.path().clone());
+        }
+    }
+}
+
+/// Locks a file that this mount has unlinked, so that no other machine can open it.
+async fn lock_locally(caller: &Caller, file: &OpenFile, wanted: Locked, wait: bool) -> Result<()> {
+    loop {
+        let mut changed = pin!(file.owners.changed.notified());
+        changed.as_mut().enable();
+        if file.owners.count() >= FILE_RANGES_MAX {
+            return Err(Errno::ENOLCK);
+        }
+        match (file.owners.try_lock(wanted), wait) {
+            (true, _) => return Ok(()),
+            (false, false) => return Err(Errno::EAGAIN),
+            (false, true) => caller.until_signal(changed).await?,
+        }
+    }
+}
+
+async fn release(lease: &RangeLocks) {
+    if let Err(error) = Box::pin(lease.unlock_all()).await {
+        tracing::debug!(%error, "cannot release a lock; it has ended or will expire");
+    }
+}
+
+fn errno_of(error: &Error) -> Errno {
+    match error.reason {
+        Some(Reason::RangeLocked { .. }) => Errno::EAGAIN,
+        Some(Reason::TooManyLeases { .. }) => Errno::ENOLCK,
+        Some(Reason::LeaseLost) => {
+            tracing::error!(%error, "a program has lost its lock; it must unlock the whole file");
+            Errno::EIO
+        }
+        _ if error.code == Code::NotFound => Errno::ESTALE,
+        _ => errno::report("lock", error),
+    }
+}
+
+fn range_of(lock: &Lock) -> Result<ByteRange> {
+    let (start, end) = (lock.start, lock.end.min(FCNTL_END - 1) + 1);
+    let range = (start < end).then_some(ByteRange { start, end });
+    range.ok_or(Errno::EINVAL)
+}
+
+fn mode_of(kind: LockKind) -> Option<RangeMode> {
+    match kind {
+        LockKind::Read => Some(RangeMode::Shared),
+        LockKind::Write => Some(RangeMode::Exclusive),
+        LockKind::Unlock => None,
+    }
+}
+
+fn describe(range: ByteRange, mode: RangeMode, pid: u32) -> Lock {
+    Lock {
+        owner: 0,
+        start: range.start,
+        end: range.end.min(FCNTL_END) - 1,
+        kind: match mode {
+            RangeMode::Shared => LockKind::Read,
+            RangeMode::Exclusive => LockKind::Write,
+        },
+        pid,
+    }
+}

@@ -1,0 +1,34 @@
+//! Open files: their content, commits, conflict copies and locks. `docs/design/open-files.md` has
+//! the rules.
+//!
+//! ```text
+//! descriptor ── open file (one per node id) ── client's FileHandle ── cluster
+//!                   └─ locks (one set per file id) ── a RangeLocks per owner
+//! ```
+//! From the top layer down:
+//!
+//! - `attrs`: what `namespace` asks and tells
+//! - `open`: open and create; `close`: flush, fsync, release and the unmount
+//! - `io`: reads and changes of content; `locks`: `fcntl` and `flock`
+//! - `follow`: moves an open file to newer versions
+//! - `commit`: makes the changes a version; `conflict`: saves them if that is impossible
+//! - `table`: [`Files`], which finds the open files; `file`: the state of one
+//! - `owners`, `ranges`: who holds which locks; `retries`: opens that the kernel will repeat
+//! - `process`: asks `/proc` about a process's descriptors
+
+mod attrs;
+mod close;
+mod commit;
+mod conflict;
+mod file;
+mod follow;
+mod io;
+mod locks;
+mod open;
+mod owners;
+mod process;
+mod ranges;
+mod retries;
+mod table;
+
+pub use table::Files;

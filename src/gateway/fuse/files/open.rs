@@ -1,0 +1,336 @@
+//! Opens and creates files.
+
+use std::ffi::OsStr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use dfs_client::types::{DfsPath, FileId, Name};
+use dfs_client::{Code, FileHandle, Follow, Reason, Refreshed};
+use fuser::{Errno, FopenFlags, OpenFlags};
+
+use super::file::{Home, OpenFile};
+use super::follow::stat_of;
+use super::io::Change;
+use super::retries::{Attempt, Found};
+use super::table::{Descriptor, Files, Use};
+use crate::attr::Stat;
+use crate::errno::{self, Result};
+use crate::kernel::{Caller, Entry, Opened};
+use crate::nodes::Known;
+
+/// The kernel's `__FMODE_EXEC`: the open is for `execve`.
+const O_EXEC: i32 = 0x20;
+
+/// Attempts of a create without `O_EXCL`, while others keep creating and removing the name.
+const CREATES_MAX: usize = 16;
+
+/// A version that was the newest when it was asked for.
+struct Newest {
+    handle: FileHandle,
+    stat: Stat,
+    asked: Duration,
+}
+
+impl Files {
+    /// Opens the newest version of a regular file.
+    ///
+    /// # Errors
+    /// ESTALE if the kernel must look the name up again, which it does unseen by the program.
+    pub async fn open(&self, caller: &Caller, node: u64, flags: OpenFlags) -> Result<Opened> {
+        let id = self.nodes.file_id(node);
+        let reserved = self.reserve(id, node);
+        let open = self.file(id, node);
+        let attempt = self.retries.take(caller.pid, self.clock(), node, id);
+        let is_first = matches!(attempt, Attempt::First);
+        if let Some(file) = &open {
+            let (stat, has_no_name) = {
+                let view = file.view.lock();
+                let is_elsewhere = !view.can_follow() && matches!(attempt, Attempt::SameNode);
+                (
+                    view.stat.clone(),
+                    view.home == Home::Unlinked || is_elsewhere,
+                )
+            };
+            // Only `/proc/PID/fd` leads to such a file.
+            if has_no_name {
+                self.check_access(&stat, flags)?;
+                return self.describe(caller, file.clone(), reserved, flags).await;
+            }
+        }
+        let newest = match attempt {
+            Attempt::First => self.open_by_name(caller, node, open.is_some()).await?,
+            Attempt::Found(found) => Newest {
+                handle: found.handle,
+                stat: found.stat,
+                asked: found.asked,
+            },
+            Attempt::SameNode => {
+                let opened = self.newest(self.open_by_id(id)).await;
+                opened.map_err(|error| errno::report("open", &error))?
+            }
+        };
+        self.check_access(&newest.stat, flags)?;
+        let (file, is_newest) = self.join(&reserved, newest).await?;
+        // A second attempt may join an older version: it was the newest during the same call.
+        if is_first && !is_newest {
+            // The node id is retired now, so this finds the version for the second attempt.
+            self.open_by_name(caller, node, true).await?;
+            return Err(Errno::ESTALE);
+        }
+        self.describe(caller, file, reserved, flags).await
+    }
+
+    /// Opens what the node's name leads to. Fails with ESTALE unless the node can show that.
+    async fn open_by_name(&self, caller: &Caller, node: u64, is_open: bool) -> Result<Newest> {
+        let id = self.nodes.file_id(node);
+        let known_size = self.nodes.cached(id).map(|known| known.stat.size);
+        let (place, path) = (self.nodes.place(id), self.nodes.path_by_name(id));
+        let opened = self.newest(async { self.open_at(&path?).await });
+        let (errno, newest) = match opened.await {
+            Ok(newest) if newest.stat.id == id => {
+                // `copy_file_range` and `sendfile` stop at the kernel's size without asking for a
+                // newer one. Only a lookup replaces it before the open returns.
+                let has_grown = !is_open && known_size.is_some_and(|size| size < newest.stat.size);
+                if self.nodes.node_of(id) == node && !(has_grown && caller.pid != 0) {
+                    return Ok(newest);
+                }
+                (Errno::ESTALE, Some(newest))
+            }
+            Ok(other) => {
+                let path = other.handle.path().clone();
+                let errno = self.nodes.stale_open(id, Reason::StalePath.at(&path)).await;
+                // The other file counts only if it is in the same directory.
+                let parent = place.as_ref().map(|(parent, _)| self.nodes.path(*parent));
+                let is_beside = parent.is_some_and(|parent| parent.ok() == path.parent());
+                (errno, is_beside.then_some(other))
+            }
+            Err(error) => (self.nodes.stale_open(id, error).await, None),
+        };
+        if errno == Errno::ESTALE {
+            let found = newest.zip(place).map(|(newest, (parent, name))| Found {
+                parent,
+                name,
+                stat: newest.stat,
+                handle: newest.handle,
+                asked: newest.asked,
+            });
+            self.retries.expect(caller.pid, self.clock(), node, found);
+        }
+        Err(errno)
+    }
+
+    /// Runs a request that opens a file, and records what it shows.
+    async fn newest(
+        &self,
+        open: impl Future<Output = dfs_client::Result<FileHandle>>,
+    ) -> dfs_client::Result<Newest> {
+        let (asked, started) = (self.clock(), self.nodes.start());
+        let handle = open.await?;
+        let stat = stat_of(&handle)?;
+        self.nodes.learn(started, stat.clone());
+        Ok(Newest {
+            handle,
+            stat,
+            asked,
+        })
+    }
+
+    /// Checks the identity's rights. The cluster lets an owner read and write whatever the mode, and
+    /// would reject another writer only at its commit.
+    fn check_access(&self, stat: &Stat, flags: OpenFlags) -> Result<()> {
+        let mut mask = match flags.0 & libc::O_ACCMODE {
+            _ if flags.0 & O_EXEC != 0 => libc::X_OK,
+            libc::O_RDONLY => libc::R_OK,
+            libc::O_WRONLY => libc::W_OK,
+            _ => libc::R_OK | libc::W_OK,
+        };
+        if flags.0 & libc::O_TRUNC != 0 {
+            mask |= libc::W_OK;
+        }
+        match self.nodes.ids.may(stat, mask) {
+            true => Ok(()),
+            false => Err(Errno::EACCES),
+        }
+    }
+
+    /// Returns the open file of the reserved node, and whether it is at this version or a later one.
+    async fn join(&self, reserved: &Use, newest: Newest) -> Result<(Arc<OpenFile>, bool)> {
+        let (file, unused) = self.install(reserved, newest.handle, &newest.stat, newest.asked);
+        let Some(handle) = unused else {
+            return Ok((file, true));
+        };
+        let mut content = file.content.lock().await;
+        let home = file.view.lock().home;
+        let is_newest = match home {
+            Home::File => {
+                let how = Follow::SameGeneration;
+                let adopted = self.adopt(&file, &mut content, handle, how, newest.asked);
+                let adopted = adopted.await;
+                adopted.map_err(|error| errno::report("open", &error))? != Refreshed::Kept
+            }
+            Home::Unlinked => true,
+            Home::Copy => false,
+        };
+        drop(content);
+        Ok((file, is_newest))
+    }
+
+    /// Adds a descriptor to an open file.
+    async fn describe(
+        &self,
+        caller: &Caller,
+        file: Arc<OpenFile>,
+        reserved: Use,
+        flags: OpenFlags,
+    ) -> Result<Opened> {
+        let (access, truncates) = (flags.0 & libc::O_ACCMODE, flags.0 & libc::O_TRUNC != 0);
+        let can_write = access != libc::O_RDONLY || truncates;
+        // Pages are of no use to a descriptor that cannot read, and wrong for one that appends.
+        let is_direct = access == libc::O_WRONLY || flags.0 & libc::O_APPEND != 0;
+        let mut content = file.content.lock().await;
+        if truncates {
+            self.change(&file, &mut content, Change::Replace).await?;
+        }
+        let opened_at = content.handle.etag().filter(|_| !content.handle.is_dirty());
+        let epoch = {
+            let mut view = file.view.lock();
+            let is_fresh = view.is_new && view.descriptors == 0;
+            // An open drops the kernel's pages, but not the size that it has cached.
+            if std::mem::take(&mut view.is_kernel_behind) && !is_fresh {
+                self.nodes.notifier.invalidate_attrs(file.node);
+            }
+            view.descriptors += 1;
+            view.writers += usize::from(can_write);
+            view.epoch
+        };
+        drop(content);
+
+        let mut reply = FopenFlags::empty();
+        reply.set(FopenFlags::FOPEN_DIRECT_IO, is_direct);
+        let has_pages = opened_at.is_some() && self.cached_pages.get(&file.node) == opened_at;
+        reply.set(FopenFlags::FOPEN_KEEP_CACHE, has_pages);
+        let handle = self.add_descriptor(Descriptor {
+            file,
+            can_write,
+            is_direct: is_direct || flags.0 & libc::O_DIRECT != 0,
+            opener: caller.pid,
+            opened_at,
+            epoch: epoch.into(),
+            _use: reserved,
+        });
+        Ok(Opened {
+            handle,
+            flags: reply,
+        })
+    }
+
+    /// Creates an empty file in the cluster and opens it. Without `O_EXCL`, opens the file that
+    /// another client has created since the kernel's lookup.
+    pub async fn create(
+        &self,
+        caller: &Caller,
+        parent: u64,
+        name: &OsStr,
+        mode: u32,
+        flags: OpenFlags,
+    ) -> Result<(Entry, Opened)> {
+        let (parent, name) = (self.nodes.file_id(parent), errno::name(name)?);
+        let attrs = self.nodes.for_new(caller, parent, Some(mode)).await;
+        let attrs = attrs.map_err(|error| errno::report("create", &error))?;
+        let create = |path: DfsPath| {
+            let mut handle = self.nodes.client.create(&path, &self.handle_options);
+            handle.set_parent(parent);
+            handle.set_attrs(attrs.clone());
+            async move { handle.commit().await.map(|_| handle) }
+        };
+        for _ in 0..CREATES_MAX {
+            let asked = self.clock();
+            let error = match self.nodes.in_dir(parent, &name, create).await {
+                Ok(handle) => {
+                    let stat = stat_of(&handle).map_err(|e| errno::report("create", &e))?;
+                    self.nodes.created(parent, &name, stat.clone(), true);
+                    let newest = Newest {
+                        handle,
+                        stat,
+                        asked,
+                    };
+                    let flags = OpenFlags(flags.0 & !libc::O_TRUNC);
+                    return self
+                        .enter(caller, (parent, &name), newest, flags, true)
+                        .await;
+                }
+                Err(error) => error,
+            };
+            self.nodes.expire_name(parent, &name);
+            let is_taken = error.code == Code::Exists || error.is(Reason::IsDir);
+            match (is_taken, flags.0 & libc::O_EXCL != 0) {
+                (false, _) => return Err(errno::report("create", &error)),
+                (true, true) => return Err(Errno::EEXIST),
+                (true, false) => {}
+            }
+            if let Some(newest) = self.open_taken(caller, parent, &name, flags).await? {
+                let entered = self.enter(caller, (parent, &name), newest, flags, false);
+                return entered.await;
+            }
+        }
+        Err(Errno::ESTALE)
+    }
+
+    /// Opens the file that has taken a name. Returns `None` if that is free again.
+    async fn open_taken(
+        &self,
+        caller: &Caller,
+        parent: FileId,
+        name: &Name,
+        flags: OpenFlags,
+    ) -> Result<Option<Newest>> {
+        let open = async { self.open_at(&self.nodes.child_path(parent, name)?).await };
+        let newest = match self.newest(open).await {
+            Ok(newest) => newest,
+            Err(error) if error.is(Reason::NoSuchEntry) => return Ok(None),
+            // After ESTALE the kernel finds the link, directory or special file, and opens that.
+            Err(error) if error.code == Code::Conflict => return Err(Errno::ESTALE),
+            Err(error) => return Err(errno::report("open", &error)),
+        };
+        self.check_access(&newest.stat, flags)?;
+        // The kernel checks no permission on a file that it takes for newly created.
+        let attr = self.nodes.ids.file_attr(&newest.stat);
+        let is_own = attr.uid == caller.uid && attr.perm & 0o600 == 0o600;
+        match self.nodes.ids.kernel_checks && caller.uid != 0 && !is_own {
+            true => Err(Errno::ESTALE),
+            false => Ok(Some(newest)),
+        }
+    }
+
+    /// Gives the kernel an entry and a descriptor for a file that a CREATE has made or found.
+    async fn enter(
+        &self,
+        caller: &Caller,
+        (parent, name): (FileId, &Name),
+        newest: Newest,
+        flags: OpenFlags,
+        is_new: bool,
+    ) -> Result<(Entry, Opened)> {
+        let (stat, ttl) = (newest.stat.clone(), Duration::ZERO);
+        let mut entry = self.nodes.entry(parent, name, &Known { stat, ttl });
+        let node = entry.attr.ino.0;
+        let opened = async {
+            let reserved = self.reserve(newest.stat.id, node);
+            let (file, true) = self.join(&reserved, newest).await? else {
+                return Err(Errno::ESTALE);
+            };
+            file.view.lock().is_new = is_new;
+            let opened = self.describe(caller, file.clone(), reserved, flags).await?;
+            let view = file.view.lock();
+            entry.attr = self.nodes.ids.file_attr(&view.stat);
+            entry.entry_ttl = self.ttl(&view);
+            if entry.attr.ino.0 == node {
+                entry.attr_ttl = entry.entry_ttl;
+            }
+            entry.attr.ino.0 = node;
+            Ok(opened)
+        };
+        let opened = opened.await.inspect_err(|_| self.nodes.forget(node, 1))?;
+        Ok((entry, opened))
+    }
+}

@@ -1,0 +1,232 @@
+//! The open files and descriptors of a mount.
+
+use std::collections::{BTreeMap, HashMap};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use dfs_client::types::{ETag, FileId};
+use dfs_client::{AttrChanges, ChunkCache, DirtyBudget, Error, FileHandle, HandleOptions};
+use fuser::Errno;
+use parking_lot::Mutex;
+use tokio_util::sync::CancellationToken;
+
+use super::file::{Content, OpenFile, View};
+use super::retries::Retries;
+use crate::attr::Stat;
+use crate::errno::Result;
+use crate::nodes::Nodes;
+
+/// Closed files whose cached pages can be used again, at about 60 bytes each.
+const CACHED_FILES_MAX: usize = 100_000;
+
+/// The open files of a mount.
+pub struct Files {
+    pub(super) nodes: Arc<Nodes>,
+    pub(super) handle_options: HandleOptions,
+    pub(super) retries: Retries,
+    /// For a node id, the version that all its pages in the kernel belong to.
+    pub(super) cached_pages: quick_cache::sync::Cache<u64, ETag>,
+    /// Cancelled when the unmount stops waiting for the cluster.
+    pub(super) given_up: CancellationToken,
+    slots: Slots,
+    descriptors: Mutex<HashMap<u64, Arc<Descriptor>>>,
+    last_descriptor: AtomicU64,
+}
+
+/// By file id and node id.
+type Slots = Arc<Mutex<BTreeMap<(FileId, u64), Slot>>>;
+
+#[derive(Default)]
+struct Slot {
+    uses: usize,
+    /// `None` until the first open has its response.
+    file: Option<Arc<OpenFile>>,
+}
+
+/// Keeps the open file of a node in the table. An open takes it before its request, or it could
+/// miss a commit that another descriptor makes just before it is released, and conflict with that.
+pub(super) struct Use {
+    slots: Slots,
+    key: (FileId, u64),
+}
+
+/// An open file description in the kernel.
+pub(super) struct Descriptor {
+    pub file: Arc<OpenFile>,
+    pub can_write: bool,
+    /// Whether its reads bypass the page cache.
+    pub is_direct: bool,
+    /// The thread that has opened it.
+    pub opener: u32,
+    /// The version at the open; `None` if the file had uncommitted changes.
+    pub opened_at: Option<ETag>,
+    /// The descriptor is stale unless this equals [`View::epoch`]. Changed under the view's lock.
+    pub epoch: AtomicU64,
+    pub _use: Use,
+}
+
+impl Files {
+    pub(super) fn empty(nodes: Arc<Nodes>) -> Files {
+        let handle_options = HandleOptions {
+            cache: ChunkCache::new(nodes.options.cache_bytes),
+            dirty: DirtyBudget::new(nodes.options.dirty_bytes),
+            posix: true,
+            ..HandleOptions::default()
+        };
+        Files {
+            nodes,
+            handle_options,
+            retries: Retries::default(),
+            cached_pages: quick_cache::sync::Cache::new(CACHED_FILES_MAX),
+            given_up: CancellationToken::new(),
+            slots: Slots::default(),
+            descriptors: Mutex::default(),
+            last_descriptor: AtomicU64::new(0),
+        }
+    }
+
+    /// Returns the monotonic time.
+    pub(super) fn clock(&self) -> Duration {
+        self.nodes.env.clock.now()
+    }
+
+    /// Runs a request until the unmount gives up. Use it for all that hold a file's content, which
+    /// the unmount needs in order to save it.
+    pub(super) fn bounded<T>(
+        &self,
+        request: impl Future<Output = dfs_client::Result<T>>,
+    ) -> impl Future<Output = dfs_client::Result<T>> {
+        // Boxed, so that the future of a call that needs no request stays small.
+        let request = Box::pin(request);
+        async move {
+            tokio::select! {
+                biased;
+                () = self.given_up.cancelled() => {
+                    Err(Error::unavailable("the cluster did not respond before the unmount"))
+                }
+                result = request => result,
+            }
+        }
+    }
+
+    pub(super) fn reserve(&self, id: FileId, node: u64) -> Use {
+        let (slots, key) = (self.slots.clone(), (id, node));
+        slots.lock().entry(key).or_default().uses += 1;
+        Use { slots, key }
+    }
+
+    /// Makes the handle the open file of the reserved node. If that has one already, returns it
+    /// together with the handle.
+    pub(super) fn install(
+        &self,
+        reserved: &Use,
+        handle: FileHandle,
+        stat: &Stat,
+        checked: Duration,
+    ) -> (Arc<OpenFile>, Option<FileHandle>) {
+        let (id, node) = reserved.key;
+        let held = self.nodes.hold(id);
+        let mut slots = self.slots.lock();
+        let mut others = slots.range((id, 0)..=(id, u64::MAX));
+        let owners = others.find_map(|(_, slot)| Some(slot.file.as_ref()?.owners.clone()));
+        let slot = slots.entry(reserved.key).or_default();
+        if let Some(file) = &slot.file {
+            return (file.clone(), Some(handle));
+        }
+        let file = Arc::new(OpenFile {
+            node,
+            id,
+            owners: owners.unwrap_or_default(),
+            content: Content::new(handle).into(),
+            view: View::new(stat.clone(), checked).into(),
+            is_timed: false.into(),
+            _held: held,
+        });
+        slot.file = Some(file.clone());
+        (file, None)
+    }
+
+    pub(super) fn file(&self, id: FileId, node: u64) -> Option<Arc<OpenFile>> {
+        self.slots.lock().get(&(id, node))?.file.clone()
+    }
+
+    /// Returns the open files of all node ids of a file, ordered by node id.
+    pub(super) fn files_of(&self, id: FileId) -> Vec<Arc<OpenFile>> {
+        let slots = self.slots.lock();
+        let slots = slots.range((id, 0)..=(id, u64::MAX));
+        slots.filter_map(|(_, slot)| slot.file.clone()).collect()
+    }
+
+    pub(super) fn all_files(&self) -> Vec<Arc<OpenFile>> {
+        let slots = self.slots.lock();
+        let files = slots.values().filter_map(|slot| slot.file.clone());
+        files.collect()
+    }
+
+    pub(super) fn add_descriptor(&self, descriptor: Descriptor) -> u64 {
+        let number = self.last_descriptor.fetch_add(1, Ordering::Relaxed) + 1;
+        self.descriptors.lock().insert(number, Arc::new(descriptor));
+        number
+    }
+
+    pub(super) fn descriptor(&self, number: u64) -> Result<Arc<Descriptor>> {
+        let descriptors = self.descriptors.lock();
+        descriptors.get(&number).cloned().ok_or(Errno::EBADF)
+    }
+
+    pub(super) fn remove_descriptor(&self, number: u64) -> Result<Arc<Descriptor>> {
+        self.descriptors.lock().remove(&number).ok_or(Errno::EBADF)
+    }
+
+    /// Returns whether any node id of the file is open.
+    pub fn is_open(&self, id: FileId) -> bool {
+        !self.files_of(id).is_empty()
+    }
+
+    /// Makes the kernel look the file's name up again before its next use.
+    pub(super) fn expire_name(&self, id: FileId) {
+        if let Some((parent, name)) = self.nodes.place(id) {
+            self.nodes.expire_name(parent, &name);
+            let parent = self.nodes.node_of(parent);
+            (self.nodes.notifier).expire_entry(parent, name.as_str().as_ref());
+        }
+    }
+
+    /// Adds attribute changes to the next commit, and shows them and the handle's size from now on.
+    pub(super) fn stage(&self, file: &OpenFile, content: &mut Content, changes: AttrChanges) {
+        let mut view = file.view.lock();
+        view.stat.apply(&changes, self.nodes.now());
+        view.stat.size = content.handle.size();
+        content.handle.set_attrs(changes);
+        if view.dirty_since.is_none() {
+            view.dirty_since = Some(self.clock());
+            self.cached_pages.remove(&file.node);
+        }
+    }
+}
+
+impl Descriptor {
+    /// Fails with ESTALE if the file has left this descriptor's generation.
+    pub(super) fn ensure_current(&self) -> Result<()> {
+        let view = self.file.view.lock();
+        match self.epoch.load(Ordering::Relaxed) == view.epoch {
+            true => Ok(()),
+            false => Err(Errno::ESTALE),
+        }
+    }
+}
+
+impl Drop for Use {
+    fn drop(&mut self) {
+        let mut slots = self.slots.lock();
+        let Some(slot) = slots.get_mut(&self.key) else {
+            return;
+        };
+        slot.uses -= 1;
+        let unused = (slot.uses == 0).then(|| slots.remove(&self.key));
+        // Dropping the file takes other locks.
+        drop(slots);
+        drop(unused);
+    }
+}

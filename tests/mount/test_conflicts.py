@@ -1,0 +1,198 @@
+"""Files that are open on one mount while another changes them."""
+
+import os
+import re
+import signal
+import stat
+import threading
+
+import pytest
+
+from mounts import background, errno_of, opened, random_bytes, until
+
+
+def copies(directory):
+    return [path for path in directory.iterdir() if ".conflict-" in path.name]
+
+
+def test_an_open_sees_a_size_that_the_kernel_has_cached_differently(a, b):
+    (a / "f").write_bytes(b"1234")
+    assert (b / "f").stat().st_size == 4
+    with opened(a / "f", os.O_WRONLY | os.O_APPEND) as fd:
+        os.write(fd, b"567890")
+    # Unlike `cp`, this does not ask for the size first.
+    with opened(b / "f", os.O_RDONLY) as source, opened(b / "g", os.O_WRONLY | os.O_CREAT) as target:
+        assert os.copy_file_range(source, target, 100) == 10
+
+
+def test_an_open_file_follows_edits(a, b):
+    (a / "f").write_bytes(b"old")
+    with opened(b / "f", os.O_RDONLY) as reader:
+        assert os.pread(reader, 10, 0) == b"old"
+        modified = (a / "f").stat().st_mtime_ns
+        with opened(a / "f", os.O_WRONLY) as writer:
+            os.write(writer, b"new")
+            # With the same size and time, the kernel would keep its pages.
+            os.utime(writer, ns=(0, modified))
+        until(lambda: os.pread(reader, 10, 0) == b"new", "the edit")
+
+
+def test_a_strict_mount_follows_edits_at_once(a, new_mount):
+    (a / "f").write_bytes(b"0")
+    with opened(new_mount("--strict").path / "f", os.O_RDONLY) as reader:
+        for content in (b"1", b"2", b"33"):
+            with opened(a / "f", os.O_WRONLY) as writer:
+                os.write(writer, content)
+            assert os.pread(reader, 10, 0) == content
+
+
+def test_two_generations_that_are_open_at_once_do_not_mix(a, b):
+    old, new = random_bytes(600_000, 1), random_bytes(700_000, 2)
+    (a / "f").write_bytes(old)
+    with opened(b / "f", os.O_RDONLY) as first:
+        assert os.read(first, 10) == old[:10]
+        (a / "f").write_bytes(new)
+        with opened(b / "f", os.O_RDONLY) as second:
+            assert os.pread(second, 10**6, 0) == new
+            assert os.pread(first, 10**6, 0) == old
+            assert os.pread(second, 10**6, 0) == new
+            assert os.fstat(first).st_ino == os.fstat(second).st_ino == (a / "f").stat().st_ino
+        assert (b / "f").stat().st_size == len(new)
+
+
+@pytest.mark.parametrize("by_rename", [False, True])
+@pytest.mark.parametrize("count", [15, pytest.param(300, marks=pytest.mark.slow)])
+def test_readers_of_a_file_that_keeps_being_replaced_get_no_error(a, b, by_rename, count):
+    (a / "f").write_bytes(b"\0")
+    done = threading.Event()
+
+    def read():
+        while not done.is_set():
+            content = (b / "f").read_bytes()
+            assert content == content[:1] * (content[0] + 1)
+
+    readers = [background(read) for _ in range(3)]
+    try:
+        for number in range(count):
+            name = a / ("new" if by_rename else "f")
+            name.write_bytes(bytes([number % 200]) * (number % 200 + 1))
+            os.rename(name, a / "f")
+    finally:
+        done.set()
+    for reader in readers:
+        reader.result()
+
+
+def test_writers_of_disjoint_bytes_keep_them_all(a, b):
+    (a / "f").write_bytes(b"." * 8)
+    with opened(a / "f", os.O_RDWR) as one, opened(b / "f", os.O_RDWR) as other:
+        os.pwrite(one, b"AA", 0)
+        os.pwrite(other, b"BB", 2)
+        assert os.pread(other, 8, 0) == b"..BB...."
+        os.fsync(one)
+        os.fsync(other)
+        until(lambda: os.pread(other, 8, 0) == b"AABB....", "the other writer's bytes")
+    assert (a / "f").read_bytes() == b"AABB...." and os.listdir(a) == ["f"]
+
+
+def test_the_loser_of_a_conflict_gets_eio_and_goes_on_in_a_copy(a, b, mount_b):
+    (a / "f").write_bytes(b"....")
+    os.chmod(a / "f", 0o640)
+    loser = os.open(b / "f", os.O_RDWR)
+    os.write(loser, b"BB")
+    with opened(a / "f", os.O_WRONLY) as winner:
+        os.write(winner, b"A")
+    assert errno_of(os.fsync, loser) == "EIO"
+    [copy] = copies(a)
+    assert re.fullmatch(r"f\.conflict-[\w-]*-\d{8}T\d{6}Z", copy.name) and copy.name in mount_b.log()
+    assert copy.read_bytes() == b"BB.." and stat.S_IMODE(copy.stat().st_mode) == 0o640
+    assert (b / "f").read_bytes() == b"A..." and os.pread(loser, 9, 0) == b"BB.."
+    os.write(loser, b"CCC")
+    assert errno_of(os.close, loser) == "EIO"
+    assert copies(a) == [copy] and copy.read_bytes() == b"BBCCC"
+    assert (a / "f").read_bytes() == b"A..."
+
+
+def test_a_writer_that_has_truncated_never_replaces_what_it_has_not_seen(a, b):
+    (a / "f").write_bytes(b"old")
+    loser = os.open(b / "f", os.O_WRONLY | os.O_TRUNC)
+    os.write(loser, b"B")
+    with opened(a / "f", os.O_WRONLY | os.O_APPEND) as winner:
+        os.write(winner, b"er")
+    assert errno_of(os.close, loser) == "EIO"
+    assert (a / "f").read_bytes() == b"older" and [it.read_bytes() for it in copies(a)] == [b"B"]
+
+
+def test_writes_to_a_file_that_was_removed_elsewhere_are_saved(a, b):
+    name = "n" * 255
+    fd = os.open(b / name, os.O_WRONLY | os.O_CREAT)
+    os.write(fd, b"mine")
+    os.unlink(a / name)
+    (a / name).write_text("another file")
+    assert errno_of(os.close, fd) == "EIO"
+    assert (a / name).read_text() == "another file"
+    assert [copy.read_text() for copy in copies(a)] == ["mine"]
+
+
+def test_writes_whose_directory_is_gone_are_saved_on_the_local_disk(a, new_mount):
+    mount = new_mount()
+    (a / "d").mkdir()
+    data = random_bytes(200_000, 3)
+    (a / "d/f").write_bytes(data)
+    fd = os.open(mount.path / "d/f", os.O_WRONLY)
+    os.pwrite(fd, b"mine", 300_000)
+    os.unlink(a / "d/f")
+    os.rmdir(a / "d")
+    (a / "d").mkdir()
+    assert errno_of(os.close, fd) == "EIO"
+    [copy] = mount.dir.glob("home/**/conflicts/*")
+    assert copy.read_bytes() == data + bytes(100_000) + b"mine" and str(copy) in mount.log()
+    assert stat.S_IMODE(copy.stat().st_mode) == 0o600 and os.listdir(a / "d") == []
+
+
+def test_a_file_that_was_removed_elsewhere_stays_readable(a, b):
+    data = random_bytes(100_000, 4)
+    (a / "f").write_bytes(data)
+    with opened(b / "f", os.O_RDONLY) as fd:
+        os.unlink(a / "f")
+        until(lambda: os.fstat(fd).st_nlink == 0, "the removal")
+        assert os.read(fd, 10**6) == data
+        assert errno_of(os.open, b / "f", os.O_RDONLY) == "ENOENT"
+
+
+@pytest.mark.parametrize("flags", [os.O_EXCL, os.O_APPEND])
+def test_of_two_mounts_that_create_one_name_only_one_creates_it(a, b, flags):
+    def create(directory):
+        opens = 0
+        for number in range(10):
+            barrier.wait(30)
+            try:
+                with opened(directory / str(number), os.O_WRONLY | os.O_CREAT | flags) as fd:
+                    opens += os.write(fd, b"x")
+            except FileExistsError:
+                pass
+        return opens
+
+    barrier = threading.Barrier(2)
+    opens = sum(future.result() for future in [background(create, a), background(create, b)])
+    assert opens == (10 if flags == os.O_EXCL else 20)
+    assert [path.read_bytes() for path in a.iterdir()] == [b"x" * (opens // 10)] * 10
+
+
+@pytest.mark.slow
+def test_an_unmount_without_a_cluster_saves_the_changes_on_the_local_disk(new_cluster, new_mount):
+    cluster = new_cluster()
+    mount = new_mount("--timeout", "3s", cluster=cluster)
+    (mount.path / "large").write_bytes(random_bytes(1_000_000, 5))
+    new = os.open(mount.path / "new", os.O_WRONLY | os.O_CREAT)
+    large = os.open(mount.path / "large", os.O_WRONLY | os.O_APPEND)
+    for fd in (new, large):
+        os.write(fd, b"unsynced")
+    for node in cluster.nodes:
+        node.process.send_signal(signal.SIGKILL)
+    assert mount.stop() != 0
+    for fd in (new, large):
+        errno_of(os.close, fd)
+    partial, complete = sorted(mount.dir.glob("home/**/conflicts/*"))
+    assert complete.read_bytes() == b"unsynced"
+    assert partial.suffix == ".partial" and partial.read_bytes() == bytes(1_000_000) + b"unsynced"

@@ -1,0 +1,224 @@
+"""Reads and writes on one mount, and when they are committed."""
+
+import mmap
+import os
+import stat
+import tempfile
+
+import pytest
+
+from mounts import MIB, errno_of, fallocate, opened, random_bytes, run, sh, until, versions
+
+CREATE = os.O_RDWR | os.O_CREAT | os.O_EXCL
+KEEP_SIZE, PUNCH_HOLE, ZERO_RANGE = 1, 2, 16
+
+
+def test_writes_are_seen_at_once_here_and_after_fsync_elsewhere(a, b):
+    with opened(a / "f", CREATE) as fd:
+        os.write(fd, b"hello")
+        assert (a / "f").read_bytes() == b"hello" and (a / "f").stat().st_size == 5
+        # Neither the close of the reader nor the stat has committed.
+        assert (b / "f").read_bytes() == b""
+        os.fsync(fd)
+        assert (b / "f").read_bytes() == b"hello"
+
+
+@pytest.mark.parametrize("access", [os.O_WRONLY, os.O_RDWR])
+def test_a_write_with_o_dsync_is_committed_before_it_returns(a, b, access):
+    with opened(a / "f", access | os.O_CREAT | os.O_DSYNC) as fd:
+        os.write(fd, b"x")
+        assert (b / "f").read_bytes() == b"x"
+
+
+def test_a_redirection_makes_one_version(a, cluster, remote):
+    (a / "f").write_text("first")
+    sh("echo x > f; printf yy | dd of=f status=none; { /bin/true; echo zzz; } > f", cwd=a)
+    history = versions(cluster, f"{remote}/f")
+    assert sorted(version["size"] for version in history) == [2, 2, 4, 5]
+    # One for the create. A version that was committed and then discarded would count too.
+    assert max(version["version"] for version in history) == 5
+
+
+def test_a_truncation_alone_is_committed_by_its_close(a, b):
+    for _ in range(3):
+        (a / "f").write_text("content")
+        os.close(os.open(a / "f", os.O_WRONLY | os.O_TRUNC))
+        assert (b / "f").read_bytes() == b""
+
+
+def test_fsyncs_do_not_push_out_the_history(a, cluster, remote):
+    (a / "f").write_text("precious")
+    with opened(a / "f", os.O_RDWR) as fd:
+        for number in range(15):
+            os.pwrite(fd, b"x", 100 + number)
+            os.fsync(fd)
+    assert sorted(version["size"] for version in versions(cluster, f"{remote}/f")) == [8, 115]
+
+
+def test_attributes_that_are_set_before_the_close_join_its_commit(a, b):
+    with opened(a / "f", CREATE, 0o600) as fd:
+        os.write(fd, b"x")
+        os.utime(fd, ns=(5, 7))
+        os.fchmod(fd, 0o444)
+        assert (os.fstat(fd).st_mtime_ns, stat.S_IMODE(os.fstat(fd).st_mode)) == (7, 0o444)
+        assert stat.S_IMODE((b / "f").stat().st_mode) == 0o600
+    with opened(b / "f", os.O_RDONLY) as fd:
+        there = os.fstat(fd)
+    here = (a / "f").stat()
+    assert (there.st_mtime_ns, there.st_atime_ns, stat.S_IMODE(there.st_mode)) == (7, 5, 0o444)
+    assert (here.st_ino, here.st_ctime_ns, here.st_size) == (there.st_ino, there.st_ctime_ns, 1)
+
+
+def test_the_time_of_a_write_is_kept_by_its_commit(a):
+    with opened(a / "f", CREATE) as fd:
+        created = os.fstat(fd).st_mtime_ns
+        os.write(fd, b"x")
+        written = os.fstat(fd).st_mtime_ns
+    assert created < written == (a / "f").stat().st_mtime_ns
+
+
+def test_set_id_bits_are_cleared_by_a_write_and_kept_if_set_after_it(a, b):
+    with opened(a / "f", CREATE) as fd:
+        os.write(fd, b"x")
+        os.fchmod(fd, 0o4755)
+        assert stat.S_IMODE(os.fstat(fd).st_mode) == 0o4755
+        os.write(fd, b"y")
+        assert stat.S_IMODE(os.fstat(fd).st_mode) == 0o755
+    assert stat.S_IMODE((b / "f").stat().st_mode) == 0o755
+
+
+def test_a_mapping_that_outlives_its_descriptor_is_committed(a, b):
+    # Python's own mmap keeps a duplicate of the descriptor, whose close would commit.
+    script = """
+import ctypes, os
+libc = ctypes.CDLL(None)
+libc.mmap.restype = ctypes.c_void_p
+fd = os.open("f", os.O_RDWR)
+address = libc.mmap(None, 8, 3, 1, fd, 0)
+os.close(fd)
+ctypes.memmove(address, b"new", 3)
+"""
+    (a / "f").write_bytes(b"old data")
+    run("python3", "-c", script, cwd=a)
+    until(lambda: (b / "f").read_bytes() == b"new data", "the commit of the mapping")
+
+
+def test_msync_commits_and_a_mapping_sees_direct_writes(a, b):
+    (a / "f").write_bytes(b"12345678")
+    with opened(a / "f", os.O_RDWR) as fd, mmap.mmap(fd, 8) as mapping:
+        mapping[:2] = b"ab"
+        mapping.flush()
+        assert (b / "f").read_bytes() == b"ab345678"
+        with opened(a / "f", os.O_WRONLY) as direct:
+            os.pwrite(direct, b"z", 7)
+            assert os.pread(fd, 8, 0) == mapping[:] == b"ab34567z"
+
+
+def test_truncation_cuts_and_extends_with_zeros(a, b):
+    (a / "f").write_bytes(b"0123456789")
+    os.truncate(a / "f", 4)
+    assert (b / "f").read_bytes() == b"0123"
+    with opened(a / "f", os.O_RDWR) as fd:
+        os.ftruncate(fd, 2)
+        os.ftruncate(fd, 5)
+        assert os.pread(fd, 10, 0) == b"01\0\0\0"
+    assert (b / "f").read_bytes() == b"01\0\0\0"
+
+
+def test_holes_are_punched_and_found(a, b):
+    data = bytearray(random_bytes(MIB, 1))
+    with opened(a / "f", CREATE) as fd:
+        os.write(fd, data)
+        os.fsync(fd)
+        fallocate(fd, PUNCH_HOLE | KEEP_SIZE, MIB // 4, MIB // 4)
+        fallocate(fd, ZERO_RANGE, MIB - 3, 10)
+        fallocate(fd, KEEP_SIZE, 0, 5 * MIB)
+        assert os.fstat(fd).st_size == MIB + 7
+        fallocate(fd, 0, 0, 2 * MIB)
+    data[MIB // 4 : MIB // 2] = bytes(MIB // 4)
+    data[-3:] = bytes(3 + MIB)
+    assert (b / "f").read_bytes() == data
+    with opened(b / "f", os.O_RDONLY) as fd:
+        assert os.lseek(fd, 0, os.SEEK_HOLE) == MIB // 4
+        assert os.lseek(fd, MIB // 4, os.SEEK_DATA) == MIB // 2
+        assert errno_of(os.lseek, fd, 3 * MIB // 2, os.SEEK_DATA) == "ENXIO"
+
+
+def test_copy_file_range_copies_committed_and_uncommitted_bytes(a, b):
+    data = random_bytes(300_000, 2)
+    (a / "f").write_bytes(data)
+    with opened(a / "f", os.O_RDWR) as source, opened(a / "g", CREATE) as target:
+        os.pwrite(source, b"new", 10)
+        assert os.copy_file_range(source, target, MIB, 5, 2) == len(data) - 5
+        os.pwrite(source, b"not", 10)
+    assert (b / "g").read_bytes() == b"\0\0" + data[5:10] + b"new" + data[13:]
+
+
+def test_a_file_that_is_renamed_while_open_is_committed_first_and_followed(a, b):
+    (a / "d").mkdir()
+    data = random_bytes(100_000, 3)
+    with opened(a / "d/new", CREATE) as fd:
+        os.write(fd, data)
+        os.rename(a / "d/new", a / "d/f")
+        assert (b / "d/f").read_bytes() == data
+        os.rename(b / "d", b / "e")
+        os.posix_fadvise(fd, 0, 0, os.POSIX_FADV_DONTNEED)
+        assert os.pread(fd, len(data), 0) == data
+        os.write(fd, b"more")
+    assert (b / "e/f").read_bytes() == data + b"more"
+    assert os.listdir(b) == ["e"] and os.listdir(b / "e") == ["f"]
+
+
+@pytest.mark.parametrize("removal", ["unlink", "rename"])
+def test_an_unlinked_file_works_until_it_is_closed_and_leaves_nothing(a, b, removal):
+    data = random_bytes(100_000, 4)
+    (a / "other").write_text("other")
+    with opened(a / "f", CREATE) as fd:
+        os.write(fd, data)
+        os.fsync(fd)
+        os.unlink(a / "f") if removal == "unlink" else os.rename(a / "other", a / "f")
+        os.write(fd, b"more")
+        os.fchmod(fd, 0o600)
+        os.fsync(fd)
+        assert (os.fstat(fd).st_nlink, os.fstat(fd).st_size) == (0, len(data) + 4)
+        with open(f"/proc/self/fd/{fd}", "rb") as again:
+            assert again.read() == data + b"more"
+    assert [path.read_text() for path in b.iterdir()] == ["other"]
+
+
+def test_a_temporary_file_works_without_o_tmpfile(a):
+    assert errno_of(os.open, a, os.O_RDWR | os.O_TMPFILE) == "EOPNOTSUPP"
+    with tempfile.TemporaryFile(dir=a) as file:
+        file.write(b"x" * 20_000)
+        file.seek(0)
+        assert file.read() == b"x" * 20_000
+    assert os.listdir(a) == []
+
+
+def test_the_mode_is_checked_at_the_open_and_not_afterwards(a, new_mount):
+    os.chmod(a, 0o777)
+    (a / "drop").write_text("1")
+    os.chmod(a / "drop", 0o622)
+    (a / "theirs").write_text("1")
+    mine = new_mount(user="writer").path
+    for mode in (0o444, 0o000):
+        with opened(mine / f"{mode}", CREATE, mode) as fd:
+            os.write(fd, b"x" * 20_000)
+            os.fsync(fd)
+            os.pwrite(fd, b"y", 0)
+        assert (a / f"{mode}").read_bytes() == b"y" + b"x" * 19_999
+        assert errno_of(os.open, mine / f"{mode}", os.O_WRONLY) == "EACCES"
+    assert errno_of(os.open, mine / "0", os.O_RDONLY) == "EACCES"
+    assert errno_of(os.open, mine / "theirs", os.O_WRONLY) == "EACCES"
+    assert errno_of(os.truncate, mine / "theirs", 0) == "EACCES"
+    assert errno_of(os.open, mine / "drop", os.O_RDONLY) == "EACCES"
+    with opened(mine / "drop", os.O_WRONLY | os.O_APPEND) as fd:
+        os.write(fd, b"2")
+    assert (a / "drop").read_text() == "12"
+
+
+@pytest.mark.slow
+def test_changes_of_a_file_that_stays_open_are_committed_in_time(a, b):
+    with opened(a / "f", CREATE) as fd:
+        os.write(fd, b"x")
+        until(lambda: (b / "f").read_bytes() == b"x", "the timer's commit", seconds=90)
