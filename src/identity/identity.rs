@@ -120,7 +120,7 @@ impl Identity {
     }
 
     /// Returns whether `old` belongs to the same user of the same cluster.
-    pub(crate) fn is_same_user(&self, old: &Identity) -> Result<bool> {
+    pub fn is_same_user(&self, old: &Identity) -> Result<bool> {
         let (existing, new) = (
             old.credentials.certificate_info()?,
             self.credentials.certificate_info()?,

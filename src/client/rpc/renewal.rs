@@ -1,5 +1,5 @@
 //! Renews the user's certificate, which is valid for a year. Called by `cmd` on each connection; a
-//! long-lived client must call it daily.
+//! long-lived client runs [`Client::keep_renewed`].
 
 use crate::client::Client;
 use crate::error::unexpected_response;
@@ -10,13 +10,50 @@ use dfs_core::error::Result;
 use dfs_identity::{Identity, IdentityRenewal};
 use dfs_net::ClientTls;
 use dfs_proto::{ClientRequest, ClientResponse};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 /// Timeout of the single attempt. There are months left for later attempts.
 const RENEWAL_TIMEOUT: Duration = Duration::from_secs(10);
 
+/// Interval between the checks of a long-lived client. It stands still while the machine is suspended.
+const CHECK_INTERVAL: Duration = Duration::from_secs(3_600);
+
 impl Client {
+    /// Keeps the certificate of a long-lived client valid, and never returns. `identity` is the one that
+    /// it connected with, and was read from `path`. Failures are logged and tried again.
+    pub async fn keep_renewed(self, mut identity: Identity, path: PathBuf) {
+        loop {
+            if let Err(error) = self.adopt_or_renew(&mut identity, &path).await {
+                tracing::warn!(
+                    "{}: this identity expires soon and could not be renewed ({}); after it expires \
+                     you need `dfs login` with a new token",
+                    path.display(),
+                    error.message
+                );
+            }
+            tokio::time::sleep(CHECK_INTERVAL).await;
+        }
+    }
+
+    /// Uses the certificate in the file if another process has renewed it, and else renews it if due.
+    async fn adopt_or_renew(&self, identity: &mut Identity, path: &Path) -> Result<()> {
+        let env = &self.core.env;
+        if !identity.expires_soon(env.clock.wall())? {
+            return Ok(());
+        }
+        let file = path.to_owned();
+        let stored = env.run_blocking(move || Identity::load(&file)).await?;
+        if stored.is_same_user(identity)? && stored.expires()? > identity.expires()? {
+            self.set_tls(ClientTls::new(&stored.credentials)?);
+            *identity = stored;
+        }
+        if let Some(renewed) = self.renew(identity, path).await? {
+            *identity = renewed;
+        }
+        Ok(())
+    }
+
     /// Renews this client's certificate if it expires soon. Replaces it in the file at `path`, from
     /// which `identity` was read, and uses it for future connections. Returns the new identity, or
     /// `None` if no renewal is due.
@@ -96,5 +133,23 @@ mod tests {
         assert_eq!(Identity::load(&path).unwrap(), renewed);
         assert!(renewed.expires().unwrap() > Validity::days(now, 364).not_after);
         assert_eq!(client.renew(&renewed, &path).await.unwrap(), None);
+
+        // A long-lived client adopts what another process has renewed.
+        let renewals = cluster.counts().calls["Renew"];
+        let mut in_use = expiring;
+        client.adopt_or_renew(&mut in_use, &path).await.unwrap();
+        assert_eq!(in_use, renewed);
+        assert_eq!(cluster.counts().calls["Renew"], renewals);
+
+        // It tries again after a failure.
+        let signer = cluster.state().signer.take();
+        let expiring = issue(20);
+        let renewing = client.keep_renewed(expiring.clone(), path.clone());
+        tokio::pin!(renewing);
+        let _ = tokio::time::timeout(CHECK_INTERVAL / 2, &mut renewing).await;
+        assert_eq!(Identity::load(&path).unwrap(), expiring);
+        cluster.state().signer = signer;
+        let _ = tokio::time::timeout(CHECK_INTERVAL, &mut renewing).await;
+        assert!(Identity::load(&path).unwrap().expires().unwrap() > expiring.expires().unwrap());
     }
 }
