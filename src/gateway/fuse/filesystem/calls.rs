@@ -1,0 +1,402 @@
+//! Passes each FUSE request to its handler.
+//!
+//! Requests that are not listed get ENOSYS. The kernel then treats FSYNCDIR as done, which is right
+//! because every change of a directory is durable when it returns, and fails O_TMPFILE with
+//! EOPNOTSUPP. Its requests to clear set-id bits are ignored: every write and chown clears them.
+
+use super::replies::{Entries, ReplyEntries, ReplyOpenDir, ReplySized};
+use super::requests::Abandon::{self, Never, OnExit, OnStop};
+use super::requests::Requests;
+use crate::kernel::{Lock, LockKind, SetAttr};
+use bytes::Bytes;
+use fuser::{AccessFlags, BsdFileFlags, CopyFileRangeFlags, Errno, FileHandle, FileType, INodeNo};
+use fuser::{
+    InitFlags, KernelConfig, LockOwner, OpenFlags, Owner, RenameFlags, Request, RequestId,
+};
+use fuser::{ReplyAttr, ReplyCreate, ReplyData, ReplyDirectory, ReplyDirectoryPlus, ReplyEmpty};
+use fuser::{ReplyEntry, ReplyLock, ReplyLseek, ReplyOpen, ReplyStatfs, ReplyStatx, ReplyWrite};
+use fuser::{ReplyXattr, StatxMask, TimeOrNow, WriteFlags};
+use std::ffi::OsStr;
+use std::io;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::SystemTime;
+
+/// Without these, O_TRUNC would publish an empty file, locks would stay on this machine, and reads
+/// would return old pages.
+const REQUIRED: InitFlags = InitFlags::FUSE_ATOMIC_O_TRUNC
+    .union(InitFlags::FUSE_POSIX_LOCKS)
+    .union(InitFlags::FUSE_FLOCK_LOCKS)
+    .union(InitFlags::FUSE_AUTO_INVAL_DATA);
+
+/// Used if the kernel has them. WRITEBACK_CACHE is left out, because the kernel then ignores a size
+/// that another machine has changed.
+const WANTED: InitFlags = InitFlags::FUSE_DO_READDIRPLUS
+    .union(InitFlags::FUSE_PARALLEL_DIROPS)
+    .union(InitFlags::FUSE_HANDLE_KILLPRIV_V2)
+    .union(InitFlags::FUSE_CACHE_SYMLINKS)
+    .union(InitFlags::FUSE_DIRECT_IO_ALLOW_MMAP);
+
+/// The largest WRITE: the kernel's default limit of 256 pages.
+const WRITE_BYTES_MAX: u32 = 1 << 20;
+
+/// Read-ahead, write-back and RELEASE requests in flight. More wait in the kernel.
+const BACKGROUND_REQUESTS_MAX: u16 = 64;
+
+/// The most that one COPY_FILE_RANGE copies. Its reply has 32 bits, and the caller asks for the rest.
+const COPY_BYTES_MAX: u64 = 1 << 31;
+
+/// The bits of a mode that are not the file type.
+const PERMISSIONS: u32 = 0o7777;
+
+/// What fuser calls for each request.
+pub struct Filesystem(pub Arc<Requests>);
+
+impl Filesystem {
+    fn list(&self, req: &Request, node: INodeNo, fh: FileHandle, offset: u64, entries: Entries) {
+        let plus = matches!(entries, Entries::Plus(_));
+        let reply = ReplyEntries::new(entries);
+        let buffer = reply.clone();
+        self.0.serve(req, OnStop, reply, |fs, c| async move {
+            let add = &mut |offset: u64, name: &OsStr, entry: &_| buffer.add(offset, name, entry);
+            fs.namespace
+                .readdir(&c, node.0, fh.0, offset, plus, add)
+                .await
+        });
+    }
+}
+
+// One line for each of fuser's arguments would double the length.
+#[rustfmt::skip]
+impl fuser::Filesystem for Filesystem {
+    fn init(&mut self, _: &Request, config: &mut KernelConfig) -> io::Result<()> {
+        let wanted = REQUIRED | (WANTED & config.capabilities());
+        let unsupported = |what: &str| io::Error::other(format!("the kernel's FUSE lacks {what}"));
+        config.add_capabilities(wanted).map_err(|_| unsupported("locks or atomic truncation"))?;
+        config.set_max_write(WRITE_BYTES_MAX).map_err(|_| unsupported("large writes"))?;
+        config.set_max_background(BACKGROUND_REQUESTS_MAX).map_err(|_| unsupported("read-ahead"))?;
+        Ok(())
+    }
+
+    fn interrupt(&self, _: &Request, id: RequestId) -> Result<(), Errno> {
+        self.0.interrupt(id);
+        Ok(())
+    }
+
+    fn lookup(&self, req: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEntry) {
+        let name = name.to_owned();
+        self.0.serve(req, OnStop, reply, |fs, c| async move {
+            fs.namespace.lookup(&c, parent.0, &name).await
+        });
+    }
+
+    fn forget(&self, _: &Request, node: INodeNo, count: u64) {
+        self.0.handlers().namespace.forget(node.0, count);
+    }
+
+    fn getattr(&self, req: &Request, node: INodeNo, fh: Option<FileHandle>, reply: ReplyAttr) {
+        self.0.serve(req, OnStop, reply, |fs, c| async move {
+            fs.namespace.getattr(&c, node.0, fh.map(|fh| fh.0)).await
+        });
+    }
+
+    fn statx(
+        &self, req: &Request, node: INodeNo, fh: Option<FileHandle>, _flags: u32, _: StatxMask,
+        reply: ReplyStatx,
+    ) {
+        self.0.serve(req, OnStop, reply, |fs, c| async move {
+            fs.namespace.getattr(&c, node.0, fh.map(|fh| fh.0)).await
+        });
+    }
+
+    fn setattr(
+        &self, req: &Request, node: INodeNo, mode: Option<u32>, uid: Option<u32>, gid: Option<u32>,
+        size: Option<u64>, atime: Option<TimeOrNow>, mtime: Option<TimeOrNow>,
+        _ctime: Option<SystemTime>, fh: Option<FileHandle>, _crtime: Option<SystemTime>,
+        _chgtime: Option<SystemTime>, _bkuptime: Option<SystemTime>, _: Option<BsdFileFlags>,
+        _kill_suid_gid: bool, reply: ReplyAttr,
+    ) {
+        let (mode, handle) = (mode.map(|mode| mode & PERMISSIONS), fh.map(|fh| fh.0));
+        let changes = SetAttr { mode, uid, gid, size, atime, mtime, handle };
+        let abandon = if size.is_some() { OnExit } else { OnStop };
+        self.0.serve(req, abandon, reply, |fs, c| async move {
+            fs.namespace.setattr(&c, node.0, changes).await
+        });
+    }
+
+    fn access(&self, req: &Request, node: INodeNo, mask: AccessFlags, reply: ReplyEmpty) {
+        self.0.serve(req, OnStop, reply, |fs, c| async move {
+            fs.namespace.access(&c, node.0, mask.bits()).await
+        });
+    }
+
+    fn statfs(&self, req: &Request, _: INodeNo, reply: ReplyStatfs) {
+        self.0.serve(req, OnStop, reply, |fs, _| async move { fs.namespace.statfs().await });
+    }
+
+    fn readlink(&self, req: &Request, node: INodeNo, reply: ReplyData) {
+        self.0.serve(req, OnStop, reply, |fs, c| async move {
+            fs.namespace.readlink(&c, node.0).await.map(Bytes::from)
+        });
+    }
+
+    fn mknod(
+        &self, req: &Request, parent: INodeNo, name: &OsStr, mode: u32, _umask: u32, rdev: u32,
+        _: Owner, reply: ReplyEntry,
+    ) {
+        let name = name.to_owned();
+        self.0.serve(req, OnStop, reply, |fs, c| async move {
+            fs.namespace.mknod(&c, parent.0, &name, file_type(mode)?, mode & PERMISSIONS, rdev).await
+        });
+    }
+
+    fn mkdir(
+        &self, req: &Request, parent: INodeNo, name: &OsStr, mode: u32, _umask: u32, _: Owner,
+        reply: ReplyEntry,
+    ) {
+        let name = name.to_owned();
+        self.0.serve(req, OnStop, reply, |fs, c| async move {
+            fs.namespace.mkdir(&c, parent.0, &name, mode & PERMISSIONS).await
+        });
+    }
+
+    fn symlink(
+        &self, req: &Request, parent: INodeNo, name: &OsStr, target: &Path, _: Owner,
+        reply: ReplyEntry,
+    ) {
+        let (name, target) = (name.to_owned(), target.to_owned());
+        self.0.serve(req, OnStop, reply, |fs, c| async move {
+            fs.namespace.symlink(&c, parent.0, &name, &target).await
+        });
+    }
+
+    fn link(&self, req: &Request, node: INodeNo, parent: INodeNo, name: &OsStr, reply: ReplyEntry) {
+        let name = name.to_owned();
+        self.0.serve(req, OnStop, reply, |fs, c| async move {
+            fs.namespace.link(&c, node.0, parent.0, &name).await
+        });
+    }
+
+    fn unlink(&self, req: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
+        let name = name.to_owned();
+        self.0.serve(req, OnStop, reply, |fs, c| async move {
+            fs.namespace.unlink(&c, parent.0, &name).await
+        });
+    }
+
+    fn rmdir(&self, req: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
+        let name = name.to_owned();
+        self.0.serve(req, OnStop, reply, |fs, c| async move {
+            fs.namespace.rmdir(&c, parent.0, &name).await
+        });
+    }
+
+    fn rename(
+        &self, req: &Request, parent: INodeNo, name: &OsStr, new_parent: INodeNo, new_name: &OsStr,
+        flags: RenameFlags, _: Option<Owner>, reply: ReplyEmpty,
+    ) {
+        let (name, new_name) = (name.to_owned(), new_name.to_owned());
+        self.0.serve(req, OnStop, reply, |fs, c| async move {
+            fs.namespace.rename(&c, parent.0, &name, new_parent.0, &new_name, flags).await
+        });
+    }
+
+    fn opendir(&self, req: &Request, node: INodeNo, _: OpenFlags, reply: ReplyOpen) {
+        self.0.serve(req, OnStop, ReplyOpenDir(reply), |fs, c| async move {
+            fs.namespace.opendir(&c, node.0).await
+        });
+    }
+
+    fn readdir(
+        &self, req: &Request, node: INodeNo, fh: FileHandle, offset: u64, reply: ReplyDirectory,
+    ) {
+        self.list(req, node, fh, offset, Entries::Plain(reply));
+    }
+
+    fn readdirplus(
+        &self, req: &Request, node: INodeNo, fh: FileHandle, offset: u64, reply: ReplyDirectoryPlus,
+    ) {
+        self.list(req, node, fh, offset, Entries::Plus(reply));
+    }
+
+    fn releasedir(&self, _: &Request, _: INodeNo, fh: FileHandle, _: OpenFlags, reply: ReplyEmpty) {
+        self.0.handlers().namespace.releasedir(fh.0);
+        reply.ok();
+    }
+
+    fn getxattr(&self, req: &Request, node: INodeNo, name: &OsStr, size: u32, reply: ReplyXattr) {
+        let name = name.to_owned();
+        self.0.serve(req, OnStop, ReplySized(reply, size), |fs, c| async move {
+            fs.namespace.getxattr(&c, node.0, &name).await
+        });
+    }
+
+    fn listxattr(&self, req: &Request, node: INodeNo, size: u32, reply: ReplyXattr) {
+        self.0.serve(req, OnStop, ReplySized(reply, size), |fs, c| async move {
+            fs.namespace.listxattr(&c, node.0).await
+        });
+    }
+
+    fn setxattr(
+        &self, req: &Request, node: INodeNo, name: &OsStr, value: &[u8], flags: i32, _position: u32,
+        reply: ReplyEmpty,
+    ) {
+        let (name, value) = (name.to_owned(), value.to_vec());
+        self.0.serve(req, OnStop, reply, |fs, c| async move {
+            fs.namespace.setxattr(&c, node.0, &name, &value, flags).await
+        });
+    }
+
+    fn removexattr(&self, req: &Request, node: INodeNo, name: &OsStr, reply: ReplyEmpty) {
+        let name = name.to_owned();
+        self.0.serve(req, OnStop, reply, |fs, c| async move {
+            fs.namespace.removexattr(&c, node.0, &name).await
+        });
+    }
+
+    fn create(
+        &self, req: &Request, parent: INodeNo, name: &OsStr, mode: u32, _umask: u32, flags: i32,
+        _kill_suid_gid: bool, _: Owner, reply: ReplyCreate,
+    ) {
+        let (name, mode, flags) = (name.to_owned(), mode & PERMISSIONS, OpenFlags(flags));
+        self.0.serve(req, OnStop, reply, |fs, c| async move {
+            fs.files.create(&c, parent.0, &name, mode, flags).await
+        });
+    }
+
+    fn open(
+        &self, req: &Request, node: INodeNo, flags: OpenFlags, _kill_suid_gid: bool, reply: ReplyOpen,
+    ) {
+        self.0.serve(req, OnStop, reply, |fs, c| async move {
+            fs.files.open(&c, node.0, flags).await
+        });
+    }
+
+    fn read(
+        &self, req: &Request, _: INodeNo, fh: FileHandle, offset: u64, size: u32, _: OpenFlags,
+        _: Option<LockOwner>, reply: ReplyData,
+    ) {
+        self.0.serve(req, OnStop, reply, |fs, c| async move {
+            fs.files.read(&c, fh.0, offset, size).await
+        });
+    }
+
+    fn write(
+        &self, req: &Request, _: INodeNo, fh: FileHandle, offset: u64, data: &[u8],
+        write_flags: WriteFlags, flags: OpenFlags, _: Option<LockOwner>, reply: ReplyWrite,
+    ) {
+        let data = Bytes::copy_from_slice(data);
+        self.0.serve(req, OnExit, reply, |fs, c| async move {
+            fs.files.write(&c, fh.0, offset, data, write_flags, flags).await
+        });
+    }
+
+    fn flush(&self, req: &Request, _: INodeNo, fh: FileHandle, owner: LockOwner, reply: ReplyEmpty) {
+        self.0.serve(req, OnExit, reply, |fs, c| async move {
+            fs.files.flush(&c, fh.0, owner.0).await
+        });
+    }
+
+    fn fsync(&self, req: &Request, _: INodeNo, fh: FileHandle, _data_only: bool, reply: ReplyEmpty) {
+        self.0.serve(req, OnStop, reply, |fs, _| async move { fs.files.fsync(fh.0).await });
+    }
+
+    fn release(
+        &self, req: &Request, _: INodeNo, fh: FileHandle, _: OpenFlags, _: Option<LockOwner>,
+        _flush: bool, reply: ReplyEmpty,
+    ) {
+        self.0.serve(req, Never, reply, |fs, _| async move {
+            fs.files.release(fh.0).await
+        });
+    }
+
+    fn fallocate(
+        &self, req: &Request, _: INodeNo, fh: FileHandle, offset: u64, length: u64, mode: i32,
+        reply: ReplyEmpty,
+    ) {
+        self.0.serve(req, OnExit, reply, |fs, c| async move {
+            fs.files.fallocate(&c, fh.0, offset, length, mode).await
+        });
+    }
+
+    fn lseek(
+        &self, req: &Request, _: INodeNo, fh: FileHandle, offset: i64, whence: i32, reply: ReplyLseek,
+    ) {
+        self.0.serve(req, OnStop, reply, |fs, _| async move {
+            let offset = u64::try_from(offset).map_err(|_| Errno::ENXIO)?;
+            let found = fs.files.lseek(fh.0, offset, whence).await?;
+            i64::try_from(found).map_err(|_| Errno::EOVERFLOW)
+        });
+    }
+
+    fn copy_file_range(
+        &self, req: &Request, _: INodeNo, from: FileHandle, from_offset: u64, _: INodeNo,
+        to: FileHandle, to_offset: u64, length: u64, _: CopyFileRangeFlags, reply: ReplyWrite,
+    ) {
+        let length = length.min(COPY_BYTES_MAX);
+        self.0.serve(req, OnExit, reply, |fs, c| async move {
+            let copy = fs.files.copy_file_range(&c, from.0, from_offset, to.0, to_offset, length);
+            u32::try_from(copy.await?).map_err(|_| Errno::EOVERFLOW)
+        });
+    }
+
+    fn getlk(
+        &self, req: &Request, _: INodeNo, fh: FileHandle, owner: LockOwner, start: u64, end: u64,
+        kind: i32, pid: u32, reply: ReplyLock,
+    ) {
+        self.0.serve(req, OnStop, reply, |fs, c| async move {
+            let lock = Lock { owner: owner.0, start, end, kind: lock_kind(kind)?, pid };
+            let conflict = fs.files.getlk(&c, fh.0, lock).await?;
+            Ok(conflict.unwrap_or(Lock { kind: LockKind::Unlock, ..lock }))
+        });
+    }
+
+    fn setlk(
+        &self, req: &Request, _: INodeNo, fh: FileHandle, owner: LockOwner, start: u64, end: u64,
+        kind: i32, pid: u32, wait: bool, reply: ReplyEmpty,
+    ) {
+        self.0.serve(req, lock_abandon(kind), reply, |fs, c| async move {
+            let lock = Lock { owner: owner.0, start, end, kind: lock_kind(kind)?, pid };
+            fs.files.setlk(&c, fh.0, lock, wait).await
+        });
+    }
+
+    fn flock(
+        &self, req: &Request, _: INodeNo, fh: FileHandle, owner: LockOwner, kind: i32, pid: u32,
+        wait: bool, reply: ReplyEmpty,
+    ) {
+        self.0.serve(req, lock_abandon(kind), reply, |fs, c| async move {
+            let (start, end) = (0, i64::MAX as u64);
+            let lock = Lock { owner: owner.0, start, end, kind: lock_kind(kind)?, pid };
+            fs.files.flock(&c, fh.0, lock, wait).await
+        });
+    }
+}
+
+/// An unlock may go on without its caller. A request for a lock handles signals itself.
+fn lock_abandon(kind: i32) -> Abandon {
+    match kind {
+        libc::F_UNLCK => OnExit,
+        _ => Never,
+    }
+}
+
+fn file_type(mode: u32) -> Result<FileType, Errno> {
+    match mode & libc::S_IFMT {
+        libc::S_IFREG => Ok(FileType::RegularFile),
+        libc::S_IFIFO => Ok(FileType::NamedPipe),
+        libc::S_IFSOCK => Ok(FileType::Socket),
+        libc::S_IFCHR => Ok(FileType::CharDevice),
+        libc::S_IFBLK => Ok(FileType::BlockDevice),
+        _ => Err(Errno::EINVAL),
+    }
+}
+
+fn lock_kind(kind: i32) -> Result<LockKind, Errno> {
+    match kind {
+        libc::F_RDLCK => Ok(LockKind::Read),
+        libc::F_WRLCK => Ok(LockKind::Write),
+        libc::F_UNLCK => Ok(LockKind::Unlock),
+        _ => Err(Errno::EINVAL),
+    }
+}

@@ -1,0 +1,18 @@
+//! Serves the kernel's requests with the handlers of `namespace` and `files`.
+//!
+//! - `calls`: which handler serves which request, and what is negotiated with the kernel.
+//! - `requests`: runs a handler, and replies early if its caller gives up.
+//! - `replies`: how each kind of result is sent, or undone if it is no longer wanted.
+//! - `signals`: which signals make a caller give up.
+//!
+//! It implements fuser's synchronous trait. fuser's asynchronous adapter hands every request to
+//! another thread, even one that a cache answers, and cannot interrupt a FLUSH.
+
+mod calls;
+mod replies;
+mod requests;
+mod signals;
+
+pub use calls::Filesystem;
+pub use replies::Handlers;
+pub use requests::Requests;

@@ -1,0 +1,191 @@
+//! Runs the handler of each request, and sends its reply.
+//!
+//! A handler is polled once on the thread that read the request, so an answer from a cache needs no
+//! other thread. Only a handler that must wait becomes a task.
+//!
+//! A handler is never dropped. If its caller gives up, the caller gets EINTR while the handler runs
+//! to its end, so a commit keeps its operation id and no state is left in between.
+
+use super::replies::{Handlers, Reply};
+use super::signals::{Demand, demand};
+use crate::kernel::Caller;
+use dfs_client::Env;
+use fuser::{Errno, Request, RequestId};
+use parking_lot::Mutex;
+use std::collections::HashMap;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::task::{Context, Poll, Waker};
+use std::time::Duration;
+use tokio::runtime::Handle;
+use tokio_util::sync::CancellationToken;
+
+/// Interval between looks at the signals of an interrupted caller; the kernel reports only the first
+/// signal. A healthy cluster answers before the first look, and then the call succeeds.
+const SIGNAL_CHECK_INTERVAL: Duration = Duration::from_millis(500);
+
+/// Interval between checks whether the handlers have ended, during an unmount.
+const DRAIN_CHECK_INTERVAL: Duration = Duration::from_millis(5);
+
+/// When a caller gets EINTR while the handler still runs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Abandon {
+    /// When it is killed or asked to stop.
+    OnStop,
+    /// Only when it is killed. For changes of content: a program repeats a `write` after EINTR, which
+    /// would append twice, and takes EINTR from `close` for success.
+    OnExit,
+    /// Never: no caller waits, or the handler must not grant a lock after EINTR.
+    Never,
+}
+
+/// The requests of one session.
+pub struct Requests {
+    handlers: Arc<Handlers>,
+    env: Env,
+    runtime: Handle,
+    /// Those whose handlers are tasks. The kernel bounds them by one per calling thread and a few of its
+    /// own. Abandoned ones end within the client's timeout.
+    waiting: Mutex<HashMap<RequestId, (Caller, Abandon)>>,
+    is_closed: AtomicBool,
+    abandon_all: CancellationToken,
+}
+
+impl Requests {
+    /// Needs a tokio runtime, on which the handlers will run.
+    pub fn new(handlers: Arc<Handlers>, env: Env) -> Arc<Requests> {
+        Arc::new(Requests {
+            handlers,
+            env,
+            runtime: Handle::current(),
+            waiting: Mutex::default(),
+            is_closed: AtomicBool::new(false),
+            abandon_all: CancellationToken::new(),
+        })
+    }
+
+    pub fn handlers(&self) -> &Handlers {
+        &self.handlers
+    }
+
+    /// Runs `handler`, and sends its result as `reply`.
+    pub fn serve<R: Reply, F>(
+        self: &Arc<Self>,
+        request: &Request,
+        abandon: Abandon,
+        reply: R,
+        handler: impl FnOnce(Arc<Handlers>, Caller) -> F,
+    ) where
+        F: Future<Output = Result<R::Value, Errno>> + Send + 'static,
+    {
+        if self.is_closed.load(Ordering::SeqCst) {
+            return reply.send(Err(Errno::ENOTCONN));
+        }
+        // Only an idmapped mount has no ids, and that is not negotiated.
+        let [uid, gid] = [request.uid(), request.gid()].map(|id| id.unwrap_or(u32::MAX));
+        let caller = Caller::new(uid, gid, request.pid());
+        let _runtime = self.runtime.enter();
+        let _guard = AbortOnPanic;
+        let mut handler = Box::pin(handler(self.handlers.clone(), caller.clone()));
+        // No wake-up is lost: the task polls again, with its own waker.
+        let mut context = Context::from_waker(Waker::noop());
+        if let Poll::Ready(result) = handler.as_mut().poll(&mut context) {
+            return reply.send(result);
+        }
+        let (requests, id) = (self.clone(), request.request_id());
+        self.waiting.lock().insert(id, (caller.clone(), abandon));
+        let task = async move {
+            requests.finish(&caller, abandon, reply, handler).await;
+            requests.waiting.lock().remove(&id);
+        };
+        self.env.spawn.spawn("file system call", Box::pin(task));
+    }
+
+    async fn finish<R: Reply>(
+        &self,
+        caller: &Caller,
+        abandon: Abandon,
+        reply: R,
+        mut handler: Pin<Box<impl Future<Output = Result<R::Value, Errno>>>>,
+    ) {
+        let errno = tokio::select! {
+            biased;
+            () = self.abandon_all.cancelled() => Errno::ENOTCONN,
+            result = &mut handler => return reply.send(result.map_err(|errno| self.explain(errno))),
+            () = gives_up(caller, abandon) => Errno::EINTR,
+        };
+        reply.send(Err(errno));
+        if let Ok(references) = handler.await.map(|value| R::references(&value)) {
+            references.release(&self.handlers).await;
+        }
+    }
+
+    /// Replaces the EINTR of a lock wait that `close` has ended. The caller has received no signal.
+    fn explain(&self, errno: Errno) -> Errno {
+        match errno == Errno::EINTR && self.is_closed.load(Ordering::SeqCst) {
+            true => Errno::ENOTCONN,
+            false => errno,
+        }
+    }
+
+    /// Records that the caller of a request has received a signal. fuser calls this again after
+    /// [`Requests::serve`] has returned, if the signal came earlier.
+    pub fn interrupt(&self, id: RequestId) {
+        if let Some((caller, _)) = self.waiting.lock().get(&id) {
+            caller.interrupt();
+        }
+    }
+
+    /// Fails all further requests and all lock waits with ENOTCONN, as the kernel does once this process
+    /// has exited.
+    pub fn close(&self) {
+        self.is_closed.store(true, Ordering::SeqCst);
+        for (caller, abandon) in self.waiting.lock().values() {
+            if *abandon == Abandon::Never {
+                caller.interrupt();
+            }
+        }
+    }
+
+    /// Completes once no handler runs.
+    pub async fn all_ended(&self) {
+        while !self.waiting.lock().is_empty() {
+            tokio::time::sleep(DRAIN_CHECK_INTERVAL).await;
+        }
+    }
+
+    /// Fails the requests that still wait with ENOTCONN.
+    pub fn abandon_all(&self) {
+        self.abandon_all.cancel();
+    }
+}
+
+/// Completes when the caller should get EINTR.
+async fn gives_up(caller: &Caller, abandon: Abandon) {
+    let enough = match abandon {
+        Abandon::OnStop => Demand::Stop,
+        Abandon::OnExit => Demand::Exit,
+        Abandon::Never => return std::future::pending().await,
+    };
+    caller.interrupted().await;
+    loop {
+        tokio::time::sleep(SIGNAL_CHECK_INTERVAL).await;
+        // The name of the thread in it may be any bytes.
+        let status = std::fs::read(format!("/proc/{}/status", caller.pid)).unwrap_or_default();
+        if demand(&String::from_utf8_lossy(&status)) >= enough {
+            return;
+        }
+    }
+}
+
+/// Ends the process if a handler panics on a session thread, as `Spawn` does for a task.
+struct AbortOnPanic;
+
+impl Drop for AbortOnPanic {
+    fn drop(&mut self) {
+        if std::thread::panicking() {
+            std::process::abort();
+        }
+    }
+}

@@ -1,0 +1,50 @@
+//! The thread that waits for a request.
+
+use fuser::Errno;
+use tokio_util::sync::CancellationToken;
+
+/// The thread that made a request. Clones share its interrupt.
+#[derive(Clone, Debug)]
+pub struct Caller {
+    /// The local user that its file accesses are checked as.
+    pub uid: u32,
+    /// The local group likewise. The kernel does not send the supplementary groups.
+    pub gid: u32,
+    /// The id of the thread. 0: the kernel itself, or a thread outside the mount's pid namespace.
+    pub pid: u32,
+    interrupt: CancellationToken,
+}
+
+impl Caller {
+    pub fn new(uid: u32, gid: u32, pid: u32) -> Caller {
+        Caller {
+            uid,
+            gid,
+            pid,
+            interrupt: CancellationToken::new(),
+        }
+    }
+
+    /// Records that the thread has received a signal.
+    pub fn interrupt(&self) {
+        self.interrupt.cancel();
+    }
+
+    /// Completes once the thread has received any signal.
+    pub async fn interrupted(&self) {
+        self.interrupt.cancelled().await;
+    }
+
+    /// Runs `wait` until it completes, or drops it at any signal. For lock waits, which POSIX lets
+    /// every signal interrupt.
+    ///
+    /// # Errors
+    /// EINTR after a signal.
+    pub async fn until_signal<T>(&self, wait: impl Future<Output = T>) -> Result<T, Errno> {
+        tokio::select! {
+            biased;
+            value = wait => Ok(value),
+            () = self.interrupted() => Err(Errno::EINTR),
+        }
+    }
+}

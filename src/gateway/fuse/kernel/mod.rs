@@ -1,0 +1,10 @@
+//! The kernel as the request handlers see it: who makes a request (`caller`), the arguments and
+//! results of requests (`messages`), and how to drop what the kernel has cached (`notifier`).
+
+mod caller;
+mod messages;
+mod notifier;
+
+pub use caller::Caller;
+pub use messages::{Attr, Entry, Lock, LockKind, Opened, SetAttr, Statfs};
+pub use notifier::Notifier;

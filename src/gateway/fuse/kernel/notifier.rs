@@ -1,0 +1,114 @@
+//! Tells the kernel to drop what it has cached.
+//!
+//! Dropping pages waits for the READs and WRITEs in flight on that node, which this process must
+//! answer. So it runs on threads of its own, which no other reply needs.
+
+use dfs_client::{Env, real_env};
+use fuser::{Errno, INodeNo};
+use parking_lot::RwLock;
+use std::ffi::OsStr;
+use std::io;
+use std::sync::{Arc, OnceLock};
+use tokio::runtime::Handle;
+
+/// The offset of `inval_inode` that selects no pages.
+const NO_PAGES: i64 = -1;
+
+/// Sends invalidations to the kernel. It does nothing before `attach` and after `close`.
+#[derive(Clone, Default)]
+pub struct Notifier(Arc<OnceLock<Attached>>);
+
+struct Attached {
+    /// Each notification holds the lock for reading.
+    kernel: RwLock<Option<fuser::Notifier>>,
+    /// Of these two, only the thread pools are used. They are separate because dropping a name waits for
+    /// the requests in its directory, and those may wait for pages to be dropped.
+    for_pages: Env,
+    for_names: Env,
+}
+
+impl Notifier {
+    /// Connects the notifier to a session. Needs a tokio runtime.
+    pub fn attach(&self, kernel: fuser::Notifier) {
+        self.0.get_or_init(|| Attached {
+            kernel: RwLock::new(Some(kernel)),
+            for_pages: real_env(Handle::current()),
+            for_names: real_env(Handle::current()),
+        });
+    }
+
+    /// Blocks until the notifications in flight have ended. A process cannot exit while one of them
+    /// waits in the kernel for a reply.
+    pub fn close(&self) {
+        if let Some(attached) = self.0.get() {
+            *attached.kernel.write() = None;
+        }
+    }
+
+    /// Drops the attributes of a node, including its size. Never waits.
+    pub fn invalidate_attrs(&self, node: u64) {
+        // The failure is logged, and the attributes expire within a second.
+        let _ = self.send(node, |kernel| {
+            kernel.inval_inode(INodeNo(node), NO_PAGES, 0)
+        });
+    }
+
+    /// Drops the attributes and all pages of a node. The caller must hold no lock that a READ or WRITE
+    /// of the node needs.
+    ///
+    /// # Errors
+    /// EIO if the kernel rejects it.
+    pub async fn invalidate_pages(&self, node: u64) -> Result<(), Errno> {
+        let Some(attached) = self.0.get() else {
+            return Ok(());
+        };
+        let notifier = self.clone();
+        let send = move || notifier.send_pages(node);
+        attached.for_pages.run_blocking(send).await
+    }
+
+    /// Like [`Notifier::invalidate_pages`], without waiting.
+    pub fn invalidate_pages_later(&self, node: u64) {
+        if let Some(attached) = self.0.get() {
+            let notifier = self.clone();
+            // The failure is logged, and no caller waits for it.
+            let send = move || _ = notifier.send_pages(node);
+            attached.for_pages.spawn.blocking(Box::new(send));
+        }
+    }
+
+    /// Makes the kernel look up a name again at its next use. Does not wait. Before Linux 6.2 it does
+    /// nothing, and the name expires within a second.
+    pub fn expire_entry(&self, parent: u64, name: &OsStr) {
+        if let Some(attached) = self.0.get() {
+            let (notifier, name) = (self.clone(), name.to_owned());
+            let expire =
+                move |kernel: &fuser::Notifier| kernel.expire_entry(INodeNo(parent), &name);
+            let send = move || _ = notifier.send(parent, expire);
+            attached.for_names.spawn.blocking(Box::new(send));
+        }
+    }
+
+    fn send_pages(&self, node: u64) -> Result<(), Errno> {
+        self.send(node, |kernel| kernel.inval_inode(INodeNo(node), 0, 0))
+    }
+
+    fn send(
+        &self,
+        node: u64,
+        notify: impl FnOnce(&fuser::Notifier) -> io::Result<()>,
+    ) -> Result<(), Errno> {
+        // Only `close` writes. Waiting for it could hold up the reply that it waits for.
+        let kernel = self.0.get().and_then(|attached| attached.kernel.try_read());
+        match kernel.as_deref().and_then(Option::as_ref).map(notify) {
+            // ENODEV: unmounted, so nothing is cached. ENOTSUP: see `expire_entry`.
+            Some(Err(error))
+                if !matches!(error.raw_os_error(), Some(libc::ENODEV | libc::ENOTSUP)) =>
+            {
+                tracing::warn!(node, %error, "cannot invalidate the kernel's cache of a file");
+                Err(Errno::EIO)
+            }
+            _ => Ok(()),
+        }
+    }
+}

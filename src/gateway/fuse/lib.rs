@@ -1,0 +1,31 @@
+//! The FUSE file system behind `dfs mount`. It uses only the client library.
+//! `docs/design/mount.md` explains its guarantees.
+//!
+//! From the top down; a module uses only those below it:
+//!
+//! | module | contents |
+//! |---|---|
+//! | `session/` | [`Mount`] and [`MountPoint`]: mounts, serves and unmounts |
+//! | `filesystem/` | passes each request of the kernel to its handler; interrupts |
+//! | `namespace/` | the handlers for names, directories and attributes |
+//! | `files/` | the handlers for open files: commits, conflict copies, locks |
+//! | `nodes/` | the path of each node that the kernel knows; the caches of attributes and listings |
+//! | `attr` | ids, modes and access checks |
+//! | `kernel/` | a request's caller, arguments and results; invalidation of the kernel's caches |
+//! | `errno`, `options` | the errno of each error; [`MountOptions`] |
+
+// The futures of the handlers nest deeper than the default allows.
+#![recursion_limit = "256"]
+
+mod attr;
+mod errno;
+mod files;
+mod filesystem;
+mod kernel;
+mod namespace;
+mod nodes;
+mod options;
+mod session;
+
+pub use options::MountOptions;
+pub use session::{Mount, MountPoint};

@@ -1,0 +1,56 @@
+//! What the user chooses for a mount.
+
+use dfs_client::limits::MIB;
+use dfs_client::types::DfsPath;
+use std::path::PathBuf;
+use std::time::Duration;
+
+/// The options of a [`Mount`](crate::Mount).
+#[derive(Clone, Debug)]
+pub struct MountOptions {
+    /// The directory of the cluster that appears at the mount point.
+    pub root: DfsPath,
+    /// The kernel rejects every change with EROFS.
+    pub read_only: bool,
+    /// Names and attributes are never answered from a cache.
+    pub strict: bool,
+    /// All local users may use the mount, and the kernel checks each against modes and owners.
+    pub allow_other: bool,
+    /// `link` makes a copy instead of failing.
+    pub copy_links: bool,
+    /// Set-user-id and set-group-id bits take effect.
+    pub suid: bool,
+    /// Device files can be opened.
+    pub dev: bool,
+    /// Programs can be run from the mount.
+    pub exec: bool,
+    /// Memory for content that was read, in bytes.
+    pub cache_bytes: u64,
+    /// Memory for written content that is not yet stored in the cluster, in bytes.
+    pub dirty_bytes: u64,
+    /// How long a call waits for the cluster before it fails with EIO. The client must have the same
+    /// timeout.
+    pub timeout: Duration,
+    /// The local directory for content that the cluster does not accept. `None`: it is lost.
+    pub state_dir: Option<PathBuf>,
+}
+
+impl MountOptions {
+    /// Returns the defaults for a mount of `root`. The timeout outlasts the restart of a machine.
+    pub fn new(root: DfsPath) -> MountOptions {
+        MountOptions {
+            root,
+            read_only: false,
+            strict: false,
+            allow_other: false,
+            copy_links: false,
+            suid: false,
+            dev: false,
+            exec: true,
+            cache_bytes: 256 * MIB,
+            dirty_bytes: 128 * MIB,
+            timeout: Duration::from_secs(120),
+            state_dir: None,
+        }
+    }
+}

@@ -1,0 +1,158 @@
+//! Attaches the file system to its mount point, serves it, and ends it without losing a write.
+
+use super::mount_point::MountPoint;
+use super::mount_table::Mounted;
+use crate::files::Files;
+use crate::filesystem::{Filesystem, Handlers, Requests};
+use crate::kernel::Notifier;
+use crate::namespace::Namespace;
+use crate::nodes::Nodes;
+use crate::options::MountOptions;
+use dfs_client::{Client, Code, Env, Error, Result};
+use fuser::{Config, MountOption, Session, SessionACL};
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::oneshot;
+use tokio::time::timeout;
+
+/// Threads that read requests. They also answer from caches, which includes copying content.
+const SESSION_THREADS_MAX: usize = 4;
+
+/// The kernel's read-ahead: its largest READ. INIT cannot ask for more than 128 KiB.
+const READ_AHEAD_KIB: u32 = 1_024;
+
+/// How long an unmount waits for the calls in flight before it fails them.
+const CALLS_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// A directory of a cluster, ready to be mounted.
+pub struct Mount {
+    env: Env,
+    options: Arc<MountOptions>,
+    notifier: Notifier,
+    requests: Arc<Requests>,
+}
+
+impl Mount {
+    /// Checks that the cluster can serve `options.root`. The client should wait for a lost quorum.
+    ///
+    /// # Errors
+    /// The root is missing, no directory or not accessible, or the cluster must be upgraded first.
+    pub async fn new(client: Client, env: Env, options: MountOptions) -> Result<Mount> {
+        let (options, notifier) = (Arc::new(options), Notifier::default());
+        client.ensure_posix(&options.root).await?;
+        let client = client.with_owner_override();
+        let nodes = Nodes::new(client, env.clone(), options.clone(), notifier.clone()).await?;
+        let files = Files::new(nodes.clone());
+        let namespace = Namespace::new(nodes, files.clone());
+        let requests = Requests::new(Arc::new(Handlers { namespace, files }), env.clone());
+        Ok(Mount {
+            env,
+            options,
+            notifier,
+            requests,
+        })
+    }
+
+    /// Mounts, calls `ready`, and serves until `stop` completes or another process unmounts. Then frees
+    /// the mount point at once, even if it is in use, and commits the files that are still open. The
+    /// process should exit afterwards.
+    ///
+    /// # Errors
+    /// Mounting failed, or the content of an open file could not be committed.
+    pub async fn run(
+        self,
+        point: MountPoint,
+        ready: impl FnOnce(),
+        stop: impl Future<Output = ()>,
+    ) -> Result<()> {
+        let (session, mounted) = self.attach(&point).await?;
+        self.notifier.attach(session.notifier());
+        let (end, ended) = oneshot::channel();
+        let thread = std::thread::Builder::new().name("dfs-mount".into());
+        let started = thread.spawn(move || drop(end.send(session.run())));
+        started.map_err(|e| Error::failed(format!("cannot start threads ({e})")))?;
+        ready();
+        let served = tokio::select! {
+            () = stop => Ok(()),
+            ended = ended => ended.unwrap_or_else(|e| Err(io::Error::other(e))),
+        };
+        let served = served.map_err(|e| Error::io("serve the mount", point.path(), &e));
+        // If the mount was detached already, the directory may have another by now.
+        let detach = move || match point.mounted()? == Some(mounted) {
+            true => point.detach(),
+            false => Ok(()),
+        };
+        let detached = self.env.run_blocking(detach).await;
+        self.close().await.and(served).and(detached)
+    }
+
+    async fn attach(&self, point: &MountPoint) -> Result<(Session<Filesystem>, Mounted)> {
+        let filesystem = Filesystem(self.requests.clone());
+        let (point, config) = (point.clone(), config(&self.options));
+        let attach = move || {
+            let session = Session::new(filesystem, point.path(), &config);
+            let session = session.map_err(|e| cannot_mount(&point, &e))?;
+            let gone = || Error::failed("the mount was removed at once").at(point.path().display());
+            let mounted = point.mounted()?.ok_or_else(gone)?;
+            let setting = format!("/sys/class/bdi/{}/read_ahead_kb", mounted.device);
+            if let Err(error) = std::fs::write(setting, READ_AHEAD_KIB.to_string()) {
+                tracing::debug!(%error, "keeping the kernel's read-ahead, which only root can raise");
+            }
+            Ok((session, mounted))
+        };
+        self.env.run_blocking(attach).await
+    }
+
+    /// Commits what is left. No call succeeds once the last commits have started.
+    async fn close(self) -> Result<()> {
+        let requests = &self.requests;
+        requests.close();
+        let _ = timeout(CALLS_TIMEOUT, requests.all_ended()).await;
+        requests.abandon_all();
+        let committed = Box::pin(requests.handlers().files.close_all()).await;
+        let notifier = self.notifier;
+        self.env.run_blocking(move || notifier.close()).await;
+        committed
+    }
+}
+
+fn config(options: &MountOptions) -> Config {
+    let optional = [
+        (options.read_only, MountOption::RO),
+        (options.allow_other, MountOption::DefaultPermissions),
+        (options.suid, MountOption::Suid),
+        (options.dev, MountOption::Dev),
+        (!options.exec, MountOption::NoExec),
+    ];
+    let mut config = Config::default();
+    config.mount_options = vec![
+        // As in /etc/fstab, so that `mount -a` recognizes it.
+        MountOption::FSName(format!("dfs:{}", options.root)),
+        // fuser passes `MountOption::Subtype` only to fusermount3, which root does not use.
+        MountOption::CUSTOM("subtype=dfs".into()),
+        MountOption::NoAtime,
+    ];
+    let chosen = optional.into_iter().filter(|(is_chosen, _)| *is_chosen);
+    config.mount_options.extend(chosen.map(|(_, it)| it));
+    config.acl = match options.allow_other {
+        true => SessionACL::All,
+        false => SessionACL::Owner,
+    };
+    let processors = std::thread::available_parallelism().map_or(1, usize::from);
+    config.n_threads = Some((processors / 2).clamp(1, SESSION_THREADS_MAX));
+    config
+}
+
+fn cannot_mount(point: &MountPoint, error: &io::Error) -> Error {
+    let cause = error.to_string();
+    let message = format!("cannot mount ({})", cause.trim());
+    let error = match error.kind() {
+        io::ErrorKind::PermissionDenied => Error::new(Code::Denied, message),
+        _ => Error::failed(message),
+    };
+    error.at(point.path().display()).hint(
+        "without root's CAP_SYS_ADMIN, mounting needs fusermount3 (package fuse3) and write \
+         permission on the mount point",
+    )
+}

@@ -1,0 +1,145 @@
+//! The local directory of a mount: whether it can be used, and how to detach from it. No function here
+//! waits for a file system that is mounted there, except for a bounded time.
+
+use super::mount_table::{Mounted, mounted_at};
+use crate::options::MountOptions;
+use dfs_client::{Code, Env, Error, Result};
+use rustix::fs::Access;
+use rustix::io::Errno;
+use rustix::mount::UnmountFlags;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::time::Duration;
+
+const DEVICE: &str = "/dev/fuse";
+const MOUNT_TABLE: &str = "/proc/self/mountinfo";
+
+/// The type of a dfs mount in the mount table.
+const FILE_SYSTEM_TYPE: &str = "fuse.dfs";
+
+/// How long the checks wait for a file system at or above the mount point.
+const CHECK_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// A local directory that is free to mount on.
+#[derive(Clone, Debug)]
+pub struct MountPoint(PathBuf);
+
+impl MountPoint {
+    /// Checks that `path` can be mounted on. Detaches a dfs mount there whose process has died.
+    ///
+    /// # Errors
+    /// `not_found` if the directory is missing; `exists` if a FUSE file system is mounted on it; `usage`
+    /// if it is no directory or contains the state directory; `failed` or `denied` without FUSE.
+    pub async fn prepare(env: &Env, path: &Path, options: &MountOptions) -> Result<MountPoint> {
+        let (given, state_dir) = (path.to_owned(), options.state_dir.clone());
+        let checks = env.run_blocking(move || {
+            check_device()?;
+            let point = MountPoint(canonical(&given)?);
+            point.make_free()?;
+            point.check_directory(state_dir.as_deref())?;
+            Ok(point)
+        });
+        let checked = tokio::time::timeout(CHECK_TIMEOUT, checks).await;
+        checked.unwrap_or_else(|_| {
+            let error = Error::failed("a file system that is mounted there does not respond");
+            Err(error.at(path.display()).hint("end it with `umount -f`"))
+        })
+    }
+
+    /// Returns the absolute path, without symbolic links.
+    pub fn path(&self) -> &Path {
+        &self.0
+    }
+
+    /// Returns the uppermost file system on the directory.
+    pub(super) fn mounted(&self) -> Result<Option<Mounted>> {
+        let table = std::fs::read(MOUNT_TABLE).map_err(|e| Error::io("read", MOUNT_TABLE, &e))?;
+        Ok(mounted_at(&table, &self.0))
+    }
+
+    /// Removes the uppermost file system from the directory, even if it is in use.
+    pub(super) fn detach(&self) -> Result<()> {
+        let flags = UnmountFlags::DETACH | UnmountFlags::NOFOLLOW;
+        let detached = match rustix::mount::unmount(&self.0, flags) {
+            Err(Errno::PERM) => self.detach_as_user(),
+            other => other.map_err(io::Error::from),
+        };
+        detached.map_err(|e| Error::io("unmount", &self.0, &e))
+    }
+
+    fn detach_as_user(&self) -> io::Result<()> {
+        let mut helper = Command::new("fusermount3");
+        let output = helper.args(["-u", "-z", "--"]).arg(&self.0).output()?;
+        let complaint = String::from_utf8_lossy(&output.stderr);
+        match output.status.success() {
+            true => Ok(()),
+            false => Err(io::Error::other(complaint.trim())),
+        }
+    }
+
+    /// Other types may stay below the mount: autofs and the volumes of a container are meant to.
+    fn make_free(&self) -> Result<()> {
+        while let Some(Mounted { kind, .. }) = self.mounted()?
+            && kind.split('.').next() == Some("fuse")
+        {
+            let is_dead = rustix::fs::statfs(&self.0).err() == Some(Errno::NOTCONN);
+            if !is_dead || kind != FILE_SYSTEM_TYPE {
+                let error = Error::new(Code::Exists, format!("already mounted ({kind})"));
+                let hint = "unmount it with `fusermount3 -u`, or choose another directory";
+                return Err(error.at(self.0.display()).hint(hint));
+            }
+            self.detach()?;
+            let path = self.0.display();
+            tracing::warn!("{path}: detached a mount whose process had died");
+        }
+        Ok(())
+    }
+
+    fn check_directory(&self, state_dir: Option<&Path>) -> Result<()> {
+        let metadata = self.0.metadata().map_err(|e| cannot_use(&self.0, &e))?;
+        if !metadata.is_dir() {
+            return Err(Error::usage("the mount point is not a directory").at(self.0.display()));
+        }
+        // The state directory need not exist yet.
+        let existing = |dir: &Path| dir.ancestors().find_map(|it| it.canonicalize().ok());
+        match state_dir.filter(|dir| existing(dir).is_some_and(|it| it.starts_with(&self.0))) {
+            None => Ok(()),
+            Some(dir) => Err(Error::usage(format!(
+                "the mount would cover {}, where it saves writes that the cluster does not accept",
+                dir.display()
+            ))
+            .at(self.0.display())
+            .hint("set XDG_STATE_HOME to a directory outside the mount point")),
+        }
+    }
+}
+
+fn check_device() -> Result<()> {
+    let Err(errno) = rustix::fs::access(DEVICE, Access::READ_OK | Access::WRITE_OK) else {
+        return Ok(());
+    };
+    let cause = format!("cannot use FUSE ({})", io::Error::from(errno));
+    let error = match errno {
+        Errno::ACCESS => Error::new(Code::Denied, cause).hint("its usual mode is 666"),
+        _ => Error::failed(cause).hint(
+            "run `modprobe fuse`; start a container with `--device /dev/fuse --cap-add SYS_ADMIN`",
+        ),
+    };
+    Err(error.at(DEVICE))
+}
+
+fn canonical(path: &Path) -> Result<PathBuf> {
+    // With a trailing slash, resolving the path would ask a dead mount for its attributes.
+    let path = PathBuf::from_iter(path.components());
+    path.canonicalize().map_err(|e| cannot_use(&path, &e))
+}
+
+fn cannot_use(path: &Path, error: &io::Error) -> Error {
+    match error.kind() {
+        io::ErrorKind::NotFound => Error::not_found("the mount point does not exist")
+            .at(path.display())
+            .hint("create it with `mkdir -p`"),
+        _ => Error::io("use the mount point", path, error),
+    }
+}
