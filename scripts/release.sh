@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Makes dist/dfs-VERSION-x86_64-linux.tar.gz: the static binary, README, systemd unit,
+# Makes dist/dfs-VERSION-x86_64-linux.tar.gz: the static binary, README, systemd units,
 # completions and man pages.
 set -euo pipefail
 cd "$(dirname "$0")/.."
@@ -19,7 +19,7 @@ fi
 
 rm -rf "dist/$name"
 mkdir -p "dist/$name/completions" "dist/$name/man"
-cp "$binary" README.md LICENSE packaging/dfs.service "dist/$name/"
+cp "$binary" README.md LICENSE packaging/*.service "dist/$name/"
 for shell in bash zsh fish; do
     "$binary" completions "$shell" >"dist/$name/completions/dfs.$shell"
 done

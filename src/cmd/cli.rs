@@ -4,7 +4,7 @@ use crate::args::globals::Globals;
 use crate::output::error::Outcome;
 use crate::support::context::Context;
 use crate::watch;
-use crate::{admin, attrs, fs, lock, tools};
+use crate::{admin, attrs, fs, lock, mount, tools};
 use clap::{CommandFactory, Parser, Subcommand};
 
 const EXAMPLES: &str = "\
@@ -45,6 +45,7 @@ pub enum Verb {
     Put(fs::put::Args),
     Get(fs::get::Args),
     Sync(fs::sync::Args),
+    Mount(mount::verb::Args),
     Cat(fs::cat::Args),
     Rm(fs::rm::Args),
     Rmdir(fs::rmdir::Args),
@@ -143,6 +144,7 @@ pub async fn run(verb: Verb, cx: &Context) -> Outcome {
         Verb::Watch(args) => watch::run(args, cx).await,
         Verb::Op(args) => fs::op::run(args, cx).await,
         Verb::Serve(args) => admin::serve::run(args, cx).await,
+        Verb::Mount(args) => mount::verb::run(args, cx).await,
         Verb::Completions(args) => tools::completions::run(&args, Cli::command()),
         Verb::Man(args) => tools::man::run(&args, Cli::command()),
         Verb::Help(args) => tools::help::run(&args, Cli::command()),

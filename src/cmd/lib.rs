@@ -7,6 +7,7 @@
 //! - `fs/`, `attrs/`, `admin/`, `tools/`: the verbs for files, for their attributes, for the
 //!   cluster, and for the command line.
 //! - `lock/`: the verbs for locks, and the supervision of a command that runs under one.
+//! - `mount/`: the verb that mounts a directory, also as a daemon and for `/etc/fstab`.
 //! - `watch`: the verb that follows changes.
 //! - `help/`: the help text and the manual pages, built from the clap definition.
 //! - `support/`: what verbs share at run time: the context, transfers, tree walks, signals.
@@ -22,6 +23,7 @@ mod cli;
 mod fs;
 mod help;
 mod lock;
+mod mount;
 mod output;
 mod process;
 mod support;

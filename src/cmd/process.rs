@@ -4,12 +4,13 @@
 use crate::args::usage::{first_not_utf8, usage_error, wants_json};
 use crate::cli::{Cli, Verb, run};
 use crate::help::terminal;
+use crate::mount::helper::{Call, translate};
 use crate::output::error::{Failure, Outcome, report};
 use crate::support::context::Context;
 use crate::support::logging::init_logging;
 use crate::support::shutdown::{claim_exit, flush_and_exit, signal_watchdog};
 use crate::support::signals::stop_signal;
-use crate::{admin, lock, tools};
+use crate::{admin, lock, mount, tools};
 use clap::error::ErrorKind;
 use clap::{CommandFactory, Parser};
 use dfs_client::remove_part_files;
@@ -26,10 +27,15 @@ pub fn main(args: impl IntoIterator<Item = OsString>) -> u8 {
     {
         return report_and_exit_status(lock::supervisor::main(args).map_err(Failure::from), false);
     }
+    let args = match translate(&args) {
+        Some(Call::Mount(args)) => args,
+        Some(Call::Fake) => return 0,
+        None => args,
+    };
     match Cli::try_parse_from(&args) {
         Ok(cli) => {
             let json = cli.globals.json;
-            report_and_exit_status(start(cli), json)
+            report_and_exit_status(start(cli, &args), json)
         }
         Err(e) if e.kind() == ErrorKind::DisplayHelp => {
             let printed = terminal::print_help(Cli::command(), &args);
@@ -67,15 +73,19 @@ pub(crate) fn report_and_exit_status(outcome: Outcome, json: bool) -> u8 {
     }
 }
 
-fn start(cli: Cli) -> Outcome {
+fn start(cli: Cli, command_line: &[OsString]) -> Outcome {
     // These commands need neither settings nor a cluster.
     match cli.verb {
         Verb::Completions(args) => return tools::completions::run(&args, Cli::command()),
         Verb::Man(args) => return tools::man::run(&args, Cli::command()),
         Verb::Help(args) => return tools::help::run(&args, Cli::command()),
+        Verb::Mount(ref args) if args.daemon && !mount::daemon::is_child() => {
+            return mount::daemon::start(command_line, cli.globals.quiet);
+        }
         _ => {}
     }
-    init_logging(&cli.globals, matches!(cli.verb, Verb::Serve(_)));
+    let is_server = matches!(cli.verb, Verb::Serve(_) | Verb::Mount(_));
+    init_logging(&cli.globals, is_server);
     match cli.verb {
         Verb::Serve(_) => limits::prepare_server()?,
         // Its COMMAND would inherit an ignored signal.
@@ -92,6 +102,8 @@ fn start(cli: Cli) -> Outcome {
         let outcome = match cli.verb {
             // The server handles signals itself and shuts down gracefully.
             Verb::Serve(args) => admin::serve::run(args, &cx).await,
+            // The mount commits its open files after a signal.
+            Verb::Mount(args) => mount::verb::run(args, &cx).await,
             // The benchmark handles signals itself, because it must remove its files first.
             Verb::Bench(args) => admin::bench::run(args, &cx).await,
             // It leaves the queue after a signal, or passes the signal on to its COMMAND.

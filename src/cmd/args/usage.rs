@@ -54,6 +54,7 @@ pub const SYNONYMS: &[(&[&str], &str)] = &[
     (&["check", "verify"], "fsck"),
     (&["purge"], "gc"),
     (&["flock"], "lock"),
+    (&["fuse"], "mount"),
     (&["nodes", "node list"], "node ls"),
     (&["node rm", "node delete"], "node remove"),
     (&["node add", "node join", "token add"], "token create"),

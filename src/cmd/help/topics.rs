@@ -7,8 +7,8 @@ pub const GROUPS: &[(&str, &[&str])] = &[
     (
         "Files",
         &[
-            "put", "get", "sync", "cat", "ls", "tree", "find", "stat", "du", "mkdir", "cp",
-            "append", "concat", "mv", "rm", "rmdir", "ln", "batch", "op",
+            "put", "get", "sync", "mount", "cat", "ls", "tree", "find", "stat", "du", "mkdir",
+            "cp", "append", "concat", "mv", "rm", "rmdir", "ln", "batch", "op",
         ],
     ),
     ("Attributes", &["chmod", "chown", "xattr", "policy"]),

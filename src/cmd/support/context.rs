@@ -131,7 +131,7 @@ impl Context {
 
     /// Returns the subject of the configured identity.
     pub fn subject(&self) -> Result<Subject> {
-        let (identity, _) = load_identity(self.config.client.identity.as_deref())?;
+        let (identity, _) = self.identity()?;
         Ok(identity.credentials.certificate_info()?.subject)
     }
 
@@ -151,7 +151,19 @@ impl Context {
     /// # Errors
     /// `denied`, with a hint, if there is no identity; the errors of [`Client::connect`].
     pub async fn connect(&self) -> Outcome<Client> {
-        let (identity, path) = load_identity(self.config.client.identity.as_deref())?;
+        let (identity, path) = self.identity()?;
+        let client = Client::connect(self.env.clone(), self.connect_options(&identity)?).await?;
+        self.renewal.start(&self.env, &client, identity, path)?;
+        Ok(client)
+    }
+
+    /// Returns the configured identity and its file.
+    pub fn identity(&self) -> Result<(Identity, PathBuf)> {
+        load_identity(self.config.client.identity.as_deref())
+    }
+
+    /// Returns the options for connecting to the configured addresses with `identity`.
+    pub fn connect_options(&self, identity: &Identity) -> Result<ConnectOptions> {
         let named = &self.config.client.cluster;
         let endpoints = match named.is_empty() {
             true => identity.addresses.clone(),
@@ -165,9 +177,7 @@ impl Context {
         // the identity's cluster when the user has named another.
         options.cluster = named.is_empty().then_some(identity.cluster()?);
         options.in_flight = self.in_flight.clone();
-        let client = Client::connect(self.env.clone(), options).await?;
-        self.renewal.start(&self.env, &client, identity, path)?;
-        Ok(client)
+        Ok(options)
     }
 }
 

@@ -1,0 +1,88 @@
+//! `dfs mount --daemon`. A process with threads cannot fork, so the command runs itself again, and
+//! exits when that child is ready or has failed. Until then the child shares its terminal.
+
+use crate::output::error::{Failure, Outcome};
+use crate::support::context::env_var;
+use dfs_core::config::state_dir;
+use dfs_core::error::{Error, Result};
+use std::ffi::OsString;
+use std::fs::{File, OpenOptions};
+use std::io::{self, BufRead, BufReader, Write};
+use std::os::fd::AsRawFd;
+use std::os::unix::fs::OpenOptionsExt;
+use std::path::PathBuf;
+use std::process::{Command, Stdio};
+
+/// Set in the environment of the child.
+const CHILD_VARIABLE: &str = "DFS_MOUNT_DAEMON";
+
+/// The log in the state directory, unless `--log-file` is given.
+const LOG_NAME: &str = "mount.log";
+
+pub fn is_child() -> bool {
+    env_var(CHILD_VARIABLE).is_some()
+}
+
+/// Runs the command line `args` in the background, and passes on its ready line unless `quiet`.
+///
+/// # Errors
+/// The exit status of a child that has failed. It has printed its error.
+pub fn start(args: &[OsString], quiet: bool) -> Outcome {
+    let failed = |e: io::Error| Error::failed(format!("cannot start the daemon ({e})"));
+    let mut command = Command::new(std::env::current_exe().map_err(failed)?);
+    command.args(&args[1..]).env(CHILD_VARIABLE, "1");
+    // systemd runs mount(8) without it, and the state directory is below it.
+    if env_var("HOME").is_none() && rustix::process::getuid().is_root() {
+        command.env("HOME", "/root");
+    }
+    let command = command.stdin(Stdio::null()).stdout(Stdio::piped());
+    let mut child = command.spawn().map_err(failed)?;
+    let mut output = BufReader::new(child.stdout.take().expect("standard output is a pipe"));
+    let mut line = Vec::new();
+    output.read_until(b'\n', &mut line).map_err(failed)?;
+    if line.is_empty() {
+        let status = child.wait().map_err(failed)?;
+        return Err(match status.code().map(u8::try_from) {
+            Some(Ok(code)) if code != 0 => Failure::Command(code, None),
+            _ => Error::failed(format!("the daemon ended before it was ready ({status})")).into(),
+        });
+    }
+    match quiet {
+        true => Ok(()),
+        false => io::stdout().write_all(&line).map_err(Failure::output),
+    }
+}
+
+/// Opens the log of the daemon, by default in the state directory.
+pub fn open_log(named: Option<PathBuf>) -> Result<File> {
+    let path = match (named, state_dir(&env_var)) {
+        (Some(path), _) => path,
+        (None, Some(dir)) => {
+            std::fs::create_dir_all(&dir).map_err(|e| Error::io("create", &dir, &e))?;
+            dir.join(LOG_NAME)
+        }
+        (None, None) => {
+            let error = Error::usage("no place for the log (HOME is not set)");
+            return Err(error.hint("name one with --log-file"));
+        }
+    };
+    let mut options = OpenOptions::new();
+    let log = options.append(true).create(true).mode(0o600).open(&path);
+    log.map_err(|e| Error::io("open the log", &path, &e))
+}
+
+/// Makes the child independent of its terminal and its working directory, and sends standard error to
+/// `log`.
+pub fn leave_terminal(log: &File) {
+    let leave = || -> io::Result<()> {
+        // SAFETY: both descriptors are open, and standard error stays open.
+        if unsafe { libc::dup2(log.as_raw_fd(), libc::STDERR_FILENO) } < 0 {
+            return Err(io::Error::last_os_error());
+        }
+        rustix::process::setsid()?;
+        std::env::set_current_dir("/")
+    };
+    if let Err(error) = leave() {
+        tracing::warn!(%error, "the mount may end with its terminal");
+    }
+}

@@ -1,0 +1,9 @@
+//! `dfs mount`.
+//!
+//! - `verb`: the flags, and the mount's process from its connection to its last commit.
+//! - `daemon`: moves that process to the background once it is ready.
+//! - `helper`: translates the arguments with which mount(8) calls dfs for a line of `/etc/fstab`.
+
+pub mod daemon;
+pub mod helper;
+pub mod verb;

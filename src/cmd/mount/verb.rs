@@ -1,0 +1,175 @@
+//! `dfs mount`: connects, mounts, prints the ready line, and unmounts on a signal.
+
+use super::daemon;
+use super::helper::SOURCE_PREFIX;
+use crate::output::error::Outcome;
+use crate::support::context::{Context, env_var};
+use crate::support::signals::stop_signal;
+use dfs_client::Client;
+use dfs_core::config::state_dir;
+use dfs_core::config::units::{exact_size, parse_size};
+use dfs_core::error::{Code, Error, Result};
+use dfs_core::limits::MIB;
+use dfs_core::types::DfsPath;
+use dfs_gateway_fuse::{Mount, MountOptions, MountPoint};
+use futures::FutureExt;
+use serde::Serialize;
+use std::path::{Path, PathBuf};
+
+/// The least `--dirty-size`: the largest write that the kernel sends.
+const DIRTY_BYTES_MIN: u64 = MIB;
+
+const EXAMPLES: &str = "\
+# Mount a directory until Ctrl-C
+dfs mount /projects ~/projects
+
+# Mount in the background, and unmount later
+dfs mount --daemon /projects ~/projects
+fusermount3 -u ~/projects
+
+# As root, let all local users read the whole cluster
+dfs mount --read-only --allow-other / /mnt/dfs";
+
+/// Mount a directory as a local file system
+///
+/// When the mount is usable, this prints `ready mount=MOUNTPOINT` to standard output. SIGTERM or Ctrl-C
+/// unmounts it, even if it is in use, and commits the files that are still open. Without a quorum, a call
+/// waits for --timeout (here 2m by default) and then fails with EIO. In /etc/fstab, write
+/// `dfs:/PATH MOUNTPOINT fuse.dfs identity=FILE,_netdev 0 0`; any flag can be added as an option, such
+/// as `allow_other` or `cache_size=1GiB`.
+#[derive(clap::Args)]
+#[command(after_help = EXAMPLES)]
+pub struct Args {
+    /// Reject all changes
+    #[arg(long)]
+    read_only: bool,
+    /// Ask the cluster at every call, so that stat and reads on open files never lag; by default they
+    /// can lag by 1s
+    #[arg(long)]
+    strict: bool,
+    /// Let all local users in, each as far as modes and owners allow. Unless you are root, this needs
+    /// `user_allow_other` in /etc/fuse.conf
+    #[arg(long)]
+    allow_other: bool,
+    /// Make a copy when a program asks for a hard link, instead of failing
+    #[arg(long)]
+    copy_links: bool,
+    /// Honor set-user-id and set-group-id bits (root only)
+    #[arg(long)]
+    allow_suid: bool,
+    /// Allow device files to be opened (root only)
+    #[arg(long)]
+    allow_dev: bool,
+    /// Do not allow programs to be run from the mount
+    #[arg(long)]
+    no_exec: bool,
+    /// Memory for content that was read (default: 256MiB)
+    #[arg(long, value_name = "SIZE", value_parser = parse_size)]
+    cache_size: Option<u64>,
+    /// Memory for written content that is not yet stored in the cluster; writers wait while it is full
+    /// (default: 128MiB)
+    #[arg(long, value_name = "SIZE", value_parser = parse_dirty_size)]
+    dirty_size: Option<u64>,
+    /// Return once the mount is ready, and keep serving it in the background
+    #[arg(long)]
+    pub daemon: bool,
+    /// File that --daemon appends its log to (default: ~/.local/state/dfs/mount.log)
+    #[arg(long, value_name = "FILE", requires = "daemon")]
+    log_file: Option<PathBuf>,
+    /// Remote directory
+    #[arg(value_name = "REMOTE")]
+    remote: String,
+    /// Local directory
+    #[arg(value_name = "MOUNTPOINT")]
+    mount_point: PathBuf,
+}
+
+#[derive(Serialize)]
+struct ReadyJson<'a> {
+    ready: bool,
+    mount: &'a str,
+}
+
+pub async fn run(args: Args, cx: &Context) -> Outcome {
+    let options = mount_options(&args, cx)?;
+    // One future for all steps, so that no signal falls between two of them.
+    let stop = stop_signal().shared();
+    let (point, mount) = tokio::select! {
+        biased;
+        () = stop.clone() => return Err(Error::new(Code::Interrupted, "interrupted").into()),
+        prepared = prepare(&args.mount_point, options, cx) => prepared?,
+    };
+    let log = args.daemon.then(|| daemon::open_log(args.log_file));
+    let log = log.transpose()?;
+    let path = point.path().to_string_lossy().into_owned();
+    let ready = || {
+        if let Some(log) = &log {
+            daemon::leave_terminal(log);
+        }
+        tracing::info!("{path}: mounted {}", args.remote);
+        show_ready(cx, &path);
+    };
+    tokio::select! {
+        result = mount.run(point, ready, stop.clone()) => result?,
+        () = stop.then(|()| stop_signal()) => {
+            let error = Error::new(Code::Interrupted, "a second signal interrupted the unmount");
+            let hint = "writes to files that were still open may be lost";
+            return Err(error.at(&path).hint(hint).into());
+        }
+    }
+    tracing::info!("{path}: unmounted");
+    Ok(())
+}
+
+fn mount_options(args: &Args, cx: &Context) -> Result<MountOptions> {
+    let remote = args.remote.strip_prefix(SOURCE_PREFIX);
+    let default = MountOptions::new(DfsPath::parse(remote.unwrap_or(&args.remote))?);
+    Ok(MountOptions {
+        read_only: args.read_only,
+        strict: args.strict,
+        allow_other: args.allow_other,
+        copy_links: args.copy_links,
+        suid: args.allow_suid,
+        dev: args.allow_dev,
+        exec: !args.no_exec,
+        cache_bytes: args.cache_size.unwrap_or(default.cache_bytes),
+        dirty_bytes: args.dirty_size.unwrap_or(default.dirty_bytes),
+        timeout: cx.config.client.timeout.unwrap_or(default.timeout),
+        state_dir: state_dir(&env_var),
+        ..default
+    })
+}
+
+/// Checks everything that can be checked before mounting, the local things first.
+async fn prepare(path: &Path, options: MountOptions, cx: &Context) -> Result<(MountPoint, Mount)> {
+    let point = MountPoint::prepare(&cx.env, path, &options).await?;
+    let (identity, file) = cx.identity()?;
+    // A daemon leaves its working directory.
+    let file = std::path::absolute(&file).map_err(|e| Error::io("find", &file, &e))?;
+    let mut connect = cx.connect_options(&identity)?;
+    connect.timeout = options.timeout;
+    connect.wait_for_quorum = true;
+    let client = Client::connect(cx.env.clone(), connect).await?;
+    let renewal = client.clone().keep_renewed(identity, file);
+    cx.env.spawn.spawn("certificate renewal", Box::pin(renewal));
+    Ok((point, Mount::new(client, cx.env.clone(), options).await?))
+}
+
+/// Prints the ready line. A closed standard output does not end the mount.
+fn show_ready(cx: &Context, mount: &str) {
+    let written = match cx.json() {
+        true => cx.out.json(&ReadyJson { ready: true, mount }),
+        false => cx.out.line(format_args!("ready mount={mount}")),
+    };
+    if written.and_then(|()| cx.out.flush()).is_err() {
+        tracing::warn!("cannot write the ready line to standard output");
+    }
+}
+
+fn parse_dirty_size(text: &str) -> Result<u64> {
+    match parse_size(text)? {
+        bytes if bytes >= DIRTY_BYTES_MIN => Ok(bytes),
+        _ => Err(Error::usage("too small for one write")
+            .hint(format!("use at least {}", exact_size(DIRTY_BYTES_MIN)))),
+    }
+}

@@ -1,0 +1,233 @@
+"""Mounting and unmounting: flags, bad mount points, signals, the daemon, users and /etc/fstab."""
+
+import fcntl
+import json
+import os
+import signal
+import subprocess
+from pathlib import Path
+
+import pytest
+
+from mounts import background, errno_of, needs_root, opened, run, until
+
+USER = 65534
+
+
+def listed(mount):
+    """Returns the source, the type and the options of the mount in the mount table."""
+    found = run("findmnt", "--json", "--mountpoint", mount.path).stdout
+    (row,) = json.loads(found)["filesystems"]
+    return row["source"], row["fstype"], set(row["options"].split(","))
+
+
+def fails(mount, status):
+    return run(*mount.command, env=mount.env, status=status).stderr
+
+
+def in_namespace(mount, script):
+    """Runs a script with its own mount table. Its processes end with it."""
+    (mount.dir / "bin").mkdir()
+    run("cp", mount.command[0], mount.dir / "bin/dfs")
+    env = mount.env | {"PATH": f"{mount.dir}/bin:{os.environ['PATH']}", "REMOTE": mount.remote}
+    unshare = ["unshare", "--mount", "--pid", "--fork", "--kill-child", "--mount-proc"]
+    command = ["timeout", "-s", "KILL", "50", *unshare, "bash", "-euo", "pipefail", "-c", script]
+    return run(*command, cwd=mount.dir, env=env).stdout
+
+
+@pytest.fixture
+def namespaces():
+    if run("unshare", "--mount", "--pid", "--fork", "--mount-proc", "true", status=None).returncode:
+        pytest.skip("cannot create namespaces")
+
+
+def test_the_mount_table_names_the_source_and_the_safe_defaults(mount_a):
+    source, kind, options = listed(mount_a)
+    assert (source, kind) == ("dfs:/", "fuse.dfs")
+    assert {"rw", "nosuid", "nodev"} <= options
+    assert not {"allow_other", "noexec"} & options
+
+
+@needs_root
+def test_flags_reach_the_kernel(new_mount, a):
+    (a / "file").write_text("content")
+    mount = new_mount("--read-only", "--allow-other", "--allow-suid", "--allow-dev", "--no-exec")
+    options = listed(mount)[2]
+    assert {"ro", "allow_other", "default_permissions", "noexec"} <= options
+    assert not {"nosuid", "nodev"} & options
+    assert (mount.path / "file").read_text() == "content"
+    assert errno_of((mount.path / "file").write_text, "other") == "EROFS"
+    assert errno_of((mount.path / "new").mkdir) == "EROFS"
+
+
+def test_an_unusable_mount_point_or_remote_directory_is_explained(new_mount, mount_a, a, remote):
+    mount = new_mount(start=False)
+    (a / "file").touch()
+    for source, target, status, message in [
+        (remote, mount.dir / "missing", 3, "the mount point does not exist"),
+        (remote, mount.log_file, 2, "the mount point is not a directory"),
+        (remote, mount_a.path, 4, "already mounted (fuse.dfs)"),
+        (remote, mount.home, 2, "XDG_STATE_HOME"),
+        (f"{remote}/missing", mount.path, 3, f"{remote}/missing"),
+        (f"{remote}/file", mount.path, 4, "directory"),
+    ]:
+        mount.command[-2:] = source, target
+        assert message in fails(mount, status)
+    assert not mount.is_mounted()
+
+
+def test_a_mount_point_that_a_killed_mount_has_left_is_taken_over(new_mount):
+    mount = new_mount()
+    (mount.path / "file").write_text("content")
+    mount.kill()
+    assert errno_of(os.listdir, mount.path) == "ENOTCONN"
+    mount.command[-1] += "/"
+    mount.start()
+    assert (mount.path / "file").read_text() == "content"
+    assert mount.stop() == 0
+    assert not mount.is_mounted()
+
+
+def test_sigterm_unmounts_a_busy_mount_and_commits_its_open_files(new_mount, b):
+    mount = new_mount()
+    fd = os.open(mount.path / "file", os.O_RDWR | os.O_CREAT)
+    os.write(fd, b"never closed")
+    fcntl.flock(fd, fcntl.LOCK_EX)
+    assert mount.stop() == 0
+    assert not mount.is_mounted()
+    assert errno_of(os.write, fd, b"late") == "ENOTCONN"
+    assert errno_of(os.close, fd) == "ENOTCONN"
+    assert (b / "file").read_bytes() == b"never closed"
+    with opened(b / "file", os.O_RDWR) as other:
+        fcntl.flock(other, fcntl.LOCK_EX | fcntl.LOCK_NB)
+
+
+def test_an_unmount_ends_a_lock_wait(new_mount, b):
+    mount = new_mount()
+    with opened(b / "file", os.O_RDWR | os.O_CREAT) as holder:
+        fcntl.flock(holder, fcntl.LOCK_EX)
+        fd = os.open(mount.path / "file", os.O_RDWR)
+        waiter = background(errno_of, fcntl.flock, fd, fcntl.LOCK_EX)
+        with pytest.raises(TimeoutError):
+            waiter.result(timeout=0.3)
+        assert mount.stop(signal.SIGINT) == 0
+        assert waiter.result() == "ENOTCONN"
+        assert errno_of(os.close, fd) == "ENOTCONN"
+
+
+def test_the_process_ends_when_another_unmounts(new_mount):
+    mount = new_mount()
+    run("fusermount3", "-u", mount.path)
+    assert mount.wait() == 0
+
+
+def test_a_detached_mount_does_not_unmount_its_successor(new_mount):
+    first = new_mount()
+    with opened(first.path, os.O_RDONLY):
+        first.detach()
+        second = new_mount(path=first.path)
+        assert first.stop() == 0
+    assert second.is_mounted()
+    assert os.listdir(second.path) == []
+
+
+def test_the_daemon_returns_when_ready_or_with_its_error(new_mount, b, remote):
+    mount = new_mount("--daemon", "--json", start=False)
+    log = mount.home / ".local/state/dfs/mount.log"
+    ready = json.loads(run(*mount.command, env=mount.env).stdout)
+    assert ready == {"ready": True, "mount": str(mount.path)}
+    (mount.path / "file").write_text("content")
+    assert (b / "file").read_text() == "content"
+    assert json.loads(fails(mount, 4))["error"]["code"] == "exists"
+    run("fusermount3", "-u", mount.path)
+    until(lambda: "unmounted" in log.read_text(), "the daemon has ended")
+
+
+@pytest.mark.slow
+def test_a_second_signal_ends_an_unmount_that_waits_for_the_cluster(new_cluster, new_mount):
+    cluster = new_cluster(nodes=1)
+    mount = new_mount(cluster=cluster)
+    fd = os.open(mount.path / "file", os.O_WRONLY | os.O_CREAT)
+    os.write(fd, b"never closed")
+    cluster.nodes[0].process.send_signal(signal.SIGSTOP)
+    mount.process.send_signal(signal.SIGTERM)
+    until(lambda: not mount.is_mounted(), "the mount point is free")
+    assert mount.stop() == 130
+    assert "may be lost" in mount.log()
+    assert errno_of(os.close, fd) == "ENOTCONN"
+
+
+@pytest.mark.slow
+def test_a_killed_writer_exits_without_a_quorum_and_its_commit_goes_on(new_cluster, new_mount):
+    cluster = new_cluster(nodes=1)
+    mount = new_mount(cluster=cluster)
+    script = "exec 3>file; echo written >&3; echo; read -r"
+    pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE}
+    with subprocess.Popen(["bash", "-c", script], cwd=mount.path, **pipes) as writer:
+        writer.stdout.readline()
+        # The shell has closed a duplicate of the descriptor, which committed the first line.
+        with opened(mount.path / "file", os.O_WRONLY | os.O_APPEND) as fd:
+            os.write(fd, b"dirty\n")
+            cluster.nodes[0].process.send_signal(signal.SIGSTOP)
+            writer.kill()
+            writer.wait(30)
+            cluster.nodes[0].process.send_signal(signal.SIGCONT)
+            content = lambda: cluster.api("GET", "/v1/files/file").body
+            until(lambda: content() == b"written\ndirty\n", "the commit has ended", seconds=20)
+
+
+@needs_root
+@pytest.mark.slow
+def test_without_the_fuse_device_the_error_says_what_to_do(new_mount, namespaces):
+    script = 'mount -t tmpfs none /dev; dfs mount "$REMOTE" mnt 2>&1 || echo "status $?"'
+    output = in_namespace(new_mount(start=False), script)
+    assert "/dev/fuse: cannot use FUSE" in output and "modprobe fuse" in output
+    assert output.endswith("status 1\n")
+
+
+@needs_root
+@pytest.mark.slow
+def test_a_user_mounts_and_unmounts_through_fusermount3(new_mount, namespaces, b):
+    mount = new_mount(start=False)
+    run("chown", "-R", USER, mount.dir)
+    script = f"""
+        # A container's /dev/fuse is often root's alone.
+        mkdir dev && mount -t tmpfs none dev && mknod -m 666 dev/fuse c 10 229
+        mount --bind dev/fuse /dev/fuse
+        exec setpriv --reuid {USER} --regid {USER} --clear-groups bash -euc '
+            start() {{ exec 3< <(exec dfs mount "$REMOTE" mnt); pid=$!; read -r <&3; }}
+            start
+            echo content >mnt/file
+            stat -c %u mnt/file
+            kill -KILL $pid; wait $pid || true
+            start
+            findmnt -no SOURCE,FSTYPE -M mnt
+            cd mnt; kill $pid; wait $pid; cd "$OLDPWD"
+            findmnt -M mnt || echo unmounted
+            dfs mount "$REMOTE" /usr 2>&1 | grep -o "write permission" || true
+        '
+    """
+    output = in_namespace(mount, script).split()
+    assert output == [str(USER), f"dfs:{mount.remote}", "fuse.dfs", "unmounted", "write", "permission"]
+    assert (b / "file").read_text() == "content\n"
+
+
+@needs_root
+@pytest.mark.slow
+def test_a_line_of_fstab_mounts_once_and_allows_no_set_id_bits(new_mount, namespaces, b):
+    mount = new_mount(start=False)
+    identity = Path(mount.home / ".config/dfs/identity.dfs").rename(mount.dir / "mount.dfs")
+    options = f"identity={identity},allow_other,cache_size=16MiB,timeout=1m,_netdev,x-a.b"
+    (mount.dir / "fstab").write_text(f"dfs:{mount.remote} {mount.path} fuse.dfs {options} 0 0\n")
+    script = """
+        mount -a -T fstab
+        mount -a -T fstab
+        echo content >mnt/file
+        findmnt -no OPTIONS -M mnt
+        umount mnt
+        mount -t fuse.dfs -o frob dfs:/ mnt 2>&1 || true
+    """
+    mounted, unknown = in_namespace(mount, script).splitlines()
+    assert {"nosuid", "nodev", "allow_other"} <= set(mounted.split(","))
+    assert "--frob" in unknown
+    assert (b / "file").read_text() == "content\n"
