@@ -17,29 +17,6 @@ need openssl openssl
 need curl curl
 
 tests=$PWD/tests/clients
-cache=${XDG_CACHE_HOME:-$HOME/.cache}/dfs-tools
-
-# install_once FUNCTION FILE...: sets $prefix to a directory that is named after the content of the
-# files, and runs the function unless an earlier run has completed it.
-install_once() {
-    prefix=$cache/clients-$(cat "${@:2}" | sha256sum | cut -c 1-12)
-    mkdir -p "$cache"
-    {
-        flock 9
-        [ ! -e "$prefix/complete" ] || return 0
-        echo "$script_name: installing into $prefix"
-        rm -rf "$prefix"
-        "$1"
-        touch "$prefix/complete"
-    } 9>"$prefix.lock"
-}
-
-install_quick() {
-    need python3 python3
-    python3 -m pip --version >/dev/null 2>&1 || need pip3 python3-pip
-    PIP_ROOT_USER_ACTION=ignore python3 -m pip install --quiet --no-deps --no-compile \
-        --target "$prefix" --requirement "$tests/requirements-quick.txt"
-}
 
 # The libraries get a virtual environment, because aws-cli needs other versions of some of them.
 install_all() {
@@ -52,15 +29,14 @@ install_all() {
 
 if [ "${1:-}" = --quick ]; then
     shift
-    install_once install_quick "$tests/requirements-quick.txt" <(python3 --version)
-    # -S hides the packages of the system, among which may be pytest plug-ins or another botocore.
-    export PYTHONPATH=$prefix
-    pytest=("$(python3 -c 'import sys; print(sys.executable)')" -S -m pytest -m "not slow")
+    need_pytest
+    pytest+=(-m "not slow")
     set_up dev
 else
     need faketime faketime
-    install_once install_all "$tests"/{programs,requirements,requirements-quick}.txt
+    install_once clients install_all "$tests"/{programs,requirements,requirements-quick}.txt
     PATH=$prefix/libraries/bin:$prefix/programs/bin:$PATH
+    export PYTHONPYCACHEPREFIX=$prefix/bytecode
     pytest=(python -m pytest)
     set_up release
 fi
@@ -71,5 +47,5 @@ export no_proxy='*' NO_PROXY='*'
 
 cd "$tests"
 # As a job, so that the clean-up kills the nodes if the script is interrupted.
-DFS=$dfs TMPDIR=$work PYTHONPYCACHEPREFIX=$prefix/bytecode "${pytest[@]}" "$@" &
+DFS=$dfs TMPDIR=$work "${pytest[@]}" "$@" &
 wait $!
