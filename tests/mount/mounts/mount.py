@@ -1,0 +1,153 @@
+"""One `dfs mount` process. It keeps its mount point and its home directory across restarts."""
+
+import functools
+import select
+import shutil
+import signal
+import subprocess
+import tempfile
+from pathlib import Path
+
+from harness.node import TIMEOUT_SECONDS
+
+from . import watchdog
+from .processes import credentials, run
+
+_IDENTITY = ".config/dfs/identity.dfs"
+
+
+def versions(cluster, path):
+    """Returns the versions of a remote file as `dfs --json versions` lists them."""
+    response = cluster.api("GET", f"/v1/versions{path}")
+    assert response.status == 200, response
+    return response.json()["versions"]
+
+
+def _public_directory():
+    directory = Path(tempfile.mkdtemp(prefix="dfs-mount-"))
+    directory.chmod(0o755)
+    return directory
+
+
+@functools.cache
+def _public_copy(binary):
+    """Returns a path of the binary that every user can run."""
+    return shutil.copy(binary, _public_directory() / "dfs")
+
+
+class Mount:
+    open = []  # The mounts that have not been closed.
+
+    def __init__(self, cluster, remote="/", flags=(), user=None, uid=None, env=None, path=None):
+        """Prepares a mount without starting it.
+
+        `user` is the cluster's user, which is added if it is missing; by default the administrator.
+        `uid` is the local user who runs the process. `path` is the mount point; by default a new one.
+        """
+        self.remote, self.uid = remote, uid
+        self.dir = _public_directory()
+        self.home, self.log_file = self.dir / "home", self.dir / "mount.log"
+        self.path = Path(path or self.dir / "mnt")
+        self.process = None
+        self._log_checked = 0  # Characters.
+
+        (self.home / _IDENTITY).parent.mkdir(parents=True)
+        (self.home / "settings.toml").touch()
+        self.log_file.touch()
+        self.env = cluster.env | {"HOME": str(self.home), "DFS_CONFIG": f"{self.home}/settings.toml"}
+        if user:
+            token = cluster.dfs("token", "create", "-q", "--user", user).stdout.decode().strip()
+            address = next(node.listen for node in cluster.nodes if node.process)
+            run(cluster.binary, "login", address, "--token", token, env=self.env)
+        else:
+            shutil.copy(cluster.dir / _IDENTITY, self.home / _IDENTITY)
+        self.env |= env or {}
+        if path is None:
+            self.path.mkdir()
+        if uid is not None:
+            run("chown", "-R", f"{uid}:{uid}", self.dir)
+        binary = cluster.binary if uid is None else _public_copy(cluster.binary)
+        self.command = [binary, "mount", *map(str, flags), remote, str(self.path)]
+        Mount.open.append(self)
+
+    def start(self):
+        """Starts the process and waits for its `ready` line."""
+        assert self.process is None, f"{self.path} is running"
+        with self.log_file.open("ab") as log:
+            self.process = subprocess.Popen(
+                self.command,
+                stdin=subprocess.DEVNULL,
+                stdout=subprocess.PIPE,
+                stderr=log,
+                env=self.env,
+                cwd="/",
+                **credentials(self.uid),
+            )
+        watchdog.watch(self.process.pid)
+        readable, _, _ = select.select([self.process.stdout], [], [], TIMEOUT_SECONDS)
+        line = self.process.stdout.readline().decode() if readable else ""
+        if not line.startswith("ready mount="):
+            self.kill()
+            raise AssertionError(f"{self.path} is not ready: {line!r}\n{self.log()}")
+
+    def wait(self):
+        """Waits for the process to end, and returns its exit status."""
+        status = self.process.wait(TIMEOUT_SECONDS)
+        watchdog.forget(self.process.pid)
+        self.process.stdout.close()
+        self.process = None
+        return status
+
+    def stop(self, sig=signal.SIGTERM):
+        """Sends the signal, waits for the process to end and returns its exit status."""
+        self.process.send_signal(sig)
+        return self.wait()
+
+    def kill(self):
+        """Kills the process with SIGKILL. The mount point stays mounted, and answers ENOTCONN."""
+        self.stop(signal.SIGKILL)
+
+    def detach(self):
+        """Removes the mount from the tree, whatever the state of its process."""
+        while self.is_mounted():
+            run("fusermount3", "-uz", self.path)
+
+    def restart(self):
+        """Mounts again, with empty caches."""
+        if self.process:
+            assert self.stop() == 0, self.log()
+        self.detach()
+        self.start()
+
+    def is_mounted(self):
+        """Asks the mount table, and so sends the process no request."""
+        lines = Path("/proc/self/mounts").read_text().splitlines()
+        name = str(self.path).replace(" ", r"\040")
+        return any(line.split()[1] == name and line.split()[2].startswith("fuse") for line in lines)
+
+    def log(self):
+        return self.log_file.read_text(errors="replace")
+
+    def memory_mib(self):
+        """Returns the anonymous resident memory of the process."""
+        status = Path(f"/proc/{self.process.pid}/status").read_text()
+        return int(status.partition("RssAnon:")[2].split()[0]) / 1024
+
+    def check(self):
+        """Fails if the process has exited by itself or has panicked since the last check."""
+        log = self.log()[self._log_checked :]
+        self._log_checked += len(log)
+        if self.process and self.process.poll() is not None:
+            raise AssertionError(f"the mount has exited with status {self.wait()}:\n{log[-4000:]}")
+        assert "panicked" not in log, f"the mount has panicked:\n{log[-4000:]}"
+
+    def close(self):
+        """Checks the process, kills it and removes its files."""
+        Mount.open.remove(self)
+        try:
+            self.check()
+        finally:
+            if self.process:
+                self.kill()
+            self.detach()
+            shutil.rmtree(self.dir)
