@@ -12,6 +12,7 @@
 mod disk;
 mod keyspace;
 mod multipart;
+mod posix;
 mod root;
 mod samples;
 mod scan;

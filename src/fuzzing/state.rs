@@ -262,7 +262,10 @@ fn batch_steps(tokens: Vec<LockToken>) -> Vec<TxnStep> {
 }
 
 pub(crate) fn command_lists() -> Vec<Vec<u8>> {
-    let all_ops = ops().into_iter().chain(lease_ops());
+    let all_ops = ops()
+        .into_iter()
+        .chain(lease_ops())
+        .chain(crate::posix::ops());
     let single_ops = all_ops.enumerate().map(|(at, op)| {
         vec![proposal(
             2,

@@ -182,6 +182,7 @@ pub(crate) fn client_requests() -> Vec<Vec<u8>> {
         content_requests(),
         admin_requests(),
         [sharing::requests(), multipart::requests(), scan::requests()].concat(),
+        crate::posix::requests(),
     ]
     .concat();
     requests.iter().map(codec::encode).collect()
@@ -320,6 +321,7 @@ pub(crate) fn client_responses() -> Vec<Vec<u8>> {
             sharing::responses(),
             multipart::responses(),
             scan::responses(),
+            crate::posix::responses(),
         ]
         .concat(),
     ]
@@ -478,7 +480,8 @@ pub(crate) fn shard_requests() -> Vec<Vec<u8>> {
     (ops()
         .into_iter()
         .chain(sharing::lease_ops())
-        .chain(multipart::ops()))
+        .chain(multipart::ops())
+        .chain(crate::posix::ops()))
     .map(|op| codec::encode(&request_of(1, vec![op])))
     .collect()
 }

@@ -4,8 +4,8 @@
 use crate::accounts::{AccountRequest, AccountResponse};
 use crate::admin::{AdminRequest, AdminResponse};
 use crate::info::{
-    Accounts, DeletedInfo, EntryInfo, ExtentPage, FsckCursor, FsckPart, HelloResponse, NodeAddress,
-    Overview, Resolved,
+    Accounts, DeletedInfo, EntryInfo, ExtentPage, FsckCursor, FsckPart, HelloResponse, Located,
+    NodeAddress, Overview, Resolved,
 };
 use crate::lease::LockScope;
 use crate::lock_query::{LockInfo, LockQuery, LockResponse};
@@ -22,8 +22,8 @@ use dfs_core::codec;
 use dfs_core::error::Error;
 use dfs_core::limits::{BATCH_ITEMS_MAX, HAVE_HASHES_MAX, REQUEST_EXTENTS_MAX, STAT_PATHS_MAX};
 use dfs_core::types::{
-    Ack, ChunkHash, ChunkId, ChunkRange, DfsPath, DirTag, FileInfo, FileVersion, GroupId, Inode,
-    Name, NodeId, PinId, Policy, ReadLevel, ShardIndex, ShardTime, WallTime, Xattrs,
+    Ack, ChunkHash, ChunkId, ChunkRange, DfsPath, DirTag, FileId, FileInfo, FileVersion, GroupId,
+    Inode, Name, NodeId, PinId, Policy, ReadLevel, ShardIndex, ShardTime, WallTime, Xattrs,
 };
 use serde::{Deserialize, Serialize};
 
@@ -231,6 +231,16 @@ pub enum ClientRequest {
         id: String,
         request: Bytes,
     },
+    /// Finds the file or directory with this id that once had this path. Any node serves it.
+    Locate {
+        id: FileId,
+        path: DfsPath,
+    },
+    /// Like a linearizable `Resolve` of one file, whose owner may read it whatever its mode.
+    ResolveAsOwner {
+        path: DfsPath,
+        version: Option<FileVersion>,
+    },
 }
 
 impl ClientRequest {
@@ -416,4 +426,5 @@ pub enum ClientResponse {
     },
     Multipart(MultipartResponse),
     Scan(ScanPage),
+    Located(Located),
 }

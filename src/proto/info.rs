@@ -4,8 +4,9 @@
 use crate::ticket::{Proof, ReadTicket};
 use bytes::Bytes;
 use dfs_core::types::{
-    Attrs, ChunkHash, ClusterId, ClusterIncarnation, DirTag, DirVersion, Extension, Extent, FileId,
-    FileInfo, Gid, GroupId, Kind, Name, NameRange, NodeId, RecursiveStats, ShardTime, Uid, Xattrs,
+    Attrs, ChunkHash, ClusterId, ClusterIncarnation, DfsPath, DirTag, DirVersion, Extension,
+    Extent, FileId, FileInfo, Gid, GroupId, Kind, Name, NameRange, NodeId, RecursiveStats,
+    ShardTime, Uid, Xattrs,
 };
 use serde::{Deserialize, Serialize};
 
@@ -35,6 +36,13 @@ impl DirInfo {
     /// Returns whether the user may read and search the directory. If not, `stats` is zero.
     pub fn is_readable(&self) -> bool {
         self.attrs.extensions.get::<StatsWithheld>().is_none()
+    }
+
+    /// Returns the link count of POSIX, two more than the number of subdirectories, if the totals
+    /// tell it. They count the directories at all depths.
+    pub fn links(&self) -> Option<u32> {
+        let below = self.stats.dirs.saturating_add(self.stats.mounts);
+        (below <= 1 && self.is_readable()).then(|| 2 + below as u32)
     }
 
     /// Returns the validator of this state of the directory.
@@ -88,6 +96,16 @@ impl EntryInfo {
             EntryInfo::Bare { .. } => None,
         }
     }
+}
+
+/// Where a file or directory is that a client knows by its id.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Located {
+    At(DfsPath),
+    /// It or an ancestor was removed or replaced.
+    Removed,
+    /// The changelog no longer tells, or the user may not learn the path.
+    Unknown,
 }
 
 /// A file version, with the start of its content and the right to read the rest.

@@ -67,8 +67,8 @@ pub use heartbeat::{
 };
 pub use info::{
     Accounts, DeletedInfo, DirInfo, EntryInfo, ExtentPage, FsckCursor, FsckPart, FsckReport,
-    GroupInfo, HelloResponse, LocatedExtent, LostQuorum, NodeAddress, NodeStatusInfo, Overview,
-    Resolved, RingHealth, RouteInfo, StatusInfo,
+    GroupInfo, HelloResponse, Located, LocatedExtent, LostQuorum, NodeAddress, NodeStatusInfo,
+    Overview, Resolved, RingHealth, RouteInfo, StatusInfo,
 };
 pub use join::{JoinKind, JoinRequest, JoinResponse, Joined, REQUEST_BYTES_MAX};
 pub use lease::{
@@ -83,14 +83,16 @@ pub use multipart::{
 pub use object::{ObjectOp, ObjectStep, PutObject};
 pub use op::{
     AttrChanges, Body, Completion, Edit, EntryRef, ModeChange, MultipartOp, MultipartStep,
-    Mutation, Op, Removal, Target, UploadRef, Write, XattrChange,
+    Mutation, Op, PosixOptions, Removal, Target, UploadRef, Write, XattrChange,
 };
 pub use peer::{
     CheckedChunks, CheckedRecords, ChunkCheck, LogEnd, PeerRequest, PeerResponse, RaftMessage,
     SearchStep,
 };
 pub use recovery::{RecoveredGroup, RecoveryInfo, RecoveryOutcome, RecoveryRequest};
-pub use reply::{Effect, OpOutput, OpResult, Origin, Rejection, is_rejected, was_redirected};
+pub use reply::{
+    Effect, OpOutput, OpResult, Origin, PosixAttrs, Rejection, is_rejected, was_redirected,
+};
 pub use scan::{
     ScanEntry, ScanItem, ScanPage, ScanRequest, position_after_key, position_after_prefix,
 };

@@ -1,6 +1,10 @@
 //! The changes that a client can request. Shards store them in their logs: append variants, never
 //! reorder.
 
+mod posix;
+
+pub use posix::PosixOptions;
+
 use crate::data::Data;
 use crate::lease::LeaseOp;
 use crate::multipart::PartDigests;
@@ -13,7 +17,7 @@ use dfs_core::types::{
     Precondition, Replacement, SessionId, SessionSlot, ShardTime, Special, Timestamp, Uid,
     UploadId, Xattrs,
 };
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize};
 
 /// The operations sent in one session slot under one sequence number. They are applied in order.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -119,6 +123,22 @@ pub enum Op {
     Multipart(Box<MultipartOp>),
     /// Changes a key of a bucket. Needs state machine version 3.
     Object(Box<ObjectOp>),
+    /// Runs `op` as a system call on a mount: the owner of a file may write it whatever its mode,
+    /// and the result has the new attributes. Needs state machine version 4.
+    ///
+    /// Code that looks at the kind of an operation must match on [`Op::plain`].
+    Posix {
+        /// One for which [`Op::has_posix_form`] holds.
+        #[serde(deserialize_with = "wrapped_op")]
+        op: Box<Op>,
+        options: Box<PosixOptions>,
+    },
+}
+
+fn wrapped_op<'de, D: Deserializer<'de>>(input: D) -> Result<Box<Op>, D::Error> {
+    let op: Box<Op> = posix::not_nested(input)?;
+    let invalid = || serde::de::Error::custom("no mount sends this operation");
+    op.has_posix_form().then_some(op).ok_or_else(invalid)
 }
 
 impl From<ObjectOp> for Op {
@@ -128,6 +148,30 @@ impl From<ObjectOp> for Op {
 }
 
 impl Op {
+    /// Wraps this operation in an [`Op::Posix`].
+    pub fn posix(self, options: PosixOptions) -> Op {
+        let (op, options) = (Box::new(self), Box::new(options));
+        Op::Posix { op, options }
+    }
+
+    /// Returns whether an [`Op::Posix`] may contain this operation.
+    pub fn has_posix_form(&self) -> bool {
+        match self {
+            Op::Mkdir { parents, .. } => !parents,
+            Op::Rename { .. } => !self.needs_objects(),
+            Op::Write(_) | Op::Reserve { .. } | Op::Remove { .. } => true,
+            _ => matches!(self, Op::SetAttrs { .. } | Op::Check { .. }),
+        }
+    }
+
+    /// Returns the operation inside an [`Op::Posix`], and any other as it is.
+    pub fn plain(&self) -> &Op {
+        match self {
+            Op::Posix { op, .. } => op,
+            op => op,
+        }
+    }
+
     /// Returns the path that routes the operation; of two paths, the source. `None`: the operation
     /// names its directory by inode.
     pub fn path(&self) -> Option<&DfsPath> {
@@ -147,6 +191,7 @@ impl Op {
             Op::Lease(lease) => Some(lease.path()),
             Op::Multipart(op) => Some(&op.path),
             Op::Object(op) => Some(&op.path),
+            Op::Posix { op, .. } => op.path(),
             Op::Stage { .. } | Op::Abort(_) | Op::Skip => None,
         }
     }
@@ -162,6 +207,7 @@ impl Op {
                 data.flat_map(|data| &data.extents).collect()
             }
             Op::Stage { extents, .. } => extents.iter().collect(),
+            Op::Posix { op, .. } => op.extents(),
             Op::Object(op) => match &op.step {
                 ObjectStep::Put(put) => put.data.extents.iter().collect(),
                 ObjectStep::Reserve { .. }
@@ -201,6 +247,7 @@ impl Op {
     pub fn needs_objects(&self) -> bool {
         match self {
             Op::Object(_) | Op::Multipart(_) => true,
+            Op::Posix { op, .. } => op.needs_objects(),
             Op::Rename { replace, .. } => matches!(replace, Replacement::Object { .. }),
             Op::Write(write) => write.precondition.needs_objects(),
             Op::Reserve { precondition, .. }
@@ -427,6 +474,23 @@ mod tests {
     use super::*;
 
     #[test]
+    fn only_the_operations_of_a_mount_are_wrapped_and_only_once() {
+        let wrap = |op: &Op| op.clone().posix(PosixOptions::default());
+        let decodes = |op: &Op| codec::decode::<Op>(&codec::encode(op)).is_ok();
+        let once = wrap(&Op::Check {
+            path: DfsPath::root(),
+            precondition: Precondition::Any,
+        });
+        assert!(!decodes(&wrap(&Op::Skip)) && !decodes(&wrap(&once)));
+        assert!(decodes(&once));
+        let mut nested = codec::encode(&once);
+        nested.resize(1 << 20, 0);
+        let variant = nested[1];
+        nested[1..].fill(variant);
+        assert!(codec::decode::<Op>(&nested).is_err());
+    }
+
+    #[test]
     fn every_operation_with_data_reports_its_chunks() {
         let range = |number| ChunkRange::entire(ChunkHash([number; 32]), 9);
         let data = |number| Data {
@@ -450,7 +514,8 @@ mod tests {
             write(Body::Replace {
                 data: data(0),
                 hash: None,
-            }),
+            })
+            .posix(PosixOptions::default()),
             write(Body::Edit(vec![
                 Edit::Append(data(1)),
                 Edit::Truncate(0),

@@ -4,7 +4,8 @@ use crate::lease::{LeaseOp, LeaseTarget, LockToken};
 use crate::op::Op;
 use dfs_core::error::{Error, Reason};
 use dfs_core::types::{
-    ClusterIncarnation, DfsPath, ETag, FileId, FileVersion, GroupId, Inode, Revision,
+    Attrs, ClusterIncarnation, DfsPath, ETag, FileId, FileVersion, Generation, Gid, GroupId, Inode,
+    Revision, Timestamp, Uid,
 };
 use serde::{Deserialize, Serialize};
 
@@ -64,6 +65,41 @@ pub enum Effect {
         /// The shard that has the lease now.
         shard: GroupId,
     },
+    /// The entry after a mkdir, write or change of attributes in an [`Op::Posix`].
+    Attrs(PosixAttrs),
+    /// The time of a removal, or of a rename within one shard, in an [`Op::Posix`]. It is the new
+    /// mtime and ctime of the directories.
+    ChangedAt(Timestamp),
+}
+
+/// The attributes that a change can affect. The ctime of a new entry is also its time of creation,
+/// and the new mtime and ctime of its directory.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PosixAttrs {
+    pub ctime: Timestamp,
+    pub mtime: Timestamp,
+    pub uid: Uid,
+    pub gid: Gid,
+    pub mode: u16,
+    /// In bytes; 0 for a directory.
+    pub size: u64,
+    /// The default for a directory, and if the ETag is withheld.
+    pub generation: Generation,
+}
+
+impl PosixAttrs {
+    /// Returns those of an entry.
+    pub fn new(attrs: &Attrs, size: u64, generation: Generation) -> PosixAttrs {
+        PosixAttrs {
+            ctime: attrs.ctime,
+            mtime: attrs.mtime,
+            uid: attrs.uid,
+            gid: attrs.gid,
+            mode: attrs.mode,
+            size,
+            generation,
+        }
+    }
 }
 
 impl LeaseOp {
@@ -106,7 +142,7 @@ impl Rejection {
     /// Returns the error to show for this rejection of `op`. `fallback` is the path for an
     /// operation that has none.
     pub fn to_error(self, op: &Op, fallback: Option<&DfsPath>) -> Error {
-        let path = match op {
+        let path = match op.plain() {
             Op::Rename { to, .. } if self.at_target => Some(to),
             _ => op.path().or(fallback),
         };

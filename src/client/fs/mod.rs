@@ -6,6 +6,7 @@
 //! - `copy`, `copy_tree`: copies, concatenations and restores, all by reference
 //! - `accounts`: the names of users and groups
 //! - `op_status`: the result of an earlier change
+//! - `posix`: what only a mount asks
 
 pub(crate) mod accounts;
 pub(crate) mod batch;
@@ -14,6 +15,7 @@ mod copy;
 mod copy_tree;
 pub(crate) mod list;
 pub(crate) mod op_status;
+pub(crate) mod posix;
 pub(crate) mod read;
 mod remove_tree;
 pub(crate) mod write;

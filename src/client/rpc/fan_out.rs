@@ -271,7 +271,7 @@ impl Client {
     /// Returns the shard that owns each of the operations at these indices.
     pub(super) fn route_ops(&self, change: &Change, indices: &[usize]) -> Vec<GroupId> {
         self.core.pool.routes(|routes| {
-            let target = |op: &Op| match (op, change.path_of(op)) {
+            let target = |op: &Op| match (op.plain(), change.path_of(op)) {
                 // The attributes and the policy of a shard's root are in that shard; everything
                 // else is in the parent directory's shard.
                 (Op::SetAttrs { .. } | Op::SetPolicy { .. }, Some(path)) => routes.shard_of(path),
@@ -327,7 +327,7 @@ fn depends_on(ops: &[Op], these: &[usize], others: &[usize]) -> bool {
 
 /// Returns the paths that an operation accesses.
 fn op_paths(op: &Op) -> impl Iterator<Item = &DfsPath> {
-    let to = match op {
+    let to = match op.plain() {
         Op::Rename { to, .. } => Some(to),
         _ => None,
     };

@@ -261,6 +261,12 @@ pub enum Reason {
     InvalidPart {
         number: u16,
     },
+
+    // --- mounts ---
+    /// The shard has not reached state machine version 4.
+    PosixUnsupported,
+    /// The path does not lead to the file or directory whose id the operation names.
+    StalePath,
 }
 
 /// How a request is malformed.
@@ -352,7 +358,8 @@ impl Reason {
             R::InvalidTtl => Code::Usage,
             R::TooManyLeases { .. } => Code::NoSpace,
             R::OnlyAdminForcesUnlock => Code::Denied,
-            R::LeasesUnsupported | R::ObjectsUnsupported => Code::Failed,
+            R::LeasesUnsupported | R::ObjectsUnsupported | R::PosixUnsupported => Code::Failed,
+            R::StalePath => Code::Conflict,
             R::NoSuchMultipartUpload => Code::NotFound,
             R::InvalidPart { .. } => Code::Usage,
             R::Watch(why) => why.code(),

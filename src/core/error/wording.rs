@@ -210,6 +210,8 @@ fn message(reason: Reason, path: Option<&str>) -> String {
         R::ObjectsUnsupported => {
             "objects cannot be changed until all nodes run version 0.17 or later"
         }
+        R::PosixUnsupported => "it cannot be mounted until all nodes run version 0.18 or later",
+        R::StalePath => "it or one of its directories was renamed, replaced or removed",
         R::NoSuchMultipartUpload => {
             "no such multipart upload (it was completed or aborted, or it has expired)"
         }
@@ -346,7 +348,7 @@ fn hint(reason: Reason) -> Option<String> {
         R::InvalidTtl => "choose a TTL in that range; a lock can be renewed",
         R::TooManyLeases { .. } => "release some, or lock a directory's entries as a whole",
         R::OnlyAdminForcesUnlock => "pass the token, or wait until the lease ends",
-        R::LeasesUnsupported | R::ObjectsUnsupported => {
+        R::LeasesUnsupported | R::ObjectsUnsupported | R::PosixUnsupported => {
             "upgrade the remaining nodes; `dfs status` shows their versions"
         }
         R::NoSuchMultipartUpload => "start a new upload",

@@ -1,7 +1,7 @@
 //! A tagged list of optional fields. Postcard structs cannot grow, so the records that are likely
 //! to need more fields end in such a list. An absent field costs nothing.
 
-use crate::values::ids::UploadId;
+use crate::values::ids::{ClusterIncarnation, FileVersion, UploadId};
 use crate::values::time::Timestamp;
 use bytes::Bytes;
 use serde::de::DeserializeOwned;
@@ -115,6 +115,18 @@ pub struct AccessTime(pub Timestamp);
 
 impl Extension for AccessTime {
     const TAG: u16 = CONTENT_TAGS_END;
+}
+
+/// Names the version at which a file's content was last replaced as a whole. Edits keep it. It is
+/// stored only in later versions; see [`FileInfo::generation`](crate::types::FileInfo::generation).
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct Generation {
+    pub version: FileVersion,
+    pub incarnation: ClusterIncarnation,
+}
+
+impl Extension for Generation {
+    const TAG: u16 = 65;
 }
 
 #[cfg(test)]

@@ -2,6 +2,7 @@
 
 use crate::values::attrs::{Attrs, Kind};
 use crate::values::etag::ETag;
+use crate::values::extensions::Generation;
 use crate::values::extent::PageRef;
 use crate::values::ids::{BlobId, ChunkHash, ClusterIncarnation, FileVersion, Uid};
 use crate::values::time::Timestamp;
@@ -42,6 +43,15 @@ impl FileInfo {
     /// `version` is then 0.
     pub fn visible_etag(&self) -> Option<ETag> {
         (self.version.0 > 0).then(|| self.etag())
+    }
+
+    /// Returns the generation of this version. Two versions of a file have the same one if only
+    /// edits lie between them.
+    pub fn generation(&self) -> Generation {
+        self.attrs.extensions.get().unwrap_or(Generation {
+            version: self.version,
+            incarnation: self.incarnation,
+        })
     }
 
     /// Returns the type of the file; never [`Kind::Dir`].

@@ -23,7 +23,8 @@ mod xattrs;
 pub use attrs::{Attrs, Kind, MODE_BITS, SET_ID_BITS};
 pub use etag::{ETag, Precondition, Replacement};
 pub use extensions::{
-    AccessTime, ChangedRanges, ErasedVersions, Extension, Extensions, MultipartUpload, S3Checksum,
+    AccessTime, ChangedRanges, ErasedVersions, Extension, Extensions, Generation, MultipartUpload,
+    S3Checksum,
 };
 pub use extent::{ChunkId, ChunkRange, Extent, PageRef, Redundancy};
 pub use file::{Content, Device, FileInfo, Pages, Special};

@@ -32,11 +32,13 @@ type Wanted = (DfsPath, Option<FileVersion>);
 
 impl Meta {
     /// Opens one or more of the first of these files. The shard of the first path serves them all.
+    /// With `as_owner`, the caller's own files need no read permission.
     pub(crate) async fn resolve(
         &self,
         caller: &Caller,
         files: Vec<Wanted>,
         level: ReadLevel,
+        as_owner: bool,
     ) -> Result<ClientResponse> {
         let Some((first, _)) = files.first() else {
             return Ok(ClientResponse::Resolved(Vec::new()));
@@ -44,7 +46,9 @@ impl Meta {
         let shard = self.shard_to_read(first, level)?;
         (shard.load).record(files.len() as u64, |at| files[at as usize].0.parent());
         let user = caller.principal();
-        let read = move |view: &dyn KeyspaceRead| resolve_first(UserView::new(view, &user), &files);
+        let read = move |view: &dyn KeyspaceRead| {
+            resolve_first(UserView::new(view, &user), &files, as_owner)
+        };
         let found = shard.read_names(level, read).await?;
         let signer = self.cluster.signer(caller.uid);
         let mut opened = Vec::with_capacity(found.len());
@@ -169,10 +173,18 @@ impl Meta {
 ///
 /// # Errors
 /// `corrupt`; `busy` or `redirect` if that is the result for the first file.
-fn resolve_first(view: UserView<'_>, files: &[Wanted]) -> Result<Vec<Result<ResolvedContent>>> {
+fn resolve_first(
+    view: UserView<'_>,
+    files: &[Wanted],
+    as_owner: bool,
+) -> Result<Vec<Result<ResolvedContent>>> {
     let (mut found, mut bytes) = (Vec::new(), 0);
     for (path, version) in files {
-        let content = match view.resolve(path, *version) {
+        let content = match as_owner {
+            true => view.resolve_as_owner(path, *version),
+            false => view.resolve(path, *version),
+        };
+        let content = match content {
             Err(error) if error.code == Code::Corrupt => return Err(error),
             Err(error) if error.code.is_retryable() && found.is_empty() => return Err(error),
             Err(error) if error.code == Code::Busy => break,

@@ -5,6 +5,7 @@
 //! - `validate`: the checks before a mutation; `embedded`: turns its embedded content into chunks.
 //! - `content`: opens file versions, and serves their extents and pins by ticket.
 //! - `renewal`: renews those tickets, after checking the permissions again.
+//! - `search`: finds an entry that was renamed, for a mount.
 //! - `origin`: finds records by id, in whichever shard splits have left them.
 //! - `lookup`: finds the replies to earlier requests.
 //! - `uploads`: tickets and proofs for uploads.
@@ -24,6 +25,7 @@ pub(crate) mod maintenance;
 mod origin;
 mod read;
 mod renewal;
+mod search;
 pub(crate) mod sweep;
 mod uploads;
 mod validate;

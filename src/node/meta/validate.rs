@@ -103,6 +103,7 @@ fn count_missing_ancestors<'p>(
 
 /// Returns whether an operation adds data. All other operations must work on a full disk.
 pub(super) fn needs_space(op: &Op) -> bool {
+    let op = op.plain();
     if let Op::Object(op) = op {
         return match &op.step {
             ObjectStep::Reserve { .. } | ObjectStep::PutDirMarker { .. } => true,
@@ -155,7 +156,7 @@ pub(super) fn validate_mutation(mutation: &Mutation) -> Result<()> {
 /// directory. The leader finds the child shards to check for keys by their paths before the request,
 /// so it would miss one that the request has moved there.
 fn clears_after_move(ops: &[Op]) -> bool {
-    let may_move_dir = |op: &Op| match op {
+    let may_move_dir = |op: &Op| match op.plain() {
         Op::Rename { replace, .. } => !matches!(replace, Replacement::Object { .. }),
         _ => matches!(op, Op::Undelete { .. }),
     };

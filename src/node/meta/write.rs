@@ -260,8 +260,11 @@ impl Meta {
 async fn ensure_supported(shard: &Group, mutation: &Mutation) -> Result<()> {
     let needs_leases = has_lease_ops(mutation) || mutation.extensions.contains::<LockTokens>();
     let needs_objects = mutation.ops.iter().any(Op::needs_objects);
+    let needs_posix = (mutation.ops.iter()).any(|op| matches!(op, Op::Posix { .. }));
     let missing = |header: &Header| {
-        if needs_objects && !header.has_objects() {
+        if needs_posix && !header.has_posix() {
+            Some(Reason::PosixUnsupported)
+        } else if needs_objects && !header.has_objects() {
             Some(Reason::ObjectsUnsupported)
         } else if needs_leases && !header.checks_access() {
             Some(Reason::LeasesUnsupported)
@@ -269,7 +272,9 @@ async fn ensure_supported(shard: &Group, mutation: &Mutation) -> Result<()> {
             None
         }
     };
-    if !(needs_leases || needs_objects) || missing(&shard.applied_header()?).is_none() {
+    if !(needs_leases || needs_objects || needs_posix)
+        || missing(&shard.applied_header()?).is_none()
+    {
         return Ok(());
     }
     // A new leader may not have applied the upgrade yet.
@@ -323,7 +328,7 @@ fn has_lease_ops(mutation: &Mutation) -> bool {
 
 /// Returns the upload that an operation starts.
 fn upload_of(op: &Op) -> Option<UploadId> {
-    match op {
+    match op.plain() {
         Op::Reserve { upload, .. } => Some(*upload),
         Op::Object(op) => match op.step {
             ObjectStep::Reserve { upload, .. } => Some(upload),

@@ -8,7 +8,7 @@ use crate::rpc::key_scope::ensure_in_scope;
 use crate::rpc::{exchange, peer};
 use dfs_core::codec;
 use dfs_core::error::{Code, Error, Result};
-use dfs_core::types::GroupId;
+use dfs_core::types::{GroupId, ReadLevel};
 use dfs_net::{ALPN_JOIN, ALPN_NODE, Incoming, Peer, Service};
 use dfs_proto::{ClientRequest, ClientResponse, StatTag};
 use futures::future::BoxFuture;
@@ -109,7 +109,14 @@ impl Node {
             ClientRequest::Scan(request) => Box::pin(self.meta.scan(caller, *request)).await,
             ClientRequest::Watch(request) => Box::pin(self.meta.watch(caller, request)).await,
             ClientRequest::Resolve { files, level } => {
-                Box::pin(self.meta.resolve(caller, files, level)).await
+                Box::pin(self.meta.resolve(caller, files, level, false)).await
+            }
+            ClientRequest::ResolveAsOwner { path, version } => {
+                let (files, level) = (vec![(path, version)], ReadLevel::Linearizable);
+                Box::pin(self.meta.resolve(caller, files, level, true)).await
+            }
+            ClientRequest::Locate { id, path } => {
+                Box::pin(self.meta.locate_entry(caller, id, path)).await
             }
             ClientRequest::Extents { ticket, offset } => {
                 Box::pin(self.meta.extents(caller, &ticket, offset)).await

@@ -75,6 +75,7 @@ pub(super) fn ensure_in_scope(scope: &KeyScope, request: &ClientRequest) -> Resu
 }
 
 fn ensure_op_in_prefix(scope: &KeyScope, op: &Op) -> Result<()> {
+    let op = op.plain();
     if let Op::Rename { to, .. } = op {
         ensure_in_prefix(scope, to)?;
     }

@@ -67,7 +67,7 @@ impl Metrics {
             ClientRequest::List { .. }
             | ClientRequest::ListWithPosition { .. }
             | ClientRequest::Scan(_) => 3,
-            ClientRequest::Resolve { .. } => 4,
+            ClientRequest::Resolve { .. } | ClientRequest::ResolveAsOwner { .. } => 4,
             ClientRequest::PutChunk { .. } => 5,
             ClientRequest::GetChunk { .. } => 6,
             // Mostly waiting, which would distort the latency of the other requests.

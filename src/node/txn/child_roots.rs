@@ -110,7 +110,7 @@ impl Coordinator {
             return Ok(());
         }
         let ops = &request.mutation.ops;
-        let purges = (ops.iter()).any(|op| matches!(op, Op::Remove { purge: true, .. }));
+        let purges = (ops.iter()).any(|op| matches!(op.plain(), Op::Remove { purge: true, .. }));
         let queries = unlinked.into_iter().map(|remount| async move {
             let (child, root) = (remount.shard, remount.from.as_ref().map(|it| it.prefix()));
             let query = Query::MayRemount {
@@ -177,7 +177,7 @@ fn cause(
 ) -> Option<(usize, Rejection)> {
     let mut open = (ops.iter().enumerate()).filter(|(index, _)| !known.contains_key(index));
     open.find_map(|(index, op)| {
-        let at_target = match op {
+        let at_target = match op.plain() {
             Op::Remove { path, .. } | Op::Rename { from: path, .. }
                 if root.is_at_or_below(path) =>
             {

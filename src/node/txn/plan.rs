@@ -118,7 +118,7 @@ impl Plan {
         source: GroupId,
         shard_of: &mut impl FnMut(&DfsPath) -> GroupId,
     ) -> Option<CrossRename> {
-        let Op::Rename { from, to, replace } = op else {
+        let Op::Rename { from, to, replace } = op.plain() else {
             return None;
         };
         let (from_dir, to_dir) = (from.parent()?, to.parent()?);
@@ -170,7 +170,7 @@ impl Plan {
         let mut seen = 0;
         for rename in &self.renames {
             for op in &ops[seen..rename.index] {
-                match op {
+                match op.plain() {
                     Op::Check { .. } => {}
                     Op::Lease(lease) if matches!(**lease, LeaseOp::Check(_)) => {}
                     Op::Rename { .. } | Op::Remove { .. } | Op::Undelete { .. } => {
@@ -269,7 +269,7 @@ pub(super) fn combine(reported: impl IntoIterator<Item = Remount>) -> Vec<Remoun
 /// Returns the directory whose shard executes an operation.
 fn routing_dir(op: &Op) -> Option<DfsPath> {
     let path = op.path()?;
-    match (op, path.parent()) {
+    match (op.plain(), path.parent()) {
         // The attributes of a shard's root directory are stored in that shard.
         (Op::SetAttrs { .. } | Op::SetPolicy { .. }, _) | (_, None) => Some(path.clone()),
         (Op::Lease(lease), _) if lease.enters_dir() => Some(path.clone()),

@@ -1,7 +1,9 @@
 //! Pure: runs one operation by calling the function for its kind, and rolls it back if it is
 //! rejected.
 
-use crate::ops::{attrs, check, dirs, leases, multipart, objects, remove, rename, uploads, write};
+use crate::ops::{
+    attrs, check, dirs, leases, multipart, objects, posix, remove, rename, uploads, write,
+};
 use crate::schema::reject::{StepResult, reject};
 use crate::state::caller::Caller;
 use crate::state::intents::ensure_mounted;
@@ -55,6 +57,15 @@ fn dispatch(batch: &mut WriteBatch<'_>, caller: &Caller<'_>, op: &Op) -> StepRes
         Op::Lease(op) => leases::apply(batch, caller, op),
         Op::Multipart(op) => multipart::apply(batch, caller, op),
         Op::Object(op) => objects::apply(batch, caller, op),
+        Op::Posix { op, options } => {
+            let caller = Caller {
+                posix: Some(options),
+                ..*caller
+            };
+            posix::check(batch, &caller, (op, options), None)?;
+            let output = dispatch(batch, &caller, op)?;
+            posix::describe(batch, &caller, op, output)
+        }
         Op::Skip => reject(Reason::WrongShard),
     }
 }

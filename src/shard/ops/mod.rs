@@ -11,6 +11,7 @@
 //! - [`leases`]: locks, and the check of all other operations against them.
 //! - `attrs`: sets attributes and policies.
 //! - `check`: checks a precondition.
+//! - `posix`: the ids that a mount expects, and the attributes in its results.
 //! - `remove`: removes and undeletes entries.
 //! - `rename`: renames and exchanges entries within the shard.
 //! - `path_limits`: keeps the paths in a moved directory within their limits.
@@ -27,6 +28,7 @@ pub(crate) mod multipart;
 pub(crate) mod objects;
 pub(crate) mod path_limits;
 pub(crate) mod pins;
+pub(crate) mod posix;
 pub(crate) mod remove;
 pub(crate) mod rename;
 pub(crate) mod uploads;

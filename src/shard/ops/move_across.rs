@@ -4,7 +4,7 @@
 use crate::ops::rename::{
     authorize_source, check_source, find_source, resolve_source, validate_paths, validate_target,
 };
-use crate::ops::{access, dispatch, leases, path_limits};
+use crate::ops::{access, dispatch, leases, path_limits, posix};
 use crate::schema::command::Request;
 use crate::schema::cross_shard::{CrossShard, Incoming, Move, Remount, Role};
 use crate::schema::history::{Moved, OtherEnd};
@@ -110,7 +110,7 @@ fn run_half(
 ) -> Result<OpResult> {
     batch.attempt(|batch| {
         ensure_mounted(batch)?;
-        if let (Some(copied), Op::Rename { from, to, .. }) = (half.outgoing, op) {
+        if let (Some(copied), Op::Rename { from, to, .. }) = (half.outgoing, op.plain()) {
             let (location, found) =
                 match resolve_source(batch, if half.is_target { to } else { from }) {
                     Err(OpError::Rejected(_)) => return reject(OUTDATED),
@@ -148,7 +148,10 @@ fn apply_half(
     op: &Op,
     half: &Move,
 ) -> StepResult<OpOutput> {
-    let Op::Rename { from, to, replace } = op else {
+    if let Op::Posix { op, options } = op {
+        posix::check(batch, caller, (op, options), Some(half))?;
+    }
+    let Op::Rename { from, to, replace } = op.plain() else {
         return reject(Reason::Invalid(Invalid::Payload));
     };
     validate_paths(from, to, *replace)?;

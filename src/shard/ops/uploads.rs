@@ -140,7 +140,10 @@ pub(crate) fn find_writable(
     if let Some(entry) = entry.filter(|_| precondition != Precondition::Absent) {
         match entry.file() {
             Some(file) if (file.kind(), kind) == (Kind::File, Kind::File) => {
-                access::require(caller, &file.attrs, WRITE)?;
+                // The owner may have opened the file before it became read-only.
+                if caller.posix.is_none() || !caller.user.owns(&file.attrs) {
+                    access::require(caller, &file.attrs, WRITE)?;
+                }
             }
             _ => {
                 access::unlink(batch, caller, location, entry)?;

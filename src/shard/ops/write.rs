@@ -10,10 +10,10 @@ use crate::state::permission::{READ, STICKY};
 use crate::state::resolve::{EntryLocation, StoredEntry};
 use crate::state::write_batch::WriteBatch;
 use crate::state::{attrs, changelog, entries, versions};
-use dfs_core::error::{Invalid, Reason};
+use dfs_core::error::{Invalid, Reason, Result};
 use dfs_core::limits::LINK_TARGET_BYTES_MAX;
 use dfs_core::types::{
-    Attrs, ChunkHash, Content, Extensions, FileId, FileInfo, FileVersion, Inode, Kind,
+    Attrs, ChunkHash, Content, Extensions, FileId, FileInfo, FileVersion, Generation, Inode, Kind,
     Precondition, SET_ID_BITS, Special, Xattrs,
 };
 use dfs_proto::{AttrChanges, Body, Data, Edit, Effect, OpOutput, Target, Write, XattrChange};
@@ -22,6 +22,8 @@ use std::borrow::Cow;
 /// Old versions that one write drops at most. It adds one, so a file catches up with a lowered
 /// limit even before maintenance drops the rest.
 const WRITE_DROPS_MAX: u32 = 4;
+/// The age from which its author can no longer discard a version. A mount keeps one an hour anyway.
+const DISCARD_AGE_MS_MAX: i64 = 3_600_000;
 
 /// The content that a write asks for, before it is stored.
 enum NewContent {
@@ -46,6 +48,8 @@ struct Writer<'a> {
     kind: Kind,
     /// The shard's state machine version tells a file's owner from other users.
     has_owners: bool,
+    /// The write changes the content of a regular file, if there is one, rather than replacing it.
+    keeps_generation: bool,
 }
 
 /// Applies `Op::Write`.
@@ -66,6 +70,11 @@ pub(crate) fn write(
         Body::Special(special) => special.kind(),
         Body::Replace { .. } | Body::Edit(_) => Kind::File,
     };
+    let keeps_generation = match &write.body {
+        Body::Replace { .. } => caller.posix.is_some_and(|options| options.keeps_generation),
+        Body::Edit(_) => batch.header().has_posix(),
+        Body::Special(_) => false,
+    };
     let writer = Writer {
         caller,
         precondition: write.precondition,
@@ -74,6 +83,7 @@ pub(crate) fn write(
         found: uploads::find_writable(batch, caller, &location, (write.precondition, kind))?,
         kind,
         has_owners: batch.header().checks_access(),
+        keeps_generation,
         location,
     };
     let mut records = ContentWriter::default();
@@ -124,6 +134,7 @@ pub(crate) fn write_object(
         found: uploads::find_writable(batch, caller, &location, (precondition, Kind::File))?,
         kind: Kind::File,
         has_owners: true,
+        keeps_generation: false,
         location,
     };
     let mut records = ContentWriter::default();
@@ -321,6 +332,10 @@ impl Writer<'_> {
             attrs.extensions.extend(fields);
         }
         let current = self.current();
+        match current.filter(|file| self.keeps_generation && file.kind() == Kind::File) {
+            Some(file) => attrs.extensions.set(&file.generation()),
+            None => drop(attrs.extensions.take::<Generation>()),
+        }
         let next = |file: &FileInfo| versions::number_after(file.version, file);
         Ok(FileInfo {
             attrs,
@@ -379,10 +394,35 @@ impl Writer<'_> {
         };
         versions::pass_on_gaps((*old_versions, &mut old.file), new);
         versions::put_old(batch, *inode, &old);
-        let (count, settings) = (old_versions + 1, self.location.settings());
+        let (mut count, settings) = (old_versions + 1, self.location.settings());
+        if let Some(discarded) = self.discarded(batch, *inode, new)? {
+            *new = versions::erase(batch, *inode, (count, &*new), &discarded)?;
+            count -= 1;
+        }
         let dropped =
             versions::drop_expired(batch, *inode, (count, &*new), &settings, WRITE_DROPS_MAX)?;
         Ok(count - dropped)
+    }
+
+    /// Returns the old version that the write asks to drop, if it may.
+    fn discarded(
+        &self,
+        batch: &WriteBatch<'_>,
+        inode: Inode,
+        new: &FileInfo,
+    ) -> Result<Option<FileInfo>> {
+        let Some(etag) = self.caller.posix.and_then(|options| options.discards) else {
+            return Ok(None);
+        };
+        let may_go = |OldVersion { file, unseen, .. }: &OldVersion| {
+            let (now, then) = (self.caller.wall.wall_time(), file.committed().wall_time());
+            let is_recent = now.0.saturating_sub(then.0) < DISCARD_AGE_MS_MAX;
+            let is_own = file.etag() == etag && file.author == self.caller.user.uid;
+            let lives_on = file.content == Content::Empty || file.generation() == new.generation();
+            is_own && is_recent && lives_on && !unseen
+        };
+        let old = versions::find(batch, inode, etag.version)?;
+        Ok(old.filter(may_go).map(|old| old.file))
     }
 }
 

@@ -90,6 +90,28 @@ impl UserView<'_> {
         })
     }
 
+    /// Like [`resolve`](Self::resolve), but needs no read permission if the user owns both the
+    /// current version and that one. The ticket then cannot be renewed.
+    pub fn resolve_as_owner(
+        &self,
+        path: &DfsPath,
+        version: Option<FileVersion>,
+    ) -> Result<ResolvedContent> {
+        let denied = match self.resolve(path, version) {
+            Err(error) if error.is(Reason::NoReadPermission) => error,
+            resolved => return resolved,
+        };
+        let user = match self.walk(path, |_| {})? {
+            (LookupResult::File { file, .. }, user) if user.owns(&file.attrs) => user,
+            _ => return Err(denied),
+        };
+        let mut resolved = UserView::unchecked(self.view).resolve(path, version)?;
+        resolved.xattrs = visible_xattrs(self.view, user, resolved.file.attrs.xattrs)?;
+        user.owns(&resolved.file.attrs)
+            .then_some(resolved)
+            .ok_or(denied)
+    }
+
     /// Returns the kept versions of a file, newest (current) first.
     ///
     /// # Errors

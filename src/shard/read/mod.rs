@@ -7,6 +7,7 @@
 //! - `paths`: path lookup and `stat`, with the permission checks of [`UserView`].
 //! - `unchecked`: the same reads for the node itself.
 //! - `trace`: checks the permissions of what a client names by id, wherever it is by now.
+//! - `locate`: finds an entry by its id and a path that it once had.
 //! - `policy`: the policies and settings that apply to a path.
 //! - `list`: directory listings.
 //! - `scan`: the keys of a bucket, in S3's order.
@@ -20,6 +21,7 @@ mod changes;
 mod content;
 mod due;
 mod list;
+mod locate;
 mod multipart;
 mod paths;
 mod policy;
@@ -39,6 +41,7 @@ pub use due::{
     uploads_due,
 };
 pub use list::{ListQuery, Listing};
+pub use locate::{Probe, Probed, Search, probe};
 pub use paths::{LookupResult, UserView, dir_path};
 pub use policy::{settings_at, settings_in};
 pub(crate) use records::dir_record;

@@ -12,7 +12,9 @@ use crate::state::resolve::{self, strip_shard_prefix};
 use crate::state::write_batch::{WriteBatch, has_intents};
 use dfs_core::codec;
 use dfs_core::error::{Reason, Result};
-use dfs_core::types::{DfsPath, FileId, FileInfo, FileVersion, Gid, GroupId, Inode, Kind, Uid};
+use dfs_core::types::{
+    DfsPath, FileId, FileInfo, FileVersion, Generation, Gid, GroupId, Inode, Kind, Uid,
+};
 use dfs_proto::{DirInfo, EntryInfo};
 use dfs_store::KeyspaceRead;
 
@@ -203,6 +205,7 @@ pub(super) fn file_info(user: &Principal, mut file: FileInfo) -> FileInfo {
         file.attrs.extensions.clear_content_fields();
         if !user.may_see_etag(&file.attrs) {
             (file.version, file.attr_changes) = (FileVersion(0), 0);
+            file.attrs.extensions.take::<Generation>();
         }
     }
     file

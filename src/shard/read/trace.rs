@@ -29,7 +29,7 @@ use dfs_store::KeyspaceRead;
 use serde::{Deserialize, Serialize};
 
 /// Change rows that one step reads, so that it delays other reads by milliseconds only.
-const STEP_ROWS_MAX: u64 = 8_192;
+pub(super) const STEP_ROWS_MAX: u64 = 8_192;
 /// How far the wall clocks of two leaders may differ for a trace to pair their rows.
 const CLOCK_SKEW_MS_MAX: i64 = 10 * 60_000;
 
@@ -316,7 +316,7 @@ fn find_arrival(
 }
 
 /// Returns up to `STEP_ROWS_MAX` of the rows with `after < revision <= upto`, oldest first.
-fn rows_after(
+pub(super) fn rows_after(
     view: &dyn KeyspaceRead,
     after: Revision,
     upto: Revision,

@@ -61,8 +61,12 @@ pub(crate) fn authorize(
     }
     let (is_owner, sets_mode) = (caller.user.owns(attrs), sets_mode(changes));
     let sets_time = changes.mtime.is_some() || changes.atime.is_some();
-    if !is_owner && (sets_mode || sets_owner(changes) || sets_time) {
+    let is_touch = sets_time && is_foreign_touch(caller, attrs);
+    if !is_owner && (sets_mode || sets_owner(changes) || sets_time && !is_touch) {
         return reject(Reason::NotOwner);
+    }
+    if is_touch && !caller.user.may(attrs, WRITE) {
+        return reject(Reason::NoWritePermission);
     }
     let Some(change) = changes.xattrs.as_deref() else {
         return Ok(());
@@ -80,6 +84,11 @@ pub(crate) fn authorize(
         _ if sets_mode || caller.user.may(attrs, WRITE) => Ok(()),
         _ => reject(Reason::NoWritePermission),
     }
+}
+
+/// Returns whether the caller asks for the present time on another user's entry.
+fn is_foreign_touch(caller: &Caller<'_>, attrs: &Attrs) -> bool {
+    caller.posix.is_some_and(|options| options.touch) && !caller.user.owns(attrs)
 }
 
 fn sets_mode(changes: &AttrChanges) -> bool {
@@ -124,8 +133,11 @@ pub(crate) fn apply(
         return reject(Reason::OnlyOwnerSetsSetId);
     }
     attrs.mode = mode;
-    attrs.mtime = changes.mtime.unwrap_or(attrs.mtime);
-    if let Some(atime) = changes.atime {
+    let now = is_foreign_touch(caller, &before).then_some(caller.wall);
+    attrs.mtime = changes
+        .mtime
+        .map_or(attrs.mtime, |mtime| now.unwrap_or(mtime));
+    if let Some(atime) = changes.atime.map(|atime| now.unwrap_or(atime)) {
         attrs.extensions.set(&AccessTime(atime));
     }
     if let Some(change) = &changes.xattrs {
@@ -140,7 +152,9 @@ pub(crate) fn apply(
             attrs.xattrs = blobs::put_xattrs(batch, &new)?;
         }
     }
-    let is_changed = *attrs != before;
+    // A system call sets the ctime even if it leaves all else as it is.
+    let is_call = caller.posix.is_some() && *changes != AttrChanges::default();
+    let is_changed = is_call || *attrs != before;
     if is_changed {
         attrs.ctime = caller.wall;
     }

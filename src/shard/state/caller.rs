@@ -3,7 +3,7 @@
 use crate::schema::command::Principal;
 use crate::schema::records::Header;
 use dfs_core::types::{Timestamp, TxnId};
-use dfs_proto::LockToken;
+use dfs_proto::{LockToken, PosixOptions};
 
 /// Who makes a change, and when.
 #[derive(Clone, Copy, Debug)]
@@ -18,6 +18,8 @@ pub(crate) struct Caller<'a> {
     pub checked: bool,
     /// The lock tokens of the request.
     pub tokens: &'a [LockToken],
+    /// The options of the operation, if it is an `Op::Posix`.
+    pub posix: Option<&'a PosixOptions>,
 }
 
 impl<'a> Caller<'a> {
@@ -29,6 +31,7 @@ impl<'a> Caller<'a> {
             txn: None,
             checked: false,
             tokens: &[],
+            posix: None,
         }
     }
 

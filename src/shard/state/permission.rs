@@ -22,8 +22,15 @@ pub(crate) const SET_GID: u16 = 0o2000;
 const SHARED_USE_VERSION: u32 = 2;
 /// The first state machine version that has the operations on objects.
 const OBJECTS_VERSION: u32 = 3;
+/// The first state machine version that has generations and the operations of mounts.
+const POSIX_VERSION: u32 = 4;
 
 impl Header {
+    /// Returns whether the shard accepts `Op::Posix`, and stores generations.
+    pub fn has_posix(&self) -> bool {
+        self.state_machine >= POSIX_VERSION
+    }
+
     /// Returns whether the shard accepts the operations of [`Op::needs_objects`](dfs_proto::Op).
     pub fn has_objects(&self) -> bool {
         self.state_machine >= OBJECTS_VERSION

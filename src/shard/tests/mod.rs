@@ -15,6 +15,7 @@ mod model;
 mod namespace;
 mod objects;
 mod pages;
+mod posix;
 mod range_locks;
 mod read_access;
 mod readers;

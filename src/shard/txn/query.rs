@@ -3,7 +3,7 @@
 use crate::ops::access;
 use crate::ops::move_across::fingerprint;
 use crate::ops::rename::{authorize_source, find_source, resolve_source, validate_target};
-use crate::read::{self, Trace, Traced};
+use crate::read::{self, Probe, Probed, Trace, Traced};
 use crate::schema::cross_shard::{Incoming, Remount};
 use crate::schema::payload::{Piece, SessionSlots};
 use crate::schema::records::Entry;
@@ -81,6 +81,8 @@ pub enum Query {
     },
     /// The origin and the totals of the shard's root, also while it is frozen.
     Root,
+    /// One step of the search for an entry that a mount knows by its id.
+    Locate { user: Principal, probe: Probe },
 }
 
 /// The response to the [`Query`] of the same name.
@@ -107,6 +109,7 @@ pub enum Response {
     Trace(Traced),
     MayFindDir(bool),
     Root(DirOrigin, RecursiveStats),
+    Locate(Probed),
 }
 
 /// An entry that is about to leave its shard, as read from one state.
@@ -201,6 +204,7 @@ pub fn respond(
             Ok(Response::LastSlots { slots, next })
         }
         Query::Trace { user, trace } => Ok(Response::Trace(read::trace(view, &user, trace)?)),
+        Query::Locate { user, probe } => Ok(Response::Locate(read::probe(view, &user, &probe)?)),
         Query::MayFindDir { user, dir } => {
             Ok(Response::MayFindDir(read::may_find_dir(view, &user, dir)?))
         }

@@ -12,7 +12,7 @@ use crate::state::caller::Caller;
 use crate::state::mounts;
 use crate::state::write_batch::WriteBatch;
 use crate::state::write_batch::remount_log::RemountLog;
-use dfs_core::error::{Code, Result};
+use dfs_core::error::{Code, Reason, Result};
 use dfs_core::types::{DfsPath, GroupId, Replacement, ShardTime, Timestamp};
 use dfs_proto::{LockToken, MultipartStep, ObjectStep, Op, OpResult, Rejection};
 use dfs_store::KeyspaceRead;
@@ -74,8 +74,8 @@ pub fn of_request(view: &dyn KeyspaceRead, request: &Request) -> Result<Trial> {
 }
 
 /// Returns the operations of a request that its coordinator would reject at shard time `now` for a
-/// lock or a missing permission, before any other shard has a say. The rename of an object may also
-/// fail the condition on its source.
+/// lock or a missing permission, before any other shard has a say. The rename of an object or of a
+/// mount may also fail the condition on its source.
 ///
 /// Such a rename must not be prepared unless the request is atomic: the request would go on after
 /// the rejection, and commit the other half.
@@ -98,7 +98,7 @@ pub fn forbidden_ops(
             let is_forbidden = |why: Rejection| match why.reason.code() {
                 Code::Locked | Code::Denied => true,
                 Code::Busy | Code::Redirect => false,
-                _ => op.needs_objects(),
+                _ => op.needs_objects() || why.reason == Reason::StalePath,
             };
             if result.is_err_and(is_forbidden) {
                 forbidden.insert(at);
@@ -126,6 +126,7 @@ pub fn remounted_paths(op: &Op) -> Vec<&DfsPath> {
         | Op::Undelete { path }
         | Op::SetAttrs { path, .. }
         | Op::SetPolicy { path, .. } => vec![path],
+        Op::Posix { op, .. } => remounted_paths(op),
         Op::Object(_) | Op::Multipart(_) => Vec::from_iter(cleared_path(op)),
         Op::Mkdir { .. }
         | Op::Write(_)

@@ -153,6 +153,8 @@ fn actions(request: &ClientRequest) -> Vec<Action> {
         R::Gc { now } => Action::act("gc", json!({"now": now})),
         R::Stat { path, .. } | R::StatUnless { path, .. } => named("stat").at(path),
         R::List { path, .. } | R::ListWithPosition { path, .. } => named("ls").at(path),
+        R::Locate { path, .. } => named("stat").at(path),
+        R::ResolveAsOwner { path, .. } => named("read").at(path),
         R::Scan(request) => named("ls").at(&request.top_dir()),
         R::Watch(request) => named("watch").at(&request.scope.path),
         R::Multipart(query) => named("upload").at(query.path()),
@@ -183,6 +185,7 @@ fn actions(request: &ClientRequest) -> Vec<Action> {
 fn change(op: &Op) -> Action {
     let named = Action::new;
     let action = match op {
+        Op::Posix { op, .. } => return change(op),
         Op::Mkdir { .. } => named("mkdir"),
         Op::Write(_) => named("write"),
         Op::Reserve { .. } | Op::Stage { .. } | Op::Abort(_) => named("upload"),

@@ -6,4 +6,5 @@ mod depth_limit;
 mod in_doubt;
 mod leases;
 mod objects;
+mod posix;
 mod split;

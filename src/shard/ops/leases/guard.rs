@@ -69,13 +69,14 @@ pub(crate) fn guarded(
 }
 
 /// Returns whether a rejection is reported rather than a lock. A user without permission must not
-/// learn of the lock, and a client that has hit a directory may go on to a name in it.
+/// learn of the lock, a client that has hit a directory may go on to a name in it, and one with a
+/// stale path to the right one.
 fn precedes_locks(reason: Reason) -> bool {
     use Reason as R;
     reason.code() == Code::Denied
         || matches!(
             reason,
-            R::IsDir | R::NotDir { .. } | R::DirExists | R::BelowItself
+            R::IsDir | R::NotDir { .. } | R::DirExists | R::BelowItself | R::StalePath
         )
 }
 
@@ -140,6 +141,7 @@ fn check(
             }
             _ => Ok(()),
         },
+        Op::Posix { op, .. } => check(batch, caller, op, half),
         // An upload is invisible until its write.
         Op::Stage { .. } | Op::Abort(_) | Op::Check { .. } | Op::Lease(_) | Op::Skip => Ok(()),
     }

@@ -9,6 +9,7 @@ mod leases;
 mod multipart;
 mod objects;
 mod ops;
+mod posix;
 mod records;
 mod values;
 
@@ -37,10 +38,10 @@ fn golden_grown<T: Serialize + DeserializeOwned + PartialEq + Debug>(
     golden_by_version(name, [first, all.len()], all);
 }
 
-/// Like [`golden_grown`], given the numbers of variants in state machine versions 1 and 2.
-fn golden_by_version<T: Serialize + DeserializeOwned + PartialEq + Debug>(
+/// Like [`golden_grown`], given the numbers of variants in state machine versions 1, 2 and so on.
+fn golden_by_version<T: Serialize + DeserializeOwned + PartialEq + Debug, const N: usize>(
     name: &str,
-    [first, second]: [usize; 2],
+    counts: [usize; N],
     mut all: Vec<T>,
 ) {
     for (value, index) in all.iter().zip(0..) {
@@ -50,7 +51,7 @@ fn golden_by_version<T: Serialize + DeserializeOwned + PartialEq + Debug>(
     next[0] = all.len() as u8;
     let missing = postcard::from_bytes::<T>(&next).ok();
     assert_eq!(missing, None, "a variant has no golden bytes");
-    for (version, before) in [(3, second), (2, first)] {
+    for (before, version) in counts.into_iter().zip(2..N + 2).rev() {
         let added = all.split_off(before);
         if !added.is_empty() {
             golden(&format!("{name}-v{version}"), &added);

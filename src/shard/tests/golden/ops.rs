@@ -1,7 +1,7 @@
 //! The operations in the log, and the results in session slots.
 
 use super::values::{ETAG, POLICY, S3_CHECKSUM, extents, name, time, xattrs};
-use super::{golden_by_version, golden_grown, golden_variants, leases};
+use super::{golden_by_version, golden_variants, leases, posix};
 use crate::testing::path;
 use dfs_core::error::{Invalid, Reason, WatchEnd};
 use dfs_core::types::{
@@ -97,8 +97,9 @@ fn operation_encoding_is_stable() {
             step: dfs_proto::MultipartStep::Abort,
         })),
         super::objects::op(),
+        posix::op(),
     ];
-    golden_by_version("ops", [12, 13], ops);
+    golden_by_version("ops", [12, 13, 15], ops);
 }
 
 #[test]
@@ -194,8 +195,10 @@ fn result_encoding_is_stable() {
             target: leases::token().target,
             shard: GroupId(9),
         },
+        posix::attrs(),
+        Effect::ChangedAt(time(1)),
     ];
-    golden_grown("effects", 5, effects);
+    golden_by_version("effects", [5, 6, 6], effects);
     let results: Vec<OpResult> = vec![
         Ok(OpOutput {
             etag: ETAG,
@@ -238,8 +241,9 @@ fn reason_encoding_is_stable() {
         Reason::NoSuchMultipartUpload,
         Reason::InvalidPart { number: 1 },
     ];
-    let all = [&second[..], &added].concat();
-    golden_by_version("reasons", [first.len(), second.len()], all);
+    let third = [&second[..], &added].concat();
+    let all = [&third[..], &[Reason::PosixUnsupported, Reason::StalePath]].concat();
+    golden_by_version("reasons", [first.len(), second.len(), third.len()], all);
 }
 
 fn reasons_of_version_2() -> Vec<Reason> {

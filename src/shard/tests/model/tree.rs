@@ -146,7 +146,7 @@ impl Model {
                 path, precondition, ..
             } => writable(self.place(path)?.node(), *precondition),
             Op::Stage { .. } | Op::Abort(_) => Ok(()),
-            Op::Skip | Op::Object(_) | Op::Multipart(_) | Op::Lease(_) => {
+            Op::Skip | Op::Object(_) | Op::Multipart(_) | Op::Lease(_) | Op::Posix { .. } => {
                 unreachable!("no step has this operation")
             }
             Op::Remove {

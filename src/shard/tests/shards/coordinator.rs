@@ -35,7 +35,7 @@ pub struct Pending {
 /// Returns the directory whose shard executes an operation.
 fn dir_of(op: &Op) -> DfsPath {
     let at = op.path().unwrap();
-    match op {
+    match op.plain() {
         Op::SetAttrs { .. } | Op::SetPolicy { .. } => at.clone(),
         Op::Lease(lease) if lease.enters_dir() => at.clone(),
         _ => at.parent().unwrap_or_else(DfsPath::root),
@@ -201,7 +201,7 @@ impl ShardSet {
         for (at, op) in ops.iter().enumerate() {
             let source = self.owner(&dir_of(op));
             let mut add = |shard, half| parts.entry(shard).or_default().push((at, half));
-            let Op::Rename { from, to, replace } = op else {
+            let Op::Rename { from, to, replace } = op.plain() else {
                 add(source, None);
                 continue;
             };

@@ -16,6 +16,7 @@ mod lookup;
 mod merge;
 mod objects;
 mod path_limits;
+mod posix;
 mod recovery;
 mod remount;
 mod rename;

@@ -1,0 +1,98 @@
+//! What a mount needs to ask besides the ordinary reads: whether the cluster supports it, where an
+//! entry has gone, and how much the cluster holds.
+
+use crate::client::Client;
+use crate::error::unexpected_response;
+use crate::options::OpIds;
+use crate::rpc::call::Destination;
+use dfs_core::error::{Code, Reason, Result};
+use dfs_core::limits::COPIES;
+use dfs_core::types::{DfsPath, FileId, Precondition};
+use dfs_proto::{ClientRequest, ClientResponse, Located, Op, PosixOptions};
+
+/// The space of a cluster in bytes of file content, with the default number of copies.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Capacity {
+    /// What its disks would hold if they were empty.
+    pub total_bytes: u64,
+    /// What they can still take.
+    pub available_bytes: u64,
+}
+
+impl Client {
+    /// Checks that the shard of an existing path accepts [`Op::Posix`]. Changes nothing.
+    ///
+    /// # Errors
+    /// [`Reason::PosixUnsupported`] until all nodes are upgraded; otherwise those of a stat.
+    pub async fn ensure_posix(&self, path: &DfsPath) -> Result<()> {
+        let check = Op::Check {
+            path: path.clone(),
+            precondition: Precondition::Any,
+        };
+        let check = check.posix(PosixOptions::default());
+        match self.change(check, &OpIds::Automatic).await {
+            // An older node cannot decode the request.
+            Err(error) if error.code == Code::Usage && error.reason.is_none() => {
+                Err(Reason::PosixUnsupported.at(path))
+            }
+            checked => checked.map(drop),
+        }
+    }
+
+    /// Finds a file or directory that had the path `last_known`. Follows its renames and those of
+    /// its ancestors, also across shards, for as long as the changelog has them.
+    ///
+    /// # Errors
+    /// `unavailable` if a shard on the way does not respond.
+    pub async fn locate(&self, id: FileId, last_known: &DfsPath) -> Result<Located> {
+        let path = last_known.clone();
+        let request = ClientRequest::Locate { id, path };
+        let response = self.call(Destination::Any, &request).await;
+        match response.map_err(|error| error.at(last_known))? {
+            ClientResponse::Located(located) => Ok(located),
+            _ => Err(unexpected_response("the path of a file").at(last_known)),
+        }
+    }
+
+    /// Returns the space of the nodes that have reported theirs. Any user may ask. It costs and
+    /// fails like [`Client::status`].
+    pub async fn capacity(&self) -> Result<Capacity> {
+        let mut nodes = self.status().await?.nodes;
+        nodes.retain(|node| node.disk_total > 0);
+        Ok(Capacity {
+            total_bytes: usable_bytes(nodes.iter().map(|node| node.disk_total).collect()),
+            available_bytes: usable_bytes(nodes.iter().map(|node| node.disk_available).collect()),
+        })
+    }
+}
+
+/// Returns how much content fits in the space of these nodes. No node holds two copies, so the
+/// copies that the largest nodes do not take must fit in the others.
+fn usable_bytes(mut nodes: Vec<u64>) -> u64 {
+    nodes.sort_unstable_by(|one, other| other.cmp(one));
+    let copies = COPIES.min(nodes.len());
+    let without_largest = |count: usize| {
+        let others = nodes[count..].iter().copied().fold(0, u64::saturating_add);
+        others / (copies - count) as u64
+    };
+    (0..copies).map(without_largest).min().unwrap_or(0)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_large_node_adds_no_more_than_one_copy() {
+        for (nodes, usable) in [
+            (&[][..], 0),
+            (&[90], 90),
+            (&[90, 30], 30),
+            (&[90, 30, 60], 30),
+            (&[30, 30, 30, 30], 40),
+            (&[30, 900, 30, 30], 45),
+        ] {
+            assert_eq!(usable_bytes(nodes.to_vec()), usable, "{nodes:?}");
+        }
+    }
+}

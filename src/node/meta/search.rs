@@ -1,0 +1,36 @@
+//! Finds an entry by its id and a path that it once had, by asking the leaders of the shards that a
+//! [`Search`] names.
+
+use crate::caller::Caller;
+use crate::meta::component::Meta;
+use dfs_core::error::{Error, Result};
+use dfs_core::types::{DfsPath, FileId};
+use dfs_proto::ClientResponse;
+use dfs_shard::read::Search;
+use dfs_shard::txn::query::{Query, Response};
+
+impl Meta {
+    /// Returns where an entry is now.
+    ///
+    /// # Errors
+    /// `busy` or `unavailable` if one of the shards cannot respond now.
+    pub(crate) async fn locate_entry(
+        &self,
+        caller: &Caller,
+        id: FileId,
+        last_known: DfsPath,
+    ) -> Result<ClientResponse> {
+        let _permit = caller.acquire_read_permit().await;
+        let mut search = Search::new(id, last_known);
+        while let Some(probe) = search.next_probe() {
+            let by_path = || self.cluster.shard_id_for_path(probe.path());
+            let (shard, user) = (probe.shard().unwrap_or_else(by_path), caller.principal());
+            let query = Query::Locate { user, probe };
+            match self.coordinator.send_query(shard, query).await? {
+                Ok(Response::Locate(probed)) => search.record(probed),
+                _ => return Err(Error::failed("unexpected response to a search for a file")),
+            }
+        }
+        Ok(ClientResponse::Located(search.finish()))
+    }
+}

@@ -1,0 +1,159 @@
+//! Pure: the parts of `Op::Posix` that all its operations share: the check that their paths lead to
+//! the expected ids, and the attributes in their results. The operations themselves find the other
+//! options in [`Caller::posix`].
+
+use crate::ops::access;
+use crate::schema::cross_shard::Move;
+use crate::schema::records::Entry;
+use crate::schema::reject::{OpError, StepResult, reject};
+use crate::state::caller::Caller;
+use crate::state::resolve;
+use crate::state::write_batch::WriteBatch;
+use dfs_core::error::{Invalid, Reason};
+use dfs_core::types::{DfsPath, FileId, Generation, Precondition};
+use dfs_proto::{Effect, EntryRef, Op, OpOutput, PosixAttrs, PosixOptions, Target};
+
+/// How an operation names an entry.
+#[derive(Clone, Copy)]
+enum Address<'a> {
+    Path(&'a DfsPath),
+    Entry(&'a EntryRef),
+}
+
+/// What an address leads to.
+struct Found {
+    /// The directory that holds the name; `None` for the shard's root.
+    dir: Option<FileId>,
+    entry: Option<Entry>,
+}
+
+/// Rejects unless the shard accepts `op` inside an `Op::Posix`, and its paths lead to the expected
+/// ids. Of a cross-shard rename, only the path of this shard's `half` is checked.
+pub(crate) fn check(
+    batch: &mut WriteBatch<'_>,
+    caller: &Caller<'_>,
+    (op, options): (&Op, &PosixOptions),
+    half: Option<&Move>,
+) -> StepResult<()> {
+    if !batch.header().has_posix() {
+        return reject(Reason::PosixUnsupported);
+    }
+    let address = address_of(op)?;
+    if half.is_none_or(|half| !half.is_target) {
+        let entry = options.entry.or(expected_id(op));
+        ensure_ids(batch, caller, address, (options.dir, entry))?;
+    }
+    match op {
+        Op::Rename { to, .. } if half.is_none_or(|half| half.is_target) => {
+            let ids = (options.to_dir, options.to_entry);
+            ensure_ids(batch, caller, Address::Path(to), ids).map_err(OpError::at_target)
+        }
+        _ => Ok(()),
+    }
+}
+
+/// Returns the output of `op`, which has just succeeded, with what a mount would otherwise have to
+/// ask for.
+pub(crate) fn describe(
+    batch: &mut WriteBatch<'_>,
+    caller: &Caller<'_>,
+    op: &Op,
+    output: OpOutput,
+) -> StepResult<OpOutput> {
+    let effect = match op {
+        Op::Remove { .. } | Op::Rename { .. } if output.effect != Effect::Unchanged => {
+            Effect::ChangedAt(caller.wall)
+        }
+        Op::Mkdir { .. } | Op::Write(_) | Op::SetAttrs { .. } => {
+            // The operation may have taken a permission from the caller.
+            let unchecked = Caller::new(caller.user, caller.wall);
+            let found = look_up(batch, &unchecked, address_of(op)?)?;
+            Effect::Attrs(match found.entry.ok_or(Reason::NoSuchEntry)? {
+                Entry::File { file, .. } => {
+                    let is_visible = caller.user.may_see_etag(&file.attrs);
+                    let generation = is_visible.then(|| file.generation());
+                    PosixAttrs::new(&file.attrs, file.size, generation.unwrap_or_default())
+                }
+                dir => PosixAttrs::new(&batch.dir(dir.inode())?.attrs, 0, Generation::default()),
+            })
+        }
+        _ => output.effect,
+    };
+    Ok(OpOutput { effect, ..output })
+}
+
+fn address_of(op: &Op) -> StepResult<Address<'_>> {
+    let address = match op {
+        _ if !op.has_posix_form() => None,
+        Op::Write(write) => Some(match &write.target {
+            Target::Path(path) => Address::Path(path),
+            Target::Entry(entry) => Address::Entry(entry),
+        }),
+        _ => op.path().map(Address::Path),
+    };
+    Ok(address.ok_or(Reason::Invalid(Invalid::Payload))?)
+}
+
+/// Returns the id that an operation's precondition names.
+fn expected_id(op: &Op) -> Option<FileId> {
+    let precondition = match op {
+        Op::Write(write) => &write.precondition,
+        Op::Reserve { precondition, .. }
+        | Op::Remove { precondition, .. }
+        | Op::SetAttrs { precondition, .. }
+        | Op::Check { precondition, .. } => precondition,
+        _ => return None,
+    };
+    match precondition {
+        Precondition::Is(id) => Some(*id),
+        Precondition::Matches(etag) => Some(etag.id),
+        _ => None,
+    }
+}
+
+fn ensure_ids(
+    batch: &mut WriteBatch<'_>,
+    caller: &Caller<'_>,
+    address: Address<'_>,
+    (dir, entry): (Option<FileId>, Option<FileId>),
+) -> StepResult<()> {
+    if dir.is_none() && entry.is_none() {
+        return Ok(());
+    }
+    let is_stale = match look_up(batch, caller, address) {
+        Ok(found) => {
+            let is_other_dir = dir.zip(found.dir).is_some_and(|(dir, found)| dir != found);
+            is_other_dir || entry.is_some() && entry != found.entry.as_ref().map(Entry::id)
+        }
+        // The operation meets any other rejection by itself.
+        Err(OpError::Rejected(why)) => matches!(
+            why.reason,
+            Reason::NoSuchAncestor { .. } | Reason::AncestorNotDir { .. } | Reason::DirRemoved
+        ),
+        Err(corrupt) => return Err(corrupt),
+    };
+    match is_stale {
+        true => reject(Reason::StalePath),
+        false => Ok(()),
+    }
+}
+
+fn look_up(
+    batch: &mut WriteBatch<'_>,
+    caller: &Caller<'_>,
+    address: Address<'_>,
+) -> StepResult<Found> {
+    let location = match address {
+        Address::Path(path) if resolve::is_own_root(batch, path)? => {
+            access::search_above(batch, caller)?;
+            let entry = Some(resolve::root_entry(batch)?);
+            return Ok(Found { dir: None, entry });
+        }
+        Address::Path(path) => access::locate(batch, caller, path)?.ok_or(Reason::WrongShard)?,
+        Address::Entry(entry) => access::target_entry(batch, caller, entry)?,
+    };
+    Ok(Found {
+        dir: Some(batch.dir(location.parent)?.attrs.id),
+        entry: resolve::find(batch, location.parent, &location.name)?.map(|found| found.entry),
+    })
+}
