@@ -22,3 +22,4 @@ step cargo nextest run --locked --workspace --test-threads $(($(nproc) + 4))
 step cargo test --locked --workspace --doc
 # The integration tests have built this binary.
 DFS=${CARGO_TARGET_DIR:-target}/debug/dfs step scripts/clients.sh --quick
+DFS=${CARGO_TARGET_DIR:-target}/debug/dfs step scripts/posix.sh --quick

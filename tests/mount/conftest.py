@@ -3,6 +3,7 @@
 import contextlib
 import itertools
 import os
+import signal
 
 import pytest
 
@@ -10,6 +11,10 @@ from harness import Cluster
 from mounts import Mount, watchdog
 
 _directory_numbers = itertools.count(1)
+
+# A shell's background job ignores these signals, and so would every program that a test starts.
+signal.signal(signal.SIGINT, signal.default_int_handler)
+signal.signal(signal.SIGQUIT, signal.SIG_DFL)
 
 
 @contextlib.contextmanager
