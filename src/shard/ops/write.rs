@@ -327,7 +327,7 @@ impl Writer<'_> {
             }
         };
         let mut attrs = self.base_attrs(batch, inode);
-        attrs::apply(batch, self.caller, &mut attrs, self.kind, &self.changes())?;
+        attrs::apply_to_version(batch, self.caller, &mut attrs, self.kind, &self.changes())?;
         if let Some(fields) = &self.object {
             attrs.extensions.extend(fields);
         }

@@ -148,6 +148,13 @@ impl When {
     }
 }
 
+impl Probed {
+    fn add(&mut self, more: Probed) {
+        self.is_removed |= more.is_removed;
+        self.leads.extend(more.leads);
+    }
+}
+
 impl From<Lead> for Probed {
     fn from(lead: Lead) -> Probed {
         Probed {
@@ -247,9 +254,11 @@ impl Prober<'_> {
                 after = revision;
                 break;
             }
-            // A row that names the id is certain, so no other lead is needed.
+            // No row before one that names the id matters. The newer leads do: the entry may have
+            // left this shard since, and have come back below one of its mount points.
             if let Some((at, fate)) = self.own_fate(&row) {
-                return self.go_on(&at, fate, revision);
+                probed.add(self.go_on(&at, fate, revision)?);
+                return Ok(probed);
             }
             // A row for the path itself is about another entry, and a creation about a new one.
             let is_ancestor =
@@ -261,9 +270,7 @@ impl Prober<'_> {
                 _ => false,
             };
             if moves_ancestor && let Some(fate) = self.fate(path, &row) {
-                let more = self.go_on(path, fate, revision)?;
-                probed.is_removed |= more.is_removed;
-                probed.leads.extend(more.leads);
+                probed.add(self.go_on(path, fate, revision)?);
             }
         }
         // The parent has the rows from before this shard was split off.

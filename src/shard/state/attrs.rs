@@ -15,6 +15,8 @@ use dfs_core::types::{
 use dfs_proto::{AttrChanges, ModeChange, XattrChange};
 
 const SET_UID: u16 = 0o4000;
+/// The extended attribute that grants privileges to a program; see capabilities(7).
+const CAPABILITIES: &str = "security.capability";
 
 /// Returns the attributes of an entry that the caller creates now.
 pub(crate) fn new(caller: &Caller<'_>, id: FileId, mode: u16) -> Attrs {
@@ -159,6 +161,34 @@ pub(crate) fn apply(
         attrs.ctime = caller.wall;
     }
     Ok(is_changed)
+}
+
+/// Like [`apply`], for a new version of a file. That first loses the capabilities of its
+/// predecessor, which like the set-id bits were granted to the old content.
+pub(crate) fn apply_to_version(
+    batch: &mut WriteBatch<'_>,
+    caller: &Caller<'_>,
+    attrs: &mut Attrs,
+    kind: Kind,
+    changes: &AttrChanges,
+) -> StepResult<()> {
+    let mut stripped = None;
+    if attrs.xattrs.is_some() && batch.header().has_posix() {
+        let mut xattrs = blobs::xattrs(batch, attrs.xattrs)?;
+        // `apply` charges for those that it changes.
+        if changes.xattrs.is_none() {
+            batch.charge_extents(bytes_as_extents(xattrs.bytes() as u64))?;
+        }
+        if xattrs.0.remove(CAPABILITIES).is_some() {
+            stripped = blobs::put_xattrs(batch, &xattrs)?;
+            attrs.xattrs = stripped;
+        }
+    }
+    apply(batch, caller, attrs, kind, changes)?;
+    if let Some(unused) = stripped.filter(|_| stripped != attrs.xattrs) {
+        blobs::remove(batch, unused)?;
+    }
+    Ok(())
 }
 
 /// Sets the owner and the group. Returns whether either is different now. As in chown(2), a user

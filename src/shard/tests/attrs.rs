@@ -173,6 +173,31 @@ fn only_an_administrator_changes_privileged_attributes() {
 }
 
 #[test]
+fn a_write_drops_the_capabilities_that_it_does_not_set() {
+    let mut shard = shard_with(&["/f"]);
+    let names = |shard: &TestShard| {
+        let xattrs = read::xattrs(&shard.keyspace, &path("/f")).unwrap();
+        Vec::from_iter(xattrs.0.into_keys())
+    };
+    shard.user = admin();
+    shard.op(set_xattr("/f", "user.x", 1));
+    shard.op(set_xattr("/f", "security.capability", 1));
+    let all = read::xattrs(&shard.keyspace, &path("/f")).unwrap();
+    let mut keeping = crate::testing::put("/f", "new", shard.current("/f"));
+    if let Op::Write(write) = &mut keeping {
+        write.attrs.xattrs = Some(Box::new(XattrChange::Replace(all)));
+    }
+    shard.user = ann();
+    shard.rejected_with(keeping.clone(), Reason::OnlyAdminSetsPrivilegedXattrs);
+    shard.user = admin();
+    shard.op(keeping);
+    assert_eq!(names(&shard), ["security.capability", "user.x"]);
+    shard.user = ann();
+    shard.overwrite("/f", "other");
+    assert_eq!(names(&shard), ["user.x"]);
+}
+
+#[test]
 fn each_field_comes_from_the_nearest_directory_that_sets_it() {
     let mut shard = shard_with(&["/a/b/c/", "/a/b/c/f"]);
     let keep_3 = policy(|it| it.keep_versions = Some(3));

@@ -138,6 +138,17 @@ fn a_rename_from_before_a_split_is_followed() {
 }
 
 #[test]
+fn an_entry_is_followed_through_a_shard_that_has_an_older_row_about_it() {
+    let mut set = ShardSet::with(&["/s/d", "/t/e"], &[]);
+    let file = set.op(put("/s/d/f", "x", Absent)).etag.id;
+    set.split("/s").unwrap();
+    set.split("/t").unwrap();
+    set.op(mv("/s/d", "/t/e/d"));
+    set.op(mv("/t", "/u"));
+    assert_eq!(set.locate(file, "/s/d/f"), at("/u/e/d/f"));
+}
+
+#[test]
 fn a_removed_or_replaced_entry_is_reported_as_removed() {
     for op in [
         remove("/a/d/f", Removal::File),
