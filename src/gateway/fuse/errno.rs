@@ -65,6 +65,7 @@ fn needs_log(error: &Error, errno: Errno) -> bool {
                 Reason::OpenFileLost
                     | Reason::VersionExpired
                     | Reason::ReadRevoked
+                    | Reason::DirRemoved
                     | Reason::ReservedName
                     | Reason::PathTooLong
                     | Reason::TooDeep

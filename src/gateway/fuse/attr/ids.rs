@@ -31,6 +31,11 @@ pub struct Ids {
 impl Ids {
     /// Takes the user and primary group of the identity, and those of this process.
     pub fn new(own: (Uid, Gid), local: (u32, u32), rights: Rights, kernel_checks: bool) -> Ids {
+        // Such a mount acts for every local user. A swap would give one of them root's files.
+        let local = match kernel_checks && rights.admin {
+            true => (own.0.0, own.1.0),
+            false => local,
+        };
         Ids {
             kernel_checks,
             own,
@@ -167,6 +172,8 @@ mod tests {
         assert_eq!(owner(70, 71), (1000, 1001));
         assert_eq!(owner(1000, 1001), (70, 71));
         assert_eq!(owner(5, 6), (5, 6));
+        let shared = ids(true, true).file_attr(&file(1000, 1001, 0));
+        assert_eq!((shared.uid, shared.gid), (1000, 1001));
     }
 
     #[test]

@@ -53,7 +53,7 @@ impl Namespace {
             ..OpenDir::default()
         };
         let handle = self.next_dir_handle.fetch_add(1, Ordering::Relaxed);
-        self.dirs.lock().insert(handle, Arc::new(dir.into()));
+        self.dirs.lock().insert(handle, (id, Arc::new(dir.into())));
         let flags = FopenFlags::empty();
         Ok(Opened { handle, flags })
     }
@@ -75,7 +75,7 @@ impl Namespace {
         add: Add<'_>,
     ) -> Result<()> {
         let dir = self.dirs.lock().get(&handle).cloned();
-        let dir = dir.ok_or(Errno::EBADF)?;
+        let (_, dir) = dir.ok_or(Errno::EBADF)?;
         let (id, mut dir) = (self.nodes.file_id(node), dir.lock().await);
         if offset == 0 && dir.was_read {
             *dir = OpenDir::default();

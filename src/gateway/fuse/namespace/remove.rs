@@ -29,18 +29,28 @@ impl Expected {
 
 impl Namespace {
     /// Moves a file to the trash.
-    pub async fn unlink(&self, _: &Caller, parent: u64, name: &OsStr) -> Result<()> {
-        self.remove("unlink", parent, name, Removal::File).await
+    pub async fn unlink(&self, caller: &Caller, parent: u64, name: &OsStr) -> Result<()> {
+        self.remove("unlink", caller, parent, name, Removal::File)
+            .await
     }
 
     /// Moves an empty directory to the trash.
-    pub async fn rmdir(&self, _: &Caller, parent: u64, name: &OsStr) -> Result<()> {
-        self.remove("rmdir", parent, name, Removal::EmptyDir).await
+    pub async fn rmdir(&self, caller: &Caller, parent: u64, name: &OsStr) -> Result<()> {
+        self.remove("rmdir", caller, parent, name, Removal::EmptyDir)
+            .await
     }
 
-    async fn remove(&self, call: &str, parent: u64, name: &OsStr, what: Removal) -> Result<()> {
+    async fn remove(
+        &self,
+        call: &str,
+        caller: &Caller,
+        parent: u64,
+        name: &OsStr,
+        what: Removal,
+    ) -> Result<()> {
         let mut entry = self.expected(call, parent, name).await?;
         for _ in 0..ATTEMPTS_MAX {
+            caller.ensure_waiting()?;
             let path = self.nodes.child_path(entry.dir, &entry.name);
             let op = Op::Remove {
                 path: path.map_err(|error| errno::report(call, &error))?,
@@ -73,7 +83,7 @@ impl Namespace {
     /// Renames an entry, or exchanges two.
     pub async fn rename(
         &self,
-        _: &Caller,
+        caller: &Caller,
         parent: u64,
         name: &OsStr,
         new_parent: u64,
@@ -105,6 +115,7 @@ impl Namespace {
             for id in from.id.into_iter().chain(exchanged) {
                 self.files.commit(id).await?;
             }
+            caller.ensure_waiting()?;
             let replaced = to.id.filter(|_| replace == Replacement::Posix);
             let request = self.send_rename(&from, &to, replace);
             let Err(error) = self.removing(replaced, request).await else {

@@ -51,7 +51,11 @@ impl Namespace {
         changes: &AttrChanges,
         touch: bool,
     ) -> Result<OpOutput> {
-        let request = |path| {
+        let is_by_name = !self.may_be_open(id);
+        let request = |path| async move {
+            if is_by_name && let Err(error) = self.nodes.path_by_name(id) {
+                return Ok(Err(error));
+            }
             let op = Op::SetAttrs {
                 path,
                 precondition: Precondition::Is(id),
@@ -61,11 +65,24 @@ impl Namespace {
                 touch,
                 ..PosixOptions::default()
             };
-            self.nodes.client.change_shared(op.posix(options))
+            let output = self.nodes.client.change_shared(op.posix(options)).await;
+            output.map(Ok)
         };
-        self.nodes.with_entry(id, request).await.map_err(|error| {
+        let output = self.nodes.with_entry(id, request).await.flatten();
+        output.map_err(|error| {
             self.nodes.changed(id, None);
             errno::report(call, &error)
         })
+    }
+
+    /// Returns false if no descriptor can refer to a file. A call on it then came by name, and must not
+    /// follow it to another name.
+    fn may_be_open(&self, id: FileId) -> bool {
+        // The kernel opens these without a request.
+        let is_special = |kind| matches!(kind, Kind::Fifo | Kind::CharDevice | Kind::BlockDevice);
+        let is_open_dir = self.dirs.lock().values().any(|(dir, _)| *dir == id);
+        is_open_dir
+            || self.files.is_open(id)
+            || (self.nodes.cached(id)).is_some_and(|known| is_special(known.stat.kind))
     }
 }

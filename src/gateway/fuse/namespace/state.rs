@@ -4,7 +4,7 @@ use super::offsets::Offsets;
 use crate::files::Files;
 use crate::nodes::{Nodes, Page};
 use dfs_client::Capacity;
-use dfs_client::types::{BlobId, Xattrs};
+use dfs_client::types::{BlobId, FileId, Xattrs};
 use parking_lot::Mutex;
 use quick_cache::sync::Cache;
 use std::collections::HashMap;
@@ -21,7 +21,7 @@ pub struct Namespace {
     pub(super) nodes: Arc<Nodes>,
     pub(super) files: Arc<Files>,
     /// Open directories by handle.
-    pub(super) dirs: Mutex<HashMap<u64, Arc<tokio::sync::Mutex<OpenDir>>>>,
+    pub(super) dirs: Mutex<HashMap<u64, (FileId, SharedDir)>>,
     pub(super) next_dir_handle: AtomicU64,
     pub(super) xattrs: Cache<BlobId, Arc<Xattrs>>,
     /// The cluster's capacity when it was last read.
@@ -29,6 +29,8 @@ pub struct Namespace {
     /// Held while the capacity is read.
     pub(super) capacity_request: Arc<tokio::sync::Mutex<()>>,
 }
+
+type SharedDir = Arc<tokio::sync::Mutex<OpenDir>>;
 
 /// The state of one reader of a directory.
 #[derive(Default)]

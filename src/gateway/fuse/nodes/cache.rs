@@ -51,8 +51,9 @@ pub(super) struct Cache {
     max_age: Duration,
     /// Each with the time at which it was true.
     attrs: Recent<FileId, (Stat, Duration)>,
-    /// What the kernel was last told about a name; `None`: that it is free.
-    names: Recent<u64, Option<FileId>>,
+    /// What the kernel was last told about a name (`None`: that it is free), and until when it may
+    /// cache that.
+    names: Recent<u64, (Option<FileId>, Duration)>,
     /// When the mount's latest change of each subject ended.
     changes: Recent<Subject, Duration>,
     /// No change that `changes` has dropped is later than the first time. The second replaces it when
@@ -92,15 +93,18 @@ impl Cache {
         Some(Known { stat, ttl })
     }
 
-    /// Returns what the kernel was last told about a name, if that is still known.
-    pub fn name(&self, dir: FileId, name: &Name) -> Option<Option<FileId>> {
+    /// Returns what the kernel was last told about a name and until when, if that is still known.
+    pub fn name(&self, dir: FileId, name: &Name) -> Option<(Option<FileId>, Duration)> {
         self.names.get(&self.key(dir, name)).copied()
     }
 
     /// Looks a file up in its directory's listing, if that is young enough.
     pub fn lookup(&mut self, dir: FileId, name: &Name, now: Duration) -> Option<Found> {
         let (stat, at) = self.listings.file(dir, name)?;
-        if self.ttl(at, now).is_zero() || self.entry_changed(dir, name, stat.id, at) {
+        // The kernel asks for a name that it has cached only to be sure: for `O_EXCL`, or after `ESTALE`.
+        let is_forced = self.name(dir, name).is_some_and(|(_, until)| now < until);
+        let is_usable = !is_forced && stat.kind != Kind::Symlink && !self.ttl(at, now).is_zero();
+        if !is_usable || self.entry_changed(dir, name, stat.id, at) {
             return None;
         }
         let stat = stat.clone();
@@ -194,9 +198,9 @@ impl Cache {
         }
     }
 
-    /// Notes what the kernel is told about a name.
-    pub fn told(&mut self, dir: FileId, name: &Name, id: Option<FileId>) {
-        self.names.insert(self.key(dir, name), id);
+    /// Notes what the kernel is told about a name, and until when it may cache that.
+    pub fn told(&mut self, dir: FileId, name: &Name, id: Option<FileId>, until: Duration) {
+        self.names.insert(self.key(dir, name), (id, until));
     }
 
     /// Counts a lookup of a file in `dir` that has needed a request. Returns true if it is time to list
@@ -285,6 +289,14 @@ mod tests {
         assert_eq!((found.entry_ttl, found.known.ttl), (ms(700), ms(700)));
         assert!(cache.lookup(DIR, &name("z"), ms(1_100)).is_none());
         assert_eq!(cache.learn(sized(1), ms(2_000), ms(2_300)).ttl, ms(700));
+    }
+
+    #[test]
+    fn a_listing_does_not_answer_for_a_name_that_the_kernel_has_cached() {
+        let mut cache = with_listing(MAX_AGE);
+        cache.told(DIR, &name("z"), Some(FILE), ms(500));
+        assert!(cache.lookup(DIR, &name("z"), ms(400)).is_none());
+        assert!(cache.lookup(DIR, &name("z"), ms(600)).is_some());
     }
 
     #[test]

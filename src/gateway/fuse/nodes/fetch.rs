@@ -70,22 +70,12 @@ impl Nodes {
                 self.state.lock().root_stat = known.stat.clone();
                 return Ok(known);
             }
-            Ok(Err(error)) => self.report_root(&error),
+            Ok(Err(error)) => _ = errno::report("stat", &error),
             Err(_) => {}
         }
         let cached = self.cached(id).map(|known| known.stat);
         let stat = cached.unwrap_or_else(|| self.state.lock().root_stat.clone());
         Ok(Known { stat, ttl })
-    }
-
-    fn report_root(&self, error: &Error) {
-        let error = match error.is(Reason::DirRemoved) {
-            true => &Error::failed("the mounted directory was removed")
-                .at(&self.options.root)
-                .hint("undelete it, or unmount"),
-            false => error,
-        };
-        errno::report("stat", error);
     }
 
     /// Reads the attributes of a file from the cluster. Fails like [`with_entry`](Self::with_entry).
@@ -128,23 +118,43 @@ impl Nodes {
         {
             return errno::report("open", &error);
         }
-        self.state.lock().table.take_displaced(id);
+        self.locked(|state, now| state.table.take_displaced(id, now));
         Errno::ESTALE
     }
 
     // --- names ---
 
-    /// Looks a name up; `None`: it is free. Fails like [`fetch_entry`](Self::fetch_entry).
+    /// Looks a name up; `None`: it is free.
+    ///
+    /// # Errors
+    /// As for [`fetch_entry`](Self::fetch_entry). `StalePath` only if the name exists in a directory that
+    /// has taken the path of `dir`: `mkdir`, `mknod`, `symlink` and `link` are not repeated after that
+    /// error of their lookup, only after that of their own request.
     pub async fn lookup(self: &Arc<Self>, dir: FileId, name: &Name) -> Result<Option<Found>> {
         if let Some(found) = self.locked(|state, now| state.cache.lookup(dir, name, now)) {
             return Ok(Some(found));
         }
         self.refresh_rights();
-        let found = Box::pin(self.fetch_entry(dir, name)).await?;
-        if (found.as_ref()).is_some_and(|found| found.known.stat.kind != Kind::Dir) {
-            self.prefetch_listing(dir);
+        let former = match Box::pin(self.fetch_entry(dir, name)).await {
+            Ok(Some(found)) => {
+                if !matches!(found.known.stat.kind, Kind::Dir | Kind::Symlink) {
+                    self.prefetch_listing(dir);
+                }
+                return Ok(Some(found));
+            }
+            Ok(None) => self.locked(|state, now| state.table.former_path(dir, now)),
+            Err(error) if error.is(Reason::StalePath) => Some(self.path(dir).map_err(|_| error)?),
+            Err(error) => return Err(error),
+        };
+        if let Some(path) = former.and_then(|former| former.join(name).ok()) {
+            let info = Box::pin(self.client.stat(&path, ReadLevel::Linearizable)).await;
+            if !info.is_err_and(|error| is_stale(&error)) {
+                self.locked(|state, now| state.table.take_displaced(dir, now));
+                return Err(Reason::StalePath.at(&path));
+            }
         }
-        Ok(found)
+        self.locked(|state, now| state.cache.told(dir, name, None, now));
+        Ok(None)
     }
 
     /// Returns the file that the kernel takes a name to refer to; `None`: it is free. Fails like
@@ -152,7 +162,7 @@ impl Nodes {
     pub async fn child(&self, dir: FileId, name: &Name) -> Result<Option<FileId>> {
         let told = self.state.lock().cache.name(dir, name);
         match told {
-            Some(id) => Ok(id),
+            Some((id, _)) => Ok(id),
             None => Ok((self.fetch_entry(dir, name).await?).map(|found| found.known.stat.id)),
         }
     }
@@ -161,8 +171,7 @@ impl Nodes {
     /// so validates its listing.
     ///
     /// # Errors
-    /// As for [`with_entry`](Self::with_entry) on the directory. For a free name, also as for
-    /// [`path_by_name`](Self::path_by_name), because it may exist in a directory that has taken the path.
+    /// As for [`with_entry`](Self::with_entry) on the directory.
     pub async fn fetch_entry(&self, dir: FileId, name: &Name) -> Result<Option<Found>> {
         let request = |path: DfsPath| async move {
             let child = path.join(name).map_err(|_| Reason::PathTooLong.at(&path))?;
@@ -179,12 +188,7 @@ impl Nodes {
             let found = self.locked(|state, now| state.cache.found(dir, name, stat, started, now));
             Ok(Ok(Some(found)))
         };
-        let found = self.with_entry(dir, request).await??;
-        if found.is_none() {
-            self.path_by_name(dir)?;
-            self.state.lock().cache.told(dir, name, None);
-        }
-        Ok(found)
+        self.with_entry(dir, request).await?
     }
 
     // --- listings ---

@@ -3,6 +3,7 @@
 //! The kernel names files by node id, and the cluster by path. Every request therefore states the ids
 //! that it expects on its path, or its reply is checked for them. [`Follow::retry`] handles a mismatch.
 
+use super::cache::MAX_AGE;
 use super::state::Nodes;
 use dfs_client::types::{DfsPath, FileId, Name, ReadLevel};
 use dfs_client::{Code, Error, Located, Reason, Result, lacks_permission};
@@ -34,9 +35,9 @@ impl Follow<'_> {
     /// `error` if it has another cause; `NoSuchEntry` if the file was removed; `OpenFileLost` if it
     /// cannot be found below the mounted directory.
     pub async fn retry(&mut self, error: Error) -> Result<()> {
-        let is_stale = is_stale(&error);
-        // A denial may concern another file that has taken the path.
-        if !is_stale && !lacks_permission(&error) {
+        // These may concern the file itself, or another one that has taken the path.
+        let is_ambiguous = lacks_permission(&error) || is_other_kind(&error);
+        if !is_ambiguous && !is_stale(&error) {
             return Err(error);
         }
         self.attempts += 1;
@@ -48,7 +49,7 @@ impl Follow<'_> {
         if nodes.path(id)? == self.path {
             match Box::pin(nodes.client.locate(id, &self.path)).await? {
                 Located::At(path) if path != self.path => self.attach(&path).await?,
-                Located::At(_) | Located::Unknown if !is_stale => return Err(error),
+                Located::At(_) | Located::Unknown if is_ambiguous => return Err(error),
                 // It has been renamed, and is back.
                 Located::At(_) => {}
                 Located::Unknown => return Err(self.lost("its new path is not known")),
@@ -69,7 +70,8 @@ impl Follow<'_> {
         let ids: Result<Vec<FileId>> = infos.map(|info| Ok(info?.id())).collect();
         match ids {
             Ok(ids) if ids.last() == Some(&self.id) => {
-                let left = self.nodes.state.lock().table.attach(path, &ids);
+                let until = self.nodes.start() + MAX_AGE;
+                let left = self.nodes.state.lock().table.attach(path, &ids, until);
                 let left = left.ok_or_else(|| self.lost("it has left the mounted directory"))?;
                 self.nodes.expire_in_kernel(left);
                 Ok(())
@@ -130,7 +132,10 @@ impl Nodes {
         }
         let path = self.path(id).map_err(|_| Reason::StalePath)?;
         match Box::pin(self.client.stat(&path, ReadLevel::Linearizable)).await {
-            _ if id == self.root => Err(Reason::DirRemoved.at(&path)),
+            _ if id == self.root => Err(Error::not_found("the mounted directory was removed")
+                .at(&path)
+                .because(Reason::DirRemoved)
+                .hint("undelete it, or unmount")),
             Err(error) if error.code == Code::NotFound => Err(error),
             _ => Err(Reason::StalePath.at(&path)),
         }
@@ -169,12 +174,13 @@ impl Nodes {
     /// resolves the path again. If it starts at a descriptor or at the working directory, it arrives at
     /// the same node, and the second call succeeds.
     pub fn path_by_name(&self, id: FileId) -> Result<DfsPath> {
-        let mut state = self.state.lock();
-        let path = state.table.path(id)?;
-        match state.table.take_displaced(id) {
-            true => Err(Reason::StalePath.at(&path)),
-            false => Ok(path),
-        }
+        self.locked(|state, now| {
+            let path = state.table.path(id)?;
+            match state.table.take_displaced(id, now) {
+                true => Err(Reason::StalePath.at(&path)),
+                false => Ok(path),
+            }
+        })
     }
 
     /// Like [`path_by_name`](Self::path_by_name), for a name in a directory.
@@ -203,9 +209,14 @@ pub(super) fn is_stale(error: &Error) -> bool {
                 | R::Replaced { .. }
                 | R::DirReplaced
                 | R::DirRemoved
-                | R::IsDir
-                | R::NotDir { .. }
-                | R::NotRegularFile { .. }
         )
+    ) || is_other_kind(error)
+}
+
+fn is_other_kind(error: &Error) -> bool {
+    use Reason as R;
+    matches!(
+        error.reason,
+        Some(R::IsDir | R::NotDir { .. } | R::NotRegularFile { .. })
     )
 }

@@ -169,13 +169,20 @@ impl Nodes {
     /// Returns the reply to a lookup, and counts it.
     pub fn found_entry(&self, dir: FileId, name: &Name, found: &Found) -> Entry {
         let id = found.known.stat.id;
-        let (node, previous) = {
-            let mut state = self.state.lock();
-            state.cache.told(dir, name, Some(id));
-            state.table.enter(id, dir, name)
-        };
-        self.expire_in_kernel(previous);
         let mut entry = self.uncounted_entry(found);
+        let (node, previous) = self.locked(|State { table, cache, .. }, now| {
+            cache.told(dir, name, Some(id), now + entry.entry_ttl);
+            let (node, previous) = table.enter(id, dir, name);
+            // The kernel gives a directory only one name, but a file keeps its former one too.
+            if let Some(former) = &previous
+                && found.known.stat.kind != Kind::Dir
+            {
+                let until = cache.name(former.0, &former.1).map(|(_, until)| until);
+                table.displace(id, former, until.unwrap_or(now + MAX_AGE));
+            }
+            (node, previous)
+        });
+        self.expire_in_kernel(previous);
         if node != id.0 {
             // fuser sends one number as both node id and `st_ino`. The next GETATTR corrects that.
             (entry.attr.ino, entry.attr_ttl) = (INodeNo(node), Duration::ZERO);
@@ -189,7 +196,11 @@ impl Nodes {
         Entry {
             attr: self.ids.file_attr(stat),
             attr_ttl: found.known.ttl,
-            entry_ttl: found.entry_ttl,
+            entry_ttl: match stat.kind {
+                // No request tells that an open has passed through a link, which may have been replaced.
+                Kind::Symlink => Duration::ZERO,
+                _ => found.entry_ttl,
+            },
             // The kernel keeps the target of a link until it sees another generation.
             generation: match stat.kind {
                 Kind::Symlink => stat.version,
@@ -303,11 +314,11 @@ impl Nodes {
             // The source's directory must stay in the table until its name has been given away.
             let is_held = state.table.hold(from.0);
             state.table.relink(moved, to.0, to.1);
-            state.cache.told(to.0, to.1, Some(moved));
+            state.cache.told(to.0, to.1, Some(moved), now + MAX_AGE);
             match other.filter(|other| *other != moved) {
                 Some(other) if exchanged => {
                     state.table.relink(other, from.0, from.1);
-                    state.cache.told(from.0, from.1, Some(other));
+                    state.cache.told(from.0, from.1, Some(other), now + MAX_AGE);
                 }
                 Some(other) => state.unlink(other, now),
                 None => {}

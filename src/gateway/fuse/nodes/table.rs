@@ -6,7 +6,8 @@
 use crate::attr::Stat;
 use dfs_client::types::{DfsPath, FileId, Name};
 use dfs_client::{Reason, Result};
-use std::collections::{BTreeMap, HashMap, HashSet};
+use std::collections::{BTreeMap, HashMap};
+use std::time::Duration;
 
 /// The node id of the mounted directory, fixed by FUSE.
 const ROOT_NODE: u64 = 1;
@@ -32,8 +33,9 @@ pub(super) struct Table {
     next_alias: u64,
     /// The last attributes of removed entries, for `fstat` of a directory or FIFO that is still open.
     removed: HashMap<FileId, Stat>,
-    /// Nodes that another client has moved, so that the kernel may know them by a wrong name.
-    displaced: HashSet<FileId>,
+    /// Nodes that another client has moved, each with its former path, and the time until which the
+    /// kernel may still reach it there.
+    displaced: HashMap<FileId, (DfsPath, Duration)>,
 }
 
 struct Node {
@@ -58,7 +60,7 @@ impl Table {
             current: HashMap::new(),
             next_alias: FIRST_ALIAS,
             removed: HashMap::new(),
-            displaced: HashSet::new(),
+            displaced: HashMap::new(),
         }
     }
 
@@ -95,7 +97,12 @@ impl Table {
     /// Counts a lookup that has found `id` under this name. Returns its node id, and its previous
     /// place if that was another.
     pub fn enter(&mut self, id: FileId, parent: FileId, name: &Name) -> (u64, Option<Place>) {
+        let was_removed = self.is_removed(id);
         let previous = self.acquire(id, parent, name);
+        if was_removed && !self.is_removed(id) {
+            // It was undeleted. The kernel takes the old node for dead, and so do its open files.
+            self.retire(self.node_of(id));
+        }
         let node = self.node_of(id);
         if let Some(alias) = self.aliases.get_mut(&node) {
             alias.lookups += 1;
@@ -195,9 +202,15 @@ impl Table {
         }
     }
 
-    /// Moves the nodes on `path`, whose names have these `ids` now. Returns the places that nodes have
-    /// left, or `None` if the path does not lead through the mounted directory.
-    pub fn attach(&mut self, path: &DfsPath, ids: &[FileId]) -> Option<Vec<Place>> {
+    /// Moves the nodes on `path`, whose names have these `ids` now, and notes them as displaced `until`
+    /// then. Returns the places that nodes have left, or `None` if the path does not lead through the
+    /// mounted directory.
+    pub fn attach(
+        &mut self,
+        path: &DfsPath,
+        ids: &[FileId],
+        until: Duration,
+    ) -> Option<Vec<Place>> {
         let root_depth = match self.root == FileId::ROOT {
             true => 0,
             false => 1 + ids.iter().position(|id| *id == self.root)?,
@@ -205,9 +218,11 @@ impl Table {
         let mut ancestors = std::iter::successors(Some(path.clone()), DfsPath::parent);
         self.root_path = ancestors.find(|above| above.depth() == root_depth)?;
         let (mut parent, mut left) = (self.root, Vec::new());
-        for (id, name) in ids.iter().zip(path.names()).skip(root_depth) {
+        let former = Vec::from_iter(ids.iter().map(|id| self.path(*id).ok()));
+        for ((id, name), former) in ids.iter().zip(path.names()).zip(former).skip(root_depth) {
             if let Some(previous) = self.acquire(*id, parent, &name) {
-                self.displaced.insert(*id);
+                self.displaced
+                    .extend(former.map(|former| (*id, (former, until))));
                 left.push(previous);
             }
             parent = *id;
@@ -218,15 +233,40 @@ impl Table {
         Some(left)
     }
 
-    /// Returns whether [`attach`](Self::attach) has moved the node or an ancestor since the last call.
-    pub fn take_displaced(&mut self, id: FileId) -> bool {
-        let before = self.displaced.len();
-        if before > 0 {
+    /// Notes that the kernel may reach a file at a place that it has left, `until` then.
+    pub fn displace(&mut self, id: FileId, (dir, name): &Place, until: Duration) {
+        let former = self.path(*dir).and_then(|dir| dir.join(name)).ok();
+        self.displaced
+            .extend(former.map(|path| (id, (path, until))));
+    }
+
+    /// Returns the path by which the kernel may still reach a file, if it or an ancestor is displaced.
+    pub fn former_path(&mut self, id: FileId, now: Duration) -> Option<DfsPath> {
+        if self.displaced.is_empty() {
+            return None;
+        }
+        self.displaced.retain(|_, (_, until)| now < *until);
+        let (mut id, mut names) = (id, Vec::new());
+        loop {
+            if let Some((former, _)) = self.displaced.get(&id) {
+                let join = |path: DfsPath, name| path.join(name).ok();
+                return names.into_iter().rev().try_fold(former.clone(), join);
+            }
+            let (parent, name) = self.place(id)?;
+            names.push(name);
+            id = parent;
+        }
+    }
+
+    /// Returns whether a file or an ancestor is displaced. None of them is afterwards.
+    pub fn take_displaced(&mut self, id: FileId, now: Duration) -> bool {
+        let is_displaced = self.former_path(id, now).is_some();
+        if is_displaced {
             for above in Vec::from_iter(self.ancestors(id)) {
                 self.displaced.remove(&above);
             }
         }
-        self.displaced.len() < before
+        is_displaced
     }
 
     /// Returns `None` for the root, and for a file without a node or a name.
@@ -274,6 +314,8 @@ mod tests {
     use proptest::prelude::*;
 
     const ROOT: FileId = FileId(10);
+    const NOW: Duration = Duration::ZERO;
+    const LATER: Duration = Duration::from_secs(1);
 
     fn name(text: &str) -> Name {
         Name::parse(text).unwrap()
@@ -317,17 +359,21 @@ mod tests {
     fn attaching_follows_the_mounted_directory_and_reports_a_move_once() {
         let mut table = table();
         let ids = [9, 10, 13, 11].map(FileId);
-        let left = table.attach(&path("/x/y/new/c"), &ids).unwrap();
+        let left = table.attach(&path("/x/y/new/c"), &ids, LATER).unwrap();
         assert_eq!(left, [(ROOT, name("a"))]);
         assert_eq!(table.path(FileId(12)).unwrap(), path("/x/y/new/c/b"));
-        assert!(table.take_displaced(FileId(12)));
-        assert!(!table.take_displaced(FileId(12)));
+        assert_eq!(table.former_path(FileId(12), NOW), Some(path("/x/y/a/b")));
+        assert!(table.take_displaced(FileId(12), NOW));
+        assert!(!table.take_displaced(FileId(12), NOW));
     }
 
     #[test]
     fn a_file_outside_the_mounted_directory_is_not_followed() {
         let mut table = table();
-        assert_eq!(table.attach(&path("/m/a"), &[9, 11].map(FileId)), None);
+        assert_eq!(
+            table.attach(&path("/m/a"), &[9, 11].map(FileId), LATER),
+            None
+        );
     }
 
     proptest! {
@@ -345,7 +391,7 @@ mod tests {
                     3 => table.unlink(id, None),
                     4 => table.retire(table.node_of(id)),
                     5 if id != other && other != ROOT => {
-                        table.attach(&path("/m/x/y"), &[ROOT, other, id]);
+                        table.attach(&path("/m/x/y"), &[ROOT, other, id], LATER);
                     }
                     6 if !lookups.is_empty() => {
                         table.forget(lookups.swap_remove(id.0 as usize % lookups.len()), 1);
