@@ -23,6 +23,9 @@ pub struct ConnectOptions {
     /// make no progress, not counting waits for nodes that are busy with the same user's other
     /// requests.
     pub timeout: Duration,
+    /// Retry until the timeout while a group has no quorum or all owners of a chunk are down,
+    /// instead of failing within seconds. Default: false.
+    pub wait_for_quorum: bool,
     /// Directory for cached node addresses (the CLI uses `~/.local/state/dfs`). `None`: no caching.
     pub state_dir: Option<PathBuf>,
     /// Tracks the client's in-flight changes. Keep a clone to learn which change has an unknown
@@ -38,6 +41,7 @@ impl ConnectOptions {
             cluster: None,
             tls,
             timeout: REQUEST_TIMEOUT,
+            wait_for_quorum: false,
             state_dir: None,
             in_flight: InFlightChanges::default(),
         }

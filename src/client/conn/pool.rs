@@ -54,6 +54,8 @@ pub(crate) struct ConnectionPool {
     pub(crate) endpoints: Vec<HostPort>,
     address_cache: Option<AddressCache>,
     pub(crate) incarnation: KnownIncarnation,
+    /// No report that nodes are down ends a request before its timeout.
+    pub(crate) waits_for_quorum: bool,
     pub(crate) state: Mutex<State>,
     /// Locked by the one task that searches for any node.
     pub(crate) dialling: tokio::sync::Mutex<()>,
@@ -84,6 +86,7 @@ impl ConnectionPool {
             endpoints,
             address_cache,
             incarnation: KnownIncarnation::default(),
+            waits_for_quorum: false,
             state: Mutex::default(),
             dialling: tokio::sync::Mutex::default(),
             last_lookup: tokio::sync::Mutex::default(),

@@ -42,7 +42,7 @@ impl ConnectionPool {
     ///
     /// # Errors
     /// `Reason::NoQuorum` if the reporter has seen none for some seconds, and no other node
-    /// contradicts it.
+    /// contradicts it. A client that waits for a quorum never gets this error.
     pub(crate) async fn check_quorum(&self, group: GroupId, reporter: NodeId) -> Result<()> {
         let report = || async move {
             let route = self.fetch_route(reporter, group).await?;
@@ -60,6 +60,9 @@ impl ConnectionPool {
                 return Ok(());
             }
         }
+        if self.waits_for_quorum {
+            return Ok(());
+        }
         // A node may have started meanwhile, and not admit users yet.
         match report().await {
             Some((down, _)) => Err(Error::no_quorum(group, &down)),
@@ -71,7 +74,7 @@ impl ConnectionPool {
     /// Tries all such nodes at once, since the caller is about to ask for the next.
     pub(crate) async fn is_down(&self, node: NodeId) -> bool {
         let mut reported = self.state.lock().peers.reported_down();
-        if !reported.contains(&node) {
+        if self.waits_for_quorum || !reported.contains(&node) {
             return false;
         }
         reported.retain(|other| *other != node);

@@ -203,6 +203,13 @@ impl State {
                 shard: GroupId::FIRST,
                 path: read::dir_path(keyspace, dir)?.ok_or(Reason::DirRemoved)?,
             },
+            ClientRequest::Locate { id, path } => {
+                let mut search = read::Search::new(id, path);
+                while let Some(probe) = search.next_probe() {
+                    search.record(read::probe(keyspace, &self.shard.user, &probe)?);
+                }
+                ClientResponse::Located(search.finish())
+            }
             ClientRequest::Known(chunks) => {
                 let lengths = read::known_chunks(keyspace, self.shard.user.uid, &chunks)?;
                 let proof = |(chunk, len): (ChunkId, Option<u32>)| {
@@ -311,7 +318,7 @@ impl State {
         let mut reserved = Vec::new();
         for (index, op) in mutation.ops.iter_mut().enumerate() {
             self.store_embedded(op);
-            if let Op::Reserve { upload, .. } = op {
+            if let Op::Reserve { upload, .. } = op.plain() {
                 reserved.push((index, *upload));
             }
             if let Op::Object(op) = op

@@ -149,6 +149,8 @@ pub(crate) struct State {
     clients: u64,
     /// The largest file that new clients embed in a request.
     embedded_bytes_max: u64,
+    /// New clients wait for a quorum.
+    pub(crate) waits_for_quorum: bool,
     /// The origin of cluster time.
     started: Instant,
     /// Signs certificate requests; `None`: renewal fails.
@@ -218,6 +220,7 @@ impl TestCluster {
             key_epoch: 0,
             clients: 0,
             embedded_bytes_max: EMBEDDED_BYTES_MAX,
+            waits_for_quorum: false,
             started: Instant::now(),
             signer: None,
         };
@@ -266,7 +269,9 @@ impl TestCluster {
         let address_cache = state_dir
             .as_deref()
             .map(|dir| AddressCache::new(dir, CLUSTER));
-        let pool = ConnectionPool::new(env.clone(), Box::new(self.clone()), targets, address_cache);
+        let dialer = Box::new(self.clone());
+        let mut pool = ConnectionPool::new(env.clone(), dialer, targets, address_cache);
+        pool.waits_for_quorum = self.state().waits_for_quorum;
         let core = Core {
             embedded_bytes_max,
             ..Core::new(env, pool.into(), timeout)

@@ -80,3 +80,21 @@ async fn a_client_that_reaches_the_majority_waits_for_its_election() {
     let made = client.mkdir(path("/d/a"), 0o755, false, &OpIds::Automatic);
     tokio::join!(made, election).0.unwrap();
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_client_may_wait_for_a_quorum_until_its_timeout() {
+    let cluster = TestCluster::new(3);
+    cluster.state().waits_for_quorum = true;
+    lose_majority(&cluster);
+    let (client, started) = (cluster.client_at(&[3], None).await, Instant::now());
+    let read = client.stat(path("/d"), ReadLevel::Linearizable).await;
+    assert!(read.is_err() && started.elapsed() > Duration::from_secs(8));
+    let recovery = async {
+        tokio::time::sleep(Duration::from_secs(5)).await;
+        cluster.faults(|faults| faults.lost_quorums.clear());
+        cluster.resume(2);
+        cluster.elect(Some(2));
+    };
+    let made = client.mkdir(path("/d/a"), 0o755, false, &OpIds::Automatic);
+    tokio::join!(made, recovery).0.unwrap();
+}
