@@ -20,6 +20,7 @@ use dfs_core::limits::EMBEDDED_BYTES_MAX;
 use dfs_core::types::{DfsPath, FileVersion};
 use dfs_env::Env;
 use dfs_net::ClientTls;
+use dfs_proto::EntryInfo;
 use dfs_proto::{CallerInfo, ClientRequest, HelloResponse, LockToken, Op, OpOutput, Resolved};
 use parking_lot::Mutex;
 use std::sync::Arc;
@@ -32,6 +33,8 @@ pub struct Client {
     pub(crate) core: Arc<Core>,
     /// The tokens that its changes carry; `None` for none.
     lock_tokens: Option<Arc<[LockToken]>>,
+    /// See [`Client::with_owner_override`].
+    pub(crate) overrides_as_owner: bool,
 }
 
 /// The state that all clones of a client share. Each access key has a core of its own: see
@@ -48,8 +51,10 @@ pub(crate) struct Core {
     pub(crate) in_flight: InFlightChanges,
     pub(crate) owners: OwnersBatcher,
     pub(crate) watermarks: ReadWatermarks,
-    /// Small changes and opens that wait for a shared request.
+    /// Small changes, commits of file handles, stats and opens that wait for a shared request.
     pub(crate) changes: Batcher<Op, OpOutput>,
+    pub(crate) commits: Batcher<Op, OpOutput>,
+    pub(crate) stats: Batcher<Vec<DfsPath>, Vec<Result<EntryInfo>>>,
     pub(crate) opens: Batcher<(DfsPath, Option<FileVersion>), Resolved>,
     /// Shared with the cores of all access keys.
     pub(crate) budget: Arc<StreamBudget>,
@@ -113,6 +118,7 @@ impl Client {
         let cached = cached.map(|(dir, cluster)| AddressCache::new(dir, cluster));
         let mut pool = ConnectionPool::new(env.clone(), dialer, targets, cached);
         pool.incarnation = KnownIncarnation::new(options.state_dir);
+        pool.waits_for_quorum = options.wait_for_quorum;
         let core = Core {
             in_flight: options.in_flight,
             ..Core::new(env, Arc::new(pool), options.timeout)
@@ -132,8 +138,17 @@ impl Client {
     pub fn with_lock_tokens(&self, tokens: impl IntoIterator<Item = LockToken>) -> Client {
         let tokens = Vec::from_iter(tokens);
         Client {
-            core: self.core.clone(),
             lock_tokens: (!tokens.is_empty()).then(|| tokens.into()),
+            ..self.clone()
+        }
+    }
+
+    /// Returns a clone whose file handles read the user's own files whatever their mode, as a
+    /// process may that has created such a file.
+    pub fn with_owner_override(&self) -> Client {
+        Client {
+            overrides_as_owner: true,
+            ..self.clone()
         }
     }
 
@@ -163,6 +178,7 @@ impl Client {
         Client {
             core: Arc::new(core),
             lock_tokens: None,
+            overrides_as_owner: false,
         }
     }
 
@@ -216,6 +232,8 @@ impl Core {
             owners: OwnersBatcher::default(),
             watermarks: ReadWatermarks::default(),
             changes: Batcher::default(),
+            commits: Batcher::default(),
+            stats: Batcher::default(),
             opens: Batcher::default(),
             budget: Arc::default(),
             allowance: None,
@@ -248,7 +266,11 @@ impl Core {
                 Ok(_) => {
                     let core = Arc::new(core);
                     let lock_tokens = None;
-                    return Ok(Client { core, lock_tokens });
+                    return Ok(Client {
+                        core,
+                        lock_tokens,
+                        overrides_as_owner: false,
+                    });
                 }
                 Err(error) if error.code == Code::Unavailable => {
                     retry.pause(&*core.env.rng, error, Backoff::Normal).await?;

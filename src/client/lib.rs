@@ -112,7 +112,9 @@ pub use error::lacks_permission;
 pub use fs::accounts::AccountNames;
 pub use fs::batch::{BatchContent, BatchError, BatchOp};
 pub use fs::list::Pages;
-pub use handle::{CacheStats, ChunkCache, FileHandle, HandleOptions};
+pub use fs::posix::Capacity;
+pub use handle::{CacheStats, ChunkCache, DirtyBudget, FileHandle, FileSlice, HandleOptions};
+pub use handle::{Follow, Refreshed};
 pub use in_flight::{InFlightChanges, PendingChange};
 pub use local::remove_part_files;
 pub use lock::{HeldLock, LockGuard, LockOptions, RangeLocks};
@@ -137,11 +139,12 @@ pub use dfs_env::real::env as real_env;
 pub use dfs_identity::{Identity, default_identity_path};
 pub use dfs_net::ClientTls;
 pub use dfs_proto::watch::{Cursor, EventKind, WatchEvent};
+pub use dfs_proto::{AccountRequest, AccountResponse, CallerInfo, KeyInfo, KeyScope};
 pub use dfs_proto::{
     Accounts, AttrChanges, Body, ByteRange, Data, DeletedInfo, DirInfo, Edit, Effect, EntryInfo,
     Held, HelloResponse, LockInfo, LockScope, LockToken, ModeChange, Op, OpOutput, OpResult,
     RangeMode, Rejection, Removal, StatTag, Target, Write, XattrChange,
 };
-pub use dfs_proto::{CallerInfo, KeyInfo, KeyScope};
 pub use dfs_proto::{Completion, MultipartInfo, PartDigests, PartInfo, PartsPage};
+pub use dfs_proto::{Located, PosixAttrs, PosixOptions};
 pub use dfs_proto::{ScanEntry, ScanItem, ScanRequest};

@@ -2,7 +2,8 @@
 
 use crate::support::{Node, bytes};
 use dfs_client::types::DfsPath;
-use dfs_client::{Client, ClientTls, Code, ConnectOptions, HandleOptions, Identity, real_env};
+use dfs_client::{Client, ClientTls, Code, ConnectOptions, DirtyBudget, HandleOptions};
+use dfs_client::{Identity, real_env};
 
 pub async fn connect(node: &Node) -> Client {
     let identity = Identity::load(&node.path("data/admin.dfs")).unwrap();
@@ -26,7 +27,7 @@ async fn edits_of_packed_and_large_chunks_round_trip() {
     let node = Node::start();
     let client = connect(&node).await;
     let options = HandleOptions {
-        dirty_bytes_max: 1 << 20,
+        dirty: DirtyBudget::new(1 << 20),
         ..HandleOptions::default()
     };
     for size in [10, 500_000, 5_000_000] {
@@ -57,7 +58,7 @@ async fn a_handle_keeps_its_content_when_the_file_is_replaced_and_moved_away() {
     node.dfs(&["shard", "split", "/b"]).ok();
     node.dfs_with(&["put", "-", "/a/f"], &mine).ok();
     let options = HandleOptions {
-        dirty_bytes_max: 100_000,
+        dirty: DirtyBudget::new(100_000),
         ..HandleOptions::default()
     };
     let mut file = client.open(&path("/a/f"), &options).await.unwrap();

@@ -7,12 +7,16 @@ use dfs_core::limits::GROUP_BYTES;
 use dfs_core::types::{ChunkId, ChunkRange};
 use quick_cache::Weighter;
 use quick_cache::sync::{Cache, GuardResult};
+use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 /// The memory that an entry takes besides its data.
 const ENTRY_OVERHEAD_BYTES: u64 = 128;
+/// Tasks that read ahead, in all files. What they cannot take on is fetched when it is read.
+const READ_AHEAD_TASKS_MAX: usize = 32;
 
 /// A bounded cache of chunk data, shared by its clones. One long scan does not evict the data that
 /// is read repeatedly.
@@ -28,6 +32,7 @@ struct Shared {
     hits: AtomicU64,
     misses: AtomicU64,
     fetched_bytes: AtomicU64,
+    read_ahead_tasks: Arc<Semaphore>,
 }
 
 /// The counters of a [`ChunkCache`] since it was created.
@@ -62,6 +67,7 @@ impl ChunkCache {
             hits: AtomicU64::new(0),
             misses: AtomicU64::new(0),
             fetched_bytes: AtomicU64::new(0),
+            read_ahead_tasks: Arc::new(Semaphore::new(READ_AHEAD_TASKS_MAX)),
         }))
     }
 
@@ -79,9 +85,31 @@ impl ChunkCache {
         self.0.groups.capacity()
     }
 
+    /// Returns the right to start a task that reads ahead, unless there are enough.
+    pub(super) fn admit_read_ahead(&self) -> Option<OwnedSemaphorePermit> {
+        self.0.read_ahead_tasks.clone().try_acquire_owned().ok()
+    }
+
+    /// Like [`load`](Self::load), but returns only the `wanted` bytes of the range. They start in its
+    /// first group and end in its last.
+    pub(super) async fn read<F: Future<Output = Result<Bytes>>>(
+        &self,
+        range: ChunkRange,
+        wanted: Range<usize>,
+        purpose: Purpose,
+        fetch: impl Fn(ChunkRange) -> F,
+    ) -> Result<Vec<Bytes>> {
+        let groups = self.load(range, purpose, fetch).await?;
+        let cut = |(group, start): (Bytes, usize)| {
+            group.slice(wanted.start.saturating_sub(start)..group.len().min(wanted.end - start))
+        };
+        let starts = (0..).step_by(GROUP_BYTES as usize);
+        Ok(groups.into_iter().zip(starts).map(cut).collect())
+    }
+
     /// Returns the groups of a valid range, in order. Calls `fetch` once for each run of missing
     /// ones, and waits for those that another call is fetching.
-    pub(super) async fn load<F: Future<Output = Result<Bytes>>>(
+    async fn load<F: Future<Output = Result<Bytes>>>(
         &self,
         range: ChunkRange,
         purpose: Purpose,

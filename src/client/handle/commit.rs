@@ -1,44 +1,56 @@
-//! Turns the content of a handle into a version.
-//!
-//! Changes that fit in one request are sent as edits, so a commit costs what it changes. Otherwise
-//! the entire content is composed again, which names the unchanged chunks but does not move them.
+//! Turns the changes of a handle into a version, and tries again if the file has moved on.
 
-use crate::client::Client;
-use crate::download::piece::{Piece, Source};
-use crate::handle::dirty::{Dirty, Span};
-use crate::handle::file::{FileHandle, release};
-use crate::handle::reader::Reader;
+use crate::conn::retry::{Backoff, Retry};
+use crate::error::{is_transient, lacks_permission};
+use crate::handle::file::FileHandle;
+use crate::handle::in_flight::{InFlight, Kind, Sent};
+use crate::handle::plan::{Plan, Planner, fragmented};
+use crate::handle::rebase::{Follow, Refreshed};
+use crate::handle::source::Holder;
 use crate::lock::RangeLocks;
-use crate::transfer::progress::NoProgress;
-use crate::upload::commit::PendingWrite;
-use crate::upload::compose::{Composer, PENDING_EXTENTS_MAX};
-use crate::upload::options::Overwrite;
-use crate::upload::target::{Placement, WriteTarget};
-use crate::upload::writer::Writer;
-use dfs_core::error::{Reason, Result};
-use dfs_core::limits::{BATCH_ITEMS_MAX, EMBEDDED_BYTES_MAX};
-use dfs_core::types::{DfsPath, ETag, Extent, Precondition, ReadLevel};
-use dfs_proto::Body;
-use dfs_proto::LockToken;
-use futures::TryStreamExt;
+use crate::rpc::change::Change;
+use dfs_core::error::{Error, Reason, Result};
+use dfs_core::limits::INLINE_BYTES_MAX;
+use dfs_core::types::{DfsPath, ETag, Precondition};
+use dfs_proto::{Body, LockToken, Op, PosixOptions, Proof, Target, Write};
 use std::ops::Range;
+use std::time::Duration;
+
+/// Of the versions that one handle commits, one is kept for each such period.
+const KEEP_ONE_EVERY: Duration = Duration::from_secs(3_600);
+/// The commit of every such version of a file compacts it. Counting versions instead of commits
+/// also covers a file that is opened for each append.
+const COMPACT_EVERY: u64 = 32;
+
+/// How one attempt differs from the plain one.
+#[derive(Clone, Default)]
+struct Attempt {
+    /// See [`Planner::compacted`].
+    compacted: Range<u64>,
+    /// See [`Planner::edits`].
+    as_one_edit: bool,
+}
 
 impl FileHandle {
     /// Makes the changes the file's next version, atomically and durably, and returns its ETag. The
-    /// handle stays open on that version. Without changes, nothing is sent.
+    /// handle stays open on that version. Without changes, nothing is sent; changes of attributes
+    /// alone make no version.
     ///
     /// # Errors
     /// `conflict` if the file is no longer at the handle's version, `not_found` if its name is
-    /// gone, `exists` if a new file's name is taken. After any error the handle still has all its
-    /// content, which [`commit_as`](FileHandle::commit_as) can save. The exception is what exceeded
-    /// `dirty_bytes_max`: it is stored in the file's directory, and is lost once that is purged.
-    /// Repeating a commit that may have happened never applies it twice: if it did happen, the
-    /// repetition is a conflict.
+    /// gone, `exists` if a new file's name is taken. With
+    /// [`HandleOptions::posix`](crate::HandleOptions::posix), a conflict is
+    /// `Reason::VersionMismatch`, and a file that is not at its path `Reason::StalePath`.
+    ///
+    /// After any error the handle still has all its content, which
+    /// [`commit_as`](FileHandle::commit_as) can save. The exception is what was spilled: it is
+    /// stored in the file's directory, and is lost once that is purged.
+    ///
+    /// A commit that may have happened is repeated in the background for up to 20 minutes, even if
+    /// its future or the handle is dropped. The handle's next change or commit waits for that. If
+    /// the outcome stays unknown, the next commit is a conflict rather than being applied twice.
     pub async fn commit(&mut self) -> Result<ETag> {
-        match self.etag {
-            Some(etag) if !self.has_changes => Ok(etag),
-            replaced => self.commit_to(self.path.clone(), replaced, None).await,
-        }
+        self.commit_with(Vec::new()).await
     }
 
     /// Like [`commit`](FileHandle::commit), but only while the shard still has the lease of these
@@ -48,134 +60,244 @@ impl FileHandle {
     /// # Errors
     /// Also `locked` if the lease is lost.
     pub async fn commit_under(&mut self, locks: &RangeLocks) -> Result<ETag> {
-        let path = self.path.clone();
-        // A token covers only its path, and the locks may not know of a rename yet.
-        let token = locks.token().map(|token| LockToken { path, ..token });
-        match self.etag {
-            Some(etag) if !self.has_changes => Ok(etag),
-            replaced => self.commit_to(self.path.clone(), replaced, token).await,
-        }
+        self.commit_with(Vec::from_iter(locks.token())).await
     }
 
-    /// Saves the handle's entire content as a new file, and continues on that file. Only dirty
-    /// bytes are transferred.
+    /// Like [`commit_under`](FileHandle::commit_under), for the tokens of several owners of advisory
+    /// locks on the file.
+    pub async fn commit_with(&mut self, mut tokens: Vec<LockToken>) -> Result<ETag> {
+        self.settle().await?;
+        // A token covers only its path, and the locks may not know of a rename yet.
+        for token in &mut tokens {
+            token.path.clone_from(&self.path);
+        }
+        if self.is_dirty() {
+            let committed = Box::pin(self.commit_changes(&tokens)).await;
+            committed.map_err(|error| error.at(&self.path))?;
+        }
+        Ok(self.etag().expect("a file that does not exist is dirty"))
+    }
+
+    /// Saves the handle's entire content as a new file with the staged attributes, and continues on
+    /// that file. Only dirty bytes are transferred.
     ///
     /// # Errors
     /// `exists` if the name is taken. After any error the handle is as it was.
     pub async fn commit_as(&mut self, path: &DfsPath) -> Result<ETag> {
-        self.commit_to(path.clone(), None, None).await
+        let was_elsewhere = *self.path != *path;
+        self.settle().await?;
+        // An earlier call may have succeeded in the background.
+        if !was_elsewhere || *self.path != *path {
+            let saved = Box::pin(self.commit_copy(path)).await;
+            saved.map_err(|error| error.at(path))?;
+        }
+        Ok(self.etag().expect("the copy exists"))
     }
 
-    async fn commit_to(
-        &mut self,
-        path: DfsPath,
-        replaced: Option<ETag>,
-        token: Option<LockToken>,
-    ) -> Result<ETag> {
-        let tokens = self.client.lock_tokens().iter().cloned().chain(token);
-        let client = self.client.with_lock_tokens(tokens);
-        let written = self.write(&client, &path, replaced).await;
-        let etag = written.map_err(|e| e.at(&path))?;
-        (self.path, self.etag, self.has_changes) = (path, Some(etag), false);
-        // If this fails, the old base and the dirty extents still add up to the same content.
-        if let Err(error) = self.rebase(etag).await {
-            tracing::debug!(%error, "cannot open the version that was just committed");
-        }
-        Ok(etag)
+    async fn commit_copy(&mut self, path: &DfsPath) -> Result<()> {
+        self.finish_spills().await?;
+        let place = self.place.at(path);
+        let planner = Planner {
+            place: &place,
+            ..self.planner(0..0)
+        };
+        let plan = planner.whole().await?;
+        self.start_write(plan, Kind::Copy(place), &[]);
+        self.await_outcome().await?;
+        self.read_from_version().await;
+        Ok(())
     }
 
-    async fn write(
-        &mut self,
-        client: &Client,
-        path: &DfsPath,
-        replaced: Option<ETag>,
-    ) -> Result<ETag> {
-        self.dirty.coalesce();
-        if self.dirty.memory_bytes() > EMBEDDED_BYTES_MAX {
-            self.spill(path).await?;
+    async fn commit_changes(&mut self, tokens: &[LockToken]) -> Result<()> {
+        self.finish_spills().await?;
+        let is_due = self.is_compaction_due();
+        let mut attempt = Attempt::default();
+        if is_due {
+            attempt.compacted = Box::pin(self.find_fragments()).await?;
         }
-        let options = self.put_options();
-        let writer = Writer::new(client, &options, &NoProgress);
-        let overwrite = replaced.map_or(Overwrite::IfAbsent, Overwrite::IfMatch);
-        let target = WriteTarget::new(path, Placement::Replace(overwrite));
-        let precondition = replaced.map_or(Precondition::Absent, Precondition::Matches);
-        let write = match self.edits_of(replaced) {
-            Some(body) => {
-                let extents = body.data().into_iter().flat_map(|data| &data.extents);
-                let spilled = extents.filter_map(Extent::chunk).copied().collect();
-                let mut write = PendingWrite::new(target, precondition, body);
-                write.proofs = self.proofs(spilled).await?;
-                write
+        let mut retry = Retry::within(self.place.client.core.timeout);
+        while let Err(error) = self.attempt(&attempt, tokens).await {
+            let is_outdated = matches!(
+                error.reason,
+                Some(Reason::VersionMismatch { .. } | Reason::VersionExpired)
+            );
+            if error.may_have_happened || is_transient(&error) {
+                return Err(error);
+            } else if !attempt.compacted.is_empty() {
+                attempt.compacted = 0..0;
+            } else if error.is(Reason::TooManyExtents) && !attempt.as_one_edit {
+                attempt.as_one_edit = true;
+            } else if is_outdated && self.options.posix {
+                Box::pin(self.rebase_after(error, &mut retry)).await?;
+            } else {
+                return Err(error);
+            }
+        }
+        if is_due || !self.options.posix || !self.content.has_small_base() {
+            Box::pin(self.read_from_version()).await;
+        }
+        Ok(())
+    }
+
+    /// Waits for the buffers that are being spilled, so that their bytes are not sent twice.
+    async fn finish_spills(&mut self) -> Result<()> {
+        self.filling.end();
+        let buffers = self.content.dirty_buffers();
+        let spills: Vec<_> = buffers.iter().filter_map(|it| it.spilling()).collect();
+        for spilling in spills {
+            match spilling.wait().await {
+                Err(error) if is_transient(&error) => return Err(error),
+                // After any other error the bytes are still in memory, and the commit sends them.
+                _ => {}
+            }
+        }
+        Ok(())
+    }
+
+    fn is_compaction_due(&self) -> bool {
+        let is_next = |base: ETag| base.version.next().0.is_multiple_of(COMPACT_EVERY);
+        self.options.posix && self.content.is_changed() && self.etag().is_some_and(is_next)
+    }
+
+    /// Returns the bytes to compact. Only a lost cluster is an error: the commit needs none of this.
+    async fn find_fragments(&mut self) -> Result<Range<u64>> {
+        // Otherwise appenders that take turns would never have the newest version.
+        let refreshed = self.refresh(Follow::SameGeneration).await;
+        let found = match (refreshed, &self.version) {
+            (Ok(Refreshed::Kept), _) | (Ok(_), None) => Ok(0..0),
+            (Ok(_), Some(base)) => fragmented(&self.content, base).await,
+            (Err(error), _) => Err(error),
+        };
+        match found {
+            Err(error) if !is_transient(&error) => {
+                tracing::debug!(%error, "cannot compact a file");
+                Ok(0..0)
+            }
+            found => found,
+        }
+    }
+
+    /// Moves the changes onto the newest version, after `error` has shown that there is one.
+    async fn rebase_after(&mut self, error: Error, retry: &mut Retry) -> Result<()> {
+        let core = self.place.client.core.clone();
+        let contended = Error::unavailable("other writers keep changing the file");
+        let contended = contended.hint("let the writers take turns with a lock");
+        retry
+            .pause(&*core.env.rng, contended, Backoff::Immediate)
+            .await?;
+        match self.refresh(Follow::SameGeneration).await {
+            Ok(Refreshed::Moved) => Ok(()),
+            Err(cause) if !lacks_permission(&cause) => Err(cause),
+            _ => Err(error),
+        }
+    }
+
+    /// Sends one request, and records it if it succeeds.
+    async fn attempt(&mut self, attempt: &Attempt, tokens: &[LockToken]) -> Result<()> {
+        match self.etag().filter(|_| !self.content.is_changed()) {
+            // A rebase may have found that the file has the new size already.
+            Some(_) if !self.is_dirty() => {}
+            Some(base) => {
+                let op = Op::SetAttrs {
+                    path: self.place.path(),
+                    precondition: Precondition::Is(base.id),
+                    attrs: self.attrs.clone(),
+                };
+                let op = (op, PosixOptions::default());
+                self.start(op, (Vec::new(), Vec::new()), Kind::Attrs, tokens);
             }
             None => {
-                let mut composer = Composer::new(&writer, target, precondition);
-                match self.compose(&mut composer).await {
-                    Ok(()) => composer.finish(None),
-                    Err(error) => return Err(composer.abandon(error).await),
-                }
+                let (plan, kind) = self.plan(attempt).await?;
+                self.start_write(plan, kind, tokens);
             }
+        }
+        self.await_outcome().await
+    }
+
+    async fn plan(&self, attempt: &Attempt) -> Result<(Plan, Kind)> {
+        let (content, planner) = (&self.content, self.planner(attempt.compacted.clone()));
+        let posix = self.options.posix;
+        let Some(base) = self.version.as_ref().filter(|_| !content.is_replaced()) else {
+            return Ok((planner.whole().await?, Kind::Content));
         };
-        Ok(writer.commit(write).await?.etag)
-    }
-
-    /// Returns the changes as edits of the `replaced` version, if that is the base and they fit in
-    /// one request.
-    fn edits_of(&self, replaced: Option<ETag>) -> Option<Body> {
-        let base = self.info().filter(|file| Some(file.etag()) == replaced)?;
-        let edits = self.dirty.edits(base.size);
-        let (count, body) = (edits.len(), Body::Edit(edits));
-        let extents: usize = body.data().iter().map(|data| data.extents.len()).sum();
-        ((1..=BATCH_ITEMS_MAX).contains(&count) && extents <= PENDING_EXTENTS_MAX).then_some(body)
-    }
-
-    async fn compose(&self, composer: &mut Composer<'_>) -> Result<()> {
-        let spans = self.dirty.spans(0..self.size());
-        // Proofs are fetched for a request at a time, so that none expires before it is used.
-        for spans in spans.chunks(PENDING_EXTENTS_MAX) {
-            let spilled = spans.iter().filter_map(|span| match span {
-                Span::Dirty(_, Extent::Chunk(range)) => Some(*range),
-                _ => None,
-            });
-            let spilled = spilled.collect();
-            let mut proofs = self.proofs(spilled).await?.into_iter();
-            for span in spans {
-                match span {
-                    Span::Base(bytes) => self.compose_base(composer, bytes.clone()).await?,
-                    Span::Dirty(_, extent) => {
-                        let proof = extent.chunk().and_then(|_| proofs.next());
-                        composer.push(extent.clone(), proof).await?;
-                    }
-                }
-            }
+        // An append that may have happened must not be sent again without a condition.
+        if posix && content.is_only_appended() && attempt.compacted.is_empty() && !self.is_in_doubt
+        {
+            return Ok((planner.append().await?, Kind::Append));
         }
-        Ok(())
+        // Edits of a small file that the handle has written would need a Resolve, and lose its hash.
+        let is_at_hand = content.size() <= INLINE_BYTES_MAX && content.base_versions().is_empty();
+        let plan = match posix && (content.kept() == 0 || is_at_hand) {
+            true => planner.whole().await?,
+            false => planner.edits(base, attempt.as_one_edit).await?,
+        };
+        Ok((plan, Kind::Content))
     }
 
-    /// Adds these bytes of the base, which cut none of its groups.
-    async fn compose_base(&self, composer: &mut Composer<'_>, bytes: Range<u64>) -> Result<()> {
-        let mut pieces = self.base().version.pieces(bytes);
-        while let Some(Piece { bytes, source }) = pieces.try_next().await? {
-            let (extent, proof) = match source {
-                Source::Hole => (Extent::Hole(bytes.end - bytes.start), None),
-                Source::Inline(data) => (Extent::Inline(data), None),
-                Source::Chunk(chunk) => (Extent::Chunk(chunk.range), Some(chunk.proof)),
-            };
-            composer.push(extent, proof).await?;
+    fn planner(&self, compacted: Range<u64>) -> Planner<'_> {
+        Planner {
+            content: &self.content,
+            place: &self.place,
+            budget: &self.options.dirty,
+            compacted,
         }
-        Ok(())
     }
 
-    /// Makes the version that was just committed the base.
-    async fn rebase(&mut self, etag: ETag) -> Result<()> {
-        let (version, level) = (Some(etag.version), ReadLevel::Linearizable);
-        let version = self.client.open_version(&self.path, version, level).await?;
-        let current = version.file.etag();
-        if current != etag {
-            return Err(Reason::Replaced { current }.into());
-        }
-        let base = Reader::new(version, &self.options).await?;
-        self.dirty = Dirty::clean(base.version.file.size);
-        release(self.base.replace(base), self.spool.take()).await;
-        Ok(())
+    fn start_write(&mut self, plan: Plan, kind: Kind, tokens: &[LockToken]) {
+        let (place, precondition) = match (&kind, self.etag()) {
+            (Kind::Copy(place), _) => (place, Precondition::Absent),
+            (_, None) => (&self.place, Precondition::Absent),
+            (Kind::Append, Some(base)) => (&self.place, Precondition::Is(base.id)),
+            (_, Some(base)) => (&self.place, Precondition::Matches(base)),
+        };
+        let (creates, now) = (
+            precondition == Precondition::Absent,
+            place.client.core.env.clock.now(),
+        );
+        let is_recent =
+            |(_, kept_at): &(ETag, Duration)| now.saturating_sub(*kept_at) < KEEP_ONE_EVERY;
+        let own = self.own.filter(|own| !creates && is_recent(own));
+        let is_whole = matches!(plan.body, Body::Replace { .. });
+        let options = PosixOptions {
+            dir: self.parent.filter(|_| creates),
+            keeps_generation: is_whole && !creates && !self.content.is_replaced(),
+            discards: own.map(|(etag, _)| etag),
+            ..PosixOptions::default()
+        };
+        let op = Op::Write(Box::new(Write {
+            target: Target::Path(place.path()),
+            precondition,
+            attrs: self.attrs.clone(),
+            body: plan.body,
+            skip_if_equal: false,
+        }));
+        self.start((op, options), (plan.proofs, plan.holders), kind, tokens);
+    }
+
+    fn start(
+        &mut self,
+        (op, options): (Op, PosixOptions),
+        (proofs, holders): (Vec<Proof>, Vec<Holder>),
+        kind: Kind,
+        tokens: &[LockToken],
+    ) {
+        let sent = Sent {
+            kind,
+            attrs: self.attrs.clone(),
+            discards: options.discards.is_some(),
+        };
+        let op = match self.options.posix {
+            true => op.posix(options),
+            false => op,
+        };
+        let change = Change {
+            proofs,
+            ack: self.options.ack,
+            ..Change::new(vec![op])
+        };
+        let client = &self.place.client;
+        let tokens = client.lock_tokens().iter().chain(tokens).cloned();
+        let client = client.with_lock_tokens(tokens);
+        self.in_flight = Some(InFlight::start(client, change, holders, sent));
     }
 }

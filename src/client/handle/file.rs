@@ -1,22 +1,23 @@
-//! The file handle: opening, reading and writing.
+//! The file handle: opening, its attributes, and reading.
 
 use crate::client::Client;
-use crate::download::fetch::Fetcher;
-use crate::download::piece::ChunkSource;
-use crate::handle::cache::Purpose;
-use crate::handle::dirty::{Dirty, Span, cut_group};
+use crate::error::lacks_permission;
+use crate::handle::budget::Filling;
+use crate::handle::content::Content;
+use crate::handle::in_flight::InFlight;
 use crate::handle::options::HandleOptions;
+use crate::handle::place::Place;
 use crate::handle::reader::Reader;
-use crate::transfer::window::Window;
-use crate::upload::options::PutOptions;
-use crate::upload::spool::Spool;
+use crate::handle::slice::FileSlice;
+use crate::handle::version::Version;
+use crate::upload::spool::SpoolOptions;
+use crate::version::OpenVersion;
 use bytes::Bytes;
-use dfs_core::error::{Error, Reason, Result};
-use dfs_core::limits::{FILE_BYTES_MAX, GROUP_BYTES};
-use dfs_core::types::{ChunkRange, DfsPath, ETag, Extent, FileInfo};
-use dfs_proto::Proof;
-use std::ops::Range;
+use dfs_core::error::Result;
+use dfs_core::types::{AccessTime, DfsPath, ETag, FileId, FileInfo, Generation, SET_ID_BITS};
+use dfs_proto::AttrChanges;
 use std::sync::Arc;
+use std::time::Duration;
 
 /// An open regular file, for positional reads and writes.
 ///
@@ -42,267 +43,258 @@ use std::sync::Arc;
 /// # }
 /// ```
 pub struct FileHandle {
-    pub(super) client: Client,
-    pub(super) path: DfsPath,
+    /// The path of `place`. Slices share it.
+    pub(super) path: Arc<DfsPath>,
+    pub(super) place: Arc<Place>,
     pub(super) options: HandleOptions,
-    /// The version that a commit replaces; `None`: the file must not exist. It is newer than `base`
-    /// if the handle could not open the version that it has committed.
-    pub(super) etag: Option<ETag>,
-    /// `None`: the empty file.
-    pub(super) base: Option<Arc<Reader>>,
-    pub(super) dirty: Dirty,
-    /// Holds the chunks in `dirty`.
-    pub(super) spool: Option<Spool>,
-    pub(super) has_changes: bool,
+    /// The directory in which a commit may create the file; `None`: whichever has the path.
+    pub(super) parent: Option<FileId>,
+    /// The base, which a commit replaces; `None`: the file must not exist.
+    pub(super) version: Option<Arc<Version>>,
+    /// The attributes of the base, if they are known.
+    pub(super) info: Option<FileInfo>,
+    pub(super) content: Content,
+    pub(super) filling: Filling,
+    /// The attributes that the next commit changes.
+    pub(super) attrs: AttrChanges,
+    /// A commit whose outcome the handle has not seen yet.
+    pub(super) in_flight: Option<InFlight>,
+    /// The changes may have been committed, and there is no way to find out.
+    pub(super) is_in_doubt: bool,
+    /// The last version that the handle has committed, and when it last kept such a version, by the
+    /// client's clock.
+    pub(super) own: Option<(ETag, Duration)>,
+    pub(super) has_foreign_changes: bool,
 }
 
 impl Client {
-    /// Opens a regular file. Links are not followed; see [`Client::follow_links`].
+    /// Opens a regular file. Links are not followed; see [`Client::follow_links`]. Concurrent calls
+    /// share a request.
     ///
     /// # Errors
     /// `not_found` if there is no such file or version; `conflict` if it is no regular file.
     pub async fn open(&self, path: &DfsPath, options: &HandleOptions) -> Result<FileHandle> {
-        let version = self.open_version(path, options.version, options.level);
-        let base = Reader::new(version.await?, options).await?;
-        Ok(FileHandle {
-            etag: Some(base.version.file.etag()),
-            dirty: Dirty::clean(base.version.file.size),
-            base: Some(base),
-            has_changes: false,
-            ..self.create(path, options)
-        })
+        let wanted = (path.clone(), options.version);
+        let resolved = self.resolve_shared(wanted, options.level).await?;
+        let version = OpenVersion::new(self, path, resolved).map_err(|e| e.at(path))?;
+        let reader = Reader::new(version, options).await?;
+        let mut handle = self.create(path, options);
+        handle.start_at(reader.version.file.clone(), Some(reader));
+        Ok(handle)
+    }
+
+    /// Opens the version of a regular file that a stat has returned. Sends no request until the
+    /// stored content is needed, so a user without read permission can append to it or replace it.
+    pub fn open_known(
+        &self,
+        path: &DfsPath,
+        file: FileInfo,
+        options: &HandleOptions,
+    ) -> FileHandle {
+        let mut handle = self.create(path, options);
+        handle.start_at(file, None);
+        handle
     }
 
     /// Returns the handle of a new, empty file. Sends no request: the first commit creates the
     /// file, and fails with `exists` if the name is taken by then.
     pub fn create(&self, path: &DfsPath, options: &HandleOptions) -> FileHandle {
+        let spools = SpoolOptions::new(options.ack, options.posix);
+        let (cache, gate) = (options.cache.clone(), options.dirty.gate());
         FileHandle {
-            client: self.clone(),
-            path: path.clone(),
+            path: Arc::new(path.clone()),
+            place: Place::new(self, path, spools, cache, gate),
             options: options.clone(),
-            etag: None,
-            base: None,
-            dirty: Dirty::default(),
-            spool: None,
-            has_changes: true,
+            parent: None,
+            version: None,
+            info: None,
+            content: Content::default(),
+            filling: Filling::default(),
+            attrs: AttrChanges::default(),
+            in_flight: None,
+            is_in_doubt: false,
+            own: None,
+            has_foreign_changes: false,
         }
     }
 }
 
 impl FileHandle {
+    fn start_at(&mut self, file: FileInfo, reader: Option<Arc<Reader>>) {
+        let version = Version::new(file.etag(), &self.place, &self.options, reader);
+        self.content = Content::of(&version, file.size);
+        (self.version, self.info) = (Some(version), Some(file));
+    }
+
     /// Returns the path to which the handle commits.
     pub fn path(&self) -> &DfsPath {
         &self.path
     }
 
-    /// Tells the handle that its file has been renamed. A commit still replaces only its version.
+    /// Tells the handle that its file has been renamed. A commit still changes only its file.
     pub fn set_path(&mut self, path: DfsPath) {
-        self.path = path;
+        if *self.path != path {
+            // The open buffer cannot tell the slices of the old path from none.
+            self.filling.end();
+            self.place.set_path(path.clone());
+            self.path = Arc::new(path);
+        }
+    }
+
+    /// Lets a commit create a file only in this directory; it fails with `Reason::StalePath` if
+    /// another has the path. Only with [`HandleOptions::posix`].
+    pub fn set_parent(&mut self, dir: FileId) {
+        self.parent = Some(dir);
     }
 
     /// Returns the size in bytes, including uncommitted changes.
     pub fn size(&self) -> u64 {
-        self.dirty.size()
+        self.content.size()
     }
 
     /// Returns the version that was opened or last committed; `None` for a file not yet created.
     pub fn etag(&self) -> Option<ETag> {
-        self.etag
+        self.version.as_ref().map(|version| version.etag)
     }
 
-    /// Returns the attributes that this version had when the handle read them, if it has.
+    /// Returns the attributes of that version, if the handle knows them. With
+    /// [`HandleOptions::posix`] it always does, but after a commit they lack the hash and the
+    /// location of the content.
     pub fn info(&self) -> Option<&FileInfo> {
-        let file = &self.base.as_ref()?.version.file;
-        (Some(file.etag()) == self.etag).then_some(file)
+        self.info.as_ref()
+    }
+
+    /// Returns [`info`](FileHandle::info) with the uncommitted size and attributes.
+    pub fn current_info(&self) -> Option<FileInfo> {
+        let (mut file, changes) = (self.info.clone()?, &self.attrs);
+        let attrs = &mut file.attrs;
+        if self.content.is_changed() || changes.uid.is_some() || changes.gid.is_some() {
+            attrs.mode &= !SET_ID_BITS;
+        }
+        attrs.mode = changes.mode.apply(attrs.mode);
+        attrs.uid = changes.uid.unwrap_or(attrs.uid);
+        attrs.gid = changes.gid.unwrap_or(attrs.gid);
+        attrs.mtime = changes.mtime.unwrap_or(attrs.mtime);
+        if let Some(atime) = changes.atime {
+            attrs.extensions.set(&AccessTime(atime));
+        }
+        file.size = self.size();
+        Some(file)
+    }
+
+    /// Returns the generation of the base, if the handle knows its attributes.
+    pub fn generation(&self) -> Option<Generation> {
+        self.info.as_ref().map(FileInfo::generation)
+    }
+
+    /// Tells the handle the attributes of its file after a change that it has not sent itself. Its
+    /// content, size and generation stay as they are.
+    pub fn attrs_changed(&mut self, file: &FileInfo) {
+        let Some(own) = self
+            .info
+            .as_mut()
+            .filter(|own| own.attrs.id == file.attrs.id)
+        else {
+            return;
+        };
+        let generation = own.generation();
+        own.attrs.clone_from(&file.attrs);
+        own.attrs.extensions.set(&generation);
+        if own.etag() == file.etag() {
+            own.attr_changes = file.attr_changes;
+        }
     }
 
     /// Returns whether there is anything to commit.
     pub fn is_dirty(&self) -> bool {
-        self.has_changes
+        self.version.is_none() || self.content.is_changed() || self.attrs != AttrChanges::default()
+    }
+
+    /// Returns the ranges with uncommitted changes, in order.
+    pub fn dirty_ranges(&self) -> Vec<std::ops::Range<u64>> {
+        self.content.dirty_ranges()
+    }
+
+    /// Returns whether [`replace`](FileHandle::replace) is the only change of the content.
+    pub fn is_only_replaced(&self) -> bool {
+        self.content.is_replaced() && self.size() == 0
+    }
+
+    /// Returns whether the content has taken in another writer's changes since the last call.
+    pub fn take_foreign_changes(&mut self) -> bool {
+        std::mem::take(&mut self.has_foreign_changes)
+    }
+
+    /// Returns a snapshot of `len` bytes from `offset` on; of fewer only at the end of the file.
+    pub fn slice(&self, offset: u64, len: u64) -> FileSlice {
+        let end = self.size().min(offset.saturating_add(len));
+        FileSlice {
+            pieces: self.content.pieces(offset..end),
+            path: self.path.clone(),
+        }
     }
 
     /// Returns `len` bytes from `offset` on; fewer only at the end of the file. Holes are zeros.
     ///
     /// # Errors
     /// `corrupt` if no node has an intact copy; `conflict` with `Reason::VersionExpired` if the
-    /// version was dropped while the handle could not reach the cluster to pin it.
+    /// version was dropped before the handle could pin it, or with `Reason::StalePath` if it had
+    /// not been resolved yet and the file is not at the handle's path.
     pub async fn read_at(&self, offset: u64, len: usize) -> Result<Bytes> {
-        let bytes = offset..self.size().min(offset.saturating_add(len as u64));
-        if bytes.is_empty() {
-            return Ok(Bytes::new());
-        }
-        if let Some(base) = &self.base {
-            base.read_ahead_of(&bytes);
-        }
-        self.read(bytes).await.map_err(|e| e.at(&self.path))
+        self.slice(offset, len as u64).read().await
     }
 
-    /// Writes at `offset`. A gap after the end of the file becomes a hole.
-    ///
-    /// A write that starts or ends within a stored group of 64 KiB first reads that group.
-    ///
-    /// # Errors
-    /// `usage` if the file would be too large; those of [`read_at`](FileHandle::read_at); those of
-    /// an upload, once the dirty data exceeds its limit. A failed write of more than that limit may
-    /// have been applied in part.
-    pub async fn write_at(&mut self, mut offset: u64, data: &[u8]) -> Result<()> {
-        if offset.saturating_add(data.len() as u64) > FILE_BYTES_MAX {
-            return Err(Reason::FileTooLarge.at(&self.path));
-        }
-        for part in data.chunks(self.options.dirty_bytes_max.max(GROUP_BYTES) as usize) {
-            let end = offset + part.len() as u64;
-            self.prepare_change(offset..end).await?;
-            let part = Extent::Inline(Bytes::copy_from_slice(part));
-            self.dirty.put(offset, part);
-            (self.has_changes, offset) = (true, end);
-        }
-        Ok(())
+    /// Returns the first offset from `offset` on that is not in a hole, as `SEEK_DATA` does. `None`:
+    /// there is none before the end. Fails like [`read_at`](FileHandle::read_at).
+    pub async fn seek_data(&self, offset: u64) -> Result<Option<u64>> {
+        let found = self.seek(offset, false).await?;
+        Ok((found < self.size()).then_some(found))
     }
 
-    /// Writes at the end of the file as this handle sees it. To add to a file that others change
-    /// too, use [`Client::append_bytes`]. Fails like [`write_at`](FileHandle::write_at).
-    pub async fn append(&mut self, data: &[u8]) -> Result<()> {
-        self.write_at(self.size(), data).await
+    /// Returns the first offset from `offset` on that is in a hole or at the end, as `SEEK_HOLE`
+    /// does. `None`: `offset` is not before the end. Fails like [`read_at`](FileHandle::read_at).
+    pub async fn seek_hole(&self, offset: u64) -> Result<Option<u64>> {
+        let found = self.seek(offset, true).await?;
+        Ok((offset < self.size()).then_some(found))
     }
 
-    /// Cuts the file to this size, or extends it with a hole. Fails like
-    /// [`write_at`](FileHandle::write_at).
-    pub async fn truncate(&mut self, size: u64) -> Result<()> {
-        if size > FILE_BYTES_MAX {
-            return Err(Reason::FileTooLarge.at(&self.path));
+    async fn seek(&self, mut offset: u64, wants_hole: bool) -> Result<u64> {
+        while offset < self.size() {
+            let piece = self.content.first_piece(offset..self.size());
+            let found = piece.starts_with_hole().await;
+            match found.map_err(|error| error.at(&self.path))? {
+                (is_hole, _) if is_hole == wants_hole => break,
+                (_, len) => offset += len,
+            }
         }
-        self.prepare_change(size..size).await?;
-        self.has_changes |= size != self.size();
-        self.dirty.resize(size);
+        Ok(offset)
+    }
+
+    /// Makes the content independent of the file's name, so that it stays readable after the file
+    /// is removed or replaced. Most handles are so already, and send no request. Fails like
+    /// [`read_at`](FileHandle::read_at).
+    pub async fn pin(&self) -> Result<()> {
+        for version in self.content.base_versions() {
+            match version.reader().await {
+                // Such a handle cannot read in any case.
+                Err(error) if lacks_permission(&error) => {}
+                resolved => drop(resolved?),
+            }
+        }
         Ok(())
     }
 
     /// Discards uncommitted changes, and waits briefly until the cluster has released what the
     /// handle holds. Dropping the handle does the same in the background.
     pub async fn close(self) {
-        release(self.base, self.spool).await;
-    }
-
-    /// Spills unless these bytes fit in memory, and loads the groups that their ends would cut.
-    async fn prepare_change(&mut self, bytes: Range<u64>) -> Result<()> {
-        let prepared = async {
-            let needed = self.dirty.memory_bytes() + (bytes.end - bytes.start);
-            if needed > self.options.dirty_bytes_max {
-                self.spill(&self.path.clone()).await?;
-            }
-            for offset in [bytes.start, bytes.end] {
-                if let Some(group) = self.group_cut_by(offset).await? {
-                    let data = self.read(group.clone()).await?;
-                    self.dirty.put(group.start, Extent::Inline(data));
-                }
-            }
-            Ok(())
-        };
-        prepared.await.map_err(|e: Error| e.at(&self.path))
-    }
-
-    async fn group_cut_by(&self, offset: u64) -> Result<Option<Range<u64>>> {
-        if offset >= self.size() {
-            return Ok(None);
+        let reader = self.version.as_ref().and_then(|version| version.resolved());
+        let spools = self.place.spools.clone();
+        drop(self);
+        spools.wait_until_closed().await;
+        // Slices and copies may still read it.
+        if let Some(reader) = reader.and_then(Arc::into_inner) {
+            reader.version.close().await;
         }
-        let (bytes, extent) = match self.dirty.spans(offset..offset + 1).remove(0) {
-            Span::Dirty(bytes, extent) => (bytes, extent),
-            Span::Base(_) => {
-                let placed = self.base().version.extent_at(offset).await?;
-                (placed.bytes, placed.extent.extent())
-            }
-        };
-        Ok(extent.chunk().and_then(|_| cut_group(bytes, offset)))
-    }
-
-    /// Stores the dirty bytes in the spool. They leave memory only once the shard refers to them.
-    /// If there is no spool yet, reserves one under `path`.
-    pub(super) async fn spill(&mut self, path: &DfsPath) -> Result<()> {
-        let runs = self.dirty.coalesce();
-        if runs.is_empty() {
-            return Ok(());
-        }
-        let options = self.put_options();
-        let spool = match &mut self.spool {
-            Some(spool) => spool,
-            none => none.insert(Spool::reserve(&self.client, path, options).await?),
-        };
-        let chunks = spool.store(runs).await?.into_iter();
-        let extents = chunks.map(|(offset, range)| (offset, Extent::Chunk(range)));
-        self.dirty.spilled(extents);
-        Ok(())
-    }
-
-    async fn read(&self, bytes: Range<u64>) -> Result<Bytes> {
-        let mut parts = Vec::new();
-        for span in self.dirty.spans(bytes.clone()) {
-            match span {
-                Span::Base(bytes) => parts.extend(self.base().read(bytes, Purpose::Read).await?),
-                Span::Dirty(covered, extent) => {
-                    let start = bytes.start.max(covered.start) - covered.start;
-                    let end = bytes.end.min(covered.end) - covered.start;
-                    parts.push(match extent {
-                        Extent::Hole(_) => vec![0; (end - start) as usize].into(),
-                        Extent::Inline(data) => data.slice(start as usize..end as usize),
-                        Extent::Chunk(range) => self.read_spilled(range, start..end).await?,
-                    });
-                }
-            }
-        }
-        Ok(match parts.len() {
-            1 => parts.remove(0),
-            _ => parts.concat().into(),
-        })
-    }
-
-    /// Reads these bytes of a spilled extent, counted from its start.
-    async fn read_spilled(&self, extent: ChunkRange, bytes: Range<u64>) -> Result<Bytes> {
-        let proof = self.proofs(vec![extent]).await?.remove(0);
-        let owners = self.client.owners_of(extent.chunk.hash, false).await?;
-        let source = ChunkSource {
-            range: extent,
-            file_offset: 0,
-            proof,
-            owners: owners.to_vec(),
-        };
-        let source = source.groups_of(&bytes);
-        let fetcher = Fetcher {
-            client: &self.client,
-            version: None,
-            window: &Window::new(source.range.len.into()),
-        };
-        let groups = fetcher.read(&source, &mut |_| {}).await?;
-        Ok(groups.slice(source.position_of(&bytes)))
-    }
-
-    /// Returns a fresh proof for each of these spilled ranges.
-    pub(super) async fn proofs(&self, ranges: Vec<ChunkRange>) -> Result<Vec<Proof>> {
-        match &self.spool {
-            Some(spool) => spool.proofs(&ranges).await,
-            None => Ok(Vec::new()),
-        }
-    }
-
-    pub(super) fn base(&self) -> &Reader {
-        let base = self.base.as_deref();
-        base.expect("without a base, all content is dirty")
-    }
-
-    pub(super) fn put_options(&self) -> PutOptions {
-        PutOptions {
-            ack: self.options.ack,
-            ..PutOptions::default()
-        }
-    }
-}
-
-/// Releases what a handle no longer needs.
-pub(super) async fn release(base: Option<Arc<Reader>>, spool: Option<Spool>) {
-    if let Some(spool) = spool {
-        spool.close().await;
-    }
-    if let Some(base) = base {
-        base.version.close().await;
     }
 }
 
@@ -310,7 +302,7 @@ impl std::fmt::Debug for FileHandle {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("FileHandle")
             .field("path", &self.path)
-            .field("etag", &self.etag)
+            .field("etag", &self.etag())
             .finish_non_exhaustive()
     }
 }

@@ -1,27 +1,48 @@
-//! File handles: positional reads and writes of one file, for gateways and other programs.
+//! File handles: positional reads and writes of one file, for the mount and other programs.
+//! docs/design/handles.md describes the design.
 //!
 //! ```text
-//! read_at ── dirty extents ─┬─ in memory, or spilled to an upload
-//!                           └─ else the base version ── cache of groups ── owners
-//! commit  ── dirty extents, as edits ── one write, conditional on the base's ETag
+//! content ── dirty pieces ── base pieces ── holes
+//!               └─ a piece is a range of ─┬─ a buffer: in memory, or spilled to an upload
+//!                                         └─ a version ── cache of groups ── owners
+//! commit  ── dirty ranges, widened to whole groups ── edits ── one conditional write
 //! ```
 //! A handle reads one immutable version, its *base*. Writes replace ranges of it in the handle
 //! only, until a commit makes them the next version.
 //!
-//! - `file`: the handle; `options`: its settings; `commit`: how it becomes a version
-//! - `dirty`: the ranges that differ from the base
-//! - `reader`: reads the base through the `cache`, and ahead as `read_ahead` decides
+//! - `file`: the handle; `options`: its settings; `write`: its changes
+//! - `commit`: how it becomes a version; `plan`: the body of that write; `in_flight`: its request
+//! - `outcome`: records the reply; `rebase`: moves the handle to a newer version
+//! - `content`: what it holds, as `pieces` of each `source`; `slice`: a snapshot of a range
+//! - `buffer`: written bytes, within a `budget`; `place`: where they are spilled
+//! - `version`: a committed version; `reader` reads it through the `cache`, and ahead as
+//!   `read_ahead` decides
 
+mod budget;
+mod buffer;
 mod cache;
 mod commit;
-mod dirty;
+mod content;
 mod file;
+mod in_flight;
 mod options;
+mod outcome;
+mod pieces;
+mod place;
+mod plan;
 mod read_ahead;
 mod reader;
+mod rebase;
+mod slice;
+mod source;
 #[cfg(test)]
 mod tests;
+mod version;
+mod write;
 
+pub use budget::DirtyBudget;
 pub use cache::{CacheStats, ChunkCache};
 pub use file::FileHandle;
 pub use options::HandleOptions;
+pub use rebase::{Follow, Refreshed};
+pub use slice::FileSlice;

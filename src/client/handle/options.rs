@@ -1,5 +1,6 @@
 //! The settings of a file handle.
 
+use crate::handle::budget::DirtyBudget;
 use crate::handle::cache::ChunkCache;
 use dfs_core::limits::MIB;
 use dfs_core::types::{Ack, FileVersion, ReadLevel};
@@ -16,11 +17,19 @@ pub struct HandleOptions {
     /// How far to fetch ahead of sequential reads, at most; never more than a quarter of the cache.
     /// Default: 16 MiB. 0: not at all.
     pub read_ahead_bytes: u64,
-    /// Written bytes to keep in memory before they are stored in the cluster, uncommitted. Storing
-    /// them briefly takes as much again. Default: 64 MiB.
-    pub dirty_bytes_max: u64,
+    /// The memory for written bytes, which clones of these options share. Default: a new budget of
+    /// 64 MiB.
+    pub dirty: DirtyBudget,
     /// How many copies of each chunk must be durable before a commit. Default: a quorum.
     pub ack: Ack,
+    /// Behave like an open file of a POSIX file system. Needs state machine version 4. Default:
+    /// false.
+    ///
+    /// - A commit succeeds although others have changed the file, unless they have changed the
+    ///   bytes that it writes. Appends go to the end of the newest version.
+    /// - A commit discards the version that the handle committed before it, except one an hour.
+    /// - The owner may write whatever the mode.
+    pub posix: bool,
 }
 
 impl Default for HandleOptions {
@@ -30,8 +39,9 @@ impl Default for HandleOptions {
             level: ReadLevel::Linearizable,
             cache: ChunkCache::new(128 * MIB),
             read_ahead_bytes: 16 * MIB,
-            dirty_bytes_max: 64 * MIB,
+            dirty: DirtyBudget::new(64 * MIB),
             ack: Ack::default(),
+            posix: false,
         }
     }
 }

@@ -9,29 +9,25 @@ use crate::transfer::window::Window;
 use crate::version::OpenVersion;
 use bytes::Bytes;
 use dfs_core::error::Result;
-use dfs_core::limits::{GROUP_BYTES, MIB, WINDOW_BYTES_DEFAULT};
+use dfs_core::limits::{MIB, WINDOW_BYTES_DEFAULT};
 use dfs_core::types::ChunkRange;
 use futures::future::BoxFuture;
 use futures::{FutureExt, StreamExt, TryStreamExt};
 use parking_lot::Mutex;
 use std::ops::Range;
 use std::sync::Arc;
-use tokio::sync::Semaphore;
 
 /// Extents of one read that are fetched concurrently.
 const CONCURRENT_PIECES_MAX: usize = 16;
 /// Bytes that one task reads ahead. Its first bytes are usable only once its last have arrived.
 const READ_AHEAD_TASK_BYTES: u64 = 2 * MIB;
-/// Tasks that read ahead in one version. What they cannot take on is fetched when it is read.
-const READ_AHEAD_TASKS_MAX: usize = 16;
 
-/// The base version of a handle.
+/// A resolved version.
 pub(super) struct Reader {
     pub(super) version: OpenVersion,
     cache: ChunkCache,
     window: Window,
     ahead: Mutex<ReadAhead>,
-    tasks: Arc<Semaphore>,
 }
 
 impl Reader {
@@ -47,7 +43,6 @@ impl Reader {
             cache: options.cache.clone(),
             window: Window::new(WINDOW_BYTES_DEFAULT),
             ahead: Mutex::new(ReadAhead::new(ahead_bytes)),
-            tasks: Arc::new(Semaphore::new(READ_AHEAD_TASKS_MAX)),
         }))
     }
 
@@ -64,7 +59,7 @@ impl Reader {
         let ahead = self.ahead.lock().after(read);
         let end = ahead.end.min(self.version.file.size);
         for start in (ahead.start..end).step_by(READ_AHEAD_TASK_BYTES as usize) {
-            let Ok(permit) = self.tasks.clone().try_acquire_owned() else {
+            let Some(permit) = self.cache.admit_read_ahead() else {
                 return;
             };
             let (reader, bytes) = (self.clone(), start..end.min(start + READ_AHEAD_TASK_BYTES));
@@ -92,13 +87,8 @@ impl Reader {
                 Source::Chunk(source) => source,
             };
             let fetch = |range| self.fetch(&source, range);
-            let groups = self.cache.load(source.range, purpose, fetch).await?;
             let wanted = source.position_of(&piece.bytes);
-            let cut = |(group, start): (Bytes, usize)| {
-                group.slice(wanted.start.saturating_sub(start)..group.len().min(wanted.end - start))
-            };
-            let starts = (0..).step_by(GROUP_BYTES as usize);
-            Ok(groups.into_iter().zip(starts).map(cut).collect())
+            self.cache.read(source.range, wanted, purpose, fetch).await
         }
         .boxed()
     }

@@ -62,7 +62,7 @@ impl Client {
             version,
         };
         let op = ObjectOp::new(bucket, path, step);
-        let output = self.send_shared(op.into()).await?;
+        let output = self.change_shared(op.into()).await?;
         Ok((output.effect != Effect::Unchanged).then_some(output.etag))
     }
 
@@ -77,13 +77,13 @@ impl Client {
         precondition: Precondition,
     ) -> Result<()> {
         let op = ObjectOp::new(bucket, path, ObjectStep::PutDirMarker { precondition });
-        self.send_shared(op.into()).await.map(drop)
+        self.change_shared(op.into()).await.map(drop)
     }
 
     /// Removes the key `path/` if it exists, and nothing below it.
     pub async fn delete_dir_marker(&self, bucket: &DfsPath, path: &DfsPath) -> Result<()> {
         let op = ObjectOp::new(bucket, path, ObjectStep::DeleteDirMarker);
-        self.send_shared(op.into()).await.map(drop)
+        self.change_shared(op.into()).await.map(drop)
     }
 
     /// Renames an object with all its versions, if both preconditions hold. An object that it

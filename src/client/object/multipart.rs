@@ -59,7 +59,7 @@ impl Client {
             bucket_depth: bucket.depth() as u16,
             xattrs,
         });
-        self.send_shared(create).await.map(|_| id)
+        self.change_shared(create).await.map(|_| id)
     }
 
     /// Stores a body as the part with this number, in place of any earlier one. `finish` runs after

@@ -8,6 +8,7 @@ use dfs_core::error::{Code, Error, Reason, Result};
 use dfs_core::types::{Ack, DfsPath};
 use dfs_proto::{Mutation, Op, OpOutput, OpResult, Proof, WriteTicket};
 use serde::Serialize;
+use std::time::Duration;
 use xxhash_rust::xxh3::xxh3_64;
 
 /// The operations of one request, and how to send them. Set what differs from the default:
@@ -30,6 +31,9 @@ pub(crate) struct Change {
     /// The path of the operations that have none, such as an upload's target. It routes them, and
     /// appears in their errors.
     pub(crate) path: Option<DfsPath>,
+    /// How much longer than the client's timeout the request is repeated once it may have been
+    /// executed.
+    pub(crate) outcome_wait: Duration,
 }
 
 impl Change {

@@ -175,6 +175,8 @@ impl Client {
         let mut retry = Retry::within(self.core.timeout).with_warning();
         let (has_files, mut busy_wait) = (has_embedded_files(change), BusyWait::begin(&self.core));
         let (mut attempts, mut late_attempts, mut maybe_executed) = (0u32, 0, false);
+        let first_sent = Instant::now();
+        let is_overdue = || first_sent.elapsed() >= self.core.timeout;
         // The last error that a node returned.
         let mut last_error = None;
         loop {
@@ -221,6 +223,9 @@ impl Client {
             if has_files {
                 busy_wait.extend_if_busy(&cause, !was_read, &mut retry);
             }
+            if cause.may_have_happened && !maybe_executed {
+                retry.extend_deadline(change.outcome_wait);
+            }
             maybe_executed |= cause.may_have_happened;
             if maybe_executed {
                 retry.use_full_deadline();
@@ -233,10 +238,12 @@ impl Client {
             let last = match is_transient(&cause) {
                 true => {
                     let backoff = self.fail_over(recipient, &cause).await;
-                    if !maybe_executed && cause.code == Code::Redirect && !self.knows_shard(shard) {
-                        return Ok(None);
+                    match cause.code == Code::Redirect && !self.knows_shard(shard) {
+                        true if !maybe_executed => return Ok(None),
+                        // A shard that is gone never responds.
+                        true if !change.outcome_wait.is_zero() && is_overdue() => Err(cause),
+                        _ => retry.pause(&*self.core.env.rng, cause, backoff).await,
                     }
-                    retry.pause(&*self.core.env.rng, cause, backoff).await
                 }
                 false => Err(cause),
             };
@@ -371,7 +378,7 @@ pub fn op_status_hint(op_id: &str) -> String {
 fn pending_change(Request { change, id, .. }: Request<'_>) -> Option<PendingChange> {
     let is_hidden = |op: &&Op| {
         matches!(
-            op,
+            op.plain(),
             Op::Reserve { .. } | Op::Stage { .. } | Op::Abort(_) | Op::Check { .. } | Op::Skip
         )
     };

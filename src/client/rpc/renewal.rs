@@ -135,14 +135,12 @@ mod tests {
         assert_eq!(client.renew(&renewed, &path).await.unwrap(), None);
 
         // A long-lived client adopts what another process has renewed.
-        let renewals = cluster.counts().calls["Renew"];
+        let signer = cluster.state().signer.take();
         let mut in_use = expiring;
         client.adopt_or_renew(&mut in_use, &path).await.unwrap();
         assert_eq!(in_use, renewed);
-        assert_eq!(cluster.counts().calls["Renew"], renewals);
 
         // It tries again after a failure.
-        let signer = cluster.state().signer.take();
         let expiring = issue(20);
         let renewing = client.keep_renewed(expiring.clone(), path.clone());
         tokio::pin!(renewing);

@@ -1,36 +1,89 @@
-//! Small changes and opens that share a request with those of concurrent callers. A gateway gets one
-//! object per call, and a request of its own for each would cost more than the work itself.
+//! Small changes, stats and opens that share a request with those of concurrent callers. A gateway
+//! gets one object per call, and a request of its own for each would cost more than the work itself.
 
 use crate::client::Client;
 use crate::error::{unexpected_response, user_error};
+use crate::rpc::call::Destination;
 use crate::rpc::change::{Change, is_redirect};
+use crate::state::batcher::Batcher;
 use dfs_core::codec;
-use dfs_core::error::{Error, Result};
-use dfs_core::limits::BATCH_ITEMS_MAX;
+use dfs_core::error::{Error, Reason, Result};
+use dfs_core::limits::{BATCH_BYTES_MAX, BATCH_ITEMS_MAX};
 use dfs_core::types::{DfsPath, FileVersion, ReadLevel};
-use dfs_proto::{ClientRequest, ClientResponse, Op, OpOutput, Resolved};
+use dfs_proto::{ClientRequest, ClientResponse, EntryInfo, Op, OpOutput, Resolved};
+use std::time::Duration;
 
 /// A file and its version; `None`: the current one.
 type Wanted = (DfsPath, Option<FileVersion>);
 
 impl Client {
-    /// Executes an operation that names no chunks, exactly once.
+    /// Executes an operation that names no chunks, exactly once. Concurrent calls share a request.
     ///
     /// # Errors
-    /// Its rejection; otherwise as for [`Client::send`].
-    pub(crate) async fn send_shared(&self, op: Op) -> Result<OpOutput> {
+    /// Its rejection; `unavailable` with `may_have_happened` if the outcome is unknown at the
+    /// client's timeout.
+    pub async fn change_shared(&self, op: Op) -> Result<OpOutput> {
+        self.send_shared(&self.core.changes, op, Duration::ZERO)
+            .await
+    }
+
+    /// Like [`Client::change_shared`], with a [`Change::outcome_wait`] that is the same for all
+    /// callers. Other changes must not be repeated for that long, so they have other requests.
+    pub(crate) async fn commit_shared(&self, op: Op, outcome_wait: Duration) -> Result<OpOutput> {
+        self.send_shared(&self.core.commits, op, outcome_wait).await
+    }
+
+    /// Like a linearizable [`Client::stat_many`] of a few paths. Concurrent calls share a request.
+    pub async fn stat_shared(&self, paths: Vec<DfsPath>) -> Result<Vec<Result<EntryInfo>>> {
+        let level = ReadLevel::Linearizable;
+        let shard = paths.first().map(|path| self.shard_of(path));
+        // The failure of another shard would be that of all callers.
+        let may_share =
+            |path: &DfsPath| Some(self.shard_of(path)) == shard && self.is_in_scope(path);
+        let Some(shard) = shard.filter(|_| paths.iter().all(may_share)) else {
+            return Box::pin(self.stat_many(&paths, level)).await;
+        };
+        let client = self.clone();
+        let send = move |calls: Vec<Vec<DfsPath>>| {
+            let client = client.clone();
+            async move {
+                let mut all = client.stat_many(&calls.concat(), level).await?.into_iter();
+                let own = |call: &Vec<DfsPath>| Ok(all.by_ref().take(call.len()).collect());
+                Ok(calls.iter().map(own).collect())
+            }
+        };
+        // A batch then fits in one request, and is read from one view.
+        let cost = paths.len() * (BATCH_BYTES_MAX / BATCH_ITEMS_MAX);
+        let (core, last) = (&self.core, paths[paths.len() - 1].clone());
+        let found = core.stats.call(&core.env, (shard, cost), paths, send).await;
+        found.map_err(|error| error.at(&last))
+    }
+
+    async fn send_shared(
+        &self,
+        batcher: &Batcher<Op, OpOutput>,
+        op: Op,
+        outcome_wait: Duration,
+    ) -> Result<OpOutput> {
         let (path, bytes) = (op.path().cloned(), codec::encoded_len(&op));
         let at_path = |error| path.iter().fold(error, Error::at);
-        let change = Change::new(vec![op]);
+        let change_of = move |ops| Change {
+            outcome_wait,
+            ..Change::new(ops)
+        };
+        let change = change_of(vec![op]);
         // Tokens apply to an entire request.
-        if self.lock_tokens().is_empty() && path.iter().all(|it| self.is_in_scope(it)) {
+        if self.lock_tokens().is_empty()
+            && path.iter().all(|it| self.is_in_scope(it))
+            && !self.involves_other_shards(&change.ops[0])
+        {
             let (client, shard) = (self.clone(), self.route_ops(&change, &[0])[0]);
             // The batch follows no redirect: if another shard failed, the callers whose operations
             // this one has applied would get an error.
             let send = move |ops| {
                 let client = client.clone();
                 async move {
-                    let sent = client.send_to_shard(shard, &Change::new(ops)).await?;
+                    let sent = client.send_to_shard(shard, &change_of(ops)).await?;
                     if sent.results.iter().any(is_redirect) {
                         client.refresh_routes(shard).await;
                     }
@@ -38,7 +91,7 @@ impl Client {
                 }
             };
             let (core, op) = (&self.core, change.ops[0].clone());
-            let sent = core.changes.call(&core.env, (shard, bytes), op, send).await;
+            let sent = batcher.call(&core.env, (shard, bytes), op, send).await;
             if !is_redirect(&sent) {
                 return sent.map_err(at_path);
             }
@@ -48,9 +101,28 @@ impl Client {
             .map_err(at_path)
     }
 
+    /// Returns whether the cached routes show that a rename or a removal needs a second shard. Its
+    /// entire request would wait for that shard, and fail with it.
+    fn involves_other_shards(&self, op: &Op) -> bool {
+        let (from, to) = match op.plain() {
+            Op::Rename { from, to, .. } => (from, to),
+            Op::Remove { path, .. } => (path, path),
+            _ => return false,
+        };
+        self.core.pool.routes(|routes| {
+            let own = routes.shard_of_entry(from);
+            let others = [
+                routes.shard_of(from),
+                routes.shard_of_entry(to),
+                routes.shard_of(to),
+            ];
+            others.iter().any(|shard| *shard != own)
+        })
+    }
+
     /// Resolves a version of a file.
     pub(crate) async fn resolve_shared(&self, file: Wanted, level: ReadLevel) -> Result<Resolved> {
-        let path = file.0.clone();
+        let (path, version) = file.clone();
         let resolved = match level {
             ReadLevel::Linearizable if self.is_in_scope(&path) => {
                 let client = self.clone();
@@ -67,7 +139,28 @@ impl Client {
                 all.and_then(|mut all| all.remove(0))
             }
         };
+        let resolved = match resolved {
+            Err(error) if self.overrides_as_owner && error.is(Reason::NoReadPermission) => {
+                Box::pin(self.resolve_as_owner(&path, version)).await
+            }
+            resolved => resolved,
+        };
         resolved.map_err(|error| error.at(&path))
+    }
+
+    async fn resolve_as_owner(
+        &self,
+        at: &DfsPath,
+        version: Option<FileVersion>,
+    ) -> Result<Resolved> {
+        let path = at.clone();
+        let request = ClientRequest::ResolveAsOwner { path, version };
+        match self.call(Destination::Path(at), &request).await? {
+            ClientResponse::Resolved(mut one) if one.len() == 1 => {
+                one.remove(0).map_err(user_error)
+            }
+            _ => Err(unexpected_response("the content of a file")),
+        }
     }
 
     async fn resolve_all(

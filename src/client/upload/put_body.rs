@@ -79,7 +79,7 @@ impl Client {
         if let Some(bytes) = small.map_err(|error| error.at(path))? {
             let hash = body.hasher.is_some().then(|| ChunkHash::of(&bytes));
             let op = commit(bytes.into(), hash).map_err(|error| error.at(path))?;
-            return self.send_shared(op).await;
+            return self.change_shared(op).await;
         }
         let large = async move {
             let options = PutOptions::default();

@@ -1,10 +1,11 @@
-//! An upload that is never committed. It keeps the spilled chunks of a file handle referenced, and
-//! so repaired and safe from GC, until a write names them. Its own content is just those chunks in
+//! An upload of a file handle. Most are never committed: they keep its spilled chunks referenced,
+//! and so repaired and safe from GC, until a write names them. Their content is just those chunks in
 //! the order of their arrival.
 
 use crate::client::Client;
 use crate::error::unexpected_response;
 use crate::rpc::call::Destination;
+use crate::rpc::change::Change;
 use crate::rpc::route::for_shard;
 use crate::transfer::progress::NoProgress;
 use crate::upload::options::PutOptions;
@@ -14,25 +15,51 @@ use crate::upload::writer::Writer;
 use bytes::Bytes;
 use dfs_core::error::{Code, Error, Reason, Result};
 use dfs_core::limits::HAVE_HASHES_MAX;
-use dfs_core::types::{ChunkHash, ChunkRange, DfsPath, Precondition};
-use dfs_proto::{ClientRequest, ClientResponse, Proof};
+use dfs_core::types::{Ack, ChunkHash, ChunkRange, DfsPath, Extent, Precondition, UploadId};
+use dfs_proto::{ClientRequest, ClientResponse, Op, PosixOptions, Proof};
 use futures::future::BoxFuture;
 use futures::{FutureExt, StreamExt, TryStreamExt, stream};
+use parking_lot::Mutex;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 use tokio::sync::watch;
 
-/// How long [`Spool::close`] waits. A reservation that is left behind expires.
+/// How long [`SpoolOptions::wait_until_closed`] waits. A reservation that is left behind expires.
 const CLOSE_WAIT_MAX: Duration = Duration::from_secs(2);
+
+/// What the spools of one handle have in common.
+#[derive(Clone)]
+pub(crate) struct SpoolOptions {
+    ack: Ack,
+    /// The owner of a file may reserve its name whatever the mode.
+    posix: bool,
+    /// Has a receiver for each upload that has not been aborted.
+    open: watch::Sender<()>,
+}
 
 /// A reservation that a background task extends, and aborts once this is dropped.
 pub(crate) struct Spool {
     client: Client,
     options: PutOptions,
-    upload: Suspended,
+    id: UploadId,
+    upload: Mutex<Suspended>,
+    stager: Stager,
     /// Where the next chunk is staged. No offset is used twice, so that a request that arrives late
     /// cannot replace a chunk.
-    end: u64,
-    stop: watch::Sender<()>,
+    end: AtomicU64,
+    _stop: watch::Sender<()>,
+}
+
+impl SpoolOptions {
+    pub(crate) fn new(ack: Ack, posix: bool) -> SpoolOptions {
+        let open = watch::Sender::new(());
+        SpoolOptions { ack, posix, open }
+    }
+
+    /// Waits briefly until all spools are dropped and their uploads aborted.
+    pub(crate) async fn wait_until_closed(&self) {
+        let _ = tokio::time::timeout(CLOSE_WAIT_MAX, self.open.closed()).await;
+    }
 }
 
 impl Spool {
@@ -40,44 +67,87 @@ impl Spool {
     pub(crate) async fn reserve(
         client: &Client,
         path: &DfsPath,
-        options: PutOptions,
+        shared: &SpoolOptions,
     ) -> Result<Spool> {
+        let options = PutOptions {
+            ack: shared.ack,
+            ..PutOptions::default()
+        };
+        let reserve = |upload| {
+            let op = Op::Reserve {
+                path: path.clone(),
+                upload,
+                precondition: Precondition::Any,
+            };
+            match shared.posix {
+                true => op.posix(PosixOptions::default()),
+                false => op,
+            }
+        };
         let writer = Writer::new(client, &options, &NoProgress);
-        let upload = Upload::reserve(&writer, path, Precondition::Any).await?;
-        let (upload, (stop, stopped)) = (upload.suspend(), watch::channel(()));
-        let task = hold(client.clone(), upload.clone(), stopped);
+        let upload = Upload::reserve_by(&writer, path, reserve).await?;
+        let (id, upload) = (upload.reference.id, upload.suspend());
+        let (stop, stopped) = watch::channel(());
+        let task = hold(
+            client.clone(),
+            upload.clone(),
+            stopped,
+            shared.open.subscribe(),
+        );
         client.core.env.spawn.spawn("spool", Box::pin(task));
         Ok(Spool {
             client: client.clone(),
             options,
-            upload,
-            end: 0,
-            stop,
+            id,
+            upload: Mutex::new(upload),
+            stager: Stager::default(),
+            end: AtomicU64::new(0),
+            _stop: stop,
         })
     }
 
-    /// Cuts runs of bytes into chunks, and stores and stages those. Each run comes with an offset,
-    /// from which the offsets of its chunks are counted.
-    pub(crate) async fn store(
-        &mut self,
-        runs: Vec<(u64, Bytes)>,
-    ) -> Result<Vec<(u64, ChunkRange)>> {
-        let writer = Writer::new(&self.client, &self.options, &NoProgress);
-        let (upload, stager) = (Upload::resume(&writer, &self.upload), Stager::default());
+    pub(crate) fn id(&self) -> UploadId {
+        self.id
+    }
+
+    /// Returns how many bytes it was given to store.
+    pub(crate) fn bytes(&self) -> u64 {
+        self.end.load(Ordering::Relaxed)
+    }
+
+    /// Cuts bytes into chunks of equal length, and stores and stages those.
+    pub(crate) async fn store(&self, mut rest: Bytes) -> Result<Vec<ChunkRange>> {
+        let writer = self.writer();
+        let upload = self.resume(&writer);
         let mut stores = Vec::new();
-        for (mut offset, mut rest) in runs {
-            while !rest.is_empty() {
-                let bytes = rest.split_to(rest.len().min(upload.chunk_bytes as usize));
-                let len = bytes.len() as u64;
-                stores.push(store_chunk(&upload, &stager, bytes, offset, self.end));
-                (offset, self.end) = (offset + len, self.end + len);
-            }
+        while !rest.is_empty() {
+            let bytes = rest.split_to(rest.len().min(upload.chunk_bytes as usize));
+            let staged_at = self.end.fetch_add(bytes.len() as u64, Ordering::Relaxed);
+            stores.push(store_chunk(&upload, &self.stager, bytes, staged_at));
         }
         let concurrency = writer.window.chunk_concurrency(upload.chunk_bytes);
-        let stores = stream::iter(stores).buffer_unordered(concurrency);
+        let stores = stream::iter(stores).buffered(concurrency);
         let stored = stores.boxed().try_collect().await;
-        self.upload = upload.suspend();
+        *self.upload.lock() = upload.suspend();
         stored
+    }
+
+    /// Puts extents at an offset, for a write that consumes the upload. Such a spool stores nothing.
+    pub(crate) async fn stage(
+        &self,
+        offset: u64,
+        extents: Vec<Extent>,
+        proofs: Vec<Proof>,
+    ) -> Result<()> {
+        let writer = self.writer();
+        let upload = self.resume(&writer);
+        let change = Change {
+            proofs,
+            ack: self.options.ack,
+            ..Change::new(vec![upload.stage_op(offset, extents)])
+        };
+        let staged = upload.refer_to(&mut [], |_| upload.send(change.clone()));
+        staged.await.map(drop)
     }
 
     /// Returns a fresh proof for each of these ranges of stored chunks.
@@ -85,8 +155,8 @@ impl Spool {
     /// # Errors
     /// `not_found` if the upload has expired, or has been purged with its directory.
     pub(crate) async fn proofs(&self, ranges: &[ChunkRange]) -> Result<Vec<Proof>> {
-        let writer = Writer::new(&self.client, &self.options, &NoProgress);
-        let upload = Upload::resume(&writer, &self.upload);
+        let writer = self.writer();
+        let upload = self.resume(&writer);
         let mut proofs = Vec::with_capacity(ranges.len());
         for ranges in ranges.chunks(HAVE_HASHES_MAX) {
             proofs.extend(loop {
@@ -100,14 +170,21 @@ impl Spool {
         Ok(proofs)
     }
 
-    /// Aborts the upload, and waits briefly until that is done.
-    pub(crate) async fn close(self) {
-        self.stop.send_replace(());
-        let _ = tokio::time::timeout(CLOSE_WAIT_MAX, self.stop.closed()).await;
+    fn writer(&self) -> Writer<'_> {
+        Writer::new(&self.client, &self.options, &NoProgress)
+    }
+
+    fn resume<'a>(&self, writer: &'a Writer<'a>) -> Upload<'a> {
+        Upload::resume(writer, &self.upload.lock())
     }
 }
 
-async fn hold(client: Client, upload: Suspended, mut stopped: watch::Receiver<()>) {
+async fn hold(
+    client: Client,
+    upload: Suspended,
+    mut stopped: watch::Receiver<()>,
+    _open: watch::Receiver<()>,
+) {
     let options = PutOptions::default();
     let writer = Writer::new(&client, &options, &NoProgress);
     let upload = Upload::resume(&writer, &upload);
@@ -115,21 +192,20 @@ async fn hold(client: Client, upload: Suspended, mut stopped: watch::Receiver<()
     upload.abort().await;
 }
 
-/// Returns the chunk with its `offset`, once it is staged at `staged_at`.
+/// Returns the chunk once it is staged at `staged_at`.
 fn store_chunk<'a>(
     upload: &'a Upload<'a>,
     stager: &'a Stager,
     bytes: Bytes,
-    offset: u64,
     staged_at: u64,
-) -> BoxFuture<'a, Result<(u64, ChunkRange)>> {
+) -> BoxFuture<'a, Result<ChunkRange>> {
     async move {
         let (env, hashed) = (&upload.writer.client.core.env, bytes.clone());
         let hash = env.run_blocking(move || ChunkHash::of(&hashed)).await;
         let mut held = [upload.store(hash, bytes, false).await?];
         let stage = |proofs: Vec<Proof>| stager.stage(upload, staged_at, proofs[0]);
         upload.refer_to(&mut held, stage).await?;
-        Ok((offset, held[0].range))
+        Ok(held[0].range)
     }
     .boxed()
 }

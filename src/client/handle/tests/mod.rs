@@ -1,7 +1,10 @@
 //! Tests of file handles against the in-memory cluster.
 
+mod posix;
+
 use crate::client::Client;
 use crate::download::GetOptions;
+use crate::handle::budget::DirtyBudget;
 use crate::handle::cache::ChunkCache;
 use crate::handle::file::FileHandle;
 use crate::handle::options::HandleOptions;
@@ -16,6 +19,7 @@ use proptest::prelude::*;
 use std::time::Duration;
 
 const CHUNK: u64 = 4 * GROUP_BYTES;
+const DIRTY_BYTES: u64 = 8 * GROUP_BYTES;
 
 /// Returns a cluster in which `/d/f` has this content.
 async fn cluster_with(data: &[u8]) -> (TestCluster, Client) {
@@ -26,14 +30,31 @@ async fn cluster_with(data: &[u8]) -> (TestCluster, Client) {
     (cluster, client)
 }
 
-/// Opens `/d/f` with little memory.
-async fn open(client: &Client) -> FileHandle {
-    let options = HandleOptions {
+/// Returns options with little memory.
+fn options(posix: bool) -> HandleOptions {
+    HandleOptions {
         cache: ChunkCache::new(MIB),
-        dirty_bytes_max: 5 * GROUP_BYTES,
+        dirty: DirtyBudget::new(DIRTY_BYTES),
+        posix,
         ..HandleOptions::default()
-    };
-    client.open(path("/d/f"), &options).await.unwrap()
+    }
+}
+
+async fn open(client: &Client) -> FileHandle {
+    client.open(path("/d/f"), &options(false)).await.unwrap()
+}
+
+fn block_on(test: impl Future<Output = ()>) {
+    let mut runtime = tokio::runtime::Builder::new_current_thread();
+    let runtime = runtime.enable_time().start_paused(true).build().unwrap();
+    runtime.block_on(test);
+}
+
+fn write_to(model: &mut Vec<u8>, offset: u64, data: &[u8]) {
+    if !data.is_empty() {
+        model.resize(model.len().max(offset as usize + data.len()), 0);
+        model[offset as usize..][..data.len()].copy_from_slice(data);
+    }
 }
 
 async fn stored(client: &Client, at: &str) -> Vec<u8> {
@@ -53,6 +74,9 @@ enum Step {
     Write { offset: u64, len: u64 },
     Append(u64),
     Truncate(u64),
+    Replace,
+    PunchHole { offset: u64, len: u64 },
+    Copy { from: u64, to: u64, len: u64 },
     Commit,
 }
 
@@ -66,30 +90,47 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
         4 => (bytes(14), len()).prop_map(|(offset, len)| Step::Write { offset, len }),
         1 => len().prop_map(Step::Append),
         1 => bytes(14).prop_map(Step::Truncate),
-        2 => Just(Step::Commit),
+        1 => prop_oneof![
+            1 => Just(Step::Replace),
+            3 => (bytes(14), len()).prop_map(|(offset, len)| Step::PunchHole { offset, len }),
+        ],
+        1 => (bytes(7), bytes(14), len()).prop_map(|(from, to, len)| Step::Copy { from, to, len }),
+        3 => Just(Step::Commit),
     ];
     prop::collection::vec(step, 1..16)
 }
 
-async fn run_model(size: u64, steps: Vec<Step>) {
+async fn run_model(posix: bool, size: u64, steps: Vec<Step>) {
     let noise = bytes(16 * GROUP_BYTES, 1);
     let mut model = noise[..size as usize].to_vec();
     let (_cluster, client) = cluster_with(&model).await;
-    let (mut file, mut committed) = (open(&client).await, model.clone());
+    let (options, mut committed) = (options(posix), model.clone());
+    let mut file = client.open(path("/d/f"), &options).await.unwrap();
     for (number, step) in steps.into_iter().chain([Step::Commit]).enumerate() {
         let data = |len: u64| &noise[1 + 7 * number..][..len as usize];
+        let size = model.len();
+        let clamp = |position: u64| size.min(position as usize);
         match step {
             Step::Read { offset, len } => {
-                let clamp = |position: u64| model.len().min(position as usize);
                 let read = file.read_at(offset, len as usize).await.unwrap();
                 assert!(read == model[clamp(offset)..clamp(offset + len)]);
             }
             Step::Write { offset, len } => {
                 file.write_at(offset, data(len)).await.unwrap();
-                if len > 0 {
-                    model.resize(model.len().max((offset + len) as usize), 0);
-                    model[offset as usize..][..len as usize].copy_from_slice(data(len));
-                }
+                write_to(&mut model, offset, data(len));
+            }
+            Step::Replace => {
+                file.replace().await.unwrap();
+                model.clear();
+            }
+            Step::PunchHole { offset, len } => {
+                file.punch_hole(offset, len).await.unwrap();
+                model[clamp(offset)..clamp(offset + len)].fill(0);
+            }
+            Step::Copy { from, to, len } => {
+                file.copy_from(to, file.slice(from, len)).await.unwrap();
+                let copied = model[clamp(from)..clamp(from + len)].to_vec();
+                write_to(&mut model, to, &copied);
             }
             Step::Append(len) => {
                 file.append(data(len)).await.unwrap();
@@ -108,18 +149,23 @@ async fn run_model(size: u64, steps: Vec<Step>) {
             }
         }
         assert_eq!(file.size(), model.len() as u64);
-        assert!(file.dirty.memory_bytes() <= (5 + 2) * GROUP_BYTES + 1_024);
     }
+    assert!(file.read_at(0, usize::MAX).await.unwrap() == model);
+    file.close().await;
+    tokio::time::sleep(Duration::from_secs(1)).await;
+    assert_eq!(options.dirty.used_bytes(), 0);
     assert_eq!(uploads(&client).await, 0);
 }
 
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(64))]
     #[test]
-    fn behaves_like_a_vector(size in prop_oneof![0..200u64, 0..3 * CHUNK], steps in steps()) {
-        let mut runtime = tokio::runtime::Builder::new_current_thread();
-        let runtime = runtime.enable_time().start_paused(true).build().unwrap();
-        runtime.block_on(run_model(size, steps));
+    fn behaves_like_a_vector(
+        posix in any::<bool>(),
+        size in prop_oneof![0..200u64, 0..3 * CHUNK],
+        steps in steps(),
+    ) {
+        block_on(run_model(posix, size, steps));
     }
 }
 
@@ -179,13 +225,15 @@ async fn a_conflict_loses_neither_writer_s_content() {
     loser.commit_as(path("/d/f.conflict")).await.unwrap();
     assert!(stored(&client, "/d/f.conflict").await == mine);
     assert_eq!(stored(&client, "/d/f").await, theirs);
+    loser.close().await;
     assert_eq!(uploads(&client).await, 0);
 }
 
 #[tokio::test(start_paused = true)]
 async fn more_ranges_than_one_request_has_edits_are_committed_at_once() {
     let (_cluster, client) = cluster_with(b"").await;
-    let mut model = vec![0; 4 * BATCH_ITEMS_MAX];
+    // With the holes between them, also more extents than it has.
+    let mut model = vec![0; 16 * BATCH_ITEMS_MAX];
     let mut file = open(&client).await;
     file.truncate(model.len() as u64).await.unwrap();
     let before = file.commit().await.unwrap();
@@ -205,7 +253,7 @@ async fn a_repeated_commit_is_not_applied_twice() {
     cluster.faults(|faults| faults.lost_replies = u32::MAX);
     assert!(file.commit().await.unwrap_err().may_have_happened);
     cluster.faults(|faults| faults.lost_replies = 0);
-    assert_eq!(file.commit().await.unwrap_err().code, Code::Conflict);
+    assert_eq!(file.commit().await.unwrap().version.0, 2);
     assert_eq!(stored(&client, "/d/f").await, b"ab");
 }
 
@@ -241,4 +289,106 @@ async fn a_dropped_handle_releases_what_it_has_spilled() {
     tokio::time::sleep(Duration::from_secs(1)).await;
     assert_eq!(uploads(&client).await, 0);
     assert_eq!(stored(&client, "/d/f").await, b"");
+}
+
+#[tokio::test(start_paused = true)]
+async fn idle_handles_give_their_memory_to_a_writer() {
+    let (_cluster, client) = cluster_with(b"").await;
+    let (options, mut files) = (options(false), Vec::new());
+    for number in 0..20 {
+        let mut file = client.create(path(&format!("/d/{number}")), &options);
+        let data = bytes(GROUP_BYTES + 1, number);
+        file.append(&data).await.unwrap();
+        files.push((file, data));
+    }
+    assert!(uploads(&client).await >= 16);
+    for (mut file, data) in files {
+        file.commit().await.unwrap();
+        assert!(stored(&client, file.path().as_str()).await == data);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_write_that_finds_no_memory_fails_whole_and_loses_no_earlier_one() {
+    let (cluster, client) = cluster_with(b"").await;
+    let (mut file, data) = (open(&client).await, bytes(3 * DIRTY_BYTES / 4, 1));
+    cluster.faults(|faults| faults.full = true);
+    file.append(&data).await.unwrap();
+    let error = file.append(&bytes(DIRTY_BYTES, 2)).await.unwrap_err();
+    assert_eq!(error.code, Code::NoSpace);
+    assert_eq!(file.commit().await.unwrap_err().code, Code::NoSpace);
+    cluster.faults(|faults| faults.full = false);
+    file.commit().await.unwrap();
+    assert!(stored(&client, "/d/f").await == data);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_sequential_write_sends_each_byte_once_and_reads_none() {
+    let (cluster, client) = cluster_with(b"").await;
+    let mut file = open(&client).await;
+    let mut data = bytes(8 * CHUNK + 77, 1);
+    // Chunks that are equal would be sent only once.
+    for (number, group) in data.chunks_mut(GROUP_BYTES as usize).enumerate() {
+        group[0] = number as u8;
+    }
+    for part in data.chunks(10_000) {
+        file.write_at(file.size(), part).await.unwrap();
+    }
+    file.commit().await.unwrap();
+    let counts = cluster.counts();
+    assert_eq!((counts.chunk_bytes_put, counts.chunks_got), (8 * CHUNK, 0));
+    assert!(stored(&client, "/d/f").await == data);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_slice_keeps_its_bytes_and_a_rewritten_page_takes_no_more_memory() {
+    let (_cluster, client) = cluster_with(b"").await;
+    let options = options(false);
+    let mut file = client.open(path("/d/f"), &options).await.unwrap();
+    for byte in 0..=255 {
+        file.write_at(0, &[byte; 4_096]).await.unwrap();
+    }
+    assert_eq!(options.dirty.used_bytes(), 4_096);
+    let slice = file.slice(0, 1);
+    file.write_at(0, b"x").await.unwrap();
+    assert_eq!(slice.read().await.unwrap()[..], [255]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_copy_by_reference_moves_no_chunk() {
+    let data = bytes(4 * CHUNK + 5, 1);
+    let (cluster, client) = cluster_with(&data).await;
+    let slice = open(&client).await.slice(0, u64::MAX);
+    let mut copy = client.create(path("/d/copy"), &options(false));
+    copy.copy_from(3, slice).await.unwrap();
+    copy.commit().await.unwrap();
+    let counts = cluster.counts();
+    assert_eq!((counts.chunks_put, counts.chunks_got), (0, 0));
+    assert!(stored(&client, "/d/copy").await[3..] == data);
+}
+
+#[tokio::test(start_paused = true)]
+async fn holes_are_found_before_and_after_a_commit() {
+    let (_cluster, client) = cluster_with(&bytes(CHUNK, 1)).await;
+    let mut file = open(&client).await;
+    file.punch_hole(10, GROUP_BYTES).await.unwrap();
+    file.truncate(GIB).await.unwrap();
+    for _ in 0..2 {
+        assert_eq!(file.seek_hole(0).await.unwrap(), Some(10));
+        assert_eq!(file.seek_data(10).await.unwrap(), Some(10 + GROUP_BYTES));
+        assert_eq!(file.seek_hole(2 * GROUP_BYTES).await.unwrap(), Some(CHUNK));
+        assert_eq!(file.seek_data(CHUNK).await.unwrap(), None);
+        assert_eq!(file.seek_hole(GIB).await.unwrap(), None);
+        file.commit().await.unwrap();
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_copy_of_inline_content_counts_against_the_budget() {
+    let (_cluster, client) = cluster_with(b"text").await;
+    let (slice, options) = (open(&client).await.slice(1, 9), options(false));
+    let mut copy = client.create(path("/d/copy"), &options);
+    copy.copy_from(0, slice).await.unwrap();
+    assert!(options.dirty.used_bytes() > 0);
+    assert_eq!(copy.read_at(0, 9).await.unwrap(), "ext");
 }

@@ -1,0 +1,224 @@
+//! The memory for the written bytes of any number of handles. A buffer that is full is spilled while
+//! its writer fills the next. A writer that finds no memory spills other buffers, and waits.
+
+use crate::error::is_transient;
+use crate::handle::buffer::{Buffer, Memory, Pushed, Spilling};
+use crate::handle::pieces::Piece;
+use crate::handle::place::Place;
+use crate::transfer::gate::Gate;
+use dfs_core::error::{Error, Result};
+use dfs_core::limits::{CHUNK_BYTES_DEFAULT, KIB};
+use parking_lot::Mutex;
+use std::cmp::Reverse;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, SemaphorePermit};
+use tokio::time::Instant;
+
+/// The first capacity of a buffer.
+const BUFFER_BYTES_MIN: usize = 4 * KIB as usize;
+/// A budget has at least this many full buffers: one is filled while three are sent, as in a put.
+const BUFFERS_MIN: usize = 4;
+/// Spills that one waiting writer starts at a time.
+const SPILLS_STARTED_MAX: usize = 16;
+/// How long a writer waits before it looks again, if the memory is just passing to another writer.
+const HANDOVER_PAUSE: Duration = Duration::from_millis(5);
+/// Bytes that all commits gather into new chunks at a time: two chunks of the default size.
+const GATHERED_BYTES_MAX: usize = 2 * CHUNK_BYTES_DEFAULT as usize;
+
+/// A bound on the memory of written bytes that are not committed yet, shared by its clones. Beyond
+/// it they are stored in the cluster, uncommitted, and writers wait for that.
+///
+/// Commits take up to 32 MiB more, and as much again is kept for reuse while handles are written.
+#[derive(Clone)]
+pub struct DirtyBudget(Arc<Shared>);
+
+struct Shared {
+    memory: Arc<Memory>,
+    /// Oldest first. Dropped ones are removed now and then.
+    buffers: Mutex<Vec<Weak<Buffer>>>,
+    gathering: Semaphore,
+    gate: Arc<Gate>,
+}
+
+/// The buffer that a handle is filling.
+#[derive(Default)]
+pub(super) struct Filling {
+    buffer: Option<Arc<Buffer>>,
+    /// The previous buffer became full, so the next starts at the full size.
+    is_streaming: bool,
+}
+
+impl DirtyBudget {
+    /// Creates a budget of this many bytes, but at least 16 KiB.
+    pub fn new(bytes: u64) -> DirtyBudget {
+        let bytes = usize::try_from(bytes).unwrap_or(usize::MAX);
+        let bytes = bytes.clamp(BUFFERS_MIN * BUFFER_BYTES_MIN, Semaphore::MAX_PERMITS);
+        let share = 1_usize << (bytes / BUFFERS_MIN).ilog2();
+        DirtyBudget(Arc::new(Shared {
+            memory: Arc::new(Memory {
+                free: Arc::new(Semaphore::new(bytes)),
+                bytes,
+                buffer_bytes_max: share.min(CHUNK_BYTES_DEFAULT as usize),
+                idle: Mutex::default(),
+            }),
+            buffers: Mutex::default(),
+            gathering: Semaphore::new(GATHERED_BYTES_MAX),
+            gate: Arc::new(Gate::new(bytes as u64)),
+        }))
+    }
+
+    /// Returns the bytes of memory in use now.
+    pub fn used_bytes(&self) -> u64 {
+        let memory = &self.0.memory;
+        (memory.bytes - memory.free.available_permits()) as u64
+    }
+
+    /// Returns the limit on the spills that are on the network.
+    pub(super) fn gate(&self) -> Arc<Gate> {
+        self.0.gate.clone()
+    }
+
+    /// Waits until a commit may gather this many bytes, at most one chunk of the default size.
+    pub(super) async fn admit_gathering(&self, bytes: u64) -> SemaphorePermit<'_> {
+        let permit = self.0.gathering.acquire_many(bytes as u32).await;
+        permit.expect("the semaphore is never closed")
+    }
+
+    /// Copies at least one of the first bytes of `data` into a buffer, and returns where they are.
+    ///
+    /// # Errors
+    /// That of a spill, if the memory is full and none succeeds.
+    pub(super) async fn push(
+        &self,
+        place: &Arc<Place>,
+        filling: &mut Filling,
+        data: &[u8],
+    ) -> Result<Piece<Arc<Buffer>>> {
+        let (memory, timeout) = (&self.0.memory, place.client.core.timeout);
+        loop {
+            let Some(source) = filling.buffer.clone() else {
+                let capacity = match filling.is_streaming {
+                    true => memory.buffer_bytes_max,
+                    false => data.len().next_power_of_two(),
+                };
+                let capacity = capacity.clamp(BUFFER_BYTES_MIN, memory.buffer_bytes_max);
+                let permit = self.acquire(capacity, timeout).await?;
+                let buffer = Buffer::new(place.clone(), memory.clone(), permit);
+                filling.buffer = Some(self.register(buffer));
+                continue;
+            };
+            match source.push(data) {
+                Pushed::Taken { at, len, is_full } => {
+                    if is_full {
+                        source.spill();
+                        (filling.buffer, filling.is_streaming) = (None, true);
+                    }
+                    let len = len as u64;
+                    return Ok(Piece { source, at, len });
+                }
+                Pushed::Needs(bytes) => source.grow(self.acquire(bytes, timeout).await?),
+                Pushed::Sealed => *filling = Filling::default(),
+            }
+        }
+    }
+
+    fn register(&self, buffer: Buffer) -> Arc<Buffer> {
+        let (buffer, mut buffers) = (Arc::new(buffer), self.0.buffers.lock());
+        if buffers.len() == buffers.capacity() {
+            buffers.retain(|buffer| buffer.strong_count() > 0);
+            let live = buffers.len();
+            buffers.reserve(live);
+        }
+        buffers.push(Arc::downgrade(&buffer));
+        buffer
+    }
+
+    async fn acquire(&self, bytes: usize, timeout: Duration) -> Result<OwnedSemaphorePermit> {
+        let free = self.0.memory.free.clone();
+        if let Ok(permit) = free.clone().try_acquire_many_owned(bytes as u32) {
+            return Ok(permit);
+        }
+        tokio::select! {
+            biased;
+            permit = free.acquire_many_owned(bytes as u32) => {
+                Ok(permit.expect("the semaphore is never closed"))
+            }
+            error = self.free_memory(timeout) => Err(error),
+        }
+    }
+
+    /// Spills buffers for as long as it is polled. Returns an error once every buffer has failed,
+    /// or the cluster has been unavailable for `timeout`.
+    async fn free_memory(&self, timeout: Duration) -> Error {
+        let (started, mut failed, mut last_error) = (Instant::now(), Vec::new(), None);
+        loop {
+            let Some((buffer, spilling)) = self.start_spills(&failed) else {
+                match last_error {
+                    Some(error) => return error,
+                    None => tokio::time::sleep(HANDOVER_PAUSE).await,
+                }
+                continue;
+            };
+            match spilling.wait().await {
+                Err(error) if is_transient(&error) && started.elapsed() >= timeout => return error,
+                Err(error) => {
+                    failed.push(buffer);
+                    last_error = Some(error);
+                }
+                // The memory may suffice now, which only the caller can tell.
+                Ok(()) => tokio::task::yield_now().await,
+            }
+        }
+    }
+
+    /// Starts to spill the largest buffers until half of the memory is on its way, and returns the
+    /// oldest spill. Small files thus stay in memory while a large one keeps the cluster busy.
+    fn start_spills(&self, failed: &[Weak<Buffer>]) -> Option<(Weak<Buffer>, Spilling)> {
+        let buffers = self.0.buffers.lock().clone();
+        let (mut oldest, mut spilling_bytes, mut others) = (None, 0, Vec::new());
+        for weak in buffers {
+            let has_failed = failed.iter().any(|other| other.ptr_eq(&weak));
+            let Some(buffer) = weak.upgrade().filter(|_| !has_failed) else {
+                continue;
+            };
+            match (buffer.memory_bytes(), buffer.spilling()) {
+                (0, _) => {}
+                (bytes, None) => others.push((bytes, buffer)),
+                (bytes, Some(spilling)) => {
+                    spilling_bytes += bytes;
+                    oldest.get_or_insert((weak, spilling));
+                }
+            }
+        }
+        others.sort_by_key(|(bytes, _)| Reverse(*bytes));
+        for (bytes, buffer) in others.into_iter().take(SPILLS_STARTED_MAX) {
+            if spilling_bytes >= self.0.memory.bytes / 2 {
+                break;
+            }
+            spilling_bytes += bytes;
+            if let Some(spilling) = buffer.spill() {
+                oldest.get_or_insert((Arc::downgrade(&buffer), spilling));
+            }
+        }
+        oldest
+    }
+}
+
+impl Filling {
+    /// Seals the buffer, so that the next write starts a small one.
+    pub(super) fn end(&mut self) {
+        if let Some(buffer) = std::mem::take(self).buffer {
+            buffer.seal();
+        }
+    }
+}
+
+impl std::fmt::Debug for DirtyBudget {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("DirtyBudget")
+            .field("bytes", &self.0.memory.bytes)
+            .field("used_bytes", &self.used_bytes())
+            .finish()
+    }
+}

@@ -1,0 +1,220 @@
+//! A buffer of written bytes, in the order of their arrival. It is filled, then sealed, and perhaps
+//! spilled. Any task may do the last two, so an idle handle cannot keep memory from a busy one.
+
+use crate::handle::place::{Place, Spilled};
+use bytes::Bytes;
+use dfs_core::error::{Error, Result};
+use futures::FutureExt;
+use futures::future::Shared;
+use parking_lot::Mutex;
+use std::sync::Arc;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
+
+/// Allocations of the largest size that are kept for reuse, because the kernel zeroes each new page.
+const IDLE_BLOCKS_MAX: usize = 2;
+
+/// The memory of all buffers of one budget.
+pub(super) struct Memory {
+    /// In bytes.
+    pub(super) free: Arc<Semaphore>,
+    pub(super) bytes: usize,
+    /// The capacity at which a buffer stops growing.
+    pub(super) buffer_bytes_max: usize,
+    pub(super) idle: Mutex<Vec<Vec<u8>>>,
+}
+
+/// Written bytes. Once it is sealed, they never change.
+pub(super) struct Buffer {
+    place: Arc<Place>,
+    state: Mutex<State>,
+}
+
+/// The permit has the buffer's capacity in bytes.
+enum State {
+    Open(OwnedSemaphorePermit, Block),
+    Sealed(OwnedSemaphorePermit, Bytes, Option<Spilling>),
+    Spilled(Arc<Spilled>),
+    /// Only while the state is locked.
+    Changing,
+}
+
+/// The outcome of a spill that a task is working on.
+#[derive(Clone)]
+pub(super) struct Spilling(Shared<oneshot::Receiver<Result<()>>>);
+
+/// The result of [`Buffer::push`].
+pub(super) enum Pushed {
+    /// The buffer has taken `len` bytes, which may be fewer than were offered.
+    Taken {
+        at: u64,
+        len: usize,
+        is_full: bool,
+    },
+    /// It must first grow by this many bytes.
+    Needs(usize),
+    Sealed,
+}
+
+/// An allocation that returns to its pool.
+struct Block {
+    bytes: Vec<u8>,
+    memory: Arc<Memory>,
+}
+
+impl Buffer {
+    /// Returns an open buffer with the capacity of `permit`.
+    pub(super) fn new(
+        place: Arc<Place>,
+        memory: Arc<Memory>,
+        permit: OwnedSemaphorePermit,
+    ) -> Buffer {
+        let capacity = permit.num_permits();
+        let is_largest = capacity == memory.buffer_bytes_max;
+        let idle = is_largest.then(|| memory.idle.lock().pop()).flatten();
+        let bytes = idle.unwrap_or_else(|| Vec::with_capacity(capacity));
+        let state = Mutex::new(State::Open(permit, Block { bytes, memory }));
+        Buffer { place, state }
+    }
+
+    /// Adds the first bytes of `data`.
+    pub(super) fn push(&self, data: &[u8]) -> Pushed {
+        let State::Open(permit, block) = &mut *self.state.lock() else {
+            return Pushed::Sealed;
+        };
+        let (at, bytes_max) = (block.bytes.len(), block.memory.buffer_bytes_max);
+        let len = data.len().min(bytes_max - at);
+        if at + len > permit.num_permits() {
+            return Pushed::Needs((at + len).next_power_of_two() - permit.num_permits());
+        }
+        block.bytes.extend_from_slice(&data[..len]);
+        let (at, is_full) = (at as u64, at + len == bytes_max);
+        Pushed::Taken { at, len, is_full }
+    }
+
+    /// Adds to the capacity, unless the buffer has been sealed meanwhile.
+    pub(super) fn grow(&self, more: OwnedSemaphorePermit) {
+        if let State::Open(permit, block) = &mut *self.state.lock() {
+            permit.merge(more);
+            let spare = permit.num_permits() - block.bytes.len();
+            block.bytes.reserve_exact(spare);
+        }
+    }
+
+    /// Replaces bytes that were pushed. Returns false if the buffer is sealed.
+    pub(super) fn overwrite(&self, at: u64, data: &[u8]) -> bool {
+        let State::Open(_, block) = &mut *self.state.lock() else {
+            return false;
+        };
+        block.bytes[at as usize..][..data.len()].copy_from_slice(data);
+        true
+    }
+
+    pub(super) fn seal(&self) {
+        self.state.lock().seal();
+    }
+
+    /// Returns the memory that it holds, in bytes.
+    pub(super) fn memory_bytes(&self) -> usize {
+        match &*self.state.lock() {
+            State::Open(permit, _) | State::Sealed(permit, ..) => permit.num_permits(),
+            State::Spilled(_) | State::Changing => 0,
+        }
+    }
+
+    /// Returns its chunks, once it is spilled.
+    pub(super) fn spilled(&self) -> Option<Arc<Spilled>> {
+        match &*self.state.lock() {
+            State::Spilled(spilled) => Some(spilled.clone()),
+            _ => None,
+        }
+    }
+
+    /// Returns the spill that is in progress, if any.
+    pub(super) fn spilling(&self) -> Option<Spilling> {
+        match &*self.state.lock() {
+            State::Sealed(_, _, spilling) => spilling.clone(),
+            _ => None,
+        }
+    }
+
+    /// Seals the buffer and spills it in the background, unless that is in progress. `None`: it is
+    /// spilled. The bytes leave memory only once the shard refers to their chunks; after a failure
+    /// they stay.
+    pub(super) fn spill(self: &Arc<Self>) -> Option<Spilling> {
+        let (done, outcome) = oneshot::channel();
+        let (bytes, spilling) = {
+            let mut state = self.state.lock();
+            state.seal();
+            let State::Sealed(_, bytes, spilling @ None) = &mut *state else {
+                drop(state);
+                return self.spilling();
+            };
+            let spilling = spilling.insert(Spilling(outcome.shared()));
+            (bytes.clone(), spilling.clone())
+        };
+        let buffer = self.clone();
+        let task = async move {
+            let spilled = buffer.place.spill(bytes).await;
+            let _ = done.send(buffer.end_spill(spilled));
+        };
+        let env = &self.place.client.core.env;
+        env.spawn.spawn("spill", Box::pin(task));
+        Some(spilling)
+    }
+
+    fn end_spill(&self, spilled: Result<Spilled>) -> Result<()> {
+        let mut state = self.state.lock();
+        if let State::Sealed(_, _, spilling) = &mut *state {
+            *spilling = None;
+        }
+        *state = State::Spilled(Arc::new(spilled?));
+        Ok(())
+    }
+
+    /// Returns `len` bytes from `at` on, in consecutive parts.
+    pub(super) async fn read(&self, at: u64, len: u64) -> Result<Vec<Bytes>> {
+        let wanted = at as usize..(at + len) as usize;
+        let spilled = match &*self.state.lock() {
+            State::Open(_, block) => return Ok(vec![Bytes::copy_from_slice(&block.bytes[wanted])]),
+            State::Sealed(_, bytes, _) => return Ok(vec![bytes.slice(wanted)]),
+            State::Spilled(spilled) => spilled.clone(),
+            State::Changing => unreachable!("the state is locked while it changes"),
+        };
+        self.place.read(&spilled, at, len).await
+    }
+}
+
+impl State {
+    fn seal(&mut self) {
+        *self = match std::mem::replace(self, State::Changing) {
+            State::Open(permit, block) => State::Sealed(permit, Bytes::from_owner(block), None),
+            other => other,
+        };
+    }
+}
+
+impl Spilling {
+    /// Waits for the outcome.
+    pub(super) async fn wait(self) -> Result<()> {
+        let stopped = |_| Error::unavailable("the client is stopping");
+        self.0.await.map_err(stopped)?
+    }
+}
+
+impl AsRef<[u8]> for Block {
+    fn as_ref(&self) -> &[u8] {
+        &self.bytes
+    }
+}
+
+impl Drop for Block {
+    fn drop(&mut self) {
+        let (memory, mut idle) = (&self.memory, self.memory.idle.lock());
+        if memory.free.available_permits() == memory.bytes {
+            idle.clear();
+        } else if self.bytes.capacity() == memory.buffer_bytes_max && idle.len() < IDLE_BLOCKS_MAX {
+            self.bytes.clear();
+            idle.push(std::mem::take(&mut self.bytes));
+        }
+    }
+}

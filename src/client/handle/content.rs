@@ -1,0 +1,247 @@
+//! The content of a handle: that of its base version, and exactly the bytes that it has changed.
+
+use crate::handle::buffer::Buffer;
+use crate::handle::pieces::{Piece, Pieces};
+use crate::handle::source::Source;
+use crate::handle::version::Version;
+use dfs_core::limits::MIB;
+use std::ops::Range;
+use std::sync::Arc;
+
+/// After a commit, a base of at most this many pieces and bytes of memory is kept as it is.
+const KEPT_PIECES_MAX: usize = 64;
+const KEPT_MEMORY_BYTES_MAX: usize = MIB as usize;
+
+/// A byte is that of `dirty`, or else that of `base`, or else zero.
+///
+/// Invariants:
+/// 1. `base` has the first `kept` bytes of the base version, and nothing else. Its pieces may be of
+///    older versions and of the buffers that were committed since.
+/// 2. `dirty` ends at or before `size`.
+/// 3. `dirty` covers every byte from `appended_from` to `size`.
+#[derive(Default)]
+pub(super) struct Content {
+    base: Pieces<Source>,
+    base_size: u64,
+    /// The smallest size since the base.
+    kept: u64,
+    dirty: Pieces<Source>,
+    size: u64,
+    /// The size to which a truncation has extended the file; 0: none has.
+    extended_to: u64,
+    /// Where the bytes start that were only appended, and so may go to another offset.
+    appended_from: Option<u64>,
+    /// It has been made shorter.
+    is_truncated: bool,
+    /// It has been emptied, and starts a new generation.
+    is_replaced: bool,
+}
+
+impl Content {
+    /// Returns the unchanged content of a version.
+    pub(super) fn of(version: &Arc<Version>, size: u64) -> Content {
+        let (mut base, source) = (Pieces::default(), Source::Version(version.clone()));
+        let (at, len) = (0, size);
+        base.put(0, Piece { source, at, len });
+        Content::clean(base, size)
+    }
+
+    fn clean(base: Pieces<Source>, size: u64) -> Content {
+        Content {
+            base,
+            base_size: size,
+            kept: size,
+            size,
+            ..Content::default()
+        }
+    }
+
+    pub(super) fn size(&self) -> u64 {
+        self.size
+    }
+
+    pub(super) fn base_size(&self) -> u64 {
+        self.base_size
+    }
+
+    /// Returns how many of the first bytes of the base no truncation has removed.
+    pub(super) fn kept(&self) -> u64 {
+        self.kept
+    }
+
+    pub(super) fn is_changed(&self) -> bool {
+        self.is_truncated || self.size != self.base_size || !self.dirty.is_empty()
+    }
+
+    pub(super) fn is_truncated(&self) -> bool {
+        self.is_truncated
+    }
+
+    pub(super) fn is_replaced(&self) -> bool {
+        self.is_replaced
+    }
+
+    /// Returns whether all changes are appends, and there is one.
+    pub(super) fn is_only_appended(&self) -> bool {
+        let first = self.dirty.iter().next().map(|(offset, _)| offset);
+        !self.is_truncated
+            && self.appended_from == Some(self.base_size)
+            && first == self.appended_from
+    }
+
+    /// Returns the ranges that were written, including appended ones and punched holes.
+    pub(super) fn dirty_ranges(&self) -> Vec<Range<u64>> {
+        self.dirty.ranges()
+    }
+
+    /// Returns the ranges that were written at an offset of the writer's choice.
+    pub(super) fn overwritten_ranges(&self) -> Vec<Range<u64>> {
+        let end = self.appended_from.unwrap_or(self.size);
+        let ranges = self.dirty.ranges().into_iter();
+        let ranges = ranges.map(|range| range.start..range.end.min(end));
+        ranges.filter(|range| !range.is_empty()).collect()
+    }
+
+    /// Returns the first piece of a range that is not empty.
+    pub(super) fn first_piece(&self, bytes: Range<u64>) -> Piece<Source> {
+        let piece = self.dirty.at(bytes.start);
+        let piece = piece.unwrap_or_else(|gap| self.base_piece(bytes.start).first(gap));
+        piece.first(bytes.end - bytes.start)
+    }
+
+    /// Returns the piece of the base from `offset` on. After its end, that is a hole.
+    pub(super) fn base_piece(&self, offset: u64) -> Piece<Source> {
+        let piece = self.base.at(offset);
+        piece.unwrap_or_else(|gap| Piece::hole(offset, gap))
+    }
+
+    /// Returns the pieces that make up `bytes`, in order.
+    pub(super) fn pieces(&self, mut bytes: Range<u64>) -> Vec<Piece<Source>> {
+        let mut pieces = Vec::new();
+        while !bytes.is_empty() {
+            let piece = self.first_piece(bytes.clone());
+            bytes.start += piece.len;
+            pieces.push(piece);
+        }
+        pieces
+    }
+
+    /// Returns the buffers of the changes, some perhaps several times.
+    pub(super) fn dirty_buffers(&self) -> Vec<Arc<Buffer>> {
+        let buffers = self
+            .dirty
+            .iter()
+            .filter_map(|(_, piece)| match &piece.source {
+                Source::Buffer(buffer) => Some(buffer.clone()),
+                Source::Hole | Source::Version(_) => None,
+            });
+        buffers.collect()
+    }
+
+    /// Returns the versions that the base consists of, some perhaps several times.
+    pub(super) fn base_versions(&self) -> Vec<Arc<Version>> {
+        let versions = self
+            .base
+            .iter()
+            .filter_map(|(_, piece)| match &piece.source {
+                Source::Version(version) => Some(version.clone()),
+                Source::Hole | Source::Buffer(_) => None,
+            });
+        versions.collect()
+    }
+
+    /// Returns whether the base is cheap to keep: it has few pieces, and holds little memory and no
+    /// upload.
+    pub(super) fn has_small_base(&self) -> bool {
+        let memory = |(_, piece): (u64, &Piece<Source>)| match &piece.source {
+            Source::Buffer(buffer) => Some(buffer.memory_bytes()).filter(|bytes| *bytes > 0),
+            Source::Hole | Source::Version(_) => Some(0),
+        };
+        let memory: Option<usize> = self.base.iter().map(memory).sum();
+        self.base.iter().len() <= KEPT_PIECES_MAX
+            && memory.is_some_and(|bytes| bytes <= KEPT_MEMORY_BYTES_MAX)
+    }
+
+    /// Writes consecutive pieces at `offset`.
+    pub(super) fn write(&mut self, mut offset: u64, pieces: Vec<Piece<Source>>) {
+        for piece in pieces {
+            let end = offset + piece.len;
+            self.dirty.put(offset, piece);
+            self.note_write(end);
+            offset = end;
+        }
+    }
+
+    /// Writes by changing the buffer that has exactly these bytes, if that is still open. Returns
+    /// whether it has.
+    pub(super) fn write_in_place(&mut self, offset: u64, data: &[u8]) -> bool {
+        let is_written = self.dirty.at(offset).is_ok_and(|piece| match piece.source {
+            Source::Buffer(buffer) if piece.len >= data.len() as u64 => {
+                buffer.overwrite(piece.at, data)
+            }
+            _ => false,
+        });
+        if is_written {
+            self.note_write(offset + data.len() as u64);
+        }
+        is_written
+    }
+
+    fn note_write(&mut self, end: u64) {
+        self.size = self.size.max(end);
+        self.appended_from = self.appended_from.filter(|from| end <= *from);
+    }
+
+    /// Adds pieces at the end.
+    pub(super) fn append(&mut self, pieces: Vec<Piece<Source>>) {
+        for piece in pieces {
+            let offset = self.size;
+            self.appended_from.get_or_insert(offset);
+            self.size += piece.len;
+            self.dirty.put(offset, piece);
+        }
+    }
+
+    /// Cuts the content, or extends it with a hole.
+    pub(super) fn resize(&mut self, size: u64) {
+        if size == self.size {
+            return;
+        }
+        if size < self.size {
+            self.base.remove(size..self.size);
+            self.dirty.remove(size..self.size);
+            (self.kept, self.is_truncated) = (self.kept.min(size), true);
+        }
+        (self.size, self.extended_to, self.appended_from) = (size, size, None);
+    }
+
+    /// Empties the content for a new generation.
+    pub(super) fn replace(&mut self) {
+        self.resize(0);
+        (self.is_truncated, self.is_replaced) = (true, true);
+    }
+
+    /// Makes the changes part of the base, once they are committed.
+    pub(super) fn mark_committed(&mut self) {
+        let mut base = std::mem::take(&mut self.base);
+        for (offset, piece) in self.dirty.iter() {
+            base.put(offset, piece.clone());
+        }
+        *self = Content::clean(base, self.size);
+    }
+
+    /// Puts the changes onto `newest`, which has none. The content must not be truncated.
+    pub(super) fn rebase(&mut self, newest: Content) {
+        let appended = self
+            .dirty
+            .split_off(self.appended_from.unwrap_or(self.size));
+        let dirty = std::mem::take(&mut self.dirty);
+        *self = Content {
+            size: newest.size.max(self.extended_to).max(dirty.end()),
+            extended_to: self.extended_to,
+            dirty,
+            ..newest
+        };
+        self.append(appended.iter().map(|(_, piece)| piece.clone()).collect());
+    }
+}

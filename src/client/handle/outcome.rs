@@ -1,0 +1,157 @@
+//! Brings a handle up to date with the outcome of its commit.
+
+use crate::error::{lacks_permission, unexpected_response};
+use crate::handle::content::Content;
+use crate::handle::file::FileHandle;
+use crate::handle::in_flight::{Kind, Sent};
+use crate::handle::version::Version;
+use dfs_core::error::{Reason, Result};
+use dfs_core::types::{self, AccessTime, Attrs, BlobId, ETag, Extensions, FileInfo, Uid};
+use dfs_proto::{AttrChanges, Effect, OpOutput, PosixAttrs};
+use std::sync::Arc;
+
+impl FileHandle {
+    /// Waits for the commit that an earlier call has left in flight, if any. If that was rejected,
+    /// the changes are still there, and the next commit meets the reason itself.
+    ///
+    /// # Errors
+    /// `unavailable` while its outcome is unknown.
+    pub(super) async fn settle(&mut self) -> Result<()> {
+        if self.in_flight.is_some()
+            && let Err(error) = Box::pin(self.await_outcome()).await
+            && self.in_flight.is_some()
+        {
+            return Err(error.at(&self.path));
+        }
+        Ok(())
+    }
+
+    /// Waits for the commit in flight, and records it if it has succeeded.
+    pub(super) async fn await_outcome(&mut self) -> Result<()> {
+        let Some(in_flight) = &mut self.in_flight else {
+            return Ok(());
+        };
+        let outcome = in_flight.outcome().await?;
+        let sent = self.in_flight.take().expect("it was just awaited").sent;
+        let changes_file = matches!(sent.kind, Kind::Content | Kind::Append);
+        let recorded = outcome.and_then(|output| self.record(sent, output));
+        recorded.map_err(|mut error| {
+            // The shard no longer knows whether it has executed an earlier attempt.
+            error.may_have_happened |= error.is(Reason::SessionExpired);
+            self.is_in_doubt |= changes_file && error.may_have_happened;
+            error
+        })
+    }
+
+    fn record(&mut self, sent: Sent, OpOutput { etag, effect }: OpOutput) -> Result<()> {
+        let reported = match effect {
+            Effect::Attrs(attrs) => Some(attrs),
+            _ if self.options.posix => {
+                return Err(unexpected_response("attributes").unknown_outcome());
+            }
+            _ => None,
+        };
+        // Those that were added meanwhile include the ones that were sent.
+        if self.attrs == sent.attrs {
+            self.attrs = AttrChanges::default();
+        }
+        let follows_base = self
+            .etag()
+            .is_some_and(|base| base.version.next() == etag.version);
+        let has_own_size = reported.is_some_and(|reported| reported.size == self.size());
+        let is_interleaved = matches!(sent.kind, Kind::Append) && !(follows_base && has_own_size);
+        match sent.kind {
+            Kind::Attrs => {
+                if let (Some(file), Some(reported)) = (&mut self.info, &reported) {
+                    set_attrs(&mut file.attrs, reported, &sent.attrs);
+                    file.attr_changes += 1;
+                } else {
+                    self.info = None;
+                }
+                return Ok(());
+            }
+            Kind::Copy(place) => {
+                (self.path, self.info, self.own) = (Arc::new(place.path()), None, None);
+                self.place = place;
+            }
+            Kind::Content | Kind::Append => {}
+        }
+        let version = Version::new(etag, &self.place, &self.options, None);
+        match reported.filter(|_| is_interleaved) {
+            Some(reported) => self.content = Content::of(&version, reported.size),
+            None => self.content.mark_committed(),
+        }
+        let client = &self.place.client;
+        let (author, before) = (client.with_hello(|hello| hello.user.0), self.info.take());
+        self.info = reported.map(|it| written(before, (etag, author), &it, &sent.attrs));
+        let kept_at = self.own.filter(|_| sent.discards).map(|(_, at)| at);
+        self.own = Some((etag, kept_at.unwrap_or_else(|| client.core.env.clock.now())));
+        self.has_foreign_changes |= is_interleaved;
+        (self.version, self.is_in_doubt) = (Some(version), false);
+        Ok(())
+    }
+
+    /// Replaces the pieces of a content without changes by the version that they add up to, which
+    /// frees their buffers and pins. If that fails, they still do.
+    pub(super) async fn read_from_version(&mut self) {
+        let Some(version) = self.version.clone() else {
+            return;
+        };
+        match version.reader().await {
+            Ok(reader) => drop(self.info.get_or_insert_with(|| reader.version.file.clone())),
+            Err(error) if lacks_permission(&error) => {}
+            Err(error) => {
+                tracing::debug!(%error, "cannot open the version that was just committed");
+                return;
+            }
+        }
+        self.content = Content::of(&version, self.size());
+    }
+}
+
+/// Returns the attributes of a new version, from the shard's reply and those of its predecessor.
+fn written(
+    before: Option<FileInfo>,
+    (etag, author): (ETag, Uid),
+    reported: &PosixAttrs,
+    changes: &AttrChanges,
+) -> FileInfo {
+    let rewritten = before.as_ref().map(|_| reported.ctime);
+    let mut attrs = before.map(|file| file.attrs).unwrap_or(Attrs {
+        id: etag.id,
+        uid: reported.uid,
+        gid: reported.gid,
+        mode: reported.mode,
+        created: reported.ctime,
+        ctime: reported.ctime,
+        mtime: reported.mtime,
+        xattrs: None,
+        extensions: Extensions::default(),
+    });
+    attrs.extensions.clear_content_fields();
+    attrs.extensions.set(&reported.generation);
+    set_attrs(&mut attrs, reported, changes);
+    FileInfo {
+        attrs,
+        version: etag.version,
+        incarnation: etag.incarnation,
+        attr_changes: 0,
+        author,
+        rewritten,
+        size: reported.size,
+        content_hash: None,
+        // The reply does not say where the content is.
+        content: match reported.size {
+            0 => types::Content::Empty,
+            _ => types::Content::Inline(BlobId(0)),
+        },
+    }
+}
+
+fn set_attrs(attrs: &mut Attrs, reported: &PosixAttrs, changes: &AttrChanges) {
+    (attrs.uid, attrs.gid, attrs.mode) = (reported.uid, reported.gid, reported.mode);
+    (attrs.ctime, attrs.mtime) = (reported.ctime, reported.mtime);
+    if let Some(atime) = changes.atime {
+        attrs.extensions.set(&AccessTime(atime));
+    }
+}

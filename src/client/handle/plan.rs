@@ -1,0 +1,324 @@
+//! Turns the changes of a handle into the body of a write, and stores the chunks that it names.
+//!
+//! An extent may not cut a verification group of a chunk. So each dirty range is widened to the
+//! groups of the base that it touches. Whole groups of any chunk are then named, and all other bytes
+//! are gathered: into the request if they are few, or else into new chunks.
+
+use crate::handle::budget::DirtyBudget;
+use crate::handle::content::Content;
+use crate::handle::pieces::union;
+use crate::handle::place::Place;
+use crate::handle::slice;
+use crate::handle::source::{Holder, Stored, proofs};
+use crate::handle::version::Version;
+use crate::upload::compose::PENDING_EXTENTS_MAX;
+use crate::upload::spool::Spool;
+use dfs_core::error::{Reason, Result};
+use dfs_core::limits::{
+    BATCH_ITEMS_MAX, CHUNK_BYTES_DEFAULT, EMBEDDED_BYTES_MAX, GROUP_BYTES, MIB,
+};
+use dfs_core::types::{ChunkHash, ChunkRange, Extent};
+use dfs_proto::{Body, Data, Edit, Proof, Staged};
+use futures::future::BoxFuture;
+use futures::{FutureExt, StreamExt, TryStreamExt, stream};
+use std::ops::Range;
+use std::sync::Arc;
+
+/// Runs of one commit that are gathered concurrently.
+const CONCURRENT_RUNS_MAX: usize = 16;
+/// Compaction looks at this many bytes before the end of the last change, and at this many of their
+/// extents. Both bound what it adds to a commit.
+const COMPACTED_BYTES_MAX: u64 = 2 * MIB;
+const COMPACTED_EXTENTS_MAX: usize = 256;
+/// It rewrites the extents there that are shorter than a group, if that saves at least this many.
+const SAVED_EXTENTS_MIN: usize = 16;
+
+/// A write that lacks only its request.
+pub(super) struct Plan {
+    pub(super) body: Body,
+    pub(super) proofs: Vec<Proof>,
+    /// Must live until the outcome is known.
+    pub(super) holders: Vec<Holder>,
+}
+
+/// Makes the plan of one attempt to commit.
+pub(super) struct Planner<'a> {
+    pub(super) content: &'a Content,
+    pub(super) place: &'a Place,
+    pub(super) budget: &'a DirtyBudget,
+    /// Bytes that are gathered in any case, because they are fragmented. Often empty.
+    pub(super) compacted: Range<u64>,
+}
+
+/// An extent; a chunk with its holder.
+type Held = (Extent, Option<Holder>);
+
+enum Item {
+    Named(Held),
+    /// These bytes of the content.
+    Gathered(Range<u64>),
+}
+
+impl Planner<'_> {
+    /// Plans a write of the entire content.
+    pub(super) async fn whole(&self) -> Result<Plan> {
+        let all = 0..self.content.size();
+        let extents = self.extents(std::slice::from_ref(&all)).await?;
+        self.finish(extents, |mut data| {
+            let data = data.remove(0);
+            let hash = match (&data.staged, &data.extents[..]) {
+                (None, [Extent::Inline(bytes)]) => Some(ChunkHash::of(bytes)),
+                (None, [Extent::Chunk(only)]) if only.is_entire() => Some(only.chunk.hash),
+                _ => None,
+            };
+            Body::Replace { data, hash }
+        })
+        .await
+    }
+
+    /// Plans an append of everything after the base.
+    pub(super) async fn append(&self) -> Result<Plan> {
+        let appended = self.content.base_size()..self.content.size();
+        let extents = self.extents(std::slice::from_ref(&appended)).await?;
+        let body = |data: Vec<Data>| Body::Edit(data.into_iter().map(Edit::Append).collect());
+        self.finish(extents, body).await
+    }
+
+    /// Plans edits of `base`. With `as_one`, a single edit spans all changes, and names the
+    /// unchanged chunks between them.
+    ///
+    /// # Errors
+    /// `Reason::TooManyExtents` if only a single edit can hold them.
+    pub(super) async fn edits(&self, base: &Version, as_one: bool) -> Result<Plan> {
+        let content = self.content;
+        let (kept, size) = (content.kept(), content.size());
+        let mut ranges = content.dirty_ranges();
+        ranges.extend(Some(self.compacted.clone()).filter(|range| !range.is_empty()));
+        if kept < content.base_size().max(size) {
+            ranges.push(kept..size);
+        }
+        for range in &mut ranges {
+            range.start = self.group_cut_by(base, range.start).await?.start;
+            if range.end < kept {
+                range.end = size.min(self.group_cut_by(base, range.end).await?.end);
+            }
+        }
+        ranges.sort_by_key(|range| range.start);
+        let mut ranges = union(ranges);
+        if (as_one || ranges.len() >= BATCH_ITEMS_MAX) && ranges.len() > 1 {
+            ranges[0].end = ranges[ranges.len() - 1].end;
+            ranges.truncate(1);
+        }
+        // The last range then reaches the new end, which may be within a group of the base.
+        let last = ranges.last().filter(|_| kept < content.base_size());
+        let truncate = last.map(|last| Edit::Truncate(last.start));
+        let extents = self.extents(&ranges).await?;
+        self.finish(extents, |data| {
+            let writes = ranges
+                .iter()
+                .zip(data)
+                .filter(|(range, _)| !range.is_empty());
+            let writes = writes.map(|(range, data)| Edit::Write {
+                offset: range.start,
+                data,
+            });
+            Body::Edit(truncate.into_iter().chain(writes).collect())
+        })
+        .await
+    }
+
+    /// Returns the group of `base` that a boundary at `offset` would cut, or else an empty range
+    /// there.
+    async fn group_cut_by(&self, base: &Version, offset: u64) -> Result<Range<u64>> {
+        if offset == 0 || offset >= self.content.base_size() {
+            return Ok(offset..offset);
+        }
+        let placed = base.reader().await?.version.extent_at(offset).await?;
+        let start = offset - (offset - placed.bytes.start) % GROUP_BYTES;
+        Ok(match placed.extent.extent() {
+            Extent::Chunk(_) if start < offset => start..placed.bytes.end.min(start + GROUP_BYTES),
+            _ => offset..offset,
+        })
+    }
+
+    /// Returns the extents of each range.
+    async fn extents(&self, ranges: &[Range<u64>]) -> Result<Vec<Vec<Held>>> {
+        let (mut lists, mut runs) = (Vec::new(), Vec::new());
+        for range in ranges {
+            let items = self.items(range.clone()).await?;
+            for item in &items {
+                if let Item::Gathered(run) = item {
+                    runs.push(run.clone());
+                }
+            }
+            lists.push(items);
+        }
+        let gathered_bytes: u64 = runs.iter().map(|run| run.end - run.start).sum();
+        let is_embedded = gathered_bytes <= EMBEDDED_BYTES_MAX;
+        let gathered = stream::iter(runs).map(|run| self.gather(run, is_embedded));
+        let gathered = gathered.buffered(CONCURRENT_RUNS_MAX).boxed();
+        let mut gathered = gathered.try_collect::<Vec<Vec<Held>>>().await?.into_iter();
+        let mut extents_of = |item| match item {
+            Item::Named(held) => vec![held],
+            Item::Gathered(_) => gathered.next().expect("each run was gathered"),
+        };
+        let each = |items: Vec<Item>| items.into_iter().flat_map(&mut extents_of).collect();
+        Ok(lists.into_iter().map(each).collect())
+    }
+
+    /// Decides which bytes of a range are named, and which are gathered.
+    async fn items(&self, mut rest: Range<u64>) -> Result<Vec<Item>> {
+        let mut items = Vec::new();
+        while !rest.is_empty() {
+            let piece = self.content.first_piece(rest.clone());
+            let part = piece.first_part().await?;
+            let bytes = rest.start..rest.start + part.len;
+            rest.start = bytes.end;
+            let is_compacted =
+                self.compacted.start <= bytes.start && bytes.end <= self.compacted.end;
+            match part.stored {
+                Stored::Hole => items.push(Item::Named((Extent::Hole(part.len), None))),
+                Stored::Chunk {
+                    extent,
+                    skipped,
+                    holder,
+                } if !is_compacted => match whole_groups(extent, skipped..skipped + part.len) {
+                    Some((from, groups)) => {
+                        let start = bytes.start + from - skipped;
+                        let end = start + groups.bytes();
+                        push_gathered(&mut items, bytes.start..start);
+                        items.push(Item::Named((groups, Some(holder))));
+                        push_gathered(&mut items, end..bytes.end);
+                    }
+                    None => push_gathered(&mut items, bytes),
+                },
+                Stored::Chunk { .. } | Stored::Bytes => push_gathered(&mut items, bytes),
+            }
+        }
+        Ok(items)
+    }
+
+    /// Reads a run, and stores it unless it is embedded. Boxed, because the compiler cannot otherwise
+    /// prove that the stream is `Send`.
+    fn gather(&self, run: Range<u64>, is_embedded: bool) -> BoxFuture<'_, Result<Vec<Held>>> {
+        async move {
+            let read = slice::read(self.content.pieces(run.clone()), false);
+            if is_embedded {
+                return Ok(vec![(Extent::Inline(read.await?), None)]);
+            }
+            let _memory = self.budget.admit_gathering(run.end - run.start).await;
+            let spilled = Box::pin(self.place.spill(read.await?)).await?;
+            let holder = Holder::Spool(spilled.spool);
+            let held = |chunk| (Extent::Chunk(chunk), Some(holder.clone()));
+            Ok(spilled.chunks.into_iter().map(held).collect())
+        }
+        .boxed()
+    }
+
+    /// Fetches the proofs last, so that none expires before it is used.
+    async fn finish(
+        &self,
+        lists: Vec<Vec<Held>>,
+        body: impl FnOnce(Vec<Data>) -> Body,
+    ) -> Result<Plan> {
+        if lists.iter().map(Vec::len).sum::<usize>() > PENDING_EXTENTS_MAX {
+            let [list] = &lists[..] else {
+                return Err(Reason::TooManyExtents.into());
+            };
+            let (data, spool) = Box::pin(self.stage(list)).await?;
+            return Ok(Plan {
+                body: body(vec![data]),
+                proofs: Vec::new(),
+                holders: vec![Holder::Spool(Arc::new(spool))],
+            });
+        }
+        let chunks: Vec<_> = lists.iter().flatten().filter_map(chunk_of).collect();
+        let proofs = Box::pin(proofs(&chunks)).await?;
+        let data = lists.iter().map(|list| Data {
+            staged: None,
+            extents: extents_in(list),
+        });
+        Ok(Plan {
+            body: body(data.collect()),
+            proofs,
+            holders: chunks.into_iter().map(|(_, holder)| holder).collect(),
+        })
+    }
+
+    /// Puts more extents than one request holds into an upload, which the write consumes.
+    async fn stage(&self, list: &[Held]) -> Result<(Data, Spool)> {
+        let (place, path) = (self.place, self.place.path());
+        let spool = Spool::reserve(&place.client, &path, &place.spools).await?;
+        let (mut size, mut hole_bytes) = (0, 0);
+        for batch in list.chunks(PENDING_EXTENTS_MAX) {
+            let chunks: Vec<_> = batch.iter().filter_map(chunk_of).collect();
+            let proofs = proofs(&chunks).await?;
+            spool.stage(size, extents_in(batch), proofs).await?;
+            for (extent, _) in batch {
+                size += extent.bytes();
+                if let Extent::Hole(bytes) = extent {
+                    hole_bytes += bytes;
+                }
+            }
+        }
+        let staged = Some(Staged {
+            upload: spool.id(),
+            size,
+            hole_bytes,
+        });
+        let extents = Vec::new();
+        Ok((Data { staged, extents }, spool))
+    }
+}
+
+/// Returns the bytes of `base` that are worth rewriting with the changes; often none. A log thus has
+/// about one extent for each group, however short its appends are.
+pub(super) async fn fragmented(content: &Content, base: &Version) -> Result<Range<u64>> {
+    let last_change = content.dirty_ranges().last().map_or(0, |range| range.end);
+    let end = last_change.min(content.kept());
+    let version = &base.reader().await?.version;
+    let extents = version.extents(end.saturating_sub(COMPACTED_BYTES_MAX)..end);
+    let mut extents = extents.take(COMPACTED_EXTENTS_MAX);
+    let (mut short, mut saved, mut follows_short) = (None::<Range<u64>>, 0, false);
+    while let Some(placed) = extents.try_next().await? {
+        let extent = placed.extent.extent();
+        let is_short = extent.bytes() < GROUP_BYTES && !matches!(extent, Extent::Hole(_));
+        if is_short {
+            short.get_or_insert(placed.bytes.clone()).end = placed.bytes.end.min(content.kept());
+            saved += usize::from(follows_short);
+        }
+        follows_short = is_short;
+    }
+    Ok(short.filter(|_| saved >= SAVED_EXTENTS_MIN).unwrap_or(0..0))
+}
+
+/// Returns the whole groups within these bytes of an extent, and where in the extent they start.
+fn whole_groups(extent: ChunkRange, bytes: Range<u64>) -> Option<(u64, Extent)> {
+    let start = bytes.start.next_multiple_of(GROUP_BYTES);
+    let end = match bytes.end == u64::from(extent.len) {
+        true => bytes.end,
+        false => bytes.end - bytes.end % GROUP_BYTES,
+    };
+    Some((start, Extent::Chunk(extent).slice(start, end)?))
+}
+
+/// Adds bytes to the last run, or as new runs. A run is at most a chunk of the default size.
+fn push_gathered(items: &mut Vec<Item>, mut bytes: Range<u64>) {
+    while !bytes.is_empty() {
+        match items.last_mut() {
+            Some(Item::Gathered(run)) if run.end - run.start < CHUNK_BYTES_DEFAULT => {
+                run.end = bytes.end.min(run.start + CHUNK_BYTES_DEFAULT);
+                bytes.start = run.end;
+            }
+            _ => items.push(Item::Gathered(bytes.start..bytes.start)),
+        }
+    }
+}
+
+fn chunk_of((extent, holder): &Held) -> Option<(ChunkRange, Holder)> {
+    extent.chunk().copied().zip(holder.clone())
+}
+
+fn extents_in(list: &[Held]) -> Vec<Extent> {
+    list.iter().map(|(extent, _)| extent.clone()).collect()
+}

@@ -1,0 +1,152 @@
+//! Moves a handle to a newer version of its file, together with its changes.
+
+use crate::error::is_transient;
+use crate::handle::content::Content;
+use crate::handle::file::FileHandle;
+use crate::handle::options::HandleOptions;
+use crate::handle::slice;
+use crate::handle::version::{Version, as_stale_path};
+use dfs_core::error::{Reason, Result};
+use dfs_core::limits::MIB;
+use dfs_core::types::{ETag, ReadLevel};
+use std::ops::Range;
+
+/// Bytes of each version that a comparison reads at a time.
+const COMPARED_BYTES_MAX: u64 = MIB;
+
+/// The newer versions to which a handle may move.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Follow {
+    /// Those that edits have made of its version.
+    SameGeneration,
+    /// Also those that have replaced the entire content.
+    AnyGeneration,
+}
+
+/// What has become of a handle that was offered the newest version.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Refreshed {
+    /// It has that version already, and now has its newest attributes.
+    Unchanged,
+    /// It has moved to that version, so its content may be different.
+    Moved,
+    /// It keeps its version, because the generation is another or its changes conflict.
+    Kept,
+}
+
+impl FileHandle {
+    /// Moves to the file's newest version. Uncommitted changes move along, unless the bytes that
+    /// they replace are different there, or the handle has truncated the file.
+    ///
+    /// # Errors
+    /// `Reason::StalePath` if the file is not at the handle's path; `denied` without read
+    /// permission. After any error the handle is as it was.
+    pub async fn refresh(&mut self, follow: Follow) -> Result<Refreshed> {
+        self.settle().await?;
+        let options = HandleOptions {
+            version: None,
+            level: ReadLevel::Linearizable,
+            ..self.options.clone()
+        };
+        let newest = self.place.client.open(&self.path, &options).await;
+        let newest = newest.map_err(|error| as_stale_path(error, &self.path))?;
+        self.move_to(newest, follow).await
+    }
+
+    /// Like [`refresh`](FileHandle::refresh), with a handle that has just been opened.
+    pub async fn follow(&mut self, newest: FileHandle, follow: Follow) -> Result<Refreshed> {
+        self.settle().await?;
+        let order = |etag: ETag| (etag.incarnation.0, etag.version);
+        match self.etag().zip(newest.etag()) {
+            // It may have been opened before this handle's last commit.
+            Some((own, other)) if order(other) < order(own) => self.refresh(follow).await,
+            _ => self.move_to(newest, follow).await,
+        }
+    }
+
+    async fn move_to(&mut self, newest: FileHandle, follow: Follow) -> Result<Refreshed> {
+        let (Some(base), Some(other), Some(file)) = (&self.version, newest.version, newest.info)
+        else {
+            return Ok(Refreshed::Kept);
+        };
+        if other.etag.id != base.etag.id {
+            return Err(Reason::StalePath.at(&*self.path));
+        }
+        if other.etag == base.etag {
+            if let Some(reader) = other.resolved() {
+                base.offer(reader);
+            }
+            if (self.info.as_ref()).is_none_or(|own| own.attr_changes <= file.attr_changes) {
+                self.info = Some(file);
+            }
+            return Ok(Refreshed::Unchanged);
+        }
+        let is_same_generation = self.generation() == Some(file.generation());
+        if !is_same_generation && follow == Follow::SameGeneration {
+            return Ok(Refreshed::Kept);
+        }
+        let version = Version::new(other.etag, &self.place, &self.options, other.resolved());
+        let content = Content::of(&version, file.size);
+        if !self.may_rebase(&content, is_same_generation).await? {
+            return Ok(Refreshed::Kept);
+        }
+        self.content.rebase(content);
+        (self.version, self.info, self.has_foreign_changes) = (Some(version), Some(file), true);
+        Ok(Refreshed::Moved)
+    }
+
+    /// Returns whether the changes can be put onto `newest` without undoing another writer's.
+    async fn may_rebase(&self, newest: &Content, is_same_generation: bool) -> Result<bool> {
+        let content = &self.content;
+        if !content.is_changed() {
+            return Ok(true);
+        }
+        // The newest version may be these very changes, and an append would then land twice.
+        if self.is_in_doubt || content.is_truncated() {
+            return Ok(false);
+        }
+        if !is_same_generation {
+            return Ok(content.is_only_appended());
+        }
+        for range in content.overwritten_ranges() {
+            match are_bases_equal(content, newest, range).await {
+                Ok(true) => {}
+                Err(error) if is_transient(&error) || error.is(Reason::StalePath) => {
+                    return Err(error.at(&self.path));
+                }
+                Err(error) => {
+                    tracing::warn!(%error, path = %self.path, "cannot compare two versions");
+                    return Ok(false);
+                }
+                Ok(false) => return Ok(false),
+            }
+        }
+        Ok(true)
+    }
+}
+
+/// Compares a range of two bases, both extended with zeros. Reads only what is stored differently.
+async fn are_bases_equal(one: &Content, other: &Content, mut bytes: Range<u64>) -> Result<bool> {
+    while !bytes.is_empty() {
+        let piece = |content: &Content| {
+            content
+                .base_piece(bytes.start)
+                .first(bytes.end - bytes.start)
+        };
+        let (one, other) = (piece(one), piece(other));
+        let parts = (one.first_part().await?, other.first_part().await?);
+        let mut len = parts.0.len.min(parts.1.len);
+        if !parts.0.stored.is_same(&parts.1.stored) {
+            len = len.min(COMPARED_BYTES_MAX);
+            let (one, other) = tokio::try_join!(
+                slice::read(vec![one.first(len)], false),
+                slice::read(vec![other.first(len)], false)
+            )?;
+            if one != other {
+                return Ok(false);
+            }
+        }
+        bytes.start += len;
+    }
+    Ok(true)
+}

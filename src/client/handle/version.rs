@@ -1,0 +1,91 @@
+//! A committed version of a handle's file. It is resolved only when its extents are needed.
+
+use crate::handle::options::HandleOptions;
+use crate::handle::place::Place;
+use crate::handle::reader::Reader;
+use crate::version::OpenVersion;
+use dfs_core::error::{Error, Reason, Result};
+use dfs_core::types::{DfsPath, ETag, ReadLevel};
+use std::sync::Arc;
+use tokio::sync::OnceCell;
+
+/// One version of one file.
+pub(super) struct Version {
+    pub(super) etag: ETag,
+    place: Arc<Place>,
+    options: HandleOptions,
+    reader: OnceCell<Arc<Reader>>,
+}
+
+impl Version {
+    pub(super) fn new(
+        etag: ETag,
+        place: &Arc<Place>,
+        options: &HandleOptions,
+        reader: Option<Arc<Reader>>,
+    ) -> Arc<Version> {
+        Arc::new(Version {
+            etag,
+            place: place.clone(),
+            options: options.clone(),
+            reader: OnceCell::new_with(reader),
+        })
+    }
+
+    /// Returns the reader, if the version has been resolved.
+    pub(super) fn resolved(&self) -> Option<Arc<Reader>> {
+        self.reader.get().cloned()
+    }
+
+    /// Takes a reader of this version, unless it has one.
+    pub(super) fn offer(&self, reader: Arc<Reader>) {
+        let _ = self.reader.set(reader);
+    }
+
+    /// Returns the reader, after resolving the version if necessary.
+    ///
+    /// # Errors
+    /// `Reason::StalePath` if the file is not at the handle's path; `Reason::VersionExpired` if the
+    /// version is no longer kept; `denied` without read permission.
+    pub(super) async fn reader(&self) -> Result<&Arc<Reader>> {
+        match self.reader.get() {
+            Some(reader) => Ok(reader),
+            None => Box::pin(self.reader.get_or_try_init(|| self.resolve())).await,
+        }
+    }
+
+    async fn resolve(&self) -> Result<Arc<Reader>> {
+        let (client, path) = (&self.place.client, self.place.path());
+        let resolve = |version| {
+            let wanted = (path.clone(), version);
+            client.resolve_shared(wanted, ReadLevel::Linearizable)
+        };
+        let resolved = match resolve(Some(self.etag.version)).await {
+            // That may also be the answer of another file.
+            Err(error) if matches!(error.reason, Some(Reason::NoSuchVersion { .. })) => {
+                resolve(None).await
+            }
+            resolved => resolved,
+        };
+        let resolved = resolved.map_err(|error| as_stale_path(error, &path))?;
+        match resolved.file.etag() {
+            found if found.id != self.etag.id => Err(Reason::StalePath.at(&path)),
+            found if found != self.etag => Err(Reason::VersionExpired.at(&path)),
+            _ => Reader::new(OpenVersion::new(client, &path, resolved)?, &self.options).await,
+        }
+    }
+}
+
+/// Converts the errors which show that no regular file is at `path`.
+pub(super) fn as_stale_path(error: Error, path: &DfsPath) -> Error {
+    match error.reason {
+        Some(
+            Reason::NoSuchEntry
+            | Reason::NoSuchAncestor { .. }
+            | Reason::AncestorNotDir { .. }
+            | Reason::IsDir
+            | Reason::NotRegularFile { .. },
+        ) => Reason::StalePath.at(path),
+        _ => error,
+    }
+}
