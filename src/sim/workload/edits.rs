@@ -7,9 +7,10 @@ use crate::workload::cross_shard_rename::{parent_dirs, path, pause};
 use crate::workload::recorder::Recorder;
 use bytes::Bytes;
 use dfs_client::{
-    Client, GetOptions, HandleOptions, NoProgress, OpIds, Overwrite, PutOptions, XattrChange,
+    Client, DirtyBudget, GetOptions, HandleOptions, NoProgress, OpIds, Overwrite, PutOptions,
+    XattrChange,
 };
-use dfs_core::error::{Code, Error, Result};
+use dfs_core::error::{Code, Error, Reason, Result};
 use dfs_core::types::{
     ChunkHash, Content, DfsPath, ETag, FileId, FileInfo, ReadLevel, Replacement, Special,
 };
@@ -156,7 +157,8 @@ impl Editor<'_> {
         self.recorder.new_file(self.etag.id);
         while !self.recorder.is_stopping() {
             match self.rng.random_range(0..10) {
-                0..3 => self.write_at().await?,
+                0..2 => self.write_at().await?,
+                2 => self.write_concurrently().await?,
                 3 => self.double().await?,
                 4 => self.set_xattr().await?,
                 5..7 => self.append_while_moving().await?,
@@ -172,8 +174,8 @@ impl Editor<'_> {
     /// Overwrites a few ranges, perhaps beyond the end, and commits them as one version.
     async fn write_at(&mut self) -> Result<()> {
         let options = HandleOptions {
-            // With 0, each write first spills the previous one to an upload.
-            dirty_bytes_max: [0, 1 << 20][self.rng.random_range(0..2)],
+            // With the smallest budget, all but the shortest writes are spilled to an upload.
+            dirty: DirtyBudget::new([0, 1 << 20][self.rng.random_range(0..2)]),
             ..HandleOptions::default()
         };
         let mut handle = self.client.open(&self.file(), &options).await?;
@@ -198,6 +200,43 @@ impl Editor<'_> {
         }
         self.wrote(handle.commit().await?);
         handle.close().await;
+        Ok(())
+    }
+
+    /// Lets handles that share the base commit at once, as those of several mounts do. Two overwrite
+    /// the halves of the file, and two append.
+    async fn write_concurrently(&mut self) -> Result<()> {
+        let options = HandleOptions {
+            posix: true,
+            ..HandleOptions::default()
+        };
+        let (size, mut writes) = (self.bytes.len(), Vec::new());
+        for half in [Some(0..size / 2), Some(size / 2..size), None, None] {
+            let mut handle = self.client.open(&self.file(), &options).await?;
+            let mut data = self.some_bytes();
+            match &half {
+                Some(half) => {
+                    data.truncate(half.len());
+                    handle.write_at(half.start as u64, &data).await?;
+                }
+                None => handle.append(&data).await?,
+            }
+            if !data.is_empty() {
+                writes.push(async move { handle.commit().await.map(|etag| (etag, half, data)) });
+            }
+        }
+        let mut results = futures::future::join_all(writes).await;
+        // The shard may not be upgraded yet.
+        results.retain(|it| !it.as_ref().is_err_and(|e| e.is(Reason::PosixUnsupported)));
+        let mut committed = results.into_iter().collect::<Result<Vec<_>>>()?;
+        committed.sort_by_key(|(etag, ..)| etag.version);
+        for (etag, half, data) in committed {
+            self.wrote(etag);
+            match half {
+                Some(half) => self.bytes[half.start..][..data.len()].copy_from_slice(&data),
+                None => self.bytes.extend(data),
+            }
+        }
         Ok(())
     }
 
