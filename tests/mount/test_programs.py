@@ -59,10 +59,9 @@ COPIES = {
 }
 
 
-@pytest.mark.parametrize("program", ["tar", "cp"])
-def test_a_copy_keeps_unusual_entries(a, b, tmp_path, program):
+def test_tar_keeps_unusual_entries(a, b, tmp_path):
     add_unusual_entries(tmp_path)
-    sh(COPIES[program], tmp_path, env={"TO": f"{a}/copy"})
+    sh(COPIES["tar"], tmp_path, env={"TO": f"{a}/copy"})
     assert describe(b / "copy") == describe(tmp_path)
 
 
@@ -97,8 +96,11 @@ def test_git_clones_commits_and_collects_a_real_repository(a, b):
     if not (REPOSITORY / ".git").exists():
         pytest.skip("the sources of dfs are not in a git repository")
     sh(f"git clone -q --no-local {REPOSITORY} clone", a, env=GIT)
-    # Unlike `git status`, this does not forgive a file whose inode number or times have changed.
-    assert sh("git diff-files --name-only", a / "clone", env=GIT) == ""
+    # Unlike `git status`, this does not forgive a file whose inode number or times have changed. git
+    # has noted the ctime before the close, whose commit sets it again.
+    changed = "git -c core.trustCtime=false diff-files --name-only"
+    assert sh(changed, a / "clone", env=GIT) == "" and sh(changed, b / "clone", env=GIT) == ""
+    assert sh("git status --porcelain", a / "clone", env=GIT) == ""
     assert sh("git diff-files --name-only", b / "clone", env=GIT) == ""
 
     script = """

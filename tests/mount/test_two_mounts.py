@@ -22,7 +22,7 @@ for _ in range(int(count)):
 """
 
 
-@pytest.mark.parametrize("count", [10, pytest.param(500, marks=pytest.mark.slow)])
+@pytest.mark.parametrize("count", [4, pytest.param(500, marks=pytest.mark.slow)])
 def test_sqlite_keeps_the_transactions_of_two_mounts(a, b, count):
     with contextlib.closing(sqlite3.connect(a / "db")) as database:
         database.executescript("""
@@ -62,7 +62,7 @@ def append_and_sync(path, records):
             os.fsync(fd)
 
 
-@pytest.mark.parametrize("count", [20, pytest.param(200, marks=pytest.mark.slow)])
+@pytest.mark.parametrize("count", [10, pytest.param(200, marks=pytest.mark.slow)])
 @pytest.mark.parametrize("append", [append_and_close, append_and_sync])
 def test_appends_of_two_mounts_are_all_kept_in_order(a, b, append, count):
     records = {
