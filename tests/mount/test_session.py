@@ -49,6 +49,15 @@ def test_the_mount_table_names_the_source_and_the_safe_defaults(mount_a):
 
 
 @needs_root
+def test_root_raises_the_read_ahead(mount_a):
+    device = mount_a.path.stat().st_dev
+    setting = Path(f"/sys/class/bdi/{os.major(device)}:{os.minor(device)}/read_ahead_kb")
+    if not os.access(setting, os.W_OK):
+        pytest.skip("/sys is read-only")
+    assert setting.read_text() == "1024\n"
+
+
+@needs_root
 def test_flags_reach_the_kernel(new_mount, a):
     (a / "file").write_text("content")
     mount = new_mount("--read-only", "--allow-other", "--allow-suid", "--allow-dev", "--no-exec")
@@ -88,6 +97,17 @@ def test_a_mount_point_that_a_killed_mount_has_left_is_taken_over(new_mount):
     assert not mount.is_mounted()
 
 
+@pytest.mark.slow
+def test_a_mount_point_whose_process_does_not_respond_is_explained(new_mount, tmp_path):
+    (tmp_path / "a b").mkdir()
+    mount = new_mount(path=tmp_path / "a b")
+    mount.process.send_signal(signal.SIGSTOP)
+    assert "does not respond" in fails(mount, 1)
+    mount.process.send_signal(signal.SIGCONT)
+    assert mount.stop() == 0
+    assert not mount.is_mounted()
+
+
 def test_sigterm_unmounts_a_busy_mount_and_commits_its_open_files(new_mount, b):
     mount = new_mount()
     fd = os.open(mount.path / "file", os.O_RDWR | os.O_CREAT)
@@ -102,6 +122,7 @@ def test_sigterm_unmounts_a_busy_mount_and_commits_its_open_files(new_mount, b):
         fcntl.flock(other, fcntl.LOCK_EX | fcntl.LOCK_NB)
 
 
+@pytest.mark.slow
 def test_an_unmount_ends_a_lock_wait(new_mount, b):
     mount = new_mount()
     with opened(b / "file", os.O_RDWR | os.O_CREAT) as holder:
@@ -115,12 +136,14 @@ def test_an_unmount_ends_a_lock_wait(new_mount, b):
         assert errno_of(os.close, fd) == "ENOTCONN"
 
 
+@pytest.mark.slow
 def test_the_process_ends_when_another_unmounts(new_mount):
     mount = new_mount()
     run("fusermount3", "-u", mount.path)
     assert mount.wait() == 0
 
 
+@pytest.mark.slow
 def test_a_detached_mount_does_not_unmount_its_successor(new_mount):
     first = new_mount()
     with opened(first.path, os.O_RDONLY):
@@ -129,6 +152,27 @@ def test_a_detached_mount_does_not_unmount_its_successor(new_mount):
         assert first.stop() == 0
     assert second.is_mounted()
     assert os.listdir(second.path) == []
+
+
+@pytest.mark.slow
+def test_a_mount_that_ends_late_spares_a_successor_with_its_device_number(new_mount):
+    first = new_mount()
+    first.process.send_signal(signal.SIGSTOP)
+    first.detach()
+    second = new_mount(path=first.path)
+    first.process.send_signal(signal.SIGTERM)
+    assert first.stop(signal.SIGCONT) == 0
+    assert second.is_mounted()
+
+
+@needs_root
+@pytest.mark.slow
+def test_a_mount_whose_connection_was_aborted_frees_its_mount_point(new_mount):
+    mount = new_mount()
+    with opened(mount.path, os.O_RDONLY):
+        run("umount", "-f", mount.path, status=None)  # Aborts, but fails because the mount is in use.
+        assert mount.wait() == 0
+    assert not mount.is_mounted()
 
 
 def test_the_daemon_returns_when_ready_or_with_its_error(new_mount, b, remote):
@@ -218,8 +262,11 @@ def test_a_line_of_fstab_mounts_once_and_allows_no_set_id_bits(new_mount, namesp
     mount = new_mount(start=False)
     identity = Path(mount.home / ".config/dfs/identity.dfs").rename(mount.dir / "mount.dfs")
     options = f"identity={identity},allow_other,cache_size=16MiB,timeout=1m,_netdev,x-a.b"
+    options += f",log_file={mount.log_file}"
     (mount.dir / "fstab").write_text(f"dfs:{mount.remote} {mount.path} fuse.dfs {options} 0 0\n")
     script = """
+        # mount(8) does not pass PATH on, so the shell's default applies.
+        mount --bind bin /usr/local/bin
         mount -a -T fstab
         mount -a -T fstab
         echo content >mnt/file
@@ -230,4 +277,5 @@ def test_a_line_of_fstab_mounts_once_and_allows_no_set_id_bits(new_mount, namesp
     mounted, unknown = in_namespace(mount, script).splitlines()
     assert {"nosuid", "nodev", "allow_other"} <= set(mounted.split(","))
     assert "--frob" in unknown
+    assert "mounted dfs:" in mount.log()
     assert (b / "file").read_text() == "content\n"

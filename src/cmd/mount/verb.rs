@@ -109,14 +109,8 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
         tracing::info!("{path}: mounted {}", args.remote);
         show_ready(cx, &path);
     };
-    tokio::select! {
-        result = mount.run(point, ready, stop.clone()) => result?,
-        () = stop.then(|()| stop_signal()) => {
-            let error = Error::new(Code::Interrupted, "a second signal interrupted the unmount");
-            let hint = "writes to files that were still open may be lost";
-            return Err(error.at(&path).hint(hint).into());
-        }
-    }
+    let second_signal = stop.clone().then(|()| stop_signal());
+    mount.run(point, ready, stop, second_signal).await?;
     tracing::info!("{path}: unmounted");
     Ok(())
 }

@@ -11,6 +11,7 @@ use crate::options::MountOptions;
 use dfs_client::{Client, Code, Env, Error, Result};
 use fuser::{Config, MountOption, Session, SessionACL};
 use std::io;
+use std::os::fd::{AsFd, AsRawFd, OwnedFd};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::oneshot;
@@ -55,8 +56,8 @@ impl Mount {
     }
 
     /// Mounts, calls `ready`, and serves until `stop` completes or another process unmounts. Then frees
-    /// the mount point at once, even if it is in use, and commits the files that are still open. The
-    /// process should exit afterwards.
+    /// the mount point at once, even if it is in use, and commits the files that are still open, unless
+    /// `give_up` completes first. The process should exit afterwards.
     ///
     /// # Errors
     /// Mounting failed, or the content of an open file could not be committed.
@@ -65,8 +66,11 @@ impl Mount {
         point: MountPoint,
         ready: impl FnOnce(),
         stop: impl Future<Output = ()>,
+        give_up: impl Future<Output = ()>,
     ) -> Result<()> {
         let (session, mounted) = self.attach(&point).await?;
+        let device = session.as_fd().try_clone_to_owned();
+        let device = device.map_err(|e| Error::io("mount", point.path(), &e))?;
         self.notifier.attach(session.notifier());
         let (end, ended) = oneshot::channel();
         let thread = std::thread::Builder::new().name("dfs-mount".into());
@@ -78,13 +82,9 @@ impl Mount {
             ended = ended => ended.unwrap_or_else(|e| Err(io::Error::other(e))),
         };
         let served = served.map_err(|e| Error::io("serve the mount", point.path(), &e));
-        // If the mount was detached already, the directory may have another by now.
-        let detach = move || match point.mounted()? == Some(mounted) {
-            true => point.detach(),
-            false => Ok(()),
-        };
+        let detach = move || detach_own(&point, &mounted, &device);
         let detached = self.env.run_blocking(detach).await;
-        self.close().await.and(served).and(detached)
+        self.close(give_up).await.and(served).and(detached)
     }
 
     async fn attach(&self, point: &MountPoint) -> Result<(Session<Filesystem>, Mounted)> {
@@ -105,16 +105,48 @@ impl Mount {
     }
 
     /// Commits what is left. No call succeeds once the last commits have started.
-    async fn close(self) -> Result<()> {
+    async fn close(self, give_up: impl Future<Output = ()>) -> Result<()> {
         let requests = &self.requests;
         requests.close();
-        let _ = timeout(CALLS_TIMEOUT, requests.all_ended()).await;
-        requests.abandon_all();
-        let committed = Box::pin(requests.handlers().files.close_all()).await;
+        let commit = async {
+            let _ = timeout(CALLS_TIMEOUT, requests.all_ended()).await;
+            requests.abandon_all();
+            Box::pin(requests.handlers().files.close_all()).await
+        };
+        let committed = tokio::select! {
+            committed = commit => committed,
+            () = give_up => {
+                requests.abandon_all();
+                let error = Error::new(Code::Interrupted, "the unmount was interrupted");
+                Err(error.hint("writes to files that were still open may be lost"))
+            }
+        };
         let notifier = self.notifier;
         self.env.run_blocking(move || notifier.close()).await;
         committed
     }
+}
+
+/// Detaches the mount, unless another process has done so. The directory may have another mount by now,
+/// and once a connection has ended, that one may also have its device number.
+fn detach_own(point: &MountPoint, own: &Mounted, device: &OwnedFd) -> Result<()> {
+    let is_listed = point.mounted()?.as_ref() == Some(own);
+    match is_listed && (is_connected(device) || point.is_dead()) {
+        true => point.detach(),
+        false => Ok(()),
+    }
+}
+
+/// The device reports an error once its file system is unmounted or its connection aborted.
+fn is_connected(device: &OwnedFd) -> bool {
+    let mut poll = libc::pollfd {
+        fd: device.as_raw_fd(),
+        events: 0,
+        revents: 0,
+    };
+    // SAFETY: the pointer is to one valid `pollfd`.
+    unsafe { libc::poll(&raw mut poll, 1, 0) };
+    poll.revents & libc::POLLERR == 0
 }
 
 fn config(options: &MountOptions) -> Config {

@@ -1,5 +1,4 @@
-//! The local directory of a mount: whether it can be used, and how to detach from it. No function here
-//! waits for a file system that is mounted there, except for a bounded time.
+//! The local directory of a mount: whether it can be used, and how to detach from it.
 
 use super::mount_table::{Mounted, mounted_at};
 use crate::options::MountOptions;
@@ -43,7 +42,9 @@ impl MountPoint {
         let checked = tokio::time::timeout(CHECK_TIMEOUT, checks).await;
         checked.unwrap_or_else(|_| {
             let error = Error::failed("a file system that is mounted there does not respond");
-            Err(error.at(path.display()).hint("end it with `umount -f`"))
+            let hint = "end it with `umount -f`, or write 1 to /sys/fs/fuse/connections/MINOR/abort \
+                        (`findmnt -o TARGET,MAJ:MIN` shows the number)";
+            Err(error.at(path.display()).hint(hint))
         })
     }
 
@@ -56,6 +57,11 @@ impl MountPoint {
     pub(super) fn mounted(&self) -> Result<Option<Mounted>> {
         let table = std::fs::read(MOUNT_TABLE).map_err(|e| Error::io("read", MOUNT_TABLE, &e))?;
         Ok(mounted_at(&table, &self.0))
+    }
+
+    /// Returns whether a FUSE file system on the directory has lost its process. Waits for a live one.
+    pub(super) fn is_dead(&self) -> bool {
+        rustix::fs::statfs(&self.0).err() == Some(Errno::NOTCONN)
     }
 
     /// Removes the uppermost file system from the directory, even if it is in use.
@@ -83,8 +89,7 @@ impl MountPoint {
         while let Some(Mounted { kind, .. }) = self.mounted()?
             && kind.split('.').next() == Some("fuse")
         {
-            let is_dead = rustix::fs::statfs(&self.0).err() == Some(Errno::NOTCONN);
-            if !is_dead || kind != FILE_SYSTEM_TYPE {
+            if kind != FILE_SYSTEM_TYPE || !self.is_dead() {
                 let error = Error::new(Code::Exists, format!("already mounted ({kind})"));
                 let hint = "unmount it with `fusermount3 -u`, or choose another directory";
                 return Err(error.at(self.0.display()).hint(hint));
