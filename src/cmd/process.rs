@@ -27,15 +27,21 @@ pub fn main(args: impl IntoIterator<Item = OsString>) -> u8 {
     {
         return report_and_exit_status(lock::supervisor::main(args).map_err(Failure::from), false);
     }
-    let args = match translate(&args) {
-        Some(Call::Mount(args)) => args,
+    let (args, is_from_fstab) = match translate(&args) {
+        Some(Call::Mount(args)) => (args, true),
         Some(Call::Fake) => return 0,
-        None => args,
+        None => (args, false),
     };
     match Cli::try_parse_from(&args) {
         Ok(cli) => {
             let json = cli.globals.json;
-            report_and_exit_status(start(cli, &args), json)
+            let outcome = match &cli.verb {
+                Verb::Mount(flags) if flags.daemon && !mount::daemon::is_child() => {
+                    mount::daemon::start(&args, is_from_fstab)
+                }
+                _ => start(cli),
+            };
+            report_and_exit_status(outcome, json)
         }
         Err(e) if e.kind() == ErrorKind::DisplayHelp => {
             let printed = terminal::print_help(Cli::command(), &args);
@@ -73,15 +79,12 @@ pub(crate) fn report_and_exit_status(outcome: Outcome, json: bool) -> u8 {
     }
 }
 
-fn start(cli: Cli, command_line: &[OsString]) -> Outcome {
+fn start(cli: Cli) -> Outcome {
     // These commands need neither settings nor a cluster.
     match cli.verb {
         Verb::Completions(args) => return tools::completions::run(&args, Cli::command()),
         Verb::Man(args) => return tools::man::run(&args, Cli::command()),
         Verb::Help(args) => return tools::help::run(&args, Cli::command()),
-        Verb::Mount(ref args) if args.daemon && !mount::daemon::is_child() => {
-            return mount::daemon::start(command_line, cli.globals.quiet);
-        }
         _ => {}
     }
     let is_server = matches!(cli.verb, Verb::Serve(_) | Verb::Mount(_));

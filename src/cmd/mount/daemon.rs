@@ -24,6 +24,7 @@ pub fn is_child() -> bool {
 }
 
 /// Runs the command line `args` in the background, and passes on its ready line unless `quiet`.
+/// mount(8) prints nothing on success.
 ///
 /// # Errors
 /// The exit status of a child that has failed. It has printed its error.

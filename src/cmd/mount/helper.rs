@@ -34,7 +34,7 @@ pub fn translate(args: &[OsString]) -> Option<Call> {
     if !is_link && !source.as_bytes().starts_with(SOURCE_PREFIX.as_bytes()) {
         return None;
     }
-    let mut line = Vec::from(["dfs", "mount", "--daemon", "--quiet"].map(OsString::from));
+    let mut line = Vec::from(["dfs", "mount", "--daemon"].map(OsString::from));
     let mut rest = rest.iter();
     while let Some(arg) = rest.next() {
         match arg.as_bytes() {
@@ -89,7 +89,7 @@ mod tests {
     }
 
     fn mount(flags: &str) -> Option<Call> {
-        let line = format!("dfs mount --daemon --quiet {flags}");
+        let line = format!("dfs mount --daemon {flags}");
         Some(Call::Mount(words(&line)))
     }
 
