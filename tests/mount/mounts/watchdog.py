@@ -1,4 +1,4 @@
-"""Ends a test that hangs in a system call on a mount.
+"""Ends a test that is stuck in a system call on a mount.
 
 Only the end of the mount's process frees such a call. The watchdog is a process rather than a
 thread, because a page fault in a mapped file blocks the whole interpreter.
