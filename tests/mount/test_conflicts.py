@@ -1,30 +1,82 @@
 """Files that are open on one mount while another changes them."""
 
+import json
 import os
 import re
 import signal
 import stat
+import subprocess
 import threading
+import time
 
 import pytest
 
-from mounts import background, errno_of, opened, random_bytes, until
+from mounts import as_user, background, errno_of, needs_root, opened, random_bytes, until
 
 
 def copies(directory):
     return [path for path in directory.iterdir() if ".conflict-" in path.name]
 
 
-def test_an_open_sees_a_size_that_the_kernel_has_cached_differently(a, b):
+@pytest.mark.parametrize("is_open", [False, True])
+def test_an_open_sees_a_size_that_the_kernel_has_cached_differently(a, b, is_open):
     (a / "f").write_bytes(b"1234")
-    assert (b / "f").stat().st_size == 4
-    with opened(a / "f", os.O_WRONLY | os.O_APPEND) as fd:
-        os.write(fd, b"567890")
-    # Unlike `cp`, this does not ask for the size first.
-    with opened(b / "f", os.O_RDONLY) as source, opened(b / "g", os.O_WRONLY | os.O_CREAT) as target:
-        assert os.copy_file_range(source, target, 100) == 10
+    with opened(b / "g", os.O_WRONLY | os.O_CREAT) as target, opened(b / ("f" if is_open else "g"), 0):
+        assert (b / "f").stat().st_size == 4
+        with opened(a / "f", os.O_WRONLY | os.O_APPEND) as fd:
+            os.write(fd, b"567890")
+        # Unlike `cp`, this does not ask for the size first.
+        with opened(b / "f", os.O_RDONLY) as source:
+            assert os.copy_file_range(source, target, 100) == 10
 
 
+@needs_root
+def test_an_open_is_checked_against_the_newest_mode(a, new_mount):
+    path = new_mount("--allow-other").path / "f"
+    (a / "f").write_text("public")
+    for mode, expected in [(0o600, "EACCES"), (0o640, None)]:
+        (a / "f").chmod(0o644)
+        assert path.read_text() == "public" and path.stat().st_gid == 0
+        (a / "f").chmod(mode)
+        if expected:
+            assert as_user(4000, errno_of, path.read_text, groups=[0]) == expected
+        else:
+            assert as_user(4000, path.read_text, groups=[0]) == "public"
+
+
+def test_ftruncate_cuts_what_another_mount_has_added_since_the_open(a, b):
+    with opened(a / "f", os.O_WRONLY | os.O_CREAT) as fd:
+        os.close(os.dup(fd))
+        for size in (0, 2, 1):
+            with opened(b / "f", os.O_WRONLY | os.O_APPEND) as other:
+                os.write(other, b"abc")
+            os.ftruncate(fd, size)
+            os.fsync(fd)
+            assert (b / "f").read_bytes() == b"abc"[:size]
+
+
+@pytest.mark.parametrize("flags", [["--strict"], pytest.param([], marks=pytest.mark.slow)])
+def test_a_write_over_an_earlier_edit_of_another_mount_is_no_conflict(a, new_mount, flags):
+    (a / "f").write_bytes(b"..")
+    with opened(new_mount(*flags).path / "f", os.O_WRONLY) as fd:
+        with opened(a / "f", os.O_WRONLY) as other:
+            os.write(other, b"AA")
+        # Any call that could poll would follow the file itself.
+        time.sleep(0 if flags else 1.1)
+        os.write(fd, b"B")
+    assert (a / "f").read_bytes() == b"BA"
+
+
+def test_an_open_file_survives_being_replaced_by_a_link(a, b, cluster, remote):
+    (a / "f").write_text("old")
+    (a / "g").write_text("new")
+    with opened(b / "f", os.O_RDONLY) as fd:
+        link = {"op": "symlink", "path": f"{remote}/f", "target": "g", "overwrite": True}
+        cluster.dfs("batch", "-", input=json.dumps(link).encode())
+        assert (b / "f").read_text() == "new" and os.pread(fd, 9, 0) == b"old"
+
+
+@pytest.mark.slow
 def test_an_open_file_follows_edits(a, b):
     (a / "f").write_bytes(b"old")
     with opened(b / "f", os.O_RDONLY) as reader:
@@ -61,7 +113,7 @@ def test_two_generations_that_are_open_at_once_do_not_mix(a, b):
 
 
 @pytest.mark.parametrize("by_rename", [False, True])
-@pytest.mark.parametrize("count", [15, pytest.param(300, marks=pytest.mark.slow)])
+@pytest.mark.parametrize("count", [6, pytest.param(300, marks=pytest.mark.slow)])
 def test_readers_of_a_file_that_keeps_being_replaced_get_no_error(a, b, by_rename, count):
     (a / "f").write_bytes(b"\0")
     done = threading.Event()
@@ -81,6 +133,26 @@ def test_readers_of_a_file_that_keeps_being_replaced_get_no_error(a, b, by_renam
         done.set()
     for reader in readers:
         reader.result()
+
+
+def test_a_truncation_by_name_keeps_no_outdated_pages(a, b):
+    (a / "f").write_bytes(b"old")
+    assert (b / "f").read_bytes() == b"old"
+    with opened(a / "f", os.O_WRONLY) as fd:
+        os.write(fd, b"new")
+    os.truncate(b / "f", 3)
+    assert (b / "f").read_bytes() == b"new"
+
+
+def test_a_reader_sees_appends_only_at_their_final_offsets(a, b):
+    append = os.O_WRONLY | os.O_CREAT | os.O_APPEND
+    with opened(a / "f", append) as one, opened(b / "f", append) as other, opened(a / "f", 0) as reader:
+        os.write(one, b"A")
+        os.write(other, b"B")
+        os.fsync(other)
+        first = os.read(reader, 1)
+        os.fsync(one)
+        assert first + os.read(reader, 9) == (b / "f").read_bytes() == b"BA"
 
 
 def test_writers_of_disjoint_bytes_keep_them_all(a, b):
@@ -150,6 +222,7 @@ def test_writes_whose_directory_is_gone_are_saved_on_the_local_disk(a, new_mount
     assert stat.S_IMODE(copy.stat().st_mode) == 0o600 and os.listdir(a / "d") == []
 
 
+@pytest.mark.slow
 def test_a_file_that_was_removed_elsewhere_stays_readable(a, b):
     data = random_bytes(100_000, 4)
     (a / "f").write_bytes(data)
@@ -185,14 +258,35 @@ def test_an_unmount_without_a_cluster_saves_the_changes_on_the_local_disk(new_cl
     mount = new_mount("--timeout", "3s", cluster=cluster)
     (mount.path / "large").write_bytes(random_bytes(1_000_000, 5))
     new = os.open(mount.path / "new", os.O_WRONLY | os.O_CREAT)
-    large = os.open(mount.path / "large", os.O_WRONLY | os.O_APPEND)
-    for fd in (new, large):
-        os.write(fd, b"unsynced")
+    large = os.open(mount.path / "large", os.O_WRONLY)
+    for fd, offset in [(new, 0), (large, 0), (large, 999_992)]:
+        os.pwrite(fd, b"unsynced", offset)
     for node in cluster.nodes:
-        node.process.send_signal(signal.SIGKILL)
+        node.kill()
     assert mount.stop() != 0
     for fd in (new, large):
         errno_of(os.close, fd)
     partial, complete = sorted(mount.dir.glob("home/**/conflicts/*"))
     assert complete.read_bytes() == b"unsynced"
-    assert partial.suffix == ".partial" and partial.read_bytes() == bytes(1_000_000) + b"unsynced"
+    assert partial.suffix == ".partial"
+    assert partial.read_bytes() == b"unsynced" + bytes(999_984) + b"unsynced"
+
+
+@pytest.mark.slow
+def test_an_interrupted_open_does_not_truncate_later(new_cluster, new_mount):
+    cluster = new_cluster()
+    path = new_mount(cluster=cluster).path / "f"
+    path.write_text("kept")
+    # By a descriptor, the open needs no lookup and waits in OPEN itself.
+    with opened(path, os.O_PATH) as fd:
+        for node in cluster.nodes:
+            node.process.send_signal(signal.SIGSTOP)
+        try:
+            with pytest.raises(subprocess.TimeoutExpired):
+                subprocess.run(["tee", f"/proc/self/fd/{fd}"], input=b"", pass_fds=[fd], timeout=2)
+        finally:
+            for node in cluster.nodes:
+                node.process.send_signal(signal.SIGCONT)
+    for _ in range(10):
+        assert path.read_text() == "kept"
+        time.sleep(0.5)

@@ -2,8 +2,10 @@
 
 import mmap
 import os
+import re
 import stat
 import tempfile
+from collections import Counter
 
 import pytest
 
@@ -184,6 +186,33 @@ def test_an_unlinked_file_works_until_it_is_closed_and_leaves_nothing(a, b, remo
         with open(f"/proc/self/fd/{fd}", "rb") as again:
             assert again.read() == data + b"more"
     assert [path.read_text() for path in b.iterdir()] == ["other"]
+
+
+def test_a_file_that_is_undeleted_while_it_is_open_takes_writes_again(a, b, cluster, remote):
+    (a / "f").write_text("1")
+    with opened(a / "f", os.O_RDONLY):
+        os.unlink(a / "f")
+        cluster.dfs("undelete", f"{remote}/f")
+        with open(a / "f", "a") as again:
+            again.write("2")
+    assert (b / "f").read_text() == "12"
+
+
+def test_a_new_file_costs_two_changes_and_no_resolve(a, cluster):
+    def calls():
+        pattern = r'^dfs_call_seconds_count\{call="(mutate|resolve)"\} (\d+)$'
+        texts = [cluster.api("GET", "/metrics", node=node).body.decode() for node in range(3)]
+        counts = re.findall(pattern, "".join(texts), re.MULTILINE)
+        return Counter(call for call, count in counts for _ in range(int(count)))
+
+    before = calls()
+    for number in range(5):
+        with opened(a / str(number), os.O_WRONLY | os.O_CREAT | os.O_EXCL) as fd:
+            os.write(fd, b"x" * 1000)
+            os.utime(fd, (1, 1))
+            os.fchown(fd, os.getuid(), os.getgid())
+            os.fchmod(fd, 0o444)
+    assert calls() - before == {"mutate": 10}
 
 
 def test_a_temporary_file_works_without_o_tmpfile(a):

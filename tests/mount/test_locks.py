@@ -1,6 +1,8 @@
 """`fcntl` and `flock` locks, on one mount and across two."""
 
+import ctypes
 import fcntl
+import mmap
 import os
 import signal
 import struct
@@ -94,6 +96,19 @@ def test_a_lock_shows_what_the_last_holder_wrote(a, b, lock):
             lock(fd, LOCK_UN)
 
 
+def test_a_mapping_reaches_what_the_last_holder_has_appended(a, b):
+    (a / "f").write_bytes(b"1" * 10)
+    with opened(a / "f", os.O_RDWR) as fd, mmap.mmap(fd, 10) as mapping:
+        with opened(b / "f", os.O_WRONLY | os.O_APPEND) as other:
+            os.write(other, b"2" * 90)
+        # The page reaches beyond the ten bytes. A new mapping would ask for the size.
+        address = ctypes.addressof(ctypes.c_char.from_buffer(mapping))
+        fcntl.flock(fd, LOCK_EX)
+        ctypes.memmove(address + 50, b"x", 1)
+        mapping.flush()
+    assert (b / "f").read_bytes() == b"1" * 10 + b"2" * 40 + b"x" + b"2" * 49
+
+
 def test_a_lock_moves_to_a_new_generation_and_other_readers_get_estale(a, b):
     (a / "f").write_bytes(b"old")
     with opened(b / "f", os.O_RDONLY) as locker, opened(b / "f", os.O_RDONLY) as reader:
@@ -129,6 +144,21 @@ def test_two_holders_that_upgrade_a_flock_do_not_deadlock(a, b):
             future.result()
 
 
+@pytest.mark.parametrize("count", [4, pytest.param(200, marks=pytest.mark.slow)])
+def test_the_unlock_of_one_writer_does_not_fail_the_commit_of_another(a, b, count):
+    def update(offset):
+        with opened(a / "f", UPDATE) as fd:
+            for number in range(count):
+                for kind in (fcntl.F_WRLCK, fcntl.F_UNLCK):
+                    fcntl.fcntl(fd, fcntl.F_OFD_SETLKW, struct.pack(FLOCK, kind, 0, offset, 1, 0))
+                    os.pwrite(fd, bytes([number]), offset)
+                    os.fsync(fd)
+
+    for future in [background(update, offset) for offset in range(3)]:
+        future.result()
+    assert (b / "f").read_bytes() == bytes([count - 1]) * 3 and os.listdir(b) == ["f"]
+
+
 def test_a_lock_follows_its_file_through_a_rename(a, b):
     with opened(a / "f", UPDATE) as one:
         os.rename(b / "f", b / "g")
@@ -141,6 +171,7 @@ def test_a_lock_follows_its_file_through_a_rename(a, b):
             assert is_free(other, LOCK_EX, fcntl.lockf) and os.read(other, 9) == b"x"
 
 
+@pytest.mark.slow
 def test_locks_on_an_unlinked_file_hold_on_its_mount_and_fail_elsewhere(a, b):
     with opened(a / "f", UPDATE) as one, opened(a / "f", UPDATE) as two, opened(b / "f", UPDATE) as far:
         fcntl.flock(one, LOCK_EX)

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use dfs_client::AttrChanges;
-use dfs_client::types::{FileId, Name};
+use dfs_client::types::{FileId, Kind, Name};
 use fuser::OpenFlags;
 
 use super::file::{Home, OpenFile, View};
@@ -28,6 +28,11 @@ impl Files {
     /// new node id while the old one is open.
     pub fn saw(&self, stat: &Stat) {
         for file in self.files_of(stat.id) {
+            if stat.kind != Kind::File {
+                // The kernel would fail all descriptors of a node that changes its type.
+                self.nodes.retire(file.node);
+                continue;
+            }
             let mut view = file.view.lock();
             // While the file is dirty, the version may be that of its own commit.
             if view.dirty_since.is_some() || stat.version <= view.stat.version {
@@ -92,12 +97,21 @@ impl Files {
     ) -> Option<Result<Known>> {
         if let Some(size) = request.size {
             return Some(match request.handle {
-                Some(fh) => self.truncate_open(fh, size).await,
+                Some(fh) => {
+                    let followed = async {
+                        self.follow_for_resize(&self.descriptor(fh)?.file).await?;
+                        self.truncate_open(caller, fh, size).await
+                    };
+                    followed.await
+                }
                 None => Box::pin(self.truncate(caller, node, size)).await,
             });
         }
         let file = self.file(self.nodes.file_id(node), node)?;
         let mut content = file.content.lock().await;
+        if let Err(errno) = caller.ensure_waiting() {
+            return Some(Err(errno));
+        }
         if self.can_stage(&file.view.lock(), changes) {
             self.stage(&file, &mut content, changes.clone());
             return Some(Ok(self.known(&file)));
@@ -120,11 +134,12 @@ impl Files {
         view.home != Home::File || (is_coming && is_allowed && !has_set_id)
     }
 
-    async fn truncate_open(&self, fh: u64, size: u64) -> Result<Known> {
+    async fn truncate_open(&self, caller: &Caller, fh: u64, size: u64) -> Result<Known> {
         let descriptor = self.descriptor(fh)?;
         let file = &descriptor.file;
         let mut content = file.content.lock().await;
         descriptor.ensure_current()?;
+        caller.ensure_waiting()?;
         (self.change(file, &mut content, Change::Resize(size))).await?;
         Ok(self.known(file))
     }
@@ -134,7 +149,7 @@ impl Files {
         let opened = self.open(caller, node, OpenFlags(libc::O_WRONLY)).await?;
         let fh = opened.handle;
         let truncated = async {
-            self.truncate_open(fh, size).await?;
+            self.truncate_open(caller, fh, size).await?;
             self.fsync(fh).await?;
             Ok(self.known(&self.descriptor(fh)?.file))
         };
@@ -142,6 +157,8 @@ impl Files {
         if truncated.is_err() {
             self.forget_truncation(fh).await;
         }
+        // Unlike an OPEN, this may have moved to a newer version without the kernel dropping pages.
+        self.nodes.notifier.invalidate_pages_later(node);
         let released = self.release(fh).await;
         truncated.and_then(|known| released.map(|()| known))
     }
@@ -150,10 +167,9 @@ impl Files {
     async fn forget_truncation(&self, fh: u64) {
         if let Ok(descriptor) = self.descriptor(fh) {
             let mut content = descriptor.file.content.lock().await;
-            let is_alone = descriptor.file.view.lock().descriptors == 1;
-            content
-                .unsaved
-                .take_if(|bytes| is_alone && bytes.is_empty());
+            if descriptor.file.view.lock().descriptors == 1 {
+                content.is_unsaved &= !content.handle.dirty_ranges().is_empty();
+            }
         }
     }
 
@@ -192,12 +208,7 @@ impl Files {
             true => request.await?,
             false => self.bounded(request).await?,
         };
-        for file in &files {
-            let mut view = file.view.lock();
-            if view.home == Home::File {
-                (view.home, view.dirty_since) = (Home::Unlinked, None);
-            }
-        }
+        files.iter().for_each(|file| self.mark_unlinked(file));
         Ok(removed)
     }
 }

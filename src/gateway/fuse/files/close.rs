@@ -43,6 +43,7 @@ impl Files {
     pub async fn flush(&self, caller: &Caller, fh: u64, lock_owner: u64) -> Result<()> {
         let descriptor = self.descriptor(fh)?;
         let file = &descriptor.file;
+        self.keep_pages(&descriptor);
         let mut committed = Ok(());
         if descriptor.can_write {
             let mut content = file.content.lock().await;
@@ -99,14 +100,19 @@ impl Files {
         if descriptor.can_write || is_last {
             self.commit_released(file).await?;
         }
-        let view = file.view.lock();
+        Ok(())
+    }
+
+    /// Lets later opens keep the kernel's pages, if the file has not changed since this one. Only a
+    /// FLUSH proves that the kernel has completed the open, and so has dropped older pages.
+    fn keep_pages(&self, descriptor: &Descriptor) {
+        let view = descriptor.file.view.lock();
         if let Some(etag) = descriptor.opened_at
             && (view.home, view.dirty_since) == (Home::File, None)
             && view.stat.version == etag.version.0
         {
-            self.cached_pages.insert(file.node, etag);
+            self.cached_pages.insert(descriptor.file.node, etag);
         }
-        Ok(())
     }
 
     /// Stops counting a descriptor, and returns whether it was the last of its file.
@@ -132,7 +138,7 @@ impl Files {
                 let view = file.view.lock();
                 view.descriptors == 0 && view.home == Home::File
             };
-            if !is_ours || content.unsaved.is_none() || self.given_up.is_cancelled() {
+            if !is_ours || !content.is_unsaved || self.given_up.is_cancelled() {
                 return Err(errno);
             }
             if errno == Errno::ENOSPC {

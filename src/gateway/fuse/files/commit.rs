@@ -65,8 +65,7 @@ impl Files {
         };
         if self.nodes.is_removed(file.id) {
             // The unlink ran at the same time as the open.
-            let mut view = file.view.lock();
-            (view.home, view.dirty_since) = (Home::Unlinked, None);
+            self.mark_unlinked(file);
             return Ok(());
         }
         self.nodes.changed(file.id, None);
@@ -74,7 +73,7 @@ impl Files {
             file.view.lock().dirty_since = Some(self.clock());
             return Err(errno::report("commit", &error));
         }
-        if content.unsaved.is_some() {
+        if content.is_unsaved {
             self.divert(file, content, &error).await;
             return Err(Errno::EIO);
         }
@@ -90,6 +89,16 @@ impl Files {
         }
     }
 
+    /// Ends the commits of a file that this mount has removed.
+    pub(super) fn mark_unlinked(&self, file: &OpenFile) {
+        // If the file is undeleted, new opens must not join this one: their writes would be dropped.
+        self.nodes.retire(file.node);
+        let mut view = file.view.lock();
+        if view.home == Home::File {
+            (view.home, view.dirty_since) = (Home::Unlinked, None);
+        }
+    }
+
     async fn send(&self, file: &OpenFile, content: &mut Content) -> dfs_client::Result<()> {
         // The leases are kept until the commit succeeds. If it fails and the lock is released, a
         // later attempt must not land in the next holder's transaction.
@@ -101,7 +110,7 @@ impl Files {
         }
         let (started, dirty_since) = (self.clock(), file.view.lock().dirty_since);
         let is_recent = dirty_since.is_some_and(|since| started < since + CONCURRENT_WITHIN);
-        let may_repeat = is_recent && content.unsaved.is_some() && content.handle.size() == 0;
+        let may_repeat = is_recent && content.is_unsaved && content.handle.size() == 0;
         let mut sent = self.bounded(self.send_once(file, content)).await;
         for _ in 0..TRUNCATIONS_MAX {
             if !(may_repeat && sent.as_ref().is_err_and(is_outdated)) {
@@ -122,7 +131,7 @@ impl Files {
                 view.leave_generation();
             }
             // A change of attributes alone does not show whether the version is still the newest.
-            let is_exact = content.unsaved.is_some() && view.checked.is_some();
+            let is_exact = content.is_unsaved && view.checked.is_some();
             is_exact.then(|| {
                 view.confirm(started);
                 view.stat.clone()

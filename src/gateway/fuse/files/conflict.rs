@@ -10,6 +10,8 @@ use std::time::Duration;
 use dfs_client::limits::NAME_BYTES_MAX;
 use dfs_client::types::{DfsPath, Name};
 use dfs_client::{AttrChanges, Code, Error, FileHandle, Result};
+use tokio::task::unconstrained;
+use tokio::time::timeout;
 
 use super::file::{Content, Home, OpenFile};
 use super::table::Files;
@@ -18,13 +20,24 @@ use super::table::Files;
 const NAMES_MAX: u32 = 100;
 
 /// Bytes that are copied to the local disk at a time.
-const PIECE_BYTES: u64 = 4 << 20;
+const PIECE_BYTES: u64 = 1 << 20;
 
 /// How long a local copy waits for a piece. The cluster may be the reason why it is needed.
 const PIECE_TIMEOUT: Duration = Duration::from_secs(10);
 
+/// What a local copy leaves free on its disk.
+const FREE_BYTES_MIN: u64 = 256 << 20;
+
 /// Ends the name of a local copy until it has all the content.
 const PARTIAL: &str = ".partial";
+
+/// A copy on the local disk that is being written.
+struct LocalCopy<'a> {
+    file: Arc<File>,
+    path: &'a Path,
+    /// Why it lacks some of the content.
+    unreadable: Option<Error>,
+}
 
 impl Files {
     /// Separates an open file from its file for good, because of `cause`, and saves its content.
@@ -43,7 +56,7 @@ impl Files {
 
     /// Saves the unsaved changes of a diverted file, and logs where they are.
     pub(super) async fn save(&self, file: &OpenFile, content: &mut Content) {
-        if content.unsaved.is_none() {
+        if !content.is_unsaved {
             file.view.lock().dirty_since = None;
             return;
         }
@@ -56,7 +69,7 @@ impl Files {
             }
         };
         match &saved {
-            Ok(()) => content.unsaved = None,
+            Ok(()) => content.is_unsaved = false,
             Err(error) => tracing::error!(
                 %path,
                 %error,
@@ -135,40 +148,51 @@ impl Files {
         partial.push(PARTIAL);
         let (partial, size) = (PathBuf::from(partial), handle.size());
         let local = self.on_disk(&partial, move |path| create(path, size));
-        let local = (Arc::new(local.await?), partial.as_path());
+        let mut local = LocalCopy {
+            file: Arc::new(local.await?),
+            path: &partial,
+            unreadable: None,
+        };
 
         // The changed bytes first: they are the only ones that exist nowhere else.
-        let changed = content.unsaved.clone().unwrap_or_default();
-        let changed = changed.start.min(size)..changed.end.min(size);
-        self.copy_out(handle, changed.clone(), &local).await?;
-        let rest = async {
-            self.copy_out(handle, 0..changed.start, &local).await?;
-            self.copy_out(handle, changed.end..size, &local).await
-        };
-        let rest = rest.await;
-        let (written, target) = (local.0.clone(), rest.is_ok().then(|| copy.clone()));
+        let (changed, mut start) = (handle.dirty_ranges(), 0);
+        for bytes in &changed {
+            self.copy_out(handle, bytes.clone(), &mut local).await?;
+        }
+        for next in changed.into_iter().chain(std::iter::once(size..size)) {
+            if local.unreadable.is_none() {
+                self.copy_out(handle, start..next.start, &mut local).await?;
+            }
+            start = next.end;
+        }
+        let (written, is_complete) = (local.file, local.unreadable.is_none());
+        let target = is_complete.then(|| copy.clone());
         let finished = self.on_disk(&partial, move |path| finish(&written, path, target));
         finished.await?;
-        match rest {
-            Ok(()) => {
+        match local.unreadable {
+            None => {
                 let copy = copy.display();
                 tracing::error!(%path, %copy, "saved the content on this machine; copy it back");
             }
-            Err(error) => {
-                let (copy, start, end) = (partial.display(), changed.start, changed.end);
-                let message = "saved only the changed range on this machine, at its offset";
-                tracing::error!(%path, %copy, start, end, %error, "{message}");
+            Some(error) => {
+                let copy = partial.display();
+                let message =
+                    "saved a part of the content on this machine; the rest reads as zeros";
+                tracing::error!(%path, %copy, %error, "{message}");
             }
         }
         Ok(())
     }
 
-    /// Copies these bytes to the same offsets of a local file, and skips holes.
+    /// Copies these bytes to the same offsets of a local file. Skips holes, and what it cannot read.
+    ///
+    /// # Errors
+    /// Only those of the local disk.
     async fn copy_out(
         &self,
         handle: &FileHandle,
         mut bytes: Range<u64>,
-        (local, path): &(Arc<File>, &Path),
+        local: &mut LocalCopy<'_>,
     ) -> Result<()> {
         while !bytes.is_empty() {
             let piece = async {
@@ -177,16 +201,28 @@ impl Files {
                 let len = PIECE_BYTES.min(bytes.end - start) as usize;
                 Ok::<_, Error>((start, handle.read_at(start, len).await?))
             };
-            let piece = tokio::time::timeout(PIECE_TIMEOUT, piece).await;
-            let late = |_| Error::unavailable("cannot read the content from the cluster");
-            let (start, data) = piece.map_err(late)??;
-            bytes.start = start + data.len() as u64;
-            let local = local.clone();
-            let written = self.on_disk(path, move |_| {
-                ensure_space(&local)?;
-                local.write_all_at(&data, start)
-            });
-            written.await?;
+            // After one failure, only what is in memory is worth trying.
+            let wait = match local.unreadable {
+                None => PIECE_TIMEOUT,
+                Some(_) => Duration::ZERO,
+            };
+            let piece = timeout(wait, unconstrained(piece)).await;
+            let late = |_| Err(Error::unavailable("the cluster does not respond"));
+            match piece.unwrap_or_else(late) {
+                Ok((start, data)) => {
+                    bytes.start = start + data.len() as u64;
+                    let file = local.file.clone();
+                    let written = self.on_disk(local.path, move |_| {
+                        ensure_space(&file)?;
+                        file.write_all_at(&data, start)
+                    });
+                    written.await?;
+                }
+                Err(error) => {
+                    bytes.start = bytes.end.min(bytes.start + PIECE_BYTES);
+                    local.unreadable.get_or_insert(error);
+                }
+            }
         }
         Ok(())
     }
@@ -216,7 +252,7 @@ fn create(path: &Path, size: u64) -> std::io::Result<File> {
 /// Fails before a copy fills the local disk: a file in the cluster can be far larger than that.
 fn ensure_space(file: &File) -> std::io::Result<()> {
     let disk = rustix::fs::fstatvfs(file)?;
-    match disk.f_bavail.saturating_mul(disk.f_frsize) < 64 * PIECE_BYTES {
+    match disk.f_bavail.saturating_mul(disk.f_frsize) < FREE_BYTES_MIN {
         true => Err(std::io::ErrorKind::StorageFull.into()),
         false => Ok(()),
     }

@@ -1,6 +1,5 @@
 //! The state of one open file, which its descriptors share.
 
-use std::ops::Range;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
@@ -33,11 +32,12 @@ pub(super) struct OpenFile {
 /// The bytes of an open file.
 pub(super) struct Content {
     pub handle: FileHandle,
-    /// Covers all bytes that were changed and are stored nowhere yet. It is empty after a mere
-    /// truncation, and `None` if at most attributes have changed.
-    pub unsaved: Option<Range<u64>>,
+    /// Whether the bytes or the size have changes that are stored nowhere yet.
+    pub is_unsaved: bool,
     /// Whether the next commit starts a new generation.
     pub is_replacing: bool,
+    /// The offset of the first uncommitted append.
+    pub appended_from: Option<u64>,
     /// The leases under which the unsaved bytes were written. They outlast the locks.
     pub tokens: Vec<LockToken>,
     /// Whether `handle` has left the file for a conflict copy.
@@ -58,6 +58,7 @@ pub(super) enum Home {
 }
 
 /// What is known about an open file without waiting for its content.
+#[derive(Clone)]
 pub(super) struct View {
     /// With the uncommitted changes.
     pub stat: Stat,
@@ -68,6 +69,8 @@ pub(super) struct View {
     pub is_new: bool,
     /// Whether the kernel may have cached attributes from before the last ones that arrived.
     pub is_kernel_behind: bool,
+    /// Whether other writers have extended the file since a lock has last raised the kernel's size.
+    pub has_grown: bool,
     /// When the last request that showed the newest version was started. `None`: it is outdated.
     pub checked: Option<Duration>,
     /// Requests that were started before this may show outdated attributes.
@@ -91,8 +94,9 @@ impl Content {
     pub(super) fn new(handle: FileHandle) -> Content {
         Content {
             handle,
-            unsaved: None,
+            is_unsaved: false,
             is_replacing: false,
+            appended_from: None,
             tokens: Vec::new(),
             is_on_copy: false,
             local_copy: None,
@@ -100,16 +104,9 @@ impl Content {
     }
 
     pub(super) fn mark_committed(&mut self) {
-        (self.unsaved, self.is_replacing) = (None, false);
+        (self.is_unsaved, self.is_replacing) = (false, false);
+        self.appended_from = None;
         self.tokens.clear();
-    }
-
-    pub(super) fn add_unsaved(&mut self, bytes: Range<u64>) {
-        self.unsaved = Some(match self.unsaved.take() {
-            Some(old) if bytes.is_empty() => old,
-            Some(old) if !old.is_empty() => old.start.min(bytes.start)..old.end.max(bytes.end),
-            _ => bytes,
-        });
     }
 }
 
@@ -121,6 +118,7 @@ impl View {
             is_gone: false,
             is_new: false,
             is_kernel_behind: true,
+            has_grown: false,
             checked: Some(checked),
             outdated_at: Duration::ZERO,
             dirty_since: None,
@@ -135,6 +133,7 @@ impl View {
 
     /// Takes over the attributes of the handle's version, with the changes that are staged there.
     pub(super) fn load(&mut self, handle: &FileHandle, now: Timestamp) {
+        self.has_grown |= handle.size() > self.stat.size;
         match handle.info() {
             Some(info) => self.stat = Stat::of_file(info),
             None => self.checked = None,

@@ -88,10 +88,33 @@ impl Files {
 
     /// Follows the file within its generation, unless that was done recently enough.
     pub(super) async fn follow_if_due(&self, file: &OpenFile) -> Result<()> {
+        self.follow_unless(file, |view| !self.ttl(view).is_zero())
+            .await
+    }
+
+    /// Follows the file before its first write since a commit. A change that another client has made
+    /// long ago would otherwise count as a conflict.
+    pub(super) async fn follow_for_write(&self, file: &OpenFile) -> Result<()> {
+        let is_recent = |view: &View| view.dirty_since.is_some() || !self.ttl(view).is_zero();
+        self.follow_unless(file, is_recent).await
+    }
+
+    /// Follows the file before a change whose effect depends on its size.
+    pub(super) async fn follow_for_resize(&self, file: &OpenFile) -> Result<()> {
+        let is_own = |view: &View| view.is_new || view.dirty_since.is_some();
+        let is_recent = |view: &View| is_own(view) && !self.ttl(view).is_zero();
+        self.follow_unless(file, is_recent).await
+    }
+
+    async fn follow_unless(
+        &self,
+        file: &OpenFile,
+        is_recent: impl Fn(&View) -> bool,
+    ) -> Result<()> {
         let arrived = self.clock();
         let is_due = || {
             let view = file.view.lock();
-            view.can_follow() && self.ttl(&view).is_zero() && view.checked < Some(arrived)
+            view.can_follow() && !is_recent(&view) && view.checked < Some(arrived)
         };
         if !is_due() {
             return Ok(());
@@ -130,7 +153,7 @@ impl Files {
             // Another thread has written meanwhile, and its commit will be a conflict.
             return Err(fuser::Errno::ESTALE);
         }
-        let moves = {
+        let (moves, has_grown) = {
             let mut view = file.view.lock();
             if view.stat.generation != generation && !content.handle.is_only_replaced() {
                 view.leave_generation();
@@ -138,12 +161,25 @@ impl Files {
             if descriptor.epoch.swap(view.epoch, Ordering::Relaxed) != view.epoch {
                 view.stale_descriptors = view.stale_descriptors.saturating_sub(1);
             }
-            (view.moves > view.invalidated_moves).then_some(view.moves)
+            let moves = (view.moves > view.invalidated_moves).then_some(view.moves);
+            (moves, view.has_grown)
         };
+        let end = content.handle.size().saturating_sub(1);
+        let last = content.handle.slice(end, has_grown.into());
         drop(content);
         if let Some(moves) = moves {
-            self.nodes.notifier.invalidate_pages(file.node).await?;
+            let last = match last.read().await {
+                Ok(last) => last.first().copied(),
+                // A file that cannot be read has no pages.
+                Err(error) if error.code == Code::Denied => None,
+                Err(error) => return Err(errno::report("lock", &error)),
+            };
+            match last {
+                Some(last) => self.nodes.notifier.grow(file.node, end, last).await?,
+                None => self.nodes.notifier.invalidate_pages(file.node).await?,
+            }
             let mut view = file.view.lock();
+            view.has_grown &= view.moves != moves;
             view.invalidated_moves = view.invalidated_moves.max(moves);
             view.is_kernel_behind &= view.moves != moves;
         }

@@ -7,7 +7,7 @@ use dfs_client::FileSlice;
 use fuser::{Errno, OpenFlags, WriteFlags};
 use tokio::sync::MutexGuard;
 
-use super::file::{Content, OpenFile, modified_at};
+use super::file::{Content, Home, OpenFile, modified_at};
 use super::follow::is_unresolved;
 use super::table::{Descriptor, Files};
 use crate::errno::{self, Result};
@@ -34,7 +34,14 @@ impl Files {
         }
         let file = &descriptor.file;
         let slice = {
-            let content = file.content.lock().await;
+            let mut content = file.content.lock().await;
+            // The commit may move appended bytes behind those of another mount.
+            let end = offset.saturating_add(size.into());
+            let is_placed = content.appended_from.is_none_or(|start| end <= start);
+            if !is_placed && file.view.lock().home == Home::File {
+                // A failure is logged, and reaches the writer at its next fsync or close.
+                let _ = self.commit_content(file, &mut content).await;
+            }
             descriptor.ensure_current()?;
             content.handle.slice(offset, size.into())
         };
@@ -60,7 +67,7 @@ impl Files {
     /// Writes all of `data`, and returns its length.
     pub async fn write(
         &self,
-        _: &Caller,
+        caller: &Caller,
         fh: u64,
         offset: u64,
         data: Bytes,
@@ -69,20 +76,31 @@ impl Files {
     ) -> Result<u32> {
         let descriptor = self.descriptor(fh)?;
         let file = &descriptor.file;
-        let mut content = file.content.lock().await;
         // For the pages of a mapping, the kernel names any descriptor that can write.
         let is_mapped = write_flags.contains(WriteFlags::FUSE_WRITE_CACHE);
         let appends = !is_mapped && flags.0 & libc::O_APPEND != 0;
-        if !is_mapped && !appends {
+        let is_positional = !is_mapped && !appends;
+        if is_positional {
+            self.follow_for_write(file).await?;
+        }
+        let mut content = file.content.lock().await;
+        if is_positional {
             descriptor.ensure_current()?;
         }
+        if !is_mapped {
+            caller.ensure_waiting()?;
+        }
         // For an append, the kernel's offset is a size that it has cached.
-        let is_misplaced = appends && offset != content.handle.size();
+        let size = content.handle.size();
+        let is_misplaced = appends && offset != size;
         let change = match appends {
             true => Change::Append(&data),
             false => Change::Write(offset, &data),
         };
         self.change(file, &mut content, change).await?;
+        if appends {
+            content.appended_from.get_or_insert(size);
+        }
         if is_misplaced && !descriptor.is_direct {
             self.note_foreign_bytes(file);
         }
@@ -96,7 +114,7 @@ impl Files {
     /// Extends the file or punches a hole. Reserves no space, since each write stores new chunks.
     pub async fn fallocate(
         &self,
-        _: &Caller,
+        caller: &Caller,
         fh: u64,
         offset: u64,
         len: u64,
@@ -109,8 +127,10 @@ impl Files {
         let end = offset.checked_add(len).ok_or(Errno::EFBIG)?;
         let descriptor = self.descriptor(fh)?;
         let file = &descriptor.file;
+        self.follow_for_resize(file).await?;
         let mut content = file.content.lock().await;
         descriptor.ensure_current()?;
+        caller.ensure_waiting()?;
         let size = content.handle.size();
         if mode & libc::FALLOC_FL_KEEP_SIZE == 0 && end > size {
             self.change(file, &mut content, Change::Resize(end)).await?;
@@ -139,7 +159,7 @@ impl Files {
     /// Copies by reference, and returns the number of bytes: fewer at the end of the source.
     pub async fn copy_file_range(
         &self,
-        _: &Caller,
+        caller: &Caller,
         fh_in: u64,
         offset_in: u64,
         fh_out: u64,
@@ -151,8 +171,10 @@ impl Files {
         let slice = self.readable(&source).await?.handle.slice(offset_in, len);
         let copied = slice.len();
         if copied > 0 {
+            self.follow_for_write(&target.file).await?;
             let mut content = target.file.content.lock().await;
             target.ensure_current()?;
+            caller.ensure_waiting()?;
             let copy = Change::Copy(offset_out, slice);
             self.change(&target.file, &mut content, copy).await?;
         }
@@ -167,14 +189,6 @@ impl Files {
         change: Change<'_>,
     ) -> Result<()> {
         let (size, handle) = (content.handle.size(), &mut content.handle);
-        let span = |start: u64, len: u64| start..start.saturating_add(len);
-        let bytes = match &change {
-            Change::Write(offset, data) => span(*offset, data.len() as u64),
-            Change::Append(data) => span(size, data.len() as u64),
-            Change::Copy(offset, slice) => span(*offset, slice.len()),
-            Change::PunchHole(bytes) => bytes.clone(),
-            Change::Resize(_) | Change::Replace => 0..0,
-        };
         let is_void = match change {
             Change::Resize(new) => new == size,
             // Lock files are opened like this on many machines at once, which is no conflict.
@@ -197,7 +211,7 @@ impl Files {
         });
         (changed.await).map_err(|error| errno::report("write", &error))?;
         if !is_void {
-            content.add_unsaved(bytes);
+            content.is_unsaved = true;
             content.is_replacing |= replaces;
             self.hide_set_id(file);
         }

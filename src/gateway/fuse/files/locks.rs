@@ -10,8 +10,9 @@ use std::time::Duration;
 use dfs_client::limits::FILE_RANGES_MAX;
 use dfs_client::{ByteRange, Code, Error, Held, RangeLocks, RangeMode, Reason};
 use fuser::Errno;
+use tokio::sync::MutexGuard;
 
-use super::file::{Home, OpenFile};
+use super::file::{Content, Home, OpenFile};
 use super::ranges::{Locked, Owner};
 use super::table::{Descriptor, Files};
 use crate::errno::{self, Result};
@@ -125,10 +126,8 @@ impl Files {
         if locked.is_err_and(|errno| errno != Errno::EAGAIN)
             && !had_ranges
             && owners.held_by(owner).iter().all(|held| *held == wanted)
-            && let Some(lease) = owners.remove(owner)
         {
-            let released = Box::pin(async move { release(&lease).await });
-            self.nodes.env.spawn.spawn("unlock", released);
+            self.drop_lease(&descriptor.file, owner);
         }
         locked
     }
@@ -145,7 +144,7 @@ impl Files {
         {
             // With `open(O_TRUNC)` and then a lock, the truncation must not hit the current holder.
             let mut content = file.content.lock().await;
-            if !content.handle.is_only_replaced() {
+            if !content.handle.is_only_replaced() || !file.owners.writers_tokens().is_empty() {
                 self.commit_content(file, &mut content).await?;
             }
         }
@@ -210,29 +209,43 @@ impl Files {
         let is_within =
             |held: &Locked| range.start <= held.range.start && held.range.end <= range.end;
         let ends_lease = held.iter().all(is_within);
-        let committed = self.commit_under_locks(file).await;
+        let files = self.files_of(file.id);
+        let (committed, _contents) = self.commit_before_unlock(file, &files).await;
         let is_local = file.view.lock().home == Home::Unlinked;
         let unlocked = match is_local {
             true => Ok(()),
-            false => (lease.unlock(range).await).map_err(|error| errno_of(&error)),
+            false => self.bounded(lease.unlock(range)).await,
         };
-        match (unlocked, ends_lease) {
+        match (&unlocked, ends_lease) {
             (Ok(()), _) => file.owners.unlock(owner, range),
             // This is how an owner recovers from a lost lease.
-            (Err(_), true) => self.end_lease(file, owner).await,
+            (Err(_), true) => self.drop_lease(file, owner),
             (Err(_), false) => {}
         }
-        committed.and(unlocked)
+        committed.and(unlocked.map_err(|error| errno_of(&error)))
     }
 
     /// Commits the file and releases all locks of an owner, as when it closes the file.
     pub(super) async fn unlock_all(&self, file: &OpenFile, owner: Owner) -> Result<()> {
-        let committed = match file.owners.held_by(owner).is_empty() {
-            true => Ok(()),
-            false => self.commit_under_locks(file).await,
+        let files = match file.owners.held_by(owner).is_empty() {
+            true => Vec::new(),
+            false => self.files_of(file.id),
         };
-        self.end_lease(file, owner).await;
+        let (committed, contents) = self.commit_before_unlock(file, &files).await;
+        let lease = file.owners.remove(owner);
+        drop(contents);
+        if let Some(lease) = lease {
+            release(&lease).await;
+        }
         committed
+    }
+
+    /// Releases all locks of an owner in the background, without a commit.
+    fn drop_lease(&self, file: &OpenFile, owner: Owner) {
+        if let Some(lease) = file.owners.remove(owner) {
+            let released = Box::pin(async move { release(&lease).await });
+            self.nodes.env.spawn.spawn("unlock", released);
+        }
     }
 
     /// Releases all locks of an owner, without a commit.
@@ -242,16 +255,24 @@ impl Files {
         }
     }
 
-    /// Commits all node ids of the file, since they share its locks.
-    async fn commit_under_locks(&self, file: &OpenFile) -> Result<()> {
-        let own = self.commit_file(file).await;
-        for other in self.files_of(file.id) {
-            if other.node != file.node {
-                // A failure is logged, and reaches the descriptors of that node.
-                let _ = self.commit_file(&other).await;
+    /// Commits `files`, the node ids that share the locks of `file`, and returns the result for `file`.
+    /// Keep the guards until the unlock is recorded, or another commit could name the ending lease.
+    async fn commit_before_unlock<'a>(
+        &self,
+        file: &OpenFile,
+        files: &'a [Arc<OpenFile>],
+    ) -> (Result<()>, Vec<MutexGuard<'a, Content>>) {
+        let (mut own, mut contents) = (Ok(()), Vec::new());
+        for each in files {
+            let mut content = each.content.lock().await;
+            // The failure of another node id is logged, and reaches its own descriptors.
+            let committed = self.commit_content(each, &mut content).await;
+            if each.node == file.node {
+                own = committed;
             }
+            contents.push(content);
         }
-        own
+        (own, contents)
     }
 
     fn new_lease(&self, file: &OpenFile) -> RangeLocks {

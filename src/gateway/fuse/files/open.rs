@@ -11,7 +11,7 @@ use fuser::{Errno, FopenFlags, OpenFlags};
 use super::file::{Home, OpenFile};
 use super::follow::stat_of;
 use super::io::Change;
-use super::retries::{Attempt, Found};
+use super::retries::{Attempt, Found, Newest};
 use super::table::{Descriptor, Files, Use};
 use crate::attr::Stat;
 use crate::errno::{self, Result};
@@ -24,13 +24,6 @@ const O_EXEC: i32 = 0x20;
 /// Attempts of a create without `O_EXCL`, while others keep creating and removing the name.
 const CREATES_MAX: usize = 16;
 
-/// A version that was the newest when it was asked for.
-struct Newest {
-    handle: FileHandle,
-    stat: Stat,
-    asked: Duration,
-}
-
 impl Files {
     /// Opens the newest version of a regular file.
     ///
@@ -41,61 +34,85 @@ impl Files {
         let reserved = self.reserve(id, node);
         let open = self.file(id, node);
         let attempt = self.retries.take(caller.pid, self.clock(), node, id);
-        let is_first = matches!(attempt, Attempt::First);
         if let Some(file) = &open {
-            let (stat, has_no_name) = {
-                let view = file.view.lock();
-                let is_elsewhere = !view.can_follow() && matches!(attempt, Attempt::SameNode);
-                (
-                    view.stat.clone(),
-                    view.home == Home::Unlinked || is_elsewhere,
-                )
-            };
-            // Only `/proc/PID/fd` leads to such a file.
-            if has_no_name {
-                self.check_access(&stat, flags)?;
+            let view = file.view.lock().clone();
+            // Only `/proc/PID/fd` leads to a file without a name.
+            let is_nameless = view.home == Home::Unlinked
+                || (!view.can_follow() && matches!(attempt, Attempt::ById));
+            let has_joined = matches!(attempt, Attempt::Found(None));
+            if is_nameless || has_joined {
+                self.check_access(&view.stat, flags)?;
                 return self.describe(caller, file.clone(), reserved, flags).await;
             }
         }
         let newest = match attempt {
-            Attempt::First => self.open_by_name(caller, node, open.is_some()).await?,
-            Attempt::Found(found) => Newest {
-                handle: found.handle,
-                stat: found.stat,
-                asked: found.asked,
-            },
-            Attempt::SameNode => {
+            Attempt::First | Attempt::Late => {
+                let may_retry = matches!(attempt, Attempt::First) && caller.pid != 0;
+                let file = self
+                    .join_by_name(caller, node, &reserved, flags, may_retry)
+                    .await?;
+                return self.describe(caller, file, reserved, flags).await;
+            }
+            Attempt::Found(Some(newest)) => *newest,
+            Attempt::Found(None) | Attempt::ById => {
                 let opened = self.newest(self.open_by_id(id)).await;
                 opened.map_err(|error| errno::report("open", &error))?
             }
         };
         self.check_access(&newest.stat, flags)?;
-        let (file, is_newest) = self.join(&reserved, newest).await?;
-        // A second attempt may join an older version: it was the newest during the same call.
-        if is_first && !is_newest {
-            // The node id is retired now, so this finds the version for the second attempt.
-            self.open_by_name(caller, node, true).await?;
-            return Err(Errno::ESTALE);
-        }
+        // This may join an older version, which was the newest during the same system call.
+        let (file, _) = self.join(&reserved, newest).await?;
         self.describe(caller, file, reserved, flags).await
     }
 
-    /// Opens what the node's name leads to. Fails with ESTALE unless the node can show that.
-    async fn open_by_name(&self, caller: &Caller, node: u64, is_open: bool) -> Result<Newest> {
+    /// Makes the first attempt of an open.
+    async fn join_by_name(
+        &self,
+        caller: &Caller,
+        node: u64,
+        reserved: &Use,
+        flags: OpenFlags,
+        may_retry: bool,
+    ) -> Result<Arc<OpenFile>> {
         let id = self.nodes.file_id(node);
-        let known_size = self.nodes.cached(id).map(|known| known.stat.size);
+        let open_size = self.file(id, node).map(|file| file.view.lock().stat.size);
+        let known_size = open_size.or_else(|| Some(self.nodes.cached(id)?.stat.size));
+        let newest = self.open_by_name(caller, node).await?;
+        let stat = newest.stat.clone();
+        self.check_access(&stat, flags)?;
+        // The kernel has checked the caller against attributes that may be a second old. And
+        // `copy_file_range` and `sendfile` stop at its size without asking for a newer one. Only a
+        // lookup replaces them before the open returns.
+        let is_checked = self.is_surely_allowed(caller, &stat, flags);
+        let needs_lookup =
+            |size| may_retry && (!is_checked || known_size.is_some_and(|it| it < size));
+        if open_size.is_none() && needs_lookup(stat.size) {
+            let place = self.nodes.place(id);
+            return Err(self.retry(caller, node, place, Some((stat, Some(newest)))));
+        }
+        let (file, is_newest) = self.join(reserved, newest).await?;
+        if !is_newest {
+            // The node id is retired now, so this finds the version for the second attempt.
+            self.open_by_name(caller, node).await?;
+            return Err(Errno::ESTALE);
+        }
+        let size = file.view.lock().stat.size;
+        match needs_lookup(size.min(stat.size)) {
+            true => Err(self.retry(caller, node, self.nodes.place(id), Some((stat, None)))),
+            false => Ok(file),
+        }
+    }
+
+    /// Opens what the node's name leads to. Fails with ESTALE unless the node can show that.
+    async fn open_by_name(&self, caller: &Caller, node: u64) -> Result<Newest> {
+        let id = self.nodes.file_id(node);
         let (place, path) = (self.nodes.place(id), self.nodes.path_by_name(id));
         let opened = self.newest(async { self.open_at(&path?).await });
         let (errno, newest) = match opened.await {
-            Ok(newest) if newest.stat.id == id => {
-                // `copy_file_range` and `sendfile` stop at the kernel's size without asking for a
-                // newer one. Only a lookup replaces it before the open returns.
-                let has_grown = !is_open && known_size.is_some_and(|size| size < newest.stat.size);
-                if self.nodes.node_of(id) == node && !(has_grown && caller.pid != 0) {
-                    return Ok(newest);
-                }
-                (Errno::ESTALE, Some(newest))
-            }
+            Ok(newest) if newest.stat.id == id => match self.nodes.node_of(id) == node {
+                true => return Ok(newest),
+                false => (Errno::ESTALE, Some(newest)),
+            },
             Ok(other) => {
                 let path = other.handle.path().clone();
                 let errno = self.nodes.stale_open(id, Reason::StalePath.at(&path)).await;
@@ -107,16 +124,41 @@ impl Files {
             Err(error) => (self.nodes.stale_open(id, error).await, None),
         };
         if errno == Errno::ESTALE {
-            let found = newest.zip(place).map(|(newest, (parent, name))| Found {
-                parent,
-                name,
-                stat: newest.stat,
-                handle: newest.handle,
-                asked: newest.asked,
-            });
-            self.retries.expect(caller.pid, self.clock(), node, found);
+            let found = newest.map(|newest| (newest.stat.clone(), Some(newest)));
+            self.retry(caller, node, place, found);
         }
         Err(errno)
+    }
+
+    /// Prepares the second attempt of an open, and returns the error that makes the kernel start it.
+    fn retry(
+        &self,
+        caller: &Caller,
+        node: u64,
+        place: Option<(FileId, Name)>,
+        found: Option<(Stat, Option<Newest>)>,
+    ) -> Errno {
+        let found = found.zip(place).map(|((stat, newest), place)| Found {
+            place,
+            stat,
+            newest: newest.map(Box::new),
+        });
+        self.retries.expect(caller.pid, self.clock(), node, found);
+        Errno::ESTALE
+    }
+
+    /// Returns whether the kernel would let the caller open the file, whatever its other groups are.
+    fn is_surely_allowed(&self, caller: &Caller, stat: &Stat, flags: OpenFlags) -> bool {
+        if !self.nodes.ids.kernel_checks || caller.uid == 0 {
+            return true;
+        }
+        let (attr, wanted) = (self.nodes.ids.file_attr(stat), access_mask(flags) as u16);
+        let granted = match (attr.uid == caller.uid, attr.gid == caller.gid) {
+            (true, _) => attr.perm >> 6,
+            (false, true) => attr.perm >> 3,
+            (false, false) => attr.perm & (attr.perm >> 3),
+        };
+        granted & wanted == wanted
     }
 
     /// Runs a request that opens a file, and records what it shows.
@@ -138,16 +180,7 @@ impl Files {
     /// Checks the identity's rights. The cluster lets an owner read and write whatever the mode, and
     /// would reject another writer only at its commit.
     fn check_access(&self, stat: &Stat, flags: OpenFlags) -> Result<()> {
-        let mut mask = match flags.0 & libc::O_ACCMODE {
-            _ if flags.0 & O_EXEC != 0 => libc::X_OK,
-            libc::O_RDONLY => libc::R_OK,
-            libc::O_WRONLY => libc::W_OK,
-            _ => libc::R_OK | libc::W_OK,
-        };
-        if flags.0 & libc::O_TRUNC != 0 {
-            mask |= libc::W_OK;
-        }
-        match self.nodes.ids.may(stat, mask) {
+        match self.nodes.ids.may(stat, access_mask(flags)) {
             true => Ok(()),
             false => Err(Errno::EACCES),
         }
@@ -189,6 +222,7 @@ impl Files {
         let is_direct = access == libc::O_WRONLY || flags.0 & libc::O_APPEND != 0;
         let mut content = file.content.lock().await;
         if truncates {
+            caller.ensure_waiting()?;
             self.change(&file, &mut content, Change::Replace).await?;
         }
         let opened_at = content.handle.etag().filter(|_| !content.handle.is_dirty());
@@ -244,6 +278,7 @@ impl Files {
             async move { handle.commit().await.map(|_| handle) }
         };
         for _ in 0..CREATES_MAX {
+            caller.ensure_waiting()?;
             let asked = self.clock();
             let error = match self.nodes.in_dir(parent, &name, create).await {
                 Ok(handle) => {
@@ -294,11 +329,9 @@ impl Files {
         };
         self.check_access(&newest.stat, flags)?;
         // The kernel checks no permission on a file that it takes for newly created.
-        let attr = self.nodes.ids.file_attr(&newest.stat);
-        let is_own = attr.uid == caller.uid && attr.perm & 0o600 == 0o600;
-        match self.nodes.ids.kernel_checks && caller.uid != 0 && !is_own {
-            true => Err(Errno::ESTALE),
-            false => Ok(Some(newest)),
+        match self.is_surely_allowed(caller, &newest.stat, flags) {
+            true => Ok(Some(newest)),
+            false => Err(Errno::ESTALE),
         }
     }
 
@@ -332,5 +365,19 @@ impl Files {
         };
         let opened = opened.await.inspect_err(|_| self.nodes.forget(node, 1))?;
         Ok((entry, opened))
+    }
+}
+
+/// Returns the rights that an open needs.
+fn access_mask(flags: OpenFlags) -> i32 {
+    let mask = match flags.0 & libc::O_ACCMODE {
+        _ if flags.0 & O_EXEC != 0 => libc::X_OK,
+        libc::O_RDONLY => libc::R_OK,
+        libc::O_WRONLY => libc::W_OK,
+        _ => libc::R_OK | libc::W_OK,
+    };
+    match flags.0 & libc::O_TRUNC {
+        0 => mask,
+        _ => mask | libc::W_OK,
     }
 }

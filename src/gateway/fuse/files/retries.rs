@@ -12,33 +12,44 @@ use parking_lot::Mutex;
 
 use crate::attr::Stat;
 
-/// How long the kernel may take to repeat an open. A later one counts as a first attempt.
-const RETRY_WITHIN: Duration = Duration::from_secs(1);
+/// How long what the first attempt has found may be used.
+const FOUND_FOR: Duration = Duration::from_secs(1);
 
-/// What the first attempt of an open has found at its path.
-pub(super) struct Found {
-    pub parent: FileId,
-    pub name: Name,
-    pub stat: Stat,
+/// How long the lookups between two attempts may take, as during a change of leader.
+const RETRY_WITHIN: Duration = Duration::from_secs(30);
+
+/// A version that was the newest when it was asked for.
+pub(super) struct Newest {
     pub handle: FileHandle,
-    /// When the request was started.
+    pub stat: Stat,
     pub asked: Duration,
+}
+
+/// What the first attempt of an open has found.
+pub(super) struct Found {
+    /// The directory and the name.
+    pub place: (FileId, Name),
+    pub stat: Stat,
+    /// `None`: the open file has moved to that version already.
+    pub newest: Option<Box<Newest>>,
 }
 
 /// Which attempt an open is.
 pub(super) enum Attempt {
     First,
-    /// The second, of the file that the first has found.
-    Found(Box<Found>),
+    /// The second, of the file that the first has found. See [`Found::newest`].
+    Found(Option<Box<Newest>>),
     /// The second, of the same node, whose name is gone. So it came through `/proc/PID/fd`, or by the
     /// file's new name.
-    SameNode,
+    ById,
+    /// Possibly the second, but too late to rely on the first.
+    Late,
 }
 
 struct Retry {
     at: Duration,
     node: u64,
-    found: Option<Box<Found>>,
+    found: Option<Found>,
 }
 
 /// The expected retries, by thread id.
@@ -46,10 +57,9 @@ struct Retry {
 pub(super) struct Retries(Mutex<HashMap<u32, Retry>>);
 
 impl Retries {
-    pub(super) fn expect(&self, thread: u32, now: Duration, node: u64, found: Option<Found>) {
+    pub(super) fn expect(&self, thread: u32, at: Duration, node: u64, found: Option<Found>) {
         // The kernel gives 0 for all threads outside the mount's pid namespace.
         if thread != 0 {
-            let (at, found) = (now, found.map(Box::new));
             self.0.lock().insert(thread, Retry { at, node, found });
         }
     }
@@ -57,23 +67,29 @@ impl Retries {
     /// Returns what the thread's first attempt has found under this name.
     pub(super) fn peek(&self, thread: u32, now: Duration, place: (FileId, &Name)) -> Option<Stat> {
         let retries = self.0.lock();
-        let retry = retries.get(&thread).filter(|it| now < it.at + RETRY_WITHIN);
+        let retry = retries.get(&thread).filter(|it| now < it.at + FOUND_FOR);
         let found = retry?.found.as_ref()?;
-        ((found.parent, &found.name) == place).then(|| found.stat.clone())
+        ((found.place.0, &found.place.1) == place).then(|| found.stat.clone())
     }
 
     pub(super) fn take(&self, thread: u32, now: Duration, node: u64, id: FileId) -> Attempt {
-        let retry = self.0.lock().remove(&thread);
-        match retry.filter(|it| now < it.at + RETRY_WITHIN) {
-            Some(Retry {
-                found: Some(found), ..
-            }) if found.stat.id == id => Attempt::Found(found),
-            Some(retry) if retry.node == node => Attempt::SameNode,
-            _ => Attempt::First,
+        let Some(retry) = self.0.lock().remove(&thread) else {
+            return Attempt::First;
+        };
+        match retry.found.filter(|found| found.stat.id == id) {
+            None if retry.node != node => Attempt::First,
+            _ if now >= retry.at + FOUND_FOR => Attempt::Late,
+            Some(found) => Attempt::Found(found.newest),
+            None => Attempt::ById,
         }
     }
 
     pub(super) fn drop_expired(&self, now: Duration) {
-        self.0.lock().retain(|_, it| now < it.at + RETRY_WITHIN);
+        self.0.lock().retain(|_, retry| {
+            if let Some(found) = &mut retry.found {
+                found.newest.take_if(|_| now >= retry.at + FOUND_FOR);
+            }
+            now < retry.at + RETRY_WITHIN
+        });
     }
 }

@@ -1,5 +1,8 @@
 //! The thread that waits for a request.
 
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
 use fuser::Errno;
 use tokio_util::sync::CancellationToken;
 
@@ -13,6 +16,7 @@ pub struct Caller {
     /// The id of the thread. 0: the kernel itself, or a thread outside the mount's pid namespace.
     pub pid: u32,
     interrupt: CancellationToken,
+    is_abandoned: Arc<AtomicBool>,
 }
 
 impl Caller {
@@ -22,12 +26,30 @@ impl Caller {
             gid,
             pid,
             interrupt: CancellationToken::new(),
+            is_abandoned: Arc::default(),
         }
     }
 
     /// Records that the thread has received a signal.
     pub fn interrupt(&self) {
         self.interrupt.cancel();
+    }
+
+    /// Records that the thread gets an error instead of the result.
+    pub fn abandon(&self) {
+        self.is_abandoned.store(true, Ordering::SeqCst);
+    }
+
+    /// Call this after a wait and before starting a change. Once a call has failed for its thread,
+    /// a change would hit whatever has been done since.
+    ///
+    /// # Errors
+    /// EINTR if the call was abandoned.
+    pub fn ensure_waiting(&self) -> Result<(), Errno> {
+        match self.is_abandoned.load(Ordering::SeqCst) {
+            true => Err(Errno::EINTR),
+            false => Ok(()),
+        }
     }
 
     /// Completes once the thread has received any signal.

@@ -67,6 +67,22 @@ impl Notifier {
         attached.for_pages.run_blocking(send).await
     }
 
+    /// Like [`Notifier::invalidate_pages`], and raises the node's size so that it ends with `last`, at
+    /// `offset`. Mappings and `sendfile` use that size without asking for a newer one.
+    pub async fn grow(&self, node: u64, offset: u64, last: u8) -> Result<(), Errno> {
+        let Some(attached) = self.0.get() else {
+            return Ok(());
+        };
+        let notifier = self.clone();
+        let send = move || {
+            // Dirty pages must be written back at the old size, and the stored byte must not stay.
+            notifier.send_pages(node)?;
+            notifier.send(node, |kernel| kernel.store(INodeNo(node), offset, &[last]))?;
+            notifier.send_pages(node)
+        };
+        attached.for_pages.run_blocking(send).await
+    }
+
     /// Like [`Notifier::invalidate_pages`], without waiting.
     pub fn invalidate_pages_later(&self, node: u64) {
         if let Some(attached) = self.0.get() {
