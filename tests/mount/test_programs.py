@@ -85,6 +85,7 @@ def test_a_copy_of_a_real_tree_equals_it(cluster, remote, a, b, tmp_path, progra
     assert cluster.dfs("cat", f"{remote}/copy/large").stdout == random_bytes(40 * MIB)
 
 
+@pytest.mark.slow
 def test_git_commits_from_two_mounts(a, b):
     sh("git init -q --template= .; echo one >f; git add f; git commit -qm one", a, env=GIT)
     sh("echo two >>f; git commit -qam two", b, env=GIT)
