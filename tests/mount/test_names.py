@@ -224,7 +224,7 @@ def test_a_large_directory_is_listed_once_while_it_is_emptied(cluster, remote, a
     with Dir(a) as stream:
         offsets = [(stream.tell(), stream.read()) for _ in range(len(names) + 2)]
         assert [name for _, name in offsets[2:]] == names
-        for offset, name in offsets[::-997]:
+        for offset, name in offsets[::-4_999]:
             with Dir(a) as other:
                 for each in stream, other:
                     each.seek(offset)

@@ -226,6 +226,7 @@ def test_directories_are_followed_across_shards(cluster, remote, a, b):
     with opened(a / "one/d", os.O_RDONLY) as fd:
         os.rename(b / "one/d", b / "two/d")
         os.mkdir("x", dir_fd=fd)
+        os.stat(a / "two/d")  # The kernel cannot move its entry during a rename.
         os.rename(a / "two/d", a / "back")
         assert os.listdir(fd) == os.listdir(b / "back") == ["x"]
     (a / "two").chmod(0o700)

@@ -6,7 +6,7 @@
 use super::state::Namespace;
 use crate::errno::{self, Result};
 use crate::kernel::Caller;
-use dfs_client::types::{FileId, Name, Precondition, Replacement, Timestamp};
+use dfs_client::types::{DfsPath, FileId, Name, Precondition, Replacement, Timestamp};
 use dfs_client::{Code, Effect, Op, OpOutput, PosixOptions, Reason, Removal};
 use fuser::{Errno, RenameFlags};
 use std::ffi::OsStr;
@@ -49,21 +49,27 @@ impl Namespace {
         what: Removal,
     ) -> Result<()> {
         let mut entry = self.expected(call, parent, name).await?;
-        for _ in 0..ATTEMPTS_MAX {
+        for attempt in 0..ATTEMPTS_MAX {
             caller.ensure_waiting()?;
-            let path = self.nodes.child_path(entry.dir, &entry.name);
-            let op = Op::Remove {
-                path: path.map_err(|error| errno::report(call, &error))?,
-                what,
-                precondition: Precondition::Any,
-                purge: false,
-            };
-            let op = op.posix(PosixOptions {
-                dir: Some(entry.dir),
-                entry: entry.id,
-                ..PosixOptions::default()
-            });
+            let dir = self.nodes.path_by_name(entry.dir);
+            dir.map_err(|error| errno::report(call, &error))?;
             let request = async {
+                // A thread that keeps renaming an ancestor could otherwise be first every time.
+                let _paused = match attempt {
+                    0 => None,
+                    _ => self.nodes.pause_renames().await,
+                };
+                let op = Op::Remove {
+                    path: self.path(&entry)?,
+                    what,
+                    precondition: Precondition::Any,
+                    purge: false,
+                };
+                let op = op.posix(PosixOptions {
+                    dir: Some(entry.dir),
+                    entry: entry.id,
+                    ..PosixOptions::default()
+                });
                 let output = self.nodes.client.change_shared(op).await?;
                 (self.nodes).removed(entry.place(), output.etag.id, changed_at(&output));
                 Ok(())
@@ -105,7 +111,7 @@ impl Namespace {
             true => Replacement::Never,
             false => replace,
         };
-        for _ in 0..ATTEMPTS_MAX {
+        for attempt in 0..ATTEMPTS_MAX {
             let dirs = [from.dir, to.dir].map(|dir| self.nodes.path_by_name(dir));
             if let Some(error) = dirs.into_iter().find_map(|path| path.err()) {
                 return Err(errno::report("rename", &error));
@@ -117,7 +123,7 @@ impl Namespace {
             }
             caller.ensure_waiting()?;
             let replaced = to.id.filter(|_| replace == Replacement::Posix);
-            let request = self.send_rename(&from, &to, replace);
+            let request = self.send_rename(&from, &to, replace, attempt);
             let Err(error) = self.removing(replaced, request).await else {
                 return Ok(());
             };
@@ -139,16 +145,20 @@ impl Namespace {
         from: &Expected,
         to: &Expected,
         replace: Replacement,
+        attempt: usize,
     ) -> dfs_client::Result<()> {
         let nodes = &self.nodes;
-        let _renaming = nodes.renaming().await;
-        let path = |entry: &Expected| {
-            let dir = nodes.path(entry.dir)?;
-            (dir.join(&entry.name)).map_err(|_| Reason::PathTooLong.at(&dir))
+        let paused = match attempt {
+            0 => None,
+            _ => nodes.pause_renames().await,
+        };
+        let _renaming = match paused {
+            Some(_) => None,
+            None => Some(nodes.renaming().await),
         };
         let op = Op::Rename {
-            from: path(from)?,
-            to: path(to)?,
+            from: self.path(from)?,
+            to: self.path(to)?,
             replace,
         };
         let other = to.id.filter(|_| replace != Replacement::Never);
@@ -167,6 +177,11 @@ impl Namespace {
             changed_at(&output),
         );
         Ok(())
+    }
+
+    fn path(&self, entry: &Expected) -> dfs_client::Result<DfsPath> {
+        let dir = self.nodes.path(entry.dir)?;
+        (dir.join(&entry.name)).map_err(|_| Reason::PathTooLong.at(&dir))
     }
 
     /// Runs a request that takes the last name of the file `id`.

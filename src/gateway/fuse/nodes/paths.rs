@@ -8,7 +8,7 @@ use super::state::Nodes;
 use dfs_client::types::{DfsPath, FileId, Name, ReadLevel};
 use dfs_client::{Code, Error, Located, Reason, Result, lacks_permission};
 use std::time::Duration;
-use tokio::sync::RwLockReadGuard;
+use tokio::sync::{RwLockReadGuard, RwLockWriteGuard};
 
 /// Attempts of one request. Each further one needs another rename to have intervened.
 const ATTEMPTS_MAX: u32 = 32;
@@ -45,7 +45,7 @@ impl Follow<'_> {
             return Err(self.lost("it keeps being renamed"));
         }
         let (nodes, id) = (self.nodes, self.id);
-        let _renames = tokio::time::timeout(RENAMES_WAIT_MAX, nodes.renames.write()).await;
+        let _renames = nodes.pause_renames().await;
         if nodes.path(id)? == self.path {
             match Box::pin(nodes.client.locate(id, &self.path)).await? {
                 Located::At(path) if path != self.path => self.attach(&path).await?,
@@ -192,6 +192,12 @@ impl Nodes {
     /// Returns a guard to hold from before a rename takes its paths until it has been recorded.
     pub async fn renaming(&self) -> RwLockReadGuard<'_, ()> {
         self.renames.read().await
+    }
+
+    /// Waits for the mount's renames, and holds back further ones. `None`: they take too long.
+    pub async fn pause_renames(&self) -> Option<RwLockWriteGuard<'_, ()>> {
+        let paused = tokio::time::timeout(RENAMES_WAIT_MAX, self.renames.write());
+        paused.await.ok()
     }
 }
 
