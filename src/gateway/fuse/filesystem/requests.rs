@@ -115,6 +115,7 @@ impl Requests {
             result = &mut handler => return reply.send(result.map_err(|errno| self.explain(errno))),
             () = gives_up(caller, abandon) => Errno::EINTR,
         };
+        caller.abandon();
         reply.send(Err(errno));
         if let Ok(references) = handler.await.map(|value| R::references(&value)) {
             references.release(&self.handlers).await;
