@@ -67,6 +67,7 @@ def test_a_write_over_an_earlier_edit_of_another_mount_is_no_conflict(a, new_mou
     assert (a / "f").read_bytes() == b"BA"
 
 
+@pytest.mark.slow
 def test_an_open_file_survives_being_replaced_by_a_link(a, b, cluster, remote):
     (a / "f").write_text("old")
     (a / "g").write_text("new")
@@ -234,6 +235,7 @@ def test_a_file_that_was_removed_elsewhere_stays_readable(a, b):
 
 
 @pytest.mark.parametrize("flags", [os.O_EXCL, os.O_APPEND])
+@pytest.mark.slow
 def test_of_two_mounts_that_create_one_name_only_one_creates_it(a, b, flags):
     def create(directory):
         opens = 0

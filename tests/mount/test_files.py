@@ -89,6 +89,7 @@ def test_set_id_bits_are_cleared_by_a_write_and_kept_if_set_after_it(a, b):
     assert stat.S_IMODE((b / "f").stat().st_mode) == 0o755
 
 
+@pytest.mark.slow
 def test_a_mapping_that_outlives_its_descriptor_is_committed(a, b):
     # Python's own mmap keeps a duplicate of the descriptor, whose close would commit.
     script = """

@@ -133,6 +133,7 @@ def test_a_truncation_before_a_lock_does_not_disturb_the_holder(a, b):
     assert (a / "f").read_text() == "2nd" and os.listdir(a) == ["f"]
 
 
+@pytest.mark.slow
 def test_two_holders_that_upgrade_a_flock_do_not_deadlock(a, b):
     def upgrade(fd):
         fcntl.flock(fd, LOCK_EX)
@@ -159,6 +160,7 @@ def test_the_unlock_of_one_writer_does_not_fail_the_commit_of_another(a, b, coun
     assert (b / "f").read_bytes() == bytes([count - 1]) * 3 and os.listdir(b) == ["f"]
 
 
+@pytest.mark.slow
 def test_a_lock_follows_its_file_through_a_rename(a, b):
     with opened(a / "f", UPDATE) as one:
         os.rename(b / "f", b / "g")
@@ -194,6 +196,7 @@ fcntl.lockf(file, fcntl.LOCK_EX)
 """
 
 
+@pytest.mark.slow
 def test_a_signal_ends_a_wait_and_leaves_no_lock(a, b):
     with opened(a / "f", UPDATE) as holder:
         fcntl.lockf(holder, LOCK_EX)
@@ -202,6 +205,7 @@ def test_a_signal_ends_a_wait_and_leaves_no_lock(a, b):
         until(lambda: is_free(holder, LOCK_EX, fcntl.lockf), "the lock")
 
 
+@pytest.mark.slow
 def test_an_unmount_releases_its_locks(a, new_mount):
     mount = new_mount()
     fd = os.open(mount.path / "f", UPDATE)
