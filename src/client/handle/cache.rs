@@ -5,8 +5,8 @@ use bytes::Bytes;
 use dfs_core::error::Result;
 use dfs_core::limits::GROUP_BYTES;
 use dfs_core::types::{ChunkId, ChunkRange};
-use quick_cache::Weighter;
 use quick_cache::sync::{Cache, GuardResult};
+use quick_cache::{OptionsBuilder, Weighter};
 use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -15,11 +15,13 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 /// The memory that an entry takes besides its data.
 const ENTRY_OVERHEAD_BYTES: u64 = 128;
+/// The share of a full cache for groups that have been read. The rest must hold what was read ahead
+/// until its reader arrives; the library's default of 0.97 leaves too little for that.
+const HOT_SHARE: f64 = 0.5;
 /// Tasks that read ahead, in all files. What they cannot take on is fetched when it is read.
 const READ_AHEAD_TASKS_MAX: usize = 32;
 
-/// A bounded cache of chunk data, shared by its clones. One long scan does not evict the data that
-/// is read repeatedly.
+/// A bounded cache of chunk data, shared by its clones. It prefers the data that is read repeatedly.
 ///
 /// Handles of different users may share a cache: a handle looks up only the ranges that its file
 /// consists of.
@@ -62,8 +64,14 @@ impl ChunkCache {
     /// Creates a cache that uses at most this much memory. 0: it keeps nothing.
     pub fn new(capacity_bytes: u64) -> ChunkCache {
         let groups = capacity_bytes.div_ceil(GROUP_BYTES).max(1) as usize;
+        let options = OptionsBuilder::new()
+            .estimated_items_capacity(groups)
+            .weight_capacity(capacity_bytes)
+            .hot_allocation(HOT_SHARE)
+            .build();
+        let options = options.expect("both capacities are set");
         ChunkCache(Arc::new(Shared {
-            groups: Cache::with_weighter(groups, capacity_bytes, ByLength),
+            groups: Cache::with_options(options, ByLength, Default::default(), Default::default()),
             hits: AtomicU64::new(0),
             misses: AtomicU64::new(0),
             fetched_bytes: AtomicU64::new(0),

@@ -190,7 +190,11 @@ async fn sequential_reads_find_their_data_fetched_ahead() {
     let data = bytes(16 * CHUNK, 1);
     let (cluster, client) = cluster_with(&data).await;
     cluster.set_latency(Duration::from_millis(1));
-    let options = HandleOptions::default();
+    // Also once the cache is full.
+    let options = HandleOptions {
+        cache: ChunkCache::new(7 * CHUNK),
+        ..HandleOptions::default()
+    };
     let file = client.open(path("/d/f"), &options).await.unwrap();
     for (expected, offset) in data.chunks(16 << 10).zip((0..).step_by(16 << 10)) {
         assert!(file.read_at(offset, 16 << 10).await.unwrap() == expected);
@@ -198,7 +202,7 @@ async fn sequential_reads_find_their_data_fetched_ahead() {
     }
     let stats = options.cache.stats();
     assert_eq!((stats.misses, stats.fetched_bytes), (1, 16 * CHUNK));
-    assert!(cluster.counts().chunks_got < 32);
+    assert!(cluster.counts().chunks_got < 48);
 }
 
 #[tokio::test(start_paused = true)]
