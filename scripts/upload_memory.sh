@@ -24,7 +24,7 @@ require curl
 set_up dist "${3:-}"
 
 readonly FREE_MIB_MIN=2048
-declare -a keys=() pids=()
+declare -a keys=()
 declare -A before=() peak=()
 
 # s3 NUMBER PATH CURL-ARGUMENT...: sends a request to node 1 with the key of that upload.
@@ -43,8 +43,15 @@ sample_memory() {
         "/proc/${node_pid[1]}/status" "/proc/${node_pid[2]}/status" "/proc/${node_pid[3]}/status"
 }
 
-# Asks the shell and not the kernel, which may have given the id of a finished upload to another process.
-is_uploading() { grep --quiet --line-regexp --file <(jobs -pr) <<<"$(printf '%s\n' "${pids[@]}")"; }
+# upload NUMBER: adds its result to a file. Process ids are reused during a long run, so `wait` and
+# `kill -0` cannot tell whether an upload has ended.
+upload() {
+    local result=ok
+    s3 "$1" "bucket-$1/object" --upload-file "$(content_of "$1")" || result=failed
+    echo "$result" >>"$work/results"
+}
+
+is_uploading() { [ "$(wc -l <"$work/results")" -lt "$uploads" ]; }
 
 start_node 1 --s3 127.0.0.1:0
 join_node 2
@@ -62,9 +69,9 @@ done
 
 while read -r node rss; do before[$node]=$rss peak[$node]=$rss; done < <(sample_memory)
 start=$(now)
+: >"$work/results"
 for number in $(seq "$uploads"); do
-    s3 "$number" "bucket-$number/object" --upload-file "$(content_of "$number")" &
-    pids+=($!)
+    upload "$number" &
 done
 while is_uploading; do
     while read -r node rss; do
@@ -74,7 +81,7 @@ while is_uploading; do
     [ "$free_mib" -ge "$FREE_MIB_MIN" ] || fail "less than $FREE_MIB_MIN MiB is free in $work"
     sleep 0.1
 done
-for pid in "${pids[@]}"; do wait "$pid" || fail "an upload has failed"; done
+if grep --quiet failed "$work/results"; then fail "an upload has failed"; fi
 record "all uploads together, MiB per second" "$(calculate "$uploads * $mib / $(seconds_since "$start")")"
 
 for number in 1 "$uploads"; do
