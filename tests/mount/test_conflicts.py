@@ -1,11 +1,13 @@
 """Files that are open on one mount while another changes them."""
 
+import contextlib
 import json
 import os
 import re
 import signal
 import stat
 import subprocess
+import sys
 import threading
 import time
 
@@ -46,13 +48,58 @@ def test_an_open_is_checked_against_the_newest_mode(a, new_mount):
 
 def test_ftruncate_cuts_what_another_mount_has_added_since_the_open(a, b):
     with opened(a / "f", os.O_WRONLY | os.O_CREAT) as fd:
-        os.close(os.dup(fd))
         for size in (0, 2, 1):
             with opened(b / "f", os.O_WRONLY | os.O_APPEND) as other:
                 os.write(other, b"abc")
             os.ftruncate(fd, size)
             os.fsync(fd)
             assert (b / "f").read_bytes() == b"abc"[:size]
+
+
+def test_ftruncate_of_a_changed_file_cuts_what_another_mount_has_added(a, b):
+    (a / "f").write_bytes(b"..")
+    with opened(a / "f", os.O_WRONLY) as fd:
+        os.write(fd, b"A")
+        with opened(b / "f", os.O_WRONLY | os.O_APPEND) as other:
+            os.write(other, b"B")
+        os.ftruncate(fd, 2)
+    assert (b / "f").read_bytes() == b"A."
+
+
+# Reads the file again and again until standard input ends. Fails if it gets a zero.
+READER = """
+import os, select, sys
+fd = os.open(sys.argv[1], os.O_RDONLY)
+print(flush=True)
+while not select.select([0], [], [], 0)[0]:
+    assert 0 not in os.pread(fd, 1 << 20, 0)
+"""
+
+
+@pytest.mark.parametrize("appenders", ["remote", "both"])
+@pytest.mark.parametrize("count", [60, pytest.param(1500, marks=pytest.mark.slow)])
+@pytest.mark.parametrize("flags", [["--strict"], pytest.param([], marks=pytest.mark.slow)])
+def test_readers_of_a_growing_file_get_no_zeros(a, new_mount, appenders, count, flags):
+    local = new_mount(*flags).path
+    directories = [a] if appenders == "remote" else [a, local]
+    # The kernel takes a while to drop that many pages.
+    start, record = b"x" * 200_000, b"a record\n"
+    (a / "f").write_bytes(start)
+
+    def append(directory):
+        for _ in range(count):
+            with opened(directory / "f", os.O_WRONLY | os.O_APPEND) as fd:
+                os.write(fd, record)
+
+    with contextlib.ExitStack() as stack:
+        command, pipe = [sys.executable, "-c", READER, local / "f"], subprocess.PIPE
+        readers = [stack.enter_context(subprocess.Popen(command, stdin=pipe, stdout=pipe)) for _ in "1234"]
+        for reader in readers:
+            reader.stdout.readline()
+        for writer in [background(append, directory) for directory in directories]:
+            writer.result()
+    assert [reader.returncode for reader in readers] == [0] * 4
+    assert (local / "f").read_bytes() == start + record * count * len(directories)
 
 
 @pytest.mark.parametrize("flags", [["--strict"], pytest.param([], marks=pytest.mark.slow)])
@@ -277,7 +324,8 @@ def test_an_unmount_without_a_cluster_saves_the_changes_on_the_local_disk(new_cl
 @pytest.mark.slow
 def test_an_interrupted_open_does_not_truncate_later(new_cluster, new_mount):
     cluster = new_cluster()
-    path = new_mount(cluster=cluster).path / "f"
+    mount = new_mount(cluster=cluster)
+    path = mount.path / "f"
     path.write_text("kept")
     # By a descriptor, the open needs no lookup and waits in OPEN itself.
     with opened(path, os.O_PATH) as fd:
@@ -289,6 +337,7 @@ def test_an_interrupted_open_does_not_truncate_later(new_cluster, new_mount):
         finally:
             for node in cluster.nodes:
                 node.process.send_signal(signal.SIGCONT)
-    for _ in range(10):
-        assert path.read_text() == "kept"
-        time.sleep(0.5)
+    assert path.read_text() == "kept"
+    # The unmount waits for the abandoned open, and would commit its truncation.
+    assert mount.stop() == 0
+    assert cluster.dfs("cat", "/f").stdout == b"kept"

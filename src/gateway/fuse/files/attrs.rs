@@ -48,9 +48,9 @@ impl Files {
     }
 
     /// Replaces the attributes of a node with those of its open file, if it has one.
-    pub fn amend(&self, node: u64, known: &mut Known) {
+    pub async fn amend(&self, node: u64, known: &mut Known) {
         if let Some(file) = self.file(known.stat.id, node) {
-            let open = self.known(&file);
+            let open = self.known_for_reply(&file).await;
             let ttl = open.ttl.min(known.ttl);
             *known = Known { ttl, ..open };
         }
@@ -67,9 +67,23 @@ impl Files {
                     descriptor.ensure_current()?;
                 }
             }
-            Ok(self.known(&file))
+            Ok(self.known_for_reply(&file).await)
         };
         Some(known.await)
+    }
+
+    /// Returns the attributes once the kernel has no page that ends before their size.
+    async fn known_for_reply(&self, file: &OpenFile) -> Known {
+        let known = self.known(file);
+        let has_short_page = {
+            let view = file.view.lock();
+            view.has_grown && view.cached_descriptors > 0
+        };
+        if has_short_page {
+            // The failure is logged, and the kernel drops the pages when it sees the size.
+            let _ = Box::pin(self.refresh_pages(file)).await;
+        }
+        known
     }
 
     fn known(&self, file: &OpenFile) -> Known {
@@ -114,7 +128,8 @@ impl Files {
         }
         if self.can_stage(&file.view.lock(), changes) {
             self.stage(&file, &mut content, changes.clone());
-            return Some(Ok(self.known(&file)));
+            drop(content);
+            return Some(Ok(self.known_for_reply(&file).await));
         }
         self.commit_content(&file, &mut content)
             .await

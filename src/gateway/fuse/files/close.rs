@@ -120,6 +120,7 @@ impl Files {
         let mut view = descriptor.file.view.lock();
         view.descriptors -= 1;
         view.writers -= usize::from(descriptor.can_write);
+        view.cached_descriptors -= usize::from(!descriptor.is_uncached);
         if descriptor.epoch.load(Ordering::Relaxed) != view.epoch {
             view.stale_descriptors = view.stale_descriptors.saturating_sub(1);
         }

@@ -23,6 +23,8 @@ pub(super) struct OpenFile {
     pub content: tokio::sync::Mutex<Content>,
     /// Locked only briefly, so lookups can read it. Lock `content` first.
     pub view: Mutex<View>,
+    /// Locked while the kernel's pages are refreshed. Lock it before `content`.
+    pub refreshing: tokio::sync::Mutex<()>,
     /// Whether the timer has a commit of this file in flight.
     pub is_timed: AtomicBool,
     /// A commit needs the path, and may outlast the kernel's memory of the node.
@@ -69,7 +71,7 @@ pub(super) struct View {
     pub is_new: bool,
     /// Whether the kernel may have cached attributes from before the last ones that arrived.
     pub is_kernel_behind: bool,
-    /// Whether other writers have extended the file since a lock has last raised the kernel's size.
+    /// Whether bytes that bypassed the pages have extended the file since those were last refreshed.
     pub has_grown: bool,
     /// When the last request that showed the newest version was started. `None`: it is outdated.
     pub checked: Option<Duration>,
@@ -80,11 +82,13 @@ pub(super) struct View {
     pub descriptors: usize,
     /// Descriptors that can write.
     pub writers: usize,
+    /// Descriptors that use the page cache.
+    pub cached_descriptors: usize,
     /// Descriptors that were opened on a generation which the file has left.
     pub stale_descriptors: usize,
     /// Counts the times that this has happened.
     pub epoch: u64,
-    /// Counts the times that other writers' bytes have arrived.
+    /// Counts the times that bytes have bypassed the kernel's pages, as those of other writers do.
     pub moves: u64,
     /// The value of `moves` before the last invalidation of pages that is known to be complete.
     pub invalidated_moves: u64,
@@ -124,6 +128,7 @@ impl View {
             dirty_since: None,
             descriptors: 0,
             writers: 0,
+            cached_descriptors: 0,
             stale_descriptors: 0,
             epoch: 0,
             moves: 0,
@@ -133,7 +138,9 @@ impl View {
 
     /// Takes over the attributes of the handle's version, with the changes that are staged there.
     pub(super) fn load(&mut self, handle: &FileHandle, now: Timestamp) {
-        self.has_grown |= handle.size() > self.stat.size;
+        if handle.size() > self.stat.size {
+            self.outdate_pages(true);
+        }
         match handle.info() {
             Some(info) => self.stat = Stat::of_file(info),
             None => self.checked = None,
@@ -142,6 +149,12 @@ impl View {
             self.stat.apply(handle.staged_attrs(), now);
         }
         self.stat.size = handle.size();
+    }
+
+    /// Records that the file has bytes which have not passed through the kernel's pages.
+    pub(super) fn outdate_pages(&mut self, has_grown: bool) {
+        self.moves += 1;
+        self.has_grown |= has_grown;
     }
 
     /// Records that the view was true at some time after `started`.

@@ -1,8 +1,4 @@
-//! Moves an open file to newer versions, and tells the kernel.
-//!
-//! An invalidation makes the kernel ignore the replies to GETATTRs in flight, and the reads that have
-//! sent them then end at the old size. So each change gets at most one invalidation, and a reply that
-//! depends on it waits for it.
+//! Moves an open file to newer versions.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -99,11 +95,10 @@ impl Files {
         self.follow_unless(file, is_recent).await
     }
 
-    /// Follows the file before a change whose effect depends on its size.
+    /// Follows the file before a change whose effect depends on its size. Such a change may seem to
+    /// have no effect, and then no commit would find that another client has changed the size.
     pub(super) async fn follow_for_resize(&self, file: &OpenFile) -> Result<()> {
-        let is_own = |view: &View| view.is_new || view.dirty_since.is_some();
-        let is_recent = |view: &View| is_own(view) && !self.ttl(view).is_zero();
-        self.follow_unless(file, is_recent).await
+        self.follow_unless(file, |_| false).await
     }
 
     async fn follow_unless(
@@ -153,7 +148,7 @@ impl Files {
             // Another thread has written meanwhile, and its commit will be a conflict.
             return Err(fuser::Errno::ESTALE);
         }
-        let (moves, has_grown) = {
+        {
             let mut view = file.view.lock();
             if view.stat.generation != generation && !content.handle.is_only_replaced() {
                 view.leave_generation();
@@ -161,29 +156,9 @@ impl Files {
             if descriptor.epoch.swap(view.epoch, Ordering::Relaxed) != view.epoch {
                 view.stale_descriptors = view.stale_descriptors.saturating_sub(1);
             }
-            let moves = (view.moves > view.invalidated_moves).then_some(view.moves);
-            (moves, view.has_grown)
-        };
-        let end = content.handle.size().saturating_sub(1);
-        let last = content.handle.slice(end, has_grown.into());
-        drop(content);
-        if let Some(moves) = moves {
-            let last = match last.read().await {
-                Ok(last) => last.first().copied(),
-                // A file that cannot be read has no pages.
-                Err(error) if error.code == Code::Denied => None,
-                Err(error) => return Err(errno::report("lock", &error)),
-            };
-            match last {
-                Some(last) => self.nodes.notifier.grow(file.node, end, last).await?,
-                None => self.nodes.notifier.invalidate_pages(file.node).await?,
-            }
-            let mut view = file.view.lock();
-            view.has_grown &= view.moves != moves;
-            view.invalidated_moves = view.invalidated_moves.max(moves);
-            view.is_kernel_behind &= view.moves != moves;
         }
-        Ok(())
+        drop(content);
+        self.refresh_pages(file).await
     }
 
     /// Repeats a truncation to zero on the newest version. The content must be empty.
@@ -207,7 +182,7 @@ impl Files {
     async fn follow_edits(&self, file: &OpenFile, content: &mut Content) -> dfs_client::Result<()> {
         let (moves, size) = (file.view.lock().moves, content.handle.size());
         Box::pin(self.follow(file, content, Follow::SameGeneration)).await?;
-        // The kernel drops the pages by itself when it sees another size.
+        // Another size drops the pages once a reply shows it.
         if file.view.lock().moves != moves && content.handle.size() == size {
             self.nodes.notifier.invalidate_pages_later(file.node);
         }
@@ -268,12 +243,6 @@ impl Files {
             self.nodes.retire(file.node);
         }
         Ok(refreshed)
-    }
-
-    /// Invalidates the file's pages in the background, because they lack another writer's bytes.
-    pub(super) fn note_foreign_bytes(&self, file: &OpenFile) {
-        file.view.lock().moves += 1;
-        self.nodes.notifier.invalidate_pages_later(file.node);
     }
 }
 

@@ -97,6 +97,14 @@ impl Files {
             true => Change::Append(&data),
             false => Change::Write(offset, &data),
         };
+        let bypasses_pages = {
+            let mut view = file.view.lock();
+            let bypasses = descriptor.is_uncached && !is_mapped && view.cached_descriptors > 0;
+            if bypasses {
+                view.outdate_pages(appends || offset + data.len() as u64 > size);
+            }
+            bypasses
+        };
         self.change(file, &mut content, change).await?;
         if appends {
             content.appended_from.get_or_insert(size);
@@ -107,6 +115,11 @@ impl Files {
         // The kernel sends no FSYNC after a direct write. `O_SYNC` includes the bit of `O_DSYNC`.
         if !is_mapped && flags.0 & libc::O_DSYNC != 0 {
             self.commit_content(file, &mut content).await?;
+        }
+        drop(content);
+        if bypasses_pages {
+            // Older kernels would keep them. A failure is logged, and the bytes are written.
+            let _ = Box::pin(self.refresh_pages(file)).await;
         }
         Ok(data.len() as u32)
     }

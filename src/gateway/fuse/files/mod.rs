@@ -10,7 +10,7 @@
 //! - `attrs`: what `namespace` asks and tells
 //! - `open`: open and create; `close`: flush, fsync, release and the unmount
 //! - `io`: reads and changes of content; `locks`: `fcntl` and `flock`
-//! - `follow`: moves an open file to newer versions
+//! - `follow`: moves an open file to newer versions; `pages`: keeps the kernel's pages in step
 //! - `commit`: makes the changes a version; `conflict`: saves them if that is impossible
 //! - `table`: [`Files`], which finds the open files; `file`: the state of one
 //! - `owners`, `ranges`: who holds which locks; `retries`: opens that the kernel will repeat
@@ -26,6 +26,7 @@ mod io;
 mod locks;
 mod open;
 mod owners;
+mod pages;
 mod process;
 mod ranges;
 mod retries;

@@ -219,7 +219,7 @@ impl Files {
         let (access, truncates) = (flags.0 & libc::O_ACCMODE, flags.0 & libc::O_TRUNC != 0);
         let can_write = access != libc::O_RDONLY || truncates;
         // Pages are of no use to a descriptor that cannot read, and wrong for one that appends.
-        let is_direct = access == libc::O_WRONLY || flags.0 & libc::O_APPEND != 0;
+        let is_uncached = access == libc::O_WRONLY || flags.0 & libc::O_APPEND != 0;
         let mut content = file.content.lock().await;
         if truncates {
             caller.ensure_waiting()?;
@@ -235,18 +235,20 @@ impl Files {
             }
             view.descriptors += 1;
             view.writers += usize::from(can_write);
+            view.cached_descriptors += usize::from(!is_uncached);
             view.epoch
         };
         drop(content);
 
         let mut reply = FopenFlags::empty();
-        reply.set(FopenFlags::FOPEN_DIRECT_IO, is_direct);
+        reply.set(FopenFlags::FOPEN_DIRECT_IO, is_uncached);
         let has_pages = opened_at.is_some() && self.cached_pages.get(&file.node) == opened_at;
         reply.set(FopenFlags::FOPEN_KEEP_CACHE, has_pages);
         let handle = self.add_descriptor(Descriptor {
             file,
             can_write,
-            is_direct: is_direct || flags.0 & libc::O_DIRECT != 0,
+            is_uncached,
+            is_direct: is_uncached || flags.0 & libc::O_DIRECT != 0,
             opener: caller.pid,
             opened_at,
             epoch: epoch.into(),

@@ -55,7 +55,9 @@ pub(super) struct Use {
 pub(super) struct Descriptor {
     pub file: Arc<OpenFile>,
     pub can_write: bool,
-    /// Whether its reads bypass the page cache.
+    /// Whether the mount has made it bypass the page cache, which no `fcntl` can undo.
+    pub is_uncached: bool,
+    /// Whether it bypasses the page cache, for that reason or because of `O_DIRECT`.
     pub is_direct: bool,
     /// The thread that has opened it.
     pub opener: u32,
@@ -140,6 +142,7 @@ impl Files {
             owners: owners.unwrap_or_default(),
             content: Content::new(handle).into(),
             view: View::new(stat.clone(), checked).into(),
+            refreshing: ().into(),
             is_timed: false.into(),
             _held: held,
         });

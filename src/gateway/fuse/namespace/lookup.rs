@@ -28,15 +28,15 @@ impl Namespace {
                 .map_err(|error| errno::report("lookup", &error))?
                 .ok_or(Errno::ENOENT)?,
         };
-        Ok(self.entry(dir, &name, found))
+        Ok(self.entry(dir, &name, found).await)
     }
 
     /// Returns the reply for an entry, with what the mount has not committed yet, and counts a lookup.
-    pub(super) fn entry(&self, dir: FileId, name: &Name, mut found: Found) -> Entry {
+    pub(super) async fn entry(&self, dir: FileId, name: &Name, mut found: Found) -> Entry {
         if found.known.stat.kind != Kind::Dir {
             self.files.saw(&found.known.stat);
             let node = self.nodes.node_of(found.known.stat.id);
-            self.files.amend(node, &mut found.known);
+            self.files.amend(node, &mut found.known).await;
         }
         self.nodes.found_entry(dir, name, &found)
     }
@@ -75,7 +75,7 @@ impl Namespace {
         let known = self.nodes.stat(self.nodes.file_id(node)).await;
         let mut known = known.map_err(|error| errno::report(call, &error))?;
         // The file may have been opened and written meanwhile.
-        self.files.amend(node, &mut known);
+        self.files.amend(node, &mut known).await;
         Ok(known)
     }
 }

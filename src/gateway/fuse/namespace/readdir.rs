@@ -108,7 +108,7 @@ impl Namespace {
             }
             let found = self.nodes.listed(id, (&page, validated), listed);
             let entry = match plus {
-                true => self.entry(id, &listed.name, found),
+                true => self.entry(id, &listed.name, found).await,
                 false => self.nodes.uncounted_entry(&found),
             };
             position += 1;

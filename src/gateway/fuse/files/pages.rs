@@ -1,0 +1,52 @@
+//! Keeps the kernel's pages of an open file in step with its content.
+//!
+//! The kernel fills the last page of a file with zeros. When it learns a larger size, it raises its
+//! own first and drops the page afterwards, and a read in between returns the zeros. So the pages are
+//! dropped here before any reply shows that the file has grown.
+//!
+//! An invalidation makes the kernel ignore the replies to GETATTRs in flight, and the reads that have
+//! sent them would end at the old size. So the mount then raises the kernel's size itself.
+
+use super::file::OpenFile;
+use super::table::Files;
+use crate::errno::Result;
+
+impl Files {
+    /// Drops the pages if bytes have bypassed them, and raises the kernel's size if those have extended
+    /// the file.
+    ///
+    /// The caller must not hold the file's content. Nor may it serve a request during which the kernel
+    /// holds a page or stops write-back: a cached write, or a change of size.
+    pub(super) async fn refresh_pages(&self, file: &OpenFile) -> Result<()> {
+        let _refreshing = file.refreshing.lock().await;
+        let content = file.content.lock().await;
+        let (moves, has_grown) = {
+            let view = file.view.lock();
+            if view.moves == view.invalidated_moves {
+                return Ok(());
+            }
+            (view.moves, view.has_grown)
+        };
+        let end = content.handle.size().saturating_sub(1);
+        let last = content.handle.slice(end, has_grown.into());
+        drop(content);
+        // If the byte cannot be read, the kernel learns the size from its next GETATTR.
+        let last = (last.read().await)
+            .inspect_err(|error| tracing::debug!(%error, "cannot read the end of an open file"));
+        match last.as_deref() {
+            Ok([last]) => self.nodes.notifier.grow(file.node, end, *last).await?,
+            _ => self.nodes.notifier.invalidate_pages(file.node).await?,
+        }
+        let mut view = file.view.lock();
+        view.invalidated_moves = moves;
+        view.has_grown &= view.moves != moves;
+        view.is_kernel_behind &= view.moves != moves;
+        Ok(())
+    }
+
+    /// Invalidates the file's pages in the background, because they lack another writer's bytes.
+    pub(super) fn note_foreign_bytes(&self, file: &OpenFile) {
+        file.view.lock().outdate_pages(false);
+        self.nodes.notifier.invalidate_pages_later(file.node);
+    }
+}
