@@ -4,7 +4,7 @@
 use crate::args::usage::{first_not_utf8, usage_error, wants_json};
 use crate::cli::{Cli, Verb, run};
 use crate::help::terminal;
-use crate::mount::helper::{Call, translate};
+use crate::mount::helper::{Call, translate, unknown_option};
 use crate::output::error::{Failure, Outcome, report};
 use crate::support::context::Context;
 use crate::support::logging::init_logging;
@@ -59,6 +59,7 @@ pub fn main(args: impl IntoIterator<Item = OsString>) -> u8 {
             }
             let error = match e.kind() {
                 ErrorKind::InvalidUtf8 => first_not_utf8(&args),
+                ErrorKind::UnknownArgument if is_from_fstab => unknown_option(&e),
                 _ => usage_error(&e),
             };
             report_and_exit_status(Err(Failure::Error(error)), json)

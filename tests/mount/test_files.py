@@ -3,6 +3,7 @@
 import mmap
 import os
 import re
+import shutil
 import stat
 import tempfile
 from collections import Counter
@@ -197,6 +198,23 @@ def test_a_file_that_is_undeleted_while_it_is_open_takes_writes_again(a, b, clus
         with open(a / "f", "a") as again:
             again.write("2")
     assert (b / "f").read_text() == "12"
+
+
+@pytest.mark.parametrize("count", [3, pytest.param(4200, marks=pytest.mark.slow)])
+def test_a_tree_that_was_removed_entry_by_entry_is_undeleted(a, b, cluster, remote, count):
+    (a / "d/e").mkdir(parents=True)
+    files = {f"d/e/{number}": str(number) for number in range(count)} | {"d/f": "new", "kept": "new"}
+    for name in ("d/f", "kept"):
+        (a / name).write_text("old")
+        (a / name).unlink()
+    for name, text in files.items():
+        (a / name).write_text(text)
+    shutil.rmtree(a / "d")
+
+    restored = cluster.dfs("undelete", "-r", remote).stdout.decode().split()
+    assert sorted(restored) == sorted(f"{remote}/{name}" for name in {*files, "d", "d/e"} - {"kept"})
+    assert {name: (b / name).read_text() for name in files} == files
+    assert cluster.dfs("undelete", "-r", remote).stdout == b""
 
 
 def test_a_new_file_costs_two_changes_and_no_resolve(a, cluster):

@@ -249,10 +249,11 @@ def test_a_user_mounts_and_unmounts_through_fusermount3(new_mount, namespaces, b
             cd mnt; kill $pid; wait $pid; cd "$OLDPWD"
             findmnt -M mnt || echo unmounted
             dfs mount "$REMOTE" /usr 2>&1 | grep -o "write permission" || true
+            dfs mount --allow-suid "$REMOTE" mnt 2>&1 | grep -o "needs root" || true
         '
     """
     output = in_namespace(mount, script).split()
-    assert output == [str(USER), f"dfs:{mount.remote}", "fuse.dfs", "unmounted", "write", "permission"]
+    assert " ".join(output) == f"{USER} dfs:{mount.remote} fuse.dfs unmounted write permission needs root"
     assert (b / "file").read_text() == "content\n"
 
 
@@ -276,6 +277,6 @@ def test_a_line_of_fstab_mounts_once_and_allows_no_set_id_bits(new_mount, namesp
     """
     mounted, unknown = in_namespace(mount, script).splitlines()
     assert {"nosuid", "nodev", "allow_other"} <= set(mounted.split(","))
-    assert "--frob" in unknown
+    assert "unknown mount option `frob`" in unknown
     assert "mounted dfs:" in mount.log()
     assert (b / "file").read_text() == "content\n"

@@ -2,7 +2,7 @@
 //!
 //! - `read`, `list`: metadata reads; `boundaries`: reads that span shards
 //! - `write`: single changes; `batch`: atomic batches
-//! - `remove_tree`: removes a tree entry by entry
+//! - `remove_tree`, `undelete_tree`: remove and restore a tree entry by entry
 //! - `copy`, `copy_tree`: copies, concatenations and restores, all by reference
 //! - `accounts`: the names of users and groups
 //! - `op_status`: the result of an earlier change
@@ -18,4 +18,5 @@ pub(crate) mod op_status;
 pub(crate) mod posix;
 pub(crate) mod read;
 mod remove_tree;
+mod undelete_tree;
 pub(crate) mod write;

@@ -119,6 +119,9 @@ pub fn usage_error(error: &clap::Error) -> Error {
         return Error::usage("--if-version was replaced by --if-match")
             .hint("pass the ETag that `dfs stat` shows: a version alone also matches a new file");
     }
+    if typed == "umount" || typed == "unmount" {
+        return Error::usage(message).hint("run `fusermount3 -u MOUNTPOINT`, or `umount` as root");
+    }
     let synonym = SYNONYMS.iter().find(|(names, _)| names.contains(&&*typed));
     let synonym = synonym.map(|(_, verb)| format!("did you mean `{verb}`?"));
     Error::usage(message).hint(match synonym.or(tip) {

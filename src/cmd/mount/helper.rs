@@ -3,6 +3,8 @@
 //! For the type `fuse.dfs`, mount(8) runs `mount.fuse.dfs SOURCE MOUNTPOINT [-sfnv] -o OPTIONS` if that
 //! exists, which can be a link to dfs. Otherwise it runs `mount.fuse`, which passes the same to `dfs`.
 
+use clap::error::ContextKind;
+use dfs_core::error::Error;
 use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::path::Path;
@@ -54,6 +56,18 @@ pub fn translate(args: &[OsString]) -> Option<Call> {
     }
     line.extend([OsStr::new("--"), source, mount_point].map(OsStr::to_owned));
     Some(Call::Mount(line))
+}
+
+/// Returns the error for an unknown flag that [`translate`] has made of an option.
+pub fn unknown_option(error: &clap::Error) -> Error {
+    let flag = error.get(ContextKind::InvalidArg).map(ToString::to_string);
+    let name = flag.unwrap_or_default().trim_matches('-').replace('-', "_");
+    match name.as_str() {
+        "remount" => Error::usage("the options of a dfs mount cannot be changed")
+            .hint("unmount it, and mount it again"),
+        _ => Error::usage(format!("unknown mount option `{name}`"))
+            .hint("the options are the flags of `dfs mount --help`, with `_` for `-`"),
+    }
 }
 
 /// Returns the flags for a list of options. Commas separate the options, except within double quotes.

@@ -2,7 +2,7 @@
 
 use super::daemon;
 use super::helper::SOURCE_PREFIX;
-use crate::output::error::Outcome;
+use crate::output::error::{Outcome, replace_hint};
 use crate::support::context::{Context, env_var};
 use crate::support::signals::stop_signal;
 use dfs_client::Client;
@@ -116,6 +116,11 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
 }
 
 fn mount_options(args: &Args, cx: &Context) -> Result<MountOptions> {
+    // fusermount3 would drop these options without an error.
+    if (args.allow_suid || args.allow_dev) && !rustix::process::geteuid().is_root() {
+        let error = Error::new(Code::Denied, "--allow-suid or --allow-dev needs root");
+        return Err(error.hint("mount as root, or without them"));
+    }
     let remote = args.remote.strip_prefix(SOURCE_PREFIX);
     let default = MountOptions::new(DfsPath::parse(remote.unwrap_or(&args.remote))?);
     Ok(MountOptions {
@@ -146,7 +151,13 @@ async fn prepare(path: &Path, options: MountOptions, cx: &Context) -> Result<(Mo
     let client = Client::connect(cx.env.clone(), connect).await?;
     let renewal = client.clone().keep_renewed(identity, file);
     cx.env.spawn.spawn("certificate renewal", Box::pin(renewal));
-    Ok((point, Mount::new(client, cx.env.clone(), options).await?))
+    let mount = Mount::new(client, cx.env.clone(), options).await;
+    let mount = mount.map_err(|error| match error.code {
+        // The usual hint names a read level, which a mount cannot choose.
+        Code::Unavailable => replace_hint(error, "run `dfs status` to see what is down"),
+        _ => error,
+    });
+    Ok((point, mount?))
 }
 
 /// Prints the ready line. A closed standard output does not end the mount.

@@ -184,7 +184,8 @@ fn cannot_mount(point: &MountPoint, error: &io::Error) -> Error {
         _ => Error::failed(message),
     };
     error.at(point.path().display()).hint(
-        "without root's CAP_SYS_ADMIN, mounting needs fusermount3 (package fuse3) and write \
-         permission on the mount point",
+        "without root's CAP_SYS_ADMIN, mounting needs fusermount3 (package fuse3), an entry in \
+         /etc/passwd and write permission on the mount point; --allow-other also needs \
+         `user_allow_other` in /etc/fuse.conf",
     )
 }
