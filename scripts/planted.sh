@@ -2,16 +2,17 @@
 # Checks that the tests can fail: plants known defects in a copy of the committed tree and runs, for
 # each defect, the test or the simulation seed that must detect it.
 #
-#   scripts/planted.sh [--sim | --apply] [NAME...]    all defects, or those named (without .patch)
+#   scripts/planted.sh [--sim | --mount | --apply] [NAME...]    all defects, or those named (without .patch)
 #
 # --sim     runs simulation seeds instead of unit tests. A code change alters what a seed does, so
 #           if the recorded seed misses its defect, seeds 1 to 100 are tried. Record the seed that
 #           is printed in the patch.
+# --mount   runs tests of real mounts with scripts/posix.sh instead of unit tests.
 # --apply   only checks that all patches still apply.
 #
-# Each testdata/planted/NAME.patch starts with `# defect: TEXT`, followed by `# test: CRATE::TEST`,
-# `# seed: N` or both. The patch named `switch` lets DFS_PLANTED select the defect at run time, so
-# one build serves for all.
+# Each testdata/planted/NAME.patch starts with `# defect: TEXT`, followed by one or more of
+# `# test: CRATE::TEST`, `# seed: N` and `# mount: FILE::TEST`. The patch named `switch` lets
+# DFS_PLANTED select the defect at run time, so one build serves for all.
 #
 # Exits with 1 if a defect is not detected, or if a test or seed fails without a defect.
 set -euo pipefail
@@ -24,6 +25,7 @@ mode="test"
 profile=dev
 case ${1:-} in
 --sim) mode=seed profile=sim && shift ;;
+--mount) mode=mount && shift ;;
 --apply) mode=defect && shift ;;
 -*) sed -n '2,/^set /s/^# \{0,1\}//p' "$0" && exit 2 ;;
 esac
@@ -54,20 +56,32 @@ if [ "$mode" = defect ]; then
     exit 0
 fi
 
-# Builds the unit tests of the crates that are needed. Copies the programs to $work/dfs_CRATE,
-# because another build may replace them in the target directory.
-packages=(--package=dfs-sim)
-if [ "$mode" = test ]; then
+# Builds the binary, or the unit tests of the crates that are needed. Copies the programs to $work/dfs
+# or $work/dfs_CRATE, because another build may replace them in the target directory.
+case $mode in
+seed) build=(test --lib --no-run --package=dfs-sim) ;;
+mount) build=(build --bin dfs) ;;
+test)
     mapfile -t packages < <(printf -- '--package=dfs-%s\n' "${detectors[@]%%::*}" | sort -u)
-fi
-(cd "$tree" && cargo test --locked --quiet --profile "$profile" "${packages[@]}" --lib --no-run \
+    build=(test --lib --no-run "${packages[@]}")
+    ;;
+esac
+(cd "$tree" && cargo "${build[@]}" --locked --quiet --profile "$profile" \
     --message-format=json-render-diagnostics) >"$work/build.json"
 sed -n 's/.*"executable":"\([^"]*\)".*/\1/p' "$work/build.json" | while read -r program; do
-    cp "$program" "$work/$(basename "${program%-*}")"
+    name=${program##*/}
+    cp "$program" "$work/${name%-*}"
 done
 
 # run DEFECT DETECTOR: succeeds if the test or seed passes. The output goes to $work/log.
 run() {
+    if [ "$mode" = mount ]; then
+        # The tests pass none of their environment on to dfs.
+        printf '#!/bin/sh\nDFS_PLANTED=%s exec "%s" "$@"\n' "$1" "$work/dfs" >"$work/planted-dfs"
+        chmod +x "$work/planted-dfs"
+        DFS=$work/planted-dfs "$tree/scripts/posix.sh" --quick -m '' -q "$2" >"$work/log" 2>&1
+        return
+    fi
     local crate=${2%%::*} test=("${2#*::}")
     if [ "$mode" = seed ]; then
         crate=sim
@@ -79,7 +93,7 @@ run() {
 }
 
 # passes_without_defect DETECTOR
-passes_without_defect() { run none "$1" && grep -q '^test result: ok. 1 passed' "$work/log"; }
+passes_without_defect() { run none "$1" && grep -Eq '^(test result: ok. )?1 passed' "$work/log"; }
 
 # search DEFECT: sets $detector to the first seed that fails only with the defect.
 search() {
@@ -104,7 +118,7 @@ for name in "${names[@]}"; do
     detector=$(detector "$name")
     if run "$name" "$detector" && ! { [ "$mode" = seed ] && search "$name"; }; then
         result=MISSED
-    elif grep -q '^test result: FAILED. 0 passed; 1 failed' "$work/log"; then
+    elif grep -Eq '^(test result: FAILED. 0 passed; )?1 failed' "$work/log"; then
         result=found
     else
         result=HUNG
