@@ -4,7 +4,7 @@ use crate::args::globals::Globals;
 use crate::output::error::Outcome;
 use crate::support::context::Context;
 use crate::watch;
-use crate::{admin, attrs, fs, lock, mount, tools};
+use crate::{accounts, admin, attrs, fs, lock, mount, tools};
 use clap::{CommandFactory, Parser, Subcommand};
 
 const EXAMPLES: &str = "\
@@ -73,8 +73,8 @@ pub enum Verb {
     Bench(admin::bench::Args),
     Sim(admin::sim::Args),
     Gc(admin::gc::Args),
-    Token(admin::token::Args),
-    Login(admin::login::Args),
+    Token(accounts::token::Args),
+    Login(accounts::login::Args),
     Node(admin::node::Args),
     Ring(admin::ring::Args),
     Shard(admin::shard::Args),
@@ -82,10 +82,10 @@ pub enum Verb {
     Scrub(admin::scrub::Args),
     Repair(admin::repair::Args),
     Recover(admin::recover::Args),
-    User(admin::user::Args),
-    Group(admin::group::Args),
-    Key(admin::key::Args),
-    Whoami(admin::whoami::Args),
+    User(accounts::user::Args),
+    Group(accounts::group::Args),
+    Key(accounts::key::Args),
+    Whoami(accounts::whoami::Args),
     Watch(watch::Args),
     Op(fs::op::Args),
     Completions(tools::completions::Args),
@@ -128,8 +128,8 @@ pub async fn run(verb: Verb, cx: &Context) -> Outcome {
         Verb::Bench(args) => admin::bench::run(args, cx).await,
         Verb::Sim(args) => admin::sim::run(args, cx).await,
         Verb::Gc(args) => admin::gc::run(args, cx).await,
-        Verb::Token(args) => admin::token::run(args, cx).await,
-        Verb::Login(args) => admin::login::run(args, cx).await,
+        Verb::Token(args) => accounts::token::run(args, cx).await,
+        Verb::Login(args) => accounts::login::run(args, cx).await,
         Verb::Node(args) => admin::node::run(args, cx).await,
         Verb::Ring(args) => admin::ring::run(args, cx).await,
         Verb::Shard(args) => admin::shard::run(args, cx).await,
@@ -137,10 +137,10 @@ pub async fn run(verb: Verb, cx: &Context) -> Outcome {
         Verb::Scrub(args) => admin::scrub::run(args, cx).await,
         Verb::Repair(args) => admin::repair::run(args, cx).await,
         Verb::Recover(args) => admin::recover::run(args, cx).await,
-        Verb::User(args) => admin::user::run(args, cx).await,
-        Verb::Group(args) => admin::group::run(args, cx).await,
-        Verb::Key(args) => admin::key::run(args, cx).await,
-        Verb::Whoami(args) => admin::whoami::run(args, cx).await,
+        Verb::User(args) => accounts::user::run(args, cx).await,
+        Verb::Group(args) => accounts::group::run(args, cx).await,
+        Verb::Key(args) => accounts::key::run(args, cx).await,
+        Verb::Whoami(args) => accounts::whoami::run(args, cx).await,
         Verb::Watch(args) => watch::run(args, cx).await,
         Verb::Op(args) => fs::op::run(args, cx).await,
         Verb::Serve(args) => admin::serve::run(args, cx).await,

@@ -4,8 +4,8 @@
 //! From the top down:
 //! - `process`: parses the arguments, runs the verb and returns the exit status.
 //! - `cli`: the list of verbs and the dispatch to them.
-//! - `fs/`, `attrs/`, `admin/`, `tools/`: the verbs for files, for their attributes, for the
-//!   cluster, and for the command line.
+//! - `fs/`, `attrs/`, `admin/`, `accounts/`, `tools/`: the verbs for files, for their attributes,
+//!   for the cluster, for users, and for the command line.
 //! - `lock/`: the verbs for locks, and the supervision of a command that runs under one.
 //! - `mount/`: the verb that mounts a directory, also as a daemon and for `/etc/fstab`.
 //! - `watch`: the verb that follows changes.
@@ -16,6 +16,7 @@
 //!
 //! Results go to standard output, everything else to standard error.
 
+mod accounts;
 mod admin;
 mod args;
 mod attrs;

@@ -1,6 +1,6 @@
 //! `dfs whoami`: shows the user that the cluster takes the caller for.
 
-use crate::admin::user::limits_text;
+use crate::accounts::user::limits_text;
 use crate::output::error::{Failure, Outcome, print_note};
 use crate::support::context::Context;
 use crate::support::home;

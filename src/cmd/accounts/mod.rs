@@ -1,0 +1,8 @@
+//! The verbs for users, groups and their credentials, one file for each.
+
+pub(crate) mod group;
+pub(crate) mod key;
+pub(crate) mod login;
+pub(crate) mod token;
+pub(crate) mod user;
+pub(crate) mod whoami;
