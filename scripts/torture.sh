@@ -125,9 +125,13 @@ if [ -n "${DFS_TORTURE_DISKS:-}" ] && [ -z "$quick" ]; then
     run_test "$torture_tests" without_syncs_a_power_cut_loses_data
 fi
 run_test "$torture_tests" torture
+if [ -n "${DFS_TORTURE_NETWORK:-}" ] && [ -z "$quick" ]; then
+    run_test "$integration_tests" operator::doctor::doctor_finds_lost_packets_and_a_small_mtu
+fi
 if [ -z "$quick" ]; then
     run_test "$integration_tests" admission::ten_thousand_idle_connections_do_no_harm
     run_test "$integration_tests" lost_chunks::chunks_of_removed_files_go_after_gc_now
+    run_test "$integration_tests" operator::space::an_abandoned_upload_holds_up_no_other_garbage
     run_test "$integration_tests" five_nodes::each_of_the_ten_pairs_may_be_lost
     run_test "$integration_tests" lines::a_new_node_gets_its_replicas_and_chunks_over_a_slow_line
     run_test "$integration_tests" shards::removed_shards_end_on_all_nodes

@@ -10,7 +10,8 @@ use dfs_core::error::{Code, Error, Result};
 use dfs_core::types::{DfsPath, GroupId};
 use dfs_proto::{
     AccountRequest, AccountResponse, AdminRequest, AdminResponse, ClientRequest, ClientResponse,
-    FsckPart, FsckReport, Overview, RecoveryOutcome, RecoveryRequest, StatusInfo,
+    ClusterStatus, FsckCursor, FsckPart, FsckReport, Overview, RecoveryOutcome, RecoveryRequest,
+    StatusInfo,
 };
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -52,15 +53,26 @@ impl Client {
 
     /// Like [`Client::status`], with the state of the ring. Fails in the same way.
     pub async fn overview(&self) -> Result<Overview> {
+        Ok(self.cluster_status().await?.into_overview())
+    }
+
+    /// Like [`Client::overview`], with a code for each reason, the lost files, and the disks and
+    /// traffic of each node. It also tells an unknown figure from zero. Fails in the same way.
+    pub async fn cluster_status(&self) -> Result<ClusterStatus> {
         // Prefer a node that has the root group. Without one, any node reports what it sees.
         if let Some(node) = self.with_hello(|it| (!it.down.is_empty()).then_some(it.node)) {
             let _ = self.core.pool.check_quorum(GroupId::ROOT, node).await;
         }
         match self
-            .call(Destination::Any, &ClientRequest::Overview)
+            .call(Destination::Any, &ClientRequest::ClusterStatus)
             .await?
         {
-            ClientResponse::Overview(overview) => Ok(overview),
+            ClientResponse::ClusterStatus(status) => Ok(*status),
+            // A node of version 0.18 does not say who it is, but is usually the one first reached.
+            ClientResponse::Overview(overview) => {
+                let node = self.with_hello(|hello| hello.node);
+                Ok(ClusterStatus::from_overview(node, overview))
+            }
             _ => Err(unexpected_response("a status")),
         }
     }
@@ -85,8 +97,11 @@ impl Client {
             // Do not repeat the node-level findings of the first shard's report.
             (more.report.chunks, more.report.chunk_bytes) = (0, 0);
             let problems = &mut more.report.problems;
-            problems.retain(|problem| !all.report.problems.contains(problem));
-            all.add(more);
+            if !problems.is_empty() {
+                let known: BTreeSet<&String> = all.report.problems.iter().collect();
+                problems.retain(|problem| !known.contains(problem));
+            }
+            all.append(more);
         }
         Ok(all.into_report())
     }
@@ -121,7 +136,10 @@ impl Client {
     /// Checks the shard that owns `path`, in several requests.
     async fn fsck_shard(&self, path: &DfsPath, chunks: bool) -> Result<FsckPart> {
         let (mut all, mut from) = (FsckPart::default(), None);
+        let (mut has_references, mut has_bytes) = (false, false);
         loop {
+            has_references |= matches!(from, Some(FsckCursor::References(_)));
+            has_bytes |= matches!(from, Some(FsckCursor::Chunks(_)));
             let request = ClientRequest::FsckPart {
                 path: path.clone(),
                 chunks,
@@ -138,9 +156,14 @@ impl Client {
             let ClientResponse::FsckPart { found, next } = response.map_err(|e| e.at(path))? else {
                 return Err(unexpected_response("a partial fsck report").at(path));
             };
-            all.add(found);
+            all.append(found);
             if next.is_none() {
-                return Ok(all);
+                if has_references && has_bytes == chunks {
+                    return Ok(all);
+                }
+                // Version 0.18 runs the phases in the other order, so a change of the leader during
+                // an upgrade can skip one.
+                (all, has_references, has_bytes) = Default::default();
             }
             from = next;
         }
@@ -205,6 +228,17 @@ impl Client {
         }
     }
 
+    /// Returns a page of the cluster's event log. Without a quorum, one node returns what it knows.
+    ///
+    /// # Errors
+    /// As [`Client::admin`].
+    pub async fn events(&self, query: dfs_proto::EventQuery) -> Result<dfs_proto::EventPage> {
+        match self.admin(AdminRequest::Events(query)).await? {
+            AdminResponse::Events(page) => Ok(page),
+            _ => Err(unexpected_response("events")),
+        }
+    }
+
     /// Sends an administrative request, which any node accepts. If the response is lost, the
     /// request is sent again. Each of these requests is safe to repeat; a repeated token creation
     /// leaves one token unused.
@@ -226,6 +260,20 @@ impl Client {
         {
             ClientResponse::Admin(response) => Ok(response),
             _ => Err(unexpected_response("an admin response")),
+        }
+    }
+
+    /// Sends an administrative request about node names, dry runs, drains or settings.
+    ///
+    /// # Errors
+    /// As [`Client::admin`]; `usage` from a node older than 0.19.
+    pub async fn control(
+        &self,
+        request: dfs_proto::ControlRequest,
+    ) -> Result<dfs_proto::ControlResponse> {
+        match self.admin(AdminRequest::Control(request)).await? {
+            AdminResponse::Control(response) => Ok(response),
+            _ => Err(unexpected_response("a control response")),
         }
     }
 
@@ -266,7 +314,7 @@ impl Client {
     /// Sends a request that has no operation id and is executed again if its response is lost.
     /// `changes` is true if the request is not read-only. If the leader changes during a
     /// long-running request, the next leader starts it over.
-    async fn call_management(
+    pub(crate) async fn call_management(
         &self,
         to: Destination<'_>,
         request: &ClientRequest,
@@ -310,6 +358,7 @@ fn is_change(request: &AdminRequest) -> bool {
     match request {
         AdminRequest::Recover(RecoveryRequest::Start { dry_run, .. }) => !dry_run,
         AdminRequest::Recover(RecoveryRequest::Finish) => true,
+        AdminRequest::Control(request) => request.is_change(),
         AdminRequest::CreateToken { .. }
         | AdminRequest::Drain(_)
         | AdminRequest::Undrain(_)
@@ -331,9 +380,11 @@ fn is_change(request: &AdminRequest) -> bool {
         | AdminRequest::Plan(_)
         | AdminRequest::Scrub { .. }
         | AdminRequest::Repair
+        | AdminRequest::Events(_)
         | AdminRequest::RateLimits
         | AdminRequest::Tokens
         | AdminRequest::CheckRemove { .. }
+        | AdminRequest::Diagnose(_)
         | AdminRequest::Users => false,
     }
 }

@@ -8,6 +8,9 @@ use crate::{accounts, admin, attrs, fs, lock, mount, tools};
 use clap::{CommandFactory, Parser, Subcommand};
 
 const EXAMPLES: &str = "\
+# Try a cluster of three nodes on this machine, with a web console
+dfs demo
+
 # Start a one-node cluster; it runs until you stop it
 dfs serve
 
@@ -69,13 +72,19 @@ pub enum Verb {
     Xattr(attrs::xattr::Args),
     Policy(attrs::policy::Args),
     Status(admin::status::Args),
+    Events(admin::events::Args),
+    Doctor(admin::doctor::Args),
+    Demo(admin::demo::Args),
     Fsck(admin::fsck::Args),
     Bench(admin::bench::Args),
     Sim(admin::sim::Args),
     Gc(admin::gc::Args),
+    Df(admin::df::Args),
+    Upload(admin::upload::Args),
     Token(accounts::token::Args),
     Login(accounts::login::Args),
     Node(admin::node::Args),
+    Config(admin::config::Args),
     Ring(admin::ring::Args),
     Shard(admin::shard::Args),
     Explain(admin::explain::Args),
@@ -124,13 +133,19 @@ pub async fn run(verb: Verb, cx: &Context) -> Outcome {
         Verb::Xattr(args) => attrs::xattr::run(args, cx).await,
         Verb::Policy(args) => attrs::policy::run(args, cx).await,
         Verb::Status(args) => admin::status::run(args, cx).await,
+        Verb::Events(args) => admin::events::run(args, cx).await,
+        Verb::Doctor(args) => admin::doctor::run(args, cx).await,
+        Verb::Demo(args) => admin::demo::run(args, cx).await,
         Verb::Fsck(args) => admin::fsck::run(args, cx).await,
         Verb::Bench(args) => admin::bench::run(args, cx).await,
         Verb::Sim(args) => admin::sim::run(args, cx).await,
         Verb::Gc(args) => admin::gc::run(args, cx).await,
+        Verb::Df(args) => admin::df::run(args, cx).await,
+        Verb::Upload(args) => admin::upload::run(args, cx).await,
         Verb::Token(args) => accounts::token::run(args, cx).await,
         Verb::Login(args) => accounts::login::run(args, cx).await,
         Verb::Node(args) => admin::node::run(args, cx).await,
+        Verb::Config(args) => admin::config::run(args, cx).await,
         Verb::Ring(args) => admin::ring::run(args, cx).await,
         Verb::Shard(args) => admin::shard::run(args, cx).await,
         Verb::Explain(args) => admin::explain::run(args, cx).await,

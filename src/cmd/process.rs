@@ -7,13 +7,14 @@ use crate::help::terminal;
 use crate::mount::helper::{Call, translate, unknown_option};
 use crate::output::error::{Failure, Outcome, report};
 use crate::support::context::Context;
-use crate::support::logging::init_logging;
+use crate::support::logging::{Log, init_logging};
 use crate::support::shutdown::{claim_exit, flush_and_exit, signal_watchdog};
 use crate::support::signals::stop_signal;
 use crate::{admin, lock, mount, tools};
 use clap::error::ErrorKind;
 use clap::{CommandFactory, Parser};
 use dfs_client::remove_part_files;
+use dfs_core::config::LogFormat;
 use dfs_core::error::{Code, Error};
 use dfs_env::real::limits;
 use std::ffi::OsString;
@@ -27,6 +28,12 @@ pub fn main(args: impl IntoIterator<Item = OsString>) -> u8 {
     {
         return report_and_exit_status(lock::supervisor::main(args).map_err(Failure::from), false);
     }
+    if let [_, verb, args @ ..] = &args[..]
+        && verb == tools::complete::VERB
+    {
+        tools::complete::main(args, Cli::command());
+        return 0;
+    }
     let (args, is_from_fstab) = match translate(&args) {
         Some(Call::Mount(args)) => (args, true),
         Some(Call::Fake) => return 0,
@@ -34,12 +41,17 @@ pub fn main(args: impl IntoIterator<Item = OsString>) -> u8 {
     };
     match Cli::try_parse_from(&args) {
         Ok(cli) => {
-            let json = cli.globals.json;
+            let log = match &cli.verb {
+                Verb::Serve(args) => Log::Node(args.log_format(cli.globals.config.as_deref())),
+                Verb::Mount(_) => Log::Mount,
+                _ => Log::Client,
+            };
+            let json = cli.globals.json || log == Log::Node(LogFormat::Json);
             let outcome = match &cli.verb {
                 Verb::Mount(flags) if flags.daemon && !mount::daemon::is_child() => {
                     mount::daemon::start(&args, is_from_fstab)
                 }
-                _ => start(cli),
+                _ => start(cli, log),
             };
             report_and_exit_status(outcome, json)
         }
@@ -80,7 +92,7 @@ pub(crate) fn report_and_exit_status(outcome: Outcome, json: bool) -> u8 {
     }
 }
 
-fn start(cli: Cli) -> Outcome {
+fn start(cli: Cli, log: Log) -> Outcome {
     // These commands need neither settings nor a cluster.
     match cli.verb {
         Verb::Completions(args) => return tools::completions::run(&args, Cli::command()),
@@ -88,8 +100,7 @@ fn start(cli: Cli) -> Outcome {
         Verb::Help(args) => return tools::help::run(&args, Cli::command()),
         _ => {}
     }
-    let is_server = matches!(cli.verb, Verb::Serve(_) | Verb::Mount(_));
-    init_logging(&cli.globals, is_server);
+    init_logging(&cli.globals, log);
     match cli.verb {
         Verb::Serve(_) => limits::prepare_server()?,
         // Its COMMAND would inherit an ignored signal.
@@ -106,6 +117,8 @@ fn start(cli: Cli) -> Outcome {
         let outcome = match cli.verb {
             // The server handles signals itself and shuts down gracefully.
             Verb::Serve(args) => admin::serve::run(args, &cx).await,
+            // The demo stops its nodes after a signal.
+            Verb::Demo(args) => admin::demo::run(args, &cx).await,
             // The mount commits its open files after a signal.
             Verb::Mount(args) => mount::verb::run(args, &cx).await,
             // The benchmark handles signals itself, because it must remove its files first.

@@ -6,6 +6,7 @@
 //! - [`real`]: the production implementations, including LMDB.
 //! - [`sim`]: the deterministic implementations, including a disk that can lose power.
 //! - [`kv`]: the KV engine's trait and both implementations under one path.
+//! - [`metrics`]: instruments for Prometheus.
 //!
 //! Threads exist only inside the production implementations. Higher layers may not call
 //! `Instant::now`, spawn a bare task or open a file directly (`clippy.toml` and the tidy test
@@ -18,6 +19,7 @@ mod disk_conformance;
 mod engine;
 mod environment;
 pub mod kv;
+pub mod metrics;
 pub mod real;
 mod rng;
 pub mod sim;

@@ -6,6 +6,7 @@ use crate::sharing::account_commands;
 use bytes::Bytes;
 use dfs_core::codec;
 use dfs_core::types::{ClusterId, Epoch, NodeId, ShardTime, WallTime};
+use dfs_proto::{ClusterEvent, EventRecord, EventSeverity, Fact, FactKey};
 use dfs_proto::{ClusterView, NewUser, NodeState};
 use dfs_root::{Role, RootCommand, RootEntry, TicketKey};
 use std::collections::BTreeSet;
@@ -52,6 +53,20 @@ pub(crate) fn root_command(bytes: &[u8]) {
     let users = &view.accounts.users;
     let uids: BTreeSet<_> = users.iter().map(|user| user.uid).collect();
     assert_eq!(uids.len(), users.len(), "each uid has one user");
+}
+
+fn event_record() -> EventRecord {
+    let event = ClusterEvent {
+        time: WallTime(5),
+        node: NodeId(1),
+        severity: EventSeverity::Info,
+        code: "node_joined".into(),
+        subject: "node 2".into(),
+        message: "node 2 has joined".into(),
+        extensions: dfs_core::types::Extensions::default(),
+    };
+    let facts = vec![(FactKey::Member(NodeId(2)), Some(Fact::Version("1".into())))];
+    EventRecord { event, facts }
 }
 
 pub(crate) fn root_commands() -> Vec<Vec<u8>> {
@@ -103,6 +118,10 @@ pub(crate) fn root_commands() -> Vec<Vec<u8>> {
             members: Vec::new(),
         },
         RootCommand::CloseBefore(Epoch(2)),
+        RootCommand::AppendEvents {
+            after: 0,
+            records: vec![event_record()],
+        },
     ];
     let entry = |command| RootEntry {
         time: ShardTime(9),

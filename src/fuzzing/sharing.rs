@@ -113,6 +113,13 @@ fn user_change() -> UserChange {
     }
 }
 
+fn settings() -> dfs_proto::StoredSettings {
+    let mut settings = dfs_proto::StoredSettings::default();
+    let setting = dfs_core::config::cluster::Setting::OfflineAfter;
+    settings.0.set(setting, Some(9_000));
+    settings
+}
+
 pub(crate) fn account_commands() -> Vec<RootCommand> {
     let (name, gid) = ("staff".to_owned(), Some(Gid(50)));
     let (user, key) = ("admin".to_owned(), Box::new(access_key()));
@@ -124,6 +131,10 @@ pub(crate) fn account_commands() -> Vec<RootCommand> {
         RootCommand::RemoveToken(5),
         RootCommand::AddAccessKey { user, key },
         RootCommand::RemoveAccessKey { id, owner },
+        RootCommand::SetSettings {
+            old: Default::default(),
+            new: settings(),
+        },
     ]
 }
 
@@ -283,6 +294,7 @@ pub(crate) fn requests() -> Vec<ClientRequest> {
         ClientRequest::Account(AccountRequest::CheckKey { id, secret }),
         ClientRequest::Admin(AdminRequest::SetUser(user_change())),
         ClientRequest::Admin(AdminRequest::AddGroup { name, gid }),
+        ClientRequest::Admin(AdminRequest::Diagnose(NodeId(2))),
     ];
     requests.extend(watch_requests().into_iter().map(ClientRequest::Watch));
     requests
@@ -298,6 +310,18 @@ pub(crate) fn token_info() -> TokenInfo {
         },
         expires_in_ms: TTL_MS,
         used: false,
+    }
+}
+
+fn node_facts() -> dfs_proto::NodeFacts {
+    dfs_proto::NodeFacts {
+        version: "0.19.0".into(),
+        started: WallTime(1),
+        finished: WallTime(2),
+        machine: dfs_proto::MachineFacts::default(),
+        links: vec![(NodeId(2), dfs_proto::Reach::SmallMtu(576))],
+        no_quorum: None,
+        extensions: Default::default(),
     }
 }
 
@@ -339,5 +363,9 @@ pub(crate) fn responses() -> Vec<ClientResponse> {
         ClientResponse::Account(AccountResponse::KeyCreated(Box::new(key), secret)),
         ClientResponse::Admin(AdminResponse::RateLimits(vec![(USER, rate_limits())])),
         ClientResponse::Admin(AdminResponse::Tokens(vec![token_info()])),
+        ClientResponse::Admin(AdminResponse::Diagnosis(Box::new(node_facts()))),
+        ClientResponse::Admin(AdminResponse::Control(dfs_proto::ControlResponse::Impact(
+            Box::default(),
+        ))),
     ]
 }

@@ -183,6 +183,7 @@ pub(crate) fn client_requests() -> Vec<Vec<u8>> {
         admin_requests(),
         [sharing::requests(), multipart::requests(), scan::requests()].concat(),
         crate::posix::requests(),
+        crate::space::requests(),
     ]
     .concat();
     requests.iter().map(codec::encode).collect()
@@ -303,7 +304,12 @@ fn admin_requests() -> Vec<ClientRequest> {
         },
         ClientRequest::Gc { now: true },
         ClientRequest::Metrics,
+        ClientRequest::ClusterStatus,
         ClientRequest::Admin(AdminRequest::CreateToken { role, ttl_ms: 5 }),
+        ClientRequest::Admin(AdminRequest::Events(dfs_proto::EventQuery {
+            after: Some(1),
+            limit: 2,
+        })),
         ClientRequest::Admin(AdminRequest::Plan(vec![1, 2])),
         ClientRequest::Admin(AdminRequest::AddUser(NewUser {
             name: "ann".into(),
@@ -322,6 +328,8 @@ pub(crate) fn client_responses() -> Vec<Vec<u8>> {
             multipart::responses(),
             scan::responses(),
             crate::posix::responses(),
+            crate::status::responses(),
+            crate::space::responses(),
         ]
         .concat(),
     ]
@@ -471,9 +479,11 @@ pub(crate) fn peer_messages() -> Vec<Vec<u8>> {
             splits: vec![GroupId(2)],
         }),
     ];
-    let requests = requests.iter().map(codec::encode);
+    let space = crate::space::peer_requests();
+    let requests = requests.iter().chain(&space).map(codec::encode);
     let messages = requests.chain(responses.iter().map(codec::encode));
-    messages.chain([codec::encode(&join)]).collect()
+    let lost_files = codec::encode(&crate::status::peer_request());
+    messages.chain([lost_files, codec::encode(&join)]).collect()
 }
 
 pub(crate) fn shard_requests() -> Vec<Vec<u8>> {

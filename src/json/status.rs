@@ -2,21 +2,30 @@
 
 use crate::values::text;
 use dfs_core::types::{ClusterId, GroupId, NodeId};
-use dfs_proto::{GroupInfo, NodeStatusInfo, Overview, RingHealth};
+use dfs_proto::{
+    ClusterStatus, DiskStatus, GroupInfo, HealthCheck, LostFile, NodeStatus, RingHealth, Traffic,
+};
 use serde::Serialize;
 use utoipa::ToSchema;
 
-/// The health of the cluster, its nodes and its shards.
+/// The health of the cluster, its nodes and its shards. A figure that is unknown is `null`.
 #[derive(Serialize, ToSchema)]
 #[schema(as = Status)]
 pub struct StatusJson<'a> {
     #[serde(serialize_with = "text")]
     #[schema(value_type = String)]
     cluster: ClusterId,
+    /// The node that responded.
+    #[schema(value_type = u64)]
+    node: NodeId,
     /// `green`, `yellow` or `red`.
     health: &'a str,
-    #[schema(value_type = Vec<String>)]
-    reasons: &'a [String],
+    /// The message of each check.
+    reasons: Vec<String>,
+    /// Why the health is not green. Critical checks come first.
+    checks: Vec<CheckJson<'a>>,
+    /// Some of the file versions that have lost data. Empty unless the caller is an administrator.
+    lost_files: Vec<LostFileJson<'a>>,
     /// Remarks that do not affect the health.
     #[schema(value_type = Vec<String>)]
     notes: &'a [String],
@@ -29,21 +38,49 @@ pub struct StatusJson<'a> {
 }
 
 impl<'a> StatusJson<'a> {
-    pub fn new(Overview { status, ring }: &'a Overview) -> Self {
+    pub fn new(status: &'a ClusterStatus) -> Self {
         StatusJson {
             cluster: status.cluster,
-            health: &status.health,
-            reasons: &status.reasons,
+            node: status.node,
+            health: status.health().as_str(),
+            reasons: status.reasons(),
+            checks: status.checks.iter().map(check_json).collect(),
+            lost_files: status.lost_files.iter().map(lost_file_json).collect(),
             notes: &status.notes,
             failures_tolerated: status.failures_tolerated,
             nodes: status.nodes.iter().map(node_json).collect(),
             shards: status.groups.iter().map(shard_json).collect(),
-            ring: ring_json(*ring),
+            ring: ring_json(status.ring),
         }
     }
 }
 
-/// Counts of chunk copies, from the latest backfill scan of each node.
+/// One reason why the cluster is not green. `code` and `subject` identify it while it holds.
+#[derive(Serialize, ToSchema)]
+#[schema(as = HealthCheck)]
+struct CheckJson<'a> {
+    /// The kind of problem, such as `node_down`.
+    code: &'a str,
+    /// `node 3`, `shard 7`, or empty for the whole cluster.
+    subject: &'a str,
+    /// `warning` or `critical`.
+    severity: &'a str,
+    message: &'a str,
+    /// What to do; may be empty.
+    hint: &'a str,
+}
+
+/// A file version with a chunk of which no node has an intact copy.
+#[derive(Serialize, ToSchema)]
+#[schema(as = LostFile)]
+struct LostFileJson<'a> {
+    path: &'a str,
+    version: u64,
+    /// `current`, `old` or `removed`.
+    state: &'a str,
+}
+
+/// Counts of chunk copies, from the latest backfill scan of each node that is up.
 #[derive(Serialize, ToSchema)]
 #[schema(as = Ring)]
 struct RingJson {
@@ -59,63 +96,142 @@ struct RingJson {
     counted_ms_ago: Option<u64>,
 }
 
+/// A member of the cluster. The figures of a node that is down are `null`.
 #[derive(Serialize, ToSchema)]
 #[schema(as = Node)]
 struct NodeJson<'a> {
     #[schema(value_type = u64)]
     node: NodeId,
+    name: Option<&'a str>,
     address: &'a str,
+    /// `healthy`, `warning`, `critical`, `draining`, `unreachable`, `silent` or `offline`.
     state: &'a str,
     zone: &'a str,
     rack: &'a str,
     version: &'a str,
     /// Size in bytes of the file systems that hold the node's chunks.
-    disk_total: u64,
-    disk_available: u64,
+    disk_total: Option<u64>,
+    disk_available: Option<u64>,
     /// Bytes used on them, by dfs and by everything else.
-    used: u64,
-    chunks: u64,
-    chunk_bytes: u64,
+    used: Option<u64>,
+    chunks: Option<u64>,
+    chunk_bytes: Option<u64>,
     /// Number of shards that this node leads.
     leaders: u64,
-    uptime_ms: u64,
+    uptime_ms: Option<u64>,
+    /// Age of the node's last report.
+    reported_ms_ago: Option<u64>,
+    /// The data directory, then the chunk directories.
+    disks: Vec<DiskJson<'a>>,
+    traffic: Option<TrafficJson>,
 }
 
+#[derive(Serialize, ToSchema)]
+#[schema(as = Disk)]
+struct DiskJson<'a> {
+    /// Empty unless the caller is an administrator.
+    path: &'a str,
+    /// `healthy`, `full`, `draining` or `failed`.
+    state: &'a str,
+    /// Size in bytes of its file system.
+    total: Option<u64>,
+    available: Option<u64>,
+}
+
+/// The client requests that a node has served in the last few seconds.
+#[derive(Serialize, ToSchema)]
+#[schema(as = Traffic)]
+struct TrafficJson {
+    requests_per_second: u64,
+    /// Requests that failed by the cluster's fault.
+    errors_per_second: u64,
+    /// `null` if there was no request to measure.
+    latency_p50_us: Option<u64>,
+    latency_p99_us: Option<u64>,
+    read_bytes_per_second: u64,
+    written_bytes_per_second: u64,
+}
+
+/// A shard, or the root group. Its figures are `null` until a leader has reported them.
 #[derive(Serialize, ToSchema)]
 #[schema(as = Shard)]
 struct ShardJson<'a> {
     #[schema(value_type = u64)]
     shard: GroupId,
+    /// A path, or `(root group)`, `(new shard)` or `(removed)`.
     prefix: &'a str,
     #[schema(value_type = Option<u64>)]
     leader: Option<NodeId>,
     #[schema(value_type = Vec<u64>)]
     replicas: &'a [NodeId],
-    term: u64,
-    applied: u64,
-    entries: u64,
-    bytes: u64,
+    term: Option<u64>,
+    applied: Option<u64>,
+    entries: Option<u64>,
+    bytes: Option<u64>,
     /// Deletions that are not purged yet.
-    deletions: u64,
-    /// Recent request rate.
-    ops_per_second: u64,
+    deletions: Option<u64>,
+    /// Recent request rate; `null` without a leader.
+    ops_per_second: Option<u64>,
 }
 
-fn node_json(node: &NodeStatusInfo) -> NodeJson<'_> {
+fn check_json(check: &HealthCheck) -> CheckJson<'_> {
+    CheckJson {
+        code: &check.code,
+        subject: &check.subject,
+        severity: check.severity.as_str(),
+        message: &check.message,
+        hint: &check.hint,
+    }
+}
+
+fn lost_file_json(file: &LostFile) -> LostFileJson<'_> {
+    LostFileJson {
+        path: &file.path,
+        version: file.version.0,
+        state: file.state.as_str(),
+    }
+}
+
+fn node_json(node: &NodeStatus) -> NodeJson<'_> {
+    let usage = node.current_usage();
     NodeJson {
         node: node.node,
+        name: node.name.as_deref(),
         address: &node.address,
         state: &node.state,
         zone: &node.zone,
         rack: &node.rack,
         version: &node.version,
-        disk_total: node.disk_total,
-        disk_available: node.disk_available,
-        used: node.disk_total.saturating_sub(node.disk_available),
-        chunks: node.chunks,
-        chunk_bytes: node.chunk_bytes,
+        disk_total: usage.map(|it| it.disk_total),
+        disk_available: usage.map(|it| it.disk_available),
+        used: usage.map(|it| it.disk_total.saturating_sub(it.disk_available)),
+        chunks: usage.map(|it| it.chunks),
+        chunk_bytes: usage.map(|it| it.chunk_bytes),
         leaders: node.leaders,
-        uptime_ms: node.uptime_ms,
+        uptime_ms: usage.map(|it| it.uptime_ms),
+        reported_ms_ago: node.reported_ms_ago,
+        disks: node.disks.iter().map(disk_json).collect(),
+        traffic: node.traffic.map(traffic_json),
+    }
+}
+
+fn disk_json(disk: &DiskStatus) -> DiskJson<'_> {
+    DiskJson {
+        path: &disk.path,
+        state: &disk.state,
+        total: disk.total,
+        available: disk.available,
+    }
+}
+
+fn traffic_json(traffic: Traffic) -> TrafficJson {
+    TrafficJson {
+        requests_per_second: traffic.requests_per_second,
+        errors_per_second: traffic.errors_per_second,
+        latency_p50_us: traffic.latency_p50_us,
+        latency_p99_us: traffic.latency_p99_us,
+        read_bytes_per_second: traffic.read_bytes_per_second,
+        written_bytes_per_second: traffic.written_bytes_per_second,
     }
 }
 
@@ -130,16 +246,17 @@ fn ring_json(ring: RingHealth) -> RingJson {
 }
 
 fn shard_json(group: &GroupInfo) -> ShardJson<'_> {
+    let known = |figure: u64| (group.term > 0).then_some(figure);
     ShardJson {
         shard: group.group,
         prefix: &group.prefix,
         leader: group.leader,
         replicas: &group.replicas,
-        term: group.term,
-        applied: group.applied,
-        entries: group.entries,
-        bytes: group.bytes,
-        deletions: group.deletions,
-        ops_per_second: group.rate,
+        term: known(group.term),
+        applied: known(group.applied),
+        entries: known(group.entries),
+        bytes: known(group.bytes),
+        deletions: known(group.deletions),
+        ops_per_second: group.leader.map(|_| group.rate),
     }
 }

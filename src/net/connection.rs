@@ -123,6 +123,12 @@ impl Connection {
         self.inner.stats().udp_rx.datagrams
     }
 
+    /// Waits for the end of MTU discovery, and returns the largest UDP payload that the path carries;
+    /// `None` if that takes too long. The connection must be idle.
+    pub async fn discovered_datagram_bytes(&self) -> Option<u16> {
+        crate::path::discovered_datagram_bytes(&self.inner).await
+    }
+
     /// Returns whether the connection has ended.
     pub fn is_closed(&self) -> bool {
         self.inner.close_reason().is_some()

@@ -35,6 +35,7 @@ pub struct Endpoint {
     quic: quinn::Endpoint,
     env: Env,
     local: SocketAddr,
+    socket_buffer_bytes: Option<u64>,
     stall_timeout: Duration,
     line: Line,
     listener: Option<Listener>,
@@ -91,7 +92,10 @@ impl Endpoint {
             .duplicate()
             .and_then(|it| runtime.wrap_udp_socket(it));
         let failed = |e| Error::io("listen on UDP", socket.local_addr().to_string(), &e);
-        Self::on_socket(env, wrapped.map_err(failed)?, runtime, server, options)
+        Ok(Endpoint {
+            socket_buffer_bytes: socket.buffer_bytes(),
+            ..Self::on_socket(env, wrapped.map_err(failed)?, runtime, server, options)?
+        })
     }
 
     /// Resolves a `HOST:PORT` to its first address, preferably of an IP version that this endpoint
@@ -149,6 +153,7 @@ impl Endpoint {
             quic,
             env: env.clone(),
             local,
+            socket_buffer_bytes: None,
             stall_timeout: options.stall_timeout,
             line,
             listener,
@@ -188,6 +193,11 @@ impl Endpoint {
     /// Returns the bound address, with the actual port if port 0 was requested.
     pub fn local_addr(&self) -> SocketAddr {
         self.local
+    }
+
+    /// Returns the size of the smaller socket buffer; `None` for a simulated socket.
+    pub fn socket_buffer_bytes(&self) -> Option<u64> {
+        self.socket_buffer_bytes
     }
 
     /// Returns the meter of this endpoint's bulk data.

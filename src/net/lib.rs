@@ -11,6 +11,7 @@
 //! | `stall`, `line`, `congestion` | timeouts that count progress, and congestion control |
 //! | `budget`, `rate` | hierarchical budgets and a rate limiter |
 //! | `socket`, `udp`, `runtime` | the UDP socket and the tasks that QUIC runs on |
+//! | `path` | the MTU of a path, and why a node does not respond |
 //! | `resolve` | host name resolution |
 //! | `error` | close and reset codes, and their conversion to errors |
 //!
@@ -79,6 +80,7 @@ mod error;
 mod greeting;
 mod line;
 mod options;
+mod path;
 mod peer;
 mod rate;
 mod resolve;
@@ -98,6 +100,7 @@ pub use connection::Connection;
 pub use endpoint::Endpoint;
 pub use line::Line;
 pub use options::{EndpointOptions, transfer_timeout};
+pub use path::{UdpFault, UdpProbe};
 pub use peer::{ALPN_CLIENT, ALPN_JOIN, ALPN_NODE, Peer};
 pub use rate::RateLimiter;
 pub use resolve::{resolve, resolve_all};
@@ -106,6 +109,7 @@ pub use runtime::YieldingRuntime;
 pub use server::account::Account;
 pub use server::admission::{AdmissionCheck, AdmissionError};
 pub use server::service::{Incoming, ServerParts, Service};
+pub use settings::SOCKET_BUFFER_BYTES;
 pub use socket::ListenSocket;
 pub use stream::Stream;
 pub use stream::recv::RecvHalf;

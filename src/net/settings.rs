@@ -17,7 +17,7 @@ use std::time::Duration;
 pub(crate) const DATAGRAM_BYTES_MAX: u16 = 6_500;
 /// Socket buffer size in each direction. Smaller buffers caused packet loss and unstable throughput
 /// at this datagram size.
-pub(crate) const SOCKET_BUFFER_BYTES: usize = 8 * MIB as usize;
+pub const SOCKET_BUFFER_BYTES: usize = 8 * MIB as usize;
 /// Flow-control window of one stream. The connection window limits all streams together.
 const STREAM_WINDOW_BYTES: u32 = 16 * MIB as u32;
 /// Flow-control window of one connection: unread or unacknowledged bytes in each direction.

@@ -41,6 +41,14 @@ impl ListenSocket {
         self.local
     }
 
+    /// Returns the size of the smaller of the two buffers.
+    pub(crate) fn buffer_bytes(&self) -> Option<u64> {
+        let send = sockopt::socket_send_buffer_size(&self.socket).ok()?;
+        let receive = sockopt::socket_recv_buffer_size(&self.socket).ok()?;
+        // Linux reports twice the size that was set.
+        Some(send.min(receive) as u64 / 2)
+    }
+
     /// Returns another descriptor of the socket, for an endpoint to own.
     pub(crate) fn duplicate(&self) -> io::Result<UdpSocket> {
         self.socket.try_clone()

@@ -71,3 +71,7 @@ pub use boot::handle::NodeHandle;
 pub use boot::serve::{Server, serve};
 pub use cluster::domains::Domains;
 pub use cluster::tolerance::Tolerance;
+pub use dfs_store::reserve::LOW_SPACE_BYTES;
+pub use rpc::doctor::machine::measure_machine;
+pub use rpc::doctor::reach::Dialer;
+pub use status::monitor::EVENT_LOG_TARGET;

@@ -1,5 +1,6 @@
 //! What every component may know about its own node. It does not change while the node runs.
 
+use dfs_core::config::cluster::Values;
 use dfs_core::error::Error;
 use dfs_core::types::{ClusterId, NodeId};
 use dfs_env::Env;
@@ -10,6 +11,17 @@ use tokio::sync::Notify;
 /// Terminates the process; the argument is the cause.
 pub(crate) type OnExit = Arc<dyn Fn(&Error) + Send + Sync>;
 
+/// What a node tells operators about itself when it registers.
+#[derive(Clone, Default)]
+pub(crate) struct Description {
+    /// The configured name. Without one the node keeps its registered name.
+    pub name: Option<String>,
+    /// The name of a node that has neither.
+    pub default_name: Option<String>,
+    /// The node's own values of the cluster's settings.
+    pub settings: Values,
+}
+
 /// The identity and fixed configuration of this node.
 pub(crate) struct Local {
     pub env: Env,
@@ -17,6 +29,7 @@ pub(crate) struct Local {
     pub cluster: ClusterId,
     /// The HOST:PORT advertised at startup; `Peers` has the current one.
     pub address: String,
+    pub description: Description,
     pub zone: String,
     pub rack: String,
     /// The capacity that this node declares, in units of weight.

@@ -39,6 +39,7 @@ pub(crate) struct Storage {
     low_space: AtomicBool,
     /// Bytes of free pages in the databases, which the file system counts as used.
     free_page_bytes: AtomicU64,
+    metadata_bytes: AtomicU64,
     /// When the data disk's space was last measured, and the result; `None`: unknown.
     space: Mutex<(Duration, Option<Space>)>,
 }
@@ -60,6 +61,7 @@ impl Storage {
             reserve,
             low_space: AtomicBool::new(false),
             free_page_bytes: AtomicU64::new(0),
+            metadata_bytes: AtomicU64::new(0),
             space: Mutex::default(),
         })
     }
@@ -72,6 +74,23 @@ impl Storage {
     /// Returns the log that all local replicas share.
     pub(crate) fn wal(&self) -> &Arc<Wal> {
         &self.wal
+    }
+
+    /// Returns the number of syncs of the log since the start, and their total time.
+    pub(crate) fn sync_totals(&self) -> (u64, Duration) {
+        self.wal.metrics().syncs.totals()
+    }
+
+    /// Measures the size of the metadata on disk, for [`Self::metadata_bytes`]. Blocks.
+    pub(crate) fn measure_metadata(&self) {
+        if let Ok(bytes) = self.store.used_bytes() {
+            self.metadata_bytes.store(bytes, Ordering::Relaxed);
+        }
+    }
+
+    /// Returns the size of the metadata on disk at the last measurement.
+    pub(crate) fn metadata_bytes(&self) -> u64 {
+        self.metadata_bytes.load(Ordering::Relaxed)
     }
 
     /// Returns the store with the local chunks.

@@ -224,6 +224,7 @@ impl Opened {
             join_addresses: Vec::new(),
             offline_after: OFFLINE_AFTER,
             lease_reads: true,
+            description: Default::default(),
             max_failures: dfs_core::limits::FAILURES_MAX,
             limits: WorkLimits {
                 piece_bytes: PIECE_BYTES,

@@ -2,6 +2,12 @@
 //! wire format. The CLI prints the structs as JSON, so their serialized field names must not
 //! change.
 
+pub(crate) mod control;
+pub(crate) mod doctor;
+pub(crate) mod events;
+pub mod space;
+pub(crate) mod status;
+
 use crate::accounts::{RateLimits, UserChange};
 use crate::recovery::{RecoveryOutcome, RecoveryRequest};
 use dfs_core::error::Error;
@@ -89,6 +95,12 @@ pub enum AdminRequest {
         node: NodeId,
         force: bool,
     },
+    /// Returns the measurements of a node for `dfs doctor`. Needs no quorum.
+    Diagnose(NodeId),
+    /// Returns a page of the event log. Needs no quorum.
+    Events(events::EventQuery),
+    /// A request about node names, the impact of a change, or the cluster's settings.
+    Control(control::ControlRequest),
 }
 
 /// The kind of member that a join token admits.
@@ -154,6 +166,9 @@ pub enum AdminResponse {
     GroupAdded(Gid),
     /// Those that expire first come first.
     Tokens(Vec<TokenInfo>),
+    Diagnosis(Box<doctor::NodeFacts>),
+    Events(events::EventPage),
+    Control(control::ControlResponse),
 }
 
 /// The responses of all cluster members to one request.

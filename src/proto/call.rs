@@ -5,6 +5,10 @@
 //! To add a call, append a variant to [`PeerRequest`] (and to [`PeerResponse`] if none fits), add
 //! an entry to the table in this file, and handle the request in the node's `rpc::peer`.
 
+use crate::admin::doctor::NodeFacts;
+use crate::admin::events::{EventPage, EventQuery};
+use crate::admin::space::{SpaceAnswer, SpaceQuery};
+use crate::admin::status::LostFile;
 use crate::admin::{RepairInfo, ScrubInfo, TokenInfo, UserInfo};
 use crate::heartbeat::{self, HandshakeRequest, HandshakeResponse, HeartbeatResponse};
 use crate::join::{JoinRequest, JoinResponse};
@@ -196,6 +200,18 @@ peer_calls! {
     Users -> Vec<UserInfo> {
         PeerRequest::Users,
         PeerResponse::Users(users) => users,
+    }
+
+    /// Names the first file versions of a shard that contain these chunks.
+    NameLostFiles { group: GroupId, hashes: Vec<ChunkHash> } -> Vec<LostFile> {
+        PeerRequest::LostFiles { group, hashes },
+        PeerResponse::LostFiles(files) => files,
+    }
+
+    /// Returns a page of the event log.
+    Events { query: EventQuery } -> EventPage {
+        PeerRequest::Events(query),
+        PeerResponse::Events(page) => page,
     }
 
     /// Lists the join tokens.
@@ -410,6 +426,18 @@ peer_calls! {
     LogEnd { group: GroupId } -> Option<peer::LogEnd> {
         PeerRequest::LogEnd(group),
         PeerResponse::LogEnd(end) => end,
+    }
+
+    /// Returns the receiver's measurements for `dfs doctor`.
+    Diagnose -> NodeFacts {
+        PeerRequest::Diagnose,
+        PeerResponse::Diagnosis(facts) => *facts,
+    }
+
+    /// Asks about space.
+    Space { query: SpaceQuery } -> SpaceAnswer {
+        PeerRequest::Space(query),
+        PeerResponse::Space(answer) => answer,
     }
 
     // Calls with raw bytes, which the caller sends and receives on a stream of its own.

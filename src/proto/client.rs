@@ -2,6 +2,8 @@
 //! format.
 
 use crate::accounts::{AccountRequest, AccountResponse};
+use crate::admin::space::{SpaceRequest, SpaceResponse};
+use crate::admin::status::ClusterStatus;
 use crate::admin::{AdminRequest, AdminResponse};
 use crate::info::{
     Accounts, DeletedInfo, EntryInfo, ExtentPage, FsckCursor, FsckPart, HelloResponse, Located,
@@ -162,7 +164,7 @@ pub enum ClientRequest {
     },
     /// A request that only administrators may send.
     Admin(AdminRequest),
-    /// Returns the status of the cluster and the health of the ring.
+    /// Like `ClusterStatus`, in the form of version 0.18.
     Overview,
     /// Addresses an encoded request that contains no path to a specific shard. Without this
     /// wrapper, such a request goes to the shard of `/`.
@@ -241,6 +243,10 @@ pub enum ClientRequest {
         path: DfsPath,
         version: Option<FileVersion>,
     },
+    /// Returns the status of the cluster. Any node serves it, with or without a quorum.
+    ClusterStatus,
+    /// Asks what uses the space of the cluster, or lists or aborts unfinished uploads.
+    Space(SpaceRequest),
 }
 
 impl ClientRequest {
@@ -292,6 +298,7 @@ impl ClientRequest {
                 known: None,
                 level: *level,
             }),
+            ClientRequest::ClusterStatus => Some(ClientRequest::Overview),
             ClientRequest::StatUnless { path, level, .. } => Some(ClientRequest::Stat {
                 path: path.clone(),
                 level: *level,
@@ -427,4 +434,6 @@ pub enum ClientResponse {
     Multipart(MultipartResponse),
     Scan(ScanPage),
     Located(Located),
+    ClusterStatus(Box<ClusterStatus>),
+    Space(SpaceResponse),
 }

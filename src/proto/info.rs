@@ -312,8 +312,10 @@ pub struct FsckReport {
     pub problems: Vec<String>,
 }
 
-/// Maximum number of problems that a check lists; further ones are only counted.
+/// Maximum number of problems that one response lists; further ones are only counted.
 const PROBLEMS_MAX: usize = 1_000;
+/// The same for a whole check. It bounds the client's memory.
+const ALL_PROBLEMS_MAX: usize = 1_000_000;
 
 /// The result of one or more parts of a check.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -333,8 +335,17 @@ impl FsckPart {
         }
     }
 
-    /// Merges the result of another part into this one.
+    /// Merges another result into this part, which must fit in one response.
     pub fn add(&mut self, more: FsckPart) {
+        self.merge(more, PROBLEMS_MAX);
+    }
+
+    /// Merges the next part into the result of a whole check.
+    pub fn append(&mut self, more: FsckPart) {
+        self.merge(more, ALL_PROBLEMS_MAX);
+    }
+
+    fn merge(&mut self, more: FsckPart, problems_max: usize) {
         let (all, report) = (&mut self.report, more.report);
         all.dirs += report.dirs;
         all.files += report.files;
@@ -342,10 +353,9 @@ impl FsckPart {
         all.references += report.references;
         all.chunks += report.chunks;
         all.chunk_bytes += report.chunk_bytes;
-        self.omitted += more.omitted;
-        for problem in report.problems {
-            self.add_problem(problem);
-        }
+        let left = problems_max.saturating_sub(all.problems.len());
+        self.omitted += more.omitted + report.problems.len().saturating_sub(left) as u64;
+        all.problems.extend(report.problems.into_iter().take(left));
     }
 
     /// Returns the final report, with a last line that counts the omitted problems.

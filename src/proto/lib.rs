@@ -13,6 +13,7 @@
 //! | module | contents |
 //! |---|---|
 //! | `client`, `admin` | the requests of users and administrators, and their responses |
+//! | [`space`] | what uses the space of the cluster; unfinished uploads |
 //! | `accounts` | users, groups and access keys |
 //! | `op`, `data`, `reply` | the changes of the namespace, and their results |
 //! | `lease`, `lock_query` | locks and their tokens; waiting for a lock, and asking who holds it |
@@ -54,6 +55,20 @@ pub mod watch;
 pub use accounts::{
     AccessKey, AccessKeys, AccountRequest, AccountResponse, CallerInfo, GroupMembers, KeyInfo,
     KeyScope, NewKey, RateLimits, UserChange,
+};
+pub use admin::control::{
+    ControlRequest, ControlResponse, DrainProgress, Impact, Moves, NodeChange, NodeSelection,
+    Receiver, Risk, SettingsInfo,
+};
+pub use admin::doctor::{DirectoryFacts, MachineFacts, NodeFacts, Reach};
+pub use admin::events::{
+    ClusterEvent, EVENT_PAGE_MAX, EventPage, EventQuery, EventRecord, EventSeverity, Fact, FactKey,
+};
+pub use admin::space;
+pub use admin::status::{
+    ClusterStatus, DiskStatus, Health, HealthCheck, LOST_CHUNKS_MAX, LostFile, LostFiles,
+    NodeStatus, NodeUsage, REMOVED_PREFIX, ReportedChecks, ReportedDisks, Severity, Traffic,
+    UnavailableChunks, VersionState,
 };
 pub use admin::{
     AdminRequest, AdminResponse, LocatedChunk, MemberInfo, MemberResponses, NewUser, PlanInfo,
@@ -101,6 +116,6 @@ pub use ticket::{
 };
 pub use validator::StatTag;
 pub use view::{
-    AccountTable, ClusterView, GroupAccount, MaxFailures, NodeInfo, NodeState, RingEpoch,
-    RingMember, UserAccount,
+    AccountTable, ClusterView, GroupAccount, MaxFailures, NodeInfo, NodeName, NodeState, RingEpoch,
+    RingMember, StoredSettings, UserAccount,
 };

@@ -10,6 +10,10 @@
 //! Raft snapshot:  frame(RaftSnapshot) raw bytes   frame(PeerResponse)
 //! ```
 
+use crate::admin::doctor::NodeFacts;
+use crate::admin::events::{EventPage, EventQuery};
+use crate::admin::space::{SpaceAnswer, SpaceQuery};
+use crate::admin::status::{LOST_CHUNKS_MAX, LostFile};
 use crate::admin::{RepairInfo, ScrubInfo, TokenInfo, UserInfo};
 use crate::heartbeat::{
     GroupLocation, HandshakeRequest, HandshakeResponse, HeartbeatResponse, NodeHeartbeat,
@@ -258,6 +262,18 @@ pub enum PeerRequest {
     Tokens,
     /// Returns the key that decrypts the secrets of access keys. Sent to a member of the root group.
     AccessKeyCipher,
+    /// Returns the receiver's measurements for `dfs doctor`. Needs no quorum.
+    Diagnose,
+    /// Returns a page of the event log. Sent to the root leader.
+    Events(EventQuery),
+    /// Names the file versions of a shard that contain these lost chunks. Sent to its leader.
+    LostFiles {
+        group: GroupId,
+        #[serde(deserialize_with = "codec::at_most::<_, _, LOST_CHUNKS_MAX>")]
+        hashes: Vec<ChunkHash>,
+    },
+    /// A part of the count of space, for `dfs df`.
+    Space(SpaceQuery),
 }
 
 /// The response to a [`PeerRequest`]. Any request may get `Failed`.
@@ -284,7 +300,7 @@ pub enum PeerResponse {
     Pinned(Vec<Option<u64>>),
     Referenced {
         referenced: Vec<bool>,
-        /// The shard has unfinished uploads.
+        /// The shard has unfinished uploads. Only nodes before version 0.19 use it.
         uploads: bool,
     },
     CaKek([u8; 32]),
@@ -336,6 +352,10 @@ pub enum PeerResponse {
     Recovery(Bytes),
     Tokens(Vec<TokenInfo>),
     AccessKeyCipher([u8; 32]),
+    Diagnosis(Box<NodeFacts>),
+    Events(EventPage),
+    LostFiles(Vec<LostFile>),
+    Space(SpaceAnswer),
 }
 
 /// One shard's part in a search for something that the shard had at an [`Origin`].

@@ -147,6 +147,31 @@ pub struct NodeInfo {
     pub extensions: Extensions,
 }
 
+impl NodeInfo {
+    /// Returns the name that the node gave itself: untrusted text, and not always unique. `None` if
+    /// it has none, or one that is too long or has control characters.
+    pub fn name(&self) -> Option<String> {
+        dfs_core::config::node_name(&self.extensions.get::<NodeName>()?.0).ok()
+    }
+}
+
+/// The `name` setting of a node, in its [`NodeInfo`]. Nodes before 0.19 have none.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct NodeName(pub String);
+
+impl dfs_core::types::Extension for NodeName {
+    const TAG: u16 = 160;
+}
+
+/// The settings of `dfs config`. In the cluster record they are the cluster's values; in a
+/// [`NodeInfo`] the node's own that differ from the defaults. Nodes before 0.19 have none.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct StoredSettings(pub dfs_core::config::cluster::Values);
+
+impl dfs_core::types::Extension for StoredSettings {
+    const TAG: u16 = 161;
+}
+
 /// The `max_failures` setting of a node, in its [`NodeInfo`]. Absent until the node has started.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MaxFailures(pub u32);

@@ -67,6 +67,16 @@ impl Ring {
             })
             .collect()
     }
+
+    /// Calls `each` for every range of the ring, with its fraction of all chunks and their owners.
+    /// As slow as building the ring.
+    pub fn for_each_range(&self, copies: usize, mut each: impl FnMut(f64, &[NodeId])) {
+        let mut end = RING_SIZE;
+        for part in Sweep::new(self, copies) {
+            each((end - part.from) as f64 / RING_SIZE as f64, &part.owners());
+            end = part.from;
+        }
+    }
 }
 
 /// Returns how many of `copies` the ring can place.

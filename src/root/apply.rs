@@ -75,6 +75,8 @@ impl RootBatch<'_> {
             RootCommand::RemoveAccessKey { id, owner } => {
                 self.remove_access_key(&id, owner.as_deref())
             }
+            RootCommand::AppendEvents { after, records } => self.append_events(after, records),
+            RootCommand::SetSettings { old, new } => self.set_settings(&old, &new),
             RootCommand::NextReplica => {
                 let allocated = self.cluster.next_replica;
                 self.cluster.next_replica = allocated.next();

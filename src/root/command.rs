@@ -6,8 +6,8 @@ use dfs_core::types::{
     ClusterId, ClusterIncarnation, Epoch, Gid, GroupId, NodeId, ReplicaId, ShardTime, WallTime,
 };
 use dfs_proto::{
-    AccessKey, ClusterView, Incarnation, NewUser, NodeInfo, NodeState, RingMember, UserChange,
-    UserInfo,
+    AccessKey, ClusterView, Incarnation, NewUser, NodeInfo, NodeState, RingMember, StoredSettings,
+    UserChange, UserInfo,
 };
 use serde::{Deserialize, Serialize};
 use std::ops::Range;
@@ -117,6 +117,19 @@ pub enum RootCommand {
         id: String,
         /// Change nothing unless the key is this user's; `None`: it may be any user's.
         owner: Option<String>,
+    },
+    /// Appends events to the event log, provided that its newest event still has the id `after`.
+    /// Proposed only once every node runs dfs 0.19 or newer.
+    AppendEvents {
+        after: u64,
+        records: Vec<dfs_proto::EventRecord>,
+    },
+    /// Replaces the cluster's settings. Proposed only once every node runs dfs 0.19 or newer.
+    SetSettings {
+        /// Reject the command unless these are still the settings, because `new` was checked
+        /// against them.
+        old: StoredSettings,
+        new: StoredSettings,
     },
 }
 

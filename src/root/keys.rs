@@ -51,11 +51,11 @@ impl RootBatch<'_> {
         let hint = "remove one with `dfs key rm`";
         if keys.len() >= USER_ACCESS_KEYS_MAX {
             let why = format!("{name} has {USER_ACCESS_KEYS_MAX} access keys already");
-            return reject(Code::Failed, why, hint);
+            return reject(Code::Conflict, why, hint);
         }
         if others + keys.len() >= ACCESS_KEYS_MAX {
             let why = format!("the cluster has {ACCESS_KEYS_MAX} access keys already");
-            return reject(Code::Failed, why, hint);
+            return reject(Code::Conflict, why, hint);
         }
         keys.push(key.clone());
         self.store_access_keys(user, keys);

@@ -15,12 +15,15 @@
 //! | 09 | groups of users | gid u64 | [`GroupAccount`](dfs_proto::GroupAccount) |
 //! | 0a | removed shards that can be undeleted | group u64 | group |
 //! | 0b | destroyed shards | group u64 | group |
+//! | 0c | events | event id u64 | [`ClusterEvent`](dfs_proto::ClusterEvent) |
+//! | 0d | the id of the newest event | | u64 |
+//! | 0e | reported facts | hash of its key | [`FactKey`](dfs_proto::FactKey), [`Fact`](dfs_proto::Fact) |
 //!
 //! # Files
 //! `records`, `command` and `limits` define the stored types, the log entries and their bounds.
 //! `read` queries a state, and `bootstrap` builds the first one. `apply` runs each entry on a
-//! `batch`, through `nodes`, `tokens`, `users`, `keys`, `epochs`, `shards` or `recovery`. `staged`
-//! lets several entries share one read view.
+//! `batch`, through `nodes`, `tokens`, `users`, `keys`, `epochs`, `shards`, `events` or `recovery`.
+//! `staged` lets several entries share one read view.
 //!
 //! # Time
 //! As in a shard, time is a counter in the replicated state: each entry carries its leader's count,
@@ -54,6 +57,7 @@ mod batch;
 mod bootstrap;
 mod command;
 mod epochs;
+mod events;
 #[cfg(test)]
 mod golden;
 mod keys;
@@ -62,6 +66,7 @@ mod nodes;
 mod read;
 mod records;
 mod recovery;
+mod settings;
 mod shards;
 mod staged;
 #[cfg(test)]
@@ -72,6 +77,7 @@ mod users;
 pub use apply::apply;
 pub use bootstrap::{bootstrap, bootstrap_for_recovery};
 pub use command::{BootstrapParams, Rollback, RootCommand, RootEntry, RootOutput, RootReply};
+pub use events::{events, facts, last_event};
 pub use limits::{
     ACCESS_KEYS_MAX, EPOCHS_OPEN_MAX, ID_RANGE_LEN, KEY_PREFIX_BYTES_MAX, NODES_MAX, SHARDS_MAX,
     SUPPLEMENTARY_GROUPS_MAX, TICKET_KEYS_KEPT, TOKEN_MS_MAX, TOKENS_MAX, USER_ACCESS_KEYS_MAX,

@@ -42,3 +42,6 @@ pub const ID_RANGE_LEN: u64 = 1 << 32;
 
 /// Maximum number of nodes that ever joined. One cluster view holds them all.
 pub const NODES_MAX: usize = 20_000;
+
+/// Number of events kept: months of an ordinary cluster, in a few megabytes.
+pub(crate) const EVENTS_KEPT: u64 = 10_000;

@@ -144,13 +144,19 @@ pub fn view(view: &dyn KeyspaceRead) -> Result<ClusterView> {
 }
 
 /// Reads and decodes one record.
-fn get_record<T: DeserializeOwned>(view: &dyn KeyspaceRead, key: &[u8]) -> Result<Option<T>> {
+pub(crate) fn get_record<T: DeserializeOwned>(
+    view: &dyn KeyspaceRead,
+    key: &[u8],
+) -> Result<Option<T>> {
     view.get(key)?
         .map(|bytes| codec::decode(&bytes))
         .transpose()
 }
 
-fn scan_table<T: DeserializeOwned>(view: &dyn KeyspaceRead, table: u8) -> Result<Vec<T>> {
+pub(crate) fn scan_table<T: DeserializeOwned>(
+    view: &dyn KeyspaceRead,
+    table: u8,
+) -> Result<Vec<T>> {
     let mut found = Vec::new();
     view.scan(&[table], Some(&[table + 1]), &mut |_, bytes| {
         found.push(codec::decode(bytes)?);

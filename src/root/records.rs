@@ -21,6 +21,9 @@ pub(crate) const SHARDS: u8 = 8;
 pub(crate) const USER_GROUPS: u8 = 9;
 pub(crate) const REMOVED_SHARDS: u8 = 10;
 pub(crate) const DESTROYED_SHARDS: u8 = 11;
+pub(crate) const EVENTS: u8 = 12;
+pub(crate) const LAST_EVENT_ID: u8 = 13;
+pub(crate) const FACTS: u8 = 14;
 
 /// The singleton record with the cluster's identity and counters.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

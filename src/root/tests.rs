@@ -1,6 +1,8 @@
 //! Tests each command of the root group against in-memory records.
 
 mod accounts;
+mod events;
+mod settings;
 
 use super::*;
 use crate::records::{Spent, TOKENS, encoded, key};

@@ -47,6 +47,9 @@ def test_schemathesis_finds_no_server_error(new_cluster, tmp_path):
         "--seed=1",
         # Its response does not end.
         "--exclude-operation-id=watch",
+        # They would remove the key of the run, and exceed the number of keys that a user may have.
+        "--exclude-operation-id=remove_key",
+        "--exclude-operation-id=create_key",
     ]
     result = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, timeout=550)
     print(result.stdout, result.stderr)
@@ -74,7 +77,13 @@ def test_successful_responses_fit_their_schemas(cluster, directory):
         ("post", "/v1/locks/{path}", file, b""),
         ("get", "/v1/entries/{path}", file, b""),
         ("delete", "/v1/locks/{path}", f"{file}?force=true", b""),
+        ("post", "/v1/links/{path}", file, b""),
+        ("get", "/v1/whoami", "", b""),
+        ("post", "/v1/keys", "", {"read_only": True}),
+        ("get", "/v1/keys", "", b""),
         ("get", "/v1/status", "", b""),
+        ("get", "/v1/df", "", b""),
+        ("get", "/v1/events", "", b""),
     ]:
         response = cluster.api(method.upper(), template.format(path=rest[1:]), body)
         operation = document["paths"][template][method]

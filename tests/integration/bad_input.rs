@@ -208,7 +208,7 @@ fn bad_names_kinds_versions_and_ranges_are_rejected() {
             ),
             (&["ls", "--frob", "/"], 2, "usage", "unexpected argument"),
             (&["delete", "/f"], 2, "usage", "did you mean `rm`?"),
-            (&["help", "upload"], 2, "usage", "did you mean `put`?"),
+            (&["help", "push"], 2, "usage", "did you mean `put`?"),
         ],
     );
     let stale = node

@@ -29,6 +29,7 @@ mod membership;
 mod minority;
 mod one_node;
 mod op_ids;
+mod operator;
 mod permissions;
 mod put_tree;
 mod read_access;

@@ -389,6 +389,12 @@ fn an_ordinary_user_is_denied_every_administrative_request() {
         A::RemoveGroup(Gid(0)),
         A::Tokens,
         A::RemoveToken(1),
+        A::Diagnose(node),
+        A::Control(dfs_proto::ControlRequest::Names),
+        A::Events(dfs_proto::EventQuery {
+            after: None,
+            limit: 1,
+        }),
         A::SplitShard(path("/bob")),
         A::MergeShard(path("/bob")),
         A::TransferShard { shard, to: node },

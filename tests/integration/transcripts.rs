@@ -111,7 +111,7 @@ fn words(command: &str) -> Vec<String> {
 /// Returns whether a line is the `status` warning about a nearly full disk, which depends on the
 /// test machine.
 fn is_disk_warning(line: &str) -> bool {
-    line.starts_with("  node 1: ") && line.ends_with(DISK_USED)
+    line.starts_with("  [disk_filling] ") || line.starts_with("      `dfs df` shows what uses")
 }
 
 const DISK_USED: &str = " % of the disk is used";
@@ -128,8 +128,14 @@ fn normalize(line: &str, node: &Node) -> String {
     {
         line = format!("{before}{after}");
     }
+    if line.starts_with("{\"cluster\":") && line.contains("\"health\":") {
+        line = replace_span(&line, ",{\"code\":\"disk_filling\"", "}", "");
+        line = replace_span(&line, "\"name\":", ",", "\"name\":NAME,");
+        line = replace_span(&line, "\"disks\":", "}],\"shards\"", "…}],\"shards\"");
+    }
     for key in [
         "modified_ns",
+        "reported_ms_ago",
         "left_ms",
         "disk_total",
         "disk_available",
@@ -144,11 +150,11 @@ fn normalize(line: &str, node: &Node) -> String {
     let line = mask_times(&mask_ids(&line));
     // Normalize the column widths and machine-dependent values of the status tables.
     if line.contains("ADDRESS  ") || line.starts_with("NODE ") {
-        return line
-            .split_whitespace()
-            .map(mask_node_cell)
-            .collect::<Vec<_>>()
-            .join(" ");
+        let mut cells: Vec<&str> = line.split_whitespace().map(mask_node_cell).collect();
+        if cells.get(2) == Some(&"ADDRESS") {
+            cells[1] = "NAME";
+        }
+        return cells.join(" ");
     }
     let words: Vec<&str> = line.split_whitespace().collect();
     if let [shard @ .., _rate, to_purge] = &words[..]
@@ -175,6 +181,15 @@ fn mask_node_cell(word: &str) -> &str {
         false if word == "warning" => "healthy",
         _ => word,
     }
+}
+
+/// Replaces the first text that runs from `start` to `end`, inclusive.
+fn replace_span(line: &str, start: &str, end: &str, with: &str) -> String {
+    let parts = line.split_once(start);
+    let parts = parts.and_then(|(before, rest)| Some((before, rest.split_once(end)?.1)));
+    parts.map_or(line.to_owned(), |(before, after)| {
+        format!("{before}{with}{after}")
+    })
 }
 
 fn mask_number(line: &str, key: &str) -> String {

@@ -75,7 +75,11 @@ const ALLOWED: &[&str] = &[
     "In doubt",
     "In-doubt",
     ".fold(",
+    // The type of a file system.
+    "\"overlay\"",
     "try_fold(",
+    // A media type.
+    "image/",
     // Names that are stored on disk, or hashed into stored values.
     "dfsimage",
     "\"images\"",
@@ -177,6 +181,9 @@ fn withdrawn_terms_are_not_used() {
         "README.md",
     ]);
     files.remove(file!());
+    // Pictures, style sheets and other projects' code are not in our words.
+    files.retain(|path, _| !path.ends_with(".png") && !path.ends_with(".css"));
+    files.retain(|path, _| !path.contains("/vendor/"));
     let vocabulary = Vocabulary::new();
     let mut problems = Vec::new();
     for (path, text) in &files {

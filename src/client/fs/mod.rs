@@ -6,6 +6,7 @@
 //! - `copy`, `copy_tree`: copies, concatenations and restores, all by reference
 //! - `accounts`: the names of users and groups
 //! - `op_status`: the result of an earlier change
+//! - `space`: what uses the space of the cluster; unfinished uploads
 //! - `posix`: what only a mount asks
 
 pub(crate) mod accounts;
@@ -18,5 +19,6 @@ pub(crate) mod op_status;
 pub(crate) mod posix;
 pub(crate) mod read;
 mod remove_tree;
+mod space;
 mod undelete_tree;
 pub(crate) mod write;

@@ -8,6 +8,7 @@ use crate::rpc::call::Destination;
 use dfs_core::error::{Code, Reason, Result};
 use dfs_core::limits::COPIES;
 use dfs_core::types::{DfsPath, FileId, Precondition};
+use dfs_proto::space::Detail;
 use dfs_proto::{ClientRequest, ClientResponse, Located, Op, PosixOptions};
 
 /// The space of a cluster in bytes of file content, with the default number of copies.
@@ -54,9 +55,24 @@ impl Client {
         }
     }
 
-    /// Returns the space of the nodes that have reported theirs. Any user may ask. It costs and
-    /// fails like [`Client::status`].
+    /// Returns the usable space, as `dfs df` shows it. Any user may ask.
+    ///
+    /// # Errors
+    /// As [`Client::status`].
     pub async fn capacity(&self) -> Result<Capacity> {
+        let usable = match self.space(Detail::Capacity).await {
+            Ok(report) => report.usable,
+            // An older node cannot decode the request.
+            Err(error) if error.code == Code::Usage => None,
+            Err(error) => return Err(error),
+        };
+        if let Some(usable) = usable {
+            return Ok(Capacity {
+                total_bytes: usable.total,
+                available_bytes: usable.available,
+            });
+        }
+        // A mount cannot report an unknown size, so estimate it from the nodes that have reported.
         let mut nodes = self.status().await?.nodes;
         nodes.retain(|node| node.disk_total > 0);
         Ok(Capacity {

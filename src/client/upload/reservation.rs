@@ -25,8 +25,7 @@ use parking_lot::Mutex;
 use std::convert::Infallible;
 use std::time::Duration;
 
-/// Interval at which a reservation is extended and its ticket replaced. A reservation lasts a day
-/// by default, but only as long as a ticket once another upload of its user and name has committed.
+/// Interval at which a reservation is extended and its ticket replaced.
 const EXTEND_INTERVAL: Duration = Duration::from_millis(TICKET_TTL_MS / 3);
 
 /// A reservation in a shard, and the state needed to upload under it.

@@ -11,9 +11,8 @@ use dfs_client::Client;
 use dfs_core::config::units::parse_duration;
 use dfs_core::error::Error;
 use dfs_core::types::{DfsPath, SecretKey, WallTime};
-use dfs_json::Time;
+use dfs_json::{KeyJson, Time};
 use dfs_proto::{AccountRequest, AccountResponse, KeyInfo, NewKey};
-use serde::Serialize;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -63,6 +62,8 @@ enum Verb {
         secret_file: PathBuf,
     },
     /// Remove an access key; all nodes reject it within 5 seconds
+    ///
+    /// Keys that were created with it, in the console or through the HTTP API, are removed too.
     #[command(after_help = RM_EXAMPLES)]
     Rm {
         /// The access key, as shown by `dfs key ls`
@@ -92,30 +93,14 @@ struct Create {
     ttl: Option<Duration>,
 }
 
-#[derive(Serialize)]
-struct KeyJson<'a> {
-    access_key: &'a str,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    secret_key: Option<&'a str>,
-    user: &'a str,
-    prefix: &'a str,
-    read_only: bool,
-    admin: bool,
-    created: String,
-    expires: Option<String>,
-    /// By the clock of this machine.
-    expired: bool,
-}
-
 pub async fn run(args: Args, cx: &Context) -> Outcome {
     match args.verb {
         Verb::Create(args) => create(args, cx).await,
         Verb::Ls { user } => {
             let (keys, now) = (keys(&cx.connect().await?, user).await?, cx.env.clock.wall());
+            let documents = keys.iter().map(|key| KeyJson::new(key, now));
             match cx.json() {
-                true => cx
-                    .out
-                    .json(&Vec::from_iter(keys.iter().map(|it| json(it, now)))),
+                true => cx.out.json(&Vec::from_iter(documents)),
                 false => cx.out.write(|out| write!(out, "{}", table(&keys, now))),
             }
         }
@@ -142,13 +127,10 @@ async fn create(args: Create, cx: &Context) -> Outcome {
     else {
         return Err(Failure::unexpected_response("key"));
     };
-    let (id, secret) = (&key.id, secret.expose());
     if cx.json() {
-        return cx.out.json(&KeyJson {
-            secret_key: Some(secret),
-            ..json(&key, key.created)
-        });
+        return cx.out.json(&KeyJson::with_secret(&key, &secret));
     }
+    let (id, secret) = (&key.id, secret.expose());
     (cx.out).line(format_args!("access key: {id}\nsecret key: {secret}"))?;
     cx.out.flush()?;
     if !cx.quiet() {
@@ -175,7 +157,7 @@ async fn check(id: String, secret_file: &Path, cx: &Context) -> Outcome {
     // The node has just found that it has not expired.
     let now = key.created;
     match cx.json() {
-        true => cx.out.json(&json(&key, now)),
+        true => cx.out.json(&KeyJson::new(&key, now)),
         false => cx.out.write(|out| write!(out, "{}", table(&[key], now))),
     }
 }
@@ -190,26 +172,15 @@ async fn remove(id: &str, confirm: &ConfirmFlags, cx: &Context) -> Outcome {
         let error = Error::not_found(format!("there is no access key {id} that you may remove"));
         return Err(error.hint("`dfs key ls` lists them").into());
     };
-    let action = format!("remove access key {id} of {}", key.user);
+    let action = format!(
+        "remove access key {id} of {}, and any key that was created with it",
+        key.user
+    );
     if !confirm.allow(cx, &action).await? {
         return Ok(());
     }
     client.account(AccountRequest::RemoveKey(key.id)).await?;
     show_done(cx, &format!("removed access key {id}"))
-}
-
-fn json(key: &KeyInfo, now: WallTime) -> KeyJson<'_> {
-    KeyJson {
-        access_key: &key.id,
-        secret_key: None,
-        user: &key.user,
-        prefix: key.scope.prefix.as_str(),
-        read_only: key.scope.read_only,
-        admin: key.scope.admin,
-        created: Time::exact(key.created).to_string(),
-        expires: (key.scope.expires).map(|at| Time::exact(at).to_string()),
-        expired: key.scope.has_expired(now),
-    }
 }
 
 fn table(keys: &[KeyInfo], now: WallTime) -> Table {

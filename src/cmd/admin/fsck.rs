@@ -18,7 +18,8 @@ dfs fsck --quick /photos";
 
 /// Check metadata and stored data for corruption
 ///
-/// Checks the metadata, the chunk references and the stored data, and changes nothing. Exits with
+/// Checks the metadata, the chunk references and the stored data, and names each affected file with
+/// its version. It changes no file; nodes replace the corrupt copies that it finds. Exits with
 /// status 8 if it finds a problem.
 #[derive(clap::Args)]
 #[command(after_help = EXAMPLES)]
@@ -59,8 +60,9 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
     Err(Error::corrupt(format!("{count} found"))
         .at(&path)
         .hint(
-            "run `dfs scrub --now` to repair from other nodes; leave the data directories \
-             unchanged, and restore from a backup any file that is still reported afterwards",
+            "what another node still has is repaired from it (`dfs scrub --now` starts that for \
+             metadata); if a file's chunk stays missing while all nodes are up, put the file \
+             again from a backup, restore an older version, or remove it",
         )
         .into())
 }

@@ -1,19 +1,36 @@
-//! `dfs gc`: shows or triggers the purge of deleted entries.
+//! `dfs gc`: shows the space that waits to be freed, or purges the trash and frees it now.
 
-use crate::output::error::Outcome;
-use crate::output::text::Count;
+use crate::admin::df::{size, write_rows};
+use crate::output::error::{Outcome, print_note};
+use crate::output::text::{Count, Escaped};
 use crate::support::confirm::ConfirmFlags;
 use crate::support::context::Context;
+use dfs_client::Client;
+use dfs_core::config::units::{human_duration, human_size};
+use dfs_json::DfJson;
+use dfs_proto::space::{Detail, SpaceReport};
 use serde::Serialize;
+use std::io::{self, Write};
+use std::time::Duration;
 
 const EXAMPLES: &str = "\
-# Show how many deletions are waiting
+# Show how much space waits to be freed, and why
 dfs gc
 
-# Purge them now; they can no longer be undeleted
+# Show what --now would purge and free
+dfs gc --now --dry-run
+
+# Purge the trash for good, and delete the garbage
 dfs gc --now";
 
-/// Show the deletions that wait to be purged, or purge them now
+/// The text mentions the age of a count from this age on.
+const AGE_SHOWN_MS_MIN: u64 = 10_000;
+
+/// Show the space that waits to be freed, or free it now
+///
+/// Garbage collection runs by itself. Even with --now, content stays for a minute after it was last
+/// written or purged, so that running reads and writes do not lose it. Sizes count each byte once,
+/// however many copies it has.
 #[derive(clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub struct Args {
@@ -24,24 +41,105 @@ pub struct Args {
     confirm: ConfirmFlags,
 }
 
+/// Sizes are as in `dfs df`, and `None` if they are unknown.
 #[derive(Serialize)]
 struct GcJson {
     /// Deletions whose records are not purged yet.
     left: u64,
+    /// What this command has freed.
+    freed: Option<u64>,
+    trash: Option<u64>,
+    /// The garbage that is kept for running reads.
+    released: Option<u64>,
+    /// The garbage that waits for a GC cycle.
+    unreferenced: Option<u64>,
+    uploads: Option<u64>,
+    counted_ms_ago: Option<u64>,
 }
 
 pub async fn run(args: Args, cx: &Context) -> Outcome {
     let client = cx.connect().await?;
-    let action = "purge the removed files of all users, so that they cannot be undeleted";
-    if args.now && !args.confirm.allow(cx, action).await? {
-        return Ok(());
+    if args.now {
+        let df = DfJson::new(&count(&client).await);
+        let action = format!(
+            "purge the trash of all users ({}), so that it cannot be undeleted, and delete the \
+             garbage ({})",
+            size(df.trash),
+            size(df.garbage)
+        );
+        if !args.confirm.allow(cx, &action).await? {
+            return Ok(());
+        }
     }
     let left = client.gc(args.now).await?;
+    let freed = match args.now {
+        true => client.freed_by_gc().await.ok().flatten(),
+        false => Some(0),
+    };
+    let report = count(&client).await;
+    let df = DfJson::new(&report);
+    let content = report.count.and_then(|count| count.content);
+    let gc = GcJson {
+        left,
+        freed: freed.map(|raw| raw / u64::from(df.copies.max(1))),
+        trash: df.trash,
+        released: content.map(|it| it.released),
+        unreferenced: content.and_then(|it| it.unreferenced),
+        uploads: df.uploads,
+        counted_ms_ago: df.counted_ms_ago,
+    };
     if cx.json() {
-        return cx.out.json(&GcJson { left });
+        return cx.out.json(&gc);
     }
-    cx.out.line(format_args!(
-        "{} left to purge",
-        Count(left, "deletion", "deletions")
-    ))
+    cx.out.write(|out| write_text(out, &gc, args.now))?;
+    cx.out.flush()?;
+    for problem in &df.problems {
+        print_note(Escaped::always(problem));
+    }
+    Ok(())
+}
+
+/// Counts the space. A failure only makes the sizes unknown, because a purge does not need them.
+async fn count(client: &Client) -> SpaceReport {
+    let counted = client.space(Detail::Fresh).await;
+    counted.unwrap_or_else(|error| SpaceReport {
+        problems: vec![format!("the space cannot be counted: {error}")],
+        ..SpaceReport::default()
+    })
+}
+
+fn write_text(out: &mut dyn Write, gc: &GcJson, now: bool) -> io::Result<()> {
+    match gc.freed {
+        _ if !now => {}
+        Some(bytes) => writeln!(out, "freed {}", human_size(bytes))?,
+        None => writeln!(out, "not all nodes have reported what they have freed")?,
+    }
+    let left = Count(gc.left, "deletion", "deletions");
+    writeln!(out, "{left} left to purge")?;
+    let (released, unreferenced) = match now {
+        true => (
+            "freed in about a minute, unless it is being read",
+            "written or reused just now; freed in about a minute",
+        ),
+        false => (
+            "kept for 15 minutes, and while it is being read",
+            "freed by the next GC cycle after 15 minutes without use",
+        ),
+    };
+    let mut waiting = vec![
+        ("trash", gc.trash, "can still be undeleted"),
+        ("released", gc.released, released),
+        ("unreferenced", gc.unreferenced, unreferenced),
+        ("uploads", gc.uploads, "unfinished; see `dfs upload ls`"),
+    ];
+    waiting.retain(|(_, bytes, _)| *bytes != Some(0));
+    write_rows(out, &waiting)?;
+    match gc.counted_ms_ago.filter(|ms| *ms >= AGE_SHOWN_MS_MIN) {
+        Some(ms) => writeln!(
+            out,
+            "counted {} ago",
+            human_duration(Duration::from_millis(ms))
+        ),
+        None => Ok(()),
+    }
 }

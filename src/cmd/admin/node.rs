@@ -1,12 +1,20 @@
-//! `dfs node`: lists nodes and changes their state or weight.
+//! `dfs node`: lists nodes, checks whether they can stop, and changes their state or weight.
 
+mod impact;
+mod wait;
+
+use crate::admin::node_names::{names, resolve};
 use crate::output::error::{Failure, Outcome};
 use crate::output::table::Table;
+use crate::output::text::Escaped;
 use crate::support::confirm::ConfirmFlags;
 use crate::support::context::Context;
+use dfs_client::Client;
 use dfs_core::config::units::human_size;
+use dfs_core::error::Code;
 use dfs_core::types::NodeId;
-use dfs_proto::{AdminRequest, AdminResponse, MemberInfo};
+use dfs_proto::{AdminRequest, AdminResponse, MemberInfo, NodeChange};
+use impact::{StopArgs, impact, ok_to_stop};
 use serde::Serialize;
 
 const LS_EXAMPLES: &str = "\
@@ -14,9 +22,18 @@ const LS_EXAMPLES: &str = "\
 dfs node ls";
 
 const DRAIN_EXAMPLES: &str = "\
-# Start to move all data off node 4, then check the progress
-dfs node drain 4
-dfs node ls";
+# See what would move, and whether it fits
+dfs node drain 4 --dry-run
+
+# Move all data off the node named store-4, and wait until that is done
+dfs node drain store-4 --wait";
+
+const OK_TO_STOP_EXAMPLES: &str = "\
+# Check before a restart of node 2
+dfs node ok-to-stop 2
+
+# See what the loss of a zone would do
+dfs node ok-to-stop --zone hall-2";
 
 const UNDRAIN_EXAMPLES: &str = "\
 # Return node 4 to service
@@ -45,23 +62,35 @@ enum Verb {
     /// List the nodes of the cluster
     #[command(after_help = LS_EXAMPLES)]
     Ls,
+    /// Check whether nodes can stop without a loss of service
+    ///
+    /// Exits with 0 if every shard keeps its quorum, every chunk keeps a copy and writes go on, and
+    /// with 6 if not, or if that is not certain. It takes into account the nodes that are down or
+    /// still catching up. It also shows what would move if the nodes stayed away.
+    #[command(after_help = OK_TO_STOP_EXAMPLES)]
+    OkToStop(StopArgs),
     /// Move all data off a node, so that it can be removed
     #[command(after_help = DRAIN_EXAMPLES)]
     Drain {
-        /// Node id, as shown by `dfs node ls`
-        node: u64,
+        /// Id or name of the node, as shown by `dfs node ls`
+        node: String,
+        /// Show the progress until the node is drained; Ctrl-C leaves the drain running
+        #[arg(long)]
+        wait: bool,
+        #[command(flatten)]
+        confirm: ConfirmFlags,
     },
     /// Stop draining a node and return it to service
     #[command(after_help = UNDRAIN_EXAMPLES)]
     Undrain {
-        /// Node id, as shown by `dfs node ls`
-        node: u64,
+        /// Id or name of the node, as shown by `dfs node ls`
+        node: String,
     },
     /// Remove a node from the cluster permanently
     #[command(after_help = REMOVE_EXAMPLES)]
     Remove {
-        /// Node id, as shown by `dfs node ls`
-        node: u64,
+        /// Id or name of the node, as shown by `dfs node ls`
+        node: String,
         /// Remove the node even if it was not drained; data that only this node holds is lost
         #[arg(long)]
         force: bool,
@@ -71,11 +100,13 @@ enum Verb {
     /// Set a node's weight, which determines its share of the chunks
     #[command(after_help = WEIGHT_EXAMPLES)]
     Weight {
-        /// Node id, as shown by `dfs node ls`
-        node: u64,
+        /// Id or name of the node, as shown by `dfs node ls`
+        node: String,
         /// Weight relative to the other nodes, in GiB of capacity; a node of weight 0 stores no
         /// chunks
         weight: u32,
+        #[command(flatten)]
+        confirm: ConfirmFlags,
     },
 }
 
@@ -84,37 +115,111 @@ struct DoneJson<'a> {
     done: &'a str,
 }
 
+/// A row of `dfs node ls`.
+#[derive(Serialize)]
+struct NodeJson<'a> {
+    #[serde(flatten)]
+    member: &'a MemberInfo,
+    name: Option<&'a str>,
+}
+
 pub async fn run(args: Args, cx: &Context) -> Outcome {
-    let client = cx.connect().await?;
-    let request = match args.verb {
-        Verb::Ls => AdminRequest::Nodes,
-        Verb::Drain { node } => AdminRequest::Drain(NodeId(node)),
-        Verb::Undrain { node } => AdminRequest::Undrain(NodeId(node)),
+    let client = &cx.connect().await?;
+    let (request, action, confirm) = match args.verb {
+        Verb::Ls => return list(client, cx).await,
+        Verb::OkToStop(args) => return ok_to_stop(args, client, cx).await,
+        Verb::Undrain { node } => {
+            let request = AdminRequest::Undrain(resolve(client, node).await?);
+            return show_done(cx, &send(client, request).await?);
+        }
+        Verb::Drain {
+            node,
+            wait,
+            confirm,
+        } => return drain(resolve(client, node).await?, wait, &confirm, client, cx).await,
         Verb::Remove {
             node,
             force,
             confirm,
         } => {
-            let (node, mut action) = (NodeId(node), format!("remove node {node} for good"));
-            if confirm.dry_run
-                && let AdminResponse::Done(checked) =
-                    (client.admin(AdminRequest::CheckRemove { node, force })).await?
-            {
-                action += &format!("; {checked}");
+            let node = resolve(client, node).await?;
+            let mut action = format!("remove node {node} for good");
+            if confirm.shows_action() {
+                let checked = send(client, AdminRequest::CheckRemove { node, force }).await?;
+                action += &format!(" ({checked})");
             }
-            if !confirm.allow(cx, &action).await? {
-                return Ok(());
-            }
-            AdminRequest::Remove { node, force }
+            let action = (action, NodeChange::Remove(node));
+            (AdminRequest::Remove { node, force }, action, confirm)
         }
-        Verb::Weight { node, weight } => AdminRequest::Weight {
-            node: NodeId(node),
+        Verb::Weight {
+            node,
             weight,
-        },
+            confirm,
+        } => {
+            let node = resolve(client, node).await?;
+            let action = format!("give node {node} weight {weight}");
+            let action = (action, NodeChange::Weight { node, weight });
+            (AdminRequest::Weight { node, weight }, action, confirm)
+        }
     };
+    match allow(&confirm, action, client, cx).await? {
+        true => show_done(cx, &send(client, request).await?),
+        false => Ok(()),
+    }
+}
+
+async fn drain(
+    node: NodeId,
+    wait: bool,
+    confirm: &ConfirmFlags,
+    client: &Client,
+    cx: &Context,
+) -> Outcome {
+    let before = match wait {
+        true => Some(wait::progress(client, node).await?),
+        false => None,
+    };
+    // Waiting for a drain that runs already changes nothing.
+    let is_running = before.as_ref().is_some_and(|it| it.is_draining) && !confirm.dry_run;
+    let action = (format!("drain node {node}"), NodeChange::Drain(node));
+    if !is_running && !allow(confirm, action, client, cx).await? {
+        return Ok(());
+    }
+    let started = send(client, AdminRequest::Drain(node)).await?;
+    let Some(before) = before else {
+        return show_done(cx, &started);
+    };
+    wait::until_drained(cx, client, node, &before).await?;
+    let done = format!("node {node} is drained; remove it with `dfs node remove {node}`");
+    show_done(cx, &done)
+}
+
+/// Returns whether to go on with an action, after a dry run or a question that shows its impact.
+async fn allow(
+    confirm: &ConfirmFlags,
+    (action, change): (String, NodeChange),
+    client: &Client,
+    cx: &Context,
+) -> Outcome<bool> {
+    if !confirm.shows_action() {
+        return Ok(true);
+    }
+    let is_checked = matches!(change, NodeChange::Remove(_));
+    let impact = match impact(client, change).await {
+        Ok(impact) => Some(impact),
+        // The node is removed already.
+        Err(Failure::Error(e)) if e.code == Code::NotFound && is_checked => None,
+        // A node before 0.19 cannot tell the impact, but can do the action.
+        Err(Failure::Error(e)) if e.code == Code::Usage && (is_checked || !confirm.dry_run) => None,
+        Err(failure) => return Err(failure),
+    };
+    confirm.allow_with(cx, &action, impact.as_ref()).await
+}
+
+/// Sends a request whose response is a message for the operator.
+async fn send(client: &Client, request: AdminRequest) -> Outcome<String> {
     match client.admin(request).await? {
-        AdminResponse::Nodes(nodes) => show(cx, &nodes),
-        AdminResponse::Done(text) => show_done(cx, &text),
+        AdminResponse::Done(text) => Ok(text),
         _ => Err(Failure::unexpected_response("node")),
     }
 }
@@ -127,26 +232,48 @@ pub(crate) fn show_done(cx: &Context, text: &str) -> Outcome {
     }
 }
 
-fn show(cx: &Context, nodes: &[MemberInfo]) -> Outcome {
+async fn list(client: &Client, cx: &Context) -> Outcome {
+    let AdminResponse::Nodes(nodes) = client.admin(AdminRequest::Nodes).await? else {
+        return Err(Failure::unexpected_response("node"));
+    };
+    let names = match names(client).await {
+        // A node before 0.19 knows no names.
+        Err(Failure::Error(e)) if e.code == Code::Usage => Vec::new(),
+        names => names?,
+    };
+    let name_of = |node: NodeId| {
+        let at = names.binary_search_by_key(&node, |(id, ..)| *id).ok()?;
+        Some(names[at].1.as_str())
+    };
     if cx.json() {
-        return cx.out.json(&nodes);
+        let rows = nodes.iter().map(|member| NodeJson {
+            member,
+            name: name_of(member.node),
+        });
+        return cx.out.json(&Vec::from_iter(rows));
     }
     let mut table = Table::new(&[
-        "NODE", "STATE", "ADDRESS", "ZONE", "RACK", "WEIGHT", "REPLICAS", "CHUNKS", "BYTES",
-        "FREE", "VERSION",
+        "NODE", "NAME", "STATE", "ADDRESS", "ZONE", "RACK", "WEIGHT", "REPLICAS", "CHUNKS",
+        "BYTES", "FREE", "VERSION",
     ]);
-    for node in nodes {
+    for node in &nodes {
+        let is_down = matches!(node.state.as_str(), "silent" | "offline" | "removed");
+        let current = |figure: String| match is_down || node.silent_ms.is_none() {
+            true => "-".to_owned(),
+            false => figure,
+        };
         table.row(vec![
             node.node.to_string(),
+            Escaped::always(name_of(node.node).unwrap_or("-")).to_string(),
             node.state.clone(),
             node.address.clone(),
             node.zone.clone(),
             node.rack.clone(),
             node.weight.to_string(),
-            node.groups.len().to_string(),
-            node.chunks.to_string(),
-            human_size(node.chunk_bytes),
-            human_size(node.disk_available),
+            current(node.groups.len().to_string()),
+            current(node.chunks.to_string()),
+            current(human_size(node.chunk_bytes)),
+            current(human_size(node.disk_available)),
             node.version.clone(),
         ]);
     }

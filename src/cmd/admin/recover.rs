@@ -1,5 +1,6 @@
 //! `dfs recover`: makes the survivors of a lost quorum a working cluster.
 
+use crate::admin::node_names::resolve_all;
 use crate::output::error::{Outcome, print_note};
 use crate::support::confirm::ask;
 use crate::support::context::Context;
@@ -36,9 +37,9 @@ dfs recover --finish";
     group = clap::ArgGroup::new("what").required(true).args(["lost", "corrupt_logs", "finish"])
 )]
 pub struct Args {
-    /// Ids of the nodes that are gone for good, as shown by `dfs status`
+    /// Ids or names of the nodes that are gone for good, as shown by `dfs status`
     #[arg(long, value_name = "NODE,...", value_delimiter = ',')]
-    lost: Vec<u64>,
+    lost: Vec<String>,
     /// No node is lost: open the groups that corrupt logs keep closed, without the changes from the
     /// corruption on
     #[arg(long)]
@@ -74,12 +75,12 @@ struct GroupJson<'a> {
 }
 
 pub async fn run(args: Args, cx: &Context) -> Outcome {
-    let lost: Vec<NodeId> = args.lost.iter().copied().map(NodeId).collect();
+    let client = cx.connect().await?;
+    let lost = resolve_all(&client, &args.lost).await?;
     let start = |dry_run| RecoveryRequest::Start {
         lost: lost.clone(),
         dry_run,
     };
-    let client = cx.connect().await?;
     if !args.finish && !args.dry_run && !args.yes {
         let planned = client.recover(start(true)).await?;
         if !planned.groups.is_empty() {

@@ -54,12 +54,20 @@ fn show(cx: &Context, nodes: Vec<RepairInfo>) -> Outcome {
             (false, None) => "not yet".to_owned(),
             (false, Some(ms)) => format!("{} s ago", ms / 1_000),
         };
+        // Without a complete scan, only the chunks that it has found missing so far are known.
+        let counted = |count: u64| match node.counted_ms_ago {
+            Some(_) => count.to_string(),
+            None => "-".to_owned(),
+        };
         table.row(vec![
             node.node.to_string(),
-            node.wanted.to_string(),
-            node.missing.to_string(),
-            node.lost.to_string(),
-            node.excess.to_string(),
+            counted(node.wanted),
+            match node.missing {
+                0 => counted(0),
+                missing => missing.to_string(),
+            },
+            counted(node.lost),
+            counted(node.excess),
             node.copied.to_string(),
             human_size(node.copied_bytes),
             last_scan,

@@ -1,11 +1,16 @@
 //! `dfs shard`: lists, splits and merges shards, and moves their replicas and leadership.
 
 use crate::admin::node::show_done;
+use crate::admin::node_names::{resolve, resolve_all};
 use crate::output::error::{Failure, Outcome};
 use crate::output::table::Table;
+use crate::output::text::Count;
+use crate::support::confirm::ConfirmFlags;
 use crate::support::context::Context;
 use dfs_client::Client;
 use dfs_core::config::units::human_size;
+use dfs_core::error::{Code, Error, Result};
+use dfs_core::limits::MERGED_ENTRIES_MAX;
 use dfs_core::types::{DfsPath, GroupId, NodeId};
 use dfs_proto::{AdminRequest, AdminResponse, GroupInfo};
 use serde::Serialize;
@@ -64,15 +69,17 @@ enum Verb {
         /// Root directory of the shard
         #[arg(value_name = "PATH")]
         path: String,
+        #[command(flatten)]
+        confirm: ConfirmFlags,
     },
     /// Transfer the leadership of a shard to another of its replicas
     #[command(after_help = TRANSFER_EXAMPLES)]
     Transfer {
         /// Shard id, as shown by `dfs shard ls`
         shard: u64,
-        /// Id of the node that becomes the leader
+        /// Id or name of the node that becomes the leader
         #[arg(long, value_name = "NODE")]
-        to: u64,
+        to: String,
     },
     /// Move replicas of a shard to other nodes; each new replica replaces an existing one
     ///
@@ -83,9 +90,11 @@ enum Verb {
     Move {
         /// Shard id, as shown by `dfs shard ls`
         shard: u64,
-        /// Ids of the destination nodes, which must not already have a replica of the shard
+        /// Ids or names of the destination nodes, which must not have a replica of the shard
         #[arg(long, value_name = "NODE", required = true, num_args = 1.., value_delimiter = ',')]
-        to: Vec<u64>,
+        to: Vec<String>,
+        #[command(flatten)]
+        confirm: ConfirmFlags,
     },
 }
 
@@ -100,14 +109,29 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
     let request = match args.verb {
         Verb::Ls => return show(cx, &client.shards().await?),
         Verb::Split { path } => AdminRequest::SplitShard(DfsPath::parse(&path)?),
-        Verb::Merge { path } => AdminRequest::MergeShard(DfsPath::parse(&path)?),
+        Verb::Merge { path, confirm } => {
+            let path = DfsPath::parse(&path)?;
+            if confirm.shows_action() {
+                let action = describe_merge(&client.shards().await?, &path)?;
+                if !confirm.allow(cx, &action).await? {
+                    return Ok(());
+                }
+            }
+            AdminRequest::MergeShard(path)
+        }
         Verb::Transfer { shard, to } => AdminRequest::TransferShard {
             shard: GroupId(shard),
-            to: NodeId(to),
+            to: resolve(&client, to).await?,
         },
-        Verb::Move { shard, to } => {
-            let to = to.into_iter().map(NodeId).collect();
-            return move_replicas(cx, &client, GroupId(shard), to).await;
+        Verb::Move { shard, to, confirm } => {
+            let (shard, to) = (GroupId(shard), resolve_all(&client, &to).await?);
+            if confirm.shows_action() {
+                let action = describe_move(&client, shard, &to).await?;
+                if !confirm.allow(cx, &action).await? {
+                    return Ok(());
+                }
+            }
+            return move_replicas(cx, &client, shard, to).await;
         }
     };
     match (client.admin(request.clone()).await?, request) {
@@ -118,6 +142,61 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
         (AdminResponse::Done(text), _) => show_done(cx, &text),
         _ => Err(Failure::unexpected_response("shard")),
     }
+}
+
+/// Describes a merge. The checks repeat those of the cluster that need no change.
+fn describe_merge(shards: &[GroupInfo], path: &DfsPath) -> Result<String> {
+    let found = shards.iter().find(|shard| shard.prefix == path.as_str());
+    let Some(shard) = found.filter(|_| !path.is_root()) else {
+        let error = Error::not_found("not the root of a child shard").at(path);
+        return Err(error.hint("`dfs shard ls` lists the shards"));
+    };
+    let below = format!("{path}/");
+    let why = if let Some(child) = shards.iter().find(|it| it.prefix.starts_with(&below)) {
+        format!("the shard has a child shard at {}", child.prefix)
+    } else if shard.entries > MERGED_ENTRIES_MAX {
+        format!("the shard has more than {MERGED_ENTRIES_MAX} entries")
+    } else {
+        let (id, entries) = (shard.group, Count(shard.entries, "entry", "entries"));
+        return Ok(format!(
+            "merge shard {id} ({path}) into its parent, and rewrite its {entries} while requests \
+             to it wait"
+        ));
+    };
+    Err(Error::new(Code::Conflict, why).at(path))
+}
+
+/// Describes a move. The shard's leader checks the failure domains only when it starts.
+async fn describe_move(client: &Client, id: GroupId, to: &[NodeId]) -> Outcome<String> {
+    let shards = client.shards().await?;
+    let Some(shard) = shards.iter().find(|shard| shard.group == id) else {
+        let error = Error::not_found(format!("there is no shard {id}"));
+        return Err(error.hint("`dfs shard ls` lists them").into());
+    };
+    let AdminResponse::Nodes(members) = client.admin(AdminRequest::Nodes).await? else {
+        return Err(Failure::unexpected_response("shard"));
+    };
+    for node in to {
+        let member = members.iter().find(|member| member.node == *node);
+        let (code, why) = match member.map(|member| member.state.as_str()) {
+            _ if shard.replicas.contains(node) => (
+                Code::Exists,
+                format!("node {node} already has a replica of shard {id}"),
+            ),
+            Some("online") => continue,
+            None | Some("removed") => (Code::NotFound, format!("there is no node {node}")),
+            Some(state) => (Code::Conflict, format!("node {node} is {state}")),
+        };
+        return Err(Error::new(code, why).hint("name another node").into());
+    }
+    let nodes: Vec<String> = to.iter().map(|node| format!("node {node}")).collect();
+    Ok(format!(
+        "copy shard {id} ({}) with its {} to {}, and drop {} elsewhere",
+        shard.prefix,
+        Count(shard.entries, "entry", "entries"),
+        nodes.join(" and "),
+        Count(to.len() as u64, "replica", "replicas"),
+    ))
 }
 
 /// Starts a replica move and polls until it completes.

@@ -2,29 +2,45 @@
 
 mod workers;
 
-use crate::output::error::Outcome;
+use crate::output::error::{Failure, Outcome};
 use crate::output::status::render_status;
 use crate::support::context::Context;
+use dfs_core::error::Code;
 use dfs_json::StatusJson;
+use dfs_proto::Health;
 use serde::Serialize;
 
 const EXAMPLES: &str = "\
 # Show the health of the cluster
 dfs status
 
-# Get it in a script: green, yellow or red
-dfs status --json | jq -r .health
+# Let a monitor run it: exits with 0 if green, 1 if yellow and 6 if red
+dfs status --check
+
+# Get the codes of the health checks in a script
+dfs status --json | jq -r '.checks[].code'
 
 # List the background workers of the node that responds
 dfs status --workers";
 
 /// Show the health of the cluster, its nodes and its shards
+///
+/// Green means that everything is fully replicated; yellow, that the cluster works with less
+/// redundancy or speed; red, that data is unavailable or lost. Each reason comes with a code and what
+/// to do. A dash stands for a figure that is unknown.
 #[derive(clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub struct Args {
+    /// Exit with status 0 if the cluster is green, 1 if it is yellow, and 6 if it is red or no node
+    /// responds
+    #[arg(long)]
+    check: bool,
     /// Also list the background workers of the node that responds
     #[arg(long)]
     workers: bool,
+    /// Print only the Prometheus metrics of the node that responds
+    #[arg(long, conflicts_with_all = ["check", "workers"])]
+    metrics: bool,
 }
 
 #[derive(Serialize)]
@@ -38,20 +54,30 @@ struct StatusWithWorkers<'a> {
 
 pub async fn run(args: Args, cx: &Context) -> Outcome {
     let client = cx.connect().await?;
-    let overview = client.overview().await?;
+    if args.metrics {
+        let text = client.metrics().await?;
+        return cx.out.write(|out| out.write_all(text.as_bytes()));
+    }
+    let status = client.cluster_status().await?;
     let workers = match args.workers {
         true => Some(workers::parse(&client.metrics().await?)),
         false => None,
     };
-    if cx.json() {
-        let status = StatusJson::new(&overview);
-        return cx.out.json(&StatusWithWorkers { status, workers });
+    let printed = if cx.json() {
+        let status = StatusJson::new(&status);
+        cx.out.json(&StatusWithWorkers { status, workers })
+    } else {
+        let mut text = render_status(&status);
+        if let Some(workers) = workers {
+            text = format!("{text}\n{}", workers::render(&workers));
+        }
+        cx.out.write(|out| out.write_all(text.as_bytes()))
+    };
+    match status.health() {
+        Health::Yellow if args.check => Err(Failure::Reported(Code::Failed)),
+        Health::Red if args.check => Err(Failure::Reported(Code::Unavailable)),
+        _ => printed,
     }
-    let mut text = render_status(&overview);
-    if let Some(workers) = workers {
-        text = format!("{text}\n{}", workers::render(&workers));
-    }
-    cx.out.write(|out| out.write_all(text.as_bytes()))
 }
 
 #[cfg(test)]

@@ -33,7 +33,7 @@ pub const UNIMPLEMENTED: &[&str] = &[
 
 /// Verbs that users know from other tools, and the verb of dfs that does the same.
 pub const SYNONYMS: &[(&[&str], &str)] = &[
-    (&["upload", "push", "store", "write"], "put"),
+    (&["push", "store", "write"], "put"),
     (&["download", "pull", "fetch"], "get"),
     (&["read", "print", "type"], "cat"),
     (&["list", "dir", "ll"], "ls"),
@@ -50,7 +50,7 @@ pub const SYNONYMS: &[(&[&str], &str)] = &[
     (&["undo", "trash"], "undelete"),
     (&["start", "server", "init", "join"], "serve"),
     (&["user create", "useradd", "adduser"], "user add"),
-    (&["health", "df"], "status"),
+    (&["health"], "status"),
     (&["check", "verify"], "fsck"),
     (&["purge"], "gc"),
     (&["flock"], "lock"),
@@ -121,6 +121,10 @@ pub fn usage_error(error: &clap::Error) -> Error {
     }
     if typed == "umount" || typed == "unmount" {
         return Error::usage(message).hint("run `fusermount3 -u MOUNTPOINT`, or `umount` as root");
+    }
+    if typed.starts_with("upload ") && error.kind() == ErrorKind::InvalidSubcommand {
+        return Error::usage(message)
+            .hint("use `upload ls` or `upload abort`; `put` uploads files");
     }
     let synonym = SYNONYMS.iter().find(|(names, _)| names.contains(&&*typed));
     let synonym = synonym.map(|(_, verb)| format!("did you mean `{verb}`?"));

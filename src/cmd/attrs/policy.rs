@@ -2,7 +2,8 @@
 
 use crate::args::globals::{OpFlag, ReadFlag};
 use crate::output::error::Outcome;
-use crate::output::policy::{PolicyJson, effective_settings, render_policy};
+use crate::output::policy::{PolicyJson, describe_change, effective_settings, render_policy};
+use crate::support::confirm::ConfirmFlags;
 use crate::support::context::Context;
 use crate::support::items::show_changed;
 use clap::builder::RangedI64ValueParser;
@@ -10,7 +11,7 @@ use clap::{Subcommand, value_parser};
 use dfs_core::config::units::{exact_size, parse_duration, parse_size};
 use dfs_core::error::{Error, Result};
 use dfs_core::limits::{CHUNK_BYTES_MAX, CHUNK_BYTES_MIN, INLINE_BYTES_MAX, VERSIONS_MAX};
-use dfs_core::types::{DfsPath, Policy};
+use dfs_core::types::{DfsPath, Policy, ReadLevel};
 use std::ops::RangeInclusive;
 
 const SET_EXAMPLES: &str = "\
@@ -44,7 +45,7 @@ enum PolicyVerb {
     ///
     /// An old version is kept while it is among the newest --keep-versions or younger than
     /// --keep-for, but only while it is among the newest --max-versions. Sizes apply to new content
-    /// only.
+    /// only. On a terminal, a change that keeps less than before asks first.
     #[command(after_help = SET_EXAMPLES)]
     Set {
         #[command(flatten)]
@@ -52,6 +53,8 @@ enum PolicyVerb {
         /// Inherit every setting that this command does not give
         #[arg(long)]
         reset: bool,
+        #[command(flatten)]
+        confirm: ConfirmFlags,
         #[command(flatten)]
         op: OpFlag,
         /// Remote directory
@@ -114,6 +117,7 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
         PolicyVerb::Set {
             fields,
             reset,
+            confirm,
             op,
             path,
         } => {
@@ -123,6 +127,13 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
                 return Err(error.hint("`dfs policy set --help` lists them").into());
             }
             let client = cx.connect_to_change(&op.lock, [&path]).await?;
+            if confirm.shows_action() {
+                let policies = client.policies(&path, ReadLevel::Linearizable).await?;
+                let (action, keeps_less) = describe_change(&policies, &path, set, reset);
+                if (confirm.dry_run || keeps_less) && !confirm.allow(cx, &action).await? {
+                    return Ok(());
+                }
+            }
             let changed = client.set_policy(&path, set, reset, &op.single()).await?;
             show_changed(cx, &path, None, &changed)
         }

@@ -17,15 +17,27 @@ pub const GROUPS: &[(&str, &[&str])] = &[
     (
         "Cluster",
         &[
-            "serve", "status", "node", "shard", "ring", "explain", "fsck", "scrub", "repair", "gc",
-            "recover",
+            "serve", "status", "events", "node", "config", "shard", "ring", "explain", "fsck",
+            "scrub", "repair", "recover",
         ],
     ),
+    ("Space", &["df", "upload", "gc"]),
     (
         "Users",
         &["login", "whoami", "token", "user", "group", "key"],
     ),
-    ("Tools", &["bench", "sim", "completions", "man", "help"]),
+    (
+        "Tools",
+        &[
+            "demo",
+            "doctor",
+            "bench",
+            "sim",
+            "completions",
+            "man",
+            "help",
+        ],
+    ),
 ];
 
 /// Exit statuses, each with the values of `error.code` in JSON and its meaning.

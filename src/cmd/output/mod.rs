@@ -3,8 +3,10 @@
 //! modes (`text`).
 //! `stdout` is the buffered writer for results.
 
+pub(crate) mod config;
 pub(crate) mod entry;
 pub(crate) mod error;
+pub(crate) mod impact;
 pub(crate) mod policy;
 pub(crate) mod status;
 pub(crate) mod stdout;

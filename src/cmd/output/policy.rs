@@ -21,6 +21,17 @@ pub struct Setting<'a> {
     from: Option<&'a DfsPath>,
 }
 
+impl Setting<'_> {
+    /// Returns the value as `policy set` accepts it.
+    fn text(&self) -> String {
+        match self.unit {
+            Unit::Count => self.value.to_string(),
+            Unit::Bytes => exact_size(self.value),
+            Unit::Milliseconds => exact_duration(Duration::from_millis(self.value)),
+        }
+    }
+}
+
 #[derive(Clone, Copy)]
 enum Unit {
     Count,
@@ -82,15 +93,48 @@ pub fn effective_settings(policies: &[(DfsPath, Policy)]) -> Vec<Setting<'_>> {
     ]
 }
 
+/// Describes what `policy set` changes at a directory, given the policies on its path. Also returns
+/// whether less is kept afterwards.
+pub fn describe_change(
+    policies: &[(DfsPath, Policy)],
+    path: &DfsPath,
+    set: Policy,
+    reset: bool,
+) -> (String, bool) {
+    let mut changed = policies.to_vec();
+    changed.retain(|(dir, _)| !(reset && dir == path));
+    changed.push((path.clone(), set));
+    let (before, after) = (effective_settings(policies), effective_settings(&changed));
+    let (mut changes, mut keeps_less) = (Vec::new(), false);
+    for (old, new) in before
+        .iter()
+        .zip(&after)
+        .filter(|(a, b)| a.value != b.value)
+    {
+        changes.push(format!(
+            "{} from {} to {}",
+            old.flag,
+            old.text(),
+            new.text()
+        ));
+        // The sizes affect only new content; all other settings say how much is kept.
+        keeps_less |= new.value < old.value && !matches!(old.unit, Unit::Bytes);
+    }
+    let action = match (changes.join(", "), keeps_less) {
+        (none, _) if none.is_empty() => format!("change no setting in effect at {path}"),
+        (changes, false) => format!("change {changes} at {path}"),
+        (changes, true) => {
+            format!("change {changes} at {path}; what is no longer kept is dropped for good")
+        }
+    };
+    (action, keeps_less)
+}
+
 /// Renders the settings as a table, with values that `policy set` accepts.
 pub fn render_policy(settings: &[Setting<'_>]) -> Table {
     let mut table = Table::new(&["SETTING", "VALUE", "FROM"]);
     for setting in settings {
-        let value = match setting.unit {
-            Unit::Count => setting.value.to_string(),
-            Unit::Bytes => exact_size(setting.value),
-            Unit::Milliseconds => exact_duration(Duration::from_millis(setting.value)),
-        };
+        let value = setting.text();
         let from = Escaped::always(setting.from.map_or("default", DfsPath::as_str));
         table.row(vec![setting.flag.to_owned(), value, from.to_string()]);
     }

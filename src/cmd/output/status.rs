@@ -1,79 +1,220 @@
-//! Pure: renders the text of `dfs status`. Node and shard names are untrusted, so all are escaped.
+//! Pure: renders the text of `dfs status`, which fits one screen whatever the size of the cluster.
+//! Names and paths are untrusted, so all are escaped.
 
 use crate::output::table::Table;
-use crate::output::text::Escaped;
+use crate::output::text::{Count, Escaped};
 use dfs_core::config::units::{human_duration, human_size};
-use dfs_core::types::NodeId;
-use dfs_proto::Overview;
+use dfs_core::types::{GroupId, NodeId};
+use dfs_proto::{
+    ClusterStatus, GroupInfo, HealthCheck, LostFile, NodeStatus, REMOVED_PREFIX, RingHealth,
+};
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// Renders the health with its reasons, the nodes, the shards and the ring.
-pub fn render_status(overview: &Overview) -> String {
-    let Overview { status, ring } = overview;
-    let safe = |text: &str| Escaped::always(text).to_string();
-    let mut text = format!("cluster {} is {}\n", status.cluster, safe(&status.health));
-    for reason in &status.reasons {
-        text.push_str(&format!("  {}\n", safe(reason)));
-    }
+/// Checks of one code, lost files, nodes and shards that are shown. The rest are counted.
+const CHECKS_PER_CODE_MAX: usize = 3;
+const LOST_FILES_MAX: usize = 5;
+const NODES_MAX: usize = 12;
+const SHARDS_MAX: usize = 10;
+
+/// Stands for a figure that is unknown.
+const UNKNOWN: &str = "-";
+
+/// Renders the health with its checks, the nodes, the shards and the ring.
+pub fn render_status(status: &ClusterStatus) -> String {
+    let health = status.health().as_str();
+    let mut text = format!("cluster {} is {health}\n", status.cluster);
+    text += &render_checks(status);
     for note in &status.notes {
-        text.push_str(&format!("  note: {}\n", safe(note)));
+        text += &format!("  note: {}\n", safe(note));
     }
     let tolerated = status.failures_tolerated;
-    text.push_str(&format!(
-        "node failures that it survives now: {tolerated}\n"
-    ));
-    let head = [
-        "NODE", "ADDRESS", "STATE", "ZONE", "RACK", "DISK", "CHUNKS", "LEADS", "UP",
-    ];
-    let mut nodes = Table::new(&head);
-    for node in &status.nodes {
-        let used = node.disk_total.saturating_sub(node.disk_available);
-        nodes.row(vec![
-            node.node.to_string(),
-            safe(&node.address),
-            safe(&node.state),
-            or_dash(safe(&node.zone)),
-            or_dash(safe(&node.rack)),
-            format!("{} of {}", human_size(used), human_size(node.disk_total)),
-            format!("{} ({})", node.chunks, human_size(node.chunk_bytes)),
-            node.leaders.to_string(),
-            human_duration(Duration::from_millis(node.uptime_ms)),
-        ]);
+    text += &format!("node failures that it survives now: {tolerated}\n\n");
+    text += &render_nodes(&status.nodes);
+    // Only administrators see the shards.
+    if !status.groups.is_empty() {
+        text += &format!("\n{}", render_shards(&status.groups));
     }
-    let head = [
-        "SHARD", "PREFIX", "LEADER", "REPLICAS", "ENTRIES", "BYTES", "OPS/S", "TO PURGE",
-    ];
-    let mut shards = Table::new(&head);
-    for group in &status.groups {
-        let replicas: Vec<String> = group.replicas.iter().map(NodeId::to_string).collect();
-        shards.row(vec![
-            group.group.to_string(),
-            safe(&group.prefix),
-            group
-                .leader
-                .map_or("none".into(), |leader| leader.to_string()),
-            replicas.join(","),
-            group.entries.to_string(),
-            human_size(group.bytes),
-            group.rate.to_string(),
-            group.deletions.to_string(),
-        ]);
-    }
-    let (missing, moving, lost) = (ring.under_replicated, ring.moving, ring.lost);
-    let counted = match ring.counted_ms_ago {
-        Some(ago) => format!("counted {} ago", human_duration(Duration::from_millis(ago))),
-        None => "not counted by all nodes yet".into(),
-    };
-    let ring = format!(
-        "ring: copies under-replicated {missing}, moving {moving}, lost {lost} ({counted})\n"
-    );
-    match status.groups.is_empty() {
-        // Only administrators see the shards.
-        true => format!("{text}\n{nodes}\n{ring}"),
-        false => format!("{text}\n{nodes}\n{shards}\n{ring}"),
-    }
+    format!("{text}\n{}", render_ring(status.ring))
 }
 
-fn or_dash(text: String) -> String {
-    if text.is_empty() { "-".into() } else { text }
+/// Renders the checks by code, each code with its hint.
+fn render_checks(status: &ClusterStatus) -> String {
+    let mut by_code: Vec<Vec<&HealthCheck>> = Vec::new();
+    for check in &status.checks {
+        match by_code.iter_mut().find(|all| all[0].code == check.code) {
+            Some(all) => all.push(check),
+            None => by_code.push(vec![check]),
+        }
+    }
+    let mut text = String::new();
+    for all in by_code {
+        let (code, hint) = (safe(&all[0].code), safe(&all[0].hint));
+        // Version 0.18 reports different problems under this one code.
+        let shown = match code == "unclassified" {
+            true => 4 * CHECKS_PER_CODE_MAX,
+            false => CHECKS_PER_CODE_MAX,
+        };
+        for check in all.iter().take(shown) {
+            text += &format!("  [{code}] {}\n", safe(&check.message));
+        }
+        if let more @ 1.. = all.len().saturating_sub(shown) {
+            text += &format!("  [{code}] and {more} more; `dfs status --json` lists them\n");
+        }
+        if code == "data_lost" {
+            text += &render_lost_files(&status.lost_files);
+        }
+        if !hint.is_empty() {
+            text += &format!("      {hint}\n");
+        }
+    }
+    text
+}
+
+fn render_lost_files(files: &[LostFile]) -> String {
+    let line = |file: &LostFile| format!("      lost: {}\n", safe(&file.to_string()));
+    let mut text: String = files.iter().take(LOST_FILES_MAX).map(line).collect();
+    if files.len() > LOST_FILES_MAX {
+        text += "      and more\n";
+    }
+    text
+}
+
+/// Renders all nodes or, if they are many, those that need attention most.
+fn render_nodes(nodes: &[NodeStatus]) -> String {
+    let mut shown: Vec<&NodeStatus> = nodes.iter().collect();
+    shown.sort_by_key(|node| (!node.is_down, node.state == "healthy"));
+    shown.truncate(NODES_MAX);
+    shown.sort_by_key(|node| node.node);
+    let mut table = Table::new(&[
+        "NODE", "NAME", "ADDRESS", "STATE", "ZONE", "RACK", "DISK", "CHUNKS", "LEADS", "UP",
+    ]);
+    for node in shown {
+        table.row(node_row(node));
+    }
+    if nodes.len() <= NODES_MAX {
+        return table.to_string();
+    }
+    let mut states: BTreeMap<&str, usize> = BTreeMap::new();
+    for node in nodes {
+        *states.entry(&node.state).or_default() += 1;
+    }
+    let states = states.iter();
+    let states: Vec<String> = (states.map(|(it, count)| format!("{count} {}", safe(it)))).collect();
+    let (count, states) = (nodes.len(), states.join(", "));
+    format!("{table}{count} nodes ({states}); `dfs node ls` lists them all\n")
+}
+
+fn node_row(node: &NodeStatus) -> Vec<String> {
+    let (disk, chunks, up) = match node.current_usage() {
+        Some(usage) => {
+            let used = usage.disk_total.saturating_sub(usage.disk_available);
+            (
+                format!("{} of {}", human_size(used), human_size(usage.disk_total)),
+                format!("{} ({})", usage.chunks, human_size(usage.chunk_bytes)),
+                duration(usage.uptime_ms),
+            )
+        }
+        None => {
+            let seen = (node.reported_ms_ago).map(|ms| format!("last seen {} ago", duration(ms)));
+            let seen = seen.unwrap_or_else(|| UNKNOWN.into());
+            (UNKNOWN.into(), UNKNOWN.into(), seen)
+        }
+    };
+    vec![
+        node.node.to_string(),
+        or_dash(node.name.as_deref().unwrap_or_default()),
+        safe(&node.address),
+        safe(&node.state),
+        or_dash(&node.zone),
+        or_dash(&node.rack),
+        disk,
+        chunks,
+        node.leaders.to_string(),
+        up,
+    ]
+}
+
+/// Renders the shards that are not removed or, if they are many, those without a leader and the
+/// busiest.
+fn render_shards(groups: &[GroupInfo]) -> String {
+    let is_removed = |group: &&GroupInfo| group.prefix == REMOVED_PREFIX;
+    let mut shown: Vec<&GroupInfo> = groups.iter().filter(|it| !is_removed(it)).collect();
+    let removed = groups.len() - shown.len();
+    let shards = shown.iter().filter(|it| it.group != GroupId::ROOT).count();
+    let leaderless = shown.iter().filter(|it| it.leader.is_none()).count();
+    let is_cut = shown.len() > SHARDS_MAX;
+    shown.sort_by_key(|it| {
+        let is_builtin = GroupId::BUILTIN.contains(&it.group);
+        let load = Reverse((it.rate, it.entries));
+        (!is_builtin, it.leader.is_some(), load)
+    });
+    shown.truncate(SHARDS_MAX);
+    shown.sort_by_key(|it| it.group);
+    let mut table = Table::new(&[
+        "SHARD", "PREFIX", "LEADER", "REPLICAS", "ENTRIES", "BYTES", "OPS/S", "TO PURGE",
+    ]);
+    for group in shown {
+        table.row(shard_row(group));
+    }
+    let mut summary = Count(shards as u64, "shard", "shards").to_string();
+    match (is_cut, leaderless) {
+        (false, _) if removed == 0 => return table.to_string(),
+        (false, _) => {}
+        (true, 0) => summary += ", the busiest shown",
+        (true, _) => summary += &format!(", {leaderless} without a leader"),
+    }
+    if removed > 0 {
+        summary += &format!(", and {removed} in the trash");
+    }
+    format!("{table}{summary}; `dfs shard ls` lists them all\n")
+}
+
+fn shard_row(group: &GroupInfo) -> Vec<String> {
+    let replicas: Vec<String> = group.replicas.iter().map(NodeId::to_string).collect();
+    let known = |figure: String| match group.term {
+        0 => UNKNOWN.to_owned(),
+        _ => figure,
+    };
+    vec![
+        group.group.to_string(),
+        safe(&group.prefix),
+        group.leader.map_or("none".into(), |it| it.to_string()),
+        or_dash(&replicas.join(",")),
+        known(group.entries.to_string()),
+        known(human_size(group.bytes)),
+        (group.leader).map_or(UNKNOWN.into(), |_| group.rate.to_string()),
+        known(group.deletions.to_string()),
+    ]
+}
+
+fn render_ring(ring: RingHealth) -> String {
+    // Until all nodes have counted, a figure is a lower bound.
+    let figure = |copies: u64| match (ring.counted_ms_ago, copies) {
+        (Some(_), _) => copies.to_string(),
+        (None, 0) => "unknown".into(),
+        (None, _) => format!("at least {copies}"),
+    };
+    let [missing, moving, lost] = [ring.under_replicated, ring.moving, ring.lost].map(figure);
+    let counted = match ring.counted_ms_ago {
+        Some(ago) => format!("counted {} ago", duration(ago)),
+        None => "not counted by all nodes yet".into(),
+    };
+    format!("ring: copies under-replicated {missing}, moving {moving}, lost {lost} ({counted})\n")
+}
+
+fn duration(millis: u64) -> String {
+    human_duration(Duration::from_millis(millis))
+}
+
+fn safe(text: &str) -> String {
+    Escaped::always(text).to_string()
+}
+
+fn or_dash(text: &str) -> String {
+    match text.is_empty() {
+        true => "-".into(),
+        false => safe(text),
+    }
 }

@@ -2,6 +2,8 @@
 
 use crate::args::globals::Globals;
 use crate::support::context::env_var;
+use crate::support::log_limit::RateLimited;
+use dfs_core::config::LogFormat;
 use tracing_subscriber::EnvFilter;
 
 /// Returns the log filter: `info` for a server and warnings for a client, unless `-q` or `-v` select
@@ -27,8 +29,18 @@ fn default_filter(serving: bool, quiet: bool, verbose: u8, json: bool) -> String
     format!("dfs={level},{libraries}")
 }
 
+/// The kind of process that logs.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Log {
+    Client,
+    /// Its lines are not limited, because some say where a file's content was saved.
+    Mount,
+    Node(LogFormat),
+}
+
 /// Sets up logging to standard error. `DFS_LOG` replaces the default filter.
-pub fn init_logging(globals: &Globals, serving: bool) {
+pub fn init_logging(globals: &Globals, kind: Log) {
+    let serving = kind != Log::Client;
     let level = default_filter(serving, globals.quiet, globals.verbose, globals.json);
     let env_filter = env_var("DFS_LOG").and_then(|text| text.parse::<EnvFilter>().ok());
     let colour = std::io::IsTerminal::is_terminal(&std::io::stderr())
@@ -41,10 +53,22 @@ pub fn init_logging(globals: &Globals, serving: bool) {
         .log_internal_errors(false)
         .with_writer(std::io::stderr);
     // A second initialization in the same process (tests) keeps the first subscriber.
-    let _ = match serving {
-        true => log.try_init(),
-        false => log.without_time().try_init(),
+    let _ = match kind {
+        Log::Client => log.without_time().try_init(),
+        Log::Mount => log.try_init(),
+        Log::Node(LogFormat::Text) => log
+            .map_event_format(|format| RateLimited::new(format, false))
+            .try_init(),
+        Log::Node(LogFormat::Json) => log
+            .json()
+            .flatten_event(true)
+            .map_event_format(|format| RateLimited::new(format, true))
+            .try_init(),
     };
+    if kind == Log::Node(LogFormat::Json) {
+        // The default hook writes plain text, which a collector of JSON lines would reject.
+        std::panic::set_hook(Box::new(|panic| tracing::error!("{panic}")));
+    }
 }
 
 #[cfg(test)]

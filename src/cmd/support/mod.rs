@@ -14,6 +14,7 @@ pub(crate) mod home;
 pub(crate) mod items;
 pub(crate) mod listing;
 pub(crate) mod locks;
+mod log_limit;
 pub(crate) mod logging;
 pub(crate) mod ls_order;
 pub(crate) mod progress;

@@ -130,7 +130,7 @@ fn a_verb_of_another_tool_gets_the_right_suggestion() {
     for (typed, verb) in [
         ("delete", "rm"),
         ("list", "ls"),
-        ("upload", "put"),
+        ("push", "put"),
         ("download", "get"),
     ] {
         let error = rejects(&format!("--json {typed} /a"));
@@ -202,7 +202,8 @@ fn the_manual_has_a_page_with_examples_for_every_verb() {
             sections(&page).ends_with(&["EXAMPLES".into(), "SEE ALSO".into()]),
             "{page}"
         );
-        assert!(pages[&page].contains(&format!("dfs {name}")), "{page}");
+        let command = format!("dfs {}", name.replace('-', "\\-"));
+        assert!(pages[&page].contains(&command), "{page}");
         assert!(pages[&page].is_ascii(), "{page}");
     }
 }

@@ -7,7 +7,7 @@ mod reference;
 use crate::args::usage::{UNIMPLEMENTED, first_not_utf8, usage_error, wants_json};
 use crate::cli::Cli;
 use crate::process::report_and_exit_status;
-use crate::support::logging::init_logging;
+use crate::support::logging::{Log, init_logging};
 use crate::support::shutdown::interrupted;
 use clap::{CommandFactory, Parser};
 use dfs_client::PendingChange;
@@ -291,7 +291,8 @@ fn fail_stop_exits_even_if_the_log_cannot_be_written() {
 #[test]
 #[ignore = "exits the process; run as a subprocess by the test above"]
 fn ends_after_a_failed_sync() {
-    init_logging(&accepts("serve --data d").globals, true);
+    let log = Log::Node(dfs_core::config::LogFormat::Text);
+    init_logging(&accepts("serve --data d").globals, log);
     dfs_store::fail_stop("the log", &"input/output error");
 }
 

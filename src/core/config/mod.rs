@@ -12,16 +12,20 @@
 //! ignoring a misspelt setting is worse than failing to start.
 //!
 //! [`units`] parses sizes and durations, `gateway` the gateways' values and `values` the others;
-//! `dirs` finds the XDG directories. docs/reference/settings.md describes every setting.
+//! `dirs` finds the XDG directories; [`cluster`] has the settings that `dfs config` changes for all
+//! nodes. docs/reference/settings.md describes every setting.
 
+pub mod cluster;
 mod dirs;
 mod gateway;
+mod log;
 pub mod units;
 mod values;
 
 pub use dirs::{config_dir, state_dir};
 pub use gateway::{GatewayConfig, gateway_address};
-pub use values::{address, addresses, advertise, capacity, failure_domain, listen};
+pub use log::{LogFormat, log_format};
+pub use values::{address, addresses, advertise, capacity, failure_domain, listen, node_name};
 
 use crate::error::{Error, Result};
 use crate::limits as l;
@@ -73,6 +77,8 @@ pub struct ServerConfig {
     pub listen: Option<SocketAddr>,
     /// `advertise`: the `HOST:PORT` at which others reach this node.
     pub advertise: Option<String>,
+    /// `name`: what operators call the node.
+    pub name: Option<String>,
     /// `zone` and `rack`: the node's failure domains, used for placement.
     pub zone: Option<String>,
     pub rack: Option<String>,
@@ -97,6 +103,8 @@ pub struct ServerConfig {
     pub split_rate: Option<u32>,
     /// `merge_entries`: entry count up to which an idle shard is merged automatically.
     pub merge_entries: Option<u32>,
+    /// `log_format`: how the node writes its log.
+    pub log_format: Option<LogFormat>,
     /// `http`, `s3` and the other settings of the gateways.
     pub gateway: GatewayConfig,
     /// Nodes of the cluster to join, and the join token. Set by flags only.
@@ -119,6 +127,10 @@ pub struct ServerSettings {
     /// The `HOST:PORT` at which others reach this node. `None` uses the listen address or, if that
     /// is a wildcard, the local address of the route to the other nodes.
     pub advertise: Option<String>,
+    /// The node's name. `None` keeps that of the previous start, or else uses `default_name`.
+    pub name: Option<String>,
+    /// The host name, which the caller fills in.
+    pub default_name: Option<String>,
     /// Empty if not set.
     pub zone: String,
     /// Empty if not set.
@@ -166,7 +178,7 @@ type Key = (
 );
 
 /// All settings. Names are unique across both tables, so environment variables need no table name.
-const KEYS: [Key; 32] = [
+const KEYS: [Key; 34] = [
     ("client", "cluster", |c, text| {
         c.client.cluster = addresses(text)?;
         Ok(())
@@ -193,6 +205,9 @@ const KEYS: [Key; 32] = [
     }),
     ("server", "advertise", |c, text| {
         set(&mut c.server.advertise, advertise(text))
+    }),
+    ("server", "name", |c, text| {
+        set(&mut c.server.name, node_name(text))
     }),
     ("server", "zone", |c, text| {
         set(&mut c.server.zone, failure_domain(text))
@@ -263,6 +278,9 @@ const KEYS: [Key; 32] = [
     }),
     ("server", "merge_entries", |c, text| {
         set(&mut c.server.merge_entries, count(text))
+    }),
+    ("server", "log_format", |c, text| {
+        set(&mut c.server.log_format, log_format(text))
     }),
     ("server", "http", |c, text| {
         set(&mut c.server.gateway.http, gateway_address(text))
@@ -400,6 +418,8 @@ impl ServerConfig {
                 None => listen(LISTEN_DEFAULT)?,
             },
             advertise: self.advertise,
+            name: self.name,
+            default_name: None,
             zone: self.zone.unwrap_or_default(),
             rack: self.rack.unwrap_or_default(),
             capacity: self.capacity,

@@ -9,6 +9,8 @@ use std::time::Duration;
 
 /// The port of an address that names none.
 const PORT_DEFAULT: u16 = 7440;
+/// Length limit of a node's name: that of a host name on Linux.
+const NODE_NAME_BYTES_MAX: usize = 64;
 
 /// Parses `HOST[:PORT][,HOST[:PORT]…]`.
 ///
@@ -195,6 +197,24 @@ pub fn yes_or_no(text: &str) -> Result<bool> {
                 .hint("write \"yes\" or \"no\""),
         ),
     }
+}
+
+/// Validates a node's name. A number would be taken for a node id, and a comma separates nodes in
+/// a list.
+///
+/// # Errors
+/// `usage`, with the rules.
+pub fn node_name(text: &str) -> Result<String> {
+    if text.len() > NODE_NAME_BYTES_MAX
+        || text.bytes().all(|byte| byte.is_ascii_digit())
+        || text.contains(|c: char| c.is_control() || c == ',')
+    {
+        return Err(Error::usage(
+            "bad node name (1 to 64 bytes, not only digits, no `,`, no control characters)",
+        )
+        .hint("use a short name such as `store-3`"));
+    }
+    Ok(text.into())
 }
 
 /// Validates a zone or rack name. Names are compared and displayed, so they must be short and free

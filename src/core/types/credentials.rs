@@ -101,6 +101,14 @@ pub fn valid_from(der: &[u8]) -> Result<WallTime> {
     wall_time(parse(der)?.validity().not_before.timestamp())
 }
 
+/// Returns the end of the validity period of a DER certificate, like [`valid_from`].
+///
+/// # Errors
+/// `corrupt` if it cannot be parsed.
+pub fn valid_until(der: &[u8]) -> Result<WallTime> {
+    wall_time(parse(der)?.validity().not_after.timestamp())
+}
+
 fn parse(der: &[u8]) -> Result<X509Certificate<'_>> {
     let (rest, certificate) =
         X509Certificate::from_der(der).map_err(|_| malformed("not X.509 in DER"))?;

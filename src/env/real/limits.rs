@@ -6,15 +6,55 @@ use dfs_core::error::{Error, Result};
 use dfs_core::limits::MIB;
 use parking_lot::RwLock;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+use std::path::Path;
 
 /// Open files that a node needs: 256 each for chunk writers, chunks and packs, and the rest for the
 /// log, the databases and Raft snapshots.
-const OPEN_FILES_MIN: u64 = 1_024;
+pub const OPEN_FILES_MIN: u64 = 1_024;
 /// Threads that a node needs besides one per processor. Its pools can work with one thread each,
 /// and use more if they get them.
 const EXTRA_THREADS_MIN: usize = 16;
 /// The size of the largest file that every node writes, the reserve.
-const FILE_BYTES_MIN: u64 = 256 * MIB;
+pub const FILE_BYTES_MIN: u64 = 256 * MIB;
+/// The address space that a node needs. Its databases map terabytes, which use no memory.
+pub const ADDRESS_SPACE_BYTES_MIN: u64 = 2 * crate::real::lmdb::META_MAP_BYTES as u64;
+
+/// The limits of a process. `None`: unlimited, or for the memory, unknown.
+pub struct Limits {
+    pub open_files: Option<u64>,
+    pub address_space_bytes: Option<u64>,
+    pub file_bytes: Option<u64>,
+    /// The machine's memory, or the limit of the control group if that is lower.
+    pub memory_bytes: Option<u64>,
+}
+
+/// Returns the limits that apply to this process now.
+pub fn current() -> Limits {
+    Limits {
+        open_files: getrlimit(Resource::Nofile).current,
+        address_space_bytes: getrlimit(Resource::As).current,
+        file_bytes: getrlimit(Resource::Fsize).current,
+        memory_bytes: memory_bytes(),
+    }
+}
+
+fn memory_bytes() -> Option<u64> {
+    let read = |path: &Path| std::fs::read_to_string(path).unwrap_or_default();
+    let total = read("/proc/meminfo".as_ref()).lines().find_map(|line| {
+        let kib = line.strip_prefix("MemTotal:")?.trim_end_matches("kB");
+        kib.trim().parse::<u64>().ok()?.checked_mul(1_024)
+    });
+    // The limits of all enclosing control groups apply. Only cgroup v2 is read.
+    let groups = read("/proc/self/cgroup".as_ref());
+    let own = groups.lines().find_map(|line| line.strip_prefix("0::/"));
+    let limits = Path::new(own.unwrap_or(""))
+        .ancestors()
+        .filter_map(|group| {
+            let file = Path::new("/sys/fs/cgroup").join(group).join("memory.max");
+            read(&file).trim().parse::<u64>().ok()
+        });
+    limits.chain(total).min()
+}
 
 /// Prepares the process of a client.
 ///
@@ -49,7 +89,11 @@ fn ignore_file_size_signal() {
     unsafe { libc::signal(libc::SIGXFSZ, libc::SIG_IGN) };
 }
 
-fn raise_open_files() -> Result<()> {
+/// Raises the limit on open files as far as the process may.
+///
+/// # Errors
+/// `failed`, with the remedy, if it is still too low for a node.
+pub fn raise_open_files() -> Result<()> {
     let maximum = getrlimit(Resource::Nofile).maximum;
     let current = maximum;
     // If this fails, the current limit may still suffice.

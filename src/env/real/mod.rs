@@ -3,7 +3,8 @@
 //!
 //! `clock`, `rng`, `spawn`, `disk` and `lmdb` implement one trait each. `pool` is the thread pool
 //! of `spawn` and `disk`, and `file` holds the system calls on an open file. `limits` checks the
-//! limits of the process.
+//! limits of the process, and `usage` measures what it uses.
+//! `mounts` reads the tables of file systems.
 
 mod clock;
 mod disk;
@@ -12,9 +13,11 @@ mod disk_tests;
 mod file;
 pub mod limits;
 pub(crate) mod lmdb;
+pub mod mounts;
 mod pool;
 mod rng;
 mod spawn;
+pub mod usage;
 
 pub use clock::RealClock;
 pub use disk::RealDisk;

@@ -6,12 +6,16 @@
 //! |---|---|
 //! | `router` | [`handler`]: joins the routes, and adds the headers of every response |
 //! | `openapi` | generates the OpenAPI document from the routes |
+//! | `operation` | names the operation of a request for the metrics |
+//! | `console/` | the web console, and its files |
 //! | `routes/` | one file for each group of operations |
 //! | `request/` | authenticates a request, and parses its path, headers, query and body |
 //! | `state` | what all handlers share |
 //! | `problem` | turns an error into a status and an RFC 9457 document |
 
+mod console;
 mod openapi;
+mod operation;
 mod problem;
 mod request;
 mod router;

@@ -48,7 +48,7 @@ fn complete(template: &str, operation: &mut Value) {
         "description": "The request has failed.",
         "content": {PROBLEM_JSON: {"schema": {"$ref": "#/components/schemas/Problem"}}},
     });
-    if !["/healthz", "/readyz"].contains(&template) {
+    if !["/healthz", "/readyz", "/v1/download/{path}"].contains(&template) {
         operation["security"] = json!([{"access_key": []}]);
     }
     if template.ends_with("{path}") {

@@ -1,6 +1,8 @@
-//! Joins the routes into one handler, and adds the headers that every response has.
+//! Joins the routes into one handler, and adds the headers that every response of the API has.
 
+use crate::console;
 use crate::openapi;
+use crate::operation;
 use crate::problem::Problem;
 use crate::routes;
 use crate::state::Api;
@@ -55,11 +57,16 @@ fn router() -> Router<Api> {
     let document = ([(CONTENT_TYPE, "application/json")], document);
     router
         .route("/openapi.json", get(|| std::future::ready(document)))
+        .route_layer(axum::middleware::map_response(operation::label))
+        .merge(console::router())
         .method_not_allowed_fallback(unknown_method)
         .fallback(unknown_url)
 }
 
 fn with_headers(mut response: Response) -> Response {
+    if response.extensions().get::<console::OwnFile>().is_some() {
+        return response;
+    }
     for (name, value) in HEADERS {
         (response.headers_mut()).insert(name, HeaderValue::from_static(value));
     }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use dfs_client::types::DfsPath;
-use dfs_gateway_server::{Gateway, Handler, Peer, RequestBody};
+use dfs_gateway_server::{Gateway, Handler, Operation, Peer, RequestBody};
 use http::header::{CONTENT_LENGTH, CONTENT_RANGE};
 use http::{HeaderValue, Request, StatusCode};
 use s3s::config::{S3Config, StaticConfigProvider};
@@ -94,6 +94,9 @@ impl Service {
         escape_carriage_returns(&mut response);
         let id = HeaderValue::from_str(&exchange.id).expect("an id is hexadecimal");
         response.headers_mut().insert("x-amz-request-id", id);
+        if let Some(name) = exchange.operation.get().cloned() {
+            response.extensions_mut().insert(Operation(name.into()));
+        }
         response
     }
 

@@ -1,6 +1,7 @@
 //! What a gateway needs from its node: access keys, and a client that acts for each.
 
 use crate::budget::{Budget, Quota, Share};
+use crate::metrics::Metrics;
 use dfs_client::types::SecretKey;
 use dfs_client::{CallerInfo, Client, Code, Env, Error, KeyInfo, KeyScope, Reason, Result};
 use futures::future::BoxFuture;
@@ -25,10 +26,7 @@ pub trait LocalNode: Send + Sync + 'static {
     fn audit_rejection(&self, id: &str, remote: SocketAddr);
 
     /// Returns the node's metrics in Prometheus text format. Some are for administrators only.
-    ///
-    /// # Errors
-    /// The node cannot read its own state.
-    fn metrics(&self, is_admin: bool) -> Result<String>;
+    fn metrics(&self, is_admin: bool) -> String;
 
     /// Checks that the node can serve requests.
     ///
@@ -47,6 +45,7 @@ struct Shared {
     client: Client,
     keys: Cache<String, Arc<Key>>,
     budget: Budget,
+    metrics: Metrics,
     stopping: CancellationToken,
 }
 
@@ -68,6 +67,7 @@ impl Gateway {
             client,
             keys: Cache::new(CACHED_KEYS_MAX),
             budget: Budget::new(),
+            metrics: Metrics::default(),
             stopping: CancellationToken::new(),
         }))
     }
@@ -75,6 +75,11 @@ impl Gateway {
     /// Returns the clock, randomness and tasks.
     pub fn env(&self) -> &Env {
         &self.0.env
+    }
+
+    /// Returns the instruments of the gateways.
+    pub fn metrics(&self) -> &Metrics {
+        &self.0.metrics
     }
 
     /// Returns the local node.
@@ -102,7 +107,9 @@ impl Gateway {
     pub async fn key(&self, id: &str) -> Result<Arc<Key>> {
         let (secret, caller) = self.0.node.open_key(id).await.map_err(error_for_caller)?;
         let is_current = |key: &Arc<Key>| key.caller == caller && key.secret == secret;
-        if let Some(key) = self.0.keys.get(id).filter(is_current) {
+        let cached = self.0.keys.get(id).filter(is_current);
+        self.0.metrics.record_key_lookup(cached.is_some());
+        if let Some(key) = cached {
             return Ok(key);
         }
         let info = caller.key.clone().ok_or_else(invalid_key)?;
@@ -144,6 +151,11 @@ impl Key {
     /// Returns the public id.
     pub fn id(&self) -> &str {
         &self.info.id
+    }
+
+    /// Returns the key without its secret.
+    pub fn info(&self) -> &KeyInfo {
+        &self.info
     }
 
     /// Returns what the key may do. The node that serves a request enforces it.

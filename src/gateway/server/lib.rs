@@ -11,6 +11,7 @@
 //! | `body` | [`RequestBody`] |
 //! | `pace` | time-outs for clients that stall or trickle |
 //! | `budget` | [`Share`]: the memory for bodies that are held as a whole |
+//! | `metrics` | [`Metrics`]: counts connections, requests and bytes |
 //! | `gateway` | [`Gateway`]: finds an access key, and the client that acts for it |
 
 #![warn(missing_docs)]
@@ -21,6 +22,7 @@ mod connection;
 mod gateway;
 mod handler;
 mod listener;
+mod metrics;
 mod pace;
 #[cfg(test)]
 mod tests;
@@ -31,5 +33,6 @@ pub use budget::Share;
 pub use gateway::{Gateway, Key, LocalNode, error_for_caller};
 pub use handler::{Handler, Peer};
 pub use listener::Listener;
+pub use metrics::{Meter, Metrics, Operation};
 pub use tls::Tls;
 pub use tokio_util::sync::CancellationToken;

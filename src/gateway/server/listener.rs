@@ -2,6 +2,7 @@
 
 use crate::connection::{Connection, contain_panic};
 use crate::handler::{Handler, Peer};
+use crate::metrics::Meter;
 use crate::tls::Tls;
 use dfs_client::{Env, Error, Result};
 use parking_lot::Mutex;
@@ -72,9 +73,17 @@ impl Listener {
 
     /// Serves until `stopping` is cancelled. Then closes the port and all idle connections, and waits
     /// up to 10 s for the requests in flight.
-    pub async fn serve(self, env: &Env, handler: Handler, stopping: &CancellationToken) {
+    pub async fn serve(
+        self,
+        env: &Env,
+        handler: Handler,
+        meter: Meter,
+        stopping: &CancellationToken,
+    ) {
+        let meter = Arc::new(meter);
+        let handler = meter.handler(env, handler);
         let permits = Arc::new(Semaphore::new(self.connections_max as usize));
-        let accepting = self.accept(env, &handler, &permits, stopping);
+        let accepting = self.accept(env, &handler, &meter, &permits, stopping);
         stopping.run_until_cancelled(accepting).await;
         drop(self.socket);
         let all_closed = permits.acquire_many(self.connections_max);
@@ -87,6 +96,7 @@ impl Listener {
         &self,
         env: &Env,
         handler: &Handler,
+        meter: &Arc<Meter>,
         permits: &Arc<Semaphore>,
         stopping: &CancellationToken,
     ) {
@@ -115,6 +125,7 @@ impl Listener {
             };
             open.lock().insert(number, connection.closing.clone());
             let (open, tls) = (open.clone(), self.tls.as_deref().map(Tls::acceptor));
+            let socket = meter.socket(socket);
             let task = async move {
                 contain_panic(connection.serve(socket, tls)).await;
                 open.lock().remove(&number);

@@ -3,7 +3,7 @@
 use crate::body::READ_STALL_MAX;
 use crate::connection::{Connection, HEAD_BYTES_MAX, IDLE_TIMEOUT};
 use crate::pace::WRITE_STALL_MAX;
-use crate::{CancellationToken, Handler, Listener, Peer, RequestBody};
+use crate::{CancellationToken, Handler, Listener, Metrics, Peer, RequestBody};
 use bytes::Bytes;
 use dfs_client::{Env, real_env};
 use http::{Request, Response};
@@ -214,7 +214,8 @@ async fn the_listener_evicts_at_its_limit_survives_a_panic_and_finishes_requests
         busy.write_all(b"ab").await.unwrap();
         assert!(response(&mut busy).await.ends_with("[2]"));
     };
-    let serving = listener.serve(&env, Handler::new(respond), &stopping);
+    let meter = Metrics::default().meter("http");
+    let serving = listener.serve(&env, Handler::new(respond), meter, &stopping);
     let both = futures::future::join(serving, clients);
     timeout(60 * SECOND, both).await.unwrap();
 }

@@ -13,6 +13,9 @@ use std::path::{Path, PathBuf};
 
 const NAME: &str = "admin.dfs";
 
+/// Held during a refresh. Those of the startup and of the worker write the same temporary file.
+static REFRESHING: parking_lot::Mutex<()> = parking_lot::Mutex::new(());
+
 impl Auth {
     /// Rewrites the identity file if its addresses or certificate need to change, or with
     /// `always_publish`. Only the node that created the cluster has the file; a deleted file is not
@@ -24,6 +27,7 @@ impl Auth {
         let Some(path) = self.admin_file() else {
             return Ok(());
         };
+        let _refreshing = REFRESHING.lock();
         let stored = Identity::load(&path)?;
         let advertised = self.cluster.advertised_nodes().into_iter();
         let mut updated = stored

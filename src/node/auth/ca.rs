@@ -28,6 +28,9 @@ use std::time::Duration;
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// The interval while the KEK is missing: this node cannot become a voter without it.
 const KEK_POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// The shorter interval also applies for this long after a start: a node that has just joined gets
+/// its root replica within that time.
+const KEK_EXPECTED_WITHIN: Duration = Duration::from_secs(5);
 /// Interval between checks of the certificate's expiry.
 const RENEW_CHECK_INTERVAL: Duration = Duration::from_secs(60);
 const DAY_MS: i64 = 24 * 3_600 * 1_000;
@@ -44,13 +47,15 @@ pub(crate) struct IdentityWorker {
     auth: Arc<Auth>,
     /// Time of the next check of the certificates.
     renew_at: Duration,
+    started_at: Duration,
 }
 
 impl IdentityWorker {
     pub(crate) fn new(auth: Arc<Auth>) -> Self {
         Self {
+            started_at: auth.env.clock.now(),
+            renew_at: auth.env.clock.now() + POLL_INTERVAL,
             auth,
-            renew_at: Duration::ZERO,
         }
     }
 }
@@ -60,7 +65,8 @@ impl Worker for IdentityWorker {
 
     async fn wait(&mut self) {
         let auth = &self.auth;
-        let pause = match auth.needs_kek() {
+        let is_new = auth.env.clock.now() < self.started_at + KEK_EXPECTED_WITHIN;
+        let pause = match is_new || auth.needs_kek() {
             true => KEK_POLL_INTERVAL,
             false => POLL_INTERVAL,
         };

@@ -224,7 +224,7 @@ impl Core {
             suspects: Arc::default(),
             in_flight: NodeInFlight::default(),
             root_changed: Arc::default(),
-            reads: Default::default(),
+            metrics: Arc::default(),
             node: config.id,
             replica_added: Arc::default(),
             heartbeat_now: local.heartbeat_now.clone(),

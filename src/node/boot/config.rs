@@ -1,7 +1,7 @@
 //! The configuration from which a node is assembled.
 
 use crate::auth::identity::Identity;
-use crate::local::{Local, OnExit};
+use crate::local::{Description, Local, OnExit};
 use crate::placement::component::SplitThresholds;
 use crate::work_limits::WorkLimits;
 use dfs_core::types::{ClusterId, NodeId};
@@ -18,6 +18,7 @@ pub(crate) struct NodeConfig {
     pub cluster: ClusterId,
     /// The advertised HOST:PORT.
     pub address: String,
+    pub description: Description,
     pub zone: String,
     pub rack: String,
     pub weight: u32,
@@ -49,6 +50,7 @@ impl NodeConfig {
             id: self.id,
             cluster: self.cluster,
             address: self.address.clone(),
+            description: self.description.clone(),
             zone: self.zone.clone(),
             rack: self.rack.clone(),
             weight: self.weight,

@@ -8,6 +8,7 @@ use crate::node::Node;
 use dfs_core::error::{Error, Result};
 use dfs_core::types::{ClusterId, Credentials, GroupId, NodeId, SecretKey};
 use dfs_proto::{CallerInfo, NodeState};
+use prometheus_client::registry::Registry;
 use serde_json::json;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -76,11 +77,13 @@ impl NodeHandle {
     }
 
     /// Returns the node's metrics in Prometheus text format. Some are for administrators only.
-    ///
-    /// # Errors
-    /// The node cannot read its own state.
-    pub fn metrics(&self, is_admin: bool) -> Result<String> {
+    pub fn metrics(&self, is_admin: bool) -> String {
         self.node.status.metrics_text(is_admin)
+    }
+
+    /// Has every later scrape call `register`, which adds metrics from outside the node.
+    pub fn add_metrics(&self, register: impl Fn(&mut Registry) + Send + Sync + 'static) {
+        self.node.status.metrics().add_source(Box::new(register));
     }
 
     /// Checks that this node can serve a gateway: as far as it knows, the root group and the shard of

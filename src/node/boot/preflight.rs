@@ -4,11 +4,9 @@
 use dfs_core::error::{Code, Error, Result};
 use dfs_core::limits::MIB;
 use dfs_env::Env;
+use dfs_env::real::mounts::{self, Mount, VOLATILE, innermost};
 use dfs_store::reserve::LOW_SPACE_BYTES;
-use std::path::{Path, PathBuf};
-
-/// File systems whose contents do not survive a reboot.
-const VOLATILE: [&str; 2] = ["tmpfs", "ramfs"];
+use std::path::Path;
 
 /// Checks that a new data or chunk directory would not hide under a mount point, and warns if it is in
 /// memory. `dir` is absolute and free of symbolic links; it need not exist.
@@ -16,9 +14,7 @@ const VOLATILE: [&str; 2] = ["tmpfs", "ramfs"];
 /// # Errors
 /// `failed` if `/etc/fstab` has a file system for it that is not mounted.
 pub(super) fn check_mount(dir: &Path) -> Result<()> {
-    // Without these files, as in some containers, there is nothing to compare.
-    let read = |path| mount_points(&std::fs::read_to_string(path).unwrap_or_default());
-    let (configured, mounted) = (read("/etc/fstab"), read("/proc/self/mounts"));
+    let (configured, mounted) = (mounts::configured(), mounts::mounted());
     let Some((at, kind)) = innermost(&mounted, dir) else {
         return Ok(());
     };
@@ -53,26 +49,6 @@ pub(super) async fn check_space(env: &Env, dir: &Path) -> Result<()> {
     Err(Error::new(Code::NoSpace, why).at(dir.display()).hint(hint))
 }
 
-/// A mount point and the type of its file system.
-type Mount = (PathBuf, String);
-
-/// Parses a table in the format of fstab(5).
-fn mount_points(table: &str) -> Vec<Mount> {
-    let entry = |line: &str| {
-        let mut fields = line.split_whitespace();
-        fields.next().filter(|source| !source.starts_with('#'))?;
-        let at = fields.next().filter(|at| at.starts_with('/'))?;
-        Some((at.replace("\\040", " ").into(), fields.next()?.to_owned()))
-    };
-    table.lines().filter_map(entry).collect()
-}
-
-/// Returns the mount that holds `dir`. Of several at one point, the last hides the others.
-fn innermost<'a>(mounts: &'a [Mount], dir: &Path) -> Option<&'a Mount> {
-    let above = mounts.iter().filter(|(at, _)| dir.starts_with(at));
-    above.max_by_key(|(at, _)| at.components().count())
-}
-
 /// Returns the configured mount point for `dir`, if that is below the one in effect.
 fn unmounted<'a>(configured: &'a [Mount], in_effect: &Path, dir: &Path) -> Option<&'a Path> {
     let (at, _) = innermost(configured, dir)?;
@@ -82,6 +58,7 @@ fn unmounted<'a>(configured: &'a [Mount], in_effect: &Path, dir: &Path) -> Optio
 #[cfg(test)]
 mod tests {
     use super::*;
+    use mounts::mount_points;
 
     #[test]
     fn a_directory_below_a_configured_but_absent_mount_is_found() {

@@ -78,6 +78,7 @@ pub async fn serve(
         () = &mut stop => return Ok(()),
     };
     let handle = NodeHandle::new(server.node.clone(), server.endpoint.local_addr());
+    handle.add_metrics(dfs_env::real::usage::register);
     tokio::select! {
         ended = run(handle) => ended.and(server.stop().await),
         // Do not drain or flush: there is nowhere to store the result.
@@ -173,6 +174,7 @@ async fn start(
         id: files.meta.node,
         cluster: files.meta.cluster,
         address,
+        description: describe(settings),
         zone: files.meta.zone.clone(),
         rack: files.meta.rack.clone(),
         weight,
@@ -217,6 +219,14 @@ async fn start(
         endpoint,
         lock: Arc::new(lock),
     })
+}
+
+fn describe(settings: &ServerSettings) -> crate::local::Description {
+    crate::local::Description {
+        name: settings.name.clone(),
+        default_name: settings.default_name.clone(),
+        settings: dfs_core::config::cluster::Values::of_node(settings),
+    }
 }
 
 /// Binds the listen address. A node that is started twice fails on its port and on its directory,
@@ -290,6 +300,16 @@ impl Node {
     fn own_node_info(&self) -> NodeInfo {
         let mut extensions = Extensions::default();
         extensions.set(&dfs_proto::MaxFailures(self.local.max_failures));
+        let own = self.local.description.clone();
+        extensions.set(&dfs_proto::StoredSettings(own.settings));
+        let registered = self
+            .cluster
+            .view()
+            .node(self.local.id)
+            .and_then(NodeInfo::name);
+        if let Some(name) = own.name.or(registered).or(own.default_name) {
+            extensions.set(&dfs_proto::NodeName(name));
+        }
         NodeInfo {
             node: self.local.id,
             address: self.cluster.peers().address.read().clone(),

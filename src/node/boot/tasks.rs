@@ -29,6 +29,8 @@ use crate::replica::quiesce::CoalescedHeartbeatWorker;
 use crate::replica::reclaim::ReclaimWorker;
 use crate::replica::space::FreeSpaceWorker;
 use crate::status::heartbeat::{DiscoveryWorker, HeartbeatWorker};
+use crate::status::lost_files::LostFilesWorker;
+use crate::status::monitor::MonitorWorker;
 use crate::storage::KeyspaceGcWorker;
 use crate::txn::reconcile::ReconcileWorker;
 use crate::txn::recovery::RecoveryWorker;
@@ -96,6 +98,8 @@ pub(crate) fn start(node: &Arc<Node>) {
     runner.spawn(spawn, UnfinishedJoinWorker::new(node.auth.clone()));
     runner.spawn(spawn, AuditWorker::new(node.auth.audit().clone()));
     runner.spawn(spawn, LockWaiterWorker(node.meta.clone()));
+    runner.spawn(spawn, MonitorWorker::new(node.status.clone()));
+    runner.spawn(spawn, LostFilesWorker::new(node.status.clone()));
     if node.storage.chunk_store().has_chunk_dirs() {
         runner.spawn(spawn, DiskCheckWorker::new(node.repair.clone()));
         runner.spawn(spawn, DiskDrainWorker::new(node.repair.clone()));

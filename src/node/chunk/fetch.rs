@@ -4,6 +4,7 @@ use crate::chunk::component::Chunks;
 use crate::chunk::forward::{STALL_TIMEOUT, with_timeout};
 use dfs_core::error::{Code, Error, Result};
 use dfs_core::types::{ChunkHash, NodeId};
+use dfs_proto::ChunkCheck;
 use dfs_proto::call::{self, PeerCall};
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -13,6 +14,17 @@ const FIND_TIMEOUT: Duration = Duration::from_secs(2);
 /// Nodes within this round trip are equally near. Beyond it, each doubling counts.
 const NEAR_MS: u128 = 10;
 
+/// Why a chunk could not be fetched.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Absence {
+    /// Another attempt may succeed.
+    Temporary,
+    /// Only nodes that are offline may have an intact copy.
+    Unavailable,
+    /// No node has an intact copy.
+    Lost,
+}
+
 impl Chunks {
     /// Fetches a complete chunk from any node that has it and stores it locally.
     ///
@@ -20,6 +32,26 @@ impl Chunks {
     /// `not_found` or `corrupt` if every node of the cluster reported that ([`is_lost`]); otherwise
     /// the error of a node that could not serve it.
     pub(crate) async fn fetch(&self, hash: ChunkHash, len: u32) -> Result<()> {
+        self.fetch_from_any(hash, len, &mut Absence::Temporary)
+            .await
+    }
+
+    /// Like [`Self::fetch`], and says how bad a failure is.
+    pub(crate) async fn fetch_or_classify(
+        &self,
+        hash: ChunkHash,
+        len: u32,
+    ) -> std::result::Result<(), (Absence, Error)> {
+        let mut absence = Absence::Temporary;
+        let fetched = self.fetch_from_any(hash, len, &mut absence).await;
+        fetched.map_err(|error| match is_lost(&error) {
+            true => (Absence::Lost, error),
+            false => (absence, error),
+        })
+    }
+
+    /// Implements [`Self::fetch`]. Sets `absence` if only offline nodes may have the chunk.
+    async fn fetch_from_any(&self, hash: ChunkHash, len: u32, absence: &mut Absence) -> Result<()> {
         // The only node has nothing to download, and must report a loss also when it is full.
         if (self.cluster.view().members()).any(|member| member.node != self.local.id) {
             self.storage.ensure_chunk_space()?;
@@ -43,6 +75,7 @@ impl Chunks {
         let mut seen = BTreeSet::from([self.local.id]);
         readers.retain(|node| seen.insert(*node));
         let mut last_error = Error::not_found(format!("no other node has chunk {hash}"));
+        let mut may_be_on_live_node = false;
         for (at, node) in readers.into_iter().enumerate() {
             if at >= likely && !is_lost(&last_error) {
                 // Query all nodes only before declaring a chunk lost.
@@ -53,8 +86,14 @@ impl Chunks {
                 Err(error) if error.code == Code::NoSpace => return Err(error),
                 // Keep the earlier error: a node that did not respond may have the chunk.
                 Err(error) if is_lost(&error) && !is_lost(&last_error) => {}
-                Err(error) => last_error = error,
+                Err(error) => {
+                    may_be_on_live_node |= !is_lost(&error) && !view.is_down(node);
+                    last_error = error;
+                }
             }
+        }
+        if !may_be_on_live_node {
+            *absence = Absence::Unavailable;
         }
         Err(last_error)
     }
@@ -86,7 +125,14 @@ impl Chunks {
         let mut stream = opened?;
         let stall_timeout = stream.set_stall_timeout(FIND_TIMEOUT);
         stream.send_frame(&request.encode()).await?;
-        let frame = stream.recv_response().await?;
+        let asked = self.env.clock.now();
+        let frame = match stream.recv_response().await {
+            // Breaking off a stream also discards what its receiver has not read yet.
+            Err(error) if self.env.clock.now().saturating_sub(asked) < FIND_TIMEOUT => {
+                return Err(self.explain_broken_transfer(node, hash, error).await);
+            }
+            frame => frame?,
+        };
         stream.set_stall_timeout(stall_timeout);
         let announced = call::GetChunk::decode_response(&frame)?;
         if announced != len {
@@ -94,8 +140,29 @@ impl Chunks {
                 "unexpected response from the node ({announced} bytes instead of {len})"
             )));
         }
-        self.store_from_stream(hash, len, &mut stream, &mut [], 0)
-            .await
+        let stored = self.store_from_stream(hash, len, &mut stream, &mut [], 0);
+        match stored.await {
+            Err(error) if error.code != Code::NoSpace && !is_lost(&error) => {
+                drop(stream);
+                Err(self.explain_broken_transfer(node, hash, error).await)
+            }
+            stored => stored,
+        }
+    }
+
+    /// A node that finds its copy corrupt while it sends it can only break off the stream. Returns
+    /// `corrupt` if that is what has happened, and otherwise the error of the stream.
+    async fn explain_broken_transfer(&self, node: NodeId, hash: ChunkHash, error: Error) -> Error {
+        let request = call::PinChunks {
+            hashes: vec![hash],
+            check: ChunkCheck::CountOnly,
+        };
+        match self.cluster.peers().call(node, request, FIND_TIMEOUT).await {
+            Ok(lengths) if lengths == [None] => Error::corrupt(format!(
+                "the copy of chunk {hash} on node {node} is corrupt"
+            )),
+            _ => error,
+        }
     }
 }
 

@@ -49,14 +49,14 @@ impl Chunks {
         Ok(ClientResponse::Chunk { len, outboard })
     }
 
-    /// Sends the response of [`Chunks::open_range`] and then the range. Returns true if the request
-    /// failed; `Err` means that the stream itself failed.
+    /// Sends the response of [`Chunks::open_range`] and then the range. Returns the code of the
+    /// error if the request failed; `Err` means that the stream itself failed.
     pub(crate) async fn send_to_client(
         &self,
         head: &ClientResponse,
         range: ChunkRange,
         stream: &mut Stream,
-    ) -> Result<bool> {
+    ) -> Result<Option<Code>> {
         let failed =
             |error| codec::encode(&ClientResponse::Failed(local_failure_as_unavailable(error)));
         let (head, bytes) = (codec::encode(head), (range.offset.into(), range.len.into()));
@@ -64,8 +64,8 @@ impl Chunks {
             .await
     }
 
-    /// Sends `head` followed by a range of a chunk, or an error response. Returns true if the
-    /// request failed.
+    /// Sends `head` followed by a range of a chunk, or an error response. Returns the code of the
+    /// error if the request failed.
     async fn send_range(
         &self,
         hash: ChunkHash,
@@ -73,10 +73,10 @@ impl Chunks {
         head: Vec<u8>,
         failed: impl Fn(Error) -> Vec<u8>,
         stream: &mut Stream,
-    ) -> Result<bool> {
+    ) -> Result<Option<Code>> {
         let piece_bytes_max = match wait_for_budget(stream, range.1).await {
             Ok(piece_bytes_max) => piece_bytes_max,
-            Err(error) => return send_rejection(stream, &failed(error)).await,
+            Err(error) => return send_rejection(stream, error.code, &failed(error)).await,
         };
         // Read the first piece before responding, so that corruption in it yields an error response
         // instead of a truncated stream.
@@ -90,7 +90,7 @@ impl Chunks {
             Ok(opened) => opened,
             Err(error) => {
                 self.queue_unreadable_chunk(hash, &error);
-                return send_rejection(stream, &failed(error)).await;
+                return send_rejection(stream, error.code, &failed(error)).await;
             }
         };
         stream.send_frame(&head).await?;
@@ -102,19 +102,20 @@ impl Chunks {
                     // Leave the stream unfinished, so that the receiver cannot treat it as
                     // complete.
                     self.queue_unreadable_chunk(hash, &error);
-                    return Ok(true);
+                    return Ok(Some(error.code));
                 }
             };
         }
         stream.finish()?;
-        Ok(false)
+        Ok(None)
     }
 
     /// Queues a repair for a copy that is corrupt, or is missing although it belongs on this node.
     fn queue_unreadable_chunk(&self, hash: ChunkHash, error: &Error) {
         match error.code {
             Code::Corrupt => {
-                tracing::error!(chunk = %hash, %error, "corrupt chunk");
+                // The chunk store has logged it when it found it.
+                tracing::debug!(chunk = %hash, %error, "corrupt chunk");
                 self.repair_queue.enqueue(hash);
             }
             Code::NotFound
@@ -146,11 +147,11 @@ impl Chunks {
     }
 }
 
-/// Sends an error response and finishes the stream. Returns true, meaning that the request failed.
-async fn send_rejection(stream: &mut Stream, why: &[u8]) -> Result<bool> {
+/// Sends an error response and finishes the stream. Returns the error's code.
+async fn send_rejection(stream: &mut Stream, code: Code, why: &[u8]) -> Result<Option<Code>> {
     stream.send_frame(why).await?;
     stream.finish()?;
-    Ok(true)
+    Ok(Some(code))
 }
 
 /// Charges the memory needed to send this many bytes to the peer's budget, waiting if necessary.

@@ -164,17 +164,25 @@ impl Cluster {
     /// # Errors
     /// `conflict`, naming a node that has to be upgraded.
     pub(crate) fn ensure_all_upgraded(&self, what: &str) -> Result<()> {
+        self.ensure_all_run(ACCOUNT_COMMANDS_SINCE, what)
+    }
+
+    /// Like [`Self::ensure_all_upgraded`], for any release.
+    pub(crate) fn ensure_all_run(&self, since: [u64; 3], what: &str) -> Result<()> {
         let view = self.view();
         let mut nodes = view.cluster.nodes.iter();
         let Some(old) = nodes.find(|info| {
-            info.state != NodeState::Removed
-                && parse_version(&info.version) < Some(ACCOUNT_COMMANDS_SINCE)
+            info.state != NodeState::Removed && parse_version(&info.version) < Some(since)
         }) else {
             return Ok(());
         };
         let (node, version) = (old.node, &old.version);
         let why = format!("cannot {what} while node {node} runs dfs {version}");
-        Err(Error::new(Code::Conflict, why).hint("upgrade all nodes to 0.16 or newer first"))
+        let hint = format!(
+            "upgrade all nodes to {}.{} or newer first",
+            since[0], since[1]
+        );
+        Err(Error::new(Code::Conflict, why).hint(hint))
     }
 
     /// Returns the names of all users and groups. Those of removed users stay, as their files do.

@@ -10,6 +10,7 @@ use crate::peers::Peers;
 use crate::replica::handle::Group;
 use crate::replica::manager::Replicas;
 use dfs_core::codec;
+use dfs_core::config::cluster::Setting;
 use dfs_core::error::Result;
 use dfs_core::limits::ADVERTISED_NODES_MAX;
 use dfs_core::types::{ClusterIncarnation, GroupId, NodeId, ReadLevel, ReplicaId, ShardTime, Uid};
@@ -36,8 +37,8 @@ pub(crate) struct Cluster {
     pub(super) views: ViewCache,
     /// The node addresses configured by the operator; probed while the root group is unreachable.
     pub(super) join_addresses: Vec<String>,
-    /// A node that is unresponsive for this long is considered offline.
-    pub(super) offline_after: Duration,
+    /// The node's own value; see [`Cluster::offline_after`].
+    offline_after: Duration,
     /// The listening endpoint; set once it is bound.
     pub(super) endpoint: OnceLock<Endpoint>,
     /// The node that last responded as root leader.
@@ -153,7 +154,8 @@ impl Cluster {
 
     /// Returns how long a node must be unresponsive to be considered offline.
     pub(crate) fn offline_after(&self) -> Duration {
-        self.offline_after
+        let set = self.view().settings.get(Setting::OfflineAfter);
+        set.map_or(self.offline_after, Duration::from_millis)
     }
 
     /// Returns the listening endpoint, once it is bound.

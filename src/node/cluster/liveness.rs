@@ -5,6 +5,7 @@
 //! the first failed attempt to reach it.
 
 use dfs_core::types::{GroupId, LogIndex, NodeId, ReplicaId};
+pub use dfs_proto::REMOVED_PREFIX;
 use dfs_proto::{GroupLocation, NodeHeartbeat, ReplicaReport};
 use dfs_root::ShardRecord;
 use dfs_store::reserve::LOW_SPACE_BYTES;
@@ -19,9 +20,6 @@ pub const ONLINE_WITHIN: Duration = Duration::from_secs(5);
 const UNREACHABLE_AFTER: Duration = Duration::from_secs(4);
 /// A node that was reached is tried again after this long.
 const RECHECK_AFTER: Duration = Duration::from_secs(5);
-
-/// Shown instead of the path of a shard that was deleted with the directory it was mounted under.
-pub const REMOVED_PREFIX: &str = "(removed)";
 
 /// The node heartbeats received since the current leadership began.
 #[derive(Default)]
@@ -222,7 +220,7 @@ fn broken_members(
 }
 
 /// Returns the location of a group that no leader has reported.
-pub(super) fn unknown_location(group: GroupId) -> GroupLocation {
+pub(crate) fn unknown_location(group: GroupId) -> GroupLocation {
     GroupLocation {
         group,
         prefix: prefix_of(group),

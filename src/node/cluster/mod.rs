@@ -12,6 +12,7 @@
 //! - `probe`: asks the other nodes directly while the root group is unreachable, and keeps their
 //!   `reports`; `quorum`: tells which groups have no majority.
 //! - `ban`: the nodes that recoveries have declared lost, and whether a recovery is open.
+//! - `settings`: shows, changes and applies the cluster's settings.
 //! - `tickets`: issues and verifies the tickets that give access to chunks.
 
 pub(crate) mod accounts;
@@ -30,6 +31,7 @@ pub(crate) mod reachability;
 mod reports;
 pub(crate) mod root_leader;
 pub(crate) mod routing;
+mod settings;
 pub(crate) mod tickets;
 pub(crate) mod tolerance;
 pub(crate) mod view;

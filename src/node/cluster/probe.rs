@@ -34,8 +34,6 @@ pub(crate) struct ProbeWorker {
     next: usize,
     /// The nodes that did not respond in the last round.
     failed: BTreeSet<NodeId>,
-    /// The root group had no quorum after the last round.
-    was_lost: bool,
 }
 
 impl ProbeWorker {
@@ -44,7 +42,6 @@ impl ProbeWorker {
             cluster,
             next: 0,
             failed: BTreeSet::new(),
-            was_lost: false,
         }
     }
 
@@ -86,15 +83,6 @@ impl Worker for ProbeWorker {
             errors.record(&error);
         }
         cluster.has_probed.fetch_or(is_cut_off, Ordering::Relaxed);
-        let quorum = cluster.ensure_quorum(GroupId::ROOT);
-        match (
-            std::mem::replace(&mut self.was_lost, quorum.is_err()),
-            quorum,
-        ) {
-            (false, Err(error)) => tracing::warn!("{}", error.message),
-            (true, Ok(())) => tracing::info!("a majority of the root group responds again"),
-            _ => {}
-        }
     }
 }
 

@@ -59,9 +59,13 @@ impl Cluster {
         liveness.record(from, heartbeat, now);
         let known = self.view();
         let members = known.members().map(|node| node.node);
-        let offline = liveness.offline(members, now, self.offline_after);
-        let online = liveness.online(now).into_iter().collect();
+        let offline = liveness.offline(members, now, self.offline_after());
+        let online: Vec<NodeId> = liveness.online(now).into_iter().collect();
         drop(liveness);
+        if from != self.local.id && !known.online.contains(&from) && online.contains(&from) {
+            // The leader too learns who is online from the response to its own heartbeat.
+            self.local.heartbeat_now.notify_one();
+        }
         Ok(HeartbeatResponse {
             view: version,
             online,

@@ -11,8 +11,8 @@
 //!    do not permit that for f = 2, then f = 1.
 //! 4. A chunk is acknowledged at f + 1 copies. Three copies need five nodes that store chunks, or
 //!    two failures would stop all writes.
-//! 5. The setting `max_failures` limits f. The highest value of any member applies, so it takes
-//!    effect only once all members agree.
+//! 5. The setting `max_failures` limits f. The cluster's value applies. Without one, the highest
+//!    value of any member does, so it takes effect only once all members agree.
 
 use crate::cluster::domains::{Domains, Level};
 use dfs_core::limits::FAILURES_MAX;
@@ -36,7 +36,7 @@ pub struct Tolerance {
 /// Why a cluster of five or more members tolerates only one failure.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Limit {
-    /// All members have `max_failures = 1`.
+    /// The cluster has, or all members have, `max_failures = 1`.
     Setting,
     /// Three of five voters would be in one domain of this level.
     Domains(Level),
@@ -45,6 +45,12 @@ pub enum Limit {
 impl Tolerance {
     /// Applies the rules to all nodes of a cluster, which have these domains.
     pub fn of(nodes: &[NodeInfo], domains: &Domains) -> Tolerance {
+        Tolerance::with_setting(nodes, domains, None)
+    }
+
+    /// Like [`of`](Self::of), with the cluster's value of `max_failures`.
+    pub fn with_setting(nodes: &[NodeInfo], domains: &Domains, most: Option<u64>) -> Tolerance {
+        let most = most.or_else(|| max_failures(nodes).max().map(u64::from));
         let members = nodes.iter().filter(|info| info.state == NodeState::Member);
         let ids: Vec<NodeId> = members.clone().map(|info| info.node).collect();
         let counts = Level::ALL.map(|level| domains.partition(level, &ids).len());
@@ -59,10 +65,7 @@ impl Tolerance {
         };
         let limit = if ids.len() < FIVE_VOTERS {
             None
-        } else if max_failures(nodes)
-            .max()
-            .is_some_and(|most| most < FAILURES_MAX)
-        {
+        } else if most.is_some_and(|most| most < u64::from(FAILURES_MAX)) {
             Some(Limit::Setting)
         } else {
             level.filter(lacks_places).map(Limit::Domains)

@@ -8,6 +8,7 @@ use crate::cluster::tickets::Tickets;
 use crate::cluster::tolerance::Tolerance;
 use bytes::Bytes;
 use dfs_core::codec;
+use dfs_core::config::cluster::{Setting, Values};
 use dfs_core::error::{Error, Result};
 use dfs_core::types::{
     ClusterId, ClusterIncarnation, Epoch, Extensions, GroupId, NodeId, ShardTime, WallTime,
@@ -15,7 +16,7 @@ use dfs_core::types::{
 use dfs_env::{Env, OpenMode};
 use dfs_proto::{
     ClusterView, GroupLocation, Incarnation, LocationCursor, LocationDelta, NodeAddress, NodeInfo,
-    NodeState, RingEpoch,
+    NodeState, RingEpoch, StoredSettings,
 };
 use dfs_ring::{OpenEpochs, Ring};
 use dfs_root::TicketKey;
@@ -72,6 +73,8 @@ pub struct ClusterState {
     pub domains: Arc<Domains>,
     /// The voters and copies that those nodes call for.
     pub tolerance: Tolerance,
+    /// The settings in `cluster`, which override this node's own.
+    pub settings: Arc<Values>,
     /// Nodes with a heartbeat in the last few seconds, according to the root leader.
     pub online: BTreeSet<NodeId>,
     /// Nodes that have been unresponsive for longer than the offline timeout.
@@ -109,6 +112,12 @@ impl ClusterState {
     /// Returns where a group's replicas and leader are.
     pub fn location(&self, group: GroupId) -> Option<&GroupLocation> {
         self.groups.get(group)
+    }
+
+    /// Returns the redundancy that the cluster would call for with these nodes instead of its own.
+    pub fn tolerance_with(&self, nodes: &[NodeInfo]) -> Tolerance {
+        let most = self.settings.get(Setting::MaxFailures);
+        Tolerance::with_setting(nodes, &self.domains, most)
     }
 
     /// Returns true if a node is offline, removed or unknown.
@@ -157,8 +166,11 @@ impl ViewCache {
     /// `corrupt` if no ring can be built from the view.
     pub fn new(view: ClusterView, data: &Path) -> Result<ViewCache> {
         let domains = Arc::new(Domains::of(&view.nodes));
+        let settings = settings(&view);
+        let most = settings.get(Setting::MaxFailures);
         let first = ClusterState {
-            tolerance: Tolerance::of(&view.nodes, &domains),
+            tolerance: Tolerance::with_setting(&view.nodes, &domains, most),
+            settings,
             domains,
             rings: rings(&view)?,
             cluster: view,
@@ -245,6 +257,7 @@ impl ViewCache {
             rings: current.rings.clone(),
             domains: current.domains.clone(),
             tolerance: current.tolerance,
+            settings: current.settings.clone(),
             online: online.into_iter().collect(),
             offline: offline.into_iter().collect(),
             groups,
@@ -263,7 +276,9 @@ impl ViewCache {
             false => rings(&new)?,
         };
         let domains = Arc::new(Domains::of(&new.nodes));
-        let tolerance = Tolerance::of(&new.nodes, &domains);
+        let settings = settings(&new);
+        let most = settings.get(Setting::MaxFailures);
+        let tolerance = Tolerance::with_setting(&new.nodes, &domains, most);
         tickets.set_keys(ticket_keys(&new));
         {
             let mut current = self.current.write();
@@ -272,6 +287,7 @@ impl ViewCache {
                 rings,
                 domains,
                 tolerance,
+                settings,
                 online: current.online.clone(),
                 offline: current.offline.clone(),
                 groups: current.groups.clone(),
@@ -315,6 +331,11 @@ pub fn ticket_keys(view: &ClusterView) -> Vec<TicketKey> {
         created: ShardTime(0),
     });
     keys.collect()
+}
+
+fn settings(view: &ClusterView) -> Arc<Values> {
+    let stored: StoredSettings = view.extensions.get().unwrap_or_default();
+    Arc::new(stored.0)
 }
 
 fn rings(view: &ClusterView) -> Result<OpenEpochs> {

@@ -8,7 +8,7 @@
 //! - `search`: finds an entry that was renamed, for a mount.
 //! - `origin`: finds records by id, in whichever shard splits have left them.
 //! - `lookup`: finds the replies to earlier requests.
-//! - `uploads`: tickets and proofs for uploads.
+//! - `uploads`: tickets and proofs for uploads; `unfinished`: lists and aborts them.
 //! - `locks`: serves the waiters for locks, and says who holds one; `lock_waiters`: their queues.
 //! - `watch`: the polls of watchers, and listings with the revision to watch from.
 //! - `locate`: the routes to shards and the owners of chunks.
@@ -27,6 +27,7 @@ mod read;
 mod renewal;
 mod search;
 pub(crate) mod sweep;
+mod unfinished;
 mod uploads;
 mod validate;
 mod watch;

@@ -164,9 +164,8 @@ impl Placement {
         let Some(entries) = self.status.reported_entry_count(shard.id) else {
             return Ok(());
         };
-        let Some(trigger) =
-            state.evaluate(self.split_thresholds, shard.load.rate(now), entries, now)
-        else {
+        let thresholds = self.split_thresholds();
+        let Some(trigger) = state.evaluate(thresholds, shard.load.rate(now), entries, now) else {
             return Ok(());
         };
         if trigger == Trigger::Idle {
@@ -183,7 +182,7 @@ impl Placement {
             Trigger::Busy => self.load_split_point(shard),
             Trigger::Large | Trigger::Idle => {
                 // The search can be slow, so it bypasses the queue of user reads.
-                let limit = self.split_thresholds.entries;
+                let limit = thresholds.entries;
                 let find_split_point = move || read::split_point(&machine.view()?, limit);
                 self.env.run_blocking(find_split_point).await?
             }

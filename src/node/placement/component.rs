@@ -6,6 +6,7 @@ use crate::replica::manager::Replicas;
 use crate::status::component::Status;
 use crate::storage::Storage;
 use crate::txn::coordinator::Coordinator;
+use dfs_core::config::cluster::Setting;
 use dfs_core::types::{GroupId, NodeId, ReplicaId};
 use dfs_env::Env;
 use parking_lot::Mutex;
@@ -22,8 +23,8 @@ pub(crate) struct Placement {
     pub(super) cluster: Arc<Cluster>,
     pub(super) coordinator: Arc<Coordinator>,
     pub(super) status: Arc<Status>,
-    /// Thresholds for automatically splitting the shards that this node leads.
-    pub(super) split_thresholds: SplitThresholds,
+    /// The node's own thresholds; see [`Placement::split_thresholds`].
+    split_thresholds: SplitThresholds,
     /// Progress of the learners of groups led by this node: the log position, and when it last
     /// advanced.
     pub(super) learners: Mutex<BTreeMap<(GroupId, ReplicaId), (u64, Duration)>>,
@@ -58,6 +59,18 @@ impl Placement {
             excluded_nodes: Mutex::default(),
             relocations: Mutex::default(),
         })
+    }
+
+    /// Returns the thresholds for automatically splitting the shards that this node leads.
+    pub(super) fn split_thresholds(&self) -> SplitThresholds {
+        let (view, own) = (self.cluster.view(), self.split_thresholds);
+        let set = |setting| view.settings.get(setting);
+        SplitThresholds {
+            entries: set(Setting::SplitEntries).unwrap_or(own.entries),
+            rate: set(Setting::SplitRate).unwrap_or(own.rate),
+            merge_entries: set(Setting::MergeEntries).unwrap_or(own.merge_entries),
+            ..own
+        }
     }
 }
 

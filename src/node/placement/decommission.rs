@@ -3,7 +3,7 @@
 
 use crate::cluster::liveness::group_name;
 use crate::cluster::locations::all_locations_known;
-use crate::cluster::tolerance::{FIVE_VOTERS, Tolerance};
+use crate::cluster::tolerance::FIVE_VOTERS;
 use crate::cluster::view::ClusterState;
 use crate::placement::component::Placement;
 use dfs_core::error::{Code, Error, Result};
@@ -86,15 +86,7 @@ impl Placement {
         if info.state == NodeState::Draining {
             return Ok(Attempt::Done(format!("node {node} is already draining")));
         }
-        let mut members = view
-            .members()
-            .filter(|info| info.state == NodeState::Member);
-        let others = members.any(|info| info.node != node);
-        ensure_copies_kept(&view, node)?;
-        if !others {
-            let why = format!("node {node} is the only node");
-            return Err(Error::new(Code::Conflict, why).hint("join another node first"));
-        }
+        ensure_drainable(&view, node)?;
         let done = format!(
             "node {node} is draining; `dfs node ls` shows when it is drained{}",
             tolerance_warning(&view, node)
@@ -177,7 +169,7 @@ impl Placement {
         }
         let warning = tolerance_warning(&self.cluster.view(), node);
         if dry_run {
-            let plan = format!("the cluster can do without it{warning}");
+            let plan = format!("every group keeps its quorum{warning}");
             return Ok(Attempt::Done(plan));
         }
         let done = format!(
@@ -253,7 +245,7 @@ pub(crate) fn weight_changed_message(node: NodeId, weight: u32) -> String {
 fn tolerance_warning(view: &ClusterState, node: NodeId) -> &'static str {
     let mut others = view.cluster.nodes.clone();
     others.retain(|info| info.node != node);
-    let after = Tolerance::of(&others, &view.domains);
+    let after = view.tolerance_with(&others);
     match view.tolerance.voters() == FIVE_VOTERS && after.voters() < FIVE_VOTERS {
         true => {
             "; until another node joins, the cluster tolerates at most one failure instead of two"
@@ -262,8 +254,19 @@ fn tolerance_warning(view: &ClusterState, node: NodeId) -> &'static str {
     }
 }
 
+/// Checks that other nodes can take over the chunks and replicas of this node.
+pub(super) fn ensure_drainable(view: &ClusterState, node: NodeId) -> Result<()> {
+    ensure_copies_kept(view, node)?;
+    let is_other = |info: &NodeInfo| info.state == NodeState::Member && info.node != node;
+    if !view.members().any(is_other) {
+        let why = format!("node {node} is the only node");
+        return Err(Error::new(Code::Conflict, why).hint("join another node first"));
+    }
+    Ok(())
+}
+
 /// Checks that the number of chunk copies can be maintained without this node.
-fn ensure_copies_kept(view: &ClusterState, node: NodeId) -> Result<()> {
+pub(super) fn ensure_copies_kept(view: &ClusterState, node: NodeId) -> Result<()> {
     // Draining and offline nodes cannot take chunks. A node that has just joined can, because it
     // will be in the next ring.
     let accepts_chunks = |info: &&NodeInfo| {
@@ -325,7 +328,7 @@ fn ensure_quorum_kept<'p>(
     Ok(())
 }
 
-fn no_node(node: NodeId) -> Error {
+pub(super) fn no_node(node: NodeId) -> Error {
     Error::not_found(format!("there is no node {node}")).hint("`dfs node ls` lists them")
 }
 

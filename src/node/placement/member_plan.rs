@@ -213,7 +213,7 @@ impl MemberPlanner<'_> {
     }
 
     /// Returns the nodes that should have a voter.
-    fn wanted_nodes(&self) -> BTreeSet<NodeId> {
+    pub fn wanted_nodes(&self) -> BTreeSet<NodeId> {
         let mut chosen = self.choose(self.tolerance.voters());
         let voters = self.replicas.iter().filter(|member| member.is_voter);
         let would_grow = chosen.len() > THREE_VOTERS && voters.count() <= THREE_VOTERS;

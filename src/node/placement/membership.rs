@@ -20,6 +20,10 @@ use std::time::Duration;
 
 /// Interval between checks of each group's membership.
 const CHECK_INTERVAL: Duration = Duration::from_millis(300);
+/// The interval of the checks that follow a change, and their number. Adding a replica takes several
+/// changes, each of which waits for the one before.
+const FOLLOW_UP_INTERVAL: Duration = Duration::from_millis(50);
+const FOLLOW_UPS: u32 = 6;
 /// Timeout for a step that another node executes.
 const STEP_TIMEOUT: Duration = Duration::from_secs(10);
 /// A learner that lags by at most this many entries has caught up.
@@ -43,6 +47,8 @@ pub(crate) struct MembershipWorker {
     placement: Arc<Placement>,
     /// The latest warning about each group, and its time.
     logged: BTreeMap<GroupId, (Duration, Error)>,
+    /// Checks that are still to come at the shorter interval.
+    follow_ups: u32,
 }
 
 impl MembershipWorker {
@@ -50,6 +56,7 @@ impl MembershipWorker {
         Self {
             placement,
             logged: BTreeMap::new(),
+            follow_ups: 0,
         }
     }
 }
@@ -58,7 +65,11 @@ impl Worker for MembershipWorker {
     const NAME: &'static str = "membership";
 
     async fn wait(&mut self) {
-        self.placement.env.wait_for_tick(CHECK_INTERVAL).await;
+        match self.follow_ups {
+            0 => self.placement.env.wait_for_tick(CHECK_INTERVAL).await,
+            _ => tokio::time::sleep(FOLLOW_UP_INTERVAL).await,
+        }
+        self.follow_ups = self.follow_ups.saturating_sub(1);
     }
 
     async fn work(&mut self, errors: &Errors) {
@@ -74,7 +85,12 @@ impl Worker for MembershipWorker {
                 .advance_membership(group, running.raft(), &loads)
                 .await
             {
-                Ok(()) => drop(self.logged.remove(&group)),
+                Ok(has_changed) => {
+                    self.logged.remove(&group);
+                    if has_changed {
+                        self.follow_ups = FOLLOW_UPS;
+                    }
+                }
                 Err(error) if error.code.is_retryable() => {}
                 Err(error) => {
                     errors.record(&error);
@@ -147,16 +163,16 @@ impl Worker for StaleReplicaWorker {
 }
 
 impl Placement {
-    /// Executes the next membership change of one group.
+    /// Executes the next membership change of one group. Returns whether there was one.
     async fn advance_membership(
         self: &Arc<Self>,
         group: GroupId,
         raft: &Arc<RaftGroup>,
         loads: &ReplicaCounts,
-    ) -> Result<()> {
+    ) -> Result<bool> {
         let members = raft.members();
         let Some(replicas) = self.member_states(group, raft) else {
-            return Ok(());
+            return Ok(false);
         };
         let leader = raft.status().replica;
         if replicas
@@ -168,24 +184,27 @@ impl Placement {
             let candidates = intact.filter(|member| member.responsive && member.can_vote);
             let candidates: BTreeSet<ReplicaId> = candidates.map(|member| member.id).collect();
             let is_candidate = |replica: ReplicaId| candidates.contains(&replica);
-            return raft
-                .step_down_to(is_candidate, LEADER_TRANSFER_TIMEOUT)
-                .await;
+            let transfer = raft.step_down_to(is_candidate, LEADER_TRANSFER_TIMEOUT);
+            return transfer.await.map(|()| false);
         }
         let requested = self.relocation_targets(group);
         let next = self.with_member_planner(raft, (&replicas, loads), &requested, |planner| {
             planner.next_change()
         });
-        match next {
-            Some(step) => self.apply_member_change(group, raft, &replicas, step).await,
+        let step = match next {
+            Some(step) => step,
             // Finish a joint consensus change that an earlier leader left incomplete.
             None if members.joint => {
                 let voters = members.voters.iter().map(|(replica, _)| *replica).collect();
-                let step = MemberChange::ChangeVoters(voters);
-                self.apply_member_change(group, raft, &replicas, step).await
+                MemberChange::ChangeVoters(voters)
             }
-            None => Ok(()),
-        }
+            None => return Ok(false),
+        };
+        let change = step.to_string();
+        self.apply_member_change(group, raft, &replicas, step)
+            .await?;
+        tracing::info!(%group, %change, "changed membership");
+        Ok(true)
     }
 
     /// Returns the state of a group's replicas, or `None` if this node does not lead the group.
@@ -280,7 +299,7 @@ impl Placement {
         replicas: &[MemberState],
         step: MemberChange,
     ) -> Result<()> {
-        tracing::info!(%group, change = %step, "changing membership");
+        tracing::debug!(%group, change = %step, "changing membership");
         match step {
             MemberChange::AddLearner(node) => {
                 // Confirm leadership with a quorum first: a newer leader may now rely on the

@@ -8,7 +8,8 @@
 //! - `disk_pressure`: moves leaders and replicas away from full disks.
 //! - `autosplit`: decides when shards are split and merged.
 //! - `epochs`: opens and closes ring epochs, and rotates the ticket keys.
-//! - `decommission`: drains and removes nodes.
+//! - `decommission`: drains and removes nodes; `drain_progress`: tells how far a drain is.
+//! - `impact`: what a change of the nodes would move and put at risk.
 
 pub(crate) mod autosplit;
 pub mod balance_plan;
@@ -16,7 +17,9 @@ pub(crate) mod balancer;
 pub(crate) mod component;
 pub(crate) mod decommission;
 pub(crate) mod disk_pressure;
+mod drain_progress;
 pub(crate) mod epochs;
+mod impact;
 mod leadership;
 mod member_plan;
 pub(crate) mod membership;

@@ -15,7 +15,6 @@
 //! goes to its owners in the newest one. If even one node cannot be queried, the chunk counts as
 //! missing instead.
 
-use crate::chunk::fetch::is_lost;
 use crate::chunk::repair_queue::HINT_DELAY;
 use crate::cluster::view::ClusterState;
 use crate::repair::component::Repair;
@@ -58,6 +57,33 @@ impl ScanTopology {
     }
 }
 
+/// What a scan needs of the rest of the cluster. A scan that has failed, or has left chunks missing,
+/// is repeated as soon as more of it is there.
+#[derive(Clone, Copy)]
+struct Reach {
+    online_nodes: usize,
+    leaderless_groups: usize,
+    is_cut_off: bool,
+}
+
+impl Reach {
+    fn of(repair: &Repair) -> Reach {
+        let view = repair.cluster.view();
+        let leaderless = view.groups.iter().filter(|group| group.leader.is_none());
+        Reach {
+            online_nodes: view.online.len(),
+            leaderless_groups: leaderless.count(),
+            is_cut_off: repair.cluster.is_cut_off(),
+        }
+    }
+
+    fn is_better_than(self, before: Reach) -> bool {
+        self.online_nodes > before.online_nodes
+            || self.leaderless_groups < before.leaderless_groups
+            || before.is_cut_off && !self.is_cut_off
+    }
+}
+
 /// Runs backfill and repair.
 pub(crate) struct BackfillWorker {
     repair: Arc<Repair>,
@@ -67,6 +93,8 @@ pub(crate) struct BackfillWorker {
     next: Duration,
     backoff: ScanBackoff,
     sample: MissingSample,
+    /// The reach at the last look, if the latest scan has failed or was not clean.
+    unfinished: Option<Reach>,
 }
 
 impl BackfillWorker {
@@ -77,6 +105,7 @@ impl BackfillWorker {
             next: Duration::ZERO,
             backoff: ScanBackoff::default(),
             sample: MissingSample::default(),
+            unfinished: None,
         }
     }
 }
@@ -108,12 +137,19 @@ impl Worker for BackfillWorker {
         let disks = repair.storage.chunk_store().changes();
         let disks_changed = repair.backfill.lock().reset_if_disks_changed(disks);
         let topology_changed = disks_changed || self.done.as_ref() != Some(&topology);
+        let reach = Reach::of(repair);
+        if let Some(before) = self.unfinished.as_mut()
+            && reach.is_better_than(std::mem::replace(before, reach))
+        {
+            (self.next, self.backoff) = (now, ScanBackoff::default());
+        }
         if !topology_changed && now < self.next && !self.sample.has_improved(repair).await {
             return;
         }
         repair.backfill.start_scan(topology_changed);
         let result = repair.run_backfill_scan(&topology).await;
         repair.backfill.lock().running = false;
+        self.unfinished = (!result.as_ref().is_ok_and(BackfillScan::is_clean)).then_some(reach);
         let pause = match result {
             Ok(scan) => {
                 let pause = self.backoff.after_scan(&scan, topology_changed);
@@ -190,12 +226,14 @@ impl Repair {
             self.delete_excess_replicas(topology, &mut scan).await?;
             return Err(error);
         }
+        self.replace_lost_chunks(std::mem::take(&mut scan.lost_chunks));
         {
             let now = self.env.clock.now();
             let mut progress = self.backfill.lock();
-            progress.wanted = scan.wanted;
+            progress.wanted = scan.wanted.count();
             progress.missing = scan.missing;
             progress.lost = scan.lost;
+            progress.unavailable = scan.unavailable;
             progress.last_scan_started = Some(began);
             if scan.is_clean() {
                 let quick = now.saturating_sub(began) <= ALL_SHARDS_QUERY_MAX;
@@ -210,6 +248,15 @@ impl Repair {
         }
         self.delete_excess_replicas(topology, &mut scan).await?;
         Ok(scan)
+    }
+
+    fn replace_lost_chunks(&self, lost: BTreeSet<ChunkHash>) {
+        let lost = Arc::new(lost);
+        let before = std::mem::replace(&mut *self.lost_chunks.lock(), lost.clone());
+        for hash in before.difference(&lost) {
+            // If its last file was purged, this deletes the corrupt copy.
+            self.chunks.repair_queue().enqueue(*hash);
+        }
     }
 
     fn ensure_scan_topology(&self, topology: &ScanTopology) -> Result<()> {
@@ -239,8 +286,11 @@ impl Repair {
                 .await?;
             from = wanted.next;
             colocated.record(wanted.colocated);
-            scan.wanted += wanted.chunks.len() as u64;
-            let missing = self.filter_missing_chunks(wanted.chunks).await?;
+            for (hash, _) in &wanted.chunks {
+                scan.wanted.add(hash);
+            }
+            let mut missing = self.filter_missing_chunks(wanted.chunks).await?;
+            missing.retain(|(hash, _)| !scan.is_known_missing(hash));
             let scan_time = self.env.clock.now().saturating_sub(began);
             self.fetch_missing_chunks(missing, scan).await;
             // Run at half speed to leave capacity for user requests.
@@ -297,7 +347,9 @@ impl Repair {
         self.backfill
             .record_missing(scan.missing + missing.len() as u64);
         let mut fetches = stream::iter(missing)
-            .map(|(hash, len)| async move { (len, self.chunks.fetch(hash, len).await, hash) })
+            .map(|(hash, len)| async move {
+                (len, self.chunks.fetch_or_classify(hash, len).await, hash)
+            })
             .buffer_unordered(FETCH_CONCURRENCY);
         while let Some((len, fetched, hash)) = fetches.next().await {
             match fetched {
@@ -305,8 +357,8 @@ impl Repair {
                     scan.moved += 1;
                     self.backfill.record_scan_fetch(len);
                 }
-                Err(error) => {
-                    scan.record_missing(hash, len, is_lost(&error));
+                Err((absence, error)) => {
+                    scan.record_missing(hash, len, absence);
                     tracing::debug!(%hash, %error, "cannot fetch a chunk");
                 }
             }

@@ -9,11 +9,16 @@ use crate::storage::Storage;
 use dfs_core::types::{ChunkHash, Epoch};
 use dfs_env::Env;
 use dfs_proto::RepairInfo;
+use dfs_proto::space::SpaceCount;
 use parking_lot::Mutex;
-use std::collections::BTreeMap;
+use prometheus_client::metrics::counter::Counter;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::Notify;
+
+/// Chunks that belong on this node and of which no node has an intact copy.
+pub(crate) type LostChunks = Arc<BTreeSet<ChunkHash>>;
 
 /// Restores missing and corrupt data on this node, and deletes what it no longer needs.
 pub(crate) struct Repair {
@@ -27,9 +32,13 @@ pub(crate) struct Repair {
     pub(super) backfill: BackfillProgress,
     /// Corrupt copies that no other node could replace, with the time of their next check.
     pub(super) suspect_chunks: Mutex<BTreeMap<ChunkHash, Duration>>,
+    /// The first lost chunks of the last complete backfill scan.
+    pub(super) lost_chunks: Mutex<LostChunks>,
     pub(super) scrub: Scrub,
     /// State of chunk garbage collection.
     pub(super) gc: GcState,
+    pub(super) space: SpaceCounts,
+    totals: RepairTotals,
 }
 
 impl Repair {
@@ -49,15 +58,33 @@ impl Repair {
             chunks,
             backfill: BackfillProgress::default(),
             suspect_chunks: Mutex::default(),
+            lost_chunks: Mutex::default(),
             scrub: Scrub::default(),
             gc: GcState::new(),
+            space: SpaceCounts::default(),
+            totals: RepairTotals::default(),
         })
+    }
+
+    /// Returns the counters of scrub and garbage collection.
+    pub(crate) fn totals(&self) -> &RepairTotals {
+        &self.totals
     }
 
     /// Returns the backfill progress, for display to operators.
     pub(crate) fn backfill_info(&self) -> RepairInfo {
         let (now, disks) = (self.env.clock.now(), self.storage.chunk_store().changes());
         self.backfill.info(self.local.id, now, disks)
+    }
+
+    /// Returns the first lost chunks that the last complete backfill scan has found.
+    pub(crate) fn lost_chunks(&self) -> LostChunks {
+        self.lost_chunks.lock().clone()
+    }
+
+    /// Returns the number of chunks that, by that scan, only offline nodes may have.
+    pub(crate) fn unavailable_chunks(&self) -> u64 {
+        self.backfill.lock().unavailable
     }
 
     /// Returns the newest epoch under which this node had all its chunks, except lost ones.
@@ -67,6 +94,15 @@ impl Repair {
     }
 }
 
+/// The chunks that scrub and garbage collection have handled since the node started.
+#[derive(Default)]
+pub(crate) struct RepairTotals {
+    pub scrubbed: Counter,
+    pub corrupt: Counter,
+    pub collected: Counter,
+    pub collected_bytes: Counter,
+}
+
 /// The node's garbage collection state.
 pub(super) struct GcState {
     /// The hash at which the next cycle starts, so that an interrupted cycle resumes. Locked for
@@ -74,6 +110,8 @@ pub(super) struct GcState {
     pub cursor: tokio::sync::Mutex<ChunkHash>,
     /// Due times, in order, of the cycles that follow `dfs gc --now`.
     pub follow_ups: Mutex<Vec<Duration>>,
+    /// The bytes that the latest cycle has freed; `None`: it has failed, or there was none.
+    pub freed_bytes: Mutex<Option<u64>>,
 }
 
 impl GcState {
@@ -81,6 +119,7 @@ impl GcState {
         GcState {
             cursor: tokio::sync::Mutex::new(ChunkHash([0; 32])),
             follow_ups: Mutex::default(),
+            freed_bytes: Mutex::default(),
         }
     }
 
@@ -91,6 +130,27 @@ impl GcState {
         follow_ups.retain(|due| *due > now);
         follow_ups.len() < before
     }
+}
+
+/// The counts of space that this node has run as the root leader.
+#[derive(Default)]
+pub(super) struct SpaceCounts {
+    pub state: Mutex<CountState>,
+    /// Notified when a count ends.
+    pub ended: Notify,
+}
+
+#[derive(Default)]
+pub(super) struct CountState {
+    pub latest: Option<FinishedCount>,
+    pub is_counting: bool,
+}
+
+/// A count, with its start on the monotonic clock and its duration.
+pub(super) struct FinishedCount {
+    pub count: SpaceCount,
+    pub started: Duration,
+    pub took: Duration,
 }
 
 /// Progress of the current or last scrub.

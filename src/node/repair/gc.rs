@@ -34,15 +34,15 @@
 //! long ago but not committed. A delete lock is held until the deletion ends, so the deletion runs
 //! in its own task.
 //!
-//! The grace period must therefore exceed `CHUNK_PIN_MS`. It is much longer to protect uploads,
-//! whose chunks arrive some time before a request names them.
+//! The grace period must therefore exceed `CHUNK_PIN_MS`. Uploads need no more: a writer names each
+//! chunk in its next request, and keeps its bytes until then to send them again if it is gone. So an
+//! unfinished upload keeps only the chunks that it references.
 //!
 //! # Timing
 //! All times are the node's monotonic time, and process start counts as an arrival of every chunk.
 //! The grace period is the release delay, which is also the lifetime of the proof that a writer got
-//! for the chunk; `dfs gc --now` asks for one minute. It is one hour while any shard has an
-//! unfinished upload. Further cycles follow `--now`, to collect the chunks that were too recent or
-//! whose released pages had not been dropped yet.
+//! for the chunk; `dfs gc --now` asks for one minute. Further cycles follow `--now`, to collect
+//! the chunks that were too recent or whose released pages had not been dropped yet.
 //!
 //! Each incarnation of the node starts scanning at a random hash, so all chunks are eventually
 //! collected even if the node restarts often.
@@ -67,19 +67,15 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The grace period: normally, after `dfs gc --now`, and in both cases while an upload is
-/// unfinished.
+/// The grace period: normally, and after `dfs gc --now`.
 const GRACE: Duration = Duration::from_millis(RELEASE_DELAY_MS);
 const GRACE_MIN: Duration = Duration::from_millis(RELEASE_DELAY_MIN_MS);
-const GRACE_UPLOADS: Duration = Duration::from_secs(3_600);
 /// When cycles follow `dfs gc --now`: just after the shards have dropped their released pages;
-/// after removed shards are destroyed; once more for slow purges; and when the grace period of
-/// uploads has passed.
-const FOLLOW_UPS: [Duration; 4] = [
+/// after removed shards are destroyed; and once more for slow purges.
+const FOLLOW_UPS: [Duration; 3] = [
     GRACE_MIN.saturating_add(Duration::from_secs(5)),
     Duration::from_millis(EXPORT_RETENTION_MS + 15_000),
     GRACE_MIN.saturating_mul(5),
-    GRACE_UPLOADS,
 ];
 const _: () = assert!(GRACE_MIN.as_millis() as u64 > 2 * CHUNK_PIN_MS);
 /// Chunks per query to a shard. A query is sent as four requests that share one log entry.
@@ -118,24 +114,13 @@ pub(crate) enum GcMode {
 }
 
 impl GcMode {
-    fn grace(self) -> Grace {
-        Grace {
-            no_uploads: match self {
-                GcMode::Normal => GRACE,
-                GcMode::Immediate => GRACE_MIN,
-            },
-            with_uploads: GRACE_UPLOADS,
+    /// Returns how long an unused chunk is kept.
+    fn grace(self) -> Duration {
+        match self {
+            GcMode::Normal => GRACE,
+            GcMode::Immediate => GRACE_MIN,
         }
     }
-}
-
-/// How long an unused chunk is kept.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Grace {
-    /// The shorter period, which applies while no upload is unfinished.
-    no_uploads: Duration,
-    /// The period that applies while any upload is unfinished.
-    with_uploads: Duration,
 }
 
 /// Result of one GC cycle.
@@ -148,26 +133,15 @@ pub(crate) struct GcStats {
     pub bytes: u64,
 }
 
-/// Which of the queried chunks are referenced, in a shard state no older than the query.
-struct ReferenceStatus {
-    /// In query order.
-    referenced: Vec<bool>,
-    /// Whether any upload is unfinished.
-    has_uploads: bool,
-}
-
-/// Looks up which chunks are referenced.
+/// Looks up which chunks are referenced, in a shard state no older than the query.
 trait ReferenceSource: Send + Sync {
-    fn query_references(&self, hashes: Vec<ChunkHash>) -> BoxFuture<'_, Result<ReferenceStatus>>;
+    fn query_references(&self, hashes: Vec<ChunkHash>) -> BoxFuture<'_, Result<Vec<bool>>>;
 }
 
 impl ReferenceSource for Repair {
-    fn query_references(&self, hashes: Vec<ChunkHash>) -> BoxFuture<'_, Result<ReferenceStatus>> {
+    fn query_references(&self, hashes: Vec<ChunkHash>) -> BoxFuture<'_, Result<Vec<bool>>> {
         Box::pin(async move {
-            let mut status = ReferenceStatus {
-                referenced: vec![false; hashes.len()],
-                has_uploads: false,
-            };
+            let mut referenced = vec![false; hashes.len()];
             let began = self.env.clock.now();
             let (mut pending, mut visited) = (vec![GroupId::FIRST], BTreeSet::new());
             let mut queries = FuturesUnordered::new();
@@ -180,10 +154,10 @@ impl ReferenceSource for Repair {
                         continue;
                     }
                     // A chunk that one shard references is kept, so skip it in later queries.
-                    let unresolved = (0..hashes.len()).filter(|index| !status.referenced[*index]);
+                    let unresolved = (0..hashes.len()).filter(|index| !referenced[*index]);
                     let unresolved: Vec<usize> = unresolved.collect();
                     if unresolved.is_empty() {
-                        return Ok(status);
+                        return Ok(referenced);
                     }
                     let asked = unresolved.iter().map(|index| hashes[*index]).collect();
                     queries.push(async move {
@@ -201,10 +175,9 @@ impl ReferenceSource for Repair {
                     break;
                 };
                 let (unresolved, one, (children, moved_children)) = response?;
-                for (index, here) in unresolved.into_iter().zip(one.referenced) {
-                    status.referenced[index] |= here;
+                for (index, here) in unresolved.into_iter().zip(one) {
+                    referenced[index] |= here;
                 }
-                status.has_uploads |= one.has_uploads;
                 pending.extend(children.into_iter().chain(moved_children));
             }
             if self.env.clock.now().saturating_sub(began) > ALL_SHARDS_QUERY_MAX {
@@ -212,7 +185,7 @@ impl ReferenceSource for Repair {
                 tracing::warn!(shards = visited.len(), "{why}; no chunks are deleted");
                 return Err(Error::new(Code::Busy, why).hint("garbage collection is retried later"));
             }
-            Ok(status)
+            Ok(referenced)
         })
     }
 }
@@ -223,23 +196,18 @@ impl Repair {
         &self,
         group: GroupId,
         hashes: Vec<ChunkHash>,
-    ) -> Result<ReferenceStatus> {
+    ) -> Result<Vec<bool>> {
         let ask = |part: &[ChunkHash]| self.query_reference_batch(group, part.to_vec());
         let responses = try_join_all(hashes.chunks(HAVE_HASHES_MAX).map(ask)).await?;
-        let (referenced, uploads): (Vec<_>, Vec<_>) = responses.into_iter().unzip();
-        Ok(ReferenceStatus {
-            referenced: referenced.concat(),
-            has_uploads: uploads.contains(&true),
-        })
+        Ok(responses.concat())
     }
 
-    /// Sends one request's worth of hashes to a shard. Returns which are referenced, and whether
-    /// the shard has unfinished uploads.
+    /// Sends one request's worth of hashes to a shard, and returns which are referenced.
     async fn query_reference_batch(
         &self,
         group: GroupId,
         hashes: Vec<ChunkHash>,
-    ) -> Result<(Vec<bool>, bool)> {
+    ) -> Result<Vec<bool>> {
         let asked = hashes.len();
         let leads = self
             .replicas
@@ -255,7 +223,7 @@ impl Repair {
             }
         };
         ensure_result_count(&response.referenced, asked)?;
-        Ok((response.referenced, response.uploads))
+        Ok(response.referenced)
     }
 }
 
@@ -265,7 +233,7 @@ struct GcCycle<'a> {
     pins: &'a Arc<Pins>,
     references: &'a dyn ReferenceSource,
     clock: &'a dyn Clock,
-    grace: Grace,
+    grace: Duration,
 }
 
 impl GcCycle<'_> {
@@ -306,21 +274,17 @@ impl GcCycle<'_> {
         // Take the time before the query; see the safety argument in the module docs.
         let as_of = self.clock.now();
         let mut old = page;
-        old.retain(|(hash, _)| self.pins.is_old(hash, as_of, self.grace.no_uploads));
+        old.retain(|(hash, _)| self.pins.is_old(hash, as_of, self.grace));
         if old.is_empty() {
             return Ok(());
         }
         let hashes = old.iter().map(|(hash, _)| *hash).collect();
-        let status = self.references.query_references(hashes).await?;
-        let grace = match status.has_uploads {
-            true => self.grace.with_uploads,
-            false => self.grace.no_uploads,
-        };
-        let unreferenced = old.into_iter().zip(status.referenced);
+        let referenced = self.references.query_references(hashes).await?;
+        let unreferenced = old.into_iter().zip(referenced);
         let unreferenced =
             unreferenced.filter_map(|(chunk, referenced)| (!referenced).then_some(chunk));
         let removals = unreferenced.map(|(hash, len)| async move {
-            let Some(lock) = self.pins.try_lock_for_delete(hash, as_of, grace) else {
+            let Some(lock) = self.pins.try_lock_for_delete(hash, as_of, self.grace) else {
                 return Ok(None);
             };
             self.chunks.remove(hash).await?;
@@ -448,6 +412,11 @@ impl Repair {
             };
             let stats = cycle.run(&mut from).await;
             log_cycle(mode, &stats);
+            *this.gc.freed_bytes.lock() = stats.as_ref().ok().map(|stats| stats.bytes);
+            if let Ok(stats) = &stats {
+                this.totals().collected.inc_by(stats.removed);
+                this.totals().collected_bytes.inc_by(stats.bytes);
+            }
             // The receiver may have stopped waiting.
             let _ = send.send(stats);
         };
@@ -482,8 +451,7 @@ impl Repair {
 
     /// Returns whether any shard references a chunk, or will once its current log is applied.
     pub(super) async fn is_referenced_anywhere(&self, hash: ChunkHash) -> Result<bool> {
-        let status = self.query_references(vec![hash]).await?;
-        Ok(status.referenced != [false])
+        Ok(self.query_references(vec![hash]).await? != [false])
     }
 }
 

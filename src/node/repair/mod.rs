@@ -6,6 +6,7 @@
 //! - `disks`: checks, replaces and drains the chunk disks.
 //! - `gc`: deletes unreferenced chunks.
 //! - `references`: the shard leader's side of backfill and garbage collection.
+//! - `space`: counts what uses the space of the cluster.
 //! - `scrub`: verifies all stored chunks and records.
 //! - `records`, `log`: repair a replica's corrupt records and its corrupt log.
 
@@ -21,3 +22,4 @@ pub(crate) mod records;
 mod references;
 mod scan;
 pub(crate) mod scrub;
+pub(crate) mod space;

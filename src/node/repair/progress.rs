@@ -12,6 +12,7 @@ pub(super) struct Progress {
     /// Updated live while a scan fetches chunks; otherwise the result of the last scan.
     pub missing: u64,
     pub lost: u64,
+    pub unavailable: u64,
     pub excess: u64,
     pub copied: u64,
     pub copied_bytes: u64,
@@ -100,7 +101,8 @@ impl BackfillProgress {
         let ago = |at| u64::try_from(now.saturating_sub(at).as_millis()).unwrap_or(u64::MAX);
         RepairInfo {
             node,
-            wanted: progress.wanted,
+            // A running scan may have found more missing chunks than the last one has counted.
+            wanted: progress.wanted.max(progress.missing),
             missing: progress.missing,
             lost: progress.lost,
             excess: progress.excess,

@@ -1,6 +1,7 @@
 //! Drains the repair queue between backfill scans: fetches the queued chunks and sends repair
 //! hints. Also deletes unreferenced corrupt copies that no other node can replace.
 
+use crate::chunk::fetch::is_lost;
 use crate::chunk::repair_queue::{HINT_HASHES_MAX, QUEUE_LEN_MAX, take_due};
 use crate::repair::backfill::QUERY_TIMEOUT;
 use crate::repair::component::Repair;
@@ -19,6 +20,10 @@ const _: () = assert!(CORRUPT_GRACE.as_millis() as u64 * 2 >= CHUNK_PIN_MS * 3);
 /// Delay before a corrupt copy that could not be replaced is checked again. Jitter is added, so
 /// that two nodes with corrupt copies do not keep renewing each other's grace period.
 const SUSPECT_RECHECK_DELAY: Duration = Duration::from_secs(5);
+
+/// Delay before the first check of a chunk that seems lost. Short, because that check leads to the
+/// scan that reports the loss.
+const LOSS_CHECK_DELAY: Duration = Duration::from_millis(500);
 
 const SUSPECT_JITTER_MS: u64 = 2_000;
 
@@ -46,9 +51,17 @@ impl Repair {
                         self.chunks.repair_queue().request_scan();
                     }
                 }
+                // The scans retry it. Each makes the other owners queue their corrupt copies, which
+                // must not start further scans.
+                Err(_) if self.lost_chunks.lock().contains(&hash) => {}
                 Err(error) => {
                     tracing::debug!(%hash, %error, "cannot replace a corrupt or missing copy");
-                    self.schedule_suspect_recheck(hash);
+                    // While a scan has chunks missing, the owners may keep queuing each other.
+                    let is_first = self.backfill.lock().missing == 0;
+                    match is_first && is_lost(&error) {
+                        true => self.schedule_suspect_check(hash, now + LOSS_CHECK_DELAY),
+                        false => self.schedule_suspect_recheck(hash),
+                    }
                 }
             }
         }
@@ -57,6 +70,10 @@ impl Repair {
     fn schedule_suspect_recheck(&self, hash: ChunkHash) {
         let jitter = Duration::from_millis(self.env.rng.u64() % SUSPECT_JITTER_MS);
         let at = self.env.clock.now() + SUSPECT_RECHECK_DELAY + jitter;
+        self.schedule_suspect_check(hash, at);
+    }
+
+    fn schedule_suspect_check(&self, hash: ChunkHash, at: Duration) {
         let mut suspects = self.suspect_chunks.lock();
         match suspects.len() < QUEUE_LEN_MAX {
             true => drop(suspects.insert(hash, at)),

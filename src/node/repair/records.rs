@@ -141,6 +141,10 @@ impl Repair {
             .chunk_store()
             .check_from(from, BYTES_PER_REQUEST)
             .await?;
+        if !problems.is_empty() {
+            // The scan replaces the corrupt copies, or finds their chunks lost.
+            self.chunks.repair_queue().request_scan();
+        }
         Ok(CheckedChunks {
             chunks,
             bytes,

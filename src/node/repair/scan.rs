@@ -1,7 +1,9 @@
 //! Pure: the result of a backfill scan, and the schedule of the next one. Called by the backfill
 //! task.
 
+use crate::chunk::fetch::Absence;
 use dfs_core::types::{ChunkHash, GroupId};
+use dfs_proto::LOST_CHUNKS_MAX;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -19,8 +21,12 @@ const CLEAN_BACKOFF_FACTOR: u32 = 8;
 /// Longest delay after a scan that kept excess replicas because they were used recently. Other
 /// excess replicas wait for their acting set, which may stay full for long.
 const EXCESS_RESCAN_DELAY: Duration = Duration::from_secs(20);
-/// Delay after a failed scan. It doubles with each further failure, up to `RETRY_DELAY_MAX`.
+/// Delay after a failed scan. It doubles with each further failure, up to a limit that is low
+/// because the cluster is not green until a scan succeeds.
 const FAILED_SCAN_DELAY: Duration = Duration::from_millis(200);
+const FAILED_SCAN_DELAY_MAX: Duration = Duration::from_secs(15);
+/// Up to this many chunks are counted exactly. More are estimated, to within about 1 %.
+const COUNTED_EXACTLY_MAX: usize = 65_536;
 /// Missing chunks that are remembered, to detect when they arrive.
 const MISSING_SAMPLE_MAX: usize = 64;
 
@@ -28,11 +34,17 @@ const MISSING_SAMPLE_MAX: usize = 64;
 #[derive(Clone, Debug, Default)]
 pub(crate) struct BackfillScan {
     /// Chunks that belong on this node.
-    pub wanted: u64,
+    pub wanted: DistinctChunks,
     /// Wanted chunks that are still missing after the scan.
     pub missing: u64,
     /// Missing chunks that every node has reported as absent or corrupt.
     pub lost: u64,
+    /// Missing chunks that only offline nodes may have.
+    pub unavailable: u64,
+    /// The first [`LOST_CHUNKS_MAX`] lost chunks.
+    pub lost_chunks: BTreeSet<ChunkHash>,
+    /// As many of the other missing chunks, so that none counts twice.
+    other_missing: BTreeSet<ChunkHash>,
     /// Excess replicas that remain after the scan.
     pub excess: u64,
     /// Remaining excess replicas that are kept because they were used recently.
@@ -43,6 +55,41 @@ pub(crate) struct BackfillScan {
     pub missing_sample: Vec<(ChunkHash, u32)>,
     /// Shards that need no query, because their references came with those of a colocated shard.
     pub covered: BTreeSet<GroupId>,
+}
+
+/// Counts each chunk once, although several shards may list it: shards share chunks and, after a
+/// split, references. In bounded memory, by adaptive sampling (Flajolet, 1990).
+#[derive(Clone, Debug, Default)]
+pub(crate) struct DistinctChunks {
+    /// Additions, with repetitions.
+    listed: u64,
+    /// The ends of those hashes that have at least `level` trailing zeros there.
+    sample: BTreeSet<u64>,
+    level: u32,
+    has_seen_repetition: bool,
+}
+
+impl DistinctChunks {
+    pub fn add(&mut self, hash: &ChunkHash) {
+        self.listed += 1;
+        // The start of a hash decides its owners, so it is not uniform on one node.
+        let end = hash.0.last_chunk().copied().map_or(0, u64::from_le_bytes);
+        if end.trailing_zeros() >= self.level {
+            self.has_seen_repetition |= !self.sample.insert(end);
+        }
+        if self.sample.len() > COUNTED_EXACTLY_MAX {
+            self.level += 1;
+            let level = self.level;
+            self.sample.retain(|end| end.trailing_zeros() >= level);
+        }
+    }
+
+    pub fn count(&self) -> u64 {
+        match self.has_seen_repetition {
+            true => ((self.sample.len() as u64) << self.level).min(self.listed),
+            false => self.listed,
+        }
+    }
 }
 
 /// Colocated shards whose references were all included in the responses for another shard.
@@ -65,9 +112,22 @@ impl ColocatedShards {
 }
 
 impl BackfillScan {
-    pub fn record_missing(&mut self, hash: ChunkHash, len: u32, lost: bool) {
+    /// Returns whether this scan has already failed to fetch a chunk, for another shard.
+    pub fn is_known_missing(&self, hash: &ChunkHash) -> bool {
+        self.lost_chunks.contains(hash) || self.other_missing.contains(hash)
+    }
+
+    pub fn record_missing(&mut self, hash: ChunkHash, len: u32, absence: Absence) {
         self.missing += 1;
-        self.lost += u64::from(lost);
+        self.lost += u64::from(absence == Absence::Lost);
+        self.unavailable += u64::from(absence == Absence::Unavailable);
+        let known = match absence {
+            Absence::Lost => &mut self.lost_chunks,
+            _ => &mut self.other_missing,
+        };
+        if known.len() < LOST_CHUNKS_MAX {
+            known.insert(hash);
+        }
         if self.missing_sample.len() < MISSING_SAMPLE_MAX {
             self.missing_sample.push((hash, len));
         }
@@ -118,7 +178,7 @@ impl ScanBackoff {
     pub fn after_failure(&mut self, topology_changed: bool) -> Duration {
         self.failure_delay = match topology_changed {
             true => FAILED_SCAN_DELAY,
-            false => (self.failure_delay * 2).clamp(FAILED_SCAN_DELAY, RETRY_DELAY_MAX),
+            false => (self.failure_delay * 2).clamp(FAILED_SCAN_DELAY, FAILED_SCAN_DELAY_MAX),
         };
         self.failure_delay
     }
@@ -130,12 +190,32 @@ mod tests {
 
     fn scan_with(missing: u64, lost: u64, excess: u64) -> BackfillScan {
         let mut scan = BackfillScan {
-            wanted: 1_000,
             excess,
             ..BackfillScan::default()
         };
-        (0..missing).for_each(|number| scan.record_missing(ChunkHash([7; 32]), 9, number < lost));
+        for number in 0..missing {
+            let absence = match number < lost {
+                true => Absence::Lost,
+                false => Absence::Temporary,
+            };
+            scan.record_missing(ChunkHash::of(&number.to_le_bytes()), 9, absence);
+        }
         scan
+    }
+
+    #[test]
+    fn a_chunk_that_two_shards_list_counts_once() {
+        let count = |chunks: u64, shards: u64| {
+            let mut wanted = DistinctChunks::default();
+            for number in (0..shards).flat_map(|_| 0..chunks) {
+                wanted.add(&ChunkHash::of(&number.to_le_bytes()));
+            }
+            assert!(wanted.sample.len() <= COUNTED_EXACTLY_MAX);
+            wanted.count()
+        };
+        assert_eq!(count(113, 2), 113);
+        assert_eq!(count(70_000, 1), 70_000);
+        assert!(count(70_000, 2).abs_diff(70_000) < 2_000);
     }
 
     fn seconds(backoff: &mut ScanBackoff, scan: &BackfillScan, count: usize) -> Vec<u64> {
@@ -192,7 +272,7 @@ mod tests {
         assert_eq!([next(false), next(false), next(false)], [200, 400, 800]);
         assert_eq!(next(true), 200);
         let last = (0..20).map(|_| next(false)).last();
-        assert_eq!(last, Some(60_000));
+        assert_eq!(last, Some(15_000));
     }
 
     #[test]

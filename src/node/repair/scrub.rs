@@ -243,12 +243,14 @@ impl Repair {
         let requested = {
             let mut progress = self.scrub.progress.lock();
             progress.verified += 1;
+            self.totals().scrubbed.inc();
             match verified {
                 Ok(_) => {}
                 // Removed since it was listed.
                 Err(error) if error.code == Code::NotFound => {}
                 Err(error) if error.code == Code::Corrupt => {
                     progress.corrupt += 1;
+                    self.totals().corrupt.inc();
                     tracing::error!(chunk = %hash, %error, "scrub found a corrupt chunk");
                     self.chunks.repair_queue().enqueue(hash);
                 }
@@ -256,6 +258,7 @@ impl Repair {
                 // chunks.
                 Err(error) if error.code == Code::Unavailable => {
                     progress.corrupt += 1;
+                    self.totals().corrupt.inc();
                     tracing::error!(chunk = %hash, %error, "scrub cannot read a chunk");
                 }
                 Err(error) => return Err(error),

@@ -112,6 +112,11 @@ impl Worker for FlushWorker {
 }
 
 impl Replicas {
+    /// Flushes at these thresholds instead of the node's own, as far as they are given.
+    pub(crate) fn override_flush(&self, bytes: Option<usize>, after: Option<Duration>) {
+        self.storage.meta_store().override_options(bytes, after);
+    }
+
     /// Flushes the metadata, then purges the flushed part of each log where that frees something.
     pub(crate) async fn flush_and_compact(&self) -> Result<()> {
         self.flush_metadata().await?;

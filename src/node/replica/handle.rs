@@ -5,6 +5,7 @@
 use crate::local::OnExit;
 use crate::replica::clock::{GroupClock, Leadership};
 use crate::replica::load::ShardLoad;
+use crate::replica::metrics::ReplicaMetrics;
 use crate::replica::pipeline::NodeInFlight;
 use crate::replica::proposer::Proposer;
 use crate::replica::reader::{CachedView, Reader};
@@ -24,8 +25,6 @@ use dfs_shard::state::intents::WithoutIntents;
 use dfs_store::KeyspaceRead;
 use dfs_store::meta::{MetaStore, ReadView};
 use dfs_store::wal::Wal;
-use prometheus_client::metrics::counter::Counter;
-use prometheus_client::metrics::family::Family;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -46,9 +45,6 @@ const OPERATION_BYTES: usize = 64;
 /// The wait for leadership is restarted after this long.
 const LEADER_WAIT: Duration = Duration::from_secs(3_600);
 
-/// Counts the reads of names that a node has served, by `level` and by the `role` of its replica.
-pub type ReadCounters = Family<[(&'static str, &'static str); 2], Counter>;
-
 /// The components of one running shard, shared by all request handlers of the node.
 pub struct Group {
     pub id: GroupId,
@@ -58,7 +54,6 @@ pub struct Group {
     /// The shard's load, measured while this replica is the leader.
     pub load: ShardLoad,
     reader: Reader,
-    reads: ReadCounters,
     /// Held shared while an entry is imported from another shard. A starved reader takes it
     /// exclusively to block further imports.
     import_lock: RwLock<()>,
@@ -92,8 +87,7 @@ pub struct GroupContext {
     pub in_flight: NodeInFlight,
     /// Notified when the records of the local root replica change.
     pub root_changed: Arc<Notify>,
-    /// Counts the reads at the levels that followers can serve.
-    pub reads: ReadCounters,
+    pub metrics: Arc<ReplicaMetrics>,
     /// This node.
     pub node: NodeId,
     /// Notified when a shard is split off one that has a local replica.
@@ -155,6 +149,7 @@ impl GroupContext {
             suspects: self.suspects.clone(),
             root_changed: self.root_changed.clone(),
             replica_added: self.replica_added.clone(),
+            metrics: self.metrics.clone(),
         };
         GroupStateMachine::new(
             env,
@@ -192,7 +187,6 @@ impl Group {
             proposer,
             load: ShardLoad::default(),
             reader,
-            reads: context.reads.clone(),
             import_lock: RwLock::default(),
             blocking_reader: Mutex::default(),
         });
@@ -204,6 +198,7 @@ impl Group {
         let watcher = watch_leadership(
             group.raft.clone(),
             context.heartbeat_now.clone(),
+            context.metrics.clone(),
             init_clock,
         );
         context.env.spawn.spawn("shard time", Box::pin(watcher));
@@ -297,7 +292,7 @@ impl Group {
                 false => "follower",
             };
             let labels = [("level", level.name()), ("role", role)];
-            self.reads.get_or_create(&labels).inc();
+            self.machine.metrics().reads.get_or_create(&labels).inc();
         }
         found
     }
@@ -383,6 +378,7 @@ fn handle_read_error(raft: &RaftGroup, machine: &GroupStateMachine, error: Error
 async fn watch_leadership<F: Future<Output = Result<()>>>(
     raft: Arc<RaftGroup>,
     heartbeat_now: Arc<Notify>,
+    metrics: Arc<ReplicaMetrics>,
     init_clock: impl Fn(Leadership) -> F,
 ) {
     loop {
@@ -393,6 +389,7 @@ async fn watch_leadership<F: Future<Output = Result<()>>>(
             continue;
         }
         let term = raft.term();
+        metrics.leaderships.inc();
         heartbeat_now.notify_one();
         while raft.is_leader() {
             match init_clock(Leadership { term }).await {
@@ -436,6 +433,7 @@ impl RootGroup {
         let watcher = watch_leadership(
             group.raft.clone(),
             context.heartbeat_now.clone(),
+            context.metrics.clone(),
             init_clock,
         );
         context.env.spawn.spawn("root time", Box::pin(watcher));
@@ -487,8 +485,10 @@ impl RootGroup {
         let term = self.raft.term();
         let time = self.clock.now(Leadership { term }).unwrap_or(ShardTime(0));
         let entry = codec::encode(&RootEntry { time, command });
-        let reply = self.raft.propose_in_term(term, entry.into()).await?;
-        *reply
+        let began = tokio::time::Instant::now();
+        let reply = self.raft.propose_in_term(term, entry.into()).await;
+        (self.machine.metrics()).record_proposal(began.elapsed(), reply.is_ok());
+        *reply?
             .downcast::<RootReply>()
             .expect("the root state machine returns a RootReply")
     }

@@ -2,7 +2,8 @@
 
 use crate::local::Local;
 use crate::peers::Peers;
-use crate::replica::handle::{Group, GroupContext, ReadCounters, RootGroup};
+use crate::replica::handle::{Group, GroupContext, RootGroup};
+use crate::replica::metrics::ReplicaMetrics;
 use crate::replica::state_machine::GroupStateMachine;
 use crate::replica::suspects::SuspectGroups;
 use crate::storage::Storage;
@@ -224,9 +225,9 @@ impl Replicas {
         })
     }
 
-    /// Returns the counters of the reads that the local replicas have served.
-    pub fn read_counters(&self) -> ReadCounters {
-        self.context.reads.clone()
+    /// Returns the instruments of the local replicas.
+    pub fn metrics(&self) -> &ReplicaMetrics {
+        &self.context.metrics
     }
 
     /// Returns the local replica of a shard, if there is one.

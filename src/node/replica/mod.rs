@@ -10,6 +10,7 @@
 //! - `reclaim`: returns the free pages of the databases to the file system.
 //! - `recovery`: sets replicas aside and forces a sole voter, after a lost quorum.
 //! - `suspects`: the groups in whose records a read found corruption.
+//! - `metrics`: the instruments of all replicas.
 
 pub(crate) mod apply;
 pub(crate) mod clock;
@@ -19,6 +20,7 @@ mod inbound;
 pub(crate) mod lifecycle;
 mod load;
 pub(crate) mod manager;
+pub(crate) mod metrics;
 pub(crate) mod new_shard;
 pub(crate) mod pipeline;
 pub(crate) mod proposer;

@@ -286,6 +286,7 @@ async fn batch_loop(
         };
         let stamped = proposal.time;
         let command = codec::encode(&Command::Propose(proposal)).into();
+        let (machine, began) = (machine.clone(), tokio::time::Instant::now());
         let mut proposing =
             Box::pin(async move { raft.propose_in_term(leadership.term, command).await });
         // Poll once here, so that entries reach the log in queue order and timestamp order. Chunk
@@ -297,6 +298,7 @@ async fn batch_loop(
                 Poll::Pending => proposing.await,
             };
             drop(entry);
+            (machine.metrics()).record_proposal(began.elapsed(), reply.is_ok());
             complete_waiters(reply, stamped, batch.waiters);
         };
         env.spawn.spawn("proposal", Box::pin(waiting));

@@ -62,7 +62,11 @@ impl ReclaimWorker {
             let used = if free > 0 { engine.used_bytes()? } else { 0 };
             Ok(Database { engine, used, free })
         };
-        let all = move || engines.into_iter().map(measure).collect();
+        let storage = storage.clone();
+        let all = move || {
+            storage.measure_metadata();
+            engines.into_iter().map(measure).collect()
+        };
         self.replicas.env.run_blocking(all).await
     }
 

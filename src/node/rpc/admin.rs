@@ -44,6 +44,10 @@ impl Node {
             AdminRequest::Drain(node) => {
                 self.placement.decommission(Decommission::Drain, node).await
             }
+            AdminRequest::Control(request) => {
+                let response = Box::pin(self.handle_control_request(request)).await?;
+                Ok(AdminResponse::Control(response))
+            }
             AdminRequest::Undrain(node) => self.placement.undrain(node).await,
             AdminRequest::Remove { node, force } => {
                 let dry_run = false;
@@ -78,6 +82,9 @@ impl Node {
                 .map(AdminResponse::Located),
             AdminRequest::Plan(weights) => self.plan_ring_change(&weights).map(AdminResponse::Plan),
             AdminRequest::Scrub { now } => self.collect_scrub_status(now).await,
+            AdminRequest::Events(query) => {
+                self.status.events(query).await.map(AdminResponse::Events)
+            }
             AdminRequest::Repair => self.collect_repair_status().await,
             AdminRequest::Users => self.list_users().await.map(AdminResponse::Users),
             AdminRequest::SplitShard(path) => {
@@ -120,6 +127,10 @@ impl Node {
                 let command = RootCommand::SetUser(change);
                 self.change_accounts("change a user", command).await?;
                 Ok(AdminResponse::Done(done))
+            }
+            AdminRequest::Diagnose(node) => {
+                let facts = Box::pin(self.diagnose(node)).await?;
+                Ok(AdminResponse::Diagnosis(Box::new(facts)))
             }
             AdminRequest::RateLimits => self.list_rate_limits().await,
             AdminRequest::AddGroup { name, gid } => self.add_group(name, gid).await,

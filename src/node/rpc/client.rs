@@ -160,21 +160,21 @@ impl Node {
                 Box::pin(self.chunks.confirm_proofs(caller, proofs, ack)).await
             }
             ClientRequest::Overview => {
-                let mut overview = Box::pin(self.status.overview()).await?;
-                if !caller.admin {
-                    // A shard's totals are those of a directory that the user may not read.
-                    overview.status.groups.clear();
-                }
-                Ok(ClientResponse::Overview(overview))
+                let status = Box::pin(self.status.cluster_status_for(caller)).await?;
+                Ok(ClientResponse::Overview(status.into_overview()))
+            }
+            ClientRequest::ClusterStatus => {
+                let status = Box::pin(self.status.cluster_status_for(caller)).await?;
+                Ok(ClientResponse::ClusterStatus(Box::new(status)))
             }
             ClientRequest::FsckPart { path, chunks, from } => {
                 caller.ensure_admin("check the cluster")?;
                 Box::pin(self.status.fsck_part(path, chunks, from)).await
             }
-            ClientRequest::Metrics => self
-                .status
-                .metrics_text(caller.admin)
-                .map(ClientResponse::Metrics),
+            ClientRequest::Metrics => {
+                let text = self.status.metrics_text(caller.admin);
+                Ok(ClientResponse::Metrics(text))
+            }
             ClientRequest::Owners { hashes } => Ok(self.meta.locate_chunks_for_write(&hashes)),
             ClientRequest::ReadCandidates { hashes } => {
                 Ok(self.meta.locate_chunks_for_read(&hashes))
@@ -196,6 +196,10 @@ impl Node {
             ClientRequest::Multipart(query) => {
                 let response = Box::pin(self.meta.query_multipart(caller, query)).await;
                 response.map(ClientResponse::Multipart)
+            }
+            ClientRequest::Space(call) => {
+                let done = Box::pin(self.handle_space_request(caller, call)).await;
+                done.map(ClientResponse::Space)
             }
             ClientRequest::Admin(call) => {
                 let done = Box::pin(self.handle_admin_request(caller, call)).await;

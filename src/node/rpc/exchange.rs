@@ -7,10 +7,11 @@ use crate::caller::{Caller, local_failure_as_unavailable};
 use crate::node::Node;
 use crate::peers::reply_frame;
 use crate::replica::handle::Group;
+use crate::status::metrics::Sample;
 use crate::user_limits::rates::Bill;
 use bytes::Bytes;
 use dfs_core::codec;
-use dfs_core::error::{Error, Result};
+use dfs_core::error::{Code, Error, Result};
 use dfs_core::limits::PACK_CHUNK_BYTES_MAX;
 use dfs_core::types::{Ack, ChunkRange};
 use dfs_net::{Incoming, Peer, Stream};
@@ -34,7 +35,11 @@ pub(super) async fn serve(node: Arc<Node>, mut incoming: Incoming) -> Result<()>
             Err(error) => return reject(stream, error).await,
         }
     };
-    let started = node.env.clock.now();
+    let (started, mut sample) = (node.env.clock.now(), Sample::of(&call));
+    let record = |sample, failure| {
+        let took = node.env.clock.now().saturating_sub(started);
+        node.status.metrics().record(sample, took, failure);
+    };
     let identified = match key {
         Some(id) => Box::pin(node.auth.identify_key(&id)).await,
         None => node.cluster.identify(from.0, incoming.account).await,
@@ -43,15 +48,18 @@ pub(super) async fn serve(node: Arc<Node>, mut incoming: Incoming) -> Result<()>
         Ok(caller) => caller,
         Err(error) => {
             node.audit(from, None, audited, &ClientResponse::Failed(error.clone()));
+            record(sample, Some(error.code));
             return reject(stream, error).await;
         }
     };
     let trusted = node.cluster.ensure_trusted(&caller, &call);
     let mut bill = match trusted.and_then(|()| caller.admit(&call)) {
         Ok(bill) => bill,
-        Err(error) => return reject(stream, error).await,
+        Err(error) => {
+            record(sample, Some(error.code));
+            return reject(stream, error).await;
+        }
     };
-    let kind = node.status.metrics().kind_of(&call);
     // Capture the replica now: if it is replaced meanwhile, it is unknown which one served the read.
     let replica = call.since().map(|since| node.replicas.shard(since.shard));
     let range = match &call {
@@ -60,19 +68,22 @@ pub(super) async fn serve(node: Arc<Node>, mut incoming: Incoming) -> Result<()>
     };
     let response = node.execute(&caller, call, &mut bill, stream).await;
     node.audit(from, Some(&caller), audited, &response);
-    let mut failed = matches!(response, ClientResponse::Failed(_));
-    if let (Some(range), false) = (range, failed) {
-        failed = Box::pin(node.send_chunk(response, range, bill, incoming.stream)).await?;
+    let mut failure = match &response {
+        ClientResponse::Failed(error) => Some(error.code),
+        _ => None,
+    };
+    if let (Some(range), None) = (range, failure) {
+        failure = Box::pin(node.send_chunk(response, range, bill, incoming.stream)).await?;
     } else {
         let has_content = matches!(response, ClientResponse::Resolved(_));
         let response = encoded(response, replica);
         if has_content {
             bill.add_bytes(response.len());
+            sample.bytes = response.len() as u64;
         }
         reply(stream, response, &mut bill).await?;
     }
-    let took = node.env.clock.now().saturating_sub(started);
-    node.status.metrics().record(kind, took, failed);
+    record(sample, failure);
     Ok(())
 }
 
@@ -221,23 +232,23 @@ impl Node {
         Ok(ClientResponse::PutChunk { copies, proof })
     }
 
-    /// Sends a range of a chunk once the bill is paid. Returns true if the request failed.
+    /// Sends a range of a chunk once the bill is paid. Returns the code of its error, if any.
     async fn send_chunk(
         &self,
         head: ClientResponse,
         range: ChunkRange,
         mut bill: Bill<'_>,
         mut stream: Stream,
-    ) -> Result<bool> {
+    ) -> Result<Option<Code>> {
         bill.pay(&mut stream).await?;
         let sending = self.chunks.send_to_client(&head, range, &mut stream);
-        let failed = sending.await?;
-        if !failed && u64::from(range.len) >= PACK_CHUNK_BYTES_MAX {
+        let failure = sending.await?;
+        if failure.is_none() && u64::from(range.len) >= PACK_CHUNK_BYTES_MAX {
             // In a task of its own, so that a client that has gone does not delay a shutdown.
             let linger = Box::pin(stream.split().0.linger());
             self.env.spawn.spawn("deliver chunk", linger);
         }
-        Ok(failed)
+        Ok(failure)
     }
 }
 

@@ -6,6 +6,7 @@
 
 use dfs_core::error::{Code, Error, Result};
 use dfs_core::types::DfsPath;
+use dfs_proto::space::SpaceRequest;
 use dfs_proto::{AccountRequest, AdminRequest, ClientRequest, KeyScope, LockQuery, Op};
 
 /// Checks that a key may send a request. A kind of request that is not listed needs a key without
@@ -26,6 +27,9 @@ pub(super) fn ensure_in_scope(scope: &KeyScope, request: &ClientRequest) -> Resu
         ClientRequest::Scan(request) => ensure_in_prefix(scope, &request.top_dir()),
         ClientRequest::Watch(request) => ensure_in_prefix(scope, &request.scope.path),
         ClientRequest::Multipart(query) => ensure_in_prefix(scope, query.path()),
+        ClientRequest::Space(SpaceRequest::Uploads { under, .. }) => ensure_in_prefix(scope, under),
+        // A key with a prefix gets only the capacity.
+        ClientRequest::Space(SpaceRequest::Report(_)) => Ok(()),
         ClientRequest::StatMany { paths, .. } => {
             (paths.iter()).try_for_each(|path| ensure_in_prefix(scope, path))
         }
@@ -62,10 +66,12 @@ pub(super) fn ensure_in_scope(scope: &KeyScope, request: &ClientRequest) -> Resu
         | ClientRequest::ReadCandidates { .. }
         // The request inside is checked once it is decoded.
         | ClientRequest::ForShard { .. }
+        | ClientRequest::Account(AccountRequest::WhoAmI) => Ok(()),
         // The root group rejects a wider key.
-        | ClientRequest::Account(AccountRequest::WhoAmI | AccountRequest::CreateKey(_)) => Ok(()),
+        ClientRequest::Account(AccountRequest::CreateKey(_)) => ensure_writable(scope),
         // It names the paths of all shards.
-        ClientRequest::Overview => ensure_no_prefix(scope),
+        ClientRequest::Overview | ClientRequest::ClusterStatus => ensure_no_prefix(scope),
+        ClientRequest::Admin(AdminRequest::Events(_)) => ensure_no_prefix(scope),
         // A certificate would outlive the key.
         ClientRequest::Renew { .. } | ClientRequest::Admin(AdminRequest::CreateToken { .. }) => {
             Err(denied("an access key cannot obtain a certificate or a token"))

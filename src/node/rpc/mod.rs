@@ -3,12 +3,18 @@
 //! - `client`: accepts all streams, and dispatches the requests of clients.
 //! - `exchange`: what surrounds each of those: the caller, the rate limits and the audit.
 //! - `admin`: the administrative requests of clients.
+//! - `control`: those about node names, dry runs, drains and the cluster's settings.
 //! - `accounts`: those about users, groups, tokens and keys; `key_scope`: the limits of a key.
+//! - `doctor`: the measurements for `dfs doctor`.
+//! - `space`: those about space and unfinished uploads.
 //! - `peer`: the requests of other nodes.
 
 mod accounts;
 mod admin;
 pub(crate) mod client;
+mod control;
+pub(crate) mod doctor;
 pub(crate) mod exchange;
 mod key_scope;
 mod peer;
+mod space;

@@ -199,6 +199,10 @@ impl Node {
                     .on_hint(hashes, self.env.clock.now());
                 Ok(PeerResponse::Done)
             }
+            PeerRequest::LostFiles { group, hashes } => {
+                let files = self.status.lost_files_in_shard(group, hashes).await?;
+                Ok(PeerResponse::LostFiles(files))
+            }
             PeerRequest::RepairNow => {
                 self.chunks.repair_queue().request_scan();
                 Ok(PeerResponse::Done)
@@ -217,6 +221,10 @@ impl Node {
                     .spawn
                     .spawn("requested GC cycle", Box::pin(gc_cycle));
                 Ok(PeerResponse::Done)
+            }
+            PeerRequest::Space(query) => {
+                let answer = self.repair.answer_space_query(query).await;
+                answer.map(PeerResponse::Space)
             }
             PeerRequest::DialBack => {
                 self.cluster.dial_back(from).await?;
@@ -242,6 +250,10 @@ impl Node {
             PeerRequest::Users => {
                 let root = self.replicas.ensure_root_leader()?;
                 Ok(PeerResponse::Users(self.list_users_as_leader(&root).await?))
+            }
+            PeerRequest::Events(query) => {
+                let page = self.status.events_as_leader(query).await?;
+                Ok(PeerResponse::Events(page))
             }
             PeerRequest::Tokens => {
                 let root = self.replicas.ensure_root_leader()?;
@@ -329,6 +341,10 @@ impl Node {
             PeerRequest::Recovery(request) => {
                 let response = self.recovery.handle_peer_request(&request).await?;
                 Ok(PeerResponse::Recovery(response))
+            }
+            PeerRequest::Diagnose => {
+                let facts = Box::pin(self.diagnose_self()).await?;
+                Ok(PeerResponse::Diagnosis(Box::new(facts)))
             }
             PeerRequest::LogEnd(group) => Ok(PeerResponse::LogEnd(self.repair.log_end(group)?)),
             PeerRequest::PutChunk { .. }

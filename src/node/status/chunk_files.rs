@@ -1,111 +1,209 @@
-//! Pure: finds the files that contain chunks, so that `dfs fsck` can say which file is affected. A
-//! reference names only a page, so this scans all file versions. It runs only after a finding.
+//! Pure: finds the file versions that contain chunks, so that a loss is reported by path and
+//! version. A reference names only a page, so this scans all file versions. It runs only after a
+//! finding.
 
 use dfs_core::error::Result;
-use dfs_core::types::{ChunkHash, FileId, FileInfo, PageId, PageRef, Pages};
-use dfs_shard::read::{dir_path, header, is_own, page_index};
+use dfs_core::types::{ChunkHash, FileInfo, FileVersion, Inode, Name, PageId, PageRef, Pages};
+use dfs_proto::{LostFile, VersionState};
+use dfs_shard::read::{dir_path, header, is_own, is_removed, page_index};
 use dfs_shard::schema::keys;
-use dfs_shard::schema::records::{Deleted, Entry, OldVersion, decode};
+use dfs_shard::schema::records::{Deleted, DirRecord, Entry, OldVersion, decode};
 use dfs_store::KeyspaceRead;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Names the files whose current, old or removed versions contain each chunk: by path or, for a
-/// removed file, by inode. A chunk that only uploads and released pages refer to is left out. A chunk
-/// has an empty set if its files belong to other shards in the same keyspace.
+type ChunksByPage = BTreeMap<PageId, Vec<ChunkHash>>;
+
+/// A file of which some versions contain the chunks.
+struct Affected {
+    dir: Inode,
+    name: Name,
+    /// As its own row says. A directory above it may be in the trash too.
+    visibility: Visibility,
+    file: FileInfo,
+    chunks: Vec<(FileVersion, ChunkHash)>,
+}
+
+/// How an entry appears to users. Later variants override earlier ones.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Visibility {
+    Live,
+    InTrash,
+    /// A copy that a rename between shards has left. The other shard has the file.
+    Hidden,
+}
+
+impl Visibility {
+    fn of(deleted: &Deleted) -> Visibility {
+        match deleted.is_hidden() {
+            true => Visibility::Hidden,
+            false => Visibility::InTrash,
+        }
+    }
+}
+
+/// Names the current, old and removed file versions that contain each chunk. A chunk that only
+/// uploads and released pages refer to is left out. A chunk has an empty set if its files belong to
+/// other shards.
 pub(super) fn files_of(
     view: &dyn KeyspaceRead,
     chunks: &[ChunkHash],
-) -> Result<BTreeMap<ChunkHash, BTreeSet<String>>> {
-    let by_page = chunks_by_page(view, chunks)?;
+) -> Result<BTreeMap<ChunkHash, BTreeSet<LostFile>>> {
     let mut files: BTreeMap<_, BTreeSet<_>> = BTreeMap::new();
-    for table in [keys::ENTRIES, keys::VERSIONS, keys::DELETED] {
-        let start = keys::table(table);
-        view.scan(&start, keys::after(&start).as_deref(), &mut |_, value| {
-            if let Some(file) = version_in(table, value)? {
-                let pages = pages_of(view, &file)?;
-                for chunk in pages
-                    .iter()
-                    .filter_map(|page| by_page.get(&page.id))
-                    .flatten()
-                {
-                    files.entry(*chunk).or_default().insert(file.attrs.id);
-                }
-            }
-            Ok(true)
-        })?;
+    let by_page = chunks_by_page(view, chunks)?;
+    if by_page.is_empty() {
+        return Ok(files);
     }
-    let names = names_of(view, &files.values().flatten().copied().collect())?;
-    let named = |(chunk, ids): (_, BTreeSet<FileId>)| {
-        let own = ids.iter().filter_map(|id| names.get(id).cloned());
-        (chunk, own.collect())
-    };
-    Ok(files.into_iter().map(named).collect())
-}
-
-/// Names those of these files that belong to this shard.
-fn names_of(view: &dyn KeyspaceRead, ids: &BTreeSet<FileId>) -> Result<BTreeMap<FileId, String>> {
-    let (root, mut names) = (header(view)?.root, BTreeMap::new());
-    for table in [keys::DELETED, keys::ENTRIES] {
-        let (start, mut rows) = (keys::table(table), Vec::new());
-        view.scan(&start, keys::after(&start).as_deref(), &mut |key, value| {
-            let id = version_in(table, value)?.map(|file| file.attrs.id);
-            if let Some(id) = id.filter(|id| ids.contains(id)) {
-                rows.push((id, keys::inode_of(key)?, keys::name_of(key)?));
-            }
-            Ok(true)
-        })?;
-        for (id, dir, name) in rows {
-            if !is_own(view, root, dir)? {
-                continue;
-            }
-            match dir_path(view, dir) {
-                Ok(Some(dir)) if table == keys::ENTRIES => {
-                    names.insert(id, format!("{}/{name}", dir.as_str().trim_end_matches('/')));
-                }
-                // A frozen shard has no paths, but the finding must still be reported. A rename
-                // between shards leaves hidden copies, which must not replace the file's path.
-                _ => drop(names.entry(id).or_insert_with(|| format!("inode {id}"))),
-            }
+    for affected in affected_files(view, &by_page)? {
+        let place = place_of(view, &affected)?;
+        for (version, chunk) in affected.chunks {
+            let named = files.entry(chunk).or_default();
+            let state = match place {
+                Some((_, Visibility::InTrash)) => VersionState::Removed,
+                _ if version == affected.file.version => VersionState::Current,
+                _ => VersionState::Old,
+            };
+            named.extend(place.clone().map(|(path, _)| LostFile {
+                state,
+                path,
+                version,
+            }));
         }
     }
-    Ok(names)
+    Ok(files)
 }
 
-fn chunks_by_page(
+fn affected_files(view: &dyn KeyspaceRead, by_page: &ChunksByPage) -> Result<Vec<Affected>> {
+    let mut old: BTreeMap<Inode, Vec<(FileVersion, ChunkHash)>> = BTreeMap::new();
+    scan_prefix(view, &keys::table(keys::VERSIONS), |key, value| {
+        let chunks = chunks_in(view, &decode::<OldVersion>(value)?.file, by_page)?;
+        if !chunks.is_empty() {
+            old.entry(keys::inode_of(key)?).or_default().extend(chunks);
+        }
+        Ok(())
+    })?;
+    let mut affected = Vec::new();
+    let mut visit = |key: &[u8], entry: Entry, visibility| {
+        let Entry::File { inode, file, .. } = entry else {
+            return Ok(());
+        };
+        let mut chunks = chunks_in(view, &file, by_page)?;
+        chunks.extend(old.remove(&inode).unwrap_or_default());
+        if !chunks.is_empty() {
+            affected.push(Affected {
+                dir: keys::inode_of(key)?,
+                name: keys::name_of(key)?,
+                visibility,
+                file,
+                chunks,
+            });
+        }
+        Ok(())
+    };
+    scan_prefix(view, &keys::table(keys::ENTRIES), |key, value| {
+        visit(key, decode(value)?, Visibility::Live)
+    })?;
+    scan_prefix(view, &keys::table(keys::DELETED), |key, value| {
+        let deleted: Deleted = decode(value)?;
+        let visibility = Visibility::of(&deleted);
+        visit(key, deleted.entry, visibility)
+    })?;
+    Ok(affected)
+}
+
+/// Returns where a file is or was; `None` if it is hidden or belongs to another shard.
+fn place_of(view: &dyn KeyspaceRead, file: &Affected) -> Result<Option<(String, Visibility)>> {
+    let root = header(view)?.root;
+    if !is_own(view, root, file.dir)? {
+        return Ok(None);
+    }
+    let (mut names, mut visibility) = (vec![file.name.to_string()], file.visibility);
+    let (mut at, mut visited) = (file.dir, BTreeSet::new());
+    while at != root && visited.insert(at) {
+        let record = view.get(&keys::dir(at))?;
+        let record = record.map(|it| decode::<DirRecord>(&it)).transpose()?;
+        let Some((parent, name)) = record.and_then(|it| Some((it.parent, it.name?))) else {
+            break;
+        };
+        visibility = visibility.max(dir_visibility(view, parent, &name, at)?);
+        names.push(name.to_string());
+        at = parent;
+    }
+    if is_removed(view)? {
+        visibility = visibility.max(Visibility::InTrash);
+    }
+    names.reverse();
+    let path = match dir_path(view, root) {
+        Ok(Some(top)) if at == root => {
+            format!("{}/{}", top.as_str().trim_end_matches('/'), names.join("/"))
+        }
+        // A frozen or removed shard has no paths, but the finding must still be reported.
+        _ => format!("inode {}", file.file.attrs.id),
+    };
+    Ok((visibility != Visibility::Hidden).then_some((path, visibility)))
+}
+
+/// Returns how a directory appears in its parent.
+fn dir_visibility(
     view: &dyn KeyspaceRead,
-    chunks: &[ChunkHash],
-) -> Result<BTreeMap<PageId, Vec<ChunkHash>>> {
-    let mut pages: BTreeMap<_, Vec<_>> = BTreeMap::new();
+    parent: Inode,
+    name: &Name,
+    dir: Inode,
+) -> Result<Visibility> {
+    let entry = view.get(&keys::entry(parent, name))?;
+    let entry = entry.map(|it| decode::<Entry>(&it)).transpose()?;
+    if entry.is_some_and(|entry| entry.inode() == dir) {
+        return Ok(Visibility::Live);
+    }
+    let mut visibility = Visibility::InTrash;
+    scan_prefix(view, &keys::deletions_of(parent, name), |_, value| {
+        let deleted: Deleted = decode(value)?;
+        if deleted.entry.inode() == dir {
+            visibility = Visibility::of(&deleted);
+        }
+        Ok(())
+    })?;
+    Ok(visibility)
+}
+
+fn chunks_by_page(view: &dyn KeyspaceRead, chunks: &[ChunkHash]) -> Result<ChunksByPage> {
+    let mut pages = ChunksByPage::new();
     for chunk in chunks {
-        let start = keys::references_of(chunk);
-        view.scan(&start, keys::after(&start).as_deref(), &mut |key, _| {
+        scan_prefix(view, &keys::references_of(chunk), |key, _| {
             // The key of a reference ends in its page.
             if let Some(page) = key.last_chunk() {
-                pages
-                    .entry(PageId(u64::from_be_bytes(*page)))
-                    .or_default()
-                    .push(*chunk);
+                let page = PageId(u64::from_be_bytes(*page));
+                pages.entry(page).or_default().push(*chunk);
             }
-            Ok(true)
+            Ok(())
         })?;
     }
     Ok(pages)
 }
 
-fn version_in(table: u8, value: &[u8]) -> Result<Option<FileInfo>> {
-    Ok(match table {
-        keys::ENTRIES => decode::<Entry>(value)?.file().cloned(),
-        keys::DELETED => decode::<Deleted>(value)?.entry.file().cloned(),
-        _ => Some(decode::<OldVersion>(value)?.file),
-    })
-}
-
-fn pages_of(view: &dyn KeyspaceRead, file: &FileInfo) -> Result<Vec<PageRef>> {
-    Ok(match file.content.pages() {
+/// Returns those of the chunks that a version contains, each with the version's number.
+fn chunks_in(
+    view: &dyn KeyspaceRead,
+    file: &FileInfo,
+    by_page: &ChunksByPage,
+) -> Result<Vec<(FileVersion, ChunkHash)>> {
+    let pages: Vec<PageRef> = match file.content.pages() {
         None => Vec::new(),
         Some(Pages::One(page)) => vec![*page],
         Some(Pages::Index { id, .. }) => page_index(view, *id)?
             .map(|index| index.pages)
             .unwrap_or_default(),
+    };
+    let chunks = pages.iter().filter_map(|page| by_page.get(&page.id));
+    Ok(chunks.flatten().map(|it| (file.version, *it)).collect())
+}
+
+fn scan_prefix(
+    view: &dyn KeyspaceRead,
+    prefix: &[u8],
+    mut visit: impl FnMut(&[u8], &[u8]) -> Result<()>,
+) -> Result<()> {
+    let end = keys::after(prefix);
+    view.scan(prefix, end.as_deref(), &mut |key, value| {
+        visit(key, value).map(|()| true)
     })
 }

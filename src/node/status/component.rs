@@ -4,9 +4,10 @@ use crate::auth::component::Auth;
 use crate::chunk::component::Chunks;
 use crate::cluster::component::Cluster;
 use crate::local::Local;
-use crate::repair::component::Repair;
+use crate::repair::component::{LostChunks, Repair};
 use crate::replica::manager::Replicas;
 use crate::status::metrics::Metrics;
+use crate::status::vitals::Vitals;
 use crate::storage::Storage;
 use crate::txn::coordinator::Coordinator;
 use crate::worker::Runner;
@@ -34,8 +35,15 @@ pub(crate) struct Status {
     pub(super) shard_stats: Mutex<BTreeMap<GroupId, CachedShardStats>>,
     /// Uninitialized replicas: assigned to this node but never created here, and since when.
     pub(super) uninitialized: Mutex<BTreeMap<(GroupId, ReplicaId), Duration>>,
+    pub(super) vitals: Mutex<Vitals>,
+    /// The lost chunks whose files were looked up last, and those files.
+    pub(super) lost_files: Mutex<(LostChunks, dfs_proto::LostFiles)>,
     pub(super) metrics: Metrics,
     pub(super) runner: Runner,
+    /// The monitor's latest evaluation, and the monotonic time at which it expires.
+    pub(super) latest_health: Mutex<Option<(Duration, Arc<dfs_proto::ClusterStatus>)>>,
+    /// The events that the monitor has logged but could not store yet.
+    pub(super) pending_events: Mutex<Vec<dfs_proto::ClusterEvent>>,
 }
 
 impl Status {
@@ -60,8 +68,12 @@ impl Status {
             repair,
             shard_stats: Mutex::default(),
             uninitialized: Mutex::default(),
+            vitals: Mutex::default(),
+            lost_files: Mutex::default(),
             metrics: Metrics::default(),
             runner: Runner::default(),
+            latest_health: Mutex::default(),
+            pending_events: Mutex::default(),
         })
     }
 

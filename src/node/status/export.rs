@@ -1,109 +1,121 @@
-//! Renders the node's metrics in the OpenMetrics text format: client requests, storage and workers.
+//! Renders the node's metrics in the Prometheus text format. The components own the instruments;
+//! this module names them, and docs/guide/monitoring.md lists the names.
+//!
+//! A scrape reads only memory, so it works while a disk hangs. No label grows with the number of
+//! files, users or shards.
+//!
+//! `consensus` has the replicas and the log, and `data` the disks, the chunks and their repair.
+
+mod consensus;
+mod data;
 
 use crate::status::component::Status;
-use crate::status::metrics::Labels;
 use crate::worker::{WorkerState, WorkerStats};
-use dfs_core::error::Result;
-use prometheus_client::encoding::text::encode;
-use prometheus_client::metrics::counter::Counter;
-use prometheus_client::metrics::family::Family;
-use prometheus_client::metrics::gauge::{ConstGauge, Gauge};
+use dfs_core::types::valid_until;
+use dfs_env::metrics::RegisterValues;
+use dfs_proto::{ClusterStatus, Health};
+use prometheus_client::encoding::prometheus_text::encode;
 use prometheus_client::registry::Registry;
 
 impl Status {
     /// Renders the current metrics. Only administrators get the workers' error messages, which may
     /// contain paths.
-    pub(crate) fn metrics_text(&self, is_admin: bool) -> Result<String> {
-        let mut registry = Registry::with_prefix("dfs");
+    pub(crate) fn metrics_text(&self, is_admin: bool) -> String {
+        let mut registry = Registry::default();
+        self.register_identity(&mut registry);
+        if let Some(status) = self.latest_health() {
+            register_health(&mut registry, &status);
+        }
         self.metrics.register(&mut registry);
-        let help = "Reads of names that were served at a level other than linearizable";
-        registry.register("replica_reads", help, self.replicas.read_counters());
-        self.register_gauges(&mut registry)?;
-        register_workers(&mut registry, self.runner.stats(), is_admin);
+        consensus::register(&mut registry, &self.replicas, self.storage.wal());
+        let epochs = self.cluster.view().cluster.epochs.len() as u64;
+        let help = "Open epochs of the ring; more than one while chunks move";
+        registry.gauge("dfs_ring_epochs", help, epochs);
+        data::register(&mut registry, &self.storage, &self.repair);
+        register_workers(&mut registry, &self.runner.stats(), is_admin);
         let mut text = String::new();
         encode(&mut text, &registry).expect("writing to a string cannot fail");
-        Ok(text)
+        text
     }
 
-    fn register_gauges(&self, registry: &mut Registry) -> Result<()> {
-        let (chunks, chunk_bytes) = self.storage.chunk_store().totals();
-        let backfill = self.repair.backfill_info();
-        let meta_store = self.storage.meta_store();
-        let mut gauge = |name: &str, help: &str, value: u64| {
-            registry.register(name, help, ConstGauge::new(value));
-        };
-        gauge("node_id", "ID of this node", self.local.id.0);
-        gauge("chunks", "Chunks stored on this node", chunks);
-        gauge(
-            "chunk_bytes",
-            "Bytes of chunks stored on this node",
-            chunk_bytes,
-        );
-        gauge(
-            "disks_failed",
-            "Chunk disks of this node that have failed or are missing",
-            self.storage.chunk_store().failed_count(),
-        );
-        gauge(
-            "memtable_bytes",
-            "Metadata in memtables that awaits the next flush",
-            meta_store.active_bytes() as u64,
-        );
-        gauge(
-            "metadata_bytes",
-            "Metadata on disk",
-            meta_store.used_bytes()?,
-        );
-        gauge(
-            "chunks_missing",
-            "Chunks that belong on this node and are missing",
-            backfill.missing,
-        );
-        gauge(
-            "chunks_copied",
-            "Chunks copied to this node from other nodes",
-            backfill.copied,
-        );
-        for (group, running) in self.replicas.all() {
-            gauge(
-                &format!("group_{group}_applied"),
-                "Index of the newest applied entry",
-                running.raft().status().applied,
-            );
-        }
-        Ok(())
+    fn register_identity(&self, registry: &mut Registry) {
+        let local = &self.local;
+        registry.gauge("dfs_node_id", "ID of this node", local.id.0);
+        let view = self.cluster.view();
+        let name = view.node(local.id).and_then(|info| info.name());
+        let labels = [
+            ("cluster_id", local.cluster.to_string()),
+            ("node", local.id.to_string()),
+            ("name", name.unwrap_or_default()),
+            ("zone", local.zone.clone()),
+            ("rack", local.rack.clone()),
+        ];
+        registry.gauges("dfs_node_info", "Where this node is", [(labels, 1)]);
+        let labels = [("version", env!("CARGO_PKG_VERSION").to_owned())];
+        registry.gauges("dfs_build_info", "Version of dfs", [(labels, 1)]);
+        let uptime = self.env.clock.now().saturating_sub(self.started).as_secs();
+        registry.gauge("dfs_uptime_seconds", "Time since the node started", uptime);
+
+        let credentials = self.auth.identity().credentials();
+        let certificates = [
+            (
+                "node",
+                credentials.certificate_info().map(|it| it.not_after),
+            ),
+            ("ca", valid_until(&credentials.ca)),
+        ];
+        let ends = certificates.into_iter().filter_map(|(name, end)| {
+            let seconds = u64::try_from(end.ok()?.0 / 1_000).ok()?;
+            Some(([("certificate", name.to_owned())], seconds))
+        });
+        let help = "When a certificate expires, in Unix time";
+        registry.gauges("dfs_certificate_expiry_timestamp_seconds", help, ends);
     }
 }
 
+/// Registers the cluster's health, on a node that evaluates it.
+fn register_health(registry: &mut Registry, status: &ClusterStatus) {
+    let health = match status.health() {
+        Health::Green => 0,
+        Health::Yellow => 1,
+        Health::Red => 2,
+    };
+    let help = "Health of the cluster: 0 is green, 1 yellow, 2 red";
+    registry.gauge("dfs_cluster_health", help, health);
+    let checks = status.checks.iter().map(|check| {
+        let severity = check.severity.as_str().to_owned();
+        ([("code", check.code.clone()), ("severity", severity)], 1)
+    });
+    let help = "Nodes or shards for which a health check holds";
+    registry.gauges("dfs_health_check", help, checks);
+    let nodes = status.nodes.iter();
+    let nodes = nodes.map(|node| ([("state", node.state.clone())], 1));
+    registry.gauges("dfs_cluster_nodes", "Members of the cluster", nodes);
+    let help = "Further nodes that can fail without a loss of data or of a quorum";
+    let tolerated = status.failures_tolerated.into();
+    registry.gauge("dfs_cluster_failures_tolerated", help, tolerated);
+}
+
 /// Registers the workers' metrics. `dfs status --workers` parses their names and labels.
-fn register_workers(registry: &mut Registry, workers: Vec<WorkerStats>, with_messages: bool) {
-    let states = Family::<Labels<2>, Gauge>::default();
-    let runs = Family::<Labels<1>, Counter>::default();
-    let errors = Family::<Labels<1>, Counter>::default();
-    let last_errors = Family::<[(&str, String); 2], Gauge>::default();
-    for worker in workers {
-        let name = ("worker", worker.name);
-        for state in WorkerState::ALL {
-            let gauge = states.get_or_create(&[name, ("state", state.as_str())]);
-            gauge.set(i64::from(state == worker.state));
-        }
-        runs.get_or_create(&[name]).inc_by(worker.runs);
-        errors.get_or_create(&[name]).inc_by(worker.errors);
-        if with_messages && let Some(error) = worker.last_error {
-            let labels = [("worker", worker.name.to_owned()), ("error", error)];
-            last_errors.get_or_create(&labels).set(1);
-        }
+fn register_workers(registry: &mut Registry, workers: &[WorkerStats], with_messages: bool) {
+    let name = |worker: &WorkerStats| ("worker", worker.name.to_owned());
+    let states = workers.iter().flat_map(|worker| {
+        WorkerState::ALL.map(|state| {
+            let labels = [name(worker), ("state", state.as_str().to_owned())];
+            (labels, u64::from(state == worker.state))
+        })
+    });
+    let help = "1 for the state that a worker is in";
+    registry.gauges("dfs_worker_state", help, states);
+    let runs = workers.iter().map(|it| ([name(it)], it.runs));
+    registry.counters("dfs_worker_runs", "Completed runs of a worker", runs);
+    let errors = workers.iter().map(|it| ([name(it)], it.errors));
+    registry.counters("dfs_worker_errors", "Failures of a worker", errors);
+    if with_messages {
+        let latest = workers
+            .iter()
+            .filter_map(|worker| Some(([name(worker), ("error", worker.last_error.clone()?)], 1)));
+        let help = "Latest failure of a worker";
+        registry.gauges("dfs_worker_last_error", help, latest);
     }
-    registry.register(
-        "worker_state",
-        "1 for the state that a worker is in",
-        states,
-    );
-    registry.register("worker_runs", "Completed runs of a worker", runs);
-    registry.register("worker_errors", "Failures of a worker", errors);
-    registry.register(
-        "worker_last_error",
-        "Latest failure of a worker",
-        last_errors,
-    );
 }

@@ -1,6 +1,7 @@
 //! `dfs fsck`: a read-only check, served by the shard's leader. It checks the records, recursive
 //! stats, subtree checksums and references of every replica, and that every referenced chunk is on
-//! its whole acting set. On request it also verifies the bytes of all chunks on all nodes.
+//! its whole acting set. On request it first verifies the bytes of all chunks on all nodes. That
+//! takes corrupt copies out of use, so that the references then name the files that they belong to.
 //!
 //! A check may take days, so the client requests it in parts. A new leader resumes where the last
 //! one stopped, and no work continues for a client that has disconnected. The record check is a
@@ -10,9 +11,12 @@ use crate::status::chunk_files::files_of;
 use crate::status::component::Status;
 use dfs_core::error::Result;
 use dfs_core::types::{ChunkHash, DfsPath, GroupId, NodeId, ReadLevel};
-use dfs_proto::{CheckedChunks, ChunkCheck, ClientResponse, FsckCursor, FsckPart, call};
+use dfs_proto::{
+    CheckedChunks, ChunkCheck, ClientResponse, FsckCursor, FsckPart, LostFile, VersionState, call,
+};
 use dfs_store::meta::ReadView;
 use futures::future::join_all;
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 /// Approximate duration of one part.
@@ -23,6 +27,19 @@ const CHUNKS_TIMEOUT: Duration = Duration::from_secs(60);
 const REFERENCES_PER_VIEW: usize = 4_096;
 /// Chunks per request: enough for many small files, and few enough for a slow disk to find in time.
 const CHUNKS_PER_REQUEST: usize = 256;
+/// A part ends once it has found this many chunks without a copy, so that its response can hold
+/// the names of their files.
+const MISSING_PER_PART: usize = 512;
+
+const FIRST_REFERENCE: FsckCursor = FsckCursor::References(ChunkHash([0; 32]));
+
+/// A chunk that is not on its whole acting set.
+struct Shortfall {
+    hash: ChunkHash,
+    copies: usize,
+    /// Completes "the chunk is".
+    state: String,
+}
 
 impl Status {
     /// Runs all parts of a check.
@@ -66,18 +83,22 @@ impl Status {
                 let exists = move |view: &ReadView| dfs_shard::read::stat(view, &target);
                 shard.read(ReadLevel::Linearizable, exists).await?;
                 self.fsck_records(shard.id, chunks, &mut found).await?;
-                Some(FsckCursor::References(ChunkHash([0; 32])))
+                Some(match chunks {
+                    true => FsckCursor::Chunks(self.initial_fsck_cursors()),
+                    false => FIRST_REFERENCE,
+                })
             }
             Some(FsckCursor::References(from)) => {
                 shard.raft.read_barrier().await?;
-                match self.fsck_references(shard.id, from, &mut found).await? {
-                    Some(next) => Some(FsckCursor::References(next)),
-                    None => chunks.then(|| FsckCursor::Chunks(self.initial_fsck_cursors())),
-                }
+                let next = self.fsck_references(shard.id, from, &mut found).await?;
+                next.map(FsckCursor::References)
             }
             Some(FsckCursor::Chunks(nodes)) => {
                 let left = self.fsck_chunk_bytes(nodes, &mut found).await;
-                (!left.is_empty()).then_some(FsckCursor::Chunks(left))
+                Some(match left.is_empty() {
+                    true => FIRST_REFERENCE,
+                    false => FsckCursor::Chunks(left),
+                })
             }
         };
         Ok((found, next))
@@ -118,14 +139,19 @@ impl Status {
         found: &mut FsckPart,
     ) -> Result<Option<ChunkHash>> {
         let end = self.env.clock.now() + PART_DURATION;
-        let mut problems = Vec::new();
-        let next = loop {
+        let (mut problems, mut missing) = (Vec::new(), 0);
+        let next = 'pages: loop {
             let machine = self.replicas.shard(shard)?.machine.clone();
             let read =
                 move || dfs_shard::read::references(&machine.view()?, from, REFERENCES_PER_VIEW);
             let page = self.env.run_blocking(read).await?;
             for batch in page.chunks.chunks(CHUNKS_PER_REQUEST) {
-                problems.extend(self.fsck_chunk_copies(shard, batch).await?);
+                if missing >= MISSING_PER_PART {
+                    break 'pages batch.first().map(|(hash, _)| *hash);
+                }
+                let short = self.fsck_chunk_copies(shard, batch).await?;
+                missing += short.iter().filter(|it| it.copies == 0).count();
+                problems.extend(short);
             }
             let Some(next) = page.next else {
                 break None;
@@ -141,13 +167,12 @@ impl Status {
         Ok(next)
     }
 
-    /// Checks that each of these chunks is on its whole acting set with the right length. Returns
-    /// the problems, each with its chunk.
+    /// Checks that each of these chunks is on its whole acting set with the right length.
     async fn fsck_chunk_copies(
         &self,
         shard: GroupId,
         chunks: &[(ChunkHash, u32)],
-    ) -> Result<Vec<(ChunkHash, String)>> {
+    ) -> Result<Vec<Shortfall>> {
         let wanted: Vec<_> = chunks
             .iter()
             .map(|(hash, len)| (*hash, u64::from(*len)))
@@ -177,30 +202,43 @@ impl Status {
                     format!("on {copies} of {nodes} nodes, and {others} did not respond")
                 }
             };
-            problems.push((hash, format!("chunk {hash} is {state}")));
+            problems.push(Shortfall {
+                hash,
+                copies,
+                state,
+            });
         }
         Ok(problems)
     }
 
-    /// Reports problems of chunks under the names of their files.
+    /// Reports chunks under the path and version of their files, those without a copy first. The
+    /// chunks of one version that are in the same state share a line.
     async fn report_by_file(
         &self,
         shard: GroupId,
-        problems: Vec<(ChunkHash, String)>,
+        problems: Vec<Shortfall>,
         found: &mut FsckPart,
     ) -> Result<()> {
         let machine = self.replicas.shard(shard)?.machine.clone();
-        let hashes: Vec<_> = problems.iter().map(|(hash, _)| *hash).collect();
+        let hashes: Vec<_> = problems.iter().map(|problem| problem.hash).collect();
         let read = move || files_of(&machine.view()?, &hashes);
-        let mut files = self.env.run_blocking(read).await?;
-        for (hash, problem) in problems {
-            let Some(files) = files.remove(&hash) else {
-                found.add_problem(format!("an upload or a dropped version: {problem}"));
-                continue;
+        let files = self.env.run_blocking(read).await?;
+        let mut lines: BTreeMap<_, (ChunkHash, usize)> = BTreeMap::new();
+        for problem in &problems {
+            let names = match files.get(&problem.hash) {
+                Some(files) => files.iter().map(describe_version).collect(),
+                None => vec!["an upload or a dropped version".to_owned()],
             };
-            for file in files {
-                found.add_problem(format!("{file}: {problem}"));
+            for name in names {
+                let line = lines.entry((problem.copies, name, &problem.state));
+                line.or_insert((problem.hash, 0)).1 += 1;
             }
+        }
+        for ((_, name, state), (hash, count)) in lines {
+            found.add_problem(match count - 1 {
+                0 => format!("{name}: chunk {hash} is {state}"),
+                more => format!("{name}: chunk {hash}, like {more} more, is {state}"),
+            });
         }
         Ok(())
     }
@@ -276,5 +314,14 @@ impl Status {
         let shard = self.replicas.shard(shard)?;
         let referenced = shard.read(ReadLevel::Linearizable, read).await?;
         Ok(referenced.contains(&true))
+    }
+}
+
+fn describe_version(file: &LostFile) -> String {
+    let (path, version) = (&file.path, file.version);
+    match file.state {
+        VersionState::Current => format!("{path}: version {version}"),
+        VersionState::Old => format!("{path}: old version {version}"),
+        VersionState::Removed => format!("{path}: version {version}, in the trash"),
     }
 }

@@ -170,6 +170,7 @@ impl Status {
         }
         if self.cluster.view().cluster.version >= response.view {
             self.cluster.confirm_view();
+            self.cluster.apply_flush_settings();
         }
         Ok(())
     }
@@ -191,7 +192,7 @@ impl Status {
 
     /// Returns the locations of all groups, from the root group's leader. This node's cache may
     /// lack a shard whose split was acknowledged less than a heartbeat ago.
-    pub(super) async fn current_locations(&self) -> Result<Vec<GroupLocation>> {
+    pub(crate) async fn current_locations(&self) -> Result<Vec<GroupLocation>> {
         if let Some(root) = self.replicas.leading_root() {
             return self.cluster.all_group_locations(&root);
         }

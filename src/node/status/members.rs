@@ -11,7 +11,7 @@ impl Status {
     /// heartbeats.
     pub(crate) async fn member_infos(&self) -> Result<Vec<MemberInfo>> {
         let view = self.cluster.view();
-        let heartbeats = self.last_heartbeats().await?;
+        let (heartbeats, down) = self.verify_heartbeats(self.last_heartbeats().await?).await;
         let drained = |id: NodeId| {
             let locations = &view.groups;
             let has_replica = locations.iter().any(|location| {
@@ -37,8 +37,8 @@ impl Status {
                 NodeState::Draining => "draining",
                 NodeState::Member if heartbeat.is_some_and(|it| it.is_unreachable) => "unreachable",
                 NodeState::Member if view.offline.contains(&info.node) => "offline",
-                NodeState::Member if view.online.contains(&info.node) => "online",
-                NodeState::Member => "silent",
+                NodeState::Member if down.contains(&info.node) => "silent",
+                NodeState::Member => "online",
             };
             MemberInfo {
                 node: info.node,

@@ -1,93 +1,241 @@
-//! Latency and failure counters for client requests.
+//! Counts the requests of clients: their latency, their errors and their bytes.
 
-use dfs_proto::ClientRequest;
+use crate::user_limits::rates::Cost;
+use dfs_core::error::Code;
+use dfs_env::metrics::{LATENCY_BUCKETS, Latencies};
+use dfs_proto::{ClientRequest, LockQuery};
+use parking_lot::Mutex;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
-use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
 use prometheus_client::registry::Registry;
 use std::time::Duration;
 
-/// Values of the `call` label, by index.
-const KINDS: [&str; 9] = [
-    "hello",
-    "mutate",
-    "stat",
-    "list",
-    "resolve",
-    "put_chunk",
-    "get_chunk",
-    "watch",
-    "other",
-];
+/// The value of the label `call`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Call {
+    Mutate,
+    Stat,
+    List,
+    Resolve,
+    PutChunk,
+    GetChunk,
+    Other,
+    Hello,
+    Watch,
+    LockWait,
+    Admin,
+}
 
-/// Names and values of the labels of one time series.
-pub(super) type Labels<const N: usize> = [(&'static str, &'static str); N];
+impl Call {
+    /// The labels, by the position of the variant.
+    const NAMES: [&'static str; 11] = [
+        "mutate",
+        "stat",
+        "list",
+        "resolve",
+        "put_chunk",
+        "get_chunk",
+        "other",
+        "hello",
+        "watch",
+        "lock_wait",
+        "admin",
+    ];
+
+    /// The calls before this position are work on files. The others mostly wait or poll, and would
+    /// distort the rate and the latency of the node's traffic.
+    const FILE_CALLS: usize = Call::Hello as usize;
+
+    fn of(request: &ClientRequest) -> Call {
+        use ClientRequest as R;
+        match request {
+            R::Mutate { .. } => Call::Mutate,
+            R::Stat { .. } | R::StatUnless { .. } | R::StatMany { .. } => Call::Stat,
+            R::List { .. } | R::ListWithPosition { .. } | R::Scan(_) => Call::List,
+            R::Resolve { .. } | R::ResolveAsOwner { .. } => Call::Resolve,
+            R::PutChunk { .. } => Call::PutChunk,
+            R::GetChunk { .. } => Call::GetChunk,
+            R::Hello { .. } => Call::Hello,
+            R::Watch(_) => Call::Watch,
+            R::Lock(LockQuery::Wait { .. }) => Call::LockWait,
+            R::Admin(_) | R::Account(_) | R::Gc { .. } | R::FsckPart { .. } => Call::Admin,
+            R::Metrics | R::Overview | R::ClusterStatus | R::Space(_) => Call::Admin,
+            _ => Call::Other,
+        }
+    }
+}
+
+/// What is counted of one request.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Sample {
+    call: Call,
+    /// File content that the request reads or writes.
+    pub bytes: u64,
+}
+
+impl Sample {
+    pub(crate) fn of(request: &ClientRequest) -> Sample {
+        let call = Call::of(request);
+        let bytes = match call {
+            Call::Mutate | Call::PutChunk | Call::GetChunk => Cost::of(request).bytes(),
+            _ => 0,
+        };
+        Sample { call, bytes }
+    }
+}
+
+/// The work on files that this node has done for clients since it started.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct TrafficTotals {
+    pub requests: u64,
+    /// Requests that failed through the cluster's fault, and not the client's.
+    pub errors: u64,
+    pub read_bytes: u64,
+    pub written_bytes: u64,
+    /// Requests by latency. The upper bounds double from 25 µs; the last bucket has none.
+    pub latency_buckets: [u64; LATENCY_BUCKETS],
+}
+
+/// Registers metrics that belong to the process rather than to a component.
+pub(crate) type Source = Box<dyn Fn(&mut Registry) + Send + Sync>;
 
 /// Statistics of the requests served since startup.
 pub struct Metrics {
-    seconds: Family<Labels<1>, Histogram>,
-    failures: Family<Labels<1>, Counter>,
-    /// The members of both families by kind, so that recording a request needs no lookup.
-    kinds: [(Histogram, Counter); KINDS.len()],
+    seconds: Family<[(&'static str, &'static str); 1], Latencies>,
+    /// The members of `seconds` by call, so that recording a request needs no lookup.
+    latencies: [Latencies; Call::NAMES.len()],
+    failures: Family<[(&'static str, &'static str); 2], Counter>,
+    faults: Counter,
+    read_bytes: Counter,
+    written_bytes: Counter,
+    sources: Mutex<Vec<Source>>,
 }
 
 impl Default for Metrics {
     fn default() -> Self {
-        let seconds: Family<_, _> = Family::new_with_constructor(latency_histogram as fn() -> _);
-        let failures = Family::<_, Counter>::default();
-        let kinds = KINDS.map(|kind| {
-            let labels = [("call", kind)];
-            (
-                seconds.get_or_create_owned(&labels),
-                failures.get_or_create_owned(&labels),
-            )
-        });
+        let seconds = Family::<_, Latencies>::default();
         Metrics {
+            latencies: Call::NAMES.map(|name| seconds.get_or_create_owned(&[("call", name)])),
             seconds,
-            failures,
-            kinds,
+            failures: Family::default(),
+            faults: Counter::default(),
+            read_bytes: Counter::default(),
+            written_bytes: Counter::default(),
+            sources: Mutex::default(),
         }
     }
-}
-
-/// Returns a histogram whose bucket bounds double from 25 µs to 52 s.
-fn latency_histogram() -> Histogram {
-    Histogram::new(exponential_buckets(25e-6, 2.0, 22))
 }
 
 impl Metrics {
-    /// Returns the index of the kind that a request is counted under.
-    pub fn kind_of(&self, request: &ClientRequest) -> usize {
-        match request {
-            ClientRequest::Hello { .. } => 0,
-            ClientRequest::Mutate { .. } => 1,
-            ClientRequest::Stat { .. }
-            | ClientRequest::StatUnless { .. }
-            | ClientRequest::StatMany { .. } => 2,
-            ClientRequest::List { .. }
-            | ClientRequest::ListWithPosition { .. }
-            | ClientRequest::Scan(_) => 3,
-            ClientRequest::Resolve { .. } | ClientRequest::ResolveAsOwner { .. } => 4,
-            ClientRequest::PutChunk { .. } => 5,
-            ClientRequest::GetChunk { .. } => 6,
-            // Mostly waiting, which would distort the latency of the other requests.
-            ClientRequest::Watch(_) => 7,
-            _ => 8,
+    /// Counts one request. `failure` is the code of its error.
+    pub(crate) fn record(&self, sample: Sample, took: Duration, failure: Option<Code>) {
+        let index = sample.call as usize;
+        self.latencies[index].observe(took);
+        if let Some(code) = failure {
+            let labels = [("call", Call::NAMES[index]), ("code", label_of(code))];
+            self.failures.get_or_create(&labels).inc();
+            if index < Call::FILE_CALLS && matches!(code, Code::Unavailable | Code::Corrupt) {
+                self.faults.inc();
+            }
+        } else if sample.bytes > 0 {
+            match sample.call {
+                Call::Mutate | Call::PutChunk => self.written_bytes.inc_by(sample.bytes),
+                _ => self.read_bytes.inc_by(sample.bytes),
+            };
         }
     }
 
-    /// Counts one served request of a kind from [`Self::kind_of`].
-    pub fn record(&self, kind: usize, took: Duration, failed: bool) {
-        let (seconds, failures) = &self.kinds[kind];
-        seconds.observe(took.as_secs_f64());
-        if failed {
-            failures.inc();
+    pub(crate) fn traffic_totals(&self) -> TrafficTotals {
+        // Read first, so that there are never more errors than requests.
+        let errors = self.faults.get();
+        let mut latency_buckets = [0; LATENCY_BUCKETS];
+        for latencies in &self.latencies[..Call::FILE_CALLS] {
+            for (sum, count) in latency_buckets.iter_mut().zip(latencies.buckets()) {
+                *sum += count;
+            }
         }
+        TrafficTotals {
+            requests: latency_buckets.iter().sum(),
+            errors,
+            read_bytes: self.read_bytes.get(),
+            written_bytes: self.written_bytes.get(),
+            latency_buckets,
+        }
+    }
+
+    /// Adds a source to every later scrape.
+    pub(crate) fn add_source(&self, source: Source) {
+        self.sources.lock().push(source);
     }
 
     pub(super) fn register(&self, registry: &mut Registry) {
-        registry.register("call_seconds", "Time to serve a call", self.seconds.clone());
-        let help = "Calls answered with an error";
-        registry.register("call_failures", help, self.failures.clone());
+        let help = "Time to serve a request of a client";
+        registry.register("dfs_call_seconds", help, self.seconds.clone());
+        let help = "Requests that got an error";
+        registry.register("dfs_call_failures", help, self.failures.clone());
+        let help = "Requests for files that failed through the fault of the cluster";
+        registry.register("dfs_call_faults", help, self.faults.clone());
+        let help = "File content sent to clients";
+        registry.register("dfs_read_bytes", help, self.read_bytes.clone());
+        let help = "File content received from clients";
+        registry.register("dfs_written_bytes", help, self.written_bytes.clone());
+        for source in self.sources.lock().iter() {
+            source(registry);
+        }
+    }
+}
+
+/// Returns the label of a code. Unlike JSON, it tells apart the errors that a client retries.
+fn label_of(code: Code) -> &'static str {
+    match code {
+        Code::Busy => "busy",
+        Code::Redirect => "redirect",
+        Code::NotStored => "not_stored",
+        _ => code.name(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const TOOK: Duration = Duration::from_micros(40);
+
+    fn record(metrics: &Metrics, call: Call, bytes: u64, failure: Option<Code>) {
+        metrics.record(Sample { call, bytes }, TOOK, failure);
+    }
+
+    #[test]
+    fn only_faults_of_the_cluster_are_errors() {
+        let metrics = Metrics::default();
+        for code in [Code::NotFound, Code::Denied, Code::Redirect, Code::Busy] {
+            record(&metrics, Call::Stat, 0, Some(code));
+        }
+        assert_eq!(metrics.traffic_totals().errors, 0);
+        record(&metrics, Call::Mutate, 0, Some(Code::Unavailable));
+        record(&metrics, Call::GetChunk, 0, Some(Code::Corrupt));
+        let totals = metrics.traffic_totals();
+        assert_eq!((totals.requests, totals.errors), (6, 2));
+        assert_eq!(totals.latency_buckets[1], 6);
+    }
+
+    #[test]
+    fn waiting_and_polling_are_not_traffic() {
+        let metrics = Metrics::default();
+        for call in [Call::Hello, Call::Watch, Call::LockWait, Call::Admin] {
+            record(&metrics, call, 0, Some(Code::Unavailable));
+        }
+        assert_eq!(metrics.traffic_totals(), TrafficTotals::default());
+    }
+
+    #[test]
+    fn a_failed_request_moves_no_bytes() {
+        let metrics = Metrics::default();
+        record(&metrics, Call::PutChunk, 100, Some(Code::Busy));
+        record(&metrics, Call::PutChunk, 100, None);
+        record(&metrics, Call::Mutate, 10, None);
+        record(&metrics, Call::GetChunk, 7, None);
+        let totals = metrics.traffic_totals();
+        assert_eq!((totals.written_bytes, totals.read_bytes), (110, 7));
     }
 }

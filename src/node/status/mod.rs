@@ -4,18 +4,26 @@
 //! - `report`: builds this node's heartbeat; `heartbeat`: sends it and applies the response.
 //! - `health`, `members`: the state of the cluster and of its nodes, for operators; `observe`
 //!   collects it.
+//! - `monitor`: logs and stores each change of health as an event; `events` makes its decisions.
+//! - `own_checks`: the problems that a node finds by itself; `vitals` has those that need a history.
+//! - `lost_files`: finds the files that lost chunks belong to.
 //! - `redundancy`: how many failures the cluster survives now.
 //! - `fsck`: checks a shard's records and chunks; `chunk_files` names the files of its findings.
-//! - `metrics`: counters in the Prometheus text format.
+//! - `metrics`: counts the requests of clients; `export` renders all metrics for Prometheus.
 
 mod chunk_files;
 pub(crate) mod component;
+mod events;
 mod export;
 mod fsck;
 mod health;
 pub(crate) mod heartbeat;
+pub(crate) mod lost_files;
 mod members;
-mod metrics;
+pub(crate) mod metrics;
+pub(crate) mod monitor;
 mod observe;
+mod own_checks;
 mod redundancy;
 mod report;
+mod vitals;

@@ -146,7 +146,11 @@ impl Redundancy<'_> {
             None => {}
         }
         let settings: BTreeSet<u32> = max_failures(&self.view.cluster.nodes).collect();
-        if settings.len() > 1 {
+        let overridden = self
+            .view
+            .settings
+            .get(dfs_core::config::cluster::Setting::MaxFailures);
+        if settings.len() > 1 && overridden.is_none() {
             notes.push("the nodes differ in `max_failures`; the highest value applies".into());
         }
         notes

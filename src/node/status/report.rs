@@ -2,7 +2,7 @@
 
 use crate::status::component::{CachedShardStats, Status};
 use dfs_core::error::Result;
-use dfs_core::types::{Extensions, GroupId, LogIndex, ReplicaId};
+use dfs_core::types::{GroupId, LogIndex, ReplicaId};
 use dfs_proto::{NodeHeartbeat, NodeReport, ReplicaReport};
 use std::time::Duration;
 
@@ -95,7 +95,7 @@ impl Status {
                 .collect(),
             location_cursor: self.cluster.view().groups.cursor(),
             time: self.cluster.ticket_time(),
-            extensions: Extensions::default(),
+            extensions: self.heartbeat_extensions(),
         }
     }
 
@@ -208,44 +208,5 @@ impl Status {
             ));
         }
         corruption
-    }
-
-    /// Describes this node's problems other than corruption, one message per problem.
-    pub(crate) fn health_warnings(&self) -> Vec<String> {
-        let mut reasons = Vec::new();
-        let in_root = self.replicas.root().is_some_and(|root| {
-            let members = root.raft.members();
-            let mut all = members.voters.iter().chain(&members.learners);
-            all.any(|(_, node)| *node == self.local.id)
-        });
-        if in_root && !self.auth.identity().has_ca_kek() {
-            reasons.push(
-                "the key that decrypts the cluster's CA key (`ca.seal`) is missing from its \
-                 data directory; it asks the root leader for it; if that lacks it too, no node or \
-                 user can join until you copy it from a backup or another node, and restart"
-                    .into(),
-            );
-        }
-        for (group, replica, _) in self.replicas.broken() {
-            if self.replicas.is_set_aside(group, replica) {
-                reasons.push(format!(
-                    "a recovery has set its replica of group {group} aside"
-                ));
-            }
-        }
-        reasons.extend(self.coordinator.in_doubt_warnings());
-        reasons.extend(self.storage.chunk_store().warnings());
-        if let Err(error) = self.storage.ensure_chunk_space() {
-            reasons.push(format!("it accepts no new data ({})", error.message));
-        }
-        for (group, running) in self.replicas.all() {
-            if running.raft().is_leader() && running.machine().lacks_snapshot_space() {
-                reasons.push(format!(
-                    "it leads group {group} and has no disk space to build the Raft snapshot \
-                     that a replica is waiting for"
-                ));
-            }
-        }
-        reasons
     }
 }

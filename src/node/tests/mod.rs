@@ -263,6 +263,7 @@ impl TestProcess {
             join_addresses: Vec::new(),
             offline_after: Duration::from_secs(30),
             lease_reads: true,
+            description: Default::default(),
             max_failures: dfs_core::limits::FAILURES_MAX,
             limits: WorkLimits::SMALL,
             raft: GroupOptions::small(),

@@ -75,6 +75,11 @@ impl Cost {
             renewals,
         }
     }
+
+    /// Returns the bytes of file content.
+    pub(crate) fn bytes(self) -> u64 {
+        self.bytes
+    }
 }
 
 fn is_hello(request: &[u8]) -> bool {

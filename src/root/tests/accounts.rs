@@ -200,7 +200,10 @@ fn keys_are_unique_and_bounded_and_a_retry_gets_the_first_secret() {
     assert_eq!(add_key(&mut records, "ann", key), Ok(access_key("0", None)));
 
     let mut key = access_key("next", None);
-    assert_eq!(add_key(&mut records, "ann", key.clone()), Err(Code::Failed));
+    assert_eq!(
+        add_key(&mut records, "ann", key.clone()),
+        Err(Code::Conflict)
+    );
     key.created = WallTime(100);
     add_key(&mut records, "ann", key).unwrap();
     assert_eq!(key_ids(&records, "ann"), ["next"], "expired keys give way");
@@ -210,7 +213,7 @@ fn keys_are_unique_and_bounded_and_a_retry_gets_the_first_secret() {
     bob.account.extensions.set(&dfs_proto::AccessKeys(filler));
     records.write(vec![(crate::records::user_key("bob"), encoded(&bob))]);
     let last = add_key(&mut records, "ann", access_key("last", None));
-    assert_eq!(last, Err(Code::Failed));
+    assert_eq!(last, Err(Code::Conflict));
 }
 
 #[test]

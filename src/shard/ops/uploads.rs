@@ -6,7 +6,7 @@
 
 use crate::ops::access;
 use crate::schema::keys;
-use crate::schema::records::{Released, Upload, decode, encode};
+use crate::schema::records::{GrantedTtl, Header, Released, Upload, decode, encode};
 use crate::schema::reject::{StepResult, reject};
 use crate::state::caller::Caller;
 use crate::state::dir_delta::DirDelta;
@@ -50,20 +50,17 @@ pub(crate) fn reserve_at(
     id: UploadId,
 ) -> StepResult<OpOutput> {
     let (stored, settings) = (find(batch, caller, location, id)?, location.settings());
-    let expires = batch.header().time.plus_ms(settings.upload_ttl_ms);
     let row = match &stored {
-        Some(stored) => Upload {
-            expires,
-            ..stored.row.clone()
-        },
+        Some(stored) => stored.row.clone(),
         None => Upload {
             user: caller.user.uid,
             size: 0,
             pages: None,
-            expires,
+            expires: batch.header().time,
             extensions: Extensions::default(),
         },
     };
+    let row = renewed(row, batch.header(), settings.upload_ttl_ms);
     let key = keys::upload(location.parent, &location.name, id);
     let old = stored.as_ref().map(|stored| &stored.raw);
     set_row(batch, key, old, Some(&row), None)?;
@@ -91,15 +88,23 @@ pub(crate) fn stage(
     let mut records = ContentWriter::default();
     let mut draft = records.take(batch, &stored.row)?;
     draft.write(batch, offset, Draft::requested(extents, caller.user.uid)?)?;
-    let ttl_ms = location.settings().upload_ttl_ms;
     let row = Upload {
         size: draft.size(),
         pages: records.store_pages(batch, draft, Packing::Full)?,
-        expires: batch.header().time.plus_ms(ttl_ms),
         ..stored.row
     };
+    let row = renewed(row, batch.header(), location.settings().upload_ttl_ms);
     set_row(batch, stored.key, Some(&stored.raw), Some(&row), None)?;
     Ok(output(Effect::Unchanged))
+}
+
+/// Lets an upload expire `ttl_ms` from now.
+fn renewed(mut row: Upload, header: &Header, ttl_ms: u64) -> Upload {
+    row.expires = header.time.plus_ms(ttl_ms);
+    if header.has_granted_ttl() {
+        row.extensions.set(&GrantedTtl(ttl_ms));
+    }
+    row
 }
 
 /// Applies `Op::Abort`. It needs no permission, so a user who has lost it can still free the space.

@@ -13,6 +13,8 @@
 //! - `scan`: the keys of a bucket, in S3's order.
 //! - `content`: file versions, their contents and extended attributes.
 //! - `multipart`: multipart uploads and their parts.
+//! - `uploads`: the unfinished uploads of both kinds.
+//! - `space`: what holds the content of the shard.
 //! - `references`: the chunks that the shard refers to.
 //! - `due`, `changes`: find work for maintenance tasks.
 //! - `split_point`: chooses where to split a large shard.
@@ -28,9 +30,11 @@ mod policy;
 mod records;
 mod references;
 mod scan;
+mod space;
 mod split_point;
 mod trace;
 mod unchecked;
+mod uploads;
 
 pub use changes::changes_due;
 pub use content::{
@@ -49,9 +53,11 @@ pub use records::{
     child_shards, deletions, header, parent_link, session_slot, shards_to_destroy, stats,
 };
 pub use references::{ReferencePage, are_referenced, known_chunks, references};
+pub use space::walk_space;
 pub use split_point::{nearest_half, split_point};
 pub use trace::{Trace, Traced, may_find_dir, trace};
 pub use unchecked::{deleted, list, lookup, policies, resolve, stat, versions, xattrs};
+pub use uploads::{UploadFilter, unfinished_upload, unfinished_uploads};
 
 pub use crate::state::intents::is_removed;
 pub use crate::state::resolve::strip_shard_prefix;

@@ -3,9 +3,9 @@
 
 use dfs_core::error::Result;
 use dfs_core::types::{
-    Attrs, BlobId, ClusterIncarnation, DirOrigin, DirVersion, ETag, Extensions, Extent, FileId,
-    FileInfo, FileVersion, Gid, GroupId, Inode, Kind, Name, NameRange, OpSeq, PageId, PageRef,
-    Pages, Policy, Quota, RecursiveStats, Revision, ShardTime, Timestamp, TxnId, Uid,
+    Attrs, BlobId, ClusterIncarnation, DirOrigin, DirVersion, ETag, Extension, Extensions, Extent,
+    FileId, FileInfo, FileVersion, Gid, GroupId, Inode, Kind, Name, NameRange, OpSeq, PageId,
+    PageRef, Pages, Policy, Quota, RecursiveStats, Revision, ShardTime, Timestamp, TxnId, Uid,
 };
 use dfs_proto::{Effect, OpOutput, OpResult};
 use serde::{Deserialize, Serialize};
@@ -16,7 +16,7 @@ use serde::{Deserialize, Serialize};
 /// `apply` raises this constant and the package version, and takes effect only if
 /// [`Header::state_machine`] has reached it. The leader raises that through the log once all nodes
 /// support it.
-pub const STATE_MACHINE_VERSION: u32 = 4;
+pub const STATE_MACHINE_VERSION: u32 = 5;
 
 /// The shard's own state. One record, changed by every command.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -340,6 +340,16 @@ pub struct Upload {
     /// Shard time at which the upload expires. Each request of the upload extends it.
     pub expires: ShardTime,
     pub extensions: Extensions,
+}
+
+/// The extension field of a native upload's row: the time to live, in milliseconds, that its last
+/// request was granted. With the expiry it gives the time of that request, even if the policy has
+/// changed since. Absent before state machine version 5.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct GrantedTtl(pub u64);
+
+impl Extension for GrantedTtl {
+    const TAG: u16 = 82;
 }
 
 /// A removed entry whose records are not purged yet. Its name is in the key.

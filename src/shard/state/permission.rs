@@ -24,8 +24,15 @@ const SHARED_USE_VERSION: u32 = 2;
 const OBJECTS_VERSION: u32 = 3;
 /// The first state machine version that has generations and the operations of mounts.
 const POSIX_VERSION: u32 = 4;
+/// The first state machine version that stores the time to live of an upload.
+const GRANTED_TTL_VERSION: u32 = 5;
 
 impl Header {
+    /// Returns whether the shard stores the time to live in the row of an upload.
+    pub fn has_granted_ttl(&self) -> bool {
+        self.state_machine >= GRANTED_TTL_VERSION
+    }
+
     /// Returns whether the shard accepts `Op::Posix`, and stores generations.
     pub fn has_posix(&self) -> bool {
         self.state_machine >= POSIX_VERSION

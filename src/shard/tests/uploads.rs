@@ -5,11 +5,11 @@ mod multipart;
 use crate::read;
 use crate::schema::command::MaintenanceTask;
 use crate::schema::keys;
-use crate::testing::{TestShard, admin, ann, remove, rename, undelete, write};
+use crate::testing::{TestShard, admin, ann, remove, rename, set_policy, undelete, write};
 use crate::tests::content_support::{CHUNK, append, chunks, hash, replace, reserve, stage};
 use dfs_core::error::Reason;
 use dfs_core::limits::{CHUNK_BYTES_DEFAULT, UPLOAD_TTL_MS_DEFAULT};
-use dfs_core::types::{Content, Extent, Inode, Precondition, Replacement, ShardTime};
+use dfs_core::types::{Content, Extent, Inode, Policy, Precondition, Replacement, ShardTime};
 use dfs_proto::{Body, Data, Edit, Effect, Op, Removal, Staged, Target, UploadRef, Write};
 
 /// Returns the data of an upload of this many chunks without holes.
@@ -238,6 +238,23 @@ fn idle_upload_expires_even_in_the_trash() {
     }
     shard.drop_released();
     assert!(shard.keys(keys::REFERENCES).is_empty());
+}
+
+#[test]
+fn the_idle_time_survives_a_change_of_the_policy_from_version_5_on() {
+    for (version, idle_ms) in [(5, 7), (4, UPLOAD_TTL_MS_DEFAULT + 7)] {
+        let mut shard = TestShard::default();
+        shard.edit_header(|header| header.state_machine = version);
+        shard.mkdir("/d");
+        let upload = shard.start_upload("/d/f", 1);
+        let policy = Policy {
+            upload_ttl_ms: Some(2 * UPLOAD_TTL_MS_DEFAULT),
+            ..Policy::default()
+        };
+        shard.op(set_policy("/d", policy));
+        let found = read::unfinished_upload(&shard.keyspace, &upload, ShardTime(shard.time + 7));
+        assert_eq!(found.unwrap().unwrap().idle_ms, idle_ms);
+    }
 }
 
 #[test]

@@ -1,16 +1,16 @@
-//! Scenario in which a cluster grows after losing a chunk on all nodes. The remaining chunks must
-//! still be rebalanced, and excess replicas deleted.
+//! Scenarios in which a chunk is lost on all nodes. The status must name its file. If the cluster
+//! grows, the remaining chunks must still be rebalanced, and excess replicas deleted.
 
 use crate::harness::cluster::SimCluster;
 use crate::harness::config::{DIR, SimConfig};
 use crate::harness::connector::Connector;
 use crate::harness::host::CrashKind;
-use crate::scenarios::fixture::{NODES, all_open, noise, run_client, start};
+use crate::scenarios::fixture::{NODES, all_open, noise, run_client, start, write_file};
 use bytes::Bytes;
-use dfs_client::PutOptions;
+use dfs_client::{Client, PutOptions};
 use dfs_core::types::{ChunkHash, DfsPath};
 use dfs_env::Disk;
-use dfs_proto::{AdminRequest, AdminResponse, RepairInfo};
+use dfs_proto::{AdminRequest, AdminResponse, Health, RepairInfo};
 use parking_lot::Mutex;
 use std::path::Path;
 use std::sync::Arc;
@@ -80,6 +80,30 @@ async fn repair_status(connector: &Connector) -> Option<(Vec<RepairInfo>, Vec<u6
         return None;
     };
     Some((infos.responses, ring.epochs))
+}
+
+/// Polls the status until it has this health and names just these files.
+async fn until_lost(client: &Client, health: Health, files: &[&str]) {
+    loop {
+        if let Ok(status) = client.cluster_status().await {
+            let lost: Vec<String> = status.lost_files.iter().map(|it| it.to_string()).collect();
+            if status.health() == health && lost == files {
+                return;
+            }
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}
+
+#[test]
+fn a_lost_chunk_is_red_under_the_name_of_its_file_until_it_is_put_again() {
+    let mut cluster = with_a_lost_chunk();
+    run_client(&mut cluster, |connector| async move {
+        let client = connector.connect().await;
+        until_lost(&client, Health::Red, &["/file0 (version 1)"]).await;
+        write_file(&client, "/again", content(0)).await;
+        until_lost(&client, Health::Green, &[]).await;
+    });
 }
 
 #[test]

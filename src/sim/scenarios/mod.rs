@@ -3,6 +3,7 @@
 
 mod corrupt_logs;
 mod corrupt_records;
+mod dead_node;
 mod distance;
 mod double_loss;
 mod fixture;

@@ -167,11 +167,14 @@ impl Core {
         }))
     }
 
-    /// Quarantines the copy, logs the corruption and returns the error for it.
+    /// Quarantines the copy, logs the corruption once and returns the error for it.
     pub fn report_corruption(&self, hash: ChunkHash, corruption: Corruption) -> Error {
+        let is_new = !self.quarantine.contains(&hash);
         self.quarantine.add(hash);
         let error = corruption.into_error(hash);
-        tracing::warn!(%hash, %error, "a stored chunk is corrupt");
+        if is_new {
+            tracing::error!(%hash, %error, "a stored chunk is corrupt");
+        }
         error
     }
 }

@@ -53,7 +53,7 @@ impl Corruption {
             self.offset, self.reason
         ))
         .at(self.path.display())
-        .hint("another copy will be used, and this one will be repaired from it")
+        .hint("this copy is out of use, and is replaced if another node has an intact one")
     }
 }
 

@@ -109,9 +109,10 @@ mod tests;
 mod writer;
 
 pub use check::ChunkCheckReport;
+pub use disks::reserved_bytes;
 pub use disks::{
-    ChunkDisks, DISK_OPERATIONS_MAX, DiskAccess, DiskLock, DiskOwner, DiskPlan, DiskWriter,
-    SimDisks,
+    ChunkDisks, DISK_OPERATIONS_MAX, DiskAccess, DiskLock, DiskOwner, DiskPlan, DiskReport,
+    DiskWriter, SimDisks,
 };
 pub use hash::next_hash;
 pub use options::ChunkOptions;

@@ -39,7 +39,9 @@ impl Default for FlushOptions {
 /// The metadata of one node.
 pub struct MetaStore {
     pub(super) engine: Arc<dyn KvEngine>,
-    options: FlushOptions,
+    /// The thresholds that the store was opened with, and those in effect.
+    opened_with: FlushOptions,
+    options: RwLock<FlushOptions>,
     pub(super) state: RwLock<State>,
     /// The number of open read views at each sequence number. Views are added under the lock of
     /// `state`.
@@ -160,7 +162,8 @@ impl MetaStore {
             .collect();
         Ok(Arc::new(MetaStore {
             engine,
-            options,
+            opened_with: options,
+            options: RwLock::new(options),
             state: RwLock::new(State {
                 active: Arc::default(),
                 frozen: None,
@@ -410,14 +413,14 @@ impl MetaStore {
     /// (invariant 2).
     pub fn is_full(&self) -> bool {
         let state = self.state.read();
-        state.frozen.is_some() && state.active.read().bytes() >= self.options.bytes
+        state.frozen.is_some() && state.active.read().bytes() >= self.options().bytes
     }
 
     /// Returns true if the active memtable is so far over its limit that applying committed entries
     /// must wait. A follower needs this, because its leader's disk may be faster.
     pub fn is_overfull(&self) -> bool {
         let state = self.state.read();
-        let limit = self.options.bytes.saturating_mul(OVERFULL_FACTOR);
+        let limit = self.options().bytes.saturating_mul(OVERFULL_FACTOR);
         state.frozen.is_some() && state.active.read().bytes() >= limit
     }
 
@@ -428,7 +431,7 @@ impl MetaStore {
 
     /// Returns true if the active memtable is large enough to start a flush.
     pub fn needs_flush(&self) -> bool {
-        self.active_bytes() >= self.options.bytes
+        self.active_bytes() >= self.options().bytes
     }
 
     /// Returns true if there are unflushed changes, including those of a flush that failed for lack
@@ -439,7 +442,15 @@ impl MetaStore {
 
     /// Returns the thresholds that trigger a flush.
     pub fn options(&self) -> FlushOptions {
-        self.options
+        *self.options.read()
+    }
+
+    /// Replaces the thresholds. `None` restores the one that the store was opened with.
+    pub fn override_options(&self, bytes: Option<usize>, after: Option<std::time::Duration>) {
+        *self.options.write() = FlushOptions {
+            bytes: bytes.unwrap_or(self.opened_with.bytes),
+            after: after.unwrap_or(self.opened_with.after),
+        };
     }
 
     /// Returns the engine, for managing its disk space.

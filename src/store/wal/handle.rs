@@ -3,6 +3,7 @@
 
 use crate::wal::format::Kind;
 use crate::wal::index::Released;
+use crate::wal::metrics::WalMetrics;
 use crate::wal::shared::Shared;
 use crate::wal::state::{Item, Segment, State, Work};
 use crate::wal::types::{
@@ -92,6 +93,11 @@ impl Wal {
     /// Returns true while writes are blocked because the disk has no space for another segment.
     pub fn is_full(&self) -> bool {
         self.shared.full.load(Ordering::Relaxed)
+    }
+
+    /// Returns what the log has done since it was opened.
+    pub fn metrics(&self) -> &WalMetrics {
+        &self.shared.metrics
     }
 
     /// Waits until the queue has space. Call it before `append`.

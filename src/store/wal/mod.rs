@@ -145,6 +145,7 @@ mod batch;
 mod format;
 mod handle;
 mod index;
+mod metrics;
 mod read;
 mod recovery;
 mod repair;
@@ -157,6 +158,7 @@ mod types;
 mod writer;
 
 pub use handle::Wal;
+pub use metrics::WalMetrics;
 pub use types::{
     CorruptEntry, GroupState, LiveRecords, LogEntry, LogPosition, OnFatal, SegmentInfo, Synced,
     TornTail, WalOptions,

@@ -109,6 +109,10 @@ fn plan(
                 return Err(Error::failed(what));
             }
         };
+        match source {
+            Source::Memory(_) => shared.metrics.cache_hits.inc(),
+            Source::Disk { .. } => shared.metrics.cache_misses.inc(),
+        };
         out.push((position, source));
         index = index.next();
     }

@@ -1,5 +1,6 @@
 //! What the log's handle, its readers and its writer share, and how the log stops after an error.
 
+use crate::wal::metrics::WalMetrics;
 use crate::wal::segment::Preallocator;
 use crate::wal::state::{State, Work};
 use crate::wal::types::WalOptions;
@@ -28,6 +29,7 @@ pub(super) struct Shared {
     pub preallocator: Arc<Preallocator>,
     /// True while the writer waits for disk space.
     pub full: AtomicBool,
+    pub metrics: WalMetrics,
 }
 
 impl Shared {

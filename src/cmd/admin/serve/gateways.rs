@@ -88,9 +88,11 @@ impl Gateways {
             () = &mut stop => return Ok(()),
         };
         let gateway = Gateway::new(env.clone(), Arc::new(Local(node.clone())), client.clone());
+        let metrics = gateway.metrics().clone();
+        node.add_metrics(move |registry| metrics.register(registry));
         let mut servers = Vec::new();
         if let Some(listener) = self.http {
-            servers.push((listener, dfs_gateway_http::handler(gateway.clone())));
+            servers.push(("http", listener, dfs_gateway_http::handler(gateway.clone())));
         }
         if let Some(listener) = self.s3 {
             let options = S3Options {
@@ -100,12 +102,17 @@ impl Gateways {
                 },
                 domains: self.config.s3_domains,
             };
-            servers.push((listener, dfs_gateway_s3::handler(gateway.clone(), options)?));
+            servers.push((
+                "s3",
+                listener,
+                dfs_gateway_s3::handler(gateway.clone(), options)?,
+            ));
         }
         let mut serving = Vec::new();
-        for (listener, handler) in servers {
+        for (name, listener, handler) in servers {
             let handler = handler.with_cors(&self.config.cors_origins)?;
-            serving.push(listener.serve(env, handler, gateway.stopping()));
+            let meter = gateway.metrics().meter(name);
+            serving.push(listener.serve(env, handler, meter, gateway.stopping()));
         }
         ready();
         let until_stop = async {
@@ -162,7 +169,7 @@ impl LocalNode for Local {
         self.0.audit_rejection(id, remote);
     }
 
-    fn metrics(&self, is_admin: bool) -> Result<String> {
+    fn metrics(&self, is_admin: bool) -> String {
         self.0.metrics(is_admin)
     }
 

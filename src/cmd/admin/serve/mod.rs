@@ -2,11 +2,13 @@
 //! signal.
 
 mod gateways;
+mod systemd;
 
 use crate::output::error::Outcome;
 use crate::support::context::{Context, env_var};
 use crate::support::secret::TokenFlags;
-use dfs_core::config::{GatewayConfig, gateway_address};
+use dfs_core::config::{Config, LogFormat, log_format};
+use dfs_core::config::{GatewayConfig, gateway_address, node_name};
 use dfs_core::config::{ServerConfig, address, advertise, capacity, failure_domain, listen};
 use dfs_core::error::{Code, Error, Result};
 use dfs_core::types::{ClusterId, NodeId};
@@ -62,6 +64,10 @@ pub struct Args {
     /// first node, that of the default route)
     #[arg(long, value_name = "HOST:PORT", value_parser = advertise)]
     advertise: Option<String>,
+    /// Name of the node, which commands accept in place of its id (default: its name so far, at first
+    /// the host name)
+    #[arg(long, value_name = "NAME", value_parser = node_name)]
+    name: Option<String>,
     /// Zone (failure domain) that the node is in
     #[arg(long, value_name = "Z", value_parser = failure_domain)]
     zone: Option<String>,
@@ -86,6 +92,9 @@ pub struct Args {
     /// Private key of --tls-cert, in PEM format
     #[arg(long, value_name = "FILE")]
     tls_key: Option<PathBuf>,
+    /// Write the log as `text` (the default) or as `json`, one object per line
+    #[arg(long, value_name = "FORMAT", value_parser = log_format)]
+    log_format: Option<LogFormat>,
     /// Start even if the tail of the write-ahead log is corrupt; the changes in it are discarded.
     /// A group with an earlier corrupt entry and no other replica stays closed until `dfs recover`
     #[arg(long)]
@@ -96,6 +105,20 @@ pub struct Args {
     join: Vec<String>,
     #[command(flatten)]
     token: TokenFlags,
+}
+
+impl Args {
+    /// Returns the format of the log, which is set up before anything else. An error in the
+    /// settings is reported later.
+    pub fn log_format(&self, settings_file: Option<&std::path::Path>) -> LogFormat {
+        let configured = || {
+            Config::load(settings_file, &env_var)
+                .ok()?
+                .server
+                .log_format
+        };
+        self.log_format.or_else(configured).unwrap_or_default()
+    }
 }
 
 #[derive(Serialize)]
@@ -128,13 +151,15 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
     };
     let has_default_dir = config.data.is_none();
     let gateways = Gateways::bind(config.gateway.clone())?;
-    let settings = config.settings(&env_var)?;
+    let mut settings = config.settings(&env_var)?;
+    settings.default_name = node_name(&rustix::system::uname().nodename().to_string_lossy()).ok();
     if has_default_dir {
         let dir = settings.data.display();
         tracing::warn!("using the default data directory {dir}; choose another with --data");
     }
     // Install the handlers first, so that from here on a signal cannot kill the process directly.
     let mut signals = Signals::new()?;
+    systemd::starting();
     let (stop_tx, stop_rx) = tokio::sync::oneshot::channel::<()>();
     // The sender is dropped only when the command has ended.
     let stop = stop_rx.map(drop).shared();
@@ -157,6 +182,7 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
         result = &mut serving => return Ok(result?),
         () = signals.next() => {}
     }
+    systemd::stopping();
     let _ = stop_tx.send(());
     tokio::select! {
         result = &mut serving => Ok(result?),
@@ -178,6 +204,7 @@ fn apply_flags(args: Args, settings: ServerConfig) -> ServerConfig {
         },
         listen: args.listen.or(settings.listen),
         advertise: args.advertise.or(settings.advertise),
+        name: args.name.or(settings.name),
         zone: args.zone.or(settings.zone),
         rack: args.rack.or(settings.rack),
         capacity: args.capacity.or(settings.capacity),
@@ -197,15 +224,14 @@ fn apply_flags(args: Args, settings: ServerConfig) -> ServerConfig {
 /// Prints the ready line, which the parent process waits for. A closed standard output does not
 /// stop the node.
 fn show_ready(cx: &Context, ready: &ReadyJson) {
-    let written = if cx.json() {
-        cx.out.json(ready)
-    } else {
-        let (node, listen, cluster) = (ready.node, ready.listen, ready.cluster);
-        let [http, s3] = [("http", ready.http), ("s3", ready.s3)]
-            .map(|(name, at)| at.map(|at| format!(" {name}={at}")).unwrap_or_default());
-        cx.out.line(format_args!(
-            "ready node={node} listen={listen} cluster={cluster}{http}{s3}"
-        ))
+    let (node, listen, cluster) = (ready.node, ready.listen, ready.cluster);
+    let [http, s3] = [("http", ready.http), ("s3", ready.s3)]
+        .map(|(name, at)| at.map(|at| format!(" {name}={at}")).unwrap_or_default());
+    let line = format!("ready node={node} listen={listen} cluster={cluster}{http}{s3}");
+    systemd::ready(&line);
+    let written = match cx.json() {
+        true => cx.out.json(ready),
+        false => cx.out.line(format_args!("{line}")),
     };
     if written.and_then(|()| cx.out.flush()).is_err() {
         tracing::warn!("cannot write the ready line to standard output");

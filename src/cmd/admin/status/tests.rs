@@ -2,87 +2,165 @@
 
 use crate::admin::status::workers;
 use crate::output::status::render_status;
-use dfs_core::types::{ClusterId, GroupId, NodeId};
+use dfs_core::types::{ClusterId, FileVersion, GroupId, NodeId};
 use dfs_json::StatusJson;
-use dfs_proto::{GroupInfo, NodeStatusInfo, Overview, RingHealth, StatusInfo};
+use dfs_proto::{
+    ClusterStatus, GroupInfo, HealthCheck, LostFile, NodeStatus, NodeUsage, REMOVED_PREFIX,
+    RingHealth, Severity, VersionState,
+};
+use serde_json::{Value, json};
 
-fn status() -> StatusInfo {
-    StatusInfo {
-        cluster: ClusterId([0xab; 16]),
-        health: "yellow".into(),
-        reasons: vec!["one node: no copy survives its loss".into()],
-        notes: vec!["all nodes are on loopback".into()],
-        failures_tolerated: 0,
-        nodes: vec![NodeStatusInfo {
-            node: NodeId(1),
-            address: "127.0.0.1:7440".into(),
-            state: "healthy".into(),
-            zone: String::new(),
-            rack: "r1".into(),
-            version: "0.1.0".into(),
+fn node(id: u64, is_down: bool) -> NodeStatus {
+    NodeStatus {
+        node: NodeId(id),
+        name: Some(format!("n{id}")),
+        address: "127.0.0.1:7440".into(),
+        state: if is_down { "silent" } else { "healthy" }.into(),
+        zone: String::new(),
+        rack: "r1".into(),
+        version: "0.1.0".into(),
+        leaders: u64::from(!is_down),
+        is_down,
+        reported_ms_ago: Some(if is_down { 7_000 } else { 0 }),
+        usage: Some(NodeUsage {
             disk_total: 10 << 30,
             disk_available: 4 << 30,
             chunks: 12,
             chunk_bytes: 3 << 20,
-            leaders: 2,
             uptime_ms: 3_661_000,
-        }],
-        groups: vec![GroupInfo {
-            group: GroupId(1),
-            prefix: "/".into(),
-            leader: Some(NodeId(1)),
-            replicas: vec![NodeId(1)],
-            term: 2,
-            applied: 100,
-            entries: 40,
-            bytes: 2_048,
-            deletions: 0,
-            rate: 731,
-        }],
+        }),
+        disks: Vec::new(),
+        traffic: None,
+        extensions: Default::default(),
     }
 }
 
-const RING: RingHealth = RingHealth {
-    under_replicated: 3,
-    without_node: 2,
-    moving: 2,
-    lost: 1,
-    counted_ms_ago: Some(12_000),
-};
+fn shard(id: u64, prefix: &str) -> GroupInfo {
+    GroupInfo {
+        group: GroupId(id),
+        prefix: prefix.into(),
+        leader: Some(NodeId(1)),
+        replicas: vec![NodeId(1)],
+        term: 2,
+        applied: 100,
+        entries: 40,
+        bytes: 2_048,
+        deletions: 0,
+        rate: 731,
+    }
+}
+
+fn check(code: &str, message: &str) -> HealthCheck {
+    HealthCheck {
+        code: code.into(),
+        subject: String::new(),
+        severity: Severity::Critical,
+        message: message.into(),
+        hint: "do this".into(),
+    }
+}
+
+fn status() -> ClusterStatus {
+    ClusterStatus {
+        cluster: ClusterId([0xab; 16]),
+        node: NodeId(1),
+        checks: vec![check("data_lost", "data is lost")],
+        notes: vec!["all nodes are on loopback".into()],
+        failures_tolerated: 0,
+        nodes: vec![node(1, false), node(2, true)],
+        groups: vec![shard(1, "/"), shard(2, REMOVED_PREFIX)],
+        ring: RingHealth {
+            under_replicated: 3,
+            without_node: 2,
+            moving: 2,
+            lost: 1,
+            counted_ms_ago: Some(12_000),
+        },
+        lost_files: vec![LostFile {
+            state: VersionState::Current,
+            path: "/a".into(),
+            version: FileVersion(3),
+        }],
+        extensions: Default::default(),
+    }
+}
 
 #[test]
 fn the_status_text_shows_health_nodes_shards_and_ring() {
     let expected = "\
-cluster abababababababababababababababab is yellow
-  one node: no copy survives its loss
+cluster abababababababababababababababab is red
+  [data_lost] data is lost
+      lost: /a (version 3)
+      do this
   note: all nodes are on loopback
 node failures that it survives now: 0
 
-NODE  ADDRESS         STATE    ZONE  RACK  DISK               CHUNKS       LEADS  UP
-1     127.0.0.1:7440  healthy  -     r1    6.0GiB of 10.0GiB  12 (3.0MiB)  2      1h1m
+NODE  NAME  ADDRESS         STATE    ZONE  RACK  DISK               CHUNKS       LEADS  UP
+1     n1    127.0.0.1:7440  healthy  -     r1    6.0GiB of 10.0GiB  12 (3.0MiB)  1      1h1m
+2     n2    127.0.0.1:7440  silent   -     r1    -                  -            0      last seen 7s ago
 
 SHARD  PREFIX  LEADER  REPLICAS  ENTRIES  BYTES   OPS/S  TO PURGE
 1      /       1       1         40       2.0KiB  731    0
+1 shard, and 1 in the trash; `dfs shard ls` lists them all
 
 ring: copies under-replicated 3, moving 2, lost 1 (counted 12s ago)
 ";
-    let overview = Overview {
-        status: status(),
-        ring: RING,
-    };
-    assert_eq!(render_status(&overview), expected);
+    assert_eq!(render_status(&status()), expected);
 }
 
 #[test]
-fn shards_ring_health_and_disk_usage_are_in_the_json() {
-    let (status, ring) = (status(), RING);
-    let json = serde_json::to_string(&StatusJson::new(&Overview { status, ring })).unwrap();
-    let end = "\"shards\":[{\"shard\":1,\"prefix\":\"/\",\"leader\":1,\"replicas\":[1],\"term\":2,\
-        \"applied\":100,\"entries\":40,\"bytes\":2048,\"deletions\":0,\"ops_per_second\":731}],\
-        \"ring\":{\"under_replicated\":3,\"without_node\":2,\"moving\":2,\"lost\":1,\
-        \"counted_ms_ago\":12000}}";
-    assert!(json.ends_with(end), "{json}");
-    assert!(json.contains(&format!("\"used\":{},", 6u64 << 30)));
+fn a_large_cluster_fits_one_screen_and_shows_what_is_wrong() {
+    let mut status = status();
+    status.nodes = (1..=500).map(|id| node(id, id == 321)).collect();
+    status.groups = (1..=1_000)
+        .map(|id| shard(id, &format!("/d{id}/")))
+        .collect();
+    status.groups[776].leader = None;
+    status.groups[887].rate = 9_000;
+    status.checks = vec![check("few_replicas", "too few"); 600];
+    let text = render_status(&status);
+    assert!(text.lines().count() <= 40, "{text}");
+    for part in [
+        "n321",
+        "/d777/",
+        "/d888/",
+        "and 597 more",
+        "500 nodes (499 healthy, 1 silent)",
+        "1000 shards, 1 without a leader",
+    ] {
+        assert!(text.contains(part), "{part}: {text}");
+    }
+}
+
+#[test]
+fn a_control_character_in_a_lost_path_is_escaped() {
+    let mut status = status();
+    status.lost_files[0].path = "/\x1b[2J".into();
+    assert!(!render_status(&status).contains('\x1b'));
+}
+
+#[test]
+fn the_json_has_null_for_old_and_unknown_figures() {
+    let mut status = status();
+    (status.groups[1].term, status.groups[1].leader) = (0, None);
+    let json = serde_json::to_value(StatusJson::new(&status)).unwrap();
+    assert_eq!(json["health"], "red");
+    assert_eq!(json["reasons"], json!(["data is lost"]));
+    assert_eq!(json["checks"][0]["severity"], "critical");
+    let lost = json!([{"path": "/a", "version": 3, "state": "current"}]);
+    assert_eq!(json["lost_files"], lost);
+    assert_eq!(json["nodes"][0]["used"], 6u64 << 30);
+    assert_eq!(json["nodes"][1]["used"], Value::Null);
+    let first = json!({
+        "shard": 1, "prefix": "/", "leader": 1, "replicas": [1], "term": 2, "applied": 100,
+        "entries": 40, "bytes": 2048, "deletions": 0, "ops_per_second": 731,
+    });
+    assert_eq!(json["shards"][0], first);
+    assert_eq!(json["shards"][1]["entries"], Value::Null);
+    let ring = json!({
+        "under_replicated": 3, "without_node": 2, "moving": 2, "lost": 1, "counted_ms_ago": 12000,
+    });
+    assert_eq!(json["ring"], ring);
 }
 
 #[test]

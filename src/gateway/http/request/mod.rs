@@ -1,6 +1,7 @@
 //! The extractors of the handlers. Each rejects what it cannot parse with a problem document.
 //!
 //! - `caller`: the access key, and the headers of a change
+//! - `link`: the token of a download link
 //! - `url`: the path in the tree, and the query
 //! - `conditions`: `If-Match` and `If-None-Match`; `range`: `Range`
 //! - `body`: content and JSON
@@ -10,5 +11,6 @@ pub(crate) mod body;
 pub(crate) mod caller;
 pub(crate) mod conditions;
 pub(crate) mod headers;
+pub(crate) mod link;
 pub(crate) mod range;
 pub(crate) mod url;

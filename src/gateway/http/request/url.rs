@@ -7,10 +7,13 @@ use dfs_client::types::{DfsPath, ReadLevel};
 use dfs_client::{Error, Result};
 use dfs_json::values::parse_level;
 use http::request::Parts;
-use percent_encoding::percent_decode_str;
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use utoipa::IntoParams;
+
+/// What is percent-encoded in a name, in a URL and in `Content-Disposition` (RFC 8187).
+pub(crate) const ENCODED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'.').remove(b'-').remove(b'_');
 
 /// The PATH of `/v1/RESOURCE/PATH`.
 pub(crate) struct TreePath(pub(crate) DfsPath);
@@ -30,6 +33,12 @@ fn tree_path(url_path: &str) -> Result<DfsPath> {
         return Err(error.hint("percent-encode the UTF-8 bytes of each name"));
     };
     DfsPath::parse(&format!("/{}", text.trim_start_matches('/')))
+}
+
+/// Returns a path in the tree as the end of a URL.
+pub(crate) fn encoded_path(path: &DfsPath) -> String {
+    const ENCODED_IN_PATH: &AsciiSet = &ENCODED.remove(b'/');
+    utf8_percent_encode(path.as_str(), ENCODED_IN_PATH).to_string()
 }
 
 /// The query. Every `T` denies unknown fields, because a mistyped option must not be ignored.
@@ -73,7 +82,6 @@ pub(crate) fn read_level(read: Option<&str>) -> Result<ReadLevel> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
     use proptest::prelude::*;
 
     #[test]

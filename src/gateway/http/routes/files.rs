@@ -6,11 +6,11 @@ use crate::request::caller::{Caller, Change};
 use crate::request::conditions::{Conditions, quoted, tags};
 use crate::request::headers;
 use crate::request::range::{Selection, select};
-use crate::request::url::{Params, TreePath, read_level};
+use crate::request::url::{ENCODED, Params, TreePath, read_level};
 use axum::Json;
 use axum::body::Body;
 use axum::response::{IntoResponse, Response};
-use dfs_client::types::{DfsPath, ETag, Kind};
+use dfs_client::types::{DfsPath, ETag, FileVersion, Kind, ReadLevel};
 use dfs_client::{Error, Object, Op, Overwrite, PutOptions, Reason, Removal};
 use dfs_json::values::{parse_mode, parse_version};
 use dfs_json::{ChangedJson, PutJson, base_name};
@@ -19,7 +19,7 @@ use http::header::{
     ACCEPT_RANGES, CONTENT_DISPOSITION, CONTENT_LENGTH, CONTENT_RANGE, CONTENT_TYPE, ETAG,
 };
 use http::{HeaderMap, StatusCode, Uri};
-use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
+use percent_encoding::utf8_percent_encode;
 use serde::Deserialize;
 use std::ops::Range;
 use utoipa::openapi::RefOr;
@@ -29,11 +29,9 @@ use utoipa::{IntoParams, PartialSchema, ToSchema};
 /// The type of all content, whatever its name or attributes say. A script that turns a response
 /// into a `blob:` URL keeps only this header, so the others would not keep HTML from running.
 const CONTENT_MEDIA_TYPE: &str = "application/octet-stream";
-/// What is percent-encoded in the name of an attachment (RFC 8187).
-const ENCODED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'.').remove(b'-').remove(b'_');
 
 /// The schema of content.
-struct Binary;
+pub(super) struct Binary;
 
 impl ToSchema for Binary {}
 
@@ -85,14 +83,24 @@ pub(super) async fn get_file(
     headers: HeaderMap,
 ) -> Reply {
     let object = open(&caller, &path, query).await?;
+    read_response(&path, object, &conditions, &headers).await
+}
+
+/// Responds to a read with the content, or with the range that the request selects.
+pub(super) async fn read_response(
+    path: &DfsPath,
+    object: Object,
+    conditions: &Conditions,
+    headers: &HeaderMap,
+) -> Reply {
     let (etag, size) = (object.file().etag(), object.file().size);
-    if conditions.is_not_modified(&path, etag)? {
+    if conditions.is_not_modified(path, etag)? {
         return Ok(not_modified(etag));
     }
-    let range = match selection(&headers, etag, size)? {
+    let range = match selection(headers, etag, size)? {
         Selection::All => None,
         Selection::Part(range) => Some(range),
-        Selection::Unsatisfiable => return Ok(unsatisfiable(&path, size)),
+        Selection::Unsatisfiable => return Ok(unsatisfiable(path, size)),
     };
     let mut rest = object.read(range.clone().unwrap_or(0..size))?;
     // Until the first bytes are here, a failure can still get its own status.
@@ -105,7 +113,7 @@ pub(super) async fn get_file(
         tracing::warn!(error = ?error.to_string(), "an HTTP download was cut off");
     });
     let body = Body::from_stream(stream::iter(first.map(Ok)).chain(rest));
-    Ok(content_response(&path, &object, range, body))
+    Ok(content_response(path, &object, range, body))
 }
 
 /// Get the size and ETag of a file
@@ -134,6 +142,16 @@ pub(super) async fn head_file(
 async fn open(caller: &Caller, path: &DfsPath, query: GetQuery) -> Reply<Object> {
     let version = query.version.as_deref().map(parse_version).transpose()?;
     let level = read_level(query.read.as_deref())?;
+    open_version(caller, path, version, level).await
+}
+
+/// Opens a version (`None`: the current one) of a regular file.
+pub(super) async fn open_version(
+    caller: &Caller,
+    path: &DfsPath,
+    version: Option<FileVersion>,
+    level: ReadLevel,
+) -> Reply<Object> {
     let object = caller.client().open_object(path, version, level).await?;
     match object.file().kind() {
         Kind::File => Ok(object),

@@ -1,8 +1,11 @@
 //! The operations. The doc comment of a handler is its description in the OpenAPI document.
 //!
 //! - `files`: content; `dirs`: listings and directories; `entries`: attributes and renames
+//! - `links`: download links; `keys`: the caller, and access keys
 //! - `history`: versions and the trash
+//! - `events`: the cluster's event log
 //! - `batch`, `locks`, `watch`: as the verbs of the command line
+//! - `space`: capacity and its use
 //! - `node`: status, health and metrics
 //!
 //! `Caller` is the first extractor of a handler, so nothing else is parsed for an unknown client.
@@ -10,10 +13,14 @@
 mod batch;
 mod dirs;
 mod entries;
+mod events;
 mod files;
 mod history;
+mod keys;
+mod links;
 mod locks;
 mod node;
+mod space;
 mod watch;
 
 use crate::state::Api;
@@ -27,6 +34,8 @@ pub(crate) fn all() -> Vec<UtoipaMethodRouter<Api>> {
         routes!(files::head_file),
         routes!(files::put_file),
         routes!(files::delete_file),
+        routes!(links::create_link),
+        routes!(links::download),
         routes!(dirs::list_dir),
         routes!(dirs::make_dir),
         routes!(dirs::delete_dir),
@@ -41,7 +50,13 @@ pub(crate) fn all() -> Vec<UtoipaMethodRouter<Api>> {
         routes!(locks::renew_lock),
         routes!(locks::unlock),
         routes!(watch::watch),
+        routes!(keys::whoami),
+        routes!(keys::list_keys),
+        routes!(keys::create_key),
+        routes!(keys::remove_key),
         routes!(node::status),
+        routes!(events::list_events),
+        routes!(space::df),
         routes!(node::healthz),
         routes!(node::readyz),
         routes!(node::metrics),

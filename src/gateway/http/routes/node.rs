@@ -11,7 +11,7 @@ use dfs_client::Error;
 use dfs_json::StatusJson;
 use http::header::CONTENT_TYPE;
 
-const OPENMETRICS: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
+const PROMETHEUS_TEXT: &str = "text/plain; version=0.0.4; charset=utf-8";
 
 /// Get the health of the cluster, its nodes and its shards
 ///
@@ -21,8 +21,8 @@ const OPENMETRICS: &str = "application/openmetrics-text; version=1.0.0; charset=
     responses((status = 200, description = "The status, whatever the health.", body = StatusJson)),
 )]
 pub(super) async fn status(caller: Caller, _: Params<NoQuery>) -> Reply {
-    let overview = caller.client().overview().await?;
-    Ok(Json(StatusJson::new(&overview)).into_response())
+    let status = caller.client().cluster_status().await?;
+    Ok(Json(StatusJson::new(&status)).into_response())
 }
 
 /// Check that this node runs
@@ -56,11 +56,11 @@ pub(super) async fn readyz(State(api): State<Api>) -> Reply<&'static str> {
     get, path = "/metrics", tag = "cluster",
     responses(
         (status = 200, description = "The metrics, for Prometheus.", body = String,
-            content_type = "application/openmetrics-text"),
+            content_type = "text/plain"),
     ),
 )]
 pub(super) async fn metrics(Caller(key): Caller, State(api): State<Api>) -> Reply {
     let is_admin = key.caller().admin && key.scope().prefix.is_root();
-    let text = api.gateway.node().metrics(is_admin)?;
-    Ok(([(CONTENT_TYPE, OPENMETRICS)], text).into_response())
+    let text = api.gateway.node().metrics(is_admin);
+    Ok(([(CONTENT_TYPE, PROMETHEUS_TEXT)], text).into_response())
 }

@@ -18,6 +18,8 @@ const UNRESERVED_BYTES_MAX: u64 = 128 << 10;
 pub(crate) struct Exchange {
     /// The value of `x-amz-request-id`.
     pub(crate) id: String,
+    /// The name of the S3 operation, once s3s has determined it.
+    pub(crate) operation: OnceLock<String>,
     payload: Payload,
     /// Why the body ended early. s3s would hide the cause.
     failure: Mutex<Option<S3Error>>,
@@ -35,6 +37,7 @@ impl Exchange {
     pub(crate) fn new(number: u64, payload: Payload) -> Exchange {
         Exchange {
             id: format!("{number:016X}"),
+            operation: OnceLock::new(),
             payload,
             failure: Mutex::new(None),
             is_authenticated: AtomicBool::new(false),

@@ -47,6 +47,7 @@ impl S3Access for Access {
         let exchange = request.extensions_mut().get::<Arc<Exchange>>().cloned();
         let exchange = exchange.ok_or_else(|| s3_error!(InternalError, "no request id"))?;
         let (operation, uri) = (request.s3_op().name(), request.uri());
+        exchange.operation.get_or_init(|| operation.to_owned());
         let access_key = match request.credentials() {
             Some(credentials) => {
                 exchange.authenticated();

@@ -8,6 +8,7 @@ use dfs_core::codec;
 use dfs_core::error::{Code, Error, Reason};
 use dfs_core::types::DfsPath;
 use dfs_identity::{JoinToken, access_key_id};
+use dfs_proto::space::SpaceRequest;
 use dfs_proto::{
     AccountRequest, AdminRequest, AdminResponse, ClientRequest, ClientResponse, LeaseOp, LockQuery,
     MultipartStep, ObjectStep, Op, RecoveryRequest, TokenRole,
@@ -106,9 +107,15 @@ fn may_be_act(request: &ClientRequest) -> bool {
     match request {
         ClientRequest::Admin(_) | ClientRequest::Account(_) => true,
         ClientRequest::Gc { .. } | ClientRequest::ForShard { .. } => true,
-        ClientRequest::Mutate { mutation, .. } => mutation.ops.iter().any(is_forced_unlock),
+        ClientRequest::Space(SpaceRequest::Abort { .. }) => true,
+        ClientRequest::Mutate { mutation, .. } => mutation.ops.iter().any(is_act),
         _ => false,
     }
+}
+
+/// The policy of `/` holds settings of the cluster.
+fn is_act(op: &Op) -> bool {
+    is_forced_unlock(op) || matches!(op, Op::SetPolicy { path, .. } if path.is_root())
 }
 
 fn is_forced_unlock(op: &Op) -> bool {
@@ -151,6 +158,13 @@ fn actions(request: &ClientRequest) -> Vec<Action> {
         R::Admin(request) => administration(request),
         R::Account(request) => account(request),
         R::Gc { now } => Action::act("gc", json!({"now": now})),
+        R::Space(SpaceRequest::Report(_)) => named("df"),
+        R::Space(SpaceRequest::Freed) => named("gc"),
+        R::Space(SpaceRequest::Uploads { under, .. }) => named("upload ls").at(under),
+        R::Space(SpaceRequest::Abort { upload, .. }) => {
+            let (id, name) = (upload.id.to_string(), upload.entry.name.as_str());
+            Action::act("upload abort", json!({"upload": id, "name": name}))
+        }
         R::Stat { path, .. } | R::StatUnless { path, .. } => named("stat").at(path),
         R::List { path, .. } | R::ListWithPosition { path, .. } => named("ls").at(path),
         R::Locate { path, .. } => named("stat").at(path),
@@ -176,7 +190,7 @@ fn actions(request: &ClientRequest) -> Vec<Action> {
         R::Lock(LockQuery::Locate { .. }) | R::Locks { .. } => named("lock"),
         R::Accounts => named("user ls"),
         R::OpStatus { .. } => named("op status"),
-        R::Metrics | R::Overview => named("status"),
+        R::Metrics | R::Overview | R::ClusterStatus => named("status"),
         R::Renew { .. } => named("certificate renew"),
     };
     vec![action]
@@ -204,6 +218,9 @@ fn change(op: &Op) -> Action {
         },
         Op::Rename { to, .. } => named("rename").with(json!({"to": to})),
         Op::SetAttrs { .. } => named("attributes set"),
+        Op::SetPolicy { set, reset, .. } if is_act(op) => {
+            Action::act("policy set", json!({"policy": set, "reset": reset}))
+        }
         Op::SetPolicy { .. } => named("policy set"),
         Op::Undelete { .. } => named("undelete"),
         Op::Lease(_) if is_forced_unlock(op) => Action::act(FORCED_UNLOCK, json!(null)),
@@ -237,6 +254,21 @@ fn account(request: &AccountRequest) -> Action {
     }
 }
 
+fn control(request: &dfs_proto::ControlRequest) -> Action {
+    use dfs_proto::ControlRequest as R;
+    match request {
+        R::Names => Action::new("node ls"),
+        R::Impact(_) => Action::new("node ok-to-stop"),
+        R::DrainProgress(_) => Action::new("node drain"),
+        R::Settings => Action::new("config show"),
+        R::SetSetting { dry_run: true, .. } => Action::new("config set"),
+        R::SetSetting { name, value, .. } => match value {
+            Some(value) => Action::act("config set", json!({"key": name, "value": value})),
+            None => Action::act("config unset", json!({"key": name})),
+        },
+    }
+}
+
 /// Requests that change something are acts. The others are recorded only if they are denied.
 fn administration(request: &AdminRequest) -> Action {
     use AdminRequest as R;
@@ -253,6 +285,7 @@ fn administration(request: &AdminRequest) -> Action {
             "user add",
             json!({"user": user.name, "uid": user.uid, "groups": user.groups}),
         ),
+        R::Diagnose(_) => named("doctor"),
         R::RemoveUser(name) => act("user rm", json!({"user": name})),
         R::SetUser(change) => {
             let args = json!({
@@ -283,7 +316,9 @@ fn administration(request: &AdminRequest) -> Action {
         R::Recover(RecoveryRequest::Finish) => act("recover", json!({"finish": true})),
         R::Scrub { now: true } => act("scrub", json!({"now": true})),
         R::Scrub { now: false } => named("scrub"),
+        R::Events(_) => named("events"),
         R::Nodes => named("node ls"),
+        R::Control(request) => control(request),
         R::CheckRemove { .. } => named("node remove"),
         R::Users | R::RateLimits => named("user ls"),
         R::Tokens => named("token ls"),

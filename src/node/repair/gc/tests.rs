@@ -11,24 +11,17 @@ use dfs_env::sim::{self, Fault, FaultError, OpKind, SimDisk, SimHandles};
 use dfs_proto::{EntryRef, Op, Removal, UploadRef, is_rejected};
 use dfs_shard::read;
 use dfs_shard::schema::command::MaintenanceTask;
-use dfs_shard::schema::keys;
 use dfs_shard::testing::{TestShard, remove};
 use dfs_store::chunks::ChunkStore;
 use parking_lot::Mutex;
 use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-const NO_GRACE: Grace = Grace {
-    no_uploads: Duration::ZERO,
-    with_uploads: Duration::ZERO,
-};
+const NO_GRACE: Duration = Duration::ZERO;
 /// Shard milliseconds per chunk store millisecond.
 const SHARD_CLOCK_SPEEDUP: u64 = 100;
 /// Exceeds `CHUNK_PIN_MS` at that speedup by more than the resolution of arrival times.
-const SHORT_GRACE: Grace = Grace {
-    no_uploads: Duration::from_millis(2 * CHUNK_PIN_MS / SHARD_CLOCK_SPEEDUP),
-    with_uploads: Duration::from_millis(2 * CHUNK_PIN_MS / SHARD_CLOCK_SPEEDUP),
-};
+const SHORT_GRACE: Duration = Duration::from_millis(2 * CHUNK_PIN_MS / SHARD_CLOCK_SPEEDUP);
 /// Distinct contents that all writers share, so that the same chunks are deleted and rewritten.
 const CONTENTS: u64 = 20;
 
@@ -78,15 +71,15 @@ impl Fixture {
         }
     }
 
-    async fn gc(&self, grace: Grace) -> GcStats {
+    async fn gc(&self, grace: Duration) -> GcStats {
         self.try_gc(grace).await.unwrap()
     }
 
-    async fn try_gc(&self, grace: Grace) -> Result<GcStats> {
+    async fn try_gc(&self, grace: Duration) -> Result<GcStats> {
         self.gc_from(&mut FIRST_HASH.clone(), grace).await
     }
 
-    async fn gc_from(&self, from: &mut ChunkHash, grace: Grace) -> Result<GcStats> {
+    async fn gc_from(&self, from: &mut ChunkHash, grace: Duration) -> Result<GcStats> {
         let cycle = GcCycle {
             chunks: &self.chunks,
             pins: &self.pins,
@@ -188,22 +181,10 @@ impl Fixture {
 }
 
 impl ReferenceSource for Fixture {
-    fn query_references(&self, hashes: Vec<ChunkHash>) -> BoxFuture<'_, Result<ReferenceStatus>> {
+    fn query_references(&self, hashes: Vec<ChunkHash>) -> BoxFuture<'_, Result<Vec<bool>>> {
         Box::pin(async move {
             self.pause().await;
-            let known = {
-                let shard = self.shard.lock();
-                let uploads = keys::table(keys::UPLOADS);
-                ReferenceStatus {
-                    referenced: read::are_referenced(&shard.keyspace, &hashes)?,
-                    has_uploads: shard
-                        .keyspace
-                        .0
-                        .range(uploads.clone()..)
-                        .next()
-                        .is_some_and(|(key, _)| key[0] == uploads[0]),
-                }
-            };
+            let known = read::are_referenced(&self.shard.lock().keyspace, &hashes)?;
             // Delay the response, so that it may be outdated on arrival.
             self.pause().await;
             Ok(known)
@@ -284,7 +265,7 @@ async fn only_unreferenced_chunks_are_deleted_after_the_grace_period() {
         assert!(fixture.commit(number, bytes).await);
     }
     let (normal, now) = (GcMode::Normal.grace(), GcMode::Immediate.grace());
-    tokio::time::sleep(GRACE_UPLOADS).await;
+    tokio::time::sleep(GRACE * 2).await;
     fixture.put_chunk(&gone).await;
     assert_eq!(
         fixture.gc(NO_GRACE).await.removed,
@@ -309,9 +290,8 @@ async fn only_unreferenced_chunks_are_deleted_after_the_grace_period() {
     );
     assert_eq!(fixture.gc(now).await.removed, 0);
     tokio::time::sleep(GRACE_MIN * 2).await;
-    let upload = fixture.reserve();
-    assert_eq!(fixture.gc(now).await.removed, 0, "an upload is unfinished");
-    fixture.shard.lock().op(Op::Abort(upload));
+    // An unfinished upload holds up no other garbage.
+    fixture.reserve();
     assert_eq!(fixture.gc(normal).await.removed, 0);
     let stats = fixture.gc(now).await;
     assert_eq!(

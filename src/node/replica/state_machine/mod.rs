@@ -5,15 +5,17 @@
 mod builds;
 mod convert;
 pub(crate) mod header;
+mod notifiers;
 mod snapshot;
 mod watchers;
 
 pub use builds::BuildOutcome;
+pub use notifiers::Notifiers;
 
 use crate::replica::apply::{AppliedEntries, GroupKind, apply_entries};
+use crate::replica::metrics::ReplicaMetrics;
 use crate::replica::state_machine::convert::{applied_mark, staged_keyspace};
 use crate::replica::state_machine::header::tree_root;
-use crate::replica::suspects::SuspectGroups;
 use dfs_core::error::{Code, Error, Result};
 use dfs_core::types::{GroupId, LogIndex, NodeId, ReplicaId, ShardIndex, ShardTime};
 use dfs_env::Env;
@@ -86,17 +88,6 @@ pub struct GroupStateMachine {
     prefix: RwLock<Option<Arc<str>>>,
     /// The polls that wait for the shard's changes.
     pub watchers: watchers::Watchers,
-}
-
-/// The listeners for events on a group's records.
-#[derive(Default)]
-pub struct Notifiers {
-    /// Receives reports of corruption.
-    pub suspects: Arc<SuspectGroups>,
-    /// Notified when the root group's records change.
-    pub root_changed: Arc<Notify>,
-    /// Notified when a shard is split off.
-    pub replica_added: Arc<Notify>,
 }
 
 impl GroupStateMachine {
@@ -230,6 +221,11 @@ impl GroupStateMachine {
         suspects.report_read_error(self.group, error, self.env.clock.now())
     }
 
+    /// Returns the instruments of the node's replicas.
+    pub fn metrics(&self) -> &ReplicaMetrics {
+        &self.notifiers.metrics
+    }
+
     /// Marks the replica as started.
     pub fn mark_started(&self) {
         self.started.store(true, Ordering::Relaxed);
@@ -327,7 +323,10 @@ impl GroupStateMachine {
         let before = self.replica_records().map(|(current, _)| current);
         let work =
             move || apply_entries(&store, before?, (kind, node), &entries[from..], bytes_max);
+        let began = self.env.clock.now();
         let applied: AppliedEntries = self.env.run_blocking(work).await?;
+        let took = self.env.clock.now().saturating_sub(began);
+        self.metrics().record_apply(took, applied.replies.len());
         if applied.has_split {
             self.notifiers.replica_added.notify_one();
         }
@@ -483,6 +482,7 @@ impl StateMachine for GroupStateMachine {
                 group = %self.group, at = %record.applied.position.index,
                 "installed a Raft snapshot"
             );
+            self.metrics().snapshots_installed.inc();
             self.notify_changed();
             self.refresh_prefix();
             Ok(applied_mark(record.applied))

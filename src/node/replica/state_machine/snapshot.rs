@@ -61,6 +61,8 @@ impl GroupStateMachine {
             _ => error,
         })?;
         self.snapshot_builds.record(BuildOutcome::Built(size.bytes));
+        self.metrics().snapshots_built.inc();
+        self.metrics().snapshot_bytes.inc_by(size.bytes);
         tracing::info!(%group, records = size.records, bytes = size.bytes, "built a Raft snapshot");
         Ok(BuiltRaftSnapshot {
             mark: applied_mark(meta.applied),

@@ -24,6 +24,11 @@ use std::sync::Arc;
 const RESERVED_BYTES_MAX: u64 = 256 * MIB;
 const RESERVED_SHARE: u64 = 20;
 
+/// Returns the bytes that new chunks leave free on a chunk disk of this size.
+pub fn reserved_bytes(total: u64) -> u64 {
+    RESERVED_BYTES_MAX.min(total / RESERVED_SHARE)
+}
+
 /// What all chunk disks of a node are opened with.
 pub(super) struct Setup {
     pub env: Env,
@@ -211,8 +216,7 @@ impl ChunkDisk {
     /// Returns the bytes that new chunks may still use.
     pub fn free_bytes(&self) -> u64 {
         self.space().map_or(0, |space| {
-            let reserved = RESERVED_BYTES_MAX.min(space.total / RESERVED_SHARE);
-            space.available.saturating_sub(reserved)
+            space.available.saturating_sub(reserved_bytes(space.total))
         })
     }
 

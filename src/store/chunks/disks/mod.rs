@@ -43,8 +43,9 @@ mod watched;
 mod write;
 
 pub use access::{DISK_OPERATIONS_MAX, DiskAccess, DiskLock};
+pub use disk::reserved_bytes;
 pub use files::DiskOwner;
 pub use plan::DiskPlan;
-pub use set::ChunkDisks;
+pub use set::{ChunkDisks, DiskReport};
 pub use simulated::SimDisks;
 pub use write::DiskWriter;

@@ -34,6 +34,19 @@ struct Members {
     replaced: u64,
 }
 
+/// The state of one directory that holds chunks.
+#[derive(Clone, Debug)]
+pub struct DiskReport {
+    pub dir: PathBuf,
+    pub has_failed: bool,
+    pub is_draining: bool,
+    pub is_full: bool,
+    /// Of its file system; `None` unless it is measured and takes new chunks.
+    pub space: Option<Space>,
+    /// For a failed or draining disk: what has happened, and what to do.
+    pub warning: Option<String>,
+}
+
 /// All chunks of one node. See the module documentation for the invariants.
 pub struct ChunkDisks {
     pub(super) data: PathBuf,
@@ -105,6 +118,11 @@ impl ChunkDisks {
     /// [`ChunkDisks::check`] and [`ChunkDisks::consolidate`] have anything to do.
     pub fn has_chunk_dirs(&self) -> bool {
         self.setup.get().is_some()
+    }
+
+    /// Returns the directories of all disks, failed ones included.
+    pub fn directories(&self) -> Vec<std::path::PathBuf> {
+        self.disks().iter().map(|disk| disk.dir.clone()).collect()
     }
 
     /// Returns the store in the data directory.
@@ -193,6 +211,12 @@ impl ChunkDisks {
 
     /// Describes the failed and the draining disks, each with what to do.
     pub fn warnings(&self) -> Vec<String> {
+        let reports = self.reports().into_iter();
+        reports.filter_map(|report| report.warning).collect()
+    }
+
+    /// Returns the state of each directory that holds chunks.
+    pub fn reports(&self) -> Vec<DiskReport> {
         let describe = |disk: &Arc<ChunkDisk>| {
             let dir = disk.dir.display();
             let Some(why) = disk.health.failure() else {
@@ -212,7 +236,15 @@ impl ChunkDisks {
             };
             Some(format!("disk {dir} has failed ({why}); {remedy}"))
         };
-        self.disks().iter().filter_map(describe).collect()
+        let report = |disk: &Arc<ChunkDisk>| DiskReport {
+            dir: disk.dir.clone(),
+            has_failed: disk.health.has_failed(),
+            is_draining: disk.is_draining,
+            is_full: disk.space().is_some() && disk.free_bytes() == 0,
+            space: disk.space(),
+            warning: describe(disk),
+        };
+        self.disks().iter().map(report).collect()
     }
 
     /// Measures and checks every disk, closes those that have failed, and opens their replacements.

@@ -312,6 +312,7 @@ async fn start(
         finished: watch::Sender::new(false),
         preallocator: Arc::new(Preallocator::default()),
         full: Default::default(),
+        metrics: Default::default(),
     });
     let create_error = |e: std::io::Error| Error::io("create a log segment in", dir, &e);
     let active = create_segment(&shared, &durable, &previous, 0)

@@ -129,7 +129,11 @@ impl Writer {
         self.add_committed(&mut records);
         let encoded = self.encode_batch(&records);
         let (at, parts) = (self.active.end, encoded.parts);
+        let (clock, metrics) = (&self.shared.env.clock, &self.shared.metrics);
+        let began = clock.now();
         self.active.file.write_sync(at, parts).await?;
+        metrics.syncs.observe(clock.now().saturating_sub(began));
+        metrics.written_bytes.inc_by(encoded.bytes);
         self.synced = self.record_written(encoded.bytes, &records);
         self.active.synced_end = self.active.end;
         let locations: Vec<(u64, u32)> = encoded

@@ -1,0 +1,96 @@
+//! Where the space of the cluster goes, and the unfinished uploads that hold some of it.
+
+use crate::client::Client;
+use crate::error::unexpected_response;
+use crate::rpc::call::Destination;
+use dfs_core::error::Result;
+use dfs_core::types::{DfsPath, GroupId};
+use dfs_proto::space::{Detail, SpaceReport, SpaceRequest, SpaceResponse, UnfinishedUpload};
+use dfs_proto::{ClientRequest, ClientResponse};
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+impl Client {
+    /// Returns the space of the cluster, within seconds however large it is. An ordinary user gets
+    /// only the usable space.
+    ///
+    /// # Errors
+    /// `unavailable` if no node responds; `usage` if the node is older than dfs 0.19. A node or shard
+    /// that does not respond only makes figures unknown.
+    pub async fn space(&self, detail: Detail) -> Result<SpaceReport> {
+        let request = SpaceRequest::Report(detail);
+        match self.call_space(Destination::Any, request).await? {
+            SpaceResponse::Report(report) => Ok(*report),
+            _ => Err(unexpected_response("a report of space")),
+        }
+    }
+
+    /// Returns the bytes that the latest GC cycle of each node has freed, over all copies. `None`: a
+    /// node has not responded, or its cycle has not ended within seconds.
+    ///
+    /// # Errors
+    /// As [`Client::space`]; `denied` for an ordinary user.
+    pub async fn freed_by_gc(&self) -> Result<Option<u64>> {
+        let request = SpaceRequest::Freed;
+        match self.call_space(Destination::Any, request).await? {
+            SpaceResponse::Freed(bytes) => Ok(bytes),
+            _ => Err(unexpected_response("a number of freed bytes")),
+        }
+    }
+
+    /// Returns the unfinished uploads to paths at or below `under`, sorted by path. An ordinary user
+    /// gets only their own.
+    ///
+    /// # Errors
+    /// `unavailable` if a shard that may have some does not respond.
+    pub async fn unfinished_uploads(&self, under: &DfsPath) -> Result<Vec<UnfinishedUpload>> {
+        let (mut pending, mut visited) = (vec![(GroupId::FIRST, None)], BTreeSet::new());
+        let mut all = Vec::new();
+        while let Some((shard, from)) = pending.pop() {
+            let under = under.clone();
+            let request = SpaceRequest::Uploads { shard, under, from };
+            let response = self.call_space(Destination::Shard(shard), request).await?;
+            let SpaceResponse::Uploads(page) = response else {
+                return Err(unexpected_response("a list of uploads"));
+            };
+            all.extend(page.uploads);
+            pending.extend(page.next.map(|next| (shard, Some(next))));
+            if !page.child_shards.iter().all(|it| self.knows_shard(*it)) {
+                self.refresh_routes(shard).await;
+            }
+            let new = page.child_shards.into_iter();
+            pending.extend(new.filter(|it| visited.insert(*it)).map(|it| (it, None)));
+        }
+        all.sort_by(|one, other| (&one.path, one.upload.id).cmp(&(&other.path, other.upload.id)));
+        // An upload that was split off meanwhile is listed by two shards.
+        all.dedup_by(|one, other| one.upload == other.upload);
+        Ok(all)
+    }
+
+    /// Aborts an upload that has been idle for at least `idle_min`. If its writer still runs, that
+    /// fails with its next request.
+    ///
+    /// # Errors
+    /// `not_found` if the upload has ended or left its shard since it was listed; `conflict` if it
+    /// was active within `idle_min`.
+    pub async fn abort_upload(&self, listed: &UnfinishedUpload, idle_min: Duration) -> Result<()> {
+        let shard = listed.shard;
+        let request = SpaceRequest::Abort {
+            shard,
+            upload: listed.upload.clone(),
+            idle_ms_min: u64::try_from(idle_min.as_millis()).unwrap_or(u64::MAX),
+        };
+        let response = self.call_space(Destination::Shard(shard), request).await;
+        response.map(drop).map_err(|error| error.at(&listed.path))
+    }
+
+    async fn call_space(&self, to: Destination<'_>, call: SpaceRequest) -> Result<SpaceResponse> {
+        let changes = matches!(call, SpaceRequest::Abort { .. });
+        let request = ClientRequest::Space(call);
+        let sent = self.call_management(to, &request, changes, self.core.timeout);
+        match sent.await? {
+            ClientResponse::Space(response) => Ok(response),
+            _ => Err(unexpected_response("a response about space")),
+        }
+    }
+}

@@ -1,0 +1,159 @@
+//! `dfs config`: shows and changes the settings of the cluster.
+
+use crate::admin::node::show_done;
+use crate::output::config::{SettingRow, render_settings};
+use crate::output::error::{Failure, Outcome, print_note};
+use crate::support::confirm::ConfirmFlags;
+use crate::support::context::Context;
+use dfs_client::{Client, OpIds};
+use dfs_core::config::cluster::Setting;
+use dfs_core::types::{DfsPath, Policy, ReadLevel};
+use dfs_proto::{ControlRequest, ControlResponse, SettingsInfo};
+use serde::Serialize;
+
+const SHOW_EXAMPLES: &str = "\
+# Show all settings, and where each value comes from
+dfs config show";
+
+const SET_EXAMPLES: &str = "\
+# Wait ten minutes before the data of a stopped node is copied elsewhere
+dfs config set offline_after 10m";
+
+const UNSET_EXAMPLES: &str = "\
+# Return to each node's own value, or to the default
+dfs config unset offline_after";
+
+/// Show and change the settings of the cluster
+///
+/// A change reaches all nodes within seconds, without a restart. The cluster's value overrides that
+/// of a node's settings file or environment. The settings for files and retention are the policy of
+/// /, which `dfs policy` also changes.
+#[derive(clap::Args)]
+pub struct Args {
+    #[command(subcommand)]
+    verb: Verb,
+}
+
+#[derive(clap::Subcommand)]
+enum Verb {
+    /// Show the values in effect, and where each comes from
+    #[command(after_help = SHOW_EXAMPLES)]
+    Show {
+        /// Show only this setting
+        key: Option<String>,
+    },
+    /// Set a value for all nodes
+    ///
+    /// On a terminal, a change that drops or moves data asks first.
+    #[command(after_help = SET_EXAMPLES)]
+    Set {
+        /// Name of the setting, as shown by `dfs config show`
+        key: String,
+        /// A number, a size such as 64MiB, or a duration such as 30s
+        #[arg(allow_negative_numbers = true)]
+        value: String,
+        #[command(flatten)]
+        confirm: ConfirmFlags,
+    },
+    /// Remove the cluster's value of a setting
+    #[command(after_help = UNSET_EXAMPLES)]
+    Unset {
+        /// Name of the setting, as shown by `dfs config show`
+        key: String,
+        #[command(flatten)]
+        confirm: ConfirmFlags,
+    },
+}
+
+#[derive(Serialize)]
+struct SettingsJson<'a> {
+    settings: &'a [SettingRow],
+}
+
+pub async fn run(args: Args, cx: &Context) -> Outcome {
+    match args.verb {
+        Verb::Show { key } => show(key.as_deref().map(Setting::named).transpose()?, cx).await,
+        Verb::Set {
+            key,
+            value,
+            confirm,
+        } => {
+            let setting = Setting::named(&key)?;
+            change(setting, Some(setting.parse(&value)?), &confirm, cx).await
+        }
+        Verb::Unset { key, confirm } => change(Setting::named(&key)?, None, &confirm, cx).await,
+    }
+}
+
+async fn show(only: Option<Setting>, cx: &Context) -> Outcome {
+    let client = cx.connect().await?;
+    let info = settings(&client, ControlRequest::Settings).await?;
+    let chosen = Setting::ALL.into_iter();
+    let chosen = chosen.filter(|setting| only.is_none_or(|only| only == *setting));
+    let policy = match chosen.clone().any(Setting::is_policy) {
+        true => root_policy(&client).await?,
+        false => Policy::default(),
+    };
+    let rows: Vec<SettingRow> = chosen
+        .map(|it| SettingRow::new(it, &info, &policy))
+        .collect();
+    if cx.json() {
+        return cx.out.json(&SettingsJson { settings: &rows });
+    }
+    if info.nodes.iter().any(|(_, own)| own.is_none()) {
+        print_note("nodes that run a version before 0.19 do not report their own values");
+    }
+    cx.out
+        .write(|out| write!(out, "{}", render_settings(&rows)))
+}
+
+/// Sets the cluster's value of a setting, or with `None` removes it.
+async fn change(
+    setting: Setting,
+    value: Option<u64>,
+    confirm: &ConfirmFlags,
+    cx: &Context,
+) -> Outcome {
+    let (client, name) = (cx.connect().await?, setting.name());
+    let text = value.map(|value| setting.format(value));
+    let request = |dry_run| ControlRequest::SetSetting {
+        name: name.into(),
+        value: text.clone(),
+        dry_run,
+    };
+    let (info, policy) = match setting.is_policy() {
+        true => (SettingsInfo::default(), root_policy(&client).await?),
+        false => (settings(&client, request(true)).await?, Policy::default()),
+    };
+    let (action, has_consequence) = SettingRow::new(setting, &info, &policy).describe_change(value);
+    if (confirm.dry_run || has_consequence) && !confirm.allow(cx, &action).await? {
+        return Ok(());
+    }
+    if setting.is_policy() {
+        // Only a whole policy can be replaced by one that lacks a field.
+        let reset = value.is_none();
+        let set = setting.with_value(if reset { policy } else { Policy::default() }, value);
+        let (root, ids) = (DfsPath::root(), OpIds::from_flag(None));
+        client.set_policy(&root, set, reset, &ids).await?;
+    } else {
+        settings(&client, request(false)).await?;
+    }
+    let done = match &text {
+        Some(text) => format!("{name} is now {text}"),
+        None => format!("the cluster no longer sets {name}"),
+    };
+    show_done(cx, &done)
+}
+
+async fn settings(client: &Client, request: ControlRequest) -> Outcome<SettingsInfo> {
+    match client.control(request).await? {
+        ControlResponse::Settings(info) => Ok(info),
+        _ => Err(Failure::unexpected_response("config")),
+    }
+}
+
+async fn root_policy(client: &Client) -> Outcome<Policy> {
+    let root = DfsPath::root();
+    let policies = client.policies(&root, ReadLevel::Linearizable).await?;
+    Ok(policies.first().map(|it| it.1).unwrap_or_default())
+}

@@ -1,0 +1,131 @@
+//! `dfs df`: shows the capacity of the cluster, and what uses it.
+
+use crate::output::error::{Failure, Outcome, print_note};
+use crate::output::text::{Count, Escaped};
+use crate::support::context::Context;
+use dfs_core::config::units::{human_duration, human_size};
+use dfs_core::error::Code;
+use dfs_json::DfJson;
+use dfs_proto::space::Detail;
+use std::io::{self, Write};
+use std::time::Duration;
+
+const EXAMPLES: &str = "\
+# Show how full the cluster is, and with what
+dfs df
+
+# Print the figures in bytes, for a script
+dfs --json df";
+
+/// Show the capacity of the cluster, and what uses it
+///
+/// Capacity and content count each byte once, however many copies are stored. Content that several
+/// files share counts in the first line that needs it. An ordinary user sees only the capacity.
+///
+/// If counting takes more than a few seconds, the previous count is shown with its age. Exits with
+/// status 10 if figures are unknown because a node or a shard did not respond.
+#[derive(clap::Args)]
+#[command(after_help = EXAMPLES)]
+pub struct Args {}
+
+pub async fn run(_: Args, cx: &Context) -> Outcome {
+    let report = cx.connect().await?.space(Detail::Fresh).await?;
+    let df = DfJson::new(&report);
+    if cx.json() {
+        cx.out.json(&df)?;
+    } else {
+        cx.out.write(|out| write_text(out, &df))?;
+        cx.out.flush()?;
+        for problem in &df.problems {
+            print_note(Escaped::always(problem));
+        }
+    }
+    match df.problems.is_empty() {
+        true => Ok(()),
+        false => Err(Failure::Reported(Code::Partial)),
+    }
+}
+
+/// Formats a size that may be unknown.
+pub(super) fn size(bytes: Option<u64>) -> String {
+    bytes.map_or_else(|| "unknown".into(), human_size)
+}
+
+/// Writes a line for each figure: its name, its size and what it means.
+pub(super) fn write_rows(
+    out: &mut dyn Write,
+    rows: &[(&str, Option<u64>, &str)],
+) -> io::Result<()> {
+    rows.iter().try_for_each(|(name, bytes, meaning)| {
+        let line = format!("{name:<14}{:>9}  {meaning}", size(*bytes));
+        writeln!(out, "{}", line.trim_end())
+    })
+}
+
+fn write_text(out: &mut dyn Write, df: &DfJson) -> io::Result<()> {
+    let copies = Count(df.copies.into(), "copy", "copies");
+    let copies = format!("with {copies} of everything");
+    let both = df.available.zip(df.capacity).filter(|it| it.1 > 0);
+    let percent = both.map(|(free, all)| u128::from(free) * 100 / u128::from(all));
+    let percent = percent.map(|it| format!("{it}%")).unwrap_or_default();
+    let usable = [
+        ("capacity", df.capacity, &*copies),
+        ("available", df.available, &*percent),
+    ];
+    write_rows(out, &usable)?;
+    let Some(age) = df.counted_ms_ago.map(Duration::from_millis) else {
+        return match df.counting {
+            true => writeln!(out, "\nthe first count of what is stored is still running"),
+            false => Ok(()),
+        };
+    };
+    writeln!(out)?;
+    write_rows(out, &content_rows(df))?;
+    writeln!(out)?;
+    write_rows(out, &disk_rows(df))?;
+    write!(out, "\ncounted {} ago", human_duration(age))?;
+    if df.estimated {
+        write!(out, ", from a sample (within about 1% of what is stored)")?;
+    }
+    if df.counting {
+        write!(out, "; a new count is running")?;
+    }
+    writeln!(out)
+}
+
+fn content_rows(df: &DfJson) -> [(&'static str, Option<u64>, &'static str); 7] {
+    [
+        ("stored", df.stored, ""),
+        ("  live data", df.live, "the current versions of files"),
+        ("  old versions", df.versions, "`dfs policy` limits them"),
+        ("  trash", df.trash, "`dfs gc --now` purges it"),
+        ("  uploads", df.uploads, "unfinished; see `dfs upload ls`"),
+        ("  garbage", df.garbage, "will be deleted; see `dfs gc`"),
+        (
+            "deduplication",
+            df.dedup_saved,
+            "saved by storing equal content once",
+        ),
+    ]
+}
+
+fn disk_rows(df: &DfJson) -> [(&'static str, Option<u64>, &'static str); 5] {
+    let known = [df.raw_chunks, df.metadata, df.raw_available];
+    let known: Option<u64> = known.into_iter().sum();
+    let other = (df.raw_total.zip(known)).map(|(all, known)| all.saturating_sub(known));
+    [
+        ("all disks", df.raw_total, ""),
+        ("  chunks", df.raw_chunks, "with all their copies"),
+        (
+            "  metadata",
+            df.metadata,
+            "names, logs and the smallest files",
+        ),
+        (
+            "  other",
+            other,
+            "the reserve, and files that are not dfs's",
+        ),
+        ("  free", df.raw_available, ""),
+    ]
+}

@@ -1,0 +1,147 @@
+//! `dfs doctor`: looks for the usual faults of machines and networks. `survey` collects the
+//! measurements, `machine` and `cluster` evaluate them, and `finding` presents the results.
+
+mod cluster;
+mod finding;
+mod machine;
+mod survey;
+
+use crate::output::error::{Failure, Outcome, print_note};
+use crate::support::context::{Context, env_var};
+use cluster::Visit;
+use dfs_client::ConnectOptions;
+use dfs_core::error::{Code, Result};
+use dfs_env::real::limits;
+use dfs_net::Endpoint;
+use finding::{Check, Finding, HERE, Level, count};
+use serde::Serialize;
+use std::net::Ipv6Addr;
+use std::path::{Path, PathBuf};
+
+const EXAMPLES: &str = "\
+# Check this machine, all nodes, and the network between them
+dfs doctor
+
+# Show every measurement
+dfs doctor -v
+
+# Also check whether this machine can run a node in a directory
+dfs doctor --data /var/lib/dfs";
+
+/// Look for faults in the network, disks, clocks and limits
+///
+/// Connects to every node, and checks that UDP gets through, the path MTU, socket buffers, versions
+/// and your identity. For an administrator, each node also reports its connections to the others,
+/// its clock, limits, memory, file systems, free space and sync time. This needs no quorum. If no
+/// node responds, the command says why as far as it can, and checks whether this machine could run
+/// one.
+///
+/// Each warning and problem comes with what to do. The exit status is 1 if there is a problem.
+#[derive(clap::Args)]
+#[command(after_help = EXAMPLES)]
+pub struct Args {
+    /// Also check this machine as a node with this data directory, which need not exist yet
+    #[arg(long, value_name = "DIR")]
+    data: Option<PathBuf>,
+}
+
+#[derive(Serialize)]
+struct ReportJson<'a> {
+    problems: usize,
+    warnings: usize,
+    findings: &'a [Finding],
+}
+
+pub async fn run(args: Args, cx: &Context) -> Outcome {
+    let endpoint = Endpoint::bind(&cx.env, (Ipv6Addr::UNSPECIFIED, 0).into(), None).await?;
+    let (mut findings, visits) = match identity(cx) {
+        Ok((found, options)) => (vec![found], survey::visit_all(cx, &endpoint, options).await),
+        Err(error) => {
+            // A machine that is being prepared for a node has none yet.
+            let level = match args.data {
+                Some(_) => Level::Warning,
+                None => Level::Problem,
+            };
+            let hint = error
+                .hint
+                .as_deref()
+                .unwrap_or("run `dfs login` with a new token");
+            let found = Check::Identity.finding(level, HERE, &*error.message, hint);
+            (vec![found], Vec::new())
+        }
+    };
+    findings.extend(cluster::evaluate(&visits, env!("CARGO_PKG_VERSION")));
+    for visit in &visits {
+        if let Some(facts) = visit.facts() {
+            findings.extend(machine::buffers(&visit.subject(), &facts.machine));
+            findings.extend(machine::for_node(&visit.subject(), &facts.machine));
+        }
+    }
+    findings.extend(check_here(cx, &endpoint, args.data, &visits).await);
+    findings.sort_by_key(|finding| finding.check);
+    let problems = count(&findings, Level::Problem);
+    if cx.json() {
+        cx.out.json(&ReportJson {
+            problems,
+            warnings: count(&findings, Level::Warning),
+            findings: &findings,
+        })?;
+    } else {
+        let text = finding::render(&findings, cx.verbose());
+        cx.out.write(|out| out.write_all(text.as_bytes()))?;
+        cx.out.flush()?;
+        let mut hellos = visits.iter().filter_map(|visit| visit.hello.as_ref());
+        if hellos.any(|hello| !hello.admin) && !cx.quiet() {
+            print_note("only an administrator can check the nodes' machines and clocks");
+        }
+    }
+    match problems {
+        0 => Ok(()),
+        _ => Err(Failure::Reported(Code::Failed)),
+    }
+}
+
+/// Loads and evaluates the identity.
+fn identity(cx: &Context) -> Result<(Finding, ConnectOptions)> {
+    let (identity, _) = cx.identity()?;
+    let info = identity.credentials.certificate_info()?;
+    let period = (info.not_before, info.not_after);
+    let found = machine::identity(&identity.user()?, period, cx.env.clock.wall());
+    Ok((found, cx.connect_options(&identity)?))
+}
+
+/// Checks this machine as a client. It is also checked as a node if a data directory is named, or
+/// if no node responds: one may have failed to start here.
+async fn check_here(
+    cx: &Context,
+    endpoint: &Endpoint,
+    data: Option<PathBuf>,
+    visits: &[Visit],
+) -> Vec<Finding> {
+    let is_named = data.is_some();
+    let is_node = is_named || visits.iter().all(|visit| visit.hello.is_none());
+    let configured = || Some(cx.config.server.clone().settings(&env_var).ok()?.data);
+    let data = data.or_else(configured).filter(|_| is_node);
+    // As a node would. The result is among the measurements.
+    let _ = limits::raise_open_files();
+    let directories = Vec::from_iter(data.as_deref().and_then(nearest_existing));
+    let facts = dfs_node::measure_machine(&cx.env, endpoint, directories).await;
+    let mut findings = match is_node {
+        true => machine::for_node(HERE, &facts),
+        false => Vec::new(),
+    };
+    if !is_named {
+        // The machine may be only a client.
+        for finding in &mut findings {
+            finding.result = finding.result.min(Level::Warning);
+        }
+    }
+    findings.extend(machine::buffers(HERE, &facts));
+    findings
+}
+
+/// Returns the directory, or the ancestor in which it would be created.
+fn nearest_existing(dir: &Path) -> Option<PathBuf> {
+    let dir = std::path::absolute(dir).ok()?;
+    dir.ancestors().find(|it| it.exists()).map(PathBuf::from)
+}

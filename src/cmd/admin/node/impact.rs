@@ -1,0 +1,65 @@
+//! `dfs node ok-to-stop`, and the impact that the other verbs show before they change a node.
+
+use crate::admin::node_names::resolve_all;
+use crate::output::error::{Failure, Outcome};
+use crate::output::impact::render_impact;
+use crate::support::context::Context;
+use dfs_client::Client;
+use dfs_core::error::Code;
+use dfs_proto::{ControlRequest, ControlResponse, Impact, NodeChange, NodeSelection};
+use serde::Serialize;
+
+#[derive(clap::Args)]
+#[group(required = true, multiple = true)]
+pub struct StopArgs {
+    /// Ids or names of the nodes, as shown by `dfs node ls`
+    #[arg(value_name = "NODE")]
+    nodes: Vec<String>,
+    /// All nodes of this zone
+    #[arg(long, value_name = "Z")]
+    zone: Option<String>,
+    /// All nodes of this rack; with --zone, only those in that zone
+    #[arg(long, value_name = "R")]
+    rack: Option<String>,
+}
+
+#[derive(Serialize)]
+struct VerdictJson<'a> {
+    ok_to_stop: bool,
+    #[serde(flatten)]
+    impact: &'a Impact,
+}
+
+/// Asks the cluster for the impact of a change.
+pub async fn impact(client: &Client, change: NodeChange) -> Outcome<Impact> {
+    match client.control(ControlRequest::Impact(change)).await? {
+        ControlResponse::Impact(impact) => Ok(*impact),
+        _ => Err(Failure::unexpected_response("node")),
+    }
+}
+
+/// Prints whether nodes can stop, and fails with `unavailable` if not.
+pub async fn ok_to_stop(args: StopArgs, client: &Client, cx: &Context) -> Outcome {
+    let selection = NodeSelection {
+        nodes: resolve_all(client, &args.nodes).await?,
+        zone: args.zone,
+        rack: args.rack,
+    };
+    let impact = &impact(client, NodeChange::Stop(selection)).await?;
+    let ok_to_stop = impact.risk.reasons.is_empty();
+    if cx.json() {
+        cx.out.json(&VerdictJson { ok_to_stop, impact })?;
+    } else {
+        let ids: Vec<String> = impact.nodes.iter().map(ToString::to_string).collect();
+        let nodes = if ids.len() == 1 { "node" } else { "nodes" };
+        let verdict = if ok_to_stop { "ok" } else { "not ok" };
+        cx.out
+            .line(format_args!("{verdict} to stop {nodes} {}", ids.join(", ")))?;
+        let details = render_impact(impact, "moves after `offline_after`");
+        cx.out.write(|out| write!(out, "{details}"))?;
+    }
+    match ok_to_stop {
+        true => Ok(()),
+        false => Err(Failure::Reported(Code::Unavailable)),
+    }
+}

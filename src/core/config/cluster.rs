@@ -1,0 +1,384 @@
+//! Pure: the settings that `dfs config` changes for the whole cluster while it runs: their names,
+//! units, defaults and safe ranges.
+//!
+//! A value is a number of milliseconds, bytes or items. Those of files are fields of the policy of
+//! `/`. The others are in the root group's cluster record, and override each node's own.
+
+use crate::config::units::{exact_duration, exact_size, parse_duration, parse_size};
+use crate::config::values::{count, millis};
+use crate::config::{KEYS, ServerSettings};
+use crate::error::{Error, Result};
+use crate::limits as l;
+use crate::types::Policy;
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
+use std::time::Duration;
+
+const SECOND: u64 = 1_000;
+const MINUTE: u64 = 60 * SECOND;
+/// The most that a count can be, as in a settings file.
+const COUNT_MAX: u64 = u32::MAX as u64;
+/// A known name is suggested for an unknown one that is at least this similar, out of 1.
+const SUGGESTION_SIMILARITY_MIN: f64 = 0.75;
+
+/// A setting of the cluster.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Setting {
+    OfflineAfter,
+    MaxFailures,
+    SplitEntries,
+    SplitRate,
+    MergeEntries,
+    FlushSize,
+    FlushAfter,
+    InlineSize,
+    ChunkSize,
+    Grace,
+    KeepVersions,
+    KeepFor,
+    UploadTtl,
+}
+
+/// What a setting's number counts.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Unit {
+    Count,
+    Bytes,
+    Milliseconds,
+}
+
+impl Setting {
+    /// All settings, in the order in which they are shown.
+    pub const ALL: [Setting; 13] = [
+        Setting::OfflineAfter,
+        Setting::MaxFailures,
+        Setting::SplitEntries,
+        Setting::SplitRate,
+        Setting::MergeEntries,
+        Setting::FlushSize,
+        Setting::FlushAfter,
+        Setting::InlineSize,
+        Setting::ChunkSize,
+        Setting::Grace,
+        Setting::KeepVersions,
+        Setting::KeepFor,
+        Setting::UploadTtl,
+    ];
+
+    /// Returns the setting with this name.
+    ///
+    /// # Errors
+    /// `usage` for a setting of a single node or client, and for an unknown name.
+    pub fn named(name: &str) -> Result<Setting> {
+        if let Some(setting) = Setting::ALL.into_iter().find(|it| it.name() == name) {
+            return Ok(setting);
+        }
+        if let Some((table, ..)) = KEYS.iter().find(|(_, key, _)| *key == name) {
+            let (owner, then) = match *table {
+                "server" => ("node", ", and restart the node"),
+                _ => ("client", ""),
+            };
+            let why = format!("`{name}` is a setting of each {owner}, not of the cluster");
+            let hint = format!("set it below [{table}] in the {owner}'s settings file{then}");
+            return Err(Error::usage(why).hint(hint));
+        }
+        let name: String = name.chars().take(64).collect();
+        let similar = Setting::ALL.map(|it| (strsim::jaro(&name, it.name()), it.name()));
+        let nearest = similar.into_iter().max_by(|a, b| a.0.total_cmp(&b.0));
+        let hint = match nearest.filter(|(score, _)| *score >= SUGGESTION_SIMILARITY_MIN) {
+            Some((_, known)) => format!("did you mean `{known}`?"),
+            None => "`dfs config show` lists the settings".into(),
+        };
+        Err(Error::usage(format!("unknown setting `{name}`")).hint(hint))
+    }
+
+    /// Returns the name, which is also the key in a settings file. It is stored, and never changes.
+    pub fn name(self) -> &'static str {
+        match self {
+            Setting::OfflineAfter => "offline_after",
+            Setting::MaxFailures => "max_failures",
+            Setting::SplitEntries => "split_entries",
+            Setting::SplitRate => "split_rate",
+            Setting::MergeEntries => "merge_entries",
+            Setting::FlushSize => "flush_size",
+            Setting::FlushAfter => "flush_after",
+            Setting::InlineSize => "inline_size",
+            Setting::ChunkSize => "chunk_size",
+            Setting::Grace => "grace",
+            Setting::KeepVersions => "keep_versions",
+            Setting::KeepFor => "keep_for",
+            Setting::UploadTtl => "upload_ttl",
+        }
+    }
+
+    /// Returns the unit of the setting's values.
+    pub fn unit(self) -> Unit {
+        use Setting as S;
+        match self {
+            S::MaxFailures | S::SplitEntries | S::SplitRate | S::MergeEntries => Unit::Count,
+            S::KeepVersions => Unit::Count,
+            S::FlushSize | S::InlineSize | S::ChunkSize => Unit::Bytes,
+            S::OfflineAfter | S::FlushAfter | S::Grace | S::KeepFor | S::UploadTtl => {
+                Unit::Milliseconds
+            }
+        }
+    }
+
+    /// Returns the value that applies if neither the cluster nor the node sets one.
+    pub fn default_value(self) -> u64 {
+        match self {
+            Setting::OfflineAfter => millis(l::OFFLINE_AFTER),
+            Setting::MaxFailures => l::FAILURES_MAX.into(),
+            Setting::SplitEntries => l::SPLIT_ENTRIES_DEFAULT,
+            Setting::SplitRate => l::SPLIT_RATE_DEFAULT,
+            Setting::MergeEntries => l::MERGE_ENTRIES_DEFAULT,
+            Setting::FlushSize => l::FLUSH_BYTES_DEFAULT as u64,
+            Setting::FlushAfter => millis(l::FLUSH_AFTER),
+            Setting::InlineSize => l::INLINE_BYTES_DEFAULT,
+            Setting::ChunkSize => l::CHUNK_BYTES_DEFAULT,
+            Setting::Grace => l::GRACE_MS_DEFAULT,
+            Setting::KeepVersions => l::KEEP_VERSIONS_DEFAULT.into(),
+            Setting::KeepFor => l::KEEP_FOR_MS_DEFAULT,
+            Setting::UploadTtl => l::UPLOAD_TTL_MS_DEFAULT,
+        }
+    }
+
+    /// Returns the values that are safe for a whole cluster, and the reason for the bounds.
+    fn safe_range(self) -> (RangeInclusive<u64>, &'static str) {
+        const LIMIT: &str = "dfs supports no others";
+        const TINY_SHARDS: &str = "less would split off countless tiny shards";
+        match self {
+            Setting::OfflineAfter => (
+                5 * SECOND..=30 * MINUTE,
+                "a healthy node may miss a few heartbeats, and the ring drops a node after 30m",
+            ),
+            Setting::MaxFailures => (1..=l::FAILURES_MAX.into(), LIMIT),
+            Setting::SplitEntries | Setting::SplitRate => (100..=COUNT_MAX, TINY_SHARDS),
+            Setting::MergeEntries => (0..=l::MERGED_ENTRIES_MAX, "no larger shard can be merged"),
+            Setting::FlushSize => (l::MIB..=l::GIB, LIMIT),
+            Setting::FlushAfter => (
+                100..=10 * MINUTE,
+                "each flush syncs the disk, and a restart replays what was not flushed",
+            ),
+            Setting::InlineSize => (0..=l::INLINE_BYTES_MAX, LIMIT),
+            Setting::ChunkSize => (l::CHUNK_BYTES_MIN..=l::CHUNK_BYTES_MAX, LIMIT),
+            Setting::KeepVersions => (0..=l::VERSIONS_MAX.into(), LIMIT),
+            Setting::Grace | Setting::KeepFor => (0..=u64::MAX, LIMIT),
+            Setting::UploadTtl => (MINUTE..=u64::MAX, "uploads would expire while they run"),
+        }
+    }
+
+    /// Parses a value.
+    ///
+    /// # Errors
+    /// `usage` if it is malformed or unsafe.
+    pub fn parse(self, text: &str) -> Result<u64> {
+        let parsed = match self.unit() {
+            Unit::Count => count(text).map(u64::from),
+            Unit::Bytes => parse_size(text),
+            Unit::Milliseconds => parse_duration(text).map(millis),
+        };
+        let value = parsed.map_err(|error| error.at(self.name()))?;
+        let (range, reason) = self.safe_range();
+        let can_be_off = matches!(self, Setting::SplitEntries | Setting::SplitRate);
+        if range.contains(&value) || (can_be_off && value == 0) {
+            return Ok(value);
+        }
+        let (least, most) = (self.format(*range.start()), self.format(*range.end()));
+        let hint = match *range.end() >= COUNT_MAX {
+            true if can_be_off => format!("choose at least {least}, or 0 for no such splits"),
+            true => format!("choose at least {least}"),
+            false => format!("choose a value from {least} to {most}"),
+        };
+        let why = format!("{} is out of range ({reason})", self.format(value));
+        Err(Error::usage(why).at(self.name()).hint(hint))
+    }
+
+    /// Formats a value so that [`parse`](Self::parse) reads it back.
+    pub fn format(self, value: u64) -> String {
+        match self.unit() {
+            Unit::Count => value.to_string(),
+            Unit::Bytes => exact_size(value),
+            Unit::Milliseconds => exact_duration(Duration::from_millis(value)),
+        }
+    }
+
+    /// Returns whether the setting is a field of the policy of `/`.
+    pub fn is_policy(self) -> bool {
+        self.with_value(Policy::default(), Some(0)) != Policy::default()
+    }
+
+    /// Returns the setting's field of a policy.
+    pub fn value_in(self, policy: &Policy) -> Option<u64> {
+        match self {
+            Setting::InlineSize => policy.inline_bytes,
+            Setting::ChunkSize => policy.chunk_bytes,
+            Setting::Grace => policy.trash_ms,
+            Setting::KeepVersions => policy.keep_versions.map(u64::from),
+            Setting::KeepFor => policy.keep_for_ms,
+            Setting::UploadTtl => policy.upload_ttl_ms,
+            _ => None,
+        }
+    }
+
+    /// Returns a policy with the setting's field replaced.
+    pub fn with_value(self, mut policy: Policy, value: Option<u64>) -> Policy {
+        match self {
+            Setting::InlineSize => policy.inline_bytes = value,
+            Setting::ChunkSize => policy.chunk_bytes = value,
+            Setting::Grace => policy.trash_ms = value,
+            Setting::KeepVersions => {
+                policy.keep_versions = value.map(|it| u32::try_from(it).unwrap_or(u32::MAX));
+            }
+            Setting::KeepFor => policy.keep_for_ms = value,
+            Setting::UploadTtl => policy.upload_ttl_ms = value,
+            _ => {}
+        }
+        policy
+    }
+
+    /// Says what a change from one value to another destroys or moves, if anything.
+    pub fn consequence(self, from: u64, to: u64) -> Option<&'static str> {
+        let splits_sooner = to > 0 && (to < from || from == 0);
+        Some(match self {
+            Setting::MaxFailures if to < from => {
+                "with five or more nodes, every shard drops two replicas and only one failure is \
+                 tolerated"
+            }
+            Setting::MaxFailures if to > from => {
+                "with five or more nodes, every shard is copied to two more nodes"
+            }
+            Setting::OfflineAfter if to < from => {
+                "the data of a node that is away for that long is copied to other nodes"
+            }
+            Setting::SplitEntries | Setting::SplitRate if splits_sooner => {
+                "shards that reach this are split"
+            }
+            Setting::MergeEntries if to > from => "idle shards up to this size are merged",
+            Setting::Grace if to < from => "removed files can be undeleted only for that long",
+            Setting::KeepVersions | Setting::KeepFor if to < from => {
+                "old versions beyond this are dropped for good"
+            }
+            Setting::UploadTtl if to < from => "uploads that pause for that long are dropped",
+            _ => return None,
+        })
+    }
+}
+
+/// Values by the names of their settings. Names that this build does not know are kept.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Values(BTreeMap<String, u64>);
+
+impl Values {
+    /// Returns the values of a node that differ from the defaults.
+    pub fn of_node(settings: &ServerSettings) -> Values {
+        let mut values = Values::default();
+        for (setting, value) in [
+            (Setting::OfflineAfter, millis(settings.offline_after)),
+            (Setting::MaxFailures, settings.max_failures.into()),
+            (Setting::SplitEntries, settings.split_entries),
+            (Setting::SplitRate, settings.split_rate),
+            (Setting::MergeEntries, settings.merge_entries),
+            (Setting::FlushSize, settings.flush_bytes),
+            (Setting::FlushAfter, millis(settings.flush_after)),
+        ] {
+            values.set(setting, (value != setting.default_value()).then_some(value));
+        }
+        values
+    }
+
+    /// Returns a value, if it is set.
+    pub fn get(&self, setting: Setting) -> Option<u64> {
+        self.0.get(setting.name()).copied()
+    }
+
+    /// Sets a value, or with `None` removes it.
+    pub fn set(&mut self, setting: Setting, value: Option<u64>) {
+        match value {
+            Some(value) => self.0.insert(setting.name().into(), value),
+            None => self.0.remove(setting.name()),
+        };
+    }
+
+    /// Returns the value that applies on a node with the values `own`, if these are the cluster's.
+    pub fn effective(&self, own: &Values, setting: Setting) -> u64 {
+        let value = self.get(setting).or_else(|| own.get(setting));
+        value.unwrap_or_else(|| setting.default_value())
+    }
+
+    /// Checks the cluster's values after a change of one, as they apply on a node with the values
+    /// `own`.
+    ///
+    /// # Errors
+    /// `usage` if the changed value contradicts another.
+    pub fn ensure_consistent(&self, own: &Values, changed: Setting) -> Result<()> {
+        let pair = [Setting::SplitEntries, Setting::MergeEntries];
+        let [split, merge] = pair.map(|setting| self.effective(own, setting));
+        if !pair.contains(&changed) || split == 0 || merge < split {
+            return Ok(());
+        }
+        let why = format!(
+            "merge_entries ({merge}) would not be below split_entries ({split}), so shards would \
+             be split and merged in turn"
+        );
+        let hint = match changed {
+            Setting::SplitEntries => "lower merge_entries first",
+            _ => "raise split_entries first",
+        };
+        Err(Error::usage(why).hint(hint))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_setting_is_a_key_of_the_settings_file_and_its_default_reads_back() {
+        for setting in Setting::ALL {
+            assert!(KEYS.iter().any(|(_, name, _)| *name == setting.name()));
+            let default = setting.default_value();
+            assert_eq!(setting.parse(&setting.format(default)), Ok(default));
+            let policy = setting.with_value(Policy::default(), Some(default));
+            let expected = setting.is_policy().then_some(default);
+            assert_eq!(setting.value_in(&policy), expected);
+            assert_eq!(policy.settings(), Policy::default().settings());
+        }
+    }
+
+    #[test]
+    fn a_wrong_name_gets_the_next_step() {
+        let hint = |name| Setting::named(name).unwrap_err().to_string();
+        assert!(hint("ofline-after").contains("did you mean `offline_after`?"));
+        assert!(hint("xyz").contains("`dfs config show`"));
+        assert!(hint("lease_reads").contains("a setting of each node"));
+        assert!(hint("window").contains("[client]"));
+    }
+
+    #[test]
+    fn unsafe_values_are_rejected_and_zero_turns_splits_off() {
+        for text in ["1ms", "0", "31m", "soon", "30"] {
+            assert!(Setting::OfflineAfter.parse(text).is_err(), "{text}");
+        }
+        assert!(Setting::MaxFailures.parse("0").is_err());
+        assert!(Setting::SplitEntries.parse("1").is_err());
+        assert_eq!(Setting::SplitEntries.parse("0"), Ok(0));
+    }
+
+    #[test]
+    fn the_cluster_overrides_a_node_and_merges_stay_below_splits() {
+        let (mut cluster, mut own) = (Values::default(), Values::default());
+        own.set(Setting::SplitEntries, Some(5_000));
+        cluster.set(Setting::MergeEntries, Some(5_000));
+        let check = |cluster: &Values, changed| cluster.ensure_consistent(&own, changed).is_ok();
+        assert!(!check(&cluster, Setting::MergeEntries));
+        assert!(check(&cluster, Setting::FlushSize));
+        for split in [0, 5_001] {
+            cluster.set(Setting::SplitEntries, Some(split));
+            assert_eq!(cluster.effective(&own, Setting::SplitEntries), split);
+            assert!(check(&cluster, Setting::SplitEntries));
+        }
+    }
+}

@@ -1,0 +1,42 @@
+//! Well-formed messages about the status of the cluster, as seeds of several targets.
+
+use dfs_core::types::{ChunkHash, ClusterId, Extensions, FileVersion, GroupId, NodeId};
+use dfs_proto::{
+    ClientResponse, ClusterStatus, HealthCheck, LostFile, PeerRequest, RingHealth, Severity,
+    VersionState,
+};
+
+pub(crate) fn responses() -> Vec<ClientResponse> {
+    let check = HealthCheck {
+        code: "node_down".into(),
+        subject: "node 2".into(),
+        severity: Severity::Warning,
+        message: "node 2 is silent".into(),
+        hint: String::new(),
+    };
+    let lost = LostFile {
+        state: VersionState::Old,
+        path: "/f".into(),
+        version: FileVersion(2),
+    };
+    let status = ClusterStatus {
+        cluster: ClusterId([1; 16]),
+        node: NodeId(1),
+        checks: vec![check],
+        notes: Vec::new(),
+        failures_tolerated: 1,
+        nodes: Vec::new(),
+        groups: Vec::new(),
+        ring: RingHealth::default(),
+        lost_files: vec![lost],
+        extensions: Extensions::default(),
+    };
+    vec![ClientResponse::ClusterStatus(Box::new(status))]
+}
+
+pub(crate) fn peer_request() -> PeerRequest {
+    PeerRequest::LostFiles {
+        group: GroupId::FIRST,
+        hashes: vec![ChunkHash([1; 32])],
+    }
+}

@@ -1,0 +1,75 @@
+// The panel beside the list: one entry with its preview, attributes and versions.
+
+import { download, get, request, url } from "../lib/api.js";
+import { bytes, count, date } from "../lib/format.js";
+import { html, useEffect, useLoad, useRef, useState } from "../lib/ui.js";
+import { report } from "../parts/dialog.js";
+import { Badge, Button, Facts, IconButton, Loaded, Name } from "../parts/widgets.js";
+import { sizeOf } from "./list.js";
+import { Preview } from "./preview.js";
+
+function Versions({ file, mayWrite, shown, onShow }) {
+  const { path, etag } = file;
+  const result = useLoad((signal) => get(url("versions", path), signal), [etag]);
+  function restore(version) {
+    onShow(null);
+    report(
+      request("POST", url("restore", path, { version })),
+      `Version ${version} was restored as a new version.`,
+    );
+  }
+  const item = ({ version, state, committed, size, author, etag }) => html`<li key=${version}>
+    <button type="button" class="version" title="Preview" aria-pressed=${etag === shown.etag}
+      onClick=${() => onShow(state === "current" ? null : { ...file, version, size, etag })}>
+      Version ${version}<small>${date(committed)} · ${bytes(size)} · ${author}</small>
+    </button>
+    ${
+      state === "current"
+        ? html`<${Badge}>current<//>`
+        : mayWrite &&
+          html`<${Button} aria-label="Restore version ${version}"
+            onClick=${() => restore(version)}>Restore<//>`
+    }
+    <${IconButton} icon="download" label="Download version ${version}"
+      onClick=${() => report(download(path, version))} />
+  </li>`;
+  return html`<h3>Versions</h3>
+    <${Loaded} result=${result} what="the versions">
+      ${({ versions }) => html`<ul class="versions">${versions.map(item)}</ul>`}
+    <//>`;
+}
+
+export function Details({ entry, mayWrite, onAction, onClose }) {
+  const ref = useRef();
+  const [old, setOld] = useState(null);
+  useEffect(() => ref.current.focus(), []);
+  const [isFile, shown] = [entry.kind === "file", old ?? entry];
+  const facts = {
+    Size: sizeOf(entry),
+    ...(entry.kind === "dir" && { "Entries below": count(entry.entries) }),
+    Modified: date(entry.modified),
+    Owner: `${entry.owner}:${entry.group}`,
+    Mode: entry.mode,
+  };
+  const action = (name, icon, label) =>
+    html`<${Button} icon=${icon} onClick=${() => onAction(name, entry)}>${label}<//>`;
+  return html`<aside class="card details" aria-label="Details" tabindex="-1" ref=${ref}
+    onKeyDown=${(event) => event.key === "Escape" && onClose()}>
+    <header>
+      <h2><${Name} of=${entry.name} /></h2>
+      <${IconButton} icon="close" label="Close the details" onClick=${onClose} />
+    </header>
+    <div class="actions">
+      ${
+        isFile &&
+        html`<${Button} kind="primary" icon="download"
+        onClick=${() => report(download(entry.path))}>Download<//>`
+      }
+      ${mayWrite && [action("rename", "rename", "Rename"), action("remove", "trash", "Delete")]}
+    </div>
+    ${old && html`<${Badge} tone="warning">Preview of version ${old.version}<//>`}
+    ${isFile && html`<${Preview} key=${shown.etag} file=${shown} />`}
+    <${Facts} facts=${facts} />
+    ${isFile && html`<${Versions} file=${entry} mayWrite=${mayWrite} shown=${shown} onShow=${setOld} />`}
+  </aside>`;
+}

@@ -1,0 +1,97 @@
+// The dialogs that change a directory. None replaces an entry.
+
+import { get, join, request, url } from "../lib/api.js";
+import { duration, plural, visible } from "../lib/format.js";
+import { html, useLoad, useState } from "../lib/ui.js";
+import { Dialog, Field, show } from "../parts/dialog.js";
+import { Icon } from "../parts/icon.js";
+import { Button, Empty, Failure, Loaded, Name } from "../parts/widgets.js";
+import { sizeOf } from "./list.js";
+
+function child(directory, name) {
+  if (name.includes("/") || name === "." || name === "..") {
+    throw new Error("a name cannot contain `/`, or be `.` or `..`");
+  }
+  return join(directory, name);
+}
+
+function NewDirectory({ path, onClose }) {
+  const create = ({ name }) => request("PUT", url("dirs", child(path, name)));
+  return html`<${Dialog} title="New directory" action="Create" onSubmit=${create} onClose=${onClose}>
+    <${Field} label="Name" name="name" required />
+  <//>`;
+}
+
+function Rename({ path, entry, onClose }) {
+  function rename({ name }) {
+    const to = name.startsWith("/") ? name : child(path, name);
+    return to !== entry.path && request("POST", url("rename"), { json: { from: entry.path, to } });
+  }
+  return html`<${Dialog} title="Rename" action="Rename" onSubmit=${rename} onClose=${onClose}>
+    <${Field} label="New name" name="name" defaultValue=${entry.name} required
+      note="To move it, enter the whole new path, starting with /." />
+  <//>`;
+}
+
+function Remove({ entry, onClose }) {
+  const isDirectory = entry.kind === "dir";
+  async function remove() {
+    const headers = entry.etag ? { "If-Match": `"${entry.etag}"` } : {};
+    const target = isDirectory
+      ? url("dirs", entry.path, { recursive: true })
+      : url("files", entry.path);
+    const { trash_ms: kept } = await request("DELETE", target, { headers });
+    show({
+      text: kept
+        ? `Deleted ${visible(entry.name)}. It stays in the trash for ${duration(kept)}.`
+        : `Deleted ${visible(entry.name)} for good.`,
+    });
+  }
+  const below = entry.entries
+    ? `${plural(entry.entries, "entry", "entries")}, ${sizeOf(entry)}`
+    : null;
+  return html`<${Dialog} title="Delete this ${isDirectory ? "directory" : "file"}?"
+    action="Delete" kind="danger"
+    onSubmit=${remove} onClose=${onClose}>
+    <p><strong><${Name} of=${entry.name} /></strong>
+      ${isDirectory && " and everything in it"}${below && ` (${below})`}
+      ${" "}will be deleted. It goes to the trash, unless the policy of this directory has turned
+      the trash off: then it is erased for good.</p>
+  <//>`;
+}
+
+function Trash({ path, mayWrite, changes, onClose }) {
+  const result = useLoad((signal) => get(url("trash", path), signal), [changes]);
+  const [error, setError] = useState(null);
+  const undelete = (name) =>
+    request("POST", url("undelete", join(path, name))).then(
+      () => (setError(null), result.reload()),
+      setError,
+    );
+  function list({ deleted, more }) {
+    // Of several entries with one name, only the newest can be undeleted.
+    const newest = [...new Map(deleted.map((it) => [it.name, it])).values()].reverse();
+    if (!newest.length)
+      return html`<${Empty} icon="trash" title="The trash of this directory is empty" />`;
+    return html`<ul class="trash">
+        ${newest.map(
+          ({ name, kind, left_ms }) => html`<li key=${name}>
+          <${Icon} name=${kind === "dir" ? "files" : "file"} />
+          <p><${Name} of=${name} /><small>${duration(left_ms)} left</small></p>
+          ${
+            mayWrite &&
+            html`<${Button} aria-label="Undelete ${visible(name)}"
+            onClick=${() => undelete(name)}>Undelete<//>`
+          }
+        </li>`,
+        )}
+      </ul>
+      ${more && html`<small>Older entries are not listed.</small>`}`;
+  }
+  return html`<${Dialog} title="Trash" action="Close" kind="" onClose=${onClose}>
+    <${Loaded} result=${result} what="the trash">${list}<//>
+    <${Failure} title="Cannot undelete." error=${error} />
+  <//>`;
+}
+
+export const DIALOGS = { mkdir: NewDirectory, rename: Rename, remove: Remove, trash: Trash };

@@ -1,0 +1,157 @@
+// The file browser: one directory, the actions on it, and the details of one entry.
+
+import { get, nameOf, parentOf, url } from "../lib/api.js";
+import { count, plural } from "../lib/format.js";
+import { filesLink } from "../lib/route.js";
+import { html, useEffect, useMemo, useRef, useState, useStore } from "../lib/ui.js";
+import { report } from "../parts/dialog.js";
+import { Badge, Button, Empty, Failure, Loading, Name } from "../parts/widgets.js";
+import { Details } from "./details.js";
+import { DIALOGS } from "./dialogs.js";
+import { List } from "./list.js";
+import { Listing } from "./listing.js";
+import { chosenItems, droppedItems, enqueue } from "./queue.js";
+
+/** Keeps the bounds of a search within the longest name, 255 bytes. */
+const SEARCH_CHARACTERS_MAX = 80;
+
+/** Returns the key's prefix, or else an ordinary user's home directory if there is one. */
+async function startOf({ admin, user, key }) {
+  if (admin || key.prefix !== "/") return key.prefix;
+  return get(url("entries", `/home/${user}`)).then(
+    (home) => home.path,
+    () => "/",
+  );
+}
+
+function Breadcrumbs({ path, top }) {
+  const paths = [path];
+  while (paths[0] !== top && paths[0] !== "/") paths.unshift(parentOf(paths[0]));
+  const label = (it) =>
+    it === "/" ? "All files" : html`<${Name} of=${it === top ? it : nameOf(it)} />`;
+  return html`<nav class="breadcrumbs" aria-label="Path">
+    ${paths.map(
+      (it) =>
+        html`<a href=${filesLink(it)} aria-current=${it === path && "location"}>${label(it)}</a>`,
+    )}
+  </nav>`;
+}
+
+function UploadButton({ path, isDirectory, ...button }) {
+  const input = useRef();
+  function onChange({ target }) {
+    enqueue(path, chosenItems(target.files));
+    target.value = "";
+  }
+  return html`<input type="file" hidden multiple webkitdirectory=${isDirectory} ref=${input}
+    onChange=${onChange} />
+    <${Button} ...${button} onClick=${() => input.current.click()} />`;
+}
+
+/** Makes the whole window a target for files, and returns whether some are held over it. */
+function useDrop(path, isAllowed) {
+  const [isOver, setOver] = useState(false);
+  useEffect(() => {
+    const stop = new AbortController();
+    function onDrag(event) {
+      if (!event.dataTransfer.types.includes("Files")) return;
+      event.preventDefault();
+      setOver(isAllowed && (event.type === "dragover" || !!event.relatedTarget));
+      if (event.type === "drop" && isAllowed) {
+        report(droppedItems(event.dataTransfer).then((items) => enqueue(path, items)));
+      }
+    }
+    for (const type of ["dragover", "dragleave", "drop"]) addEventListener(type, onDrag, stop);
+    return () => stop.abort();
+  }, [path, isAllowed]);
+  return isOver;
+}
+
+function Placeholder({ entries, error, search, mayWrite }) {
+  if (!entries) return !error && html`<${Loading} />`;
+  if (entries.length) return null;
+  return search
+    ? html`<${Empty} icon="files" title="No name starts with that">The search is case-sensitive.<//>`
+    : html`<${Empty} icon="files" title="This directory is empty">
+      ${mayWrite && "Drop files or directories here to upload them."}
+    <//>`;
+}
+
+function Browser({ me: { mayWrite, key }, path }) {
+  const ref = useRef();
+  // The search, the selection and the dialog belong to one directory.
+  const [state, setState] = useState({});
+  const { search = "", selected, dialog } = state.path === path ? state : {};
+  const change = (fields) =>
+    setState((last) => ({ ...(last.path === path && last), path, ...fields }));
+  useEffect(() => change({}), [path]);
+  const listing = useMemo(() => new Listing(path, search), [path, search]);
+  useEffect(() => listing.start(), [listing]);
+  const { entries, isComplete, isLive, error, changes } = useStore(listing);
+  const isOver = useDrop(path, mayWrite);
+  const entry = selected && entries?.find((it) => it.name === selected);
+  const Dialog = DIALOGS[dialog?.name];
+
+  function onAction(name, entry) {
+    if (name === "up") location.hash = filesLink(path === key.prefix ? path : parentOf(path));
+    else if (name === "open" && entry.kind === "dir") location.hash = filesLink(entry.path);
+    else if (name === "open" || name === "details") change({ selected: entry.name });
+    else if (mayWrite || name === "trash") change({ dialog: { name, entry } });
+  }
+  function closeDetails() {
+    change({ selected: null });
+    ref.current.querySelector(".rows").focus();
+  }
+
+  return html`<div class="toolbar">
+      <${Breadcrumbs} path=${path} top=${key.prefix} />
+      <input type="search" placeholder="Name starts with" aria-label="Name starts with" value=${search}
+        maxlength=${SEARCH_CHARACTERS_MAX}
+          onInput=${({ target }) => change({ search: target.value.replaceAll("/", "") })} />
+      <${Button} icon="trash" onClick=${() => onAction("trash")}>Trash<//>
+      ${
+        mayWrite &&
+        html`<${Button} icon="add" onClick=${() => onAction("mkdir")}>New directory<//>
+        <${UploadButton} path=${path} isDirectory icon="files">Upload directory<//>
+        <${UploadButton} path=${path} icon="upload" kind="primary">Upload<//>`
+      }
+    </div>
+    <${Failure}
+      title=${entries ? "This list may be out of date." : "Cannot list this directory."} error=${error} />
+    <div class="browser" ref=${ref}>
+      <div class="card list ${isOver ? "drop-target" : ""}">
+        <${List} listing=${listing} entries=${entries ?? []} isComplete=${isComplete}
+          selected=${selected} onAction=${onAction}>
+          <${Placeholder} entries=${entries} error=${error} search=${search} mayWrite=${mayWrite} />
+        <//>
+        <footer>
+          <small>${
+            entries &&
+            (isComplete
+              ? plural(entries.length, "entry", "entries")
+              : `${count(entries.length)} entries so far; scroll for more`)
+          }</small>
+          ${entries && html`<${Badge} tone=${isLive ? "good" : "info"}>${isLive ? "Live" : "Not live"}<//>`}
+        </footer>
+      </div>
+      ${
+        entry &&
+        html`<${Details} key=${entry.path} entry=${entry} mayWrite=${mayWrite}
+        onAction=${onAction} onClose=${closeDetails} />`
+      }
+    </div>
+    ${
+      Dialog &&
+      html`<${Dialog} path=${path} entry=${dialog.entry} mayWrite=${mayWrite} changes=${changes}
+      onClose=${() => (change({ dialog: null }), listing.invalidate())} />`
+    }`;
+}
+
+export function Files({ me, path }) {
+  useEffect(() => {
+    let isWanted = !path;
+    if (isWanted) startOf(me).then((start) => isWanted && location.replace(filesLink(start)));
+    return () => (isWanted = false);
+  }, [path]);
+  return path ? html`<${Browser} me=${me} path=${path} />` : html`<${Loading} />`;
+}

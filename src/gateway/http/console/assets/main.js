@@ -1,0 +1,32 @@
+// Shows the sign-in form, or the view that the URL names.
+
+import { Files } from "./files/view.js";
+import { resume, session } from "./lib/session.js";
+import { route } from "./lib/route.js";
+import { html, render, useStore } from "./lib/ui.js";
+import { Shell } from "./parts/shell.js";
+import { Events } from "./views/events.js";
+import { Keys } from "./views/keys.js";
+import { Nodes } from "./views/nodes.js";
+import { Overview } from "./views/overview.js";
+import { Repair } from "./views/repair.js";
+import { Shards } from "./views/shards.js";
+import { SignIn } from "./views/sign-in.js";
+
+const CLUSTER_VIEWS = { Overview, Nodes, Shards, Repair, Events };
+const OWN_VIEWS = { Files, Keys };
+
+function App() {
+  const { me, isResuming } = useStore(session);
+  const { view, path } = useStore(route);
+  if (!me) return isResuming ? null : html`<${SignIn} />`;
+  const views = me.isOperator ? { ...CLUSTER_VIEWS, ...OWN_VIEWS } : OWN_VIEWS;
+  const titles = Object.keys(views);
+  const title = titles.find((it) => it.toLowerCase() === view) ?? titles[0];
+  return html`<${Shell} me=${me} titles=${titles} title=${title}>
+    <${views[title]} me=${me} path=${title.toLowerCase() === view ? path : null} />
+  <//>`;
+}
+
+resume();
+render(html`<${App} />`, document.getElementById("app"));

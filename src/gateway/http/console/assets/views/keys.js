@@ -1,0 +1,124 @@
+// Lists, creates and removes access keys.
+
+import { auth, get, request, url } from "../lib/api.js";
+import { date } from "../lib/format.js";
+import { html, useLoad, useState } from "../lib/ui.js";
+import { Dialog, Field, show } from "../parts/dialog.js";
+import { Badge, Button, Card, IconButton, Loaded, Name, Notice, Table } from "../parts/widgets.js";
+
+const HOUR_MS = 3_600_000;
+const LIFETIMES = { "1 hour": 1, "1 day": 24, "30 days": 720, "1 year": 8760 };
+/** Allows for the difference between the clocks of the browser and the node. */
+const CLOCK_MARGIN_MS = 60_000;
+
+function Create({ own, onCreated, onClose }) {
+  const left = own.expires ? new Date(own.expires) - Date.now() - CLOCK_MARGIN_MS : Infinity;
+  async function create({ prefix, lifetime, read_only }) {
+    const ms = Math.min(lifetime ? lifetime * HOUR_MS : Infinity, Math.max(1000, left));
+    const json = { prefix, read_only: !!read_only, ttl: ms < Infinity ? `${ms}ms` : null };
+    onCreated(await request("POST", url("keys"), { json }));
+  }
+  const lifetimes = Object.entries(LIFETIMES).filter(([, hours]) => hours * HOUR_MS < left);
+  return html`<${Dialog} title="New access key" action="Create key" onSubmit=${create} onClose=${onClose}>
+    <${Field} label="Path" name="prefix" defaultValue=${own.prefix} required
+      note="The key works only at and below this path." />
+    <label class="field">Expires
+      <select name="lifetime">
+        <option value="">${own.expires ? "With the key of this session" : "Never"}</option>
+        ${lifetimes.map(([label, hours]) => html`<option value=${hours}>In ${label}</option>`)}
+      </select>
+    </label>
+    <label class="check"><input type="checkbox" name="read_only" />Read-only</label>
+    <small>The new key acts as <${Name} of=${own.user} />,
+      and is removed with the key of this session.</small>
+  <//>`;
+}
+
+function Secret({ created, onClose }) {
+  const field = (label, value) =>
+    html`<${Field} label=${label} value=${value} readonly onFocus=${(event) => event.target.select()} />`;
+  return html`<${Dialog} title="Your new key" action="Done" onClose=${onClose}>
+    ${field("Access key", created.access_key)}${field("Secret key", created.secret_key)}
+    <${Notice} tone="warning" title="Save the secret now.">It is not shown again.<//>
+  <//>`;
+}
+
+function Remove({ target, isOwn, onRemoved, onClose }) {
+  async function remove() {
+    await request("DELETE", url("keys", `/${target.access_key}`));
+    if (isOwn) return auth.onRejected();
+    show({ text: "The key was removed." });
+    onRemoved();
+  }
+  return html`<${Dialog} title="Remove this key?" action="Remove key" kind="danger"
+    onSubmit=${remove} onClose=${onClose}>
+    <p>Programs that use <code>${target.access_key}</code> of <${Name} of=${target.user} /> lose their
+      access within 5 seconds. Keys that were created with it are removed too.</p>
+    ${
+      isOwn &&
+      html`<${Notice} tone="warning">
+      This is the key of this session, so you will be signed out.
+    <//>`
+    }
+  <//>`;
+}
+
+const Row = ({ of: key, isOwn, onRemove }) => html`<tr>
+  <td><code>${key.access_key}</code> ${isOwn && html`<${Badge} tone="good">this session<//>`}</td>
+  <td><${Name} of=${key.user} /></td>
+  <td class="wide"><${Name} of=${key.prefix} /></td>
+  <td>${key.read_only ? "Read" : "Read, write"}${key.admin && ", admin"}</td>
+  <td data-label="Created">${date(key.created)}</td>
+  <td data-label="Expires">${
+    key.expired
+      ? html`<${Badge} tone="warning">expired<//>`
+      : key.expires
+        ? date(key.expires)
+        : "Never"
+  }</td>
+  <td>${
+    onRemove &&
+    html`<${IconButton} icon="trash" label="Remove ${key.access_key}" onClick=${onRemove} />`
+  }</td>
+</tr>`;
+
+export function Keys({ me }) {
+  const mayManage = me.mayWrite && me.key.prefix === "/";
+  const result = useLoad(
+    async (signal) => (mayManage ? get(url("keys"), signal) : { keys: [me.key] }),
+    [],
+  );
+  const [isCreating, setCreating] = useState(false);
+  const [created, setCreated] = useState(null);
+  const [removing, setRemoving] = useState(null);
+  const isOwn = (key) => key.access_key === me.key.access_key;
+  const table = ({ keys }) => html`<${Table} label="Keys" wraps
+    headings=${["Access key", "User", "Path", "Access", "Created", "Expires", ""]}>
+    ${keys.map(
+      (key) => html`<${Row} key=${key.access_key} of=${key} isOwn=${isOwn(key)}
+      onRemove=${mayManage && (() => setRemoving(key))} />`,
+    )}
+  <//>`;
+  const add =
+    me.mayWrite &&
+    html`<${Button} kind="primary" icon="add" onClick=${() => setCreating(true)}>New key<//>`;
+  return html`<${Card} title=${me.admin && mayManage ? "Keys of all users" : "Your keys"} aside=${add}>
+      <${Loaded} result=${result} what="the keys">${table}<//>
+      <small>${
+        mayManage
+          ? "A key gives a program access through S3 and the HTTP API, and a person to this console."
+          : "Only a key that may write and is not limited to a path can list and remove keys."
+      }</small>
+    <//>
+    ${
+      isCreating &&
+      html`<${Create} own=${me.key} onClose=${() => setCreating(false)}
+      onCreated=${(key) => (setCreated(key), result.reload())} />`
+    }
+    ${created && !isCreating && html`<${Secret} created=${created} onClose=${() => setCreated(null)} />`}
+    ${
+      removing &&
+      html`<${Remove} target=${removing} isOwn=${isOwn(removing)} onRemoved=${result.reload}
+      onClose=${() => setRemoving(null)} />`
+    }`;
+}

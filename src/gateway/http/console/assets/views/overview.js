@@ -1,0 +1,107 @@
+// The health of the cluster with its reasons, its traffic, and its space.
+
+import { get, url } from "../lib/api.js";
+import { isDown, ringCount, shardsOf } from "../lib/cluster.js";
+import { byteRate, bytes, clock, count, latency, plural, shortCount } from "../lib/format.js";
+import { html, useLoad } from "../lib/ui.js";
+import { Chart, COLOURS } from "../parts/chart.js";
+import { Checks, HEALTH, LostFiles, withStatus } from "../parts/health.js";
+import { Icon } from "../parts/icon.js";
+import { Card, Figure, Loaded, Prose } from "../parts/widgets.js";
+
+/** Each request may start a count of all shards, so only the result of one is awaited eagerly. */
+const spaceIntervalMs = (space) => (space?.counting ? 2000 : 30_000);
+
+const HEADLINES = {
+  green: "The cluster is healthy",
+  yellow: "The cluster works, but needs attention",
+  red: "The cluster needs attention now",
+};
+
+const USES = [
+  ["live", "Live data", COLOURS.blue],
+  ["versions", "Old versions", COLOURS.teal],
+  ["trash", "Trash", COLOURS.amber],
+  ["uploads", "Unfinished uploads", "#c060d0"],
+  ["garbage", "Garbage", "#8b93a3"],
+];
+
+const line = (name, label, colour) => ({ name, label, colour: COLOURS[colour] });
+
+function Summary({ status, isStale }) {
+  const tone = isStale ? "info" : HEALTH[status.health].tone;
+  const tolerated = status.failures_tolerated;
+  const who = ["No further node", "Any one node"][tolerated] ?? `Any ${tolerated} nodes`;
+  return html`<section class="card summary" aria-label="Health checks">
+    <header class=${tone}>
+      <${Icon} name=${tone} />
+      <div>
+        <h2>${isStale ? `Last known health: ${status.health}` : HEADLINES[status.health]}</h2>
+        ${status.health !== "red" && html`<p>${who} can fail without a loss of data or service.</p>`}
+        ${status.notes.map((note) => html`<p><${Prose} of=${note} />.</p>`)}
+      </div>
+    </header>
+    <${Checks} checks=${status.checks} />
+  </section>`;
+}
+
+function Figures({ status, space }) {
+  const down = status.nodes.filter(isDown).length;
+  const shards = shardsOf(status);
+  const leaderless = shards.filter((it) => it.leader === null).length;
+  const missing = ringCount(status.ring, "under_replicated");
+  return html`<div class="figures">
+    <${Figure} label="Nodes up" value="${status.nodes.length - down} of ${status.nodes.length}"
+      note=${down ? `${down} down` : plural(new Set(status.nodes.map((it) => it.zone)).size, "zone")} />
+    <${Figure} label="Shards" value=${count(shards.length || null)}
+      note=${leaderless ? `${leaderless} without a leader` : shards.length ? "each has a leader" : ""} />
+    <${Figure} label="Available" value=${bytes(space?.available)}
+      note=${space?.capacity != null && `of ${bytes(space.capacity)} usable`} />
+    <${Figure} label="Missing copies" value=${count(missing)}
+      note=${missing === null ? "not counted yet" : html`<a href="#/repair">Repair progress</a>`} />
+  </div>`;
+}
+
+function Space({ space }) {
+  const parts = USES.filter(([name]) => space[name] > 0);
+  const entry = (label, value, colour) => html`<div>
+    <dt>${colour && html`<i class="swatch" style=${{ background: colour }} />`}${label}</dt>
+    <dd>${value}</dd>
+  </div>`;
+  return html`<div class="shares" aria-hidden="true">
+      ${parts.map(([name, , colour]) => html`<i style=${{ flexGrow: space[name], background: colour }} />`)}
+    </div>
+    <dl class="readings spread">
+      ${USES.map(([name, label, colour]) => entry(label, bytes(space[name]), colour))}
+      ${entry("Deduplication saves", bytes(space.dedup_saved))}
+      ${entry("Metadata", bytes(space.metadata))}
+    </dl>
+    ${space.problems.map((problem) => html`<small><${Prose} of=${problem} /></small>`)}`;
+}
+
+function countNote({ stored, counted_ms_ago: age, estimated, copies, received }) {
+  if (age === null) return "not counted yet";
+  const how = `${estimated ? "estimated" : "counted"} at ${clock(received - age)}`;
+  return stored === null ? how : `${bytes(stored)} in ${plural(copies, "copy", "copies")} · ${how}`;
+}
+
+const loadSpace = async (signal) => ({ ...(await get(url("df"), signal)), received: Date.now() });
+
+export const Overview = withStatus(({ status, samples, isStale }) => {
+  const space = useLoad(loadSpace, [], spaceIntervalMs);
+  return html`<${Summary} status=${status} isStale=${isStale} />
+    <${LostFiles} files=${status.lost_files} />
+    <${Figures} status=${status} space=${space.error ? null : space.data} />
+    <div class="charts">
+      <${Chart} title="Requests" note="per second" samples=${samples} format=${shortCount}
+        lines=${[line("requests", "Served", "blue"), line("errors", "Failed", "red")]} />
+      <${Chart} title="Latency" note="of the slowest node" samples=${samples} format=${latency}
+        absent=${samples.at(-1).requests === null ? "unknown" : "idle"}
+        lines=${[line("p50", "Median", "blue"), line("p99", "99th percentile", "amber")]} />
+      <${Chart} title="Throughput" note="of clients" samples=${samples} format=${byteRate} isBytes
+        lines=${[line("read", "Read", "blue"), line("written", "Written", "teal")]} />
+    </div>
+    <${Card} title="Stored data" aside=${space.data && html`<small>${countNote(space.data)}</small>`}>
+      <${Loaded} result=${space} what="the use of space">${(data) => html`<${Space} space=${data} />`}<//>
+    <//>`;
+});

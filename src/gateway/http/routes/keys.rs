@@ -1,0 +1,187 @@
+//! `/v1/whoami` and `/v1/keys`: the caller, and access keys. The cluster decides what a key may do
+//! here, by the same rules as for `dfs key`.
+
+use crate::problem::Reply;
+use crate::request::body::{Content, JsonBody, NoBody};
+use crate::request::caller::Caller;
+use crate::request::conditions::NoConditions;
+use crate::request::headers;
+use crate::request::url::{NoQuery, Params};
+use crate::state::Api;
+use axum::Json;
+use axum::extract::State;
+use axum::response::IntoResponse;
+use dfs_client::types::DfsPath;
+use dfs_client::{AccountRequest, AccountResponse, Error, KeyInfo, NewKey, Result};
+use dfs_json::KeyJson;
+use dfs_json::values::parse_duration;
+use http::{HeaderMap, StatusCode, Uri};
+use serde::{Deserialize, Serialize};
+use utoipa::{IntoParams, ToSchema};
+
+/// Headers of a change to files. They would have no effect on a key.
+const UNSUPPORTED_HEADERS: [&str; 2] = ["Idempotency-Key", "Lock-Token"];
+
+/// The user for whom a request acts.
+#[derive(Serialize, ToSchema)]
+#[schema(as = WhoAmI)]
+struct WhoAmIJson<'a> {
+    user: &'a str,
+    uid: u32,
+    group: &'a str,
+    gid: u32,
+    /// The supplementary groups.
+    #[schema(value_type = Vec<String>)]
+    groups: &'a [String],
+    admin: bool,
+    cluster: String,
+    key: KeyJson<'a>,
+}
+
+/// Describe the key of this request, and its user
+///
+/// Any key will do. The node responds by itself, also without a quorum.
+#[utoipa::path(
+    get, path = "/v1/whoami", tag = "keys",
+    responses((status = 200, description = "The caller.", body = WhoAmIJson)),
+)]
+pub(super) async fn whoami(
+    Caller(key): Caller,
+    State(api): State<Api>,
+    _: Params<NoQuery>,
+) -> Reply {
+    let caller = key.caller();
+    let document = WhoAmIJson {
+        user: &caller.user,
+        uid: caller.uid.0,
+        group: &caller.group,
+        gid: caller.gid.0,
+        groups: &caller.groups,
+        admin: caller.admin,
+        cluster: key.client().who_am_i().cluster.to_string(),
+        key: KeyJson::new(key.info(), api.gateway.env().clock.wall()),
+    };
+    Ok(Json(document).into_response())
+}
+
+#[derive(Deserialize, IntoParams)]
+#[serde(deny_unknown_fields)]
+#[into_params(parameter_in = Query)]
+pub(super) struct KeysQuery {
+    /// Lists only this user's keys.
+    user: Option<String>,
+}
+
+/// Access keys without their secrets, by user and then oldest first.
+#[derive(Serialize, ToSchema)]
+#[schema(as = Keys)]
+struct KeysJson<'a> {
+    keys: Vec<KeyJson<'a>>,
+}
+
+/// List access keys
+///
+/// An administrator gets those of all users. Needs a key that may write and has no prefix.
+#[utoipa::path(
+    get, path = "/v1/keys", tag = "keys",
+    params(KeysQuery),
+    responses((status = 200, description = "The keys.", body = KeysJson)),
+)]
+pub(super) async fn list_keys(
+    caller: Caller,
+    State(api): State<Api>,
+    Params(query): Params<KeysQuery>,
+) -> Reply {
+    let keys = visible_keys(&caller, query.user).await?;
+    let now = api.gateway.env().clock.wall();
+    let keys = keys.iter().map(|key| KeyJson::new(key, now)).collect();
+    Ok(Json(KeysJson { keys }).into_response())
+}
+
+/// An access key to create.
+#[derive(Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+#[schema(as = NewKey)]
+pub(super) struct NewKeyJson {
+    /// Limits the key to this path and everything below it. Default: `/`.
+    prefix: Option<String>,
+    #[serde(default)]
+    read_only: bool,
+    /// How long the key works, such as `720h`. Default: until it is removed.
+    ttl: Option<String>,
+}
+
+/// Create an access key
+///
+/// The new key belongs to the same user as the request's key, may neither do more nor last longer,
+/// and is removed with it. Only this response has the secret.
+#[utoipa::path(
+    post, path = "/v1/keys", tag = "keys",
+    request_body = NewKeyJson,
+    responses((status = 201, description = "The key, with its secret.", body = KeyJson)),
+)]
+pub(super) async fn create_key(
+    caller: Caller,
+    State(api): State<Api>,
+    _: Params<NoQuery>,
+    _: NoConditions,
+    request_headers: HeaderMap,
+    content: Content,
+) -> Reply {
+    headers::reject(&request_headers, &UNSUPPORTED_HEADERS)?;
+    let body = JsonBody::<NewKeyJson>::read(content, &caller.0).await?;
+    let ttl = body.value.ttl.as_deref().map(parse_duration).transpose()?;
+    let request = AccountRequest::CreateKey(NewKey {
+        nonce: api.gateway.env().rng.bytes16(),
+        user: None,
+        prefix: DfsPath::parse(body.value.prefix.as_deref().unwrap_or("/"))?,
+        read_only: body.value.read_only,
+        ttl_ms: ttl.map(|ttl| u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX)),
+    });
+    let AccountResponse::KeyCreated(key, secret) = caller.client().account(request).await? else {
+        return Err(unexpected_response().into());
+    };
+    let document = KeyJson::with_secret(&key, &secret);
+    Ok((StatusCode::CREATED, Json(document)).into_response())
+}
+
+/// Remove an access key
+///
+/// Also removes the keys that were created with it. All nodes reject them within 5 seconds. Needs a
+/// key that may write and has no prefix.
+#[utoipa::path(
+    delete, path = "/v1/keys/{access_key}", tag = "keys",
+    params(("access_key" = String, Path, description = "The key to remove.")),
+    responses((status = 204, description = "The key was removed.")),
+)]
+pub(super) async fn remove_key(
+    caller: Caller,
+    url: Uri,
+    _: Params<NoQuery>,
+    _: NoConditions,
+    request_headers: HeaderMap,
+    _: NoBody,
+) -> Reply {
+    headers::reject(&request_headers, &UNSUPPORTED_HEADERS)?;
+    let id = url.path().rsplit('/').next().unwrap_or_default();
+    let keys = visible_keys(&caller, None).await?;
+    let Some(key) = keys.into_iter().find(|key| key.id == id) else {
+        let error = Error::not_found("there is no such access key that you may remove");
+        return Err(error.hint("GET /v1/keys lists them").into());
+    };
+    let request = AccountRequest::RemoveKey(key.id);
+    caller.client().account(request).await?;
+    Ok(StatusCode::NO_CONTENT.into_response())
+}
+
+async fn visible_keys(caller: &Caller, user: Option<String>) -> Result<Vec<KeyInfo>> {
+    let request = AccountRequest::Keys { user };
+    match caller.client().account(request).await? {
+        AccountResponse::Keys(keys) => Ok(keys),
+        _ => Err(unexpected_response()),
+    }
+}
+
+fn unexpected_response() -> Error {
+    Error::failed("unexpected response to a request about access keys")
+}

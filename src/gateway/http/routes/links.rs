@@ -1,0 +1,141 @@
+//! `/v1/links` and `/v1/download`: short-lived links to content. A browser sends no `Authorization`
+//! with a download of its own, and only such a download is written to disk as it arrives.
+
+use super::files::{self, Binary};
+use crate::problem::{Problem, Reply};
+use crate::request::body::NoBody;
+use crate::request::caller::Caller;
+use crate::request::conditions::{Conditions, NoConditions};
+use crate::request::link::{Link, Token};
+use crate::request::url::{Params, TreePath, encoded_path};
+use crate::state::Api;
+use axum::extract::State;
+use axum::response::IntoResponse;
+use axum::{Extension, Json};
+use dfs_client::types::{DfsPath, ETag, ReadLevel, WallTime};
+use dfs_client::{Code, Error};
+use dfs_gateway_server::Peer;
+use dfs_json::Time;
+use dfs_json::values::parse_version;
+use http::{HeaderMap, StatusCode};
+use serde::{Deserialize, Serialize};
+use utoipa::{IntoParams, ToSchema};
+
+/// How long a download can be started or resumed. Short, because browsers and proxies record URLs.
+const LINK_TTL_MS: i64 = 5 * 60 * 1_000;
+
+#[derive(Deserialize, IntoParams)]
+#[serde(deny_unknown_fields)]
+#[into_params(parameter_in = Query)]
+pub(super) struct LinkQuery {
+    /// Links to this version instead of the current one.
+    #[param(value_type = Option<u64>, minimum = 1)]
+    version: Option<String>,
+}
+
+/// A link to one version of a file.
+#[derive(Serialize, ToSchema)]
+#[schema(as = Link)]
+struct LinkJson {
+    /// The path and query of the link. It works on every node.
+    url: String,
+    etag: String,
+    #[schema(format = DateTime)]
+    expires: String,
+}
+
+/// Create a download link
+///
+/// The link reads one version of the file with the rights of the request's key, without its secret.
+/// It works for 5 minutes, and no longer than the key.
+#[utoipa::path(
+    post, path = "/v1/links/{path}", tag = "files",
+    params(LinkQuery),
+    responses((status = 200, description = "The link.", body = LinkJson)),
+)]
+pub(super) async fn create_link(
+    caller: Caller,
+    State(api): State<Api>,
+    TreePath(path): TreePath,
+    Params(query): Params<LinkQuery>,
+    _: NoConditions,
+    _: NoBody,
+) -> Reply {
+    let version = query.version.as_deref().map(parse_version).transpose()?;
+    let object = files::open_version(&caller, &path, version, ReadLevel::Linearizable).await?;
+    let now = api.gateway.env().clock.wall();
+    let link = Link {
+        access_key: caller.0.id().to_owned(),
+        etag: object.file().etag(),
+        expires: WallTime(now.0.saturating_add(LINK_TTL_MS)),
+    };
+    let token = link.sign(&path, caller.0.secret());
+    let document = LinkJson {
+        url: format!("/v1/download{}?token={token}", encoded_path(&path)),
+        etag: link.etag.to_string(),
+        expires: Time::exact(link.expires).to_string(),
+    };
+    Ok(Json(document).into_response())
+}
+
+#[derive(Deserialize, IntoParams)]
+#[serde(deny_unknown_fields)]
+#[into_params(parameter_in = Query)]
+pub(super) struct DownloadQuery {
+    /// The token of the link. It takes the place of `Authorization`.
+    #[serde(default)]
+    #[param(required = true)]
+    token: String,
+}
+
+/// Follow a download link
+///
+/// Responds like a read of the linked version, and accepts the same headers.
+#[utoipa::path(
+    get, path = "/v1/download/{path}", tag = "files",
+    params(DownloadQuery),
+    responses(
+        (status = 200, description = "The content.", body = Binary,
+            content_type = "application/octet-stream", headers(("ETag" = String))),
+        (status = 206, description = "The range.", body = Binary,
+            content_type = "application/octet-stream",
+            headers(("ETag" = String), ("Content-Range" = String))),
+    ),
+)]
+pub(super) async fn download(
+    State(api): State<Api>,
+    Extension(peer): Extension<Peer>,
+    TreePath(path): TreePath,
+    Params(query): Params<DownloadQuery>,
+    conditions: Conditions,
+    headers: HeaderMap,
+) -> Reply {
+    let token = Token::parse(&query.token).ok_or_else(invalid_link)?;
+    let Some((caller, etag)) = authenticate(&api, &token, &path).await? else {
+        (api.gateway.node()).audit_rejection(token.access_key(), peer.remote);
+        return Err(invalid_link());
+    };
+    let (version, level) = (Some(etag.version), ReadLevel::Linearizable);
+    let object = files::open_version(&caller, &path, version, level).await?;
+    if object.file().etag() != etag {
+        let error = Error::not_found("another file has replaced the linked one").at(&path);
+        return Err(error.hint("create another link").into());
+    }
+    files::read_response(&path, object, &conditions, &headers).await
+}
+
+/// Returns the key of a valid token, and the version that it may read.
+async fn authenticate(api: &Api, token: &Token, path: &DfsPath) -> Reply<Option<(Caller, ETag)>> {
+    let key = match api.gateway.key(token.access_key()).await {
+        Err(error) if error.code == Code::Denied => return Ok(None),
+        key => key?,
+    };
+    let etag = token.verify(path, key.secret(), api.gateway.env().clock.wall());
+    Ok(etag.map(|etag| (Caller(key), etag)))
+}
+
+fn invalid_link() -> Problem {
+    let why = "the link is not valid, or it or its access key has expired";
+    let error = Error::new(Code::Denied, why).hint("POST /v1/links/PATH creates another");
+    Problem::new(StatusCode::UNAUTHORIZED, error)
+}

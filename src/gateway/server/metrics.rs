@@ -1,0 +1,184 @@
+//! Counts the connections, requests and bytes of the gateways.
+
+use crate::handler::Handler;
+use dfs_client::Env;
+use futures::FutureExt;
+use prometheus_client::metrics::counter::Counter;
+use prometheus_client::metrics::family::Family;
+use prometheus_client::metrics::gauge::Gauge;
+use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
+use prometheus_client::registry::Registry;
+use std::borrow::Cow;
+use std::io::{self, IoSlice};
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+
+/// The label `operation` of a request; a handler puts it into the extensions of its response. It
+/// must be one of a fixed set, and never text of the request.
+#[derive(Clone, Debug)]
+pub struct Operation(pub Cow<'static, str>);
+
+type Label = (&'static str, &'static str);
+type OperationLabels = [(&'static str, Cow<'static, str>); 2];
+type StatusLabels = (OperationLabels, [(&'static str, u16); 1]);
+
+/// The instruments of all gateways of a node. Its clones share them.
+#[derive(Clone)]
+pub struct Metrics {
+    requests: Family<StatusLabels, Counter>,
+    seconds: Family<OperationLabels, Histogram>,
+    connections: Family<[Label; 1], Gauge>,
+    received_bytes: Family<[Label; 1], Counter>,
+    sent_bytes: Family<[Label; 1], Counter>,
+    key_lookups: Family<[Label; 1], Counter>,
+}
+
+impl Default for Metrics {
+    fn default() -> Metrics {
+        // From 250 µs to 66 s.
+        let histogram: fn() -> _ = || Histogram::new(exponential_buckets(250e-6, 4.0, 10));
+        Metrics {
+            requests: Family::default(),
+            seconds: Family::new_with_constructor(histogram),
+            connections: Family::default(),
+            received_bytes: Family::default(),
+            sent_bytes: Family::default(),
+            key_lookups: Family::default(),
+        }
+    }
+}
+
+impl Metrics {
+    /// Adds the metrics to a scrape.
+    pub fn register(&self, registry: &mut Registry) {
+        let registry = registry.sub_registry_with_prefix("dfs_gateway");
+        registry.register("requests", "Requests served", self.requests.clone());
+        let help = "Time from the headers of a request to those of its response";
+        registry.register("request_seconds", help, self.seconds.clone());
+        registry.register("connections", "Open connections", self.connections.clone());
+        let help = "Bytes read from connections";
+        registry.register("received_bytes", help, self.received_bytes.clone());
+        let help = "Bytes written to connections";
+        registry.register("sent_bytes", help, self.sent_bytes.clone());
+        let help = "Requests whose access key had a cached client (hit) or needed one (miss)";
+        registry.register("key_cache_lookups", help, self.key_lookups.clone());
+    }
+
+    /// Returns the instruments of the gateway with this name.
+    pub fn meter(&self, gateway: &'static str) -> Meter {
+        let labels = [("gateway", gateway)];
+        Meter {
+            gateway,
+            requests: self.requests.clone(),
+            seconds: self.seconds.clone(),
+            connections: self.connections.get_or_create_owned(&labels),
+            received_bytes: self.received_bytes.get_or_create_owned(&labels),
+            sent_bytes: self.sent_bytes.get_or_create_owned(&labels),
+        }
+    }
+
+    pub(crate) fn record_key_lookup(&self, is_hit: bool) {
+        let result = if is_hit { "hit" } else { "miss" };
+        self.key_lookups.get_or_create(&[("result", result)]).inc();
+    }
+}
+
+/// The instruments of one gateway.
+pub struct Meter {
+    gateway: &'static str,
+    requests: Family<StatusLabels, Counter>,
+    seconds: Family<OperationLabels, Histogram>,
+    connections: Gauge,
+    received_bytes: Counter,
+    sent_bytes: Counter,
+}
+
+impl Meter {
+    /// Returns a handler that counts the requests of `handler`.
+    pub(crate) fn handler(self: &Arc<Self>, env: &Env, handler: Handler) -> Handler {
+        let (meter, clock) = (self.clone(), env.clock.clone());
+        handler.around(move |responding| {
+            let (meter, clock, began) = (meter.clone(), clock.clone(), clock.now());
+            let counted = responding.map(move |mut reply| {
+                let operation = reply.extensions_mut().remove::<Operation>();
+                let operation = operation.map_or("other".into(), |it| it.0);
+                let labels = [("gateway", meter.gateway.into()), ("operation", operation)];
+                let took = clock.now().saturating_sub(began).as_secs_f64();
+                meter.seconds.get_or_create(&labels).observe(took);
+                let labels = (labels, [("status", reply.status().as_u16())]);
+                meter.requests.get_or_create(&labels).inc();
+                reply
+            });
+            counted.boxed()
+        })
+    }
+
+    /// Returns a socket that counts as a connection, and counts its bytes.
+    pub(crate) fn socket<T>(self: &Arc<Self>, socket: T) -> Metered<T> {
+        self.connections.inc();
+        let meter = self.clone();
+        Metered { socket, meter }
+    }
+}
+
+/// See [`Meter::socket`].
+pub(crate) struct Metered<T> {
+    socket: T,
+    meter: Arc<Meter>,
+}
+
+impl<T> Drop for Metered<T> {
+    fn drop(&mut self) {
+        self.meter.connections.dec();
+    }
+}
+
+impl<T: AsyncRead + Unpin> AsyncRead for Metered<T> {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        into: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        let before = into.filled().len();
+        let polled = Pin::new(&mut self.socket).poll_read(cx, into);
+        let bytes = into.filled().len() - before;
+        self.meter.received_bytes.inc_by(bytes as u64);
+        polled
+    }
+}
+
+impl<T: AsyncWrite + Unpin> AsyncWrite for Metered<T> {
+    fn poll_write(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<io::Result<usize>> {
+        self.poll_write_vectored(cx, &[IoSlice::new(bytes)])
+    }
+
+    fn poll_write_vectored(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        slices: &[IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        let polled = Pin::new(&mut self.socket).poll_write_vectored(cx, slices);
+        if let Poll::Ready(Ok(bytes)) = polled {
+            self.meter.sent_bytes.inc_by(bytes as u64);
+        }
+        polled
+    }
+
+    fn is_write_vectored(&self) -> bool {
+        self.socket.is_write_vectored()
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.socket).poll_flush(cx)
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.socket).poll_shutdown(cx)
+    }
+}

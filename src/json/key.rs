@@ -1,0 +1,54 @@
+//! Pure: the JSON form of an access key.
+
+use crate::timestamp::Time;
+use dfs_core::types::{SecretKey, WallTime};
+use dfs_proto::KeyInfo;
+use serde::Serialize;
+use utoipa::ToSchema;
+
+/// An access key.
+#[derive(Serialize, ToSchema)]
+#[schema(as = Key)]
+pub struct KeyJson<'a> {
+    access_key: &'a str,
+    /// Only in the response that creates the key.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    secret_key: Option<&'a str>,
+    user: &'a str,
+    /// The key works only at and below this path.
+    prefix: &'a str,
+    read_only: bool,
+    /// The key has an administrator's rights.
+    admin: bool,
+    #[schema(format = DateTime)]
+    created: String,
+    /// Null if the key works until it is removed.
+    #[schema(format = DateTime)]
+    expires: Option<String>,
+    /// By the clock of the machine that wrote this document.
+    expired: bool,
+}
+
+impl<'a> KeyJson<'a> {
+    pub fn new(key: &'a KeyInfo, now: WallTime) -> Self {
+        KeyJson {
+            access_key: &key.id,
+            secret_key: None,
+            user: &key.user,
+            prefix: key.scope.prefix.as_str(),
+            read_only: key.scope.read_only,
+            admin: key.scope.admin,
+            created: Time::exact(key.created).to_string(),
+            expires: (key.scope.expires).map(|at| Time::exact(at).to_string()),
+            expired: key.scope.has_expired(now),
+        }
+    }
+
+    /// Returns the document of a key that has just been created.
+    pub fn with_secret(key: &'a KeyInfo, secret: &'a SecretKey) -> Self {
+        KeyJson {
+            secret_key: Some(secret.expose()),
+            ..KeyJson::new(key, key.created)
+        }
+    }
+}

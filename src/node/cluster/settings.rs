@@ -1,0 +1,70 @@
+//! Shows and changes the cluster's settings that are kept in the root group. Components read them
+//! from the cluster view whenever they need one; only the metadata store is told.
+
+use crate::cluster::component::Cluster;
+use dfs_core::config::cluster::{Setting, Values};
+use dfs_core::error::{Error, Result};
+use dfs_proto::{NodeInfo, SettingsInfo, StoredSettings};
+use dfs_root::RootCommand;
+use std::time::Duration;
+
+/// The first release that knows `RootCommand::SetSettings`.
+const SETTINGS_SINCE: [u64; 3] = [0, 19, 0];
+
+impl Cluster {
+    /// Returns the cluster's values and those of each member, as of the root leader's view.
+    pub(crate) async fn settings_info(&self) -> Result<SettingsInfo> {
+        self.catch_up_with_root().await?;
+        let view = self.view();
+        let own = |info: &NodeInfo| {
+            let stored: Option<StoredSettings> = info.extensions.get();
+            (info.node, stored.map(|stored| stored.0))
+        };
+        Ok(SettingsInfo {
+            cluster: Values::clone(&view.settings),
+            nodes: view.members().map(own).collect(),
+        })
+    }
+
+    /// Sets or removes the cluster's value of a setting. Returns the settings from before.
+    ///
+    /// # Errors
+    /// `usage` for a wrong name or value; `conflict` while a node is too old.
+    pub(crate) async fn set_setting(
+        &self,
+        name: &str,
+        value: Option<&str>,
+        dry_run: bool,
+    ) -> Result<SettingsInfo> {
+        let setting = Setting::named(name)?;
+        if setting.is_policy() {
+            let error = Error::usage(format!("`{name}` is part of the policy of /"));
+            return Err(error.hint("change it with `dfs policy set /`"));
+        }
+        let value = value.map(|text| setting.parse(text)).transpose()?;
+        let before = self.settings_info().await?;
+        self.ensure_all_run(SETTINGS_SINCE, "change a setting")?;
+        let mut new = before.cluster.clone();
+        new.set(setting, value);
+        for own in before.nodes.iter().filter_map(|(_, own)| own.as_ref()) {
+            new.ensure_consistent(own, setting)?;
+        }
+        if !dry_run {
+            let (old, new) = (StoredSettings(before.cluster.clone()), StoredSettings(new));
+            self.root_command(RootCommand::SetSettings { old, new })
+                .await?;
+        }
+        Ok(before)
+    }
+
+    /// Passes the cluster's flush thresholds on to the metadata store.
+    pub(crate) fn apply_flush_settings(&self) {
+        let view = self.view();
+        let bytes = view.settings.get(Setting::FlushSize);
+        let after = view.settings.get(Setting::FlushAfter);
+        self.replicas.override_flush(
+            bytes.and_then(|bytes| usize::try_from(bytes).ok()),
+            after.map(Duration::from_millis),
+        );
+    }
+}

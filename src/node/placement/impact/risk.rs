@@ -1,0 +1,261 @@
+//! Pure: what is at risk while some nodes are absent, in addition to those that are down already.
+//!
+//! # Rules
+//! There is no reason against their absence only if all of these are certain:
+//! 1. Every group has a leader, and keeps a majority of voters that run, are up to date, can write
+//!    to their disks, and reach one of them.
+//! 2. Every chunk keeps a copy. A write is acknowledged before all owners have the chunk, and the
+//!    others may not know that they lack it. So fewer of a chunk's owners must be unavailable than
+//!    a write needs copies.
+//! 3. Every remaining owner has counted its copies under the present ring, and lacks none that
+//!    another node could provide.
+//! 4. Enough nodes take new chunks, in two failure domains if the ring has two.
+
+use crate::cluster::domains::Level;
+use crate::cluster::liveness::{group_name, is_full, rejects_chunks};
+use crate::cluster::locations::all_locations_known;
+use crate::placement::impact::survey::{Survey, is_behind};
+use dfs_core::limits::COPIES;
+use dfs_core::types::{NodeId, ReplicaId};
+use dfs_proto::{GroupLocation, NodeHeartbeat, Risk, UnavailableChunks};
+use dfs_ring::Ring;
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+/// Reasons of one kind that are spelled out; the rest are counted.
+const LISTED_MAX: usize = 5;
+
+/// Assesses the cluster without the nodes `absent`. `ring` gives the present acting sets.
+pub(super) fn assess(survey: &Survey, ring: &Ring, absent: &[NodeId]) -> Risk {
+    let mut risk = Risk::default();
+    let spare = [
+        assess_groups(survey, absent, &mut risk),
+        assess_chunks(survey, ring, absent, &mut risk),
+        assess_writes(survey, absent, &mut risk),
+    ];
+    let spare = spare.into_iter().min().unwrap_or(0);
+    risk.failures_tolerated = u32::try_from(spare).unwrap_or(u32::MAX);
+    if !risk.reasons.is_empty() {
+        let members = survey.view.members().map(|info| info.node);
+        let down = members.filter(|node| !survey.live.contains_key(node));
+        let down = down.filter(|node| !absent.contains(node));
+        let down = down.map(|node| format!("node {node} is down already"));
+        risk.reasons = [abridged(down.collect(), "nodes"), risk.reasons].concat();
+    }
+    risk
+}
+
+/// Applies rule 1. Returns how many more voters every group can lose.
+fn assess_groups(survey: &Survey, absent: &[NodeId], risk: &mut Risk) -> usize {
+    let (mut spare, mut reasons) = (usize::MAX, Vec::new());
+    for location in &survey.locations {
+        let name = group_name(location.group, &location.prefix);
+        let (mut working, mut faults) = (Vec::new(), String::new());
+        for voter in location.voters.iter().filter(|it| !absent.contains(&it.1)) {
+            match voter_fault(survey, location, *voter) {
+                None => working.push(voter.1),
+                Some(fault) => faults += &format!("; its voter on node {} {fault}", voter.1),
+            }
+        }
+        let connected = most_connected(survey, &working);
+        if connected < working.len() {
+            faults += "; the others cannot reach each other (see `dfs doctor`)";
+        }
+        let working = connected;
+        let (voters, needed) = (location.voters.len(), location.voters.len() / 2 + 1);
+        spare = spare.min(usize::saturating_sub(working, needed));
+        let mut running = location
+            .voters
+            .iter()
+            .filter_map(|it| survey.running(location, *it));
+        if voters > 0 && working < needed {
+            risk.groups_without_quorum.push(location.group);
+            reasons.push(format!(
+                "{name} would have {working} of {voters} voters, and needs {needed}{faults}"
+            ));
+        } else if !running.any(|report| report.is_leader) {
+            spare = 0;
+            reasons.push(format!("{name} has no leader now"));
+        }
+    }
+    if reasons.is_empty() && !all_locations_known(survey.locations.iter()) {
+        spare = 0;
+        reasons.push("the root leader has not heard from all groups yet".into());
+    }
+    risk.reasons.extend(abridged(reasons, "groups"));
+    spare
+}
+
+/// Returns the most of these voters that one of them, as their leader, would reach.
+fn most_connected(survey: &Survey, voters: &[NodeId]) -> usize {
+    let reached_by = |leader: &NodeId| {
+        let reached = voters
+            .iter()
+            .filter(|it| !survey.are_cut_off(*leader, **it));
+        reached.count()
+    };
+    voters.iter().map(reached_by).max().unwrap_or(0)
+}
+
+/// Says why a voter does not count towards a quorum, if it does not.
+fn voter_fault(
+    survey: &Survey,
+    location: &GroupLocation,
+    voter: (ReplicaId, NodeId),
+) -> Option<&'static str> {
+    let Some(heartbeat) = survey.live.get(&voter.1) else {
+        return Some("is down");
+    };
+    match survey.running(location, voter) {
+        None => Some("is not running"),
+        Some(report) if is_behind(report, location) => Some("is catching up"),
+        Some(_) if is_full(heartbeat) => Some("has no disk space"),
+        Some(_) if survey.cannot_sync(voter.1) => Some("cannot sync its disk"),
+        Some(_) if !location.stable_voter_ids.contains(&voter.0) => Some("is being changed"),
+        Some(_) => None,
+    }
+}
+
+/// Applies rules 2 and 3. Returns how many more copies every chunk can lose.
+fn assess_chunks(survey: &Survey, ring: &Ring, absent: &[NodeId], risk: &mut Risk) -> usize {
+    let is_left = |node: &&NodeId| survey.live.contains_key(*node) && !absent.contains(node);
+    let offline_for = offline_for(survey);
+    let (mut incomplete, mut reasons) = (BTreeSet::new(), Vec::new());
+    for node in ring.nodes().iter().filter(is_left) {
+        if let Some(fault) = copies_fault(survey, &survey.live[node], offline_for) {
+            incomplete.insert(*node);
+            reasons.push(format!("node {node} {fault}"));
+        }
+    }
+    let acknowledged = acknowledged_copies(survey);
+    let (mut no_copy, mut one_copy, mut uncertain, mut fewest) = (0.0, 0.0, 0.0, COPIES);
+    ring.for_each_range(COPIES, |share, owners| {
+        let left = owners.iter().filter(is_left);
+        let complete = left.clone().filter(|node| !incomplete.contains(*node));
+        let left = left.count();
+        let of_new_chunks = acknowledged.saturating_sub(owners.len() - left);
+        fewest = fewest.min(of_new_chunks).min(complete.count());
+        no_copy += if left == 0 { share } else { 0.0 };
+        one_copy += if left == 1 { share } else { 0.0 };
+        uncertain += if left > 0 && of_new_chunks == 0 {
+            share
+        } else {
+            0.0
+        };
+    });
+    (risk.no_copy_ppm, risk.one_copy_ppm) = (millionths(no_copy), millionths(one_copy));
+    // Nodes that store no chunks change nothing about them.
+    if absent.iter().any(|node| stores_chunks(survey, *node)) {
+        if survey.live.values().any(has_unavailable_chunks) {
+            let reason =
+                "some chunks are only on nodes that are offline; they are lost unless those return";
+            risk.reasons.push(reason.into());
+        }
+        if no_copy > 0.0 {
+            (risk.reasons).push("some chunks would have no copy on a running node".into());
+        }
+        if uncertain > 0.0 {
+            risk.reasons.push(format!(
+                "recently written chunks may have no copy on a running node, because a write is \
+                 acknowledged at {acknowledged} of {COPIES} copies"
+            ));
+        }
+        risk.reasons.extend(abridged(reasons, "nodes"));
+    }
+    fewest.saturating_sub(1)
+}
+
+/// Returns whether a node owns chunks, or still has some that it has owned.
+fn stores_chunks(survey: &Survey, node: NodeId) -> bool {
+    let mut rings = survey.view.rings.iter();
+    rings.any(|ring| ring.nodes().contains(&node))
+        || survey.last_known(node).is_some_and(|it| it.chunks > 0)
+}
+
+fn has_unavailable_chunks(heartbeat: &NodeHeartbeat) -> bool {
+    let unavailable = heartbeat.extensions.get::<UnavailableChunks>();
+    unavailable.is_some_and(|it| it.0 > 0)
+}
+
+/// Says why a node may lack copies that belong on it, if it may.
+fn copies_fault(
+    survey: &Survey,
+    heartbeat: &NodeHeartbeat,
+    offline_for: Duration,
+) -> Option<String> {
+    const UNCOUNTED: &str = "has not finished counting its chunk copies";
+    let Some(repair) = &heartbeat.repair else {
+        return Some(UNCOUNTED.into());
+    };
+    let is_moving = survey.view.rings.iter().count() > 1;
+    // A count says nothing about the copies of a node that went offline after it started.
+    let is_recent = |ago: u64| Duration::from_millis(ago) <= offline_for;
+    match repair.missing.saturating_sub(repair.lost) {
+        0 if !repair.counted_ms_ago.is_some_and(is_recent) => Some(UNCOUNTED.into()),
+        0 if is_moving && heartbeat.clean_epoch < survey.view.newest_epoch() => {
+            Some("is still fetching the chunks that move to it".into())
+        }
+        0 => None,
+        missing => Some(format!("still lacks {missing} of its chunk copies")),
+    }
+}
+
+/// Returns the time since a node last went offline.
+fn offline_for(survey: &Survey) -> Duration {
+    let heard = survey.heard.iter();
+    let offline = heard.filter(|(node, ..)| survey.view.offline.contains(node));
+    let ages = offline.map(|(_, age, _)| Duration::from_millis(*age));
+    (ages.min()).map_or(Duration::MAX, |age| {
+        age.saturating_sub(survey.offline_after)
+    })
+}
+
+/// Applies rule 4. Returns how many more of the nodes that take chunks can fail.
+fn assess_writes(survey: &Survey, absent: &[NodeId], risk: &mut Risk) -> usize {
+    let view = &survey.view;
+    let all = view.rings.newest().nodes();
+    let takes_chunks = |node: &NodeId| {
+        let heartbeat = survey.live.get(node);
+        !absent.contains(node) && heartbeat.is_some_and(|it| !rejects_chunks(it))
+    };
+    let writable: Vec<NodeId> = all.iter().copied().filter(takes_chunks).collect();
+    let (left, needed) = (writable.len(), acknowledged_copies(survey));
+    let placed: Vec<NodeId> = all
+        .iter()
+        .copied()
+        .filter(|it| !view.is_down(*it))
+        .collect();
+    let spans = |level: Level, nodes: &[NodeId]| view.domains.partition(level, nodes).len() > 1;
+    let level = Level::ALL.into_iter().find(|level| spans(*level, &placed));
+    if left < needed {
+        risk.reasons.push(format!(
+            "writes would fail: {left} of the nodes could store new chunks, and a write needs \
+             {needed}"
+        ));
+    } else if let Some(level) = level.filter(|level| needed > 1 && !spans(*level, &writable)) {
+        risk.reasons.push(format!(
+            "writes would stall at first: they need two {level}s, and only one would be left"
+        ));
+    }
+    left.saturating_sub(needed)
+}
+
+/// Returns the copies at which a write is acknowledged.
+fn acknowledged_copies(survey: &Survey) -> usize {
+    let view = &survey.view;
+    let nodes = view.rings.newest().nodes().len();
+    view.tolerance.copies().min(nodes).max(1)
+}
+
+/// Converts a share, so that only nothing becomes 0.
+fn millionths(share: f64) -> u32 {
+    ((share * 1e6).ceil() as u32).min(1_000_000)
+}
+
+fn abridged(mut reasons: Vec<String>, of: &str) -> Vec<String> {
+    if reasons.len() > LISTED_MAX + 1 {
+        let more = reasons.split_off(LISTED_MAX).len();
+        reasons.push(format!("likewise for {more} more {of}"));
+    }
+    reasons
+}

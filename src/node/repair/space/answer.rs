@@ -1,0 +1,90 @@
+//! Answers what a count asks about this node's chunks and the shards that it leads.
+
+use crate::repair::component::Repair;
+use dfs_core::error::{Code, Error, Result};
+use dfs_core::limits::CHUNK_BYTES_MAX;
+use dfs_core::types::{ChunkHash, GroupId, ReadLevel};
+use dfs_env::KvEngine;
+use dfs_proto::space::{DiskUse, SampledChunk, Sampling, SpaceAnswer, SpaceQuery, WalkCursor};
+use dfs_shard::read::walk_space;
+use dfs_store::chunks::next_hash;
+use dfs_store::meta::ReadView;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// Rows and extents, or chunks, that one answer scans. That takes milliseconds.
+const PAGE_ITEMS: usize = 8_192;
+/// How long a question about freed bytes waits for a GC cycle.
+pub(super) const CYCLE_WAIT_MAX: Duration = Duration::from_secs(5);
+
+impl Repair {
+    /// Answers any query but [`SpaceQuery::Count`].
+    pub(super) async fn answer_locally(&self, query: SpaceQuery) -> Result<SpaceAnswer> {
+        match query {
+            SpaceQuery::Shard {
+                group,
+                cursor,
+                sampling,
+            } => self.walk_led_shard(group, cursor, sampling).await,
+            SpaceQuery::Chunks { from, sampling } => self.list_sampled(from, sampling).await,
+            SpaceQuery::Freed => {
+                let ended = tokio::time::timeout(CYCLE_WAIT_MAX, self.gc.cursor.lock()).await;
+                let freed = ended.ok().and_then(|_cursor| *self.gc.freed_bytes.lock());
+                Ok(SpaceAnswer::Freed(freed))
+            }
+            SpaceQuery::Count { .. } => Err(Error::usage("only the root leader counts")),
+        }
+    }
+
+    /// Reads without a barrier, so that a count wakes no quiesced shard. The leader has applied
+    /// whatever it has acknowledged.
+    async fn walk_led_shard(
+        &self,
+        group: GroupId,
+        cursor: WalkCursor,
+        sampling: Sampling,
+    ) -> Result<SpaceAnswer> {
+        self.cluster.ensure_quorum(group)?;
+        let shard = self.replicas.shard(group)?;
+        if !shard.raft.is_leader() {
+            return Err(Error::new(Code::Redirect, "it has no known leader"));
+        }
+        let walk = move |view: &ReadView| walk_space(view, cursor, sampling, PAGE_ITEMS);
+        let page = shard.read(ReadLevel::Stale, walk).await?;
+        Ok(SpaceAnswer::Shard(Box::new(page)))
+    }
+
+    async fn list_sampled(&self, from: ChunkHash, sampling: Sampling) -> Result<SpaceAnswer> {
+        let page = (self.storage.chunk_store().list(from, None, PAGE_ITEMS)).await?;
+        let last = page.last().filter(|_| page.len() >= PAGE_ITEMS);
+        // The sample has no chunk of any length beyond some hash.
+        let may_follow =
+            |hash: &ChunkHash| sampling.selects(SampledChunk::new(hash, CHUNK_BYTES_MAX as u32));
+        let next = last.and_then(|(hash, _)| next_hash(*hash).filter(may_follow));
+        let all = (page.iter()).map(|(hash, len)| SampledChunk::new(hash, *len as u32));
+        let chunks = all.filter(|chunk| sampling.selects(*chunk)).collect();
+        let disks = match next {
+            Some(_) => DiskUse::default(),
+            None => self.disk_use().await?,
+        };
+        Ok(SpaceAnswer::Chunks {
+            chunks,
+            next,
+            disks,
+        })
+    }
+
+    async fn disk_use(&self) -> Result<DiskUse> {
+        let storage = &self.storage;
+        let mut engines = storage.chunk_store().index_engines();
+        engines.push(storage.meta_store().engine());
+        let used = |engine: Arc<dyn KvEngine>| engine.used_bytes();
+        let measure = move || engines.into_iter().map(used).sum::<Result<u64>>();
+        let databases = self.env.run_blocking(measure).await?;
+        let log: u64 = storage.wal().segments().iter().map(|it| it.bytes).sum();
+        Ok(DiskUse {
+            chunks: storage.chunk_store().totals().1,
+            metadata: databases + log,
+        })
+    }
+}

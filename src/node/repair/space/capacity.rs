@@ -1,0 +1,163 @@
+//! Pure: how much content fits on the disks of the ring's nodes, with all copies of each chunk in
+//! different failure domains as far as there are enough of them.
+
+use crate::cluster::root_leader::LastHeartbeat;
+use crate::cluster::view::{ClusterState, ring_epoch};
+use dfs_core::limits::COPIES;
+use dfs_proto::NodeHeartbeat;
+use dfs_proto::space::Size;
+use dfs_ring::number_domains;
+use dfs_store::chunks::reserved_bytes;
+use dfs_store::reserve::{LOW_SPACE_BYTES, RESERVE_BYTES};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// The numbers of a node's zone, rack and host, and of the node itself.
+type Domains = [usize; 4];
+
+/// Returns the nodes that store chunks in the newest epoch.
+fn ring_members(view: &ClusterState) -> Vec<dfs_ring::Member> {
+    let newest = view.cluster.epochs.last();
+    let mut members = newest.map_or_else(Vec::new, |epoch| ring_epoch(epoch).members);
+    members.retain(|member| member.weight > 0);
+    members
+}
+
+/// Returns the copies that are stored of each chunk.
+pub(crate) fn copies(view: &ClusterState) -> u32 {
+    ring_members(view).len().clamp(1, COPIES) as u32
+}
+
+/// Returns the usable and the raw space, or else why they are unknown.
+pub(crate) fn measure(
+    view: &ClusterState,
+    heartbeats: &[LastHeartbeat],
+) -> Result<(Size, Size), String> {
+    let known = heartbeats.iter().filter(|(.., it)| it.disk_total > 0);
+    let known: BTreeMap<_, _> = known.map(|(node, _, it)| (*node, it)).collect();
+    let members = ring_members(view);
+    let (mut totals, mut available, mut raw) = (Vec::new(), Vec::new(), Size::default());
+    for (index, [zone, rack, host]) in number_domains(members.iter()).into_iter().enumerate() {
+        let node = members[index].node;
+        let silent = || format!("node {node} has not reported the size of its disks");
+        let heartbeat = known.get(&node).ok_or_else(silent)?;
+        let (domains, usable) = ([zone, rack, host, index], without_reserve(heartbeat));
+        totals.push((domains, usable.total));
+        available.push((domains, usable.available.min(usable.total)));
+    }
+    for heartbeat in view.members().filter_map(|info| known.get(&info.node)) {
+        let (total, available) = heartbeat.space_for_chunks();
+        raw.total = raw.total.saturating_add(total);
+        raw.available = raw.available.saturating_add(available);
+    }
+    let (total, available) = (content_that_fits(&totals), content_that_fits(&available));
+    Ok((Size { total, available }, raw))
+}
+
+/// Returns the part of a node's disks that chunks may use.
+fn without_reserve(node: &NodeHeartbeat) -> Size {
+    let Some(disks) = node.chunk_space else {
+        // The reserve file is allocated, so it is not in the free space.
+        return Size {
+            total: (node.disk_total).saturating_sub(LOW_SPACE_BYTES + RESERVE_BYTES),
+            available: node.disk_available.saturating_sub(LOW_SPACE_BYTES),
+        };
+    };
+    let reserved = reserved_bytes(disks.total);
+    let is_full = disks.is_full || node.disk_available < LOW_SPACE_BYTES;
+    Size {
+        total: disks.total - reserved,
+        available: match is_full {
+            true => 0,
+            false => disks.available.saturating_sub(reserved),
+        },
+    }
+}
+
+/// Returns the most content whose copies fit in the space of these nodes.
+fn content_that_fits(nodes: &[(Domains, u64)]) -> u64 {
+    let copies = COPIES.min(nodes.len());
+    // Every other domain of a level takes a copy before one takes a second.
+    let copies_max: [usize; 4] = std::array::from_fn(|level| {
+        let domains = BTreeSet::from_iter(nodes.iter().map(|(domains, _)| domains[level]));
+        copies.saturating_sub(domains.len()) + 1
+    });
+    let mut nodes = nodes.to_vec();
+    nodes.sort_unstable();
+    let mut low = 0;
+    let mut high = nodes.iter().map(|it| it.1).fold(0, u64::saturating_add);
+    while low < high {
+        let content = low + (high - low).div_ceil(2);
+        let times = |copies: usize| u128::from(content) * copies as u128;
+        match taken_by(&nodes, 0, &copies_max.map(times)) >= times(copies) {
+            true => low = content,
+            false => high = content - 1,
+        }
+    }
+    low
+}
+
+/// Returns the bytes that sorted nodes can take, if no domain from `level` down takes more than the
+/// limit of its level.
+fn taken_by(nodes: &[(Domains, u64)], level: usize, limits: &[u128; 4]) -> u128 {
+    let Some(limit) = limits.get(level) else {
+        return nodes.iter().map(|it| u128::from(it.1)).sum();
+    };
+    let domains = nodes.chunk_by(|one, next| one.0[level] == next.0[level]);
+    let taken = domains.map(|domain| taken_by(domain, level + 1, limits).min(*limit));
+    taken.sum()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use dfs_core::limits::GIB;
+    use dfs_proto::ChunkSpace;
+
+    fn fits(zones: &[&[u64]]) -> u64 {
+        let mut nodes = Vec::new();
+        for (zone, sizes) in zones.iter().enumerate() {
+            for size in *sizes {
+                let node = nodes.len();
+                nodes.push(([zone, node, node, node], *size));
+            }
+        }
+        content_that_fits(&nodes)
+    }
+
+    #[test]
+    fn a_large_node_adds_no_more_than_one_copy() {
+        assert_eq!(fits(&[]), 0);
+        assert_eq!(fits(&[&[90]]), 90);
+        assert_eq!(fits(&[&[90, 30]]), 30);
+        assert_eq!(fits(&[&[90, 30, 60]]), 30);
+        assert_eq!(fits(&[&[30, 30, 30, 30]]), 40);
+        assert_eq!(fits(&[&[30, 900, 30, 30]]), 45);
+    }
+
+    #[test]
+    fn a_zone_that_needs_a_copy_of_every_chunk_limits_the_cluster() {
+        assert_eq!(fits(&[&[90, 90], &[90, 90], &[30]]), 30);
+        assert_eq!(fits(&[&[90, 90, 90], &[20, 20]]), 40);
+        assert_eq!(fits(&[&[60, 60], &[90]]), 60);
+        assert_eq!(fits(&[&[90, 90], &[90, 90], &[30], &[30]]), 60);
+    }
+
+    #[test]
+    fn the_reserve_and_a_full_node_offer_no_space() {
+        let mut node = NodeHeartbeat {
+            disk_total: 10 * GIB,
+            disk_available: LOW_SPACE_BYTES + 5,
+            ..NodeHeartbeat::default()
+        };
+        let usable = without_reserve(&node);
+        assert_eq!((usable.total, usable.available), (9 * GIB, 5));
+        node.chunk_space = Some(ChunkSpace {
+            total: 2_000,
+            available: 500,
+            is_full: false,
+        });
+        assert_eq!(without_reserve(&node).available, 400);
+        node.disk_available = 5;
+        assert_eq!(without_reserve(&node).available, 0);
+    }
+}

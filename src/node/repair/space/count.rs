@@ -1,0 +1,210 @@
+//! Asks all nodes and shards about their space: for one count, or for what GC has freed.
+
+use crate::repair::component::Repair;
+use crate::repair::space::answer::CYCLE_WAIT_MAX;
+use crate::repair::space::tally::Tally;
+use dfs_core::error::{Code, Error, Result};
+use dfs_core::types::{ChunkHash, GroupId, NodeId};
+use dfs_proto::call;
+use dfs_proto::space::{DiskUse, SpaceAnswer, SpaceCount, SpaceQuery, WalkCursor};
+use futures::stream::{self, FuturesUnordered, StreamExt};
+use parking_lot::Mutex;
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+/// A count is exact for up to this many distinct chunks, which take about 6 MB. Beyond that, its
+/// standard error is at most 0.5% of the stored bytes.
+const SAMPLE_CHUNKS_MAX: usize = 100_000;
+/// Nodes or shards that are asked at once.
+const CONCURRENCY: usize = 8;
+/// Timeout of a request for one page.
+const PAGE_TIMEOUT: Duration = Duration::from_secs(5);
+/// Pauses before a page is requested again. An election or a split must not void a long count.
+const RETRY_DELAYS_MS: [u64; 4] = [100, 400, 1_500, 4_000];
+/// Nodes that a count names as unresponsive.
+const PROBLEMS_MAX: usize = 5;
+
+impl Repair {
+    /// Counts the whole cluster. The nodes come first, so that a chunk which is written meanwhile
+    /// does not count as garbage.
+    pub(super) async fn count_space(&self) -> SpaceCount {
+        let tally = Mutex::new(Tally::new(SAMPLE_CHUNKS_MAX));
+        let mut count = SpaceCount {
+            disks: Some(DiskUse::default()),
+            ..SpaceCount::default()
+        };
+        let nodes = self.member_ids().into_iter();
+        let listings = nodes.map(|node| self.count_node(node, &tally));
+        let mut listings = stream::iter(listings.collect::<Vec<_>>()).buffered(CONCURRENCY);
+        while let Some(listed) = listings.next().await {
+            match (listed, &mut count.disks) {
+                (Ok(node), Some(all)) => {
+                    all.chunks = all.chunks.saturating_add(node.chunks);
+                    all.metadata = all.metadata.saturating_add(node.metadata);
+                }
+                (Ok(_), None) => {}
+                (Err(problem), disks) => {
+                    *disks = None;
+                    count.problems.push(problem);
+                }
+            }
+        }
+        count.problems.truncate(PROBLEMS_MAX);
+        match self.count_shards(&tally).await {
+            Ok(()) => count.content = Some(tally.lock().finish(count.disks.is_some())),
+            Err(problem) => count.problems.push(problem),
+        }
+        count
+    }
+
+    /// Returns the bytes that the latest GC cycles of all nodes have freed, if all are known.
+    pub(crate) async fn freed_by_all_nodes(&self) -> Option<u64> {
+        let timeout = CYCLE_WAIT_MAX + PAGE_TIMEOUT;
+        let nodes = self.member_ids().into_iter();
+        let asked = nodes.map(|node| self.ask_node(node, SpaceQuery::Freed, timeout));
+        let freed = |answer| match answer {
+            Ok(SpaceAnswer::Freed(bytes)) => bytes,
+            _ => None,
+        };
+        let answers = futures::future::join_all(asked).await;
+        answers.into_iter().map(freed).sum()
+    }
+
+    fn member_ids(&self) -> Vec<NodeId> {
+        let view = self.cluster.view();
+        view.members().map(|info| info.node).collect()
+    }
+
+    async fn count_node(&self, node: NodeId, tally: &Mutex<Tally>) -> Result<DiskUse, String> {
+        let failed = |error| not_counted(format_args!("node {node}"), &error);
+        let mut from = ChunkHash([0; 32]);
+        loop {
+            let (started, sampling) = (self.env.clock.now(), tally.lock().sampling());
+            let asked = self.ask_node(node, SpaceQuery::Chunks { from, sampling }, PAGE_TIMEOUT);
+            let SpaceAnswer::Chunks {
+                chunks,
+                next,
+                disks,
+            } = asked.await.map_err(failed)?
+            else {
+                return Err(failed(unexpected_answer()));
+            };
+            tally.lock().add_stored(&chunks);
+            match next {
+                Some(next) => from = next,
+                None => return Ok(disks),
+            }
+            self.yield_after_page(started).await;
+        }
+    }
+
+    /// Walks all shards, from that of `/` down. Ends at the first that fails.
+    async fn count_shards(&self, tally: &Mutex<Tally>) -> Result<(), String> {
+        let (mut pending, mut visited) = (vec![(GroupId::FIRST, false)], BTreeSet::new());
+        let mut walks = FuturesUnordered::new();
+        loop {
+            while walks.len() < CONCURRENCY
+                && let Some((group, is_trash)) = pending.pop()
+            {
+                if visited.insert(group) {
+                    walks.push(self.count_shard(group, is_trash, tally));
+                }
+            }
+            match walks.next().await {
+                Some(children) => pending.extend(children?),
+                None => return Ok(()),
+            }
+        }
+    }
+
+    /// Walks one shard, and returns its child shards.
+    async fn count_shard(
+        &self,
+        group: GroupId,
+        is_trash: bool,
+        tally: &Mutex<Tally>,
+    ) -> Result<Vec<(GroupId, bool)>, String> {
+        let failed = |error| not_counted(format_args!("shard {group}"), &error);
+        let mut cursor = WalkCursor {
+            is_trash,
+            ..WalkCursor::default()
+        };
+        let mut children = Vec::new();
+        loop {
+            let (started, sampling) = (self.env.clock.now(), tally.lock().sampling());
+            let query = SpaceQuery::Shard {
+                group,
+                cursor,
+                sampling,
+            };
+            let asked = self.ask_leader(group, query).await;
+            let SpaceAnswer::Shard(mut page) = asked.map_err(failed)? else {
+                return Err(failed(unexpected_answer()));
+            };
+            tally.lock().add_walked(&page);
+            children.append(&mut page.child_shards);
+            match page.next.take() {
+                Some(next) => cursor = next,
+                None => return Ok(children),
+            }
+            self.yield_after_page(started).await;
+        }
+    }
+
+    /// Runs at half speed, to leave capacity for user requests.
+    async fn yield_after_page(&self, started: Duration) {
+        let took = self.env.clock.now().saturating_sub(started);
+        tokio::time::sleep(took.min(PAGE_TIMEOUT)).await;
+    }
+
+    async fn ask_node(
+        &self,
+        node: NodeId,
+        query: SpaceQuery,
+        timeout: Duration,
+    ) -> Result<SpaceAnswer> {
+        let peers = self.cluster.peers();
+        if node == self.local.id {
+            self.answer_locally(query).await
+        } else if peers.down().contains(&node) || self.cluster.view().offline.contains(&node) {
+            Err(Error::unavailable("it is down"))
+        } else {
+            peers.call(node, call::Space { query }, timeout).await
+        }
+    }
+
+    async fn ask_leader(&self, group: GroupId, query: SpaceQuery) -> Result<SpaceAnswer> {
+        let mut delays = RETRY_DELAYS_MS.into_iter();
+        loop {
+            let (raft, query) = (self.replicas.raft(group), query.clone());
+            let answer = match raft.is_some_and(|raft| raft.is_leader()) {
+                true => self.answer_locally(query).await,
+                false => {
+                    let call = call::Space { query };
+                    self.cluster.call_leader(group, call, PAGE_TIMEOUT).await
+                }
+            };
+            // A shard without a quorum, or a leader of an older version, stays so for long.
+            let may_pass = |error: &Error| error.code != Code::Usage && error.reason.is_none();
+            match (answer, delays.next()) {
+                (Err(error), Some(ms)) if may_pass(&error) => {
+                    tokio::time::sleep(Duration::from_millis(ms)).await;
+                }
+                (answer, _) => return answer,
+            }
+        }
+    }
+}
+
+pub(super) fn unexpected_answer() -> Error {
+    Error::failed("unexpected response from the node")
+}
+
+/// Says why a node, a shard or the cluster could not be counted.
+pub(super) fn not_counted(what: impl std::fmt::Display, error: &Error) -> String {
+    match error.code {
+        // A node cannot decode a request that is newer than the node.
+        Code::Usage => format!("{what} cannot be counted until all nodes run dfs 0.19 or newer"),
+        _ => format!("{what} cannot be counted ({})", error.message),
+    }
+}

@@ -1,0 +1,47 @@
+//! Handles the administrative requests about node names, dry runs, drains and settings.
+
+use crate::node::Node;
+use dfs_core::error::Result;
+use dfs_proto::{ControlRequest, ControlResponse, NodeChange, NodeInfo, NodeState};
+use std::collections::BTreeMap;
+
+impl Node {
+    /// Executes a request of an administrator.
+    pub(super) async fn handle_control_request(
+        &self,
+        request: ControlRequest,
+    ) -> Result<ControlResponse> {
+        Ok(match request {
+            ControlRequest::Names => {
+                // `dfs recover` needs the names without a quorum, so the cached view must do.
+                let _ = self.cluster.catch_up_with_root().await;
+                let view = self.cluster.view();
+                let named = |info: &NodeInfo| {
+                    Some((info.node, info.name()?, info.state == NodeState::Removed))
+                };
+                ControlResponse::Names(view.cluster.nodes.iter().filter_map(named).collect())
+            }
+            ControlRequest::Impact(change) => {
+                let facts = match &change {
+                    NodeChange::Stop(stopping) => self.diagnose_all_but(&stopping.nodes).await,
+                    _ => BTreeMap::new(),
+                };
+                ControlResponse::Impact(Box::new(self.placement.impact(change, facts).await?))
+            }
+            ControlRequest::DrainProgress(node) => {
+                ControlResponse::DrainProgress(self.placement.drain_progress(node).await?)
+            }
+            ControlRequest::Settings => {
+                ControlResponse::Settings(self.cluster.settings_info().await?)
+            }
+            ControlRequest::SetSetting {
+                name,
+                value,
+                dry_run,
+            } => {
+                let set = self.cluster.set_setting(&name, value.as_deref(), dry_run);
+                ControlResponse::Settings(set.await?)
+            }
+        })
+    }
+}

@@ -1,0 +1,72 @@
+//! Handles the requests of `dfs df`, `dfs upload` and `dfs gc`.
+
+use crate::caller::Caller;
+use crate::node::Node;
+use crate::repair::space::capacity;
+use dfs_core::error::Result;
+use dfs_proto::space::{Detail, SpaceReport, SpaceRequest, SpaceResponse};
+
+impl Node {
+    /// Executes one request about space.
+    pub(super) async fn handle_space_request(
+        &self,
+        caller: &Caller,
+        request: SpaceRequest,
+    ) -> Result<SpaceResponse> {
+        match request {
+            SpaceRequest::Report(detail) => {
+                let sees_all = (caller.key.as_ref()).is_none_or(|key| key.scope.prefix.is_root());
+                let detail = match caller.admin && sees_all {
+                    true => detail,
+                    false => Detail::Capacity,
+                };
+                let report = self.report_space(detail).await;
+                Ok(SpaceResponse::Report(Box::new(report)))
+            }
+            SpaceRequest::Uploads { shard, under, from } => {
+                let page = self.meta.list_unfinished(caller, shard, under, from).await;
+                page.map(SpaceResponse::Uploads)
+            }
+            SpaceRequest::Abort {
+                shard,
+                upload,
+                idle_ms_min,
+            } => {
+                let meta = &self.meta;
+                (meta.abort_unfinished(caller, shard, upload, idle_ms_min)).await?;
+                Ok(SpaceResponse::Aborted)
+            }
+            SpaceRequest::Freed => {
+                caller.ensure_admin("clean up the cluster")?;
+                Ok(SpaceResponse::Freed(self.repair.freed_by_all_nodes().await))
+            }
+        }
+    }
+
+    async fn report_space(&self, detail: Detail) -> SpaceReport {
+        let mut report = SpaceReport::default();
+        let count = async {
+            match detail {
+                Detail::Capacity => Ok((None, false)),
+                _ => self.repair.latest_count(detail == Detail::Fresh).await,
+            }
+        };
+        let (heartbeats, count) = futures::join!(self.status.last_heartbeats(), count);
+        let view = self.cluster.view();
+        report.copies = capacity::copies(&view);
+        let no_leader = |why| format!("the root leader does not report the disks ({why})");
+        let heartbeats = heartbeats.map_err(|error| no_leader(error.message));
+        match heartbeats.and_then(|all| capacity::measure(&view, &all)) {
+            Ok((usable, raw)) => {
+                report.usable = Some(usable);
+                report.raw = (detail != Detail::Capacity).then_some(raw);
+            }
+            Err(problem) => report.problems.push(problem),
+        }
+        match count {
+            Ok(latest) => (report.count, report.is_counting) = latest,
+            Err(problem) => report.problems.push(problem),
+        }
+        report
+    }
+}

@@ -1,0 +1,140 @@
+//! Pure: the codes and messages of events. docs/guide/events.md lists them.
+
+use dfs_core::types::{GroupId, NodeId};
+use dfs_proto::{EventSeverity, Fact, FactKey, GroupInfo, HealthCheck, NodeStatus, Severity};
+
+/// One difference between the cluster and what was reported about it.
+#[derive(Debug)]
+pub(crate) struct Change {
+    pub severity: EventSeverity,
+    pub code: String,
+    pub subject: String,
+    pub message: String,
+    pub facts: Vec<(FactKey, Option<Fact>)>,
+}
+
+impl Change {
+    /// Returns a change that needs no attention, still without facts.
+    pub(super) fn info(code: &str, subject: String, message: String) -> Change {
+        Change {
+            severity: EventSeverity::Info,
+            code: code.into(),
+            subject,
+            message,
+            facts: Vec::new(),
+        }
+    }
+
+    pub(super) fn with(mut self, key: FactKey, fact: Option<Fact>) -> Change {
+        self.facts.push((key, fact));
+        self
+    }
+}
+
+pub(super) fn severity_of(check: &HealthCheck) -> EventSeverity {
+    match check.severity {
+        Severity::Warning => EventSeverity::Warning,
+        Severity::Critical => EventSeverity::Critical,
+    }
+}
+
+/// A check is new, or has a new severity.
+pub(super) fn raised(check: &HealthCheck) -> Change {
+    let message = match check.hint.is_empty() {
+        true => check.message.clone(),
+        false => format!("{}; {}", check.message, check.hint),
+    };
+    Change {
+        severity: severity_of(check),
+        ..Change::info(&check.code, check.subject.clone(), message)
+    }
+}
+
+/// A check has ended, `lasted_ms` after it was raised.
+pub(super) fn cleared(code: &str, subject: &str, lasted_ms: i64) -> Change {
+    let name = match subject {
+        "" => "the cluster",
+        "shard 0" => "the root group",
+        other => other,
+    };
+    let what = match code {
+        "node_down" => format!("{name} is back"),
+        "node_unreachable" => format!("{name} is reachable again"),
+        "node_draining" => format!("{name} is no longer draining"),
+        "no_quorum" => format!("{name} has a quorum again"),
+        "no_leader" => format!("{name} has a leader again"),
+        "root_unavailable" => "the root group is available again".into(),
+        "few_nodes" => "the cluster has enough nodes".into(),
+        "few_replicas" => format!("{name} has all its replicas"),
+        "under_replicated" => "repair has finished".into(),
+        "rebalancing" => format!("{name} has finished rebalancing"),
+        "not_counted" => format!("{name} has counted its copies"),
+        "data_unavailable" => "no chunks are waiting for an offline node any more".into(),
+        "data_lost" => "no file lacks chunks any more".into(),
+        "disk_filling" => format!("{name} is no longer running out of space"),
+        "disk_full" => format!("{name} is no longer full"),
+        _ => format!("{name} no longer reports {code}"),
+    };
+    let lasted = match lasted_ms.max(0) / 1_000 {
+        seconds @ ..120 => format!("{seconds} s"),
+        seconds @ ..7_200 => format!("{} min", seconds / 60),
+        seconds => format!("{} h", seconds / 3_600),
+    };
+    let message = format!("{what} (after {lasted})");
+    Change::info(&format!("{code}_cleared"), subject.into(), message)
+}
+
+/// The worst check has a new severity; `Info`: there is no check.
+pub(super) fn health_changed(worst: EventSeverity) -> Change {
+    let colour = match worst {
+        EventSeverity::Info => "green",
+        EventSeverity::Warning => "yellow",
+        EventSeverity::Critical => "red",
+    };
+    let message = format!("the cluster is {colour}");
+    Change {
+        severity: worst,
+        ..Change::info("health_changed", String::new(), message)
+    }
+}
+
+pub(super) fn log_started(nodes: &[NodeStatus]) -> Change {
+    let message = match nodes.len() {
+        1 => "the event log starts; the cluster has one node".into(),
+        count => format!("the event log starts; the cluster has {count} nodes"),
+    };
+    Change::info("log_started", String::new(), message)
+}
+
+pub(super) fn leader_elected(group: &GroupInfo, leader: NodeId) -> Change {
+    let (subject, term) = (format!("shard {}", group.group), group.term);
+    let name = match group.group {
+        GroupId::ROOT => "the root group".into(),
+        _ if group.prefix.starts_with('/') => format!("{subject} ({})", group.prefix),
+        _ => subject.clone(),
+    };
+    let message = format!("node {leader} was elected leader of {name} in term {term}");
+    Change::info("leader_elected", subject, message)
+}
+
+pub(super) fn shard_removed(shard: GroupId) -> Change {
+    let message = format!("shard {shard} was merged or removed");
+    Change::info("shard_removed", format!("shard {shard}"), message)
+}
+
+pub(super) fn node_joined(node: &NodeStatus) -> Change {
+    let subject = format!("node {}", node.node);
+    let message = format!("{subject} has joined at {}", node.address);
+    Change::info("node_joined", subject, message)
+}
+
+pub(super) fn node_upgraded(node: &NodeStatus, before: &str) -> Change {
+    let subject = format!("node {}", node.node);
+    let message = format!("{subject} runs dfs {} instead of {before}", node.version);
+    Change::info("node_upgraded", subject, message)
+}
+
+pub(super) fn node_removed(node: NodeId) -> Change {
+    let message = format!("node {node} was removed");
+    Change::info("node_removed", format!("node {node}"), message)
+}

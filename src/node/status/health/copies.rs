@@ -1,0 +1,180 @@
+//! Pure: the health checks about chunks. Health is measured against what should exist: each node
+//! reports the chunks that belong on it and are missing.
+
+use crate::cluster::liveness::rejects_chunks;
+use crate::status::health::checks::{Facts, critical, warning};
+use dfs_core::limits::COPIES;
+use dfs_core::types::NodeId;
+use dfs_proto::{
+    HealthCheck, LostFile, LostFiles, NodeState, RingHealth, UnavailableChunks, VersionState,
+};
+use std::collections::{BTreeMap, BTreeSet};
+
+const WAIT_HINT: &str = "this ends by itself; `dfs repair` shows the progress";
+
+/// Returns the counts of copies and the first lost files, and adds the checks about chunks.
+pub(super) fn summarize(
+    facts: &Facts<'_>,
+    checks: &mut Vec<HealthCheck>,
+) -> (RingHealth, Vec<LostFile>) {
+    let in_ring = facts.view.rings.newest().nodes().iter().copied();
+    let available: BTreeSet<NodeId> = in_ring.filter(|it| !facts.view.is_down(*it)).collect();
+    let ring = count_copies(facts, &available);
+    let lost_files = check_lost(facts, ring.lost, checks);
+    check_missing(facts, ring, available.len(), checks);
+    check_ring_membership(facts, checks);
+    check_moves(facts, &available, checks);
+    for (node, _, heartbeat) in facts.current_heartbeats() {
+        // Such a node may lack copies without knowing.
+        let repair = heartbeat.repair.as_ref();
+        if available.contains(node) && repair.is_some_and(|it| it.counted_ms_ago.is_none()) {
+            let what = format!("node {node} has not counted its copies yet");
+            let subject = format!("node {node}");
+            checks.push(warning("not_counted", &subject, what, WAIT_HINT));
+        }
+    }
+    (ring, lost_files)
+}
+
+/// Sums the counts of the nodes that are up. Each chunk should have [`COPIES`] copies on the
+/// `available` nodes of the ring.
+fn count_copies(facts: &Facts<'_>, available: &BTreeSet<NodeId>) -> RingHealth {
+    let (mut ring, mut chunks) = (RingHealth::default(), 0);
+    let current = facts.current_heartbeats();
+    for repair in current.filter_map(|(_, _, heartbeat)| heartbeat.repair.as_ref()) {
+        ring.under_replicated += repair.missing.saturating_sub(repair.lost);
+        ring.moving += repair.excess;
+        ring.lost += repair.lost;
+        chunks = chunks.max(repair.wanted);
+    }
+    // With fewer nodes than copies every chunk belongs on all of them.
+    let short = COPIES.saturating_sub(available.len()) as u64;
+    ring.without_node = chunks.saturating_mul(short);
+    ring.under_replicated = ring.under_replicated.saturating_add(ring.without_node);
+    let mut ages = BTreeMap::new();
+    for (node, age, heartbeat) in &facts.observed.heartbeats {
+        let counted = heartbeat.repair.as_ref().and_then(|it| it.counted_ms_ago);
+        ages.extend(counted.map(|counted| (*node, counted.saturating_add(*age))));
+    }
+    let ages = available.iter().map(|node| ages.get(node).copied());
+    let ages = ages.collect::<Option<Vec<u64>>>();
+    ring.counted_ms_ago = ages.and_then(|ages| ages.into_iter().max());
+    ring
+}
+
+/// Reports lost chunks, and returns their first files. The loss is critical unless it is certain
+/// that no current version of a file is affected.
+fn check_lost(facts: &Facts<'_>, lost: u64, checks: &mut Vec<HealthCheck>) -> Vec<LostFile> {
+    if lost == 0 {
+        return Vec::new();
+    }
+    let (mut all, mut is_complete) = (LostFiles::default(), true);
+    for (_, _, heartbeat) in facts.current_heartbeats() {
+        if heartbeat.repair.as_ref().is_some_and(|it| it.lost > 0) {
+            let found: LostFiles = heartbeat.extensions.get().unwrap_or_default();
+            is_complete &= found.is_complete;
+            all.extend(found.files);
+        }
+    }
+    let is_current = |file: &LostFile| file.state == VersionState::Current;
+    checks.push(match is_complete && !all.files.iter().any(is_current) {
+        false => {
+            let what = format!(
+                "data is lost: chunks that files need are missing on every node that responds \
+                 ({lost} copies)"
+            );
+            let hint = "`dfs fsck --quick` lists the files; put each again from a backup, restore \
+                        an older version of it, or remove it";
+            critical("data_lost", "", what, hint)
+        }
+        true => {
+            let what = format!(
+                "chunks are lost ({lost} copies), but only old versions, removed files or uploads \
+                 need them"
+            );
+            let hint = "this ends when they expire, or when the same content is put again";
+            warning("data_lost", "", what, hint)
+        }
+    });
+    all.files
+}
+
+/// Reports copies that are missing but not known to be lost. `nodes` of the ring are available.
+fn check_missing(facts: &Facts<'_>, ring: RingHealth, nodes: usize, checks: &mut Vec<HealthCheck>) {
+    let current = facts.current_heartbeats();
+    let counts = current.filter_map(|(_, _, it)| it.extensions.get::<UnavailableChunks>());
+    let unavailable = counts.map(|it| it.0).fold(0, u64::saturating_add);
+    if unavailable > 0 {
+        let what = format!(
+            "chunks that files need are missing on every node that is up ({unavailable} copies); \
+             nodes that are offline may have them"
+        );
+        let hint = "start the nodes that are offline; `dfs fsck --quick` lists the files";
+        checks.push(critical("data_unavailable", "", what, hint));
+    }
+    let missing =
+        (ring.under_replicated.saturating_sub(ring.without_node)).saturating_sub(unavailable);
+    let blocked = facts
+        .current_heartbeats()
+        .filter(|(.., it)| rejects_chunks(it));
+    let blocked = blocked.filter_map(|(.., it)| it.repair.as_ref());
+    let blocked = blocked.map(|it| it.missing.saturating_sub(it.lost));
+    let blocked = blocked.fold(0, u64::saturating_add).min(missing);
+    if blocked > 0 {
+        let what = format!("{blocked} copies of chunks are missing on nodes that take no new data");
+        let hint = "free space on those nodes, give them a working disk, or lower their weight";
+        checks.push(warning("under_replicated", "", what, hint));
+    }
+    let missing = missing - blocked;
+    if missing > 0 {
+        let what = format!("{missing} copies of chunks are missing and being re-replicated");
+        checks.push(warning("under_replicated", "", what, WAIT_HINT));
+    }
+    if facts.view.members().count() >= COPIES && ring.without_node > 0 {
+        let what = format!(
+            "{} copies of chunks have no node to be placed on ({nodes} of {COPIES} nodes are \
+             available)",
+            ring.without_node
+        );
+        let hint = "start the nodes that are down, or add a node";
+        checks.push(warning("under_replicated", "", what, hint));
+    }
+}
+
+/// Warns about nodes that are yet to be added to or removed from the ring.
+fn check_ring_membership(facts: &Facts<'_>, checks: &mut Vec<HealthCheck>) {
+    let mut ring: BTreeSet<NodeId> = facts.view.rings.newest().nodes().iter().copied().collect();
+    let mut warn = |node: NodeId, problem: &str| {
+        let (subject, what) = (format!("node {node}"), format!("node {node} {problem}"));
+        checks.push(warning("rebalancing", &subject, what, WAIT_HINT));
+    };
+    for info in facts.view.members() {
+        let stores_chunks = info.state == NodeState::Member && info.weight > 0;
+        if !ring.remove(&info.node) && stores_chunks && !facts.is_down(info.node) {
+            warn(info.node, "is not in the ring yet");
+        }
+    }
+    for node in ring {
+        warn(node, "was removed but is still in the ring");
+    }
+}
+
+/// Warns while older epochs of the ring are open, and about full nodes that may keep them open.
+fn check_moves(facts: &Facts<'_>, available: &BTreeSet<NodeId>, checks: &mut Vec<HealthCheck>) {
+    if facts.view.rings.iter().count() < 2 {
+        return;
+    }
+    let what = "chunks are moving after a ring change".to_owned();
+    checks.push(warning("rebalancing", "", what, WAIT_HINT));
+    for (node, _, heartbeat) in facts.current_heartbeats() {
+        let lacks_chunks = heartbeat.clean_epoch < facts.view.newest_epoch();
+        if available.contains(node) && lacks_chunks && rejects_chunks(heartbeat) {
+            let what = format!(
+                "node {node} has no space for chunks that belong on it; a drain or another ring \
+                 change may not finish until it has"
+            );
+            let hint = "delete files, give it another disk, or lower its weight";
+            checks.push(warning("rebalancing", &format!("node {node}"), what, hint));
+        }
+    }
+}

@@ -1,0 +1,56 @@
+//! Pure: computes the status of the cluster from what one node has observed.
+
+use crate::status::health::checks::{Facts, critical, merge, warning};
+use crate::status::health::{copies, groups, nodes};
+use crate::status::redundancy::Redundancy;
+use dfs_core::types::Extensions;
+use dfs_proto::ClusterStatus;
+use std::borrow::Cow;
+
+pub(super) fn evaluate(facts: &Facts<'_>) -> ClusterStatus {
+    let (observed, mut checks) = (facts.observed, Vec::new());
+    if let Some(error) = &observed.root_error {
+        let (node, why) = (facts.node, &error.message);
+        let what =
+            format!("the root group is unavailable, so this is what node {node} sees: {why}");
+        let hint = "start the nodes that are down, or repair the network between them";
+        checks.push(critical("root_unavailable", "", what, hint));
+    }
+    if facts.is_recovering {
+        let what = "a recovery is open, so no chunk is deleted".to_owned();
+        let hint = "repeat `dfs recover` if it was interrupted, check the files with `dfs fsck`, \
+                    then run `dfs recover --finish`";
+        checks.push(warning("recovery_open", "", what, hint));
+    }
+    let nodes = nodes::summarize(facts, &mut checks);
+    let groups = groups::summarize(facts, &mut checks);
+    let (ring, lost_files) = copies::summarize(facts, &mut checks);
+    // A node that has just gone silent still has a recent heartbeat, which must not count.
+    let mut heartbeats = Cow::Borrowed(&observed.heartbeats[..]);
+    if !observed.down.is_empty() {
+        let counts = |node| !observed.down.contains(node) || observed.offline.contains(node);
+        let counted = observed.heartbeats.iter().filter(|(node, ..)| counts(node));
+        heartbeats = counted.cloned().collect();
+    }
+    let redundancy = Redundancy {
+        view: facts.view,
+        locations: &observed.locations,
+        heartbeats: &heartbeats,
+        offline_after: facts.offline_after,
+    };
+    for what in redundancy.warnings() {
+        checks.push(warning("failure_domain", "", what, ""));
+    }
+    ClusterStatus {
+        cluster: facts.cluster,
+        node: facts.node,
+        checks: merge(checks),
+        notes: redundancy.notes(),
+        failures_tolerated: redundancy.failures_tolerated(),
+        nodes,
+        groups,
+        ring,
+        lost_files,
+        extensions: Extensions::default(),
+    }
+}

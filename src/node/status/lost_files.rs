@@ -1,0 +1,124 @@
+//! Finds the files that this node's lost chunks belong to, for its heartbeat. It asks the leader of
+//! every shard, and repeats that while chunks are lost, because files get renamed, replaced and
+//! removed. A cluster without lost chunks does none of this.
+
+use crate::cluster::locations::all_locations_known;
+use crate::status::chunk_files::files_of;
+use crate::status::component::Status;
+use crate::worker::{Errors, Worker};
+use dfs_core::error::Result;
+use dfs_core::types::{ChunkHash, GroupId};
+use dfs_proto::{LOST_CHUNKS_MAX, LostFile, LostFiles, call};
+use std::sync::Arc;
+use std::time::Duration;
+
+/// Interval between checks for lost chunks.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// A search reads all entries of the affected shards, so it pauses this many times its duration.
+const PAUSE_FACTOR: u32 = 10;
+const PAUSE_MAX: Duration = Duration::from_secs(600);
+/// Time that a shard's leader has for its search.
+const SEARCH_TIMEOUT: Duration = Duration::from_secs(120);
+
+/// Keeps the names of the lost files up to date.
+pub(crate) struct LostFilesWorker {
+    status: Arc<Status>,
+    /// No search starts before this time.
+    not_before: Duration,
+}
+
+impl LostFilesWorker {
+    pub(crate) fn new(status: Arc<Status>) -> Self {
+        Self {
+            status,
+            not_before: Duration::ZERO,
+        }
+    }
+}
+
+impl Worker for LostFilesWorker {
+    const NAME: &'static str = "lost files";
+
+    async fn wait(&mut self) {
+        self.status.env.wait_for_tick(POLL_INTERVAL).await;
+    }
+
+    async fn work(&mut self, errors: &Errors) {
+        let status = &self.status;
+        let (chunks, began) = (status.repair.lost_chunks(), status.env.clock.now());
+        // The last result is kept: one timeout makes a scan miss a loss that the next finds again.
+        if chunks.is_empty() || began < self.not_before {
+            return;
+        }
+        let hashes: Vec<ChunkHash> = chunks.iter().copied().collect();
+        let found = match status.search_all_shards(&hashes).await {
+            Ok(found) => found,
+            // The last result stands.
+            Err(error) => return errors.record(&error),
+        };
+        let now = status.env.clock.now();
+        self.not_before = now + (now.saturating_sub(began) * PAUSE_FACTOR).min(PAUSE_MAX);
+        let (_, before) =
+            std::mem::replace(&mut *status.lost_files.lock(), (chunks, found.clone()));
+        if before != found {
+            status.local.heartbeat_now.notify_one();
+        }
+        if before.files.iter().any(|file| !found.files.contains(file)) {
+            // Its chunks may no longer be needed.
+            status.chunks.repair_queue().request_scan();
+        }
+    }
+}
+
+impl Status {
+    /// Returns what the heartbeat says about the files of this node's lost chunks.
+    pub(super) fn reported_lost_files(&self) -> LostFiles {
+        let lost = self.repair.lost_chunks();
+        let (searched, mut found) = self.lost_files.lock().clone();
+        if lost.is_disjoint(&searched) {
+            return LostFiles::default();
+        }
+        found.is_complete &= lost.len() < LOST_CHUNKS_MAX && lost.is_subset(&searched);
+        found
+    }
+
+    /// Asks all shards that have a leader. The result is incomplete if there are others.
+    async fn search_all_shards(&self, hashes: &[ChunkHash]) -> Result<LostFiles> {
+        let view = self.cluster.view();
+        let mut found = LostFiles {
+            files: Vec::new(),
+            is_complete: all_locations_known(view.groups.iter()),
+        };
+        let shards = view.groups.iter().filter(|it| it.group != GroupId::ROOT);
+        let shards: Vec<_> = shards.map(|it| (it.group, it.leader)).collect();
+        for (group, leader) in shards {
+            let hashes = hashes.to_vec();
+            let raft = self.replicas.raft(group);
+            if raft.is_some_and(|raft| raft.is_leader()) {
+                found.extend(self.lost_files_in_shard(group, hashes).await?);
+            } else if leader.is_some() {
+                let request = call::NameLostFiles { group, hashes };
+                let files = self.cluster.call_leader(group, request, SEARCH_TIMEOUT);
+                found.extend(files.await?);
+            } else {
+                found.is_complete = false;
+            }
+        }
+        Ok(found)
+    }
+
+    /// Returns the first file versions that contain these chunks, as the leader of a shard.
+    pub(crate) async fn lost_files_in_shard(
+        &self,
+        group: GroupId,
+        hashes: Vec<ChunkHash>,
+    ) -> Result<Vec<LostFile>> {
+        let shard = self.replicas.shard(group)?;
+        shard.raft.background_read_barrier().await?;
+        let machine = shard.machine.clone();
+        let search = move || files_of(&machine.view()?, &hashes);
+        let mut first = LostFiles::default();
+        first.extend(self.env.run_blocking(search).await?.into_values().flatten());
+        Ok(first.files)
+    }
+}

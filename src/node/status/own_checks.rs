@@ -1,0 +1,163 @@
+//! What a node adds to its heartbeat for `dfs status`: the problems that it finds by itself, other
+//! than corruption, and its disks, traffic and lost files.
+
+use crate::status::component::Status;
+use crate::status::vitals::certificates;
+use crate::status::vitals::lag::Follower;
+use crate::status::vitals::rates::Counters;
+use dfs_core::types::{Extensions, valid_until};
+use dfs_proto::{
+    DiskStatus, HealthCheck, ReportedChecks, ReportedDisks, Severity, UnavailableChunks,
+};
+
+impl Status {
+    /// Samples this node's counters, and returns the extensions of its heartbeat.
+    pub(super) fn heartbeat_extensions(&self) -> Extensions {
+        let (node, now) = (self.local.id, self.env.clock.now());
+        let check = |(code, what): (&str, String)| HealthCheck {
+            code: code.into(),
+            subject: format!("node {node}"),
+            severity: Severity::Warning,
+            message: format!("node {node}: {what}"),
+            hint: String::new(),
+        };
+        let mut checks: Vec<HealthCheck> = self.own_problems().into_iter().map(check).collect();
+        checks.extend(self.certificate_checks());
+        let followers = self.followers();
+        let counters = Counters {
+            at: now,
+            traffic: self.metrics.traffic_totals(),
+            syncs: self.storage.sync_totals(),
+        };
+        let mut extensions = Extensions::default();
+        {
+            let mut vitals = self.vitals.lock();
+            vitals.rates.record(counters);
+            vitals.lag.record(&followers, now);
+            checks.extend(vitals.rates.checks(node));
+            checks.extend(vitals.lag.checks());
+            if let Some(traffic) = vitals.rates.traffic() {
+                extensions.set(&traffic);
+            }
+        }
+        extensions.set(&ReportedDisks(self.disks()));
+        extensions.set_or_remove(&ReportedChecks(checks));
+        extensions.set_or_remove(&self.reported_lost_files());
+        extensions.set_or_remove(&UnavailableChunks(self.repair.unavailable_chunks()));
+        extensions
+    }
+
+    /// Describes this node's problems as version 0.18 expects them, one message per problem.
+    pub(crate) fn health_warnings(&self) -> Vec<String> {
+        let problems = self.own_problems().into_iter();
+        problems.map(|(_, what)| what).collect()
+    }
+
+    /// Returns the problems that need no history, each with its code.
+    fn own_problems(&self) -> Vec<(&'static str, String)> {
+        let mut problems = Vec::new();
+        let in_root = self.replicas.root().is_some_and(|root| {
+            let members = root.raft.members();
+            let mut all = members.voters.iter().chain(&members.learners);
+            all.any(|(_, node)| *node == self.local.id)
+        });
+        if in_root && !self.auth.identity().has_ca_kek() {
+            let what = "the key that decrypts the cluster's CA key (`ca.seal`) is missing from its \
+                        data directory; it asks the root leader for it; if that lacks it too, no \
+                        node or user can join until you copy it from a backup or another node, and \
+                        restart";
+            problems.push(("ca_key_missing", what.into()));
+        }
+        for (group, replica, _) in self.replicas.broken() {
+            if self.replicas.is_set_aside(group, replica) {
+                let what = format!("a recovery has set its replica of group {group} aside");
+                problems.push(("replica_set_aside", what));
+            }
+        }
+        let in_doubt = self.coordinator.in_doubt_warnings().into_iter();
+        problems.extend(in_doubt.map(|what| ("transaction_in_doubt", what)));
+        for disk in self.storage.chunk_store().reports() {
+            let code = match disk.has_failed {
+                true => "disk_failed",
+                false => "disk_draining",
+            };
+            problems.extend(disk.warning.map(|what| (code, what)));
+        }
+        if let Err(error) = self.storage.ensure_chunk_space() {
+            let what = format!("it accepts no new data ({})", error.message);
+            problems.push(("disk_full", what));
+        }
+        for (group, running) in self.replicas.all() {
+            if running.raft().is_leader() && running.machine().lacks_snapshot_space() {
+                let what = format!(
+                    "it leads group {group} and has no disk space to build the Raft snapshot \
+                     that a replica is waiting for"
+                );
+                problems.push(("disk_full", what));
+            }
+        }
+        problems
+    }
+
+    fn certificate_checks(&self) -> Vec<HealthCheck> {
+        let (credentials, now) = (self.auth.identity().credentials(), self.env.clock.wall());
+        // Both certificates were parsed when the node started.
+        let own = credentials.certificate_info().ok();
+        let own = own.and_then(|it| certificates::check_node(self.local.id, it.not_after, now));
+        let ca = valid_until(&credentials.ca).ok();
+        let ca = ca.and_then(|expires| certificates::check_ca(expires, now));
+        own.into_iter().chain(ca).collect()
+    }
+
+    /// Returns the voters on other online nodes of the groups that this node leads.
+    fn followers(&self) -> Vec<Follower> {
+        let (view, mut followers) = (self.cluster.view(), Vec::new());
+        for (group, running) in self.replicas.all() {
+            let raft = running.raft();
+            let Some(progress) = raft.progress().filter(|_| raft.is_leader()) else {
+                continue;
+            };
+            let status = raft.status();
+            for (replica, node) in status.voters {
+                if node != self.local.id && view.online.contains(&node) {
+                    let matched = progress.get(&replica).and_then(|it| it.matched);
+                    followers.push(Follower {
+                        group,
+                        node,
+                        matched: matched.map_or(0, |index| index.0),
+                        applied: status.applied,
+                    });
+                }
+            }
+        }
+        followers
+    }
+
+    /// Returns the data directory, and then the other directories that hold chunks.
+    fn disks(&self) -> Vec<DiskStatus> {
+        let state = |has_failed, is_draining, is_full| match (has_failed, is_draining, is_full) {
+            (true, ..) => "failed",
+            (_, true, _) => "draining",
+            (.., true) => "full",
+            _ => "healthy",
+        };
+        let (_, space) = self.storage.last_space();
+        let data = &self.local.data;
+        let own = state(false, false, self.storage.is_low_on_space());
+        let mut disks = vec![(data.clone(), own, space)];
+        let store = self.storage.chunk_store();
+        if store.has_chunk_dirs() {
+            for disk in store.reports().into_iter().filter(|it| it.dir != *data) {
+                let state = state(disk.has_failed, disk.is_draining, disk.is_full);
+                disks.push((disk.dir, state, disk.space));
+            }
+        }
+        let disks = disks.into_iter().map(|(dir, state, space)| DiskStatus {
+            path: dir.display().to_string(),
+            state: state.into(),
+            total: space.map(|space| space.total),
+            available: space.map(|space| space.available),
+        });
+        disks.collect()
+    }
+}

@@ -1,0 +1,18 @@
+//! What a node measures about itself over time: its traffic, and the health checks that need a
+//! history. Each is raised only once its condition has lasted, so that a burst of load, an election
+//! or a restart does not turn the cluster yellow.
+//!
+//! - `rates`: traffic, errors and disk latency, from counters.
+//! - `lag`: the followers that fall behind this node's leaders.
+//! - `certificates`: certificates that expire soon.
+
+pub(super) mod certificates;
+pub(super) mod lag;
+pub(super) mod rates;
+
+/// The history that the checks need.
+#[derive(Default)]
+pub(crate) struct Vitals {
+    pub(super) rates: rates::Rates,
+    pub(super) lag: lag::Lag,
+}

@@ -1,0 +1,374 @@
+//! The status of the cluster: its health checks, nodes and groups. Also the parts of it that each
+//! node adds to its heartbeat, and the conversions to and from the [`Overview`] of version 0.18.
+
+use crate::info::{GroupInfo, NodeStatusInfo, Overview, RingHealth, StatusInfo};
+use dfs_core::types::{ClusterId, Extension, Extensions, FileVersion, NodeId};
+use serde::{Deserialize, Serialize};
+use std::fmt;
+
+/// Shown instead of the path of a shard that was deleted with the directory it was mounted under.
+pub const REMOVED_PREFIX: &str = "(removed)";
+
+/// The most lost chunks for which a node looks up the files: 64 GiB of large files.
+pub const LOST_CHUNKS_MAX: usize = 4_096;
+
+/// The health of the cluster, its nodes and its groups, as one node sees it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ClusterStatus {
+    pub cluster: ClusterId,
+    /// The node that responded.
+    pub node: NodeId,
+    /// Why the health is not green. Critical checks come first.
+    pub checks: Vec<HealthCheck>,
+    /// What an operator should know, although it does not affect the health.
+    pub notes: Vec<String>,
+    /// Any this many more nodes can fail now, without a loss of data or of a quorum.
+    pub failures_tolerated: u32,
+    /// The members, in order of id.
+    pub nodes: Vec<NodeStatus>,
+    /// The root group and the shards, in order of id. Empty for an ordinary user. The figures of a
+    /// group whose `term` is 0 are unknown, and so is the `rate` of one without a leader.
+    pub groups: Vec<GroupInfo>,
+    pub ring: RingHealth,
+    /// Some of the file versions that have lost chunks, current ones first. Empty for an ordinary
+    /// user.
+    pub lost_files: Vec<LostFile>,
+    pub extensions: Extensions,
+}
+
+impl ClusterStatus {
+    /// Returns the colour of the worst check.
+    pub fn health(&self) -> Health {
+        match self.checks.iter().map(|check| check.severity).max() {
+            None => Health::Green,
+            Some(Severity::Warning) => Health::Yellow,
+            Some(Severity::Critical) => Health::Red,
+        }
+    }
+
+    /// Returns the message of each check.
+    pub fn reasons(&self) -> Vec<String> {
+        let checks = self.checks.iter();
+        checks.map(|check| check.message.clone()).collect()
+    }
+
+    /// Converts the response of a node of version 0.18. That says only how bad the worst reason is,
+    /// so every check gets that severity, and the code `unclassified`.
+    pub fn from_overview(node: NodeId, Overview { status, ring }: Overview) -> ClusterStatus {
+        let severity = match status.health == Health::Red.as_str() {
+            true => Severity::Critical,
+            false => Severity::Warning,
+        };
+        let check = |message| HealthCheck {
+            code: "unclassified".into(),
+            subject: String::new(),
+            severity,
+            message,
+            hint: String::new(),
+        };
+        ClusterStatus {
+            cluster: status.cluster,
+            node,
+            checks: status.reasons.into_iter().map(check).collect(),
+            notes: status.notes,
+            failures_tolerated: status.failures_tolerated,
+            nodes: status.nodes.into_iter().map(NodeStatus::from).collect(),
+            groups: status.groups,
+            ring,
+            lost_files: Vec::new(),
+            extensions: Extensions::default(),
+        }
+    }
+
+    /// Converts the status to the form of version 0.18, which has 0 for every unknown figure.
+    pub fn into_overview(self) -> Overview {
+        let reason = |check: &HealthCheck| match check.hint.is_empty() {
+            true => check.message.clone(),
+            false => format!("{}; {}", check.message, check.hint),
+        };
+        let lost = self.lost_files.iter().map(|file| format!("lost: {file}"));
+        let status = StatusInfo {
+            cluster: self.cluster,
+            health: self.health().as_str().into(),
+            reasons: self.checks.iter().map(reason).collect(),
+            notes: lost.chain(self.notes).collect(),
+            failures_tolerated: self.failures_tolerated,
+            nodes: self.nodes.into_iter().map(NodeStatusInfo::from).collect(),
+            groups: self.groups,
+        };
+        let ring = self.ring;
+        Overview { status, ring }
+    }
+}
+
+/// The health of the cluster in one word.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Health {
+    Green,
+    Yellow,
+    Red,
+}
+
+impl Health {
+    /// Returns `green`, `yellow` or `red`.
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Health::Green => "green",
+            Health::Yellow => "yellow",
+            Health::Red => "red",
+        }
+    }
+}
+
+/// One reason why the cluster is not green. `code` and `subject` identify it for as long as it
+/// holds; the other fields may change meanwhile.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct HealthCheck {
+    /// The kind of problem, such as `node_down`. docs/guide/health.md has a section for each.
+    pub code: String,
+    /// `node 3`, `shard 7`, or empty for the whole cluster. The root group is `shard 0`.
+    pub subject: String,
+    pub severity: Severity,
+    /// What is wrong. It names the subject.
+    pub message: String,
+    /// What to do; empty if the message says it.
+    pub hint: String,
+}
+
+/// How bad a [`HealthCheck`] is.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum Severity {
+    /// Makes the cluster yellow: all data is available, but with less redundancy or speed.
+    Warning,
+    /// Makes the cluster red: data is unavailable or lost, or writes are about to fail.
+    Critical,
+}
+
+impl Severity {
+    /// Returns `warning` or `critical`.
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Severity::Warning => "warning",
+            Severity::Critical => "critical",
+        }
+    }
+}
+
+/// The status of one node.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct NodeStatus {
+    pub node: NodeId,
+    pub name: Option<String>,
+    pub address: String,
+    /// One of `healthy`, `warning`, `critical`, `draining`, `unreachable`, `silent` and `offline`.
+    pub state: String,
+    pub zone: String,
+    pub rack: String,
+    pub version: String,
+    /// Number of groups that this node leads.
+    pub leaders: u64,
+    /// The node does not respond, so `usage` is old.
+    pub is_down: bool,
+    /// Age of the node's last report, in milliseconds; `None`: unknown.
+    pub reported_ms_ago: Option<u64>,
+    /// From that report; `None`: there is none.
+    pub usage: Option<NodeUsage>,
+    /// Empty if the node is down or runs version 0.18.
+    pub disks: Vec<DiskStatus>,
+    /// `None` if the node is down, has just started or runs version 0.18.
+    pub traffic: Option<Traffic>,
+    pub extensions: Extensions,
+}
+
+impl NodeStatus {
+    /// Returns the node's figures, unless they are old or unknown.
+    pub fn current_usage(&self) -> Option<NodeUsage> {
+        self.usage.filter(|_| !self.is_down)
+    }
+}
+
+impl From<NodeStatusInfo> for NodeStatus {
+    fn from(old: NodeStatusInfo) -> NodeStatus {
+        let usage = NodeUsage {
+            disk_total: old.disk_total,
+            disk_available: old.disk_available,
+            chunks: old.chunks,
+            chunk_bytes: old.chunk_bytes,
+            uptime_ms: old.uptime_ms,
+        };
+        NodeStatus {
+            node: old.node,
+            name: None,
+            address: old.address,
+            is_down: matches!(old.state.as_str(), "silent" | "offline"),
+            state: old.state,
+            zone: old.zone,
+            rack: old.rack,
+            version: old.version,
+            leaders: old.leaders,
+            reported_ms_ago: None,
+            usage: (usage != NodeUsage::default()).then_some(usage),
+            disks: Vec::new(),
+            traffic: None,
+            extensions: Extensions::default(),
+        }
+    }
+}
+
+impl From<NodeStatus> for NodeStatusInfo {
+    fn from(new: NodeStatus) -> NodeStatusInfo {
+        let usage = new.usage.unwrap_or_default();
+        NodeStatusInfo {
+            node: new.node,
+            address: new.address,
+            state: new.state,
+            zone: new.zone,
+            rack: new.rack,
+            version: new.version,
+            disk_total: usage.disk_total,
+            disk_available: usage.disk_available,
+            chunks: usage.chunks,
+            chunk_bytes: usage.chunk_bytes,
+            leaders: new.leaders,
+            uptime_ms: usage.uptime_ms,
+        }
+    }
+}
+
+/// What a node stores, and how long it has been running.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct NodeUsage {
+    /// Size in bytes of the file systems that hold the node's chunks.
+    pub disk_total: u64,
+    pub disk_available: u64,
+    pub chunks: u64,
+    pub chunk_bytes: u64,
+    pub uptime_ms: u64,
+}
+
+/// A node's data directory, or one of its chunk directories.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DiskStatus {
+    /// Empty for an ordinary user.
+    pub path: String,
+    /// One of `healthy`, `full`, `draining` and `failed`.
+    pub state: String,
+    /// Size in bytes of its file system; `None`: unknown.
+    pub total: Option<u64>,
+    pub available: Option<u64>,
+}
+
+/// The client requests that a node has served in the last few seconds.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Traffic {
+    /// Rounded up, like the next, so that 0 means none.
+    pub requests_per_second: u64,
+    /// Requests that failed by the cluster's fault.
+    pub errors_per_second: u64,
+    /// `None`: there was no request to measure.
+    pub latency_p50_us: Option<u64>,
+    pub latency_p99_us: Option<u64>,
+    pub read_bytes_per_second: u64,
+    pub written_bytes_per_second: u64,
+}
+
+impl Extension for Traffic {
+    const TAG: u16 = 140;
+}
+
+/// A file version that cannot be read, because no node has an intact copy of one of its chunks.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct LostFile {
+    pub state: VersionState,
+    /// For a removed file, where it was. `inode N` if the path is unknown.
+    pub path: String,
+    pub version: FileVersion,
+}
+
+impl fmt::Display for LostFile {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let (path, version) = (&self.path, self.version);
+        match self.state {
+            VersionState::Current => write!(f, "{path} (version {version})"),
+            VersionState::Old => write!(f, "{path} (old version {version})"),
+            VersionState::Removed => write!(f, "{path} (version {version}, in the trash)"),
+        }
+    }
+}
+
+/// How a file version is kept.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum VersionState {
+    Current,
+    /// A later version has replaced it.
+    Old,
+    /// Its file is in the trash.
+    Removed,
+}
+
+impl VersionState {
+    /// Returns `current`, `old` or `removed`.
+    pub fn as_str(self) -> &'static str {
+        match self {
+            VersionState::Current => "current",
+            VersionState::Old => "old",
+            VersionState::Removed => "removed",
+        }
+    }
+}
+
+/// In a heartbeat: the node's disks, the data directory first.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ReportedDisks(pub Vec<DiskStatus>);
+
+impl Extension for ReportedDisks {
+    const TAG: u16 = 141;
+}
+
+/// In a heartbeat: the checks that the node has raised about itself. They take the place of the
+/// heartbeat's `reasons`, which remain for nodes of version 0.18.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ReportedChecks(pub Vec<HealthCheck>);
+
+impl Extension for ReportedChecks {
+    const TAG: u16 = 142;
+}
+
+/// In a heartbeat: the file versions that contain the lost chunks that belong on the node.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LostFiles {
+    /// The first [`LostFiles::LISTED_MAX`], in order.
+    pub files: Vec<LostFile>,
+    /// All shards were searched for all of the chunks. So if no current version is listed, none is
+    /// affected.
+    pub is_complete: bool,
+}
+
+impl LostFiles {
+    /// Enough to act on, and few enough for every heartbeat. `dfs fsck` lists them all.
+    pub const LISTED_MAX: usize = 20;
+
+    /// Adds files, and keeps the first of all.
+    pub fn extend(&mut self, files: impl IntoIterator<Item = LostFile>) {
+        self.files.extend(files);
+        self.files.sort();
+        self.files.dedup();
+        self.files.truncate(Self::LISTED_MAX);
+    }
+}
+
+impl Extension for LostFiles {
+    const TAG: u16 = 143;
+}
+
+/// In a heartbeat: the number of chunks that belong on the node, and that no node has except perhaps
+/// one that is offline.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct UnavailableChunks(pub u64);
+
+impl Extension for UnavailableChunks {
+    const TAG: u16 = 144;
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,138 @@
+//! Pure: lists the unfinished uploads of a shard, native and multipart, for `dfs upload`.
+
+use crate::read::paths::dir_path;
+use crate::read::policy::settings_in;
+use crate::read::records::{header, stats};
+use crate::schema::keys;
+use crate::schema::multipart::MultipartKeys;
+use crate::schema::records::{GrantedTtl, Upload, decode};
+use crate::schema::reject::corrupt_record;
+use crate::state::mounts;
+use crate::state::write_batch::WriteBatch;
+use bytes::Bytes;
+use dfs_core::error::Result;
+use dfs_core::limits::MULTIPART_TTL_MS;
+use dfs_core::types::{DfsPath, ShardTime, Uid, UploadId};
+use dfs_proto::space::{UnfinishedUpload, UploadPage};
+use dfs_proto::{EntryRef, UploadRef};
+use dfs_store::KeyspaceRead;
+
+/// Rows after which a page ends with the current upload. With the longest paths, it has 2 MiB.
+const SCANNED_ROWS_MAX: usize = 512;
+
+/// Which uploads to list.
+#[derive(Clone, Debug)]
+pub struct UploadFilter {
+    /// Their targets are at or below this path.
+    pub under: DfsPath,
+    /// `None`: those of all users.
+    pub user: Option<Uid>,
+}
+
+/// Returns a page of uploads as of `time`. Those in the trash are left out: they are purged with it.
+///
+/// # Errors
+/// `busy` while the shard is frozen; `corrupt` for a corrupt record.
+pub fn unfinished_uploads(
+    view: &dyn KeyspaceRead,
+    filter: &UploadFilter,
+    from: Option<&Bytes>,
+    time: ShardTime,
+) -> Result<UploadPage> {
+    let (table, mut page) = (keys::table(keys::UPLOADS), UploadPage::default());
+    let (end, mut scanned, mut part_bytes) = ([keys::UPLOADS + 1], 0, 0);
+    let from = from.filter(|from| from.starts_with(&table));
+    if stats(view)?.uploads > 0 {
+        view.scan(from.unwrap_or(&table), Some(&end), &mut |key, row| {
+            let row: Upload = decode(row)?;
+            scanned += 1;
+            // The parts precede the row of their upload.
+            if let Some((_, _, Some(_))) = MultipartKeys::parse(key) {
+                part_bytes += staged_bytes(&row);
+                return Ok(true);
+            }
+            let parts = std::mem::take(&mut part_bytes);
+            if filter.user.is_none_or(|user| user == row.user)
+                && let Some(mut found) = describe(view, key, &row, time)?
+                && found.path.is_at_or_below(&filter.under)
+            {
+                found.bytes += parts;
+                page.uploads.push(found);
+            }
+            page.next = (scanned >= SCANNED_ROWS_MAX).then(|| keys::successor(key));
+            Ok(page.next.is_none())
+        })?;
+    }
+    if page.next.is_none() {
+        for child in mounts::mounted_children(&mut WriteBatch::new(view)?)? {
+            let root = DfsPath::parse(&child.prefix)?;
+            if root.is_at_or_below(&filter.under) || filter.under.is_at_or_below(&root) {
+                page.child_shards.push(child.shard);
+            }
+        }
+    }
+    Ok(page)
+}
+
+/// Returns one upload of either kind, without the bytes of its parts. `None`: the shard does not
+/// have it.
+///
+/// # Errors
+/// As [`unfinished_uploads`].
+pub fn unfinished_upload(
+    view: &dyn KeyspaceRead,
+    upload: &UploadRef,
+    time: ShardTime,
+) -> Result<Option<UnfinishedUpload>> {
+    let EntryRef { dir, name } = &upload.entry;
+    let multipart = MultipartKeys::new(*dir, name, upload.id).upload();
+    for key in [keys::upload(*dir, name, upload.id), multipart] {
+        if let Some(row) = view.get(&key)? {
+            return describe(view, &key, &decode(&row)?, time);
+        }
+    }
+    Ok(None)
+}
+
+fn staged_bytes(row: &Upload) -> u64 {
+    let holes = row.pages.map_or(0, |pages| pages.hole_bytes());
+    row.size.saturating_sub(holes)
+}
+
+/// Describes the upload of a row. `None`: its directory is removed, or another shard's.
+fn describe(
+    view: &dyn KeyspaceRead,
+    key: &[u8],
+    row: &Upload,
+    time: ShardTime,
+) -> Result<Option<UnfinishedUpload>> {
+    let (dir, name) = (keys::inode_of(key)?, keys::name_of(key)?);
+    let Some(parent) = dir_path(view, dir)? else {
+        return Ok(None);
+    };
+    let (id, multipart_created, ttl_ms) = match MultipartKeys::parse(key) {
+        Some((_, id, _)) => (id, Some(row.details()?.created), MULTIPART_TTL_MS),
+        None => {
+            let id = key.last_chunk().copied().map(UploadId);
+            let id = id.ok_or_else(|| corrupt_record("the key of an upload is too short"))?;
+            match row.extensions.get() {
+                Some(GrantedTtl(ttl_ms)) => (id, None, ttl_ms),
+                None => (id, None, settings_in(view, dir)?.upload_ttl_ms),
+            }
+        }
+    };
+    // A rename above it can make the path too long. The upload still holds space.
+    let path = parent.join(&name).unwrap_or(parent);
+    let entry = EntryRef { dir, name };
+    Ok(Some(UnfinishedUpload {
+        shard: header(view)?.group,
+        upload: UploadRef { entry, id },
+        path,
+        user: row.user,
+        multipart_created,
+        bytes: staged_bytes(row),
+        // Each request sets the expiry to the full time to live.
+        idle_ms: time.plus_ms(ttl_ms).since(row.expires),
+        expires_in_ms: row.expires.since(time),
+    }))
+}

@@ -1,0 +1,226 @@
+//! `dfs df`, `dfs upload` and `dfs gc` on clusters with known content.
+
+use crate::support::cluster::{Cluster, HEALTHY_WITHIN};
+use crate::support::{CommandResult, bytes, command_result, until};
+use dfs_client::types::{DfsPath, Xattrs};
+use dfs_client::{
+    Client, ClientTls, ConnectOptions, Identity, MultipartRef, PartDigests, real_env,
+};
+use dfs_core::error::Code;
+use serde_json::{Value, json};
+use std::io::Write;
+use std::os::unix::fs::FileExt;
+use std::process::{Child, Stdio};
+use std::time::Duration;
+
+const KIB: u64 = 1 << 10;
+const MIB: u64 = 1 << 20;
+/// What [`start_upload`] and [`start_multipart`] store.
+const NATIVE_BYTES: u64 = 2 * MIB;
+const PART_BYTES: u64 = 400 * KIB;
+
+fn dfs(cluster: &Cluster, line: &str) -> CommandResult {
+    cluster.dfs(&line.split(' ').collect::<Vec<_>>())
+}
+
+/// Starts a cluster with chunks of 1 MiB, and the users ann and bob.
+fn start(nodes: usize) -> Cluster {
+    let cluster = Cluster::start_with(nodes, &[("DFS_CHUNK_SIZE", "1MiB")]);
+    for user in ["ann", "bob"] {
+        let (token, at) = (
+            cluster.token(&["--user", user]),
+            &cluster.members[0].address,
+        );
+        let login = format!("login {at} --token {token} --identity {user}");
+        dfs(&cluster, &login).ok();
+    }
+    dfs(&cluster, "mkdir --mode 777 /shard").ok();
+    dfs(&cluster, "shard split /shard").ok();
+    cluster
+}
+
+fn put(cluster: &Cluster, seed: u64, len: u64, to: &str) {
+    cluster.write("local", &bytes(seed, len as usize));
+    dfs(cluster, &format!("put --overwrite local {to}")).ok();
+}
+
+/// Starts a put as ann, and waits until it has staged all that it can. Its input stays open.
+fn start_upload(cluster: &Cluster, to: &str) -> Child {
+    let mut put = cluster.command(&["--identity", "ann", "put", "-", to]);
+    let put = put.stdin(Stdio::piped()).stderr(Stdio::piped());
+    let mut child = put.stdout(Stdio::piped()).spawn().unwrap();
+    let input = bytes(100, NATIVE_BYTES as usize + 1);
+    child.stdin.as_mut().unwrap().write_all(&input).unwrap();
+    until(HEALTHY_WITHIN, "the chunks are staged", || {
+        dfs(cluster, &format!("--json upload ls {to}")).json()[0]["bytes"] == NATIVE_BYTES
+    });
+    child
+}
+
+fn abandon_upload(cluster: &Cluster, to: &str) {
+    let mut child = start_upload(cluster, to);
+    child.kill().unwrap();
+    child.wait().unwrap();
+}
+
+async fn connect_as_bob(cluster: &Cluster) -> Client {
+    let identity = Identity::load(&cluster.path("bob")).unwrap();
+    let tls = ClientTls::new(&identity.credentials).unwrap();
+    let options = ConnectOptions::new(vec![cluster.members[0].address.clone()], tls);
+    let env = real_env(tokio::runtime::Handle::current());
+    Client::connect(env, options).await.unwrap()
+}
+
+/// Asks to abort bob's first upload if it has been idle for an hour.
+#[tokio::main]
+async fn abort_if_idle(cluster: &Cluster) -> Result<(), Code> {
+    let client = connect_as_bob(cluster).await;
+    let uploads = client.unfinished_uploads(&DfsPath::root()).await.unwrap();
+    let aborted = client.abort_upload(&uploads[0], Duration::from_secs(3_600));
+    aborted.await.map_err(|error| error.code)
+}
+
+/// Starts a multipart upload of two parts as bob.
+#[tokio::main]
+async fn start_multipart(cluster: &Cluster, to: &str) {
+    let client = connect_as_bob(cluster).await;
+    let path = DfsPath::parse(to).unwrap();
+    let bucket = path.parent().unwrap();
+    let created = client.create_multipart(&bucket, &path, Xattrs::default(), 0);
+    let id = created.await.unwrap();
+    let upload = MultipartRef { path, id };
+    for number in [1, 2] {
+        let part = bytes(200 + u64::from(number), PART_BYTES as usize / 2);
+        let body = (futures::stream::iter([Ok(part.into())]), PART_BYTES / 2);
+        let stored = client.upload_part(&upload, number, body, || Ok(PartDigests::default()));
+        stored.await.unwrap();
+    }
+}
+
+/// Waits until `dfs df` has these figures, and returns all.
+#[track_caller]
+fn until_df(cluster: &Cluster, expected: &Value) -> Value {
+    let mut df = Value::Null;
+    until(HEALTHY_WITHIN, &format!("df shows {expected}"), || {
+        df = serde_json::from_str(&dfs(cluster, "--json df").stdout).unwrap_or_default();
+        eprintln!("{df}");
+        let mut figures = expected.as_object().unwrap().iter();
+        df.is_object() && figures.all(|(name, bytes)| df[name] == *bytes)
+    });
+    df
+}
+
+#[test]
+fn the_parts_add_up_to_what_the_nodes_store() {
+    let mut cluster = start(3);
+    put(&cluster, 1, 3 * MIB, "/a");
+    put(&cluster, 1, 3 * MIB, "/shard/equal");
+    put(&cluster, 2, 2 * MIB, "/changed");
+    put(&cluster, 3, MIB, "/changed");
+    put(&cluster, 4, 100, "/inline");
+    let sparse = std::fs::File::create(cluster.path("sparse")).unwrap();
+    let data = bytes(5, 128 * KIB as usize);
+    sparse.write_all_at(&data, 64 * MIB).unwrap();
+    dfs(&cluster, "put sparse /sparse").ok();
+    dfs(&cluster, "mkdir /removed").ok();
+    put(&cluster, 6, 500 * KIB, "/removed/own");
+    put(&cluster, 3, MIB, "/removed/equal");
+    dfs(&cluster, "shard split /removed").ok();
+    dfs(&cluster, "rm -r /removed").ok();
+    put(&cluster, 7, 300 * KIB, "/purged");
+    dfs(&cluster, "rm --purge /purged").ok();
+    abandon_upload(&cluster, "/shard/native");
+    start_multipart(&cluster, "/shard/parts");
+
+    let (live, uploads) = (4 * MIB + 128 * KIB + 100, NATIVE_BYTES + PART_BYTES);
+    let stored = live + 2 * MIB + 500 * KIB + uploads + 300 * KIB;
+    let expected = json!({
+        "live": live, "versions": 2 * MIB, "trash": 500 * KIB, "uploads": uploads,
+        "garbage": 300 * KIB, "stored": stored, "inline": 100, "dedup_saved": 4 * MIB,
+        "raw_chunks": 3 * (stored - 100), "copies": 3, "estimated": false, "problems": [],
+    });
+    let df = until_df(&cluster, &expected);
+    let figure = |name: &str| df[name].as_u64().unwrap();
+    assert!(figure("metadata") > 0 && figure("available") <= figure("capacity"));
+    assert!(figure("capacity") < figure("raw_total") / 3, "{df}");
+
+    let seen = dfs(&cluster, "--identity ann --json df").json();
+    assert_eq!(seen["capacity"], df["capacity"]);
+    for hidden in ["live", "stored", "raw_total", "metadata"] {
+        assert_eq!(seen[hidden], Value::Null, "{seen}");
+    }
+    let would = dfs(&cluster, "gc --now --dry-run").ok();
+    assert!(would.contains("(500KiB)"), "{would}");
+
+    // Only the nodes know of the chunks that an aborted upload leaves.
+    dfs(&cluster, "upload abort /shard/native").ok();
+    until(HEALTHY_WITHIN, "the chunks are unreferenced", || {
+        dfs(&cluster, "--json gc").json()["unreferenced"] == NATIVE_BYTES
+    });
+    let expected = json!({"stored": stored, "trash": 500 * KIB, "uploads": PART_BYTES});
+    until_df(&cluster, &expected);
+
+    cluster.kill(2);
+    let expected = json!({"live": live, "garbage": null, "stored": null, "metadata": null});
+    until_df(&cluster, &expected);
+    let problems = dfs(&cluster, "df").fails(10);
+    assert!(problems.contains("node 3 cannot be counted"), "{problems}");
+}
+
+#[test]
+fn uploads_are_listed_and_aborted_by_their_owners_and_administrators() {
+    let cluster = start(1);
+    dfs(&cluster, "mkdir --mode 777 /open").ok();
+    let mut writer = start_upload(&cluster, "/open/native");
+    start_multipart(&cluster, "/shard/parts");
+    let list = |as_user: &str| {
+        let all = dfs(&cluster, &format!("{as_user}--json upload ls")).json();
+        let row = |it: &Value| json!([it["path"], it["owner"], it["kind"], it["bytes"]]);
+        all.as_array().unwrap().iter().map(row).collect::<Vec<_>>()
+    };
+    let both = [
+        json!(["/open/native", "ann", "native", NATIVE_BYTES]),
+        json!(["/shard/parts", "bob", "multipart", PART_BYTES]),
+    ];
+    assert_eq!(list(""), both);
+    assert_eq!(list("--identity bob "), both[1..]);
+
+    let listed = dfs(&cluster, "--json upload ls /open").json();
+    let id = listed[0]["id"].as_str().unwrap();
+    dfs(&cluster, &format!("--identity bob upload abort {id}")).fails(3);
+    dfs(&cluster, "upload abort /elsewhere").fails(3);
+    dfs(&cluster, "upload abort").fails(2);
+    let none = dfs(&cluster, "upload abort --older 1h").ok();
+    assert_eq!(none, "aborted 0 uploads (0B)\n");
+    assert_eq!(abort_if_idle(&cluster), Err(Code::Conflict));
+    let would = dfs(&cluster, "--json upload abort --older 0 --dry-run").json();
+    assert_eq!(would["bytes"], NATIVE_BYTES + PART_BYTES);
+    assert_eq!(list(""), both);
+
+    dfs(&cluster, &format!("upload abort {id}")).ok();
+    drop(writer.stdin.take());
+    let error = command_result(writer.wait_with_output().unwrap()).fails(3);
+    assert!(error.contains("aborted"), "{error}");
+    dfs(&cluster, "stat /open/native").fails(3);
+    dfs(&cluster, "--identity bob upload abort /").ok();
+    assert_eq!(list(""), both[..0]);
+    dfs(&cluster, "fsck").ok();
+}
+
+#[test]
+#[ignore = "waits for a grace period of one minute; scripts/torture.sh runs it"]
+fn an_abandoned_upload_holds_up_no_other_garbage() {
+    let cluster = start(1);
+    abandon_upload(&cluster, "/shard/native");
+    start_multipart(&cluster, "/shard/parts");
+    dfs(&cluster, "upload abort /shard/parts").ok();
+    let mut freed = 0;
+    until(Duration::from_secs(180), "the garbage is freed", || {
+        let gc = dfs(&cluster, "--json gc --now").json();
+        freed += gc["freed"].as_u64().unwrap();
+        gc["released"] == 0 && gc["unreferenced"] == 0
+    });
+    assert_eq!(freed, PART_BYTES);
+    let expected = json!({"uploads": NATIVE_BYTES, "raw_chunks": NATIVE_BYTES});
+    until_df(&cluster, &expected);
+}
