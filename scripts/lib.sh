@@ -23,6 +23,7 @@ work= # Temporary directory, removed on exit. Set by `set_up`.
 # By node name: the process ID while the node runs, its ID in the cluster, its listen address.
 declare -A node_pid=() node_id=() node_address=()
 node_host=127.0.0.1 # The address on which nodes listen.
+node_port=0         # Their port; 0 takes a free one.
 exit_hooks=()
 
 # Generous, because a node may replay its log or join a cluster that is under load.
@@ -165,7 +166,7 @@ start_node() {
     fi
     # Truncate before the start, or the `ready` line of the previous incarnation could be read.
     : >"$output"
-    "$dfs" serve --data "$data" --listen "$node_host:0" "$@" >"$output" 2>>"$work/logs/$name" &
+    "$dfs" serve --data "$data" --listen "$node_host:$node_port" "$@" >"$output" 2>>"$work/logs/$name" &
     node_pid[$name]=$!
     # The interval is short because start-up time is one of the measured figures.
     poll "$NODE_START_SECONDS_MAX" 0.01 read_ready_line "$name" ||

@@ -1,29 +1,44 @@
 #!/usr/bin/env bash
-# Makes dist/dfs-VERSION-x86_64-linux.tar.gz: the static binary, README, systemd units,
-# completions and man pages.
+# Makes dist/dfs-VERSION-x86_64-linux.tar.gz and its checksum. The tarball has the static binary,
+# install.sh, systemd units, completions, man pages, documents, monitoring files and SHA256SUMS.
+#
+# DFS=PATH packs that binary instead of building one. DIST=DIR replaces dist/.
 set -euo pipefail
 cd "$(dirname "$0")/.."
-. scripts/setup.sh
+umask 022
 
-target=x86_64-unknown-linux-gnu
-version=$(cargo pkgid --locked dfs | sed 's/.*[#@]//')
-name="dfs-$version-x86_64-linux"
-
-# The target must be named, or the flag would reach build scripts and proc-macros too.
-RUSTFLAGS="-C target-feature=+crt-static" cargo build --locked --profile dist --target "$target"
-binary=${CARGO_TARGET_DIR:-target}/$target/dist/dfs
-if readelf -d "$binary" 2>/dev/null | grep -q NEEDED; then
-    echo "release: $binary needs shared libraries" >&2
-    exit 1
+binary=${DFS:-}
+if [ -z "$binary" ]; then
+    . scripts/setup.sh
+    target=x86_64-unknown-linux-gnu
+    # The target must be named, or the flag would reach build scripts and proc-macros too.
+    RUSTFLAGS="-C target-feature=+crt-static" cargo build --locked --profile dist --target "$target"
+    binary=${CARGO_TARGET_DIR:-target}/$target/dist/dfs
+    if readelf -d "$binary" 2>/dev/null | grep -q NEEDED; then
+        echo "release: $binary needs shared libraries" >&2
+        exit 1
+    fi
 fi
 
-rm -rf "dist/$name"
-mkdir -p "dist/$name/completions" "dist/$name/man"
-cp "$binary" README.md LICENSE packaging/*.service "dist/$name/"
+dist=${DIST:-dist}
+version=$("$binary" --version)
+name="dfs-${version##* }-x86_64-linux"
+tree=$dist/$name
+
+rm -rf "$tree"
+mkdir -p "$tree"/{completions,man,monitoring}
+install -m 755 "$binary" "$tree/dfs"
+install -m 755 packaging/install.sh "$tree/"
+cp -r README.md CHANGELOG.md CONTRIBUTING.md LICENSE docs packaging/*.service "$tree/"
+cp packaging/monitoring/{alerts.yml,dashboard.json,prometheus.yml} "$tree/monitoring/"
 for shell in bash zsh fish; do
-    "$binary" completions "$shell" >"dist/$name/completions/dfs.$shell"
+    "$binary" completions "$shell" >"$tree/completions/dfs.$shell"
 done
-"$binary" man "dist/$name/man"
-tar -C dist -czf "dist/$name.tar.gz" "$name"
-ldd "$binary" || true
-ls -l "dist/$name.tar.gz"
+"$binary" man "$tree/man"
+sums=$(cd "$tree" && find . -type f -printf '%P\0' | LC_ALL=C sort -z | xargs -0 sha256sum)
+echo "$sums" >"$tree/SHA256SUMS"
+
+cd "$dist"
+tar --owner=0 --group=0 --numeric-owner --sort=name -czf "$name.tar.gz" "$name"
+sha256sum "$name.tar.gz" >"$name.tar.gz.sha256"
+ls -l "$name.tar.gz"
