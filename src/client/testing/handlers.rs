@@ -69,6 +69,15 @@ impl State {
                 self.counts.acks.push(ack);
                 self.mutate(shard, mutation, &proofs)?
             }
+            ClientRequest::FsckPart { path, chunks, from } => {
+                if from.is_none() {
+                    read::stat(&self.shard.keyspace, &path)?;
+                }
+                ClientResponse::FsckPart {
+                    found: FsckPart::default(),
+                    next: next_fsck_phase(from, chunks, self.nodes[&node].is_old),
+                }
+            }
             ClientRequest::Pin {
                 ticket,
                 pin,
@@ -171,16 +180,6 @@ impl State {
             }
             ClientRequest::Policy { path, .. } => {
                 ClientResponse::Policy(read::policies(keyspace, &path)?)
-            }
-            ClientRequest::FsckPart { path, from, .. } => {
-                if from.is_none() {
-                    read::stat(keyspace, &path)?;
-                }
-                ClientResponse::FsckPart {
-                    found: FsckPart::default(),
-                    // The check always has two parts.
-                    next: from.is_none().then(|| FsckCursor::Chunks(Vec::new())),
-                }
             }
             other => self.read_other(other)?,
         })
@@ -464,5 +463,17 @@ impl State {
             down: (self.faults.lost_quorums.get(&node))
                 .map_or(Vec::new(), |lost| lost.down.clone()),
         }
+    }
+}
+
+/// Returns the phase of a check that follows `from`. An old node checks the references first.
+fn next_fsck_phase(from: Option<FsckCursor>, chunks: bool, is_old: bool) -> Option<FsckCursor> {
+    let references = Some(FsckCursor::References(ChunkHash([0; 32])));
+    let bytes = chunks.then(|| FsckCursor::Chunks(Vec::new()));
+    match (from, is_old) {
+        (None, false) => bytes.or(references),
+        (None, true) | (Some(FsckCursor::Chunks(_)), false) => references,
+        (Some(FsckCursor::References(_)), true) => bytes,
+        (Some(_), _) => None,
     }
 }

@@ -384,6 +384,24 @@ async fn long_request_restarts_on_the_next_leader() {
     cleaned.unwrap();
 }
 
+#[tokio::test(start_paused = true)]
+async fn fsck_starts_over_if_an_upgrade_would_skip_a_phase() {
+    let cluster = TestCluster::new(3);
+    cluster.state().node(1).is_old = true;
+    let client = cluster.client(None).await;
+    cluster.set_processing_time(ms(60_000));
+    let upgrade = async {
+        // The old leader has checked the tree, and is at the references.
+        sleep(ms(90_000)).await;
+        cluster.elect(Some(2));
+    };
+    let started = Instant::now();
+    let (checked, ()) = tokio::join!(client.fsck(path("/d"), true), upgrade);
+    checked.unwrap();
+    // Two phases, then all three.
+    assert!(started.elapsed() >= ms(5 * 60_000));
+}
+
 /// Returns a second shard rooted at `below`; `None`: it no longer exists, or does not exist yet.
 fn second(below: Option<&str>) -> SecondShard {
     SecondShard {
@@ -394,15 +412,15 @@ fn second(below: Option<&str>) -> SecondShard {
 
 #[tokio::test(start_paused = true)]
 async fn fsck_continues_if_a_shard_is_renamed_or_removed_meanwhile() {
-    for (to, parts) in [(Some("/d/b"), 5), (None, 3)] {
+    for (to, parts) in [(Some("/d/b"), 6), (None, 4)] {
         let cluster = TestCluster::new(1);
         cluster.state().shard.mkdir("/d/a");
         cluster.state().second = Some(second(Some("/d/a")));
         let client = cluster.client(None).await;
         cluster.set_processing_time(ms(60_000));
         let nemesis = async {
-            // The first shard took two minutes; the second is now being checked.
-            sleep(ms(150_000)).await;
+            // The first shard took three minutes; the second is now being checked.
+            sleep(ms(210_000)).await;
             let mut state = cluster.state();
             state.shard.op(match to {
                 Some(to) => testing::rename("/d/a", to, Replacement::Never),
