@@ -16,6 +16,7 @@ use crate::version::OpenVersion;
 use dfs_core::error::{Error, Reason, Result};
 use dfs_core::limits::{BATCH_ITEMS_MAX, CONCAT_SOURCES_MAX};
 use dfs_core::types::{Content, DfsPath, FileVersion, Precondition, ReadLevel};
+use dfs_proto::EntryInfo;
 
 /// A file version to copy; `None` is the current one.
 pub(super) type CopySource = (DfsPath, Option<FileVersion>);
@@ -209,10 +210,25 @@ impl<'a> Writer<'a> {
         };
         let done = match self.attempt(target, Box::pin(write)).await {
             Ok(Attempt::Done(report)) => Ok(report),
-            Ok(Attempt::Repeated(reply)) => self.replay(target, reply, digest, None),
+            Ok(Attempt::Repeated(reply)) => match self.replay(target, reply, digest, None) {
+                Ok(report) => Ok(Box::pin(self.with_stored_hash(report)).await),
+                Err(error) => Err(error),
+            },
             Err(error) => Err(error),
         };
         done.map_err(|error| error.at(&target.path))
+    }
+
+    /// Adds the hash, which a stored reply lacks, if the written version is still the current one.
+    /// The write has succeeded, so a failed read only leaves the hash unknown.
+    async fn with_stored_hash(&self, mut report: PutReport) -> PutReport {
+        let found = self.client.stat(&report.path, ReadLevel::Linearizable);
+        if let Ok(EntryInfo::File(file)) = found.await
+            && file.etag() == report.etag
+        {
+            report.hash = file.hash();
+        }
+        report
     }
 }
 
@@ -220,6 +236,30 @@ impl<'a> Writer<'a> {
 mod tests {
     use super::*;
     use crate::testing::TestCluster;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_repeated_copy_reports_the_hash_of_its_own_version_or_none() {
+        let client = TestCluster::one().client(None).await;
+        let [from, to] = ["/from", "/to"].map(|path| DfsPath::parse(path).unwrap());
+        let replace = PutOptions {
+            overwrite: Overwrite::Current,
+            ..PutOptions::default()
+        };
+        let once = PutOptions {
+            op: OpIds::Given("copy".into()),
+            ..PutOptions::default()
+        };
+        let source = client.put_bytes("text".into(), &from, &replace).await;
+        let hash = source.unwrap().hash.unwrap();
+        for _ in 0..2 {
+            let copied = client.copy(&from, None, &to, &once).await.unwrap();
+            assert_eq!(copied.hash, Some(hash));
+        }
+        let replaced = client.put_bytes("other".into(), &to, &replace);
+        replaced.await.unwrap();
+        let copied = client.copy(&from, None, &to, &once).await.unwrap();
+        assert_eq!(copied.hash, None);
+    }
 
     #[tokio::test(start_paused = true)]
     async fn a_restore_never_takes_a_version_of_another_file() {
