@@ -187,6 +187,12 @@ pub const CHUNK_WRITERS_MAX: usize = 256;
 pub const CHUNKS_QUEUED_BYTES_MAX: u64 = 64 * MIB;
 
 // --- nodes ---
+/// Default of the `memory` setting.
+pub const MEMORY_BYTES_DEFAULT: u64 = GIB;
+/// Smallest value of that setting. Its budgets still hold the largest log entry and frame.
+pub const MEMORY_BYTES_MIN: u64 = 256 * MIB;
+/// Largest value of that setting.
+pub const MEMORY_BYTES_MAX: u64 = 1_024 * GIB;
 /// By default, a node that is unresponsive for this long is offline.
 pub const OFFLINE_AFTER: Duration = Duration::from_secs(30);
 
@@ -223,7 +229,7 @@ pub const PURGE_BATCH_DEFAULT: usize = 100;
 pub const SEGMENT_BYTES: u64 = 64 * MIB;
 
 // --- memtable flush ---
-/// Default memtable size that triggers a flush.
+/// Memtable size that triggers a flush, with the default of the `memory` setting.
 pub const FLUSH_BYTES_DEFAULT: usize = 64 * MIB as usize;
 /// Default time after which a smaller memtable is flushed.
 pub const FLUSH_AFTER: Duration = Duration::from_secs(2);

@@ -37,6 +37,11 @@ pub trait KvEngine: Send + Sync + 'static {
     /// `no_space` if the map or the disk is full (nothing was changed). Any other error means that
     /// durability is unknown and the process must stop.
     fn commit(&self, ops: Vec<KvOp>) -> Result<()>;
+    /// Like [`KvEngine::commit`], for more operations than should be in memory at once. They should
+    /// be in key order, because an engine may write a page each time that it returns to it.
+    fn commit_iter(&self, ops: &mut dyn Iterator<Item = KvOp>) -> Result<()> {
+        self.commit(ops.collect())
+    }
     /// Returns the bytes in use on disk.
     fn used_bytes(&self) -> Result<u64>;
     /// Returns the bytes on disk that hold no record any more.
@@ -50,16 +55,14 @@ pub trait KvEngine: Send + Sync + 'static {
     }
 }
 
-/// Rejects a commit with a key that LMDB cannot store, before anything is changed.
-pub(crate) fn check_ops(ops: &[KvOp]) -> Result<()> {
-    for op in ops {
-        let (KvOp::Put(key, _) | KvOp::Delete(key)) = op;
-        if key.is_empty() || key.len() > KEY_BYTES_MAX {
-            return Err(Error::failed(format!(
-                "a key has {} bytes (1 to {KEY_BYTES_MAX} are allowed)",
-                key.len()
-            )));
-        }
+/// Rejects an operation with a key that LMDB cannot store. Its commit must change nothing.
+pub(crate) fn check_op(op: &KvOp) -> Result<()> {
+    let (KvOp::Put(key, _) | KvOp::Delete(key)) = op;
+    if key.is_empty() || key.len() > KEY_BYTES_MAX {
+        return Err(Error::failed(format!(
+            "a key has {} bytes (1 to {KEY_BYTES_MAX} are allowed)",
+            key.len()
+        )));
     }
     Ok(())
 }

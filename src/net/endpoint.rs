@@ -26,7 +26,7 @@ use quinn::{
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 
 /// A bound socket, cheap to clone. It stays open until [`Endpoint::close`]; dropping it does not
 /// stop serving.
@@ -81,7 +81,8 @@ impl Endpoint {
         Self::on_listen_socket(env, socket, Some(server), EndpointOptions::default())
     }
 
-    fn on_listen_socket(
+    /// Like [`Endpoint::serve`], with other limits than the defaults.
+    pub fn on_listen_socket(
         env: &Env,
         socket: &ListenSocket,
         server: Option<ServerParts>,
@@ -217,6 +218,20 @@ impl Endpoint {
         tls: &ClientTls,
         deadline: Duration,
     ) -> Result<Connection> {
+        let (connection, greeting) = self.start_connection(to, alpn, tls, deadline).await?;
+        greeting.await.map(|()| connection)
+    }
+
+    /// Like [`Endpoint::connect`], but returns after the TLS handshake, so that requests can travel
+    /// with the greeting. The caller must run the returned greeting, which says whether the node has
+    /// accepted the identity. The node serves no request before that.
+    pub async fn start_connection(
+        &self,
+        to: SocketAddr,
+        alpn: &'static [u8],
+        tls: &ClientTls,
+        deadline: Duration,
+    ) -> Result<(Connection, impl Future<Output = Result<()>> + Send + use<>)> {
         let config = self.client_config(alpn, tls)?;
         let connecting = self
             .quic
@@ -224,13 +239,21 @@ impl Endpoint {
             .map_err(|e| connect_failed(&e, to))?;
         let line = self.listener.is_none().then(|| self.line());
         let handshake = client_handshake(connecting, to, tls.is_pinned(), self.stall_timeout, line);
-        match timeout(deadline, handshake).await {
-            Ok(result) => result,
-            Err(_) => Err(Error::unavailable(format!(
-                "cannot reach {to} (no response within {deadline:.1?})"
-            ))
-            .hint("check that the node is running and the address is correct")),
-        }
+        let timed_out = move |_| {
+            let why = format!("cannot reach {to} (no response within {deadline:.1?})");
+            Error::unavailable(why)
+                .hint("check that the node is running and the address is correct")
+        };
+        let started = Instant::now();
+        let (connection, first) = timeout(deadline, handshake).await.map_err(timed_out)??;
+        let greeting = timeout(
+            deadline.saturating_sub(started.elapsed()),
+            send_greeting(first, to),
+        );
+        Ok((
+            connection,
+            async move { greeting.await.map_err(timed_out)? },
+        ))
     }
 
     fn client_config(&self, alpn: &[u8], tls: &ClientTls) -> Result<quinn::ClientConfig> {
@@ -277,14 +300,14 @@ impl Listener {
     }
 }
 
-/// Completes the handshake and performs the client side of the greeting.
+/// Completes the handshake, and opens the first stream for the greeting.
 async fn client_handshake(
     connecting: quinn::Connecting,
     to: SocketAddr,
     pinned: bool,
     stall_timeout: Duration,
     line: Option<Line>,
-) -> Result<Connection> {
+) -> Result<(Connection, Stream)> {
     let failed = |e| match pinned {
         true => error::from_join_error(&e, to),
         false => error::from_connection_error(&e, to),
@@ -296,8 +319,11 @@ async fn client_handshake(
     };
     let halves = connection.open_bi().await.map_err(failed)?;
     let detector = StallDetector::new(&connection, to, line);
-    send_greeting(Stream::new(halves, &detector, stall_timeout, None), to).await?;
-    Ok(Connection::new(connection, peer, detector, stall_timeout))
+    let first = Stream::new(halves, &detector, stall_timeout, None);
+    Ok((
+        Connection::new(connection, peer, detector, stall_timeout),
+        first,
+    ))
 }
 
 fn connect_failed(error: &ConnectError, to: SocketAddr) -> Error {

@@ -4,19 +4,30 @@
 
 use bytes::{Bytes, BytesMut};
 use dfs_core::error::{Code, Error, Result};
-use xxhash_rust::xxh3::Xxh3;
+use xxhash_rust::xxh3::{Xxh3, xxh3_64};
 
 /// Bytes a checksum adds to a value.
 pub const CHECKSUM_BYTES: usize = 8;
 
+/// A record of up to this size is copied and hashed in one call, which is faster than setting up a
+/// streaming hash.
+const SHORT_BYTES_MAX: usize = 256;
+
 /// Returns the hash of a record. The key's length is hashed first, so that the boundary between key
 /// and value is unambiguous.
 pub fn record_hash(key: &[u8], value: &[u8]) -> u64 {
-    let mut hash = Xxh3::new();
-    hash.update(&(key.len() as u32).to_le_bytes());
-    hash.update(key);
-    hash.update(value);
-    hash.digest()
+    let parts = [&(key.len() as u32).to_le_bytes()[..], key, value];
+    if parts.iter().map(|part| part.len()).sum::<usize>() > SHORT_BYTES_MAX {
+        let mut hash = Xxh3::new();
+        parts.iter().for_each(|part| hash.update(part));
+        return hash.digest();
+    }
+    let (mut joined, mut len) = ([0; SHORT_BYTES_MAX], 0);
+    for part in parts {
+        joined[len..len + part.len()].copy_from_slice(part);
+        len += part.len();
+    }
+    xxh3_64(&joined[..len])
 }
 
 /// Returns the stored form of a value: the value followed by its checksum.
@@ -53,6 +64,18 @@ pub fn verify<'a>(key: &[u8], stored: &'a [u8]) -> Result<&'a [u8]> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn short_and_long_records_have_the_streaming_hash() {
+        for len in 0..2 * SHORT_BYTES_MAX {
+            let value: Vec<u8> = (0..len).map(|at| at as u8).collect();
+            let mut hash = Xxh3::new();
+            for part in [&3u32.to_le_bytes()[..], b"key", &value] {
+                hash.update(part);
+            }
+            assert_eq!(record_hash(b"key", &value), hash.digest());
+        }
+    }
 
     #[test]
     fn detects_every_flipped_bit_and_a_wrong_key() {

@@ -12,19 +12,21 @@
 //! ignoring a misspelt setting is worse than failing to start.
 //!
 //! [`units`] parses sizes and durations, `gateway` the gateways' values and `values` the others;
-//! `dirs` finds the XDG directories; [`cluster`] has the settings that `dfs config` changes for all
-//! nodes. docs/reference/settings.md describes every setting.
+//! `memory` divides a node's memory; `dirs` finds the XDG directories; [`cluster`] has the settings
+//! that `dfs config` changes for all nodes. docs/reference/settings.md describes every setting.
 
 pub mod cluster;
 mod dirs;
 mod gateway;
 mod log;
+mod memory;
 pub mod units;
 mod values;
 
 pub use dirs::{config_dir, state_dir};
 pub use gateway::{GatewayConfig, gateway_address};
 pub use log::{LogFormat, log_format};
+pub use memory::{Memory, memory};
 pub use values::{address, addresses, advertise, capacity, failure_domain, listen, node_name};
 
 use crate::error::{Error, Result};
@@ -84,6 +86,8 @@ pub struct ServerConfig {
     pub rack: Option<String>,
     /// `capacity`: bytes of chunk storage that the node offers; never zero.
     pub capacity: Option<u64>,
+    /// `memory`: what the node divides among its buffers and caches.
+    pub memory: Option<Memory>,
     /// `inline_size`, `chunk_size`, `grace`, `keep_versions`, `keep_for` and `upload_ttl`. See
     /// [`ServerSettings::policy`].
     pub policy: Policy,
@@ -139,6 +143,8 @@ pub struct ServerSettings {
     /// system. Applies only when the node joins the cluster; afterwards `dfs node weight` changes
     /// its weight.
     pub capacity: Option<u64>,
+    /// What the node divides among its buffers and caches.
+    pub memory: Memory,
     /// The policy that `/` gets if this start creates a cluster. Otherwise it has no effect.
     pub policy: Policy,
     /// Memtable size in bytes that triggers a flush.
@@ -178,7 +184,7 @@ type Key = (
 );
 
 /// All settings. Names are unique across both tables, so environment variables need no table name.
-const KEYS: [Key; 34] = [
+const KEYS: [Key; 35] = [
     ("client", "cluster", |c, text| {
         c.client.cluster = addresses(text)?;
         Ok(())
@@ -217,6 +223,9 @@ const KEYS: [Key; 34] = [
     }),
     ("server", "capacity", |c, text| {
         set(&mut c.server.capacity, capacity(text))
+    }),
+    ("server", "memory", |c, text| {
+        set(&mut c.server.memory, memory(text))
     }),
     ("server", "inline_size", |c, text| {
         set(
@@ -410,6 +419,7 @@ impl ServerConfig {
             Error::usage("no data directory (none is configured and HOME is not set)")
                 .hint("give --data DIR")
         })?;
+        let memory = self.memory.unwrap_or_default();
         Ok(ServerSettings {
             data,
             chunks: self.chunks,
@@ -423,8 +433,9 @@ impl ServerConfig {
             zone: self.zone.unwrap_or_default(),
             rack: self.rack.unwrap_or_default(),
             capacity: self.capacity,
+            memory,
             policy: self.policy,
-            flush_bytes: self.flush_bytes.unwrap_or(l::FLUSH_BYTES_DEFAULT as u64),
+            flush_bytes: self.flush_bytes.unwrap_or(memory.flush_bytes()),
             flush_after: self.flush_after.unwrap_or(l::FLUSH_AFTER),
             offline_after: self.offline_after.unwrap_or(l::OFFLINE_AFTER),
             lease_reads: self.lease_reads.unwrap_or(true),

@@ -6,7 +6,7 @@
 //! 2. A reader's map never changes: a commit copies the map if it has readers.
 //! 3. After a commit fails for any reason but lack of space, all commits and reads fail.
 
-use crate::engine::{KvEngine, KvOp, KvRead, Visit, check_ops, check_range};
+use crate::engine::{KvEngine, KvOp, KvRead, Visit, check_op, check_range};
 use crate::sim::disk::engine_state::{EngineState, Map, entry_bytes};
 use crate::sim::disk::{OpKind, SimDisk};
 use bytes::Bytes;
@@ -70,7 +70,7 @@ impl KvEngine for ModelEngine {
     }
 
     fn commit(&self, ops: Vec<KvOp>) -> Result<()> {
-        check_ops(&ops)?;
+        ops.iter().try_for_each(check_op)?;
         self.check_alive()?;
         let needed = ops.iter().map(|op| match op {
             KvOp::Put(key, value) => entry_bytes(key, value),

@@ -35,7 +35,6 @@ use dfs_net::ListenSocket;
 use dfs_proto::{JoinKind, NodeAddress};
 use dfs_ring::weight_of;
 use dfs_root::CaRecord;
-use dfs_store::meta::FlushOptions;
 use dfs_store::replace::replace;
 use dfs_store::reserve::Reserve;
 use std::path::Path;
@@ -166,11 +165,7 @@ async fn open_once(
         rack: settings.rack.clone(),
         weight,
     });
-    let options = CoreOptions {
-        flush: flush_options(settings),
-        accept_lost_tail: settings.accept_lost_tail,
-        ..CoreOptions::default()
-    };
+    let options = core_options(settings);
     let core = Core::open(env, raft_env, dir, engines, options, first.as_ref()).await?;
     if core.is_intact() {
         lost_db::remove_quarantined(dir);
@@ -409,13 +404,17 @@ async fn join(
     Ok((files, joined.nodes))
 }
 
-fn flush_options(settings: &ServerSettings) -> FlushOptions {
+fn core_options(settings: &ServerSettings) -> CoreOptions {
+    let mut options = CoreOptions {
+        accept_lost_tail: settings.accept_lost_tail,
+        ..CoreOptions::default()
+    };
     // Saturate if the configured memtable size exceeds the address space.
-    let bytes = usize::try_from(settings.flush_bytes).unwrap_or(usize::MAX);
-    FlushOptions {
-        bytes,
-        after: settings.flush_after,
-    }
+    options.flush.bytes = usize::try_from(settings.flush_bytes).unwrap_or(usize::MAX);
+    options.flush.after = settings.flush_after;
+    options.wal.cache_bytes = settings.memory.log_cache_bytes();
+    options.chunks.queued_bytes_max = settings.memory.queued_chunk_bytes();
+    options
 }
 
 #[cfg(test)]

@@ -164,7 +164,7 @@ async fn start(
     let tls = ServerTls::new(&files.credentials)?;
     let deferred = Arc::new(DeferredService::default());
     let parts = ServerParts::new(tls, deferred.clone()).with_admission_check(deferred.clone());
-    let endpoint = Endpoint::serve(&env, &socket, parts)?;
+    let endpoint = Endpoint::on_listen_socket(&env, &socket, Some(parts), limits(settings))?;
     let listen = endpoint.local_addr();
     let Advertised {
         address,
@@ -219,6 +219,13 @@ async fn start(
         endpoint,
         lock: Arc::new(lock),
     })
+}
+
+fn limits(settings: &ServerSettings) -> dfs_net::EndpointOptions {
+    dfs_net::EndpointOptions {
+        frames_kib_max: usize::try_from(settings.memory.frame_bytes() >> 10).unwrap_or(usize::MAX),
+        ..Default::default()
+    }
 }
 
 fn describe(settings: &ServerSettings) -> crate::local::Description {

@@ -4,6 +4,7 @@ use crate::replica::manager::{Replicas, RunningReplica};
 use crate::worker::{Errors, Worker};
 use dfs_core::error::{Code, Result};
 use dfs_core::types::{GroupId, LogIndex};
+use dfs_store::reserve::LOW_SPACE_BYTES;
 use futures::future::join_all;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -13,6 +14,16 @@ use tokio::sync::Notify;
 /// Interval between checks for whether a flush is due. The memtable limit bounds what accumulates
 /// in between.
 const FLUSH_POLL_INTERVAL: Duration = Duration::from_millis(300);
+
+/// A node is busy if its memtable grows by this much within `flush_after`.
+const BUSY_GROWTH_BYTES: usize = 512 << 10;
+
+/// A busy node postpones a flush until at most this multiple of `flush_after` has passed.
+const POSTPONED_FACTOR_MAX: u32 = 15;
+
+/// Disk space that a flush may need for each byte of the memtable: a page of 4 KiB for each of the
+/// smallest records.
+const FLUSH_SPACE_FACTOR: u64 = 64;
 
 /// Newest entries that each replica retains, as far as the retained segments allow: ten seconds of
 /// full load, at about 40 bytes of memory each. A replica that was briefly away then needs no Raft
@@ -47,13 +58,46 @@ impl Worker for CompactionWorker {
     }
 }
 
+/// Decides when a memtable below its size limit is flushed.
+///
+/// In a large database, nearly every new name falls into a page of its own, and a flush rewrites
+/// that page. A busy node therefore waits for more changes, which then share the pages.
+#[derive(Default)]
+struct FlushTimer {
+    /// End of the latest flush.
+    flushed_at: Duration,
+    /// When the flush was last postponed, and the size of the memtable then.
+    postponed: Option<(Duration, usize)>,
+}
+
+impl FlushTimer {
+    /// `bytes` is the size of the memtable, and `available` the free disk space.
+    fn is_due(&mut self, now: Duration, after: Duration, bytes: usize, available: u64) -> bool {
+        let waited = now.saturating_sub(self.flushed_at);
+        let space_needed = LOW_SPACE_BYTES + FLUSH_SPACE_FACTOR * bytes as u64;
+        if available < space_needed || waited >= after.saturating_mul(POSTPONED_FACTOR_MAX) {
+            return waited >= after;
+        }
+        let (since, bytes_then) = self.postponed.unwrap_or((self.flushed_at, 0));
+        if now.saturating_sub(since) < after {
+            return false;
+        }
+        let is_busy = bytes.saturating_sub(bytes_then) >= BUSY_GROWTH_BYTES;
+        self.postponed = is_busy.then_some((now, bytes));
+        !is_busy
+    }
+
+    fn restart(&mut self, now: Duration) {
+        (self.flushed_at, self.postponed) = (now, None);
+    }
+}
+
 /// Flushes the metadata when a flush is due, and then wakes the [`CompactionWorker`].
 pub(crate) struct FlushWorker {
     replicas: Arc<Replicas>,
     flushed: Arc<Notify>,
     flush_out_of_space: Arc<AtomicBool>,
-    /// End of the latest flush.
-    last: Duration,
+    timer: FlushTimer,
 }
 
 impl FlushWorker {
@@ -66,7 +110,7 @@ impl FlushWorker {
             replicas,
             flushed,
             flush_out_of_space,
-            last: Duration::ZERO,
+            timer: FlushTimer::default(),
         }
     }
 }
@@ -75,7 +119,7 @@ impl Worker for FlushWorker {
     const NAME: &'static str = "flush";
 
     async fn start(&mut self) {
-        self.last = self.replicas.env.clock.now();
+        self.timer.restart(self.replicas.env.clock.now());
     }
 
     async fn wait(&mut self) {
@@ -84,10 +128,14 @@ impl Worker for FlushWorker {
 
     async fn work(&mut self, errors: &Errors) {
         let replicas = &self.replicas;
-        let waited = replicas.env.clock.now().saturating_sub(self.last);
-        let due = waited >= replicas.storage.meta_store().options().after
-            && replicas.storage.meta_store().has_unflushed();
-        if !due && !replicas.storage.meta_store().needs_flush() {
+        let (store, now) = (replicas.storage.meta_store(), replicas.env.clock.now());
+        let (after, bytes) = (store.options().after, store.active_bytes());
+        let available = match replicas.storage.last_space() {
+            (_, Some(space)) if !replicas.storage.is_low_on_space() => space.available,
+            _ => 0,
+        };
+        let due = store.has_unflushed() && self.timer.is_due(now, after, bytes, available);
+        if !due && !store.needs_flush() {
             return;
         }
         let done = replicas.flush_metadata().await;
@@ -107,7 +155,7 @@ impl Worker for FlushWorker {
                 }
             }
         }
-        self.last = replicas.env.clock.now();
+        self.timer.restart(replicas.env.clock.now());
     }
 }
 
@@ -179,5 +227,33 @@ impl Replicas {
         let many = flushed.saturating_sub(RETAINED_ENTRIES);
         let frees = old > purged || many.saturating_sub(purged) >= COMPACT_ENTRIES;
         frees.then_some(LogIndex(old.max(many)))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Returns the second of the first flush, given the memtable's size at each second.
+    fn first_flush(available: u64, bytes_at: impl Fn(usize) -> usize) -> Option<usize> {
+        let (mut timer, after) = (FlushTimer::default(), Duration::from_secs(2));
+        (1..100).find(|second| {
+            let now = Duration::from_secs(*second as u64);
+            timer.is_due(now, after, bytes_at(*second), available)
+        })
+    }
+
+    #[test]
+    fn only_a_busy_node_postpones_its_flush_and_not_for_ever() {
+        assert_eq!(first_flush(u64::MAX, |second| second << 10), Some(2));
+        assert_eq!(first_flush(u64::MAX, |second| second.min(6) << 20), Some(8));
+        assert_eq!(first_flush(u64::MAX, |second| second << 20), Some(30));
+    }
+
+    #[test]
+    fn a_flush_is_not_postponed_until_it_outgrows_the_disk() {
+        assert_eq!(first_flush(0, |second| second << 20), Some(2));
+        let available = LOW_SPACE_BYTES + (FLUSH_SPACE_FACTOR << 22);
+        assert_eq!(first_flush(available, |second| second << 20), Some(5));
     }
 }

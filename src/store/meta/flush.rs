@@ -5,7 +5,8 @@ use crate::meta::memtable::{Memtable, SharedMemtable};
 use crate::meta::replicas::{self, ReplicaRecord};
 use crate::meta::store::MetaStore;
 use crate::wal::Wal;
-use dfs_core::error::{Code, Result};
+use bytes::Bytes;
+use dfs_core::error::{Code, Error, Result};
 use dfs_env::{Env, KvOp};
 use std::sync::Arc;
 
@@ -56,12 +57,19 @@ impl MetaStore {
         let (memtable, records) = (job.memtable.clone(), job.replicas.clone());
         let committed = env
             .run_blocking(move || {
-                let (ops, stats) = operations(&memtable.read(), &records);
-                engine.commit(ops).map(|()| stats)
+                let memtable = memtable.read();
+                engine.commit_iter(&mut operations(&memtable, &records))?;
+                Ok::<_, Error>(FlushStats {
+                    records: memtable.len(),
+                    bytes: memtable.bytes(),
+                })
             })
             .await;
         match committed {
             Ok(stats) => {
+                for replica in &job.replicas {
+                    wal.uncache(replica.group, replica.applied.position.index);
+                }
                 self.finish_flush(job);
                 Ok(stats)
             }
@@ -115,18 +123,13 @@ impl MetaStore {
 pub(super) fn operations(
     memtable: &Memtable,
     replicas: &[ReplicaRecord],
-) -> (Vec<KvOp>, FlushStats) {
-    let mut ops = Vec::with_capacity(memtable.len() + 2 * replicas.len());
-    ops.extend(replicas.iter().flat_map(replicas::put));
-    ops.extend(memtable.newest().map(|(key, value)| match value {
-        Some(value) => KvOp::Put(key.clone(), value.clone()),
-        None => KvOp::Delete(key.clone()),
-    }));
-    (
-        ops,
-        FlushStats {
-            records: memtable.len(),
-            bytes: memtable.bytes(),
-        },
-    )
+) -> impl Iterator<Item = KvOp> {
+    let records = memtable.newest().map(|record| {
+        let key = Bytes::copy_from_slice(record.key);
+        match record.value {
+            Some(value) => KvOp::Put(key, Bytes::copy_from_slice(value)),
+            None => KvOp::Delete(key),
+        }
+    });
+    replicas.iter().flat_map(replicas::put).chain(records)
 }

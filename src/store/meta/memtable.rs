@@ -1,157 +1,265 @@
 //! The memtable: an ordered multi-version map, in which each value carries the sequence number of
 //! the publish that wrote it. Used only by `MetaStore` and its read views.
+//!
+//! A flush rewrites every page of the engine that one of its keys falls into. The more keys share a
+//! flush, the more share a page, so the memtable is compact: the records are in an [`Arena`], and
+//! the index holds only their addresses.
 
-use bytes::Bytes;
+use crate::meta::arena::{Address, Arena, Record};
+use bytes::{Bytes, BytesMut};
 use parking_lot::RwLock;
+use std::cmp::Ordering;
 use std::collections::BTreeMap;
 
 /// A memtable that publishes write to and read views read from.
 pub(super) type SharedMemtable = RwLock<Memtable>;
 
-/// Memory overhead per key: its share of a tree node, reference counts and the entry itself.
-const KEY_OVERHEAD_BYTES: usize = 160;
+/// Addresses in one leaf of the index. An insertion moves half of them on average.
+const LEAF_KEYS_MAX: usize = 256;
+/// Memory of the index per key: an address in a leaf that may be half empty.
+const INDEX_BYTES_PER_KEY: usize = 2 * size_of::<Address>();
+/// Memory of an entry in `Memtable::older`, without its key.
+const OLDER_ENTRY_BYTES: usize = 96;
 
 #[derive(Default)]
 pub(super) struct Memtable {
-    entries: BTreeMap<Bytes, Versions>,
-    bytes: usize,
-}
-
-/// The versions of one key, with their checksums. `None` is a deletion.
-struct Versions {
-    sequence: u64,
-    value: Option<Bytes>,
+    arena: Arena,
+    /// The newest version of each key, in key order. No leaf is empty.
+    leaves: Vec<Vec<Address>>,
+    len: usize,
     /// Older versions that an open read view can still see, oldest first. Almost always empty.
-    older: Vec<(u64, Option<Bytes>)>,
-}
-
-impl Versions {
-    /// Returns the newest version at or before `sequence`; the outer `None` if all versions are
-    /// newer.
-    fn at(&self, sequence: u64) -> Option<&Option<Bytes>> {
-        if self.sequence <= sequence {
-            return Some(&self.value);
-        }
-        self.older
-            .iter()
-            .rev()
-            .find(|(at, _)| *at <= sequence)
-            .map(|(_, value)| value)
-    }
+    older: BTreeMap<Box<[u8]>, Vec<Address>>,
+    older_bytes: usize,
 }
 
 impl Memtable {
     /// Returns the approximate memory use in bytes.
     pub fn bytes(&self) -> usize {
-        self.bytes
+        self.arena.bytes() + self.len * INDEX_BYTES_PER_KEY + self.older_bytes
     }
 
     pub fn len(&self) -> usize {
-        self.entries.len()
+        self.len
     }
 
-    /// Writes a value. Keeps the previous version only if one of `views` can see it (invariant 3).
-    pub fn insert(
-        &mut self,
-        key: Bytes,
-        value: Option<Bytes>,
-        sequence: u64,
-        views: &BTreeMap<u64, usize>,
-    ) {
-        let size = |value: &Option<Bytes>| value.as_ref().map_or(0, Bytes::len);
-        let key_len = key.len();
-        let added = size(&value);
-        match self.entries.entry(key) {
-            std::collections::btree_map::Entry::Vacant(vacant) => {
-                vacant.insert(Versions {
-                    sequence,
-                    value,
-                    older: Vec::new(),
-                });
-                self.bytes += key_len + added + KEY_OVERHEAD_BYTES;
+    /// Writes a record. Keeps the previous version only if one of `views` can see it (invariant 3).
+    pub fn insert(&mut self, record: Record<'_>, views: &BTreeMap<u64, usize>) {
+        let (leaf, slot) = match self.search(record.key) {
+            (leaf, Ok(slot)) => (leaf, slot),
+            (leaf, Err(slot)) => return self.insert_new(leaf, slot, record),
+        };
+        let previous = self.leaves[leaf][slot];
+        let is_visible = |from: u64, to: u64| from < to && views.range(from..to).next().is_some();
+        if !is_visible(self.arena.get(previous).sequence, record.sequence) {
+            self.leaves[leaf][slot] = self.arena.replace(previous, record);
+            return;
+        }
+        let older = self.older.entry(record.key.into()).or_insert_with(|| {
+            self.older_bytes += record.key.len() + OLDER_ENTRY_BYTES;
+            Vec::new()
+        });
+        older.push(previous);
+        // A view sees a version until the next one.
+        let mut until = record.sequence;
+        for at in (0..older.len()).rev() {
+            let from = self.arena.get(older[at]).sequence;
+            if !is_visible(from, until) {
+                older.remove(at);
             }
-            std::collections::btree_map::Entry::Occupied(mut occupied) => {
-                let versions = occupied.get_mut();
-                let is_visible = |from: u64, to: u64| views.range(from..to).next().is_some();
-                if versions.sequence < sequence && is_visible(versions.sequence, sequence) {
-                    versions
-                        .older
-                        .push((versions.sequence, versions.value.take()));
-                } else {
-                    self.bytes -= size(&versions.value);
-                }
-                (versions.sequence, versions.value) = (sequence, value);
-                self.bytes += added;
-                if !versions.older.is_empty() {
-                    self.bytes -= prune(&mut versions.older, sequence, is_visible, size);
-                }
+            until = from;
+        }
+        self.leaves[leaf][slot] = self.arena.push(record);
+    }
+
+    fn insert_new(&mut self, mut leaf: usize, mut slot: usize, record: Record<'_>) {
+        const HALF: usize = LEAF_KEYS_MAX / 2;
+        if self.leaves.is_empty() {
+            self.leaves.push(Vec::new());
+        }
+        if self.leaves[leaf].len() == LEAF_KEYS_MAX {
+            let upper = self.leaves[leaf].split_off(HALF);
+            self.leaves.insert(leaf + 1, upper);
+            if slot > HALF {
+                (leaf, slot) = (leaf + 1, slot - HALF);
             }
         }
+        self.leaves[leaf].insert(slot, self.arena.push(record));
+        self.len += 1;
+    }
+
+    /// Returns the leaf that a key belongs in, and its slot there; `Err` if the key is absent.
+    fn search(&self, key: &[u8]) -> (usize, Result<usize, usize>) {
+        let order = |at: &Address| compare(self.arena.key(*at), key);
+        let after = self.leaves.partition_point(|leaf| order(&leaf[0]).is_le());
+        let Some(leaf) = after.checked_sub(1) else {
+            return (0, Err(0));
+        };
+        (leaf, self.leaves[leaf].binary_search_by(order))
+    }
+
+    /// Returns the newest version at or before `sequence` of the key whose newest record is given.
+    fn as_of<'a>(&'a self, newest: Record<'a>, sequence: u64) -> Option<Record<'a>> {
+        if newest.sequence <= sequence {
+            return Some(newest);
+        }
+        let older = self.older.get(newest.key)?.iter().rev();
+        older
+            .map(|at| self.arena.get(*at))
+            .find(|record| record.sequence <= sequence)
     }
 
     /// Returns the value of a key as of `sequence`; the outer `None` if this memtable has no such
     /// version.
-    pub fn get(&self, key: &[u8], sequence: u64) -> Option<Option<Bytes>> {
-        self.entries.get(key)?.at(sequence).cloned()
+    pub fn get(&self, key: &[u8], sequence: u64) -> Option<Option<&[u8]>> {
+        let (leaf, slot) = self.search(key);
+        let slot = slot.ok()?;
+        let newest = self.arena.get(self.leaves[leaf][slot]);
+        Some(self.as_of(newest, sequence)?.value)
     }
 
-    /// Returns up to `max` keys in `from..to` with their values as of `sequence`, and whether there
-    /// may be more. The start is exclusive if `from.1` is true.
+    /// Copies the keys in `from..to` with their values as of `sequence`, and stops once it has
+    /// `bytes_max` bytes. Also returns whether there may be more. The start is exclusive if
+    /// `from.1` is true.
     pub fn range(
         &self,
         from: (&[u8], bool),
         to: &[u8],
         sequence: u64,
-        max: usize,
+        bytes_max: usize,
     ) -> (Vec<(Bytes, Option<Bytes>)>, bool) {
-        use std::ops::Bound::{Excluded, Included};
-        let start = if from.1 {
-            Excluded(from.0)
-        } else {
-            Included(from.0)
+        let (leaf, slot) = match self.search(from.0) {
+            (leaf, Ok(slot)) => (leaf, slot + usize::from(from.1)),
+            (leaf, Err(slot)) => (leaf, slot),
         };
-        if from.0 >= to {
-            return (Vec::new(), false);
-        }
-        let mut found = Vec::new();
-        for (key, versions) in self.entries.range::<[u8], _>((start, Excluded(to))) {
-            if let Some(value) = versions.at(sequence) {
-                found.push((key.clone(), value.clone()));
-                if found.len() == max {
-                    return (found, true);
-                }
+        let addresses = self.leaves[leaf..].iter().flatten().skip(slot);
+        let visible = addresses
+            .map(|at| self.arena.get(*at))
+            .take_while(|newest| newest.key < to)
+            .filter_map(|newest| self.as_of(newest, sequence));
+        let (mut found, mut bytes) = (Vec::new(), 0);
+        for record in visible {
+            found.push(record);
+            bytes += record.payload_bytes();
+            if bytes >= bytes_max {
+                break;
             }
         }
-        (found, false)
+        let mut buffer = BytesMut::with_capacity(bytes);
+        let mut copy = |part: &[u8]| {
+            buffer.extend_from_slice(part);
+            buffer.split().freeze()
+        };
+        let copies = (found.iter()).map(|record| (copy(record.key), record.value.map(&mut copy)));
+        (copies.collect(), bytes >= bytes_max)
     }
 
-    /// Returns every key with its newest value, in order.
-    pub fn newest(&self) -> impl Iterator<Item = (&Bytes, &Option<Bytes>)> {
-        self.entries
-            .iter()
-            .map(|(key, versions)| (key, &versions.value))
+    /// Returns the newest version of every key, in order.
+    pub fn newest(&self) -> impl Iterator<Item = Record<'_>> {
+        self.leaves.iter().flatten().map(|at| self.arena.get(*at))
     }
 }
 
-/// Drops the older versions that no read view can see. Returns the bytes freed.
-fn prune(
-    older: &mut Vec<(u64, Option<Bytes>)>,
-    newest: u64,
-    is_visible: impl Fn(u64, u64) -> bool,
-    size: impl Fn(&Option<Bytes>) -> usize,
-) -> usize {
-    let ends: Vec<u64> = older
-        .iter()
-        .skip(1)
-        .map(|(at, _)| *at)
-        .chain(std::iter::once(newest))
-        .collect();
-    let mut ends = ends.into_iter();
-    let mut freed = 0;
-    older.retain(|(at, value)| {
-        let keep = is_visible(*at, ends.next().expect("one end for each value"));
-        freed += if keep { 0 } else { size(value) };
-        keep
-    });
-    freed
+/// Compares bytewise. Most keys differ within two words, which takes less than a call of `memcmp`.
+fn compare(mut one: &[u8], mut other: &[u8]) -> Ordering {
+    while let (Some(left), Some(right)) = (one.split_first_chunk(), other.split_first_chunk()) {
+        if left.0 != right.0 {
+            return u64::from_be_bytes(*left.0).cmp(&u64::from_be_bytes(*right.0));
+        }
+        (one, other) = (left.1, right.1);
+    }
+    one.iter().cmp(other)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use proptest::prelude::*;
+
+    type Model = BTreeMap<Vec<u8>, Option<Vec<u8>>>;
+
+    /// Reads everything in steps, as a scan does.
+    fn scan(memtable: &Memtable, sequence: u64) -> Model {
+        let (mut all, mut from) = (Model::new(), (Bytes::new(), false));
+        loop {
+            let (found, more) = memtable.range((&from.0, from.1), &[0xff], sequence, 500);
+            for (key, value) in found {
+                assert!(from.0 < key, "keys come in order, once");
+                all.insert(key.to_vec(), value.map(Vec::from));
+                from = (key, true);
+            }
+            if !more {
+                return all;
+            }
+        }
+    }
+
+    /// A key, the length of its value, and what happens to the views afterwards.
+    fn change() -> impl Strategy<Value = (u16, Option<usize>, u8)> {
+        let key = prop_oneof![3 => 0u16..2_000, 1 => 0u16..4];
+        let length = prop_oneof![50 => 0usize..40, 1 => 20_000usize..50_000];
+        (key, proptest::option::weighted(0.9, length), any::<u8>())
+    }
+
+    proptest! {
+        #![proptest_config(ProptestConfig::with_cases(24))]
+
+        #[test]
+        fn views_keep_their_state_across_leaves_and_blocks(
+            changes in proptest::collection::vec(change(), 1..3_000),
+        ) {
+            let (mut memtable, mut model) = (Memtable::default(), Model::new());
+            let (mut views, mut states) = (BTreeMap::new(), BTreeMap::new());
+            for (sequence, (key, length, then)) in (1u64..).zip(changes) {
+                let key = &key.to_be_bytes()[..];
+                let value = length.map(|length| vec![sequence as u8; length]);
+                memtable.insert(Record { sequence, key, value: value.as_deref() }, &views);
+                model.insert(key.to_vec(), value);
+                if then < 2 {
+                    views.insert(sequence, 1);
+                    states.insert(sequence, model.clone());
+                } else if then == 2 && let Some(&view) = views.keys().nth(views.len() / 2) {
+                    views.remove(&view);
+                    states.remove(&view);
+                }
+            }
+            assert!(memtable.newest().map(|it| it.key).eq(model.keys().map(Vec::as_slice)));
+            states.insert(u64::MAX, model);
+            for (sequence, state) in &states {
+                assert!(scan(&memtable, *sequence) == *state, "at {sequence}");
+                for key in (0u16..2_000).map(u16::to_be_bytes) {
+                    let expected = state.get(&key[..]).map(Option::as_deref);
+                    assert_eq!(memtable.get(&key, *sequence), expected);
+                }
+            }
+        }
+    }
+
+    proptest! {
+        #[test]
+        fn keys_compare_bytewise(
+            prefix in proptest::collection::vec(any::<u8>(), 0..20),
+            ends in proptest::array::uniform2(proptest::collection::vec(0u8..3, 0..12)),
+        ) {
+            let [one, other] = ends.map(|end| [&prefix[..], &end].concat());
+            prop_assert_eq!(compare(&one, &other), one.cmp(&other));
+        }
+    }
+
+    #[test]
+    fn a_record_costs_little_more_than_its_bytes() {
+        let mut memtable = Memtable::default();
+        for sequence in 0u64..20_000 {
+            let key = &sequence.wrapping_mul(0x9e37_79b9_7f4a_7c15).to_be_bytes()[..];
+            let value = Some(&[7; 72][..]);
+            let record = Record {
+                sequence,
+                key,
+                value,
+            };
+            memtable.insert(record, &BTreeMap::new());
+        }
+        assert!(memtable.bytes() < 20_000 * (80 + 33));
+        let slots: usize = memtable.leaves.iter().map(Vec::capacity).sum();
+        assert!(slots * size_of::<Address>() <= 20_000 * INDEX_BYTES_PER_KEY);
+    }
 }

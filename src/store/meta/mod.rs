@@ -15,7 +15,8 @@
 //! - `store`: [`MetaStore`] with its state, publishing and opening read views. `flush`, `lifecycle`
 //!   (adding and removing replicas), `keyspaces` (installing Raft snapshots, deleting unused
 //!   records) and `repair` add methods to it.
-//! - `memtable`, `view`: the multi-version map, and reads that merge it with the engine.
+//! - `memtable`, `arena`: the multi-version map and its memory.
+//! - `view`: reads that merge the memtables with the engine.
 //! - `keys`, `replicas`, `keyspace_rows`: the keys and rows in the engine.
 //! - [`snapshot`]: the Raft snapshot file.
 //!
@@ -24,7 +25,7 @@
 //!    after the local log has synced every entry that it covers.
 //! 2. There is at most one active and one frozen memtable. If the active one reaches its limit
 //!    during a flush, [`MetaStore::is_full`] returns true and proposals are rejected as busy. At
-//!    four times the limit, applying committed entries waits too.
+//!    twice the limit, applying committed entries waits too.
 //! 3. A read view sees exactly the publishes up to its sequence number, however long it lives. It
 //!    captures the memtables, the engine transaction and the sequence number under one lock, and a
 //!    version that an open view can see is never discarded.
@@ -42,6 +43,7 @@
 //! | 04, group u64 | the keyspace of a replica's subtree, if it is not the replica's own |
 //! | 05, keyspace u32, inode u64 | a part of a keyspace that is queued for removal |
 
+mod arena;
 mod flush;
 mod keys;
 mod keyspace_rows;

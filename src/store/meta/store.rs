@@ -1,7 +1,8 @@
 //! `MetaStore`: the in-memory state of all replicas, publishing applied changes, and opening read
 //! views. The invariants are in the module documentation of `meta`.
 
-use crate::meta::keys::{NODE_KEYSPACE, engine_key};
+use crate::meta::arena::Record;
+use crate::meta::keys::{NODE_KEYSPACE, engine_key, lookup_key};
 use crate::meta::keyspace_rows;
 use crate::meta::memtable::SharedMemtable;
 use crate::meta::replicas::{self, ReplicaApplyState, ReplicaKeyspaces, ReplicaRecord};
@@ -16,7 +17,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 /// The active memtable grows to at most this multiple of its limit, plus one batch.
-const OVERFULL_FACTOR: usize = 4;
+const OVERFULL_FACTOR: usize = 2;
 
 /// The thresholds that trigger a flush.
 #[derive(Clone, Copy, Debug)]
@@ -335,14 +336,19 @@ impl MetaStore {
         let sequence = state.sequence;
         let views = self.views.lock();
         let mut active = state.active.write();
+        let mut stored = Vec::new();
         for (key, value) in changes {
-            let stored = value.map(|value| record::with_checksum(&key, &value));
-            active.insert(
-                engine_key(keyspaces.keyspace_of(&key), &key),
-                stored,
+            if let Some(value) = &value {
+                stored.clear();
+                stored.extend_from_slice(value);
+                stored.extend_from_slice(&record::record_hash(&key, value).to_le_bytes());
+            }
+            let record = Record {
                 sequence,
-                &views,
-            );
+                key: &lookup_key(keyspaces.keyspace_of(&key), &key),
+                value: value.is_some().then_some(&stored[..]),
+            };
+            active.insert(record, &views);
         }
     }
 

@@ -107,7 +107,7 @@ pub(super) fn flush(store: &MetaStore) {
     if let Some(job) = store.freeze() {
         store
             .engine
-            .commit(operations(&job.memtable.read(), &job.replicas).0)
+            .commit(operations(&job.memtable.read(), &job.replicas).collect())
             .unwrap();
         store.finish_flush(job);
     }
@@ -190,13 +190,13 @@ proptest! {
                 }
                 Step::Commit => {
                     if let Some((job, state, _)) = &job {
-                        engine.commit(operations(&job.memtable.read(), &job.replicas).0).unwrap();
+                        engine.commit(operations(&job.memtable.read(), &job.replicas).collect()).unwrap();
                         flushed = state.clone();
                     }
                 }
                 Step::FinishFlush => {
                     if let Some((done, state, at)) = job.take() {
-                        engine.commit(operations(&done.memtable.read(), &done.replicas).0).unwrap();
+                        engine.commit(operations(&done.memtable.read(), &done.replicas).collect()).unwrap();
                         flushed = state;
                         meta.finish_flush(done);
                         let (_, replica) = meta.replica(GROUP).unwrap();
@@ -360,7 +360,7 @@ fn memtable_becomes_full_then_overfull_during_a_flush() {
     let job = meta.freeze().unwrap();
     grow_to(options.bytes);
     assert!(meta.is_full() && !meta.is_overfull());
-    grow_to(options.bytes * 4);
+    grow_to(options.bytes * 2);
     assert!(meta.is_overfull());
     meta.finish_flush(job);
     assert!(!meta.is_full() && !meta.is_overfull());

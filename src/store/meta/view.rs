@@ -11,8 +11,10 @@ use parking_lot::Mutex;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
-/// Keys that a scan copies from a memtable per lock acquisition.
-const SCAN_STEP: usize = 512;
+/// Bytes that a scan copies from a memtable per lock acquisition. The first step is small, because
+/// many scans stop after a few records; each further one is twice as large.
+const SCAN_STEP_BYTES_MIN: usize = 1 << 10;
+const SCAN_STEP_BYTES_MAX: usize = 64 << 10;
 /// Length of the keyspace prefix of an engine key.
 const KEYSPACE_PREFIX_BYTES: usize = 4;
 
@@ -96,7 +98,7 @@ impl ReadView {
                     if let Some(value) = value
                         && !visit(
                             &memtable_key[KEYSPACE_PREFIX_BYTES..],
-                            &strip_checksum(&value),
+                            strip_checksum(&value),
                         )?
                     {
                         return Ok(false);
@@ -105,7 +107,7 @@ impl ReadView {
                 match merged.take(key) {
                     Some(None) => Ok(true),
                     Some(Some(value)) => {
-                        visit(&key[KEYSPACE_PREFIX_BYTES..], &strip_checksum(&value))
+                        visit(&key[KEYSPACE_PREFIX_BYTES..], strip_checksum(&value))
                     }
                     None => visit(
                         &key[KEYSPACE_PREFIX_BYTES..],
@@ -132,7 +134,7 @@ impl ReadView {
                 None => break,
                 Some((_, None)) => {}
                 Some((key, Some(value))) => {
-                    stopped = !visit(&key[KEYSPACE_PREFIX_BYTES..], &strip_checksum(&value))?;
+                    stopped = !visit(&key[KEYSPACE_PREFIX_BYTES..], strip_checksum(&value))?;
                 }
             }
         }
@@ -142,8 +144,8 @@ impl ReadView {
 
 /// Strips the checksum from a memtable value. This process computed it, so it is not verified
 /// again.
-fn strip_checksum(stored: &Bytes) -> Bytes {
-    stored.slice(..stored.len() - record::CHECKSUM_BYTES)
+fn strip_checksum(stored: &[u8]) -> &[u8] {
+    &stored[..stored.len() - record::CHECKSUM_BYTES]
 }
 
 impl KeyspaceRead for ReadView {
@@ -151,7 +153,7 @@ impl KeyspaceRead for ReadView {
         let full = lookup_key(self.keyspaces.keyspace_of(key), key);
         for memtable in self.memtables() {
             if let Some(found) = memtable.read().get(&full, self.sequence) {
-                return Ok(found.as_ref().map(strip_checksum));
+                return Ok(found.map(strip_checksum).map(Bytes::copy_from_slice));
             }
         }
         match self.engine.get(&full)? {
@@ -224,6 +226,7 @@ struct Cursor<'a> {
     buffered: VecDeque<(Bytes, Option<Bytes>)>,
     /// The start key of the next step, and whether it is exclusive.
     from: (Bytes, bool),
+    step_bytes: usize,
     more: bool,
 }
 
@@ -233,6 +236,7 @@ impl<'a> Cursor<'a> {
             memtable,
             buffered: VecDeque::new(),
             from: (from.clone(), false),
+            step_bytes: SCAN_STEP_BYTES_MIN,
             more: true,
         }
     }
@@ -243,7 +247,8 @@ impl<'a> Cursor<'a> {
             let (found, more) =
                 self.memtable
                     .read()
-                    .range((from, skip_first), end, sequence, SCAN_STEP);
+                    .range((from, skip_first), end, sequence, self.step_bytes);
+            self.step_bytes = SCAN_STEP_BYTES_MAX.min(2 * self.step_bytes);
             if let Some((last, _)) = found.last() {
                 self.from = (last.clone(), true);
             }

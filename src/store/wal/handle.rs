@@ -281,6 +281,11 @@ impl Wal {
         known.map_or(0, |g| g.entries.bytes_after(index))
     }
 
+    /// Frees the memory of the synced entries up to `upto`. They remain readable from the disk.
+    pub fn uncache(&self, group: GroupId, upto: LogIndex) {
+        self.shared.state.lock().uncache(group, upto);
+    }
+
     /// Waits until `synced(group) >= index`; forever if that entry is never appended.
     pub async fn wait_synced(&self, group: GroupId, index: LogIndex) {
         let mut rounds = self.shared.rounds.subscribe();

@@ -48,6 +48,13 @@ impl Group {
         self.tail.get(at as usize)
     }
 
+    /// Removes and returns the cached payloads up to `upto`.
+    fn take_cached(&mut self, upto: LogIndex) -> VecDeque<Bytes> {
+        let count = (upto.0 + 1).saturating_sub(self.cached_from().0);
+        let kept = self.tail.split_off((count as usize).min(self.tail.len()));
+        std::mem::replace(&mut self.tail, kept)
+    }
+
     /// Returns the index of the oldest cached payload.
     fn cached_from(&self) -> LogIndex {
         LogIndex((self.entries.last_index().0 + 1).saturating_sub(self.tail.len() as u64))
@@ -206,12 +213,16 @@ impl State {
     /// Drops entries up to `upto` in memory.
     pub fn purge(&mut self, group: GroupId, upto: LogPosition) -> Released {
         let target = self.groups.entry(group).or_default();
-        let dropped = (upto.index.0 + 1).saturating_sub(target.cached_from().0);
-        let dropped = (dropped as usize).min(target.tail.len());
-        let kept = target.tail.split_off(dropped);
-        let dropped = std::mem::replace(&mut target.tail, kept);
-        self.cache.subtract(dropped.iter());
+        self.cache.subtract(target.take_cached(upto.index).iter());
         target.entries.purge(upto)
+    }
+
+    /// Drops the cached payloads up to `upto`, as far as they are synced.
+    pub fn uncache(&mut self, group: GroupId, upto: LogIndex) {
+        if let Some(target) = self.groups.get_mut(&group) {
+            let dropped = target.take_cached(upto.min(target.synced));
+            self.cache.subtract(dropped.iter());
+        }
     }
 
     /// Drops a group in memory.

@@ -7,7 +7,7 @@ mod systemd;
 use crate::output::error::Outcome;
 use crate::support::context::{Context, env_var};
 use crate::support::secret::TokenFlags;
-use dfs_core::config::{Config, LogFormat, log_format};
+use dfs_core::config::{Config, LogFormat, Memory, log_format, memory};
 use dfs_core::config::{GatewayConfig, gateway_address, node_name};
 use dfs_core::config::{ServerConfig, address, advertise, capacity, failure_domain, listen};
 use dfs_core::error::{Code, Error, Result};
@@ -78,6 +78,10 @@ pub struct Args {
     /// when the node first joins; change it later with `dfs node weight`
     #[arg(long, value_name = "SIZE", value_parser = capacity)]
     capacity: Option<u64>,
+    /// Memory that the node divides among its buffers and caches, at least 256MiB (default: 1GiB).
+    /// It takes only what its load needs
+    #[arg(long, value_name = "SIZE", value_parser = memory)]
+    memory: Option<Memory>,
     /// Serve the HTTP API on this TCP address; port 0 picks a free port
     #[arg(long, value_name = "ADDR:PORT", value_parser = gateway_address)]
     http: Option<SocketAddr>,
@@ -208,6 +212,7 @@ fn apply_flags(args: Args, settings: ServerConfig) -> ServerConfig {
         zone: args.zone.or(settings.zone),
         rack: args.rack.or(settings.rack),
         capacity: args.capacity.or(settings.capacity),
+        memory: args.memory.or(settings.memory),
         gateway: GatewayConfig {
             http: args.http.or(settings.gateway.http),
             s3: args.s3.or(settings.gateway.s3),

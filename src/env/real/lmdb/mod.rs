@@ -15,7 +15,7 @@ mod fault;
 mod pages;
 mod release;
 
-use crate::engine::{KvEngine, KvOp, KvRead, Visit, check_ops, check_range};
+use crate::engine::{KvEngine, KvOp, KvRead, Visit, check_op, check_range};
 use crate::real::disk::{create_dir_durably, sync_dir};
 use crate::real::lmdb::release::{Reader, Readers};
 use bytes::Bytes;
@@ -120,17 +120,21 @@ impl LmdbEngine {
         Ok(())
     }
 
-    fn apply(&self, ops: &[KvOp]) -> heed::Result<()> {
+    /// Runs one transaction. The inner error is an invalid operation, which aborts it.
+    fn apply(&self, ops: &mut dyn Iterator<Item = KvOp>) -> heed::Result<Result<()>> {
         let mut txn = self.env.write_txn()?;
         for op in ops {
-            match op {
+            if let Err(invalid) = check_op(&op) {
+                return Ok(Err(invalid));
+            }
+            match &op {
                 KvOp::Put(key, value) => self.db.put(&mut txn, key, value)?,
                 KvOp::Delete(key) => {
                     self.db.delete(&mut txn, key)?;
                 }
             }
         }
-        txn.commit()
+        txn.commit().map(Ok)
     }
 
     /// Returns true if LMDB still accepts writes. A failed write of the meta page cannot be undone,
@@ -163,10 +167,14 @@ impl KvEngine for LmdbEngine {
     }
 
     fn commit(&self, ops: Vec<KvOp>) -> Result<()> {
-        check_ops(&ops)?;
+        self.commit_iter(&mut ops.into_iter())
+    }
+
+    fn commit_iter(&self, ops: &mut dyn Iterator<Item = KvOp>) -> Result<()> {
         self.check_alive()?;
-        let Err(error) = self.apply(&ops) else {
-            return Ok(());
+        let error = match self.apply(ops) {
+            Ok(result) => return result,
+            Err(error) => error,
         };
         let error = match is_short_write(&error, &self.path) {
             true => io::Error::from(io::ErrorKind::StorageFull).into(),
@@ -454,6 +462,39 @@ mod tests {
     use bytes::Bytes as Buffer;
     use std::sync::atomic::AtomicU32;
     use std::time::SystemTime;
+
+    /// LMDB holds 4,095 dirty pages, and writes the others before the commit.
+    #[test]
+    fn a_transaction_may_change_more_pages_than_fit_in_memory() {
+        const KEYS: u32 = 30_000;
+        let dir = tempfile::tempdir().unwrap();
+        let engine = LmdbEngine::open(dir.path(), 1 << 30).unwrap();
+        let key = |n: u32| Buffer::copy_from_slice(&n.to_be_bytes());
+        let put = |fill: u8| move |n| KvOp::Put(key(n), vec![fill; 1_300].into());
+        let count = |read: &dyn KvRead, fill: u8| {
+            let mut count = 0;
+            let mut visit = |_: &[u8], value: &[u8]| {
+                count += u32::from(value == [fill; 1_300]);
+                true
+            };
+            read.scan(&[], None, &mut visit).unwrap();
+            count
+        };
+        let unordered = || (0..KEYS).map(|n| n * 7_919 % KEYS);
+        engine.commit_iter(&mut (0..KEYS).map(put(1))).unwrap();
+        let invalid = KvOp::Delete(Buffer::new());
+        let mut aborted = (0..KEYS).map(put(2)).chain([invalid]);
+        engine.commit_iter(&mut aborted).unwrap_err();
+        let before = engine.begin_read().unwrap();
+        engine.commit_iter(&mut unordered().map(put(3))).unwrap();
+        assert_eq!(count(&*before, 1), KEYS);
+        assert_eq!(count(&*engine.begin_read().unwrap(), 3), KEYS);
+        let mut deletes = (0..KEYS).map(|n| KvOp::Delete(key(n)));
+        engine.commit_iter(&mut deletes).unwrap();
+        assert_eq!(count(&*engine.begin_read().unwrap(), 3), 0);
+        let found = pages::find_corruption(&dir.path().join(DATA_FILE));
+        assert!(found.unwrap().is_none());
+    }
 
     #[test]
     fn resync_rewrites_meta_pages_unchanged() {
