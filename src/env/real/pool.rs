@@ -12,10 +12,15 @@ use std::collections::VecDeque;
 use std::io::Write;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
+use std::time::Duration;
 
 /// Maximum number of queued jobs. Callers bound their own work; this is a backstop against their
 /// bugs. A job takes a few hundred bytes, so a full queue takes a few MiB.
 const QUEUE_MAX: usize = 16_384;
+
+/// A thread exits after this time without a job. The allocator keeps free memory for each thread, and
+/// returns it when the thread exits.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(2);
 
 pub type Job = Box<dyn FnOnce() + Send>;
 
@@ -128,21 +133,21 @@ impl Shared {
         }
     }
 
-    /// Waits for the next job. Returns `None` once the pool is closed and empty.
+    /// Waits for the next job. Returns `None` if the thread should exit.
     fn take(&self) -> Option<Job> {
-        let mut state = self.state.lock();
+        let (mut state, mut has_timed_out) = (self.state.lock(), false);
         loop {
             if let Some(job) = state.queue.pop_front() {
                 drop(state);
                 self.not_full.notify_one();
                 return Some(job);
             }
-            if state.closed {
+            if state.closed || has_timed_out {
                 state.threads -= 1;
                 return None;
             }
             state.idle += 1;
-            self.work.wait(&mut state);
+            has_timed_out = self.work.wait_for(&mut state, IDLE_TIMEOUT).timed_out();
             state.idle -= 1;
         }
     }
@@ -183,7 +188,7 @@ mod tests {
     use super::*;
     use std::sync::Barrier;
     use std::sync::atomic::{AtomicUsize, Ordering};
-    use std::sync::mpsc::sync_channel;
+    use std::sync::mpsc::{RecvTimeoutError, SyncSender, sync_channel};
 
     fn pool(threads: usize) -> Pool {
         Pool::new("test", threads, abort_process)
@@ -205,6 +210,26 @@ mod tests {
         let mut names: Vec<_> = (0..3).map(|_| receive.recv().unwrap()).collect();
         names.sort();
         assert_eq!(names, ["test-1", "test-2", "test-3"]);
+    }
+
+    #[test]
+    fn an_idle_thread_exits_and_the_next_job_starts_another() {
+        /// Disconnects its channel when its thread exits.
+        type Guard = Cell<Option<SyncSender<()>>>;
+        thread_local!(static GUARD: Guard = const { Cell::new(None) });
+        let pool = pool(1);
+        for _ in 0..2 {
+            let (send, receive) = sync_channel(1);
+            pool.submit(Box::new(move || {
+                send.send(()).unwrap();
+                GUARD.set(Some(send));
+            }));
+            let next = || receive.recv_timeout(30 * IDLE_TIMEOUT);
+            assert_eq!(
+                [next(), next()],
+                [Ok(()), Err(RecvTimeoutError::Disconnected)]
+            );
+        }
     }
 
     #[test]
