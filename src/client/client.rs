@@ -2,7 +2,9 @@
 
 use crate::conn::address_cache::AddressCache;
 use crate::conn::endpoints;
+use crate::conn::first_reads::FirstReads;
 use crate::conn::incarnation::KnownIncarnation;
+use crate::conn::last_leader::LastLeader;
 use crate::conn::pool::ConnectionPool;
 use crate::conn::retry::{Backoff, Retry};
 use crate::conn::transport::{Bind, OsSockets, QuicDialer};
@@ -117,6 +119,8 @@ impl Client {
         let cached = options.state_dir.as_deref().zip(options.cluster);
         let cached = cached.map(|(dir, cluster)| AddressCache::new(dir, cluster));
         let mut pool = ConnectionPool::new(env.clone(), dialer, targets, cached);
+        pool.last_leader = LastLeader::new(options.state_dir.as_deref());
+        pool.first_reads = FirstReads::new(options.first_reads, options.timeout);
         pool.incarnation = KnownIncarnation::new(options.state_dir);
         pool.waits_for_quorum = options.wait_for_quorum;
         let core = Core {

@@ -71,8 +71,9 @@
 //! # Memory
 //! Memory is bounded by the window of each transfer (128 MiB by default) plus one page of
 //! extents per file, regardless of file size. A tree download holds one listing page per open
-//! directory level, regardless of directory size. [`Client::put_object`], [`Client::put_stream`] and
-//! [`Object::read`] share a budget of 64 MiB in each direction, plus 256 KiB for each call.
+//! directory level, regardless of directory size, and its [`TreeLister`] at most 128 more.
+//! [`Client::put_object`], [`Client::put_stream`] and [`Object::read`] share a budget of 64 MiB in
+//! each direction, plus 256 KiB for each call.
 //!
 //! The client may access local files directly (`std::fs` on the blocking pool); everything else
 //! goes through [`dfs_env::Env`].
@@ -113,6 +114,7 @@ pub use fs::accounts::AccountNames;
 pub use fs::batch::{BatchContent, BatchError, BatchOp};
 pub use fs::list::Pages;
 pub use fs::posix::Capacity;
+pub use fs::tree_lister::{TreeLister, WalkOrder};
 pub use handle::{CacheStats, ChunkCache, DirtyBudget, FileHandle, FileSlice, HandleOptions};
 pub use handle::{Follow, Refreshed};
 pub use in_flight::{InFlightChanges, PendingChange};
@@ -120,7 +122,7 @@ pub use local::remove_part_files;
 pub use lock::{HeldLock, LockGuard, LockOptions, RangeLocks};
 pub use object::{KeyPage, MultipartRef, ScanOptions};
 pub use object::{Object, ObjectAttrs, ObjectStream, ObjectTarget};
-pub use options::{ConnectOptions, ListOptions, OpIds};
+pub use options::{ConnectOptions, FirstRead, ListOptions, OpIds};
 pub use report::{ChangeReport, Listing, OpState, Page};
 pub use rpc::mutate::op_status_hint;
 pub use sync::{Direction, SyncChange, SyncOptions, SyncProgress, SyncReport};

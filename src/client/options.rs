@@ -2,8 +2,9 @@
 
 use crate::in_flight::InFlightChanges;
 use dfs_core::limits::REQUEST_TIMEOUT;
-use dfs_core::types::{ClusterId, Name, ReadLevel};
+use dfs_core::types::{ClusterId, DfsPath, FileVersion, Name, ReadLevel};
 use dfs_net::ClientTls;
+use dfs_proto::{ClientRequest, LockScope};
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -11,7 +12,8 @@ use std::time::Duration;
 #[derive(Clone)]
 pub struct ConnectOptions {
     /// `HOST:PORT` of one or more nodes of the cluster. They are tried in order, IP addresses
-    /// before host names. The first node that responds provides the addresses of the others.
+    /// before host names, except that the leader which the last client with this `state_dir` used comes
+    /// first. The first node that responds provides the addresses of the others.
     pub endpoints: Vec<String>,
     /// The cluster's id, from the identity. With `state_dir`, node addresses are cached between
     /// runs, and dialled if `endpoints` fail. `None`: the first connection is to one of `endpoints`.
@@ -31,6 +33,45 @@ pub struct ConnectOptions {
     /// Tracks the client's in-flight changes. Keep a clone to learn which change has an unknown
     /// outcome after its future is dropped.
     pub in_flight: InFlightChanges,
+    /// The calls with which the caller will start at once. They are sent while the client connects,
+    /// which saves a round trip, and so show the state at some time after `connect` was called.
+    pub first_reads: Vec<FirstRead>,
+}
+
+/// A call that is announced in [`ConnectOptions::first_reads`]. All but `Guess` are linearizable.
+#[derive(Clone, Debug)]
+pub enum FirstRead {
+    /// [`Client::stat_many`](crate::Client::stat_many) of this one path.
+    Stat(DfsPath),
+    /// [`Client::locks`](crate::Client::locks).
+    Locks(Vec<(DfsPath, LockScope)>),
+    /// [`Client::get_file`](crate::Client::get_file) or [`Client::cat`](crate::Client::cat) of this
+    /// version; `None`: the current one.
+    Open(DfsPath, Option<FileVersion>),
+    /// [`Client::guess_kind`](crate::Client::guess_kind).
+    Guess(DfsPath),
+}
+
+impl FirstRead {
+    /// Returns the request that the call sends.
+    pub(crate) fn into_request(self) -> ClientRequest {
+        let level = ReadLevel::Linearizable;
+        match self {
+            FirstRead::Stat(path) => ClientRequest::StatMany {
+                paths: vec![path],
+                level,
+            },
+            FirstRead::Locks(paths) => ClientRequest::Locks { paths, level },
+            FirstRead::Open(path, version) => ClientRequest::Resolve {
+                files: vec![(path, version)],
+                level,
+            },
+            FirstRead::Guess(path) => ClientRequest::Stat {
+                path,
+                level: ReadLevel::Stale,
+            },
+        }
+    }
 }
 
 impl ConnectOptions {
@@ -44,6 +85,7 @@ impl ConnectOptions {
             wait_for_quorum: false,
             state_dir: None,
             in_flight: InFlightChanges::default(),
+            first_reads: Vec::new(),
         }
     }
 }

@@ -26,6 +26,13 @@ pub struct Page {
     pub time: WallTime,
 }
 
+impl Page {
+    /// Returns the name after which the next page starts.
+    pub fn last_name(&self) -> Option<&Name> {
+        self.entries.last().map(|(name, _)| name)
+    }
+}
+
 /// A complete directory listing in memory.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Listing {

@@ -36,7 +36,7 @@ pub use error::ErrorJson;
 pub use event::{EventJson, Revision};
 pub use key::KeyJson;
 pub use listing::{ListingJson, Trailer, TrashJson, VersionsJson, version_state};
-pub use lock::{LockJson, ShownLock, locks_on};
+pub use lock::{LockJson, ShownLock, lock_scopes, locks_on};
 pub use space::DfJson;
 pub use status::StatusJson;
 pub use timestamp::{Time, time};

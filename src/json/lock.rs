@@ -76,6 +76,13 @@ impl fmt::Display for ShownLock {
     }
 }
 
+/// Returns the locks that [`locks_on`] asks for, for one path.
+pub fn lock_scopes(path: &DfsPath) -> Vec<(DfsPath, LockScope)> {
+    let name = (!path.is_root()).then_some(LockScope::Name);
+    let scopes = [LockScope::Entries].into_iter().chain(name);
+    scopes.map(|scope| (path.clone(), scope)).collect()
+}
+
 /// Returns the lock on each path: that on a directory's entries, or else that on the name. It asks
 /// for both without knowing the kind of the entry, so that it can run beside the stat.
 pub async fn locks_on(
@@ -87,11 +94,8 @@ pub async fn locks_on(
 ) -> Result<Vec<Option<ShownLock>>> {
     let (mut indices, mut asked) = (Vec::new(), Vec::new());
     for (index, path) in paths.iter().enumerate() {
-        let name = (!path.is_root()).then_some(LockScope::Name);
-        for scope in [LockScope::Entries].into_iter().chain(name) {
-            indices.push(index);
-            asked.push((path.clone(), scope));
-        }
+        asked.extend(lock_scopes(path));
+        indices.resize(asked.len(), index);
     }
     let found = client.locks(&asked, level).await?;
     let mut shown = vec![None; paths.len()];

@@ -14,8 +14,9 @@ use std::any::Any;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// 32 packets, as in Chromium's QUIC. quinn's 10 cost a new connection almost two more round trips.
-const INITIAL_WINDOW_BYTES: u64 = 32 * 1_200;
+/// 100 packets. With quinn's 10, the first MiB of a connection takes three more round trips. A line
+/// of 1 Mbit/s carries these in a second, and slow start overshoots such a line by about as much.
+const INITIAL_WINDOW_BYTES: u64 = 100 * 1_200;
 /// A smoothed round trip of more than this percentage of the base shows a queue. Cubic then keeps
 /// 70 % of its window, which still fills the line.
 const QUEUE_PERCENT: u32 = 150;

@@ -23,7 +23,12 @@ pub(crate) struct AddressCache(PathBuf);
 
 impl AddressCache {
     pub(crate) fn new(state_dir: &Path, cluster: ClusterId) -> Self {
-        AddressCache(state_dir.join(format!("nodes-{cluster}")))
+        AddressCache::at(state_dir.join(format!("nodes-{cluster}")))
+    }
+
+    /// Returns another file of the same format.
+    pub(crate) fn at(path: PathBuf) -> Self {
+        AddressCache(path)
     }
 
     /// Returns the cached addresses; empty if the file cannot be read.

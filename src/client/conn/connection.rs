@@ -1,5 +1,6 @@
 //! One pooled connection to a node. Tracks the node's liveness and load from the traffic on it.
 
+use crate::conn::first_reads::SentRead;
 use crate::conn::liveness::Liveness;
 use crate::conn::load::Load;
 use crate::conn::transport::{BulkStream, Dialer, Transport};
@@ -63,8 +64,22 @@ impl NodeConnection {
 
     /// Sends one request frame and returns the response frame.
     pub(crate) async fn call(&self, frame: &[u8], timeout: Duration) -> Result<Bytes> {
+        self.call_unless_sent(None, frame, timeout).await
+    }
+
+    /// Like [`NodeConnection::call`], but only waits for the response if the frame was `sent` on this
+    /// connection.
+    pub(crate) async fn call_unless_sent(
+        &self,
+        sent: Option<SentRead>,
+        frame: &[u8],
+        timeout: Duration,
+    ) -> Result<Bytes> {
         self.record_request();
-        let reply = self.transport.call(frame, timeout).await;
+        let reply = match sent.filter(|sent| sent.is_on(&self.transport)) {
+            Some(sent) => sent.response().await,
+            None => self.transport.call(frame, timeout).await,
+        };
         if reply.is_ok() {
             self.record_response();
         }
@@ -101,7 +116,9 @@ impl NodeConnection {
         if let Some(free) = all.iter().find(|it| Arc::strong_count(it) <= POLLS_MAX) {
             return Ok(free.clone());
         }
-        let new = Arc::new(dialer.dial(self.address, timeout).await?);
+        let dialled = dialer.dial(self.address, timeout).await?;
+        dialled.greeting.await?;
+        let new = Arc::new(dialled.transport);
         all.push(new.clone());
         Ok(new)
     }

@@ -4,13 +4,13 @@
 use crate::conn::connection::NodeConnection;
 use crate::conn::endpoints::HostPort;
 use crate::conn::pool::ConnectionPool;
-use crate::conn::transport::Transport;
+use crate::conn::transport::{Dialled, Transport};
 use dfs_core::codec;
 use dfs_core::error::{Code, Error, Reason, Result};
 use dfs_core::types::{GroupId, NodeId};
 use dfs_proto::{ClientRequest, ClientResponse, HelloResponse};
 use futures::StreamExt;
-use futures::future::BoxFuture;
+use futures::future::{BoxFuture, try_join};
 use futures::stream::FuturesUnordered;
 use parking_lot::Mutex;
 use std::collections::BTreeSet;
@@ -111,12 +111,15 @@ impl ConnectionPool {
             failed.retain(|(node, _)| !self.is_covered_by(*node, &given));
             candidates.extend(given.into_iter().map(DialCandidate::Address));
         }
+        let leader = self.last_leader.to_dial_first();
+        nodes.sort_by_key(|node| !DialCandidate::Node(*node).is(leader));
         candidates.extend(
             nodes
                 .into_iter()
                 .take(DIAL_CANDIDATES_MAX)
                 .map(DialCandidate::Node),
         );
+        candidates.sort_by_key(|candidate| !candidate.is(leader));
         let candidates: Vec<_> = candidates
             .into_iter()
             .map(|candidate| (self.candidate_name(&candidate), candidate))
@@ -287,10 +290,19 @@ impl ConnectionPool {
         }
     }
 
-    /// Dials one address and exchanges a hello.
+    /// Dials one address and exchanges a hello, which travels with the greeting.
     async fn dial(&self, address: SocketAddr) -> Result<Arc<NodeConnection>> {
-        let transport = self.dialer.dial(address, DIAL_TIMEOUT).await?;
-        let hello = self.exchange_hello(&*transport, address).await?;
+        let Dialled {
+            transport,
+            greeting,
+        } = self.dialer.dial(address, DIAL_TIMEOUT).await?;
+        self.first_reads.send(&self.env, &transport);
+        let exchanged = try_join(greeting, self.exchange_hello(&*transport, address)).await;
+        // A hello has no effect, so its outcome is never unknown.
+        let ((), hello) = exchanged.map_err(|error| Error {
+            may_have_happened: false,
+            ..error
+        })?;
         let mut state = self.state.lock();
         let load = state.peers.load_of(hello.node);
         let clock = Arc::clone(&self.env.clock);
@@ -346,6 +358,15 @@ impl ConnectionPool {
 enum DialCandidate {
     Address(SocketAddr),
     Node(NodeId),
+}
+
+impl DialCandidate {
+    fn is(&self, other: Option<(NodeId, SocketAddr)>) -> bool {
+        other.is_some_and(|(node, address)| match self {
+            DialCandidate::Address(own) => *own == address,
+            DialCandidate::Node(own) => *own == node,
+        })
+    }
 }
 
 pub(crate) fn hello_frame() -> Vec<u8> {

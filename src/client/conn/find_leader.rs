@@ -28,7 +28,7 @@ const LOOKUP_STAGGER: Duration = Duration::from_millis(100);
 const LOOKUP_NODES_MAX: usize = 5;
 /// A live node accepts a connection and responds to a hello within this time.
 const HELLO_TIMEOUT_MIN: Duration = Duration::from_millis(500);
-/// The same timeout in round trips, for slow networks. Three are needed.
+/// The same timeout in round trips, for slow networks. Two are needed.
 const HELLO_TIMEOUT_RTTS: u32 = 6;
 /// Upper bound of that timeout. Also used for the last available node, which may be on a slow
 /// network or have just crashed.

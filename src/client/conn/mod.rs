@@ -3,6 +3,8 @@
 //! - `pool`: the connection pool, with its parts `dial`, `find_leader`, `nearest` and `peers`
 //! - `connection`: one connection, with the `liveness` and `load` of its node
 //! - `endpoints`, `address_cache`: the addresses that were configured, and those of earlier runs
+//! - `last_leader`: the node that is dialled first
+//! - `first_reads`: the reads that travel with the first hello
 //! - `quorum`: checks the reports of nodes that others are down
 //! - `replicas`: the nodes to which follower and bounded reads go
 //! - `transport`: the traits that hide QUIC
@@ -13,7 +15,9 @@ pub(crate) mod connection;
 pub(crate) mod dial;
 pub(crate) mod endpoints;
 pub(crate) mod find_leader;
+pub(crate) mod first_reads;
 pub(crate) mod incarnation;
+pub(crate) mod last_leader;
 pub(crate) mod liveness;
 pub(crate) mod load;
 pub(crate) mod nearest;

@@ -38,7 +38,7 @@ impl ConnectionPool {
         let started = Instant::now();
         let mut race: FuturesUnordered<_> = (candidates.iter().copied().enumerate())
             .map(|(position, (node, distance))| async move {
-                // A dial takes four round trips, so it wins if its node is eight times nearer.
+                // A dial takes two round trips, so it wins if its node is four times nearer.
                 let delay = start_of(position) + distance.unwrap_or_default() / 2;
                 if !delay.is_zero() {
                     sleep(delay).await;
@@ -80,6 +80,29 @@ impl ConnectionPool {
             may_win.then(|| (*node, peer.distance()))
         });
         candidates.take(CANDIDATES_MAX).collect()
+    }
+
+    /// Runs `request`, after which a chunk will be transferred. If all nodes of the cluster fit in one
+    /// race, runs that meanwhile, so that the chunk does not wait for it.
+    pub(crate) async fn racing_during<T>(&self, request: impl Future<Output = T>) -> T {
+        let conn = {
+            let peers = &self.state.lock().peers;
+            let is_small = |conn: &Arc<NodeConnection>| {
+                peers.others(conn.node).nth(CANDIDATES_MAX - 1).is_none()
+            };
+            peers.any_open_conn(None).filter(is_small)
+        };
+        let race = async {
+            if let Some(conn) = conn.filter(|conn| conn.distance() > NEAR) {
+                Box::pin(self.nearer_than(conn)).await;
+            }
+            std::future::pending().await
+        };
+        tokio::select! {
+            biased;
+            done = request => done,
+            never = race => never,
+        }
     }
 
     /// Returns a connection to a node that is much nearer than that of `conn`, or else `conn`.

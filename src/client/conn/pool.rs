@@ -21,7 +21,9 @@
 use crate::conn::address_cache::AddressCache;
 
 use crate::conn::endpoints::HostPort;
+use crate::conn::first_reads::FirstReads;
 use crate::conn::incarnation::KnownIncarnation;
+use crate::conn::last_leader::LastLeader;
 use crate::conn::load::{Candidate, Load, rank_candidates};
 use crate::conn::peers::Peers;
 use crate::conn::replicas::ReplicaLists;
@@ -54,6 +56,8 @@ pub(crate) struct ConnectionPool {
     pub(crate) endpoints: Vec<HostPort>,
     address_cache: Option<AddressCache>,
     pub(crate) incarnation: KnownIncarnation,
+    pub(crate) last_leader: LastLeader,
+    pub(crate) first_reads: FirstReads,
     /// No report that nodes are down ends a request before its timeout.
     pub(crate) waits_for_quorum: bool,
     pub(crate) state: Mutex<State>,
@@ -86,6 +90,8 @@ impl ConnectionPool {
             endpoints,
             address_cache,
             incarnation: KnownIncarnation::default(),
+            last_leader: LastLeader::default(),
+            first_reads: FirstReads::default(),
             waits_for_quorum: false,
             state: Mutex::default(),
             dialling: tokio::sync::Mutex::default(),
@@ -100,6 +106,7 @@ impl ConnectionPool {
 
     /// Loads the addresses that an earlier run cached.
     pub(crate) async fn load_address_cache(&self) {
+        self.last_leader.load(&self.env).await;
         let Some(file) = self.address_cache.clone() else {
             return;
         };

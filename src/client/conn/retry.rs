@@ -5,6 +5,8 @@ use dfs_env::Rng;
 use std::time::Duration;
 use tokio::time::Instant;
 
+/// Timeout of one read attempt, after which another node is tried.
+pub(crate) const READ_ATTEMPT_TIMEOUT: Duration = Duration::from_secs(5);
 /// The first pause: about two round trips within a rack, or half a Raft heartbeat.
 const PAUSE_MIN: Duration = Duration::from_millis(20);
 /// The longest pause. A new leader is elected within a second.

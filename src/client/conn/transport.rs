@@ -18,11 +18,18 @@ const DELIVERING_WITHIN: Duration = Duration::from_millis(250);
 
 /// Opens connections.
 pub(crate) trait Dialer: Send + Sync {
-    /// Connects to `to`. Fails with `unavailable` on a timeout, and with `denied` if the identity
-    /// is rejected.
-    fn dial(&self, to: SocketAddr, timeout: Duration) -> BoxFuture<'_, Result<Arc<dyn Transport>>>;
+    /// Connects to `to`. Fails with `unavailable` on a timeout, and with `denied` if the node is not
+    /// trusted.
+    fn dial(&self, to: SocketAddr, timeout: Duration) -> BoxFuture<'_, Result<Dialled>>;
     /// Sets the certificate for future connections.
     fn set_tls(&self, tls: ClientTls);
+}
+
+/// A new connection, on which requests may be sent before the node has accepted the identity.
+pub(crate) struct Dialled {
+    pub(crate) transport: Arc<dyn Transport>,
+    /// Must run for any request to be served. Fails with `denied` if the identity is rejected.
+    pub(crate) greeting: BoxFuture<'static, Result<()>>,
 }
 
 /// One connection to one node.
@@ -96,7 +103,7 @@ impl QuicDialer {
 }
 
 impl Dialer for QuicDialer {
-    fn dial(&self, to: SocketAddr, timeout: Duration) -> BoxFuture<'_, Result<Arc<dyn Transport>>> {
+    fn dial(&self, to: SocketAddr, timeout: Duration) -> BoxFuture<'_, Result<Dialled>> {
         async move {
             let (cell, listen): (_, SocketAddr) = match to {
                 SocketAddr::V4(_) => (&self.v4, (Ipv4Addr::UNSPECIFIED, 0).into()),
@@ -106,8 +113,12 @@ impl Dialer for QuicDialer {
                 .get_or_try_init(|| self.sockets.bind(&self.env, listen))
                 .await?;
             let tls = self.tls.read().clone();
-            let connection = endpoint.connect(to, ALPN_CLIENT, &tls, timeout).await?;
-            Ok(Arc::new(connection) as Arc<dyn Transport>)
+            let started = endpoint.start_connection(to, ALPN_CLIENT, &tls, timeout);
+            let (connection, greeting) = started.await?;
+            Ok(Dialled {
+                transport: Arc::new(connection),
+                greeting: greeting.boxed(),
+            })
         }
         .boxed()
     }

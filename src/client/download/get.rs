@@ -34,7 +34,8 @@ impl Client {
         let (local, force) = (local.to_owned(), options.force);
         let target = self.core.env.run_blocking(move || target(&local, force));
         let target = target.await?;
-        let version = self.open_source(path, options).await?;
+        let open = self.open_source(path, options);
+        let version = self.core.pool.racing_during(open).await?;
         let kind = version.file.kind();
         let download = Download::new(self, options, progress);
         let (plan, bytes) = download.plan(version, target).await?;

@@ -12,6 +12,7 @@ use crate::transfer::report::{GetReport, TreeReport};
 use crate::version::OpenVersion;
 use dfs_core::error::{Code, Error, Reason, Result};
 use dfs_core::types::{DfsPath, Kind, ReadLevel};
+use dfs_proto::EntryInfo;
 use futures::future::{BoxFuture, try_join_all};
 use futures::{FutureExt, StreamExt, TryStreamExt, stream};
 use parking_lot::Mutex;
@@ -47,15 +48,27 @@ impl Client {
         options: &GetOptions,
         progress: &dyn Progress,
     ) -> Result<TreeReport> {
+        let root = match options.follow_links {
+            true => self.follow_links(path, options.level).await?,
+            false => (path.clone(), self.stat(path, options.level).await?),
+        };
+        self.get_found_tree(root, local, options, progress).await
+    }
+
+    /// Like [`Client::get_tree`], for a directory that the caller has just looked up. `root` is its
+    /// path, after following links if `options` asks for that, and its attributes.
+    pub async fn get_found_tree(
+        &self,
+        root: (DfsPath, EntryInfo),
+        local: &Path,
+        options: &GetOptions,
+        progress: &dyn Progress,
+    ) -> Result<TreeReport> {
         if options.version.is_some() || options.range.is_some() {
             return Err(Error::usage(
                 "a version or a range can be requested only for a single file",
             ));
         }
-        let root = match options.follow_links {
-            true => self.follow_links(path, options.level).await?,
-            false => (path.clone(), self.stat(path, options.level).await?),
-        };
         let (local, jobs) = (local.to_owned(), options.jobs.max(1));
         let target = self.core.env.run_blocking(move || Entry::at(&local));
         let tree = TreeGet::new(Download::new(self, options, progress).keeping_copies());

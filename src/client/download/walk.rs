@@ -1,8 +1,8 @@
 //! Walks a remote tree depth first, creates its directories locally, and yields its other entries
-//! in batches. Holds one page of each listing on the current path.
+//! in batches. Holds one page of each listing on the current path, and those that are read ahead.
 
 use crate::download::place::Download;
-use crate::fs::list::Pages;
+use crate::fs::tree_lister::{TreeLister, WalkOrder};
 use crate::local::{Attributes, Dir, Entry};
 use crate::options::ListOptions;
 use dfs_core::error::{Error, Reason, Result};
@@ -37,6 +37,7 @@ pub(super) enum Step {
 
 pub(super) struct Walk<'a> {
     download: &'a Download<'a>,
+    lister: TreeLister,
     /// The directories from the root down to the current one.
     stack: Vec<Frame>,
 }
@@ -48,8 +49,10 @@ struct Frame {
     /// The path below the root with a trailing slash, or empty for the root.
     relative: String,
     local: Arc<TreeDir>,
-    /// `None` once the listing has ended or failed.
-    pages: Option<Pages>,
+    /// False once the listing has ended or failed.
+    has_more: bool,
+    /// The last name that was listed.
+    after: Option<Name>,
     page: VecDeque<(Name, EntryInfo)>,
     batch: Vec<(DfsPath, Name)>,
     batch_bytes: u64,
@@ -65,8 +68,21 @@ impl<'a> Walk<'a> {
         (path, entry): (DfsPath, EntryInfo),
         target: Entry,
     ) -> Result<Walk<'a>> {
-        let stack = Vec::new();
-        let mut walk = Walk { download, stack };
+        let options = ListOptions {
+            attrs: true,
+            level: download.options.level,
+            ..ListOptions::default()
+        };
+        let (root, excludes) = (path.clone(), download.options.excludes.clone());
+        let enters = move |dir: &DfsPath| {
+            let relative = dir.as_str().strip_prefix(root.as_str());
+            !relative.is_some_and(|it| excludes.matches(it.trim_start_matches('/'), true))
+        };
+        let mut walk = Walk {
+            download,
+            lister: (download.client).tree_lister(options, WalkOrder::Name, enters),
+            stack: Vec::new(),
+        };
         walk.enter(path, entry, target, String::new()).await?;
         Ok(walk)
     }
@@ -83,18 +99,10 @@ impl<'a> Walk<'a> {
                 (self.download.progress).expect(files.len() as u64, std::mem::take(bytes));
                 return Some(Step::Batch(frame.local.clone(), files));
             }
-            let visited = match (frame.page.pop_front(), frame.pages.take()) {
-                (Some((name, entry)), pages) => {
-                    frame.pages = pages;
-                    self.visit(name, entry).await
-                }
-                (None, Some(mut pages)) => pages.next_page().await.map(|page| {
-                    frame.pages = page.is_some().then_some(pages);
-                    frame
-                        .page
-                        .extend(page.into_iter().flat_map(|page| page.entries));
-                }),
-                (None, None) => return self.stack.pop().map(|frame| Step::Listed(frame.local)),
+            let visited = match frame.page.pop_front() {
+                Some((name, entry)) => self.visit(name, entry).await,
+                None if frame.has_more => frame.read_page(&mut self.lister).await,
+                None => return self.stack.pop().map(|frame| Step::Listed(frame.local)),
             };
             if let Err(error) = visited {
                 return Some(Step::Failed(error));
@@ -154,13 +162,9 @@ impl<'a> Walk<'a> {
         let make_dir = move || target.make_dir(mode, adopt_any);
         let made = client.core.env.run_blocking(make_dir).await?;
         let attributes = self.download.attributes(&attrs, xattrs);
-        let list_options = ListOptions {
-            attrs: true,
-            level: options.level,
-            ..ListOptions::default()
-        };
         self.stack.push(Frame {
-            pages: Some(client.list(&remote, list_options)),
+            has_more: true,
+            after: None,
             remote,
             id: attrs.id,
             relative,
@@ -185,5 +189,15 @@ impl<'a> Walk<'a> {
             EntryInfo::Dir(dir) => Ok(dir.attrs),
             other => Err(Reason::NotDir { kind: other.kind() }.at(remote)),
         }
+    }
+}
+
+impl Frame {
+    async fn read_page(&mut self, lister: &mut TreeLister) -> Result<()> {
+        self.has_more = false;
+        let page = lister.page(&self.remote, self.after.as_ref()).await?;
+        (self.has_more, self.after) = (page.more, page.last_name().cloned());
+        self.page = page.entries.into();
+        Ok(())
     }
 }

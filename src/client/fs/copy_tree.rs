@@ -4,7 +4,7 @@
 
 use crate::client::Client;
 use crate::fs::copy::CopySource;
-use crate::fs::list::Pages;
+use crate::fs::tree_lister::{TreeLister, WalkOrder};
 use crate::options::ListOptions;
 use crate::transfer::progress::Progress;
 use crate::transfer::report::TreeReport;
@@ -15,7 +15,7 @@ use crate::upload::tree_writer::{NewDir, TreeWriter};
 use crate::upload::writer::Writer;
 use dfs_core::error::{Code, Error, Reason, Result};
 use dfs_core::limits::BATCH_ITEMS_MAX;
-use dfs_core::types::{DfsPath, Kind, ReadLevel, Xattrs};
+use dfs_core::types::{DfsPath, Kind, Name, ReadLevel, Xattrs};
 use dfs_proto::EntryInfo;
 use futures::{FutureExt, StreamExt, TryStreamExt, stream};
 use std::collections::VecDeque;
@@ -27,13 +27,14 @@ struct Entry {
     info: EntryInfo,
 }
 
-/// Lists a tree, each directory before its entries. Holds one page, and the paths of the
-/// directories that are still to be listed.
+/// Lists a tree, each directory before its entries. Holds one page, those that are read ahead, and
+/// the paths of the directories that are still to be listed.
 struct Listing<'a> {
     tree: &'a TreeWriter<'a>,
+    lister: TreeLister,
     listed: VecDeque<Entry>,
-    /// Each directory with the path of its copy. The last one is being listed.
-    dirs: Vec<(DfsPath, DfsPath, Pages)>,
+    /// Each directory with the path of its copy and the last name listed. The last one is next.
+    dirs: Vec<(DfsPath, DfsPath, Option<Name>)>,
 }
 
 impl Client {
@@ -62,8 +63,13 @@ impl Client {
         }
         let writer = Writer::new(self, options, progress);
         let tree = &TreeWriter::begin(&writer, to).await?;
+        let list_options = ListOptions {
+            attrs: true,
+            ..ListOptions::default()
+        };
         let mut listing = Listing {
             tree,
+            lister: self.tree_lister(list_options, WalkOrder::Reverse, |_| true),
             listed: VecDeque::new(),
             dirs: Vec::new(),
         };
@@ -101,17 +107,19 @@ impl Listing<'_> {
 
     /// Returns false once all directories are listed.
     async fn list_page(&mut self) -> Result<bool> {
-        let Some((from, to, mut pages)) = self.dirs.pop() else {
+        let Some((from, to, after)) = self.dirs.pop() else {
             return Ok(false);
         };
-        let page = match pages.next_page().await {
-            Ok(Some(page)) => page,
-            Ok(None) => return Ok(true),
+        let page = match self.lister.page(&from, after.as_ref()).await {
+            Ok(page) => page,
             // A directory that was removed meanwhile counts as empty.
             Err(error) if error.code == Code::NotFound => return Ok(true),
             Err(error) => return self.tree.fail(error).map(|()| true),
         };
-        self.dirs.push((from.clone(), to.clone(), pages));
+        if page.more {
+            let after = page.last_name().cloned();
+            self.dirs.push((from.clone(), to.clone(), after));
+        }
         for (name, info) in page.entries {
             match from
                 .join(&name)
@@ -126,13 +134,7 @@ impl Listing<'_> {
 
     fn add(&mut self, entry: Entry) {
         if entry.info.kind() == Kind::Dir {
-            let options = ListOptions {
-                attrs: true,
-                ..ListOptions::default()
-            };
-            let pages = self.tree.writer.client.list(&entry.from, options);
-            self.dirs
-                .push((entry.from.clone(), entry.to.clone(), pages));
+            self.dirs.push((entry.from.clone(), entry.to.clone(), None));
         }
         self.listed.push_back(entry);
     }

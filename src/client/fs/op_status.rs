@@ -10,6 +10,7 @@ use crate::state::opid::{OpId, START_STEP};
 use dfs_core::error::{Error, Reason, Result};
 use dfs_core::types::DfsPath;
 use dfs_proto::Scope;
+use futures::future::try_join;
 use serde::Serialize;
 
 impl Client {
@@ -21,6 +22,18 @@ impl Client {
     /// `usage` for an id of the form `SESSION-SLOT-SEQ`, which identifies a single request.
     pub async fn begin_steps(&self, ids: &OpIds) -> Result<()> {
         self.record_marker(ids, START_STEP, None).await
+    }
+
+    /// Records the start of a tree as `step`. Under a generated id it concurrently does the work of
+    /// [`begin_steps`](Client::begin_steps), so that a command with one tree need not wait for both.
+    pub(crate) async fn begin_tree(&self, ids: &OpIds, step: &str) -> Result<()> {
+        let tree = self.record_marker(ids, step, None);
+        match ids {
+            OpIds::Generated(_) => Box::pin(try_join(self.begin_steps(ids), tree))
+                .await
+                .map(drop),
+            OpIds::Automatic | OpIds::Given(_) => tree.await,
+        }
     }
 
     /// Records that all requests of a multi-request command were executed.
@@ -85,5 +98,24 @@ impl Client {
             (None, Some(_start)) => OpState::Started,
             (Some(_end), Some(_start)) => OpState::Applied(Vec::new()),
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::testing::TestCluster;
+    use crate::{OpIds, OpState};
+    use std::time::Duration;
+    use tokio::time::Instant;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_tree_under_a_generated_id_starts_its_command_in_one_round_trip() {
+        let cluster = TestCluster::one();
+        let client = cluster.client(None).await;
+        cluster.set_latency(Duration::from_millis(500));
+        let (ids, start) = (OpIds::Generated("id".into()), Instant::now());
+        client.begin_tree(&ids, "begin /d").await.unwrap();
+        assert_eq!(start.elapsed().as_secs(), 1);
+        assert_eq!(client.op_status("id").await.unwrap(), OpState::Started);
     }
 }

@@ -1,12 +1,15 @@
 //! The client's metadata reads. Each is retried on other nodes until its deadline.
 
 use crate::client::Client;
+use crate::conn::retry::READ_ATTEMPT_TIMEOUT;
 use crate::error::{is_transient, unexpected_response};
-use crate::options::ListOptions;
+use crate::options::{FirstRead, ListOptions};
 use crate::report::Page;
+use crate::rpc::call::Destination;
+use dfs_core::codec;
 use dfs_core::error::Result;
 use dfs_core::limits::BATCH_ITEMS_MAX;
-use dfs_core::types::{DfsPath, DirTag, FileInfo, GroupId, Name, Policy, ReadLevel, Xattrs};
+use dfs_core::types::{DfsPath, DirTag, FileInfo, GroupId, Kind, Name, Policy, ReadLevel, Xattrs};
 use dfs_proto::{ClientRequest, ClientResponse, DeletedInfo, EntryInfo, StatTag};
 use std::collections::BTreeMap;
 
@@ -23,6 +26,21 @@ impl Client {
         let request = |path, level| ClientRequest::Stat { path, level };
         match self.read_path(path, level, request).await? {
             ClientResponse::Stat(info) => Ok(info),
+            _ => Err(unexpected_response("attributes").at(path)),
+        }
+    }
+
+    /// Returns the kind of the entry at `path` as the connected node has it now. That takes no read
+    /// barrier, but may be arbitrarily old: use it only to choose a change that fails if it is wrong.
+    ///
+    /// # Errors
+    /// As for [`Client::stat`], and any transient one: the request is not retried.
+    pub async fn guess_kind(&self, path: &DfsPath) -> Result<Kind> {
+        let frame = codec::encode(&FirstRead::Guess(path.clone()).into_request());
+        let timeout = READ_ATTEMPT_TIMEOUT.min(self.core.timeout);
+        match self.attempt(Destination::Any, &frame, timeout).await.1? {
+            ClientResponse::Stat(info) => Ok(info.kind()),
+            ClientResponse::Failed(error) => Err(error),
             _ => Err(unexpected_response("attributes").at(path)),
         }
     }

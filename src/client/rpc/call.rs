@@ -3,7 +3,8 @@
 
 use crate::client::Client;
 use crate::conn::connection::NodeConnection;
-use crate::conn::retry::{Backoff, Retry};
+use crate::conn::first_reads::SentRead;
+use crate::conn::retry::{Backoff, READ_ATTEMPT_TIMEOUT, Retry};
 use crate::error::{is_transient, user_error};
 use dfs_core::codec;
 use dfs_core::error::{Code, Error, Reason, Result};
@@ -14,8 +15,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-/// Timeout of one read attempt, after which another node is tried.
-const READ_ATTEMPT_TIMEOUT: Duration = Duration::from_secs(5);
 /// For requests that any node can serve: how long the node may be unresponsive before the client
 /// tries another.
 const ANY_NODE_UNRESPONSIVE_AFTER: Duration = Duration::from_millis(750);
@@ -282,7 +281,7 @@ impl Client {
             Destination::Replica(_) | Destination::Any | Destination::Node(_) => None,
         };
         let pool = &self.core.pool;
-        let mut leader = None;
+        let (first_read, mut leader) = (pool.first_reads.take(frame), None);
         if let Some(id) = shard {
             if let Err(error) = pool.ensure_quorum(id).await {
                 return (Recipient { node: None, shard }, Err(error));
@@ -292,7 +291,7 @@ impl Client {
         let mut node = leader;
         let mut result = match leader.zip(shard) {
             Some((leader, shard)) => {
-                self.call_leader(leader, shard, frame, attempt_timeout)
+                self.call_leader(leader, shard, (frame, first_read), attempt_timeout)
                     .await
             }
             None => match self.connect_for(to, attempt_timeout).await {
@@ -301,7 +300,8 @@ impl Client {
                         conn = Box::pin(self.core.pool.nearer_than(conn)).await;
                     }
                     node = Some(conn.node);
-                    self.call_any(&conn, frame, attempt_timeout).await
+                    self.call_any(&conn, (frame, first_read), attempt_timeout)
+                        .await
                 }
                 Err(error) => Err(error),
             },
@@ -331,7 +331,7 @@ impl Client {
         &self,
         leader: NodeId,
         shard: GroupId,
-        frame: &[u8],
+        (frame, first_read): (&[u8], Option<SentRead>),
         attempt_timeout: Duration,
     ) -> Result<ClientResponse> {
         let pool = &self.core.pool;
@@ -339,9 +339,10 @@ impl Client {
         let attempt = async {
             let conn = pool.connect_to(leader, attempt_timeout).await?;
             sent.store(true, Ordering::Relaxed);
-            decode_response(conn.call(frame, attempt_timeout).await)
+            let reply = conn.call_unless_sent(first_read, frame, attempt_timeout);
+            decode_response(reply.await).map(|response| (response, conn.address))
         };
-        tokio::select! {
+        let (response, address) = tokio::select! {
             biased;
             response = attempt => response,
             waited = pool.wait_for_new_leader(shard, leader) => {
@@ -350,18 +351,22 @@ impl Client {
                 )));
                 Err(Error { may_have_happened: sent.into_inner(), ..error })
             }
+        }?;
+        if !matches!(&response, ClientResponse::Failed(error) if is_transient(error)) {
+            pool.last_leader.record(&pool.env, leader, address).await;
         }
+        Ok(response)
     }
 
     async fn call_any(
         &self,
         conn: &Arc<NodeConnection>,
-        frame: &[u8],
+        (frame, first_read): (&[u8], Option<SentRead>),
         attempt_timeout: Duration,
     ) -> Result<ClientResponse> {
         tokio::select! {
             biased;
-            reply = conn.call(frame, attempt_timeout) => decode_response(reply),
+            reply = conn.call_unless_sent(first_read, frame, attempt_timeout) => decode_response(reply),
             () = self.core.pool.wait_until_unresponsive(conn, ANY_NODE_UNRESPONSIVE_AFTER) => {
                 Err(conn.no_response_error().unknown_outcome())
             }

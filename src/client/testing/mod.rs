@@ -9,9 +9,11 @@ mod transport;
 use crate::client::{Client, Core};
 use crate::conn::address_cache::AddressCache;
 use crate::conn::endpoints;
+use crate::conn::first_reads::FirstReads;
+use crate::conn::last_leader::LastLeader;
 use crate::conn::pool::ConnectionPool;
 use crate::fs::list::Pages;
-use crate::options::{ConnectOptions, OpIds};
+use crate::options::{ConnectOptions, FirstRead, OpIds};
 use crate::state::opid::OpId;
 use crate::transfer::progress::NoProgress;
 use crate::{GetOptions, PutOptions};
@@ -151,6 +153,8 @@ pub(crate) struct State {
     embedded_bytes_max: u64,
     /// New clients wait for a quorum.
     pub(crate) waits_for_quorum: bool,
+    /// The reads that the next client announces.
+    pub(crate) first_reads: Vec<FirstRead>,
     /// The origin of cluster time.
     started: Instant,
     /// Signs certificate requests; `None`: renewal fails.
@@ -221,6 +225,7 @@ impl TestCluster {
             clients: 0,
             embedded_bytes_max: EMBEDDED_BYTES_MAX,
             waits_for_quorum: false,
+            first_reads: Vec::new(),
             started: Instant::now(),
             signer: None,
         };
@@ -271,6 +276,9 @@ impl TestCluster {
             .map(|dir| AddressCache::new(dir, CLUSTER));
         let dialer = Box::new(self.clone());
         let mut pool = ConnectionPool::new(env.clone(), dialer, targets, address_cache);
+        pool.last_leader = LastLeader::new(state_dir.as_deref());
+        let first_reads = std::mem::take(&mut self.state().first_reads);
+        pool.first_reads = FirstReads::new(first_reads, timeout);
         pool.waits_for_quorum = self.state().waits_for_quorum;
         let core = Core {
             embedded_bytes_max,

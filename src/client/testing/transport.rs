@@ -1,6 +1,6 @@
 //! The transport of the in-memory test cluster: connections and bulk streams.
 
-use crate::conn::transport::{BulkStream, Dialer, Transport};
+use crate::conn::transport::{BulkStream, Dialer, Dialled, Transport};
 use crate::testing::{NodeState, PIECE, PORT, State, TestCluster};
 use bytes::{Bytes, BytesMut};
 use dfs_core::error::{Code, Error, Result};
@@ -17,7 +17,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 impl Dialer for TestCluster {
-    fn dial(&self, to: SocketAddr, timeout: Duration) -> BoxFuture<'_, Result<Arc<dyn Transport>>> {
+    fn dial(&self, to: SocketAddr, timeout: Duration) -> BoxFuture<'_, Result<Dialled>> {
         async move {
             let node = NodeId(u64::from(to.port().saturating_sub(PORT)));
             let (latency, incarnation) = {
@@ -36,12 +36,15 @@ impl Dialer for TestCluster {
                 }
             };
             match tokio::time::timeout(timeout, accepted).await {
-                Ok(true) => Ok(Arc::new(TestTransport {
-                    cluster: self.clone(),
-                    node,
-                    incarnation: incarnation.unwrap_or_default(),
-                    received: Arc::default(),
-                }) as Arc<dyn Transport>),
+                Ok(true) => Ok(Dialled {
+                    transport: Arc::new(TestTransport {
+                        cluster: self.clone(),
+                        node,
+                        incarnation: incarnation.unwrap_or_default(),
+                        received: Arc::default(),
+                    }),
+                    greeting: async { Ok(()) }.boxed(),
+                }),
                 _ => Err(Error::unavailable(format!(
                     "cannot reach {to} (no response)"
                 ))),

@@ -1,6 +1,7 @@
 //! Tests against a single in-memory node: exactly-once changes, resume, windows and preconditions.
 
 pub(crate) mod exactly_once;
+mod first_requests;
 pub(crate) mod leaders;
 mod levels;
 mod locks;

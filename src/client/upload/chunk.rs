@@ -1,6 +1,7 @@
 //! Stores one chunk of an upload, unless the user has stored it before, and stores it again if it is
 //! lost before the shard refers to it.
 
+use crate::client::Client;
 use crate::conn::retry::{Backoff, Retry};
 use crate::error::{is_transient, unexpected_response};
 use crate::rpc::call::Destination;
@@ -9,13 +10,13 @@ use crate::upload::reservation::Upload;
 use bytes::Bytes;
 use dfs_core::error::{Code, Error, Reason, Result};
 use dfs_core::limits::MIB;
-use dfs_core::types::{ChunkHash, ChunkRange};
+use dfs_core::types::{ChunkHash, ChunkId, ChunkRange, GroupId};
 use dfs_proto::{ClientRequest, ClientResponse, Proof};
 use std::sync::atomic::{AtomicU64, Ordering};
 
 /// A smaller chunk that is all of a new file is sent without a lookup, which would cost as much as
 /// sending it.
-const LOOKUP_BYTES_MIN: u64 = MIB;
+pub(super) const LOOKUP_BYTES_MIN: u64 = MIB;
 /// How often the chunks of one request are sent again.
 const RESENDS_MAX: u32 = 32;
 
@@ -58,7 +59,8 @@ impl Upload<'_> {
             self.writer.progress.advance(done.saturating_sub(before));
         };
         let look_up = async {
-            match is_only && self.is_new_file && u64::from(len) < LOOKUP_BYTES_MIN {
+            let is_small = is_only && self.is_new_file && u64::from(len) < LOOKUP_BYTES_MIN;
+            match is_small || self.unknown_chunk == Some(hash) {
                 true => Ok(None),
                 false => self.look_up(range).await,
             }
@@ -122,15 +124,8 @@ impl Upload<'_> {
 
     /// Returns a proof if this user has stored the chunk in the shard and it has enough copies.
     async fn look_up(&self, range: ChunkRange) -> Result<Option<Proof>> {
-        let shard = self.shard();
-        let request = for_shard(shard, ClientRequest::Known(vec![range.chunk]));
-        let response = self.writer.client.call(Destination::Shard(shard), &request);
-        let known = match response.await {
-            // The shard is gone. The next request of the upload finds the new one.
-            Err(error) if error.code == Code::Redirect => None,
-            response => only_proof(response?)?,
-        };
-        match known {
+        let client = self.writer.client;
+        match client.known_chunk(self.shard(), range.chunk).await? {
             Some(proof) if proof.right == range => self.confirm(proof).await,
             _ => Ok(None),
         }
@@ -177,6 +172,22 @@ impl Upload<'_> {
                 }
                 sent => return sent,
             }
+        }
+    }
+}
+
+impl Client {
+    /// Returns a proof if this user has stored the chunk in the shard.
+    pub(super) async fn known_chunk(
+        &self,
+        shard: GroupId,
+        chunk: ChunkId,
+    ) -> Result<Option<Proof>> {
+        let request = for_shard(shard, ClientRequest::Known(vec![chunk]));
+        match self.call(Destination::Shard(shard), &request).await {
+            // The shard is gone. The next request of the upload finds the new one.
+            Err(error) if error.code == Code::Redirect => Ok(None),
+            response => only_proof(response?),
         }
     }
 }

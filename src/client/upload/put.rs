@@ -7,6 +7,7 @@ use crate::transfer::local::LocalFile;
 use crate::transfer::progress::{NoProgress, Progress};
 use crate::transfer::report::PutReport;
 use crate::upload::attrs::CopiedAttrs;
+use crate::upload::chunk::LOOKUP_BYTES_MIN;
 use crate::upload::commit::PendingWrite;
 use crate::upload::options::PutOptions;
 use crate::upload::replay::Attempt;
@@ -18,13 +19,13 @@ use crate::upload::writer::Writer;
 use bytes::Bytes;
 use dfs_core::error::{Error, Result};
 use dfs_core::limits::MIB;
-use dfs_core::types::{DfsPath, Precondition};
+use dfs_core::types::{ChunkHash, DfsPath, Precondition};
 use std::path::Path;
 use tokio::io::AsyncRead;
 
-/// Largest file for which the owners of its chunk are fetched during the reservation. It is read
-/// once for that, and again from the page cache to be sent.
-const PREFETCH_OWNERS_BYTES_MAX: u64 = MIB;
+/// Largest file whose chunk is located and looked up during the reservation. It is read once for that,
+/// and again from the page cache to be sent.
+const PREFETCH_BYTES_MAX: u64 = MIB;
 
 impl Client {
     /// Stores `data` as a new version of the file `to`. The version appears atomically.
@@ -210,8 +211,11 @@ impl<'a> Writer<'a> {
         last_chunk: LastChunk,
     ) -> Result<PendingWrite<'a>> {
         let reserve = Upload::reserve(self, &target.path, precondition);
-        let (upload, ()) = tokio::join!(reserve, self.prefetch_owners(source));
-        let (upload, env) = (upload?, &self.client.core.env);
+        let reserve = self.client.core.pool.racing_during(reserve);
+        let prefetch = self.prefetch((&target.path, precondition), source);
+        let (upload, unknown_chunk) = tokio::join!(reserve, prefetch);
+        let (mut upload, env) = (upload?, &self.client.core.env);
+        upload.unknown_chunk = unknown_chunk;
         let work = async {
             let streamed = upload.stream(source, last_chunk).await?;
             let identity = match streamed.summary.hash {
@@ -235,18 +239,24 @@ impl<'a> Writer<'a> {
         })
     }
 
-    /// Fetches the owners of what is most likely the only chunk of a small source. Ignores errors,
-    /// which surface later.
-    async fn prefetch_owners(&self, source: &mut Source<'_>) {
-        let core = &self.client.core;
-        if source
-            .size()
-            .is_some_and(|size| size <= PREFETCH_OWNERS_BYTES_MAX)
-            && core.pool.only_node().is_none()
-            && let Ok(hash) = source.identity(&core.env).await
-        {
-            let _ = self.client.owners_of(hash, false).await;
-        }
+    /// Fetches the owners of what is most likely the only chunk of a small source, and looks it up if
+    /// it is worth that. Returns it if the lookup has not found it. Ignores errors, which surface later.
+    async fn prefetch(
+        &self,
+        (path, precondition): (&DfsPath, Precondition),
+        source: &mut Source<'_>,
+    ) -> Option<ChunkHash> {
+        let (client, pool) = (self.client, &self.client.core.pool);
+        let is_worth_it = |size: &u64| *size <= PREFETCH_BYTES_MAX && pool.only_node().is_none();
+        let size = source.size().filter(is_worth_it)?;
+        let hash = source.identity(&client.core.env).await.ok()?;
+        let is_unknown = async {
+            let shard = pool.routes(|routes| routes.shard_of_entry(path));
+            (precondition != Precondition::Absent || size >= LOOKUP_BYTES_MIN)
+                && matches!(client.known_chunk(shard, hash.into()).await, Ok(None))
+        };
+        let (is_unknown, _) = tokio::join!(is_unknown, client.owners_of(hash, false));
+        is_unknown.then_some(hash)
     }
 }
 

@@ -16,7 +16,7 @@ use crate::state::opid::OpId;
 use crate::upload::writer::Writer;
 use dfs_core::error::{Code, Result};
 use dfs_core::limits::{CHUNK_BYTES_MAX, TICKET_TTL_MS};
-use dfs_core::types::{DfsPath, Extent, GroupId, Precondition, Revision, UploadId};
+use dfs_core::types::{ChunkHash, DfsPath, Extent, GroupId, Precondition, Revision, UploadId};
 use dfs_proto::{
     ClientRequest, ClientResponse, Effect, EntryRef, Op, OpOutput, Origin, Staged, UploadRef,
     WriteTicket,
@@ -36,6 +36,8 @@ pub(crate) struct Upload<'a> {
     pub(super) chunk_bytes: u64,
     /// The target probably did not exist at the reservation.
     pub(super) is_new_file: bool,
+    /// A chunk that was looked up during the reservation, and not found.
+    pub(super) unknown_chunk: Option<ChunkHash>,
     place: Mutex<Place>,
     /// `None`: one must be fetched. Locked meanwhile.
     ticket: tokio::sync::Mutex<Option<WriteTicket>>,
@@ -101,6 +103,7 @@ impl<'a> Upload<'a> {
             reference: UploadRef { entry, id },
             chunk_bytes,
             is_new_file: true,
+            unknown_chunk: None,
             place: Mutex::new(Place { origin, path }),
             ticket: ticket.into(),
         })
@@ -121,6 +124,7 @@ impl<'a> Upload<'a> {
             reference: upload.reference.clone(),
             chunk_bytes: upload.chunk_bytes,
             is_new_file: false,
+            unknown_chunk: None,
             place: Mutex::new(upload.place.clone()),
             ticket: upload.ticket.into(),
         }

@@ -106,7 +106,7 @@ impl<'a> TreeWriter<'a> {
         let marker = [(step.as_str(), &DfsPath::root())];
         tree.is_resuming = client.earlier_replies(ids, &marker).await?[0].is_some();
         if !tree.is_resuming {
-            client.record_marker(ids, &step, None).await?;
+            client.begin_tree(ids, &step).await?;
         }
         Ok(tree)
     }

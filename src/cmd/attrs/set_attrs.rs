@@ -2,11 +2,15 @@
 
 use crate::output::error::Outcome;
 use crate::support::changes::{Change, Sender};
-use crate::support::walk::{ClientLister, Step, Walk};
-use dfs_client::{Client, ListOptions, lacks_permission};
+use crate::support::walk::{Lister, Step, Walk};
+use dfs_client::{Client, ListOptions, Page, lacks_permission};
 use dfs_core::error::{Code, Result};
-use dfs_core::types::{DfsPath, Kind, Precondition, ReadLevel};
+use dfs_core::types::{DfsPath, Kind, Name, Precondition, ReadLevel};
 use dfs_proto::{AttrChanges, EntryInfo, Op};
+use futures::future::BoxFuture;
+
+/// Entries per page. The walk holds one page for each level.
+const PAGE_ENTRIES: u32 = 1_024;
 
 /// Makes the same change to each path, without reading anything.
 pub async fn set_all(sender: Sender<'_>, paths: Vec<DfsPath>, attrs: &AttrChanges) -> Outcome {
@@ -50,7 +54,7 @@ pub async fn set_each(
         if !recursive || info.kind() != Kind::Dir {
             continue;
         }
-        let mut walk = Walk::new(lister(client), path, None);
+        let mut walk = Walk::new(OnDemand(client), path, None);
         let mut is_closed = is_unreadable_dir(&info);
         loop {
             // The change of a directory may be what lets the user list it.
@@ -87,13 +91,24 @@ fn is_unreadable_dir(info: &EntryInfo) -> bool {
     matches!(info, EntryInfo::Dir(dir) if !dir.is_readable())
 }
 
-fn lister(client: &Client) -> ClientLister {
-    ClientLister {
-        client: client.clone(),
-        options: ListOptions {
+/// Reads a page only when the walk reaches it, because the changes before it decide what the user
+/// may list.
+struct OnDemand<'c>(&'c Client);
+
+impl Lister for OnDemand<'_> {
+    fn page<'a>(
+        &'a mut self,
+        path: &'a DfsPath,
+        after: Option<&'a Name>,
+    ) -> BoxFuture<'a, Result<Page>> {
+        let options = ListOptions {
             attrs: true,
             ..ListOptions::default()
-        },
+        };
+        Box::pin(async move {
+            let page = self.0.list_page(path, after, PAGE_ENTRIES, None, &options);
+            Ok((page.await?).expect("only a request with a known version can return no page"))
+        })
     }
 }
 

@@ -82,7 +82,7 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
         }
         items.finish()
     };
-    with_op_markers(cx, &client, (&root, &args.op), steps).await
+    with_op_markers(cx, &client, (&root, &args.op), count == 1, steps).await
 }
 
 /// Finds out which sources are trees and where they go, and creates the directory for them.

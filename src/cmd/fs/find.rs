@@ -7,9 +7,9 @@ use crate::output::entry::LineStyle;
 use crate::output::error::Outcome;
 use crate::support::context::Context;
 use crate::support::listing::{Listing, ListingFormat};
-use crate::support::walk::{ClientLister, Denials, Step, Walk};
+use crate::support::walk::{Denials, Step, Walk};
 use clap::ValueEnum;
-use dfs_client::ListOptions;
+use dfs_client::{ListOptions, WalkOrder};
 use dfs_core::config::units::parse_duration;
 use dfs_core::types::{DfsPath, Kind, Uid};
 use dfs_json::base_name;
@@ -111,8 +111,8 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
         level,
         ..ListOptions::default()
     };
-    let client = client.clone();
-    let mut walk = Walk::new(ClientLister { client, options }, path.clone(), None);
+    let lister = client.tree_lister(options, WalkOrder::Name, |_| true);
+    let mut walk = Walk::new(lister, path.clone(), None);
     let mut denials = Denials::new(cx.json());
     while let Some(step) = walk.next().await.map_err(|e| e.at(&path))? {
         listing.open(&path)?;

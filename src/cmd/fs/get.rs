@@ -7,13 +7,14 @@ use crate::args::transfer::{RateFlag, TreeFlags};
 use crate::fs::cat;
 use crate::output::error::{Outcome, replace_hint};
 use crate::support::context::Context;
-use crate::support::expand::expand_all;
+use crate::support::expand::{expand_all, first_to_read};
 use crate::support::items::Items;
 use crate::support::progress::Bar;
 use crate::support::transfer::{show_get, show_tree, tree_outcome};
-use dfs_client::{Client, GetOptions};
+use dfs_client::{Client, FirstRead, GetOptions};
 use dfs_core::error::{Code, Error, Reason, Result};
 use dfs_core::types::{DfsPath, Kind};
+use dfs_proto::EntryInfo;
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 
@@ -64,6 +65,9 @@ pub struct Args {
     paths: Vec<OsString>,
 }
 
+/// The path and the attributes of a source, after following links if that was asked for.
+type Found = (DfsPath, EntryInfo);
+
 pub async fn run(mut args: Args, cx: &Context) -> Outcome {
     if args.paths.len() == 1 {
         args.paths.push("./".into());
@@ -72,18 +76,28 @@ pub async fn run(mut args: Args, cx: &Context) -> Outcome {
     let (paths, local) = operands::split(args.paths, "LOCAL")?;
     let parse = |typed: &OsString| DfsPath::parse(operands::remote_text(typed)?);
     let paths = paths.iter().map(parse).collect::<Result<Vec<_>>>()?;
-    let (client, local) = (cx.connect().await?, PathBuf::from(local));
+    // With -r or -L, a stat comes first.
+    let local = PathBuf::from(local);
+    let is_direct = !args.recursive && !options.follow_links;
+    let first = first_to_read(&paths, options.level).filter(|_| is_direct);
+    let open = first.map(|path| FirstRead::Open(path, options.version));
+    let client = cx.connect_to_read(Vec::from_iter(open)).await?;
     let paths = expand_all(cx, &client, &paths, options.level).await?;
     if local == Path::new("-") {
         return cat::write_all_files(cx, &client, &paths, &options).await;
     }
-    let mut sources = Vec::new();
+    let (mut sources, mut first_root) = (Vec::new(), None);
     for path in &paths {
         let is_dir = args.recursive
-            && match kind_of(&client, path, &options).await {
+            && match look_up(&client, path, &options).await {
+                Ok(root) if root.1.kind() == Kind::Dir => {
+                    // The other sources are looked up again when their turn has come.
+                    first_root = first_root.or(sources.is_empty().then_some(root));
+                    true
+                }
                 Err(error) if error.code == Code::Unavailable => return Err(error.into()),
                 // The download of a source that is missing reports that.
-                kind => kind == Ok(Kind::Dir),
+                _ => false,
             };
         let name = path.name();
         sources.push(Source { name, is_dir });
@@ -92,14 +106,14 @@ pub async fn run(mut args: Args, cx: &Context) -> Outcome {
     let plan = targets::local(Target { typed, found }, &local, &sources)?;
     if plan.make_dir {
         // A mistyped source must not leave a directory behind.
-        kind_of(&client, &paths[0], &options).await?;
+        look_up(&client, &paths[0], &options).await?;
         let made = std::fs::create_dir_all(&local);
         made.map_err(|e| Error::io("make the directory", &local, &e))?;
     }
     let mut items = Items::new(paths.len(), cx);
     for ((path, source), local) in paths.iter().zip(sources).zip(&plan.paths) {
         items.record(match source.is_dir {
-            true => get_tree(cx, &client, path, local, &options).await,
+            true => get_tree(cx, &client, (path, first_root.take()), local, &options).await,
             false => get_file(cx, &client, path, local, &options).await,
         })?;
     }
@@ -109,12 +123,15 @@ pub async fn run(mut args: Args, cx: &Context) -> Outcome {
 async fn get_tree(
     cx: &Context,
     client: &Client,
-    path: &DfsPath,
+    (path, root): (&DfsPath, Option<Found>),
     local: &Path,
     options: &GetOptions,
 ) -> Outcome {
     let bar = Bar::new(cx, true);
-    let tree = client.get_tree(path, local, options, &bar).await;
+    let tree = match root {
+        Some(root) => client.get_found_tree(root, local, options, &bar).await,
+        None => client.get_tree(path, local, options, &bar).await,
+    };
     bar.finish()?;
     let tree = tree?;
     show_tree(cx, &local.display().to_string(), &tree)?;
@@ -134,10 +151,10 @@ async fn get_file(
     show_get(cx, &file.map_err(|e| hint(e).at(path))?, !cx.quiet())
 }
 
-async fn kind_of(client: &Client, path: &DfsPath, options: &GetOptions) -> Result<Kind> {
+async fn look_up(client: &Client, path: &DfsPath, options: &GetOptions) -> Result<Found> {
     match options.follow_links {
-        true => Ok(client.follow_links(path, options.level).await?.1.kind()),
-        false => Ok(client.stat(path, options.level).await?.kind()),
+        true => client.follow_links(path, options.level).await,
+        false => Ok((path.clone(), client.stat(path, options.level).await?)),
     }
 }
 

@@ -3,16 +3,16 @@
 use crate::args::globals::OpFlag;
 use crate::args::operands;
 use crate::args::sources::{self, LocalKind, local_kind};
-use crate::args::targets::{self, Target};
+use crate::args::targets::{self, PathState, Plan, Target};
 use crate::args::transfer::{AckFlag, ConditionFlags, RateFlag, TreeFlags};
 use crate::output::error::{Outcome, replace_hint};
-use crate::support::context::Context;
+use crate::support::context::{Context, lock_tokens};
 use crate::support::items::{Items, with_op_markers};
 use crate::support::progress::Bar;
-use crate::support::remote::{make_dir, plan_for, probe, write_or_replay};
+use crate::support::remote::{guess, make_dir, plan_for, probe, write_or_replay};
 use crate::support::transfer::{show_put, show_tree, tree_outcome};
-use dfs_client::{Client, PutOptions};
-use dfs_core::error::{Error, Reason, Result};
+use dfs_client::{Client, FirstRead, PutOptions};
+use dfs_core::error::{Code, Error, Reason, Result};
 use dfs_core::types::DfsPath;
 use std::ffi::OsString;
 use std::path::Path;
@@ -82,9 +82,19 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
     if let [(_, Err(error))] = &locals[..] {
         return Err(error.clone().into());
     }
-    let client = cx.connect_to_change(&args.op.lock, [&to]).await?;
-    let found = probe(&client, &to).await?;
+    // A wrong guess takes a second write, which a stream or a supplied id does not allow.
+    let may_guess = !args.recursive
+        && !args.parents
+        && args.op.op_id.is_none()
+        && matches!(&locals[..], [(local, _)] if local != Path::new("-") && local.is_file());
+    let tokens = lock_tokens(&args.op.lock, [&to])?;
+    let reads = Vec::from_iter(may_guess.then(|| FirstRead::Guess(to.clone())));
+    let client = cx.connect_to_read(reads).await?.with_lock_tokens(tokens);
     let plan = |found| sources::plan(&locals, Target { typed, found }, &to);
+    if may_guess && put_by_guess(cx, &client, (&locals[0].0, &to), plan, &options).await? {
+        return Ok(());
+    }
+    let found = probe(&client, &to).await?;
     let ids = args.op.single();
     let plan = plan_for(&client, &ids, (&to, found), plan).await?;
     if let Some(dir) = plan.paths[0]
@@ -123,7 +133,38 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
         }
         items.finish()
     };
-    with_op_markers(cx, &client, (&root, &args.op), steps).await
+    with_op_markers(cx, &client, (&root, &args.op), count == 1, steps).await
+}
+
+/// Uploads a file without first waiting for a linearizable read of the target. Returns false if there
+/// is no usable guess, or it was wrong; nothing has changed then.
+///
+/// A write succeeds only after a right guess: it cannot replace a directory, nor go into anything
+/// else.
+async fn put_by_guess(
+    cx: &Context,
+    client: &Client,
+    (local, to): (&Path, &DfsPath),
+    plan: impl Fn(PathState) -> Result<Plan<DfsPath>>,
+    options: &PutOptions,
+) -> Outcome<bool> {
+    let guessed = guess(client, to).await.and_then(|found| plan(found).ok());
+    let Some(guessed) = guessed.filter(|plan| !plan.make_dir) else {
+        return Ok(false);
+    };
+    let bar = Bar::new(cx, false);
+    let file = client
+        .put_file(local, &guessed.paths[0], options, &bar)
+        .await;
+    bar.finish()?;
+    if let Err(error) = &file
+        && !error.may_have_happened
+        && error.code != Code::Unavailable
+        && plan(probe(client, to).await?).ok() != Some(guessed)
+    {
+        return Ok(false);
+    }
+    show_put(cx, &file.map_err(hint)?, !cx.quiet()).map(|()| true)
 }
 
 async fn put_file(

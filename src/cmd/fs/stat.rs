@@ -6,15 +6,15 @@ use crate::output::entry::Entry;
 use crate::output::error::{Failure, Outcome, print_note, replace_hint};
 use crate::output::text::{Escaped, ModeString};
 use crate::support::context::Context;
-use crate::support::expand::expand_all;
+use crate::support::expand::{expand_all, first_to_read};
 use crate::support::items::{Items, parse_paths};
 use crate::support::listing::not_modified;
-use dfs_client::Client;
+use dfs_client::{Client, FirstRead};
 use dfs_core::config::units::human_size;
 use dfs_core::error::Code;
 use dfs_core::limits::BATCH_ITEMS_MAX;
 use dfs_core::types::{Attrs, DfsPath, FileInfo, ReadLevel};
-use dfs_json::{ShownLock, StatJson, Time, learn_names, locks_on};
+use dfs_json::{ShownLock, StatJson, Time, learn_names, lock_scopes, locks_on};
 use dfs_proto::{EntryInfo, StatTag};
 use std::io::{self, Write};
 
@@ -45,7 +45,10 @@ pub struct Args {
 
 pub async fn run(args: Args, cx: &Context) -> Outcome {
     let (paths, level) = (parse_paths(&args.paths)?, args.read.level());
-    let client = cx.connect().await?;
+    let first = first_to_read(&paths, level).filter(|_| args.if_none_match.is_none());
+    let reads = |path| [FirstRead::Locks(lock_scopes(&path)), FirstRead::Stat(path)];
+    let reads = first.into_iter().flat_map(reads).collect();
+    let client = cx.connect_to_read(reads).await?;
     let paths = expand_all(cx, &client, &paths, level).await?;
     if let Some(known) = args.if_none_match {
         let path = ensure_one_path(&paths)?;

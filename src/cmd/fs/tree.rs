@@ -4,8 +4,8 @@ use crate::args::globals::ReadFlag;
 use crate::output::error::Outcome;
 use crate::support::context::Context;
 use crate::support::draw_tree::TreeRenderer;
-use crate::support::walk::{ClientLister, Denials, Step, Walk};
-use dfs_client::ListOptions;
+use crate::support::walk::{Denials, Step, Walk};
+use dfs_client::{ListOptions, WalkOrder};
 use dfs_core::types::DfsPath;
 use dfs_json::learn_names;
 
@@ -39,11 +39,10 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
         level,
         ..ListOptions::default()
     };
-    let lister = ClientLister {
-        client: client.clone(),
-        options,
-    };
-    let mut walk = Walk::new(lister, path.clone(), args.levels.map(usize::from));
+    let (levels, root_depth) = (args.levels.map(usize::from), path.depth());
+    let enters = move |dir: &DfsPath| levels.is_none_or(|levels| dir.depth() < root_depth + levels);
+    let lister = client.tree_lister(options, WalkOrder::Name, enters);
+    let mut walk = Walk::new(lister, path.clone(), levels);
     let mut renderer = TreeRenderer::new(client.account_names(), cx.json(), cx.out.terminal);
     let mut step = walk.next().await?;
     let mut root = client.stat(&path, level).await?;

@@ -6,7 +6,7 @@ use crate::args::lock_token::{LockFlag, TOKEN_VARIABLE, parse_variable};
 use crate::output::error::{Outcome, print_note, replace_hint};
 use crate::output::stdout::Output;
 use crate::support::renewal::Renewal;
-use dfs_client::{Client, ConnectOptions, InFlightChanges, LockToken};
+use dfs_client::{Client, ConnectOptions, FirstRead, InFlightChanges, LockToken};
 use dfs_core::config::{Config, state_dir};
 use dfs_core::error::{Code, Error, Result};
 use dfs_core::limits::{REQUEST_TIMEOUT, WINDOW_BYTES_DEFAULT};
@@ -151,8 +151,17 @@ impl Context {
     /// # Errors
     /// `denied`, with a hint, if there is no identity; the errors of [`Client::connect`].
     pub async fn connect(&self) -> Outcome<Client> {
+        self.connect_to_read(Vec::new()).await
+    }
+
+    /// Like [`Context::connect`], for a command that starts with these reads.
+    pub async fn connect_to_read(&self, first_reads: Vec<FirstRead>) -> Outcome<Client> {
         let (identity, path) = self.identity()?;
-        let client = Client::connect(self.env.clone(), self.connect_options(&identity)?).await?;
+        let options = ConnectOptions {
+            first_reads,
+            ..self.connect_options(&identity)?
+        };
+        let client = Client::connect(self.env.clone(), options).await?;
         self.renewal.start(&self.env, &client, identity, path)?;
         Ok(client)
     }

@@ -80,6 +80,15 @@ pub async fn expand_targets(
     Ok(all)
 }
 
+/// Returns the path whose read a command can announce when it connects: the only one, if it needs no
+/// expansion and the read is linearizable.
+pub fn first_to_read(paths: &[DfsPath], level: ReadLevel) -> Option<DfsPath> {
+    match (paths, level) {
+        ([only], ReadLevel::Linearizable) if !has_pattern(only) => Some(only.clone()),
+        _ => None,
+    }
+}
+
 /// Returns whether the user has turned patterns off.
 fn is_off(cx: &Context) -> bool {
     cx.globals.no_glob || env_var("DFS_NO_GLOB").is_some_and(|value| !value.is_empty())

@@ -144,9 +144,13 @@ pub async fn with_op_markers(
     cx: &Context,
     client: &Client,
     (start_op, given): (&OpFlag, &OpFlag),
+    is_one_tree: bool,
     steps: impl Future<Output = Outcome>,
 ) -> Outcome {
-    client.begin_steps(&start_op.single()).await?;
+    // A tree records the start marker of a generated id together with its own.
+    if !(is_one_tree && start_op.is_generated) {
+        client.begin_steps(&start_op.single()).await?;
+    }
     steps.await?;
     record_end(cx, client, given).await;
     Ok(())

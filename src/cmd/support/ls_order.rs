@@ -3,15 +3,12 @@
 
 use crate::output::error::Outcome;
 use crate::support::listing::Listing;
-use crate::support::walk::{ClientLister, Denials, Lister, Step, Walk};
+use crate::support::walk::{Denials, Step, Walk};
 use clap::ValueEnum;
-use dfs_client::{Client, ListOptions, Page};
-use dfs_core::error::Result;
-use dfs_core::types::{DfsPath, Name, WallTime};
+use dfs_client::{Client, ListOptions, WalkOrder};
+use dfs_core::types::{DfsPath, Name};
 use dfs_json::{Revision, Trailer};
 use dfs_proto::EntryInfo;
-use futures::FutureExt;
-use futures::future::BoxFuture;
 use std::cmp::Reverse;
 
 /// The values of `--sort`.
@@ -95,11 +92,12 @@ pub async fn recursive(
     if listing.has_trailer() {
         start.next_page().await.map_err(|e| e.at(path))?;
     }
-    let lister = ClientLister {
-        client: client.clone(),
-        options,
+    let order = match sort {
+        Sort::Name => WalkOrder::Name,
+        sort => WalkOrder::Sorted(Box::new(move |entries| sort_entries(entries, sort))),
     };
-    let mut walk = Walk::new(SortedLister { lister, sort }, path.clone(), None);
+    let lister = client.tree_lister(options, order, |_| true);
+    let mut walk = Walk::new(lister, path.clone(), None);
     let mut denials = Denials::new(listing.is_json());
     let truncated = loop {
         let step = walk.next().await.map_err(|e| e.at(path))?;
@@ -126,36 +124,6 @@ pub async fn recursive(
         next: None,
     })?;
     denials.finish()
-}
-
-/// A `Lister` that returns each directory in the order `sort`.
-struct SortedLister {
-    lister: ClientLister,
-    sort: Sort,
-}
-
-impl Lister for SortedLister {
-    fn page<'a>(
-        &'a self,
-        path: &'a DfsPath,
-        after: Option<&'a Name>,
-    ) -> BoxFuture<'a, Result<Page>> {
-        if self.sort == Sort::Name {
-            return self.lister.page(path, after);
-        }
-        async move {
-            let ClientLister { client, options } = &self.lister;
-            let mut all = client.list_all(path, options.clone()).await?;
-            sort_entries(&mut all.entries, self.sort);
-            Ok(Page {
-                dir: all.dir,
-                entries: all.entries,
-                more: false,
-                time: WallTime(0),
-            })
-        }
-        .boxed()
-    }
 }
 
 /// Sorts with the largest or newest entry first. Ties stay in name order.

@@ -5,7 +5,7 @@ use crate::args::targets::{PathState, Plan};
 use crate::output::error::{Failure, Outcome};
 use dfs_client::{Client, OpIds, OpState};
 use dfs_core::error::{Code, Reason, Result};
-use dfs_core::types::{DfsPath, Name, ReadLevel};
+use dfs_core::types::{DfsPath, Kind, Name, ReadLevel};
 use dfs_proto::EntryInfo;
 
 /// Returns whether `path` is a file, a directory or missing.
@@ -18,6 +18,15 @@ pub async fn probe(client: &Client, path: &DfsPath) -> Result<PathState> {
         Ok(EntryInfo::Dir(_) | EntryInfo::Bare { .. }) => Ok(PathState::Dir),
         Err(e) if e.code == Code::NotFound => Ok(PathState::Missing),
         Err(e) => Err(e.at(path)),
+    }
+}
+
+/// Like [`probe`], but faster and possibly outdated. `None`: the node cannot tell.
+pub async fn guess(client: &Client, path: &DfsPath) -> Option<PathState> {
+    match client.guess_kind(path).await {
+        Ok(Kind::Dir) => Some(PathState::Dir),
+        Ok(_) => Some(PathState::File),
+        Err(e) => (e.code == Code::NotFound).then_some(PathState::Missing),
     }
 }
 

@@ -1,12 +1,12 @@
 //! Walks a tree depth first, in order, without holding it in memory. Keeps a stack with one page
 //! for each directory on the current path. Used by `ls -R`, `tree`, `find`, `chmod -R` and others.
 //!
-//! A walk is not a point-in-time view: each page is read when the walk reaches it. A directory that
-//! is removed before the walk reaches it counts as empty. So does one that the user may not read,
-//! after a [`Step::Denied`].
+//! A walk is not a point-in-time view: each page is read when the walk reaches it, or up to a few
+//! seconds earlier by a [`TreeLister`]. A directory that is removed before that counts as empty. So
+//! does one that the user may not read, after a [`Step::Denied`].
 
 use crate::output::error::{Failure, Outcome, report};
-use dfs_client::{Client, ListOptions, Page, lacks_permission};
+use dfs_client::{Page, TreeLister, lacks_permission};
 use dfs_core::error::{Code, Error, Result};
 use dfs_core::limits::DEPTH_MAX;
 use dfs_core::types::{DfsPath, Kind, Name};
@@ -14,39 +14,22 @@ use dfs_proto::EntryInfo;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 
-/// Entries per page. With up to `DEPTH_MAX` pages in memory, a walk uses about 100 MB in the worst
-/// case and a few MB typically.
-const PAGE_ENTRIES: u32 = 1_024;
-
 /// Reads pages of a directory. Implemented with the client, and with a model in tests.
 pub trait Lister: Send + Sync {
     fn page<'a>(
-        &'a self,
+        &'a mut self,
         path: &'a DfsPath,
         after: Option<&'a Name>,
     ) -> BoxFuture<'a, Result<Page>>;
 }
 
-/// A `Lister` that reads from the cluster.
-pub struct ClientLister {
-    pub client: Client,
-    pub options: ListOptions,
-}
-
-impl Lister for ClientLister {
+impl Lister for TreeLister {
     fn page<'a>(
-        &'a self,
+        &'a mut self,
         path: &'a DfsPath,
         after: Option<&'a Name>,
     ) -> BoxFuture<'a, Result<Page>> {
-        async move {
-            let page = self
-                .client
-                .list_page(path, after, PAGE_ENTRIES, None, &self.options)
-                .await?;
-            Ok(page.expect("only a request with a known directory version can return no page"))
-        }
-        .boxed()
+        TreeLister::page(self, path, after).boxed()
     }
 }
 
@@ -190,7 +173,7 @@ impl<L: Lister> Walk<L> {
             };
             // Treat an empty page as the last one; otherwise it would be requested forever.
             level.more = page.more && !page.entries.is_empty();
-            level.after = page.entries.last().map(|(name, _)| name.clone());
+            level.after = page.last_name().cloned();
             level.buffered = page.entries;
             level.buffered.reverse();
         }

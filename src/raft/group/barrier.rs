@@ -27,6 +27,11 @@ const APPLY_TIMEOUT: Duration = limits::REQUEST_TIMEOUT;
 /// Readers that may wait on one group. Further readers get `busy`.
 const READERS_MAX: usize = limits::PROPOSALS_QUEUED_MAX;
 
+/// With a voter farther away than this, a ReadIndex round starts only after `GATHER_TIME`. Reads that
+/// a client has sent together then share it; otherwise all but the first would wait for two.
+const GATHER_BEYOND: Duration = Duration::from_millis(20);
+const GATHER_TIME: Duration = Duration::from_millis(1);
+
 /// Minimum increase in suspended time that counts as a machine suspend. A smaller one may just be
 /// the delay between reading the two clocks.
 const SUSPEND_THRESHOLD: Duration = Duration::from_millis(1);
@@ -108,7 +113,13 @@ impl BarrierWorker {
     async fn serve(mut self, mut readers: mpsc::Receiver<Reader>) {
         let mut batch = Vec::new();
         while readers.recv_many(&mut batch, READERS_MAX).await > 0 {
-            let result = self.wait_for_read_index().await;
+            let leased = self.lease_read_index().await;
+            if leased.is_none() && self.farthest_voter() > GATHER_BEYOND {
+                tokio::time::sleep(GATHER_TIME).await;
+                let arrived = std::iter::from_fn(|| readers.try_recv().ok());
+                batch.extend(arrived.take(READERS_MAX - batch.len()));
+            }
+            let result = self.wait_for_read_index(leased).await;
             for reader in batch.drain(..) {
                 // The send fails only if the reader was cancelled.
                 let _ = reader.send(result.clone());
@@ -116,8 +127,11 @@ impl BarrierWorker {
         }
     }
 
-    async fn wait_for_read_index(&mut self) -> Result<LogPosition> {
-        let index = match self.lease_read_index().await {
+    async fn wait_for_read_index(
+        &mut self,
+        leased: Option<Linearizer<Types>>,
+    ) -> Result<LogPosition> {
+        let index = match leased {
             Some(index) => index,
             None => self.quorum_read_index().await.map_err(|e| match e {
                 RaftError::APIError(LinearizableReadError::ForwardToLeader(leader)) => {
@@ -153,13 +167,18 @@ impl BarrierWorker {
         (suspended < SUSPEND_THRESHOLD).then_some(index)
     }
 
+    /// Returns the longest round-trip time to another voter.
+    fn farthest_voter(&self) -> Duration {
+        let members = (self.raft.metrics().borrow_watched().membership_config).clone();
+        self.network.farthest_voter(&members)
+    }
+
     /// Returns the read index once a majority has confirmed that this replica leads.
     async fn quorum_read_index(&mut self) -> ReadIndexResult {
         // Take the smaller of two readings: preemption during one inflates it, which would hide a
         // later suspend.
         let suspended = self.clock.suspended().min(self.clock.suspended());
-        let members = (self.raft.metrics().borrow_watched().membership_config).clone();
-        let round_trip = self.network.farthest_voter(&members);
+        let round_trip = self.farthest_voter();
         let round = LinearizerOption::new(Some(Duration::ZERO), true)
             .with_wait_timeout(limits::with_round_trips(self.round_timeout, round_trip));
         self.read_pending.set(true);

@@ -42,7 +42,7 @@ impl Model {
 
 impl Lister for Model {
     fn page<'a>(
-        &'a self,
+        &'a mut self,
         path: &'a DfsPath,
         after: Option<&'a Name>,
     ) -> BoxFuture<'a, Result<Page>> {
@@ -140,7 +140,7 @@ fn a_directory_removed_during_the_walk_counts_as_empty() {
     struct Vanishing(Model);
     impl Lister for Vanishing {
         fn page<'a>(
-            &'a self,
+            &'a mut self,
             path: &'a DfsPath,
             after: Option<&'a Name>,
         ) -> BoxFuture<'a, Result<Page>> {
