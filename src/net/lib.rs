@@ -10,7 +10,7 @@
 //! | `options`, `settings` | the limits that a caller can change, and the fixed parameters |
 //! | `stall`, `line`, `congestion` | timeouts that count progress, and congestion control |
 //! | `budget`, `rate` | hierarchical budgets and a rate limiter |
-//! | `socket`, `udp`, `runtime` | the UDP socket and the tasks that QUIC runs on |
+//! | `socket`, `udp`, `batch`, `runtime` | the UDP socket, its segmented sends, and the tasks that QUIC runs on |
 //! | `path` | the MTU of a path, and why a node does not respond |
 //! | `resolve` | host name resolution |
 //! | `error` | close and reset codes, and their conversion to errors |
@@ -38,7 +38,8 @@
 //! connection therefore starts with a **greeting**: the client sends its framing version in one
 //! frame on the first stream, and the server responds with its own. [`Endpoint::connect`] returns
 //! after that response, so it reports `denied` or `unavailable` itself and no request is ever lost
-//! to a rejected identity.
+//! to a rejected identity. [`Endpoint::start_connection`] returns a round trip earlier, for requests
+//! that may be lost.
 //!
 //! **Streams.** Each request opens its own bidirectional stream (measured to cost nothing extra).
 //! Unidirectional streams and datagrams are not used. A stream carries:
@@ -72,6 +73,7 @@
 //! If the node later restarts with a different private key, it cannot reset its old connections,
 //! and that one time they wait for the idle timeout.
 
+mod batch;
 mod budget;
 mod congestion;
 mod connection;

@@ -6,6 +6,7 @@
 //! one packet carries many. A task that has been idle does not yield: other tasks are unlikely to
 //! be ready, and requeueing would wake another thread.
 
+use crate::batch;
 use crate::udp::Socket;
 use quinn::{AsyncTimer, AsyncUdpSocket, Runtime, TokioRuntime};
 use std::io;
@@ -51,7 +52,7 @@ impl Runtime for YieldingRuntime {
     }
 
     fn wrap_udp_socket(&self, socket: std::net::UdpSocket) -> io::Result<Arc<dyn AsyncUdpSocket>> {
-        Ok(Arc::new(Socket::new(socket)?))
+        Ok(Socket::new(socket)?)
     }
 
     fn now(&self) -> Instant {
@@ -101,7 +102,7 @@ impl Future for YieldingTask {
             return Poll::Pending;
         }
         self.last_polled = Some(now);
-        self.task.as_mut().poll(context)
+        batch::collect(|| self.task.as_mut().poll(context))
     }
 }
 

@@ -4,18 +4,23 @@
 //! send: a fifth of all wakeups on an idle node. UDP sends rarely find the buffer full, so this
 //! socket registers for write readiness only when one does.
 
+use crate::batch::{self, Outlet};
+use parking_lot::Mutex;
 use quinn::udp::{RecvMeta, Transmit, UdpSocketState};
 use quinn::{AsyncUdpSocket, UdpPoller};
+use std::collections::VecDeque;
+use std::future::poll_fn;
 use std::io::{self, IoSliceMut};
 use std::net::{SocketAddr, UdpSocket};
 use std::os::fd::{AsRawFd, OwnedFd};
 use std::pin::Pin;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Weak};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
+use tokio::runtime::Handle;
 use tokio::time::Sleep;
 
 /// Delay between attempts of a sender that cannot register for write readiness.
@@ -23,10 +28,16 @@ const RETRY_DELAY: Duration = Duration::from_millis(2);
 
 #[derive(Debug)]
 pub(crate) struct Socket {
+    this: Weak<Socket>,
     io: AsyncFd<UdpSocket>,
     state: UdpSocketState,
     /// The last send found the buffer full.
     full: AtomicBool,
+    /// Sends of a batch that found the buffer full, each with its contents. quinn's sends fail until
+    /// they are gone, so there are at most those of one turn for each thread.
+    backlog: Mutex<VecDeque<(Transmit<'static>, Vec<u8>)>>,
+    /// A task is waiting to send the backlog.
+    is_draining: AtomicBool,
 }
 
 impl Socket {
@@ -34,12 +45,70 @@ impl Socket {
     ///
     /// # Errors
     /// Any OS error from configuring or registering it.
-    pub fn new(socket: UdpSocket) -> io::Result<Socket> {
-        Ok(Socket {
-            state: UdpSocketState::new((&socket).into())?,
-            io: registered(socket, Interest::READABLE)?,
+    pub fn new(socket: UdpSocket) -> io::Result<Arc<Socket>> {
+        let state = UdpSocketState::new((&socket).into())?;
+        let io = registered(socket, Interest::READABLE)?;
+        Ok(Arc::new_cyclic(|this| Socket {
+            this: this.clone(),
+            io,
+            state,
             full: AtomicBool::new(false),
-        })
+            backlog: Mutex::default(),
+            is_draining: AtomicBool::new(false),
+        }))
+    }
+
+    /// Fails only if the buffer is full.
+    fn send_now(&self, transmit: &Transmit) -> io::Result<()> {
+        let sent = self.state.send(self.io.get_ref().into(), transmit);
+        sent.inspect_err(|_| self.full.store(true, Ordering::Relaxed))
+    }
+
+    /// Sends the backlog. Fails only if the buffer is full.
+    fn send_backlog(&self) -> io::Result<()> {
+        let mut backlog = self.backlog.lock();
+        while let Some((header, contents)) = backlog.front() {
+            self.send_now(&Transmit {
+                contents,
+                ..*header
+            })?;
+            backlog.pop_front();
+        }
+        Ok(())
+    }
+
+    /// Appends to the backlog, and starts a task that sends it if quinn has nothing more to send.
+    fn postpone(self: Arc<Self>, transmit: &Transmit) {
+        let header = Transmit {
+            contents: &[],
+            ..*transmit
+        };
+        let mut backlog = self.backlog.lock();
+        backlog.push_back((header, transmit.contents.to_vec()));
+        drop(backlog);
+        if self.is_draining.swap(true, Ordering::SeqCst) {
+            return;
+        }
+        Handle::current().spawn(async move {
+            let mut poller = self.clone().create_io_poller();
+            loop {
+                // The poller never fails.
+                let _ = poll_fn(|context| poller.as_mut().poll_writable(context)).await;
+                self.is_draining.store(false, Ordering::SeqCst);
+                if self.send_backlog().is_ok() || self.is_draining.swap(true, Ordering::SeqCst) {
+                    return;
+                }
+            }
+        });
+    }
+}
+
+impl Outlet for Socket {
+    fn send(self: Arc<Self>, transmit: &Transmit) {
+        let sent = self.send_backlog().and_then(|()| self.send_now(transmit));
+        if sent.is_err() {
+            self.postpone(transmit);
+        }
     }
 }
 
@@ -53,11 +122,11 @@ impl AsyncUdpSocket for Socket {
     }
 
     fn try_send(&self, transmit: &Transmit) -> io::Result<()> {
-        let sent = self.state.send(self.io.get_ref().into(), transmit);
-        if (sent.as_ref()).is_err_and(|error| error.kind() == io::ErrorKind::WouldBlock) {
-            self.full.store(true, Ordering::Relaxed);
+        self.send_backlog()?;
+        match (self.this.upgrade()).is_some_and(|this| batch::add(this, transmit)) {
+            true => Ok(()),
+            false => self.send_now(transmit),
         }
-        sent
     }
 
     fn poll_recv(
@@ -206,10 +275,33 @@ mod tests {
     }
 
     #[tokio::test]
+    async fn postponed_datagrams_are_sent_in_order_with_or_without_a_later_send() {
+        let sender = UdpSocket::bind("127.0.0.1:0").unwrap();
+        sender.set_nonblocking(true).unwrap();
+        let sender = Socket::new(sender).unwrap();
+        let receiver = tokio::net::UdpSocket::bind("127.0.0.1:0").await.unwrap();
+        let to = receiver.local_addr().unwrap();
+        for has_later_send in [false, true, false] {
+            sender.full.store(true, Ordering::Relaxed);
+            sender.clone().postpone(&transmit(to, &[0]));
+            sender.clone().postpone(&transmit(to, &[1]));
+            if has_later_send {
+                sender.try_send(&transmit(to, &[2])).unwrap();
+            }
+            for number in 0..2 + u8::from(has_later_send) {
+                let mut datagram = [9];
+                let received = timeout(Duration::from_secs(20), receiver.recv(&mut datagram));
+                received.await.unwrap().unwrap();
+                assert_eq!(datagram, [number]);
+            }
+        }
+    }
+
+    #[tokio::test]
     async fn blocked_sender_is_woken_when_the_socket_is_writable() {
         let socket = UdpSocket::bind("127.0.0.1:0").unwrap();
         socket.set_nonblocking(true).unwrap();
-        let socket = Arc::new(Socket::new(socket).unwrap());
+        let socket = Socket::new(socket).unwrap();
         let mut pollers: Vec<_> = (0..2).map(|_| socket.clone().create_io_poller()).collect();
         for round in 0..3 {
             socket.full.store(true, Ordering::Relaxed);
