@@ -1,7 +1,7 @@
 //! Per-user limits, across all of a user's connections: concurrent chunk writes, concurrent long
 //! reads, and new session slots in a shard whose slot table is full. They leave capacity for other
 //! users. `rates` adds the rates that an administrator has set for a user. Administrators are
-//! exempt. Called by the client request handlers.
+//! exempt, except that they share one set of write permits. Called by the client request handlers.
 //!
 //! # More chunks than permits
 //! If 128 clients of one user each put a large file, 384 chunks arrive at once and 64 get a permit.
@@ -48,12 +48,26 @@ const KEY_CHANGES_PER_SECOND_MAX: usize = 10;
 /// Number of session slots cached per user; enough for several busy clients.
 const CACHED_SLOTS: usize = 1_024;
 
+/// One share of the chunk store's concurrency.
+pub(crate) struct WritePermits {
+    /// Counts large chunks.
+    large: Semaphore,
+    /// Counts the bytes of small chunks.
+    small: Semaphore,
+}
+
+impl Default for WritePermits {
+    fn default() -> Self {
+        WritePermits {
+            large: Semaphore::new(CHUNK_WRITERS_MAX / SHARE_DIVISOR),
+            small: Semaphore::new(CHUNKS_QUEUED_BYTES_MAX as usize / SHARE_DIVISOR),
+        }
+    }
+}
+
 /// The limits of one user.
 struct UserLimits {
-    /// Permits for writing large chunks.
-    large: Semaphore,
-    /// Permits for bytes of small chunks in flight.
-    small: Semaphore,
+    writes: WritePermits,
     long_reads: Semaphore,
     watches: Semaphore,
     /// Direct-mapped cache of the keys of the user's recently used session slots.
@@ -67,8 +81,7 @@ struct UserLimits {
 impl Default for UserLimits {
     fn default() -> Self {
         UserLimits {
-            large: Semaphore::new(CHUNK_WRITERS_MAX / SHARE_DIVISOR),
-            small: Semaphore::new(CHUNKS_QUEUED_BYTES_MAX as usize / SHARE_DIVISOR),
+            writes: WritePermits::default(),
             long_reads: Semaphore::new(LONG_READS_MAX),
             watches: Semaphore::new(WATCHES_MAX),
             recent_slots: (0..CACHED_SLOTS).map(|_| AtomicU64::new(0)).collect(),
@@ -106,22 +119,24 @@ impl Caller {
     }
 
     /// Waits briefly for a permit to write a chunk of `len` bytes. Hold it until the chunk is
-    /// written.
+    /// written. An administrator gets one of `admin_permits`.
     ///
     /// # Errors
     /// `busy` if the user's other chunks hold all permits.
-    pub async fn acquire_write_permit(&self, len: u32) -> Result<Option<SemaphorePermit<'_>>> {
-        let Some(limits) = self.limits() else {
-            return Ok(None);
-        };
+    pub async fn acquire_write_permit<'a>(
+        &'a self,
+        len: u32,
+        admin_permits: &'a WritePermits,
+    ) -> Result<SemaphorePermit<'a>> {
+        let permits = self.limits().map_or(admin_permits, |limits| &limits.writes);
         let permit = async {
             match u64::from(len) < PACK_CHUNK_BYTES_MAX {
-                true => limits.small.acquire_many(len).await,
-                false => limits.large.acquire().await,
+                true => permits.small.acquire_many(len).await,
+                false => permits.large.acquire().await,
             }
         };
         match tokio::time::timeout(PERMIT_TIMEOUT, permit).await {
-            Ok(permit) => Ok(Some(permit.expect("never closed"))),
+            Ok(permit) => Ok(permit.expect("never closed")),
             Err(_) => {
                 let why = format!("too many concurrent chunk writes by {}", self.user);
                 Err(Error::new(Code::Busy, why).hint("try again"))
@@ -226,22 +241,24 @@ mod tests {
         let (bob, eve) = (user(), user());
         let large = PACK_CHUNK_BYTES_MAX as u32;
         let small_at_once = (CHUNKS_QUEUED_BYTES_MAX / PACK_CHUNK_BYTES_MAX) as usize;
-        for (len, all) in [(large, CHUNK_WRITERS_MAX), (large - 1, small_at_once)] {
+        let (admin, shared) = (Caller::first_admin(), WritePermits::default());
+        let sizes = [(large, CHUNK_WRITERS_MAX), (large - 1, small_at_once)];
+        for (bob, (len, all)) in sizes.into_iter().flat_map(|it| [(&bob, it), (&admin, it)]) {
             let begin = |caller| {
-                let permit = Caller::acquire_write_permit(caller, len).now_or_never();
-                permit.and_then(Result::ok).flatten()
+                let permit = Caller::acquire_write_permit(caller, len, &shared).now_or_never();
+                permit.and_then(Result::ok)
             };
             let mut held = Vec::new();
-            while let Some(permit) = begin(&bob) {
+            while let Some(permit) = begin(bob) {
                 held.push(permit);
             }
             assert_eq!(held.len(), all / SHARE_DIVISOR);
             assert!(begin(&eve).is_some());
             // The wait is short, because the chunk's bytes fill the window that other chunks need.
-            let rejected = bob.acquire_write_permit(len).await.unwrap_err();
+            let rejected = bob.acquire_write_permit(len, &shared).await.unwrap_err();
             assert_eq!(rejected.code, Code::Busy);
             held.pop();
-            assert!(begin(&bob).is_some());
+            assert!(begin(bob).is_some());
         }
         let read = |caller| Caller::acquire_read_permit(caller).now_or_never().flatten();
         let held: Vec<_> = (0..LONG_READS_MAX).map(|_| read(&bob)).collect();

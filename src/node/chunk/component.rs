@@ -6,6 +6,7 @@ use crate::cluster::component::Cluster;
 use crate::local::Local;
 use crate::replica::handle::Group;
 use crate::storage::Storage;
+use crate::user_limits::WritePermits;
 use dfs_core::error::{Code, Error, Result};
 use dfs_core::types::{ChunkHash, Epoch, GroupId, NodeId};
 use dfs_env::Env;
@@ -23,6 +24,8 @@ pub(crate) struct Chunks {
     pub(super) cluster: Arc<Cluster>,
     /// The local chunks that are in use, and when chunks last arrived.
     pub(super) pins: Arc<Pins>,
+    /// The write permits that all administrators share.
+    pub(super) admin_permits: WritePermits,
     /// Missing and corrupt copies that were noticed; `Repair` drains it.
     pub(super) repair_queue: RepairQueue,
     /// The nodes that are being probed, each with the time since which it has not responded.
@@ -48,6 +51,7 @@ impl Chunks {
             local,
             storage,
             cluster,
+            admin_permits: WritePermits::default(),
             repair_queue: RepairQueue::default(),
             probed: Mutex::default(),
             copying: Mutex::default(),

@@ -1,7 +1,7 @@
 //! The `Chunks` component, the data plane of a node: stores, forwards, reads and pins chunks.
 //!
 //! - `component`: the component's state, and the fence between the commits of two ring epochs.
-//! - `write`: replicates a chunk to its acting set, using `buffers` and `forward`.
+//! - `write`: replicates a chunk to its acting set, using `forward`.
 //! - `quorum`: the copies that an ack level requires; `handoff`: gets them despite failed nodes,
 //!   which `unresponsive` detects.
 //! - `read`: serves local chunks; `fetch`: gets a chunk from another node.
@@ -10,7 +10,6 @@
 //! - `repair_queue`: the missing and corrupt copies that `Repair` must restore.
 
 mod add_copies;
-mod buffers;
 pub(crate) mod component;
 pub(crate) mod confirm;
 pub(crate) mod fetch;

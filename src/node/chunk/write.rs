@@ -7,15 +7,15 @@
 //! replaces the nodes that fail.
 
 use crate::caller::Caller;
-use crate::chunk::buffers::{SLICE_BYTES, SliceBuffers};
 use crate::chunk::component::Chunks;
 use crate::chunk::forward::{STALL_TIMEOUT, SYNC_TIMEOUT, forward_chunk, with_timeout};
 use crate::chunk::handoff::Copies;
 use crate::peers::Peers;
-use bytes::Bytes;
+use bytes::{Buf, Bytes, BytesMut};
 use dfs_core::error::{Code, Error, Result};
 use dfs_core::limits::CHUNK_BYTES_MAX;
 use dfs_core::types::{Ack, ChunkHash, ChunkRange, Epoch, NodeId, Redundancy};
+use dfs_env::WRITE_ALIGN;
 use dfs_net::Stream;
 use dfs_proto::{WriteTicket, call};
 use dfs_store::chunks::DiskWriter;
@@ -26,6 +26,16 @@ use tokio::time::{Instant, timeout};
 
 /// Bytes received or sent in one piece.
 const PIECE_BYTES: usize = 512 << 10;
+/// Bytes collected before they are passed on: an efficient size for one hash update, write and
+/// send.
+const SLICE_BYTES: usize = 1 << 20;
+/// On a slow line a slice is passed on after this time, however small it is. The nodes that it is
+/// forwarded to would otherwise see a stalled stream.
+const SLICE_TIME_MAX: Duration = Duration::from_secs(2);
+/// To nodes farther away than this, the start of a chunk is passed on in slices of
+/// `FIRST_SLICES_BYTES`. The slow start of their connections then overlaps with that of the client's.
+const FAR_BEYOND: Duration = Duration::from_millis(10);
+const FIRST_SLICES_BYTES: usize = SLICE_BYTES / 16;
 /// Pieces queued for one target node. A slow node lags by at most this many.
 const QUEUED_PIECES_MAX: usize = 4;
 
@@ -81,7 +91,9 @@ impl Chunks {
             return Err(Error::usage("only the default redundancy is supported"));
         }
         let (hash, len) = (chunk.chunk.hash, chunk.chunk_len);
-        let permit = caller.acquire_write_permit(len).await?;
+        let permit = caller
+            .acquire_write_permit(len, &self.admin_permits)
+            .await?;
         let view = self.cluster.view();
         let quorum = self.quorum(&view, hash, ack);
         if !self.may_lead_write(&quorum) {
@@ -310,7 +322,8 @@ async fn receive_bytes(
     (peers, forwards, needed): (&Peers, &mut [CopyWrite], usize),
 ) -> Result<()> {
     let (len, mut got, started) = (len as usize, 0, Instant::now());
-    let (mut slices, line) = (SliceBuffers::for_len(len), peers.line());
+    let is_far = |forward: &CopyWrite| peers.round_trip(forward.node) > FAR_BEYOND;
+    let (is_far, line) = (forwards.iter().any(is_far), peers.line());
     let lag_max = peers.with_round_trips(STALL_TIMEOUT);
     while got < len {
         // Enforce a minimum rate, because the writer holds memory and a write permit of the store.
@@ -318,14 +331,16 @@ async fn receive_bytes(
             let error = format!("a chunk arrives too slowly ({got} of {len} bytes so far)");
             return Err(Error::unavailable(error).hint("try again"));
         }
-        let wanted = (len - got).min(SLICE_BYTES - got % SLICE_BYTES);
-        let Some(received) = slices.fill(wanted, stream).await? else {
-            got += slices.current().len();
-            let error = format!("the chunk's bytes ended early ({got} of {len})");
+        let slice_bytes = match is_far && got < SLICE_BYTES {
+            true => FIRST_SLICES_BYTES,
+            false => SLICE_BYTES,
+        };
+        let wanted = (len - got).min(slice_bytes - got % slice_bytes);
+        let Some(slice) = receive_slice(stream, wanted).await? else {
+            let error = format!("the chunk's bytes ended before the declared {len}");
             return Err(Error::usage(error));
         };
-        got += received;
-        let slice = slices.take();
+        got += slice.len();
         for at in 0..forwards.len() {
             let live = forwards.iter().filter(|one| one.pieces.is_some()).count();
             let sending = send_piece(&mut forwards[at], slice.clone());
@@ -339,6 +354,30 @@ async fn receive_bytes(
         writer.write(slice).await?;
     }
     Ok(())
+}
+
+/// Receives `wanted` bytes, or those that arrive within `SLICE_TIME_MAX`. Returns `None` if the stream
+/// ends first.
+async fn receive_slice(stream: &mut Stream, wanted: usize) -> Result<Option<Bytes>> {
+    let (mut slice, due) = (aligned_buffer(wanted), Instant::now() + SLICE_TIME_MAX);
+    loop {
+        let missing = wanted - slice.len();
+        if stream.recv_into(&mut slice, missing).await? == 0 {
+            return Ok(None);
+        }
+        if slice.len() == wanted || Instant::now() >= due {
+            return Ok(Some(slice.freeze()));
+        }
+    }
+}
+
+/// Allocates a block-aligned buffer, so that it can be written to disk without a copy.
+fn aligned_buffer(capacity: usize) -> BytesMut {
+    let mut buffer = BytesMut::with_capacity(capacity + WRITE_ALIGN);
+    let before = buffer.as_ptr().align_offset(WRITE_ALIGN);
+    buffer.resize(before, 0);
+    buffer.advance(before);
+    buffer
 }
 
 /// Queues one piece for a node, unless its write has ended. A write that stalls ends by itself.
