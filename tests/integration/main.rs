@@ -30,6 +30,7 @@ mod minority;
 mod one_node;
 mod op_ids;
 mod operator;
+mod overload;
 mod permissions;
 mod put_tree;
 mod read_access;

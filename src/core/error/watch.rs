@@ -28,7 +28,7 @@ pub enum WatchEnd {
     Replaced,
     /// The shard is still at state machine version 1.
     Unsupported,
-    /// The user has too many polls waiting on this node.
+    /// Too many polls of this user, or of all users, are waiting on this node.
     TooMany,
 }
 
@@ -67,7 +67,7 @@ impl WatchEnd {
                 "the watch has ended (another directory was moved to the path or above it)"
             }
             Self::Unsupported => "watching needs version 0.16 on all nodes",
-            Self::TooMany => "too many watches by this user on one node",
+            Self::TooMany => "too many watches on one node",
         }
     }
 

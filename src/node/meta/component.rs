@@ -7,6 +7,11 @@ use crate::replica::manager::Replicas;
 use crate::txn::coordinator::Coordinator;
 use dfs_env::Env;
 use std::sync::Arc;
+use tokio::sync::Semaphore;
+
+/// Watch requests of all users on this node, including administrators: four times what one ordinary
+/// user may have. The memory budget for requests does not cover them.
+const WATCHES_MAX: usize = 40_000;
 
 /// Serves the namespace requests of clients.
 pub(crate) struct Meta {
@@ -16,6 +21,7 @@ pub(crate) struct Meta {
     pub(super) chunks: Arc<Chunks>,
     pub(super) coordinator: Arc<Coordinator>,
     pub(super) lock_waiters: LockWaiters,
+    pub(super) watches: Semaphore,
 }
 
 impl Meta {
@@ -33,6 +39,7 @@ impl Meta {
             chunks,
             coordinator,
             lock_waiters: LockWaiters::default(),
+            watches: Semaphore::new(WATCHES_MAX),
         })
     }
 }

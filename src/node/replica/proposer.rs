@@ -6,7 +6,9 @@ use crate::replica::pipeline::{InFlight, NodeInFlight};
 use crate::replica::state_machine::GroupStateMachine;
 use dfs_core::codec;
 use dfs_core::error::{Code, Error, Result};
-use dfs_core::limits::{ENTRY_BYTES_MAX, ENTRY_ITEMS_MAX, PROPOSALS_QUEUED_MAX};
+use dfs_core::limits::{
+    ATOMIC_BATCH_OPS_MAX, ENTRY_BYTES_MAX, ENTRY_ITEMS_MAX, PROPOSALS_QUEUED_MAX,
+};
 use dfs_core::types::{Revision, ShardTime};
 use dfs_env::Env;
 use dfs_proto::{OpResult, Rejection};
@@ -34,6 +36,9 @@ const STEP_BYTES_PER_ITEM: usize = 4_096;
 const YIELDS: usize = 2;
 /// Maximum bytes of queued requests; further requests get `busy`.
 const QUEUED_BYTES_MAX: usize = 64 << 20;
+/// A queued request counts as at least this many bytes for each operation. Otherwise the queue would
+/// take a million small operations, and their clients would time out instead of getting `busy`.
+const QUEUED_BYTES_PER_ITEM_MIN: usize = 1_024;
 
 /// Returns the weight, in operations, of `ops` operations that name `extents` extents.
 pub(crate) fn weight_of(ops: usize, extents: u64) -> usize {
@@ -64,6 +69,18 @@ enum Work {
         items: usize,
         reply_tx: oneshot::Sender<Result<TxnStepResult>>,
     },
+}
+
+impl Work {
+    /// Returns what it counts against `QUEUED_BYTES_MAX`. Any request fits an empty queue.
+    fn queued_bytes(&self) -> usize {
+        match self {
+            Work::Request { bytes, items, .. } => {
+                (*bytes).max((*items).min(ATOMIC_BATCH_OPS_MAX) * QUEUED_BYTES_PER_ITEM_MIN)
+            }
+            Work::Maintenance { bytes, .. } | Work::Step { bytes, .. } => *bytes,
+        }
+    }
 }
 
 /// The result or rejection of a transaction step.
@@ -218,7 +235,7 @@ impl Proposer {
         if self.store.is_full() {
             return busy("the node is still flushing earlier changes to disk");
         }
-        let (_, bytes) = ProposalBatch::size(&work);
+        let bytes = work.queued_bytes();
         let queued = self.queued_bytes.fetch_add(bytes, Ordering::Relaxed);
         if queued + bytes > QUEUED_BYTES_MAX || self.queue.try_send(work).is_err() {
             self.queued_bytes.fetch_sub(bytes, Ordering::Relaxed);
@@ -271,7 +288,7 @@ async fn batch_loop(
                 Err(_) => break,
             }
         }
-        queued_bytes.fetch_sub(batch.bytes, Ordering::Relaxed);
+        queued_bytes.fetch_sub(batch.queued_bytes, Ordering::Relaxed);
         if batch.waiters.is_empty() {
             continue;
         }
@@ -327,6 +344,8 @@ struct ProposalBatch {
     waiters: Waiters,
     items: usize,
     bytes: usize,
+    /// What its work counted in the queue.
+    queued_bytes: usize,
 }
 
 impl ProposalBatch {
@@ -339,6 +358,7 @@ impl ProposalBatch {
             waiters: Waiters::default(),
             items: 0,
             bytes: 0,
+            queued_bytes: 0,
         }
     }
 
@@ -368,6 +388,7 @@ impl ProposalBatch {
         let (items, bytes) = Self::size(&work);
         self.items = self.items.saturating_add(items);
         self.bytes += bytes;
+        self.queued_bytes += work.queued_bytes();
         match work {
             // The caller may have gone away.
             Work::Request {

@@ -23,6 +23,9 @@ use tokio::sync::{Semaphore, mpsc, oneshot};
 const QUEUED_MAX: usize = 8_192;
 /// Maximum number of reads in one batch; short reads share one view.
 const BATCH_READS_MAX: usize = 128;
+/// A batch delivers its finished results after this time. No budget covers a result before that, and
+/// a batch of listings would hold a page for each.
+const DELIVER_AFTER: Duration = Duration::from_millis(2);
 /// Maximum number of concurrent batches.
 const BATCHES_MAX: usize = 3;
 /// Records that a batch caches: a path of about twenty directories, with an entry and a record
@@ -230,14 +233,18 @@ async fn serve(
 }
 
 /// Runs the reads in sequence and delivers their results together, so that the callers wake and
-/// send together. If the view gets too old, delivers the finished results and opens a newer view
-/// for the rest.
+/// send together. Long reads are delivered in several parts, and get a newer view once it is too old.
 fn run_batch<V>(jobs: Vec<Job<V>>, open: impl Fn() -> Result<V>, now: impl Fn() -> Duration) {
     let (mut view, mut opened) = (open(), now());
     let mut deliveries: Vec<Delivery> = Vec::with_capacity(jobs.len());
+    let mut delivered = opened;
     for job in jobs {
-        if now().saturating_sub(opened) >= READ_VIEW_AGE_MAX {
+        let time = now();
+        if time.saturating_sub(delivered) >= DELIVER_AFTER {
             deliveries.drain(..).for_each(|deliver| deliver());
+            delivered = time;
+        }
+        if time.saturating_sub(opened) >= READ_VIEW_AGE_MAX {
             (view, opened) = (open(), now());
         }
         deliveries.push(job(view.as_ref().map_err(Clone::clone)));
@@ -295,7 +302,7 @@ mod tests {
         run_batch(jobs, open, || {
             Duration::from_millis(time.load(Ordering::Relaxed))
         });
-        let expected = [(0, 1_200), (0, 1_200), (0, 1_200), (1, 1_600)];
+        let expected = [(0, 400), (0, 800), (0, 1_200), (1, 1_600)];
         assert_eq!(*delivered.lock(), expected);
     }
 }

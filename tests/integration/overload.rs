@@ -1,0 +1,92 @@
+//! A node under more load than it can take, from a sender that neither waits nor retries.
+
+use crate::support::cluster::{Cluster, HEALTHY_WITHIN};
+use crate::support::dialer::{Dialer, load_credentials};
+use dfs_core::codec;
+use dfs_core::error::Code;
+use dfs_core::limits::BATCH_ITEMS_MAX;
+use dfs_core::types::{
+    Ack, DfsPath, GroupId, OpSeq, Precondition, SessionId, SessionSlot, ShardTime,
+};
+use dfs_net::{ALPN_CLIENT, Connection};
+use dfs_proto::{AttrChanges, ClientRequest, ClientResponse, Mutation, Op};
+use futures::future::join_all;
+use std::collections::BTreeSet;
+use std::time::Instant;
+
+/// Requests that are sent at once: three times the operations that a shard queues.
+const BURST_REQUESTS: u32 = 384;
+
+/// Encodes a full batch that creates `/load/NUMBER`. Its other operations only take time.
+fn batch(number: u32) -> Vec<u8> {
+    let check = Op::Check {
+        path: DfsPath::parse("/load/absent").unwrap(),
+        precondition: Precondition::Absent,
+    };
+    let mut ops = vec![check; BATCH_ITEMS_MAX];
+    ops[0] = Op::Mkdir {
+        path: DfsPath::parse(&format!("/load/{number}")).unwrap(),
+        parents: false,
+        attrs: AttrChanges::default(),
+    };
+    codec::encode(&ClientRequest::Mutate {
+        shard: GroupId::FIRST,
+        mutation: Mutation {
+            session: SessionId(u128::from(number).to_le_bytes()),
+            slot: SessionSlot(0),
+            seq: OpSeq(1),
+            first_contact: ShardTime(0),
+            digest: 0,
+            atomic: false,
+            ops,
+            extensions: Default::default(),
+        },
+        proofs: Vec::new(),
+        ack: Ack::Quorum,
+    })
+}
+
+/// Returns true if the node has applied the batch, and false if it was busy.
+async fn is_applied(connection: &Connection, batch: &[u8]) -> bool {
+    let response = connection.call(batch, HEALTHY_WITHIN).await.unwrap();
+    match codec::decode(&response).unwrap() {
+        ClientResponse::Mutated { results, .. } if results[0].is_ok() => true,
+        ClientResponse::Failed(error) if error.code == Code::Busy => false,
+        other => panic!("{other:?}"),
+    }
+}
+
+#[test]
+fn a_flood_of_changes_gets_busy_and_only_the_acknowledged_ones_are_applied() {
+    let cluster = Cluster::start(1);
+    cluster.dfs(&["mkdir", "--mode", "777", "/load"]).ok();
+    let to = cluster.members[0].address.clone();
+    let token = cluster.token(&["--client", "--user", "bob"]);
+    let login = ["--identity", "bob.dfs", "login", &to, "--token", &token];
+    cluster.dfs(&login).ok();
+    let (dialer, bob) = (Dialer::new(), load_credentials(&cluster.path("bob.dfs")));
+    let connection = dialer.dial(&to, ALPN_CLIENT, &bob).unwrap();
+
+    let (mut acknowledged, mut rejected) = (BTreeSet::new(), Vec::new());
+    let (mut first, deadline) = (0, Instant::now() + HEALTHY_WITHIN);
+    while rejected.is_empty() {
+        assert!(Instant::now() < deadline, "the node was never busy");
+        let numbers = first..first + BURST_REQUESTS;
+        let batches: Vec<_> = numbers.clone().map(batch).collect();
+        let sending = batches.iter().map(|batch| is_applied(&connection, batch));
+        for (number, applied) in numbers.zip(dialer.runtime.block_on(join_all(sending))) {
+            match applied {
+                true => acknowledged.extend([number]),
+                false => rejected.push(number),
+            }
+        }
+        first += BURST_REQUESTS;
+    }
+
+    let listing = cluster.dfs(&["ls", "/load"]).ok();
+    let names = listing.lines().map(|name| name.trim_end_matches('/'));
+    let created: BTreeSet<u32> = names.map(|name| name.parse().unwrap()).collect();
+    assert_eq!(created, acknowledged);
+    let retry = batch(rejected[0]);
+    assert!(dialer.runtime.block_on(is_applied(&connection, &retry)));
+}
