@@ -7,7 +7,7 @@
 #   --rounds N      runs of each measurement (default: 3)
 #   --tries N       runs of each fault in `gaps` and `failover` (default: 10)
 #   --binary PATH   the dfs binary (default: $DFS, else a build with the `dist` profile)
-#   --baseline PATH an older binary, 0.15 or later, whose nodes `deep` measures too
+#   --baseline PATH an older binary to measure too: in `creates` from 0.13.1, in `deep` from 0.15
 #
 # Parts (default: all):
 #   rates     request rates and throughput, of `dfs bench` and of whole client processes
@@ -18,6 +18,7 @@
 #   repair    time to restore all replicas after the loss of a node with 5 GiB of chunks
 #   shards    splitting off a directory of a million files; nodes with many idle groups
 #   across    cross-shard renames, atomic batches and creates in many shards (`dfs bench shards`)
+#   creates   only the creates of `rates` and `across`, in turns with the baseline (not run by default)
 #   five      creates on five nodes
 #   million   renaming a directory of a million files
 #   deep      creates and stats by an ordinary user, 8 directories deep
@@ -34,7 +35,7 @@ while [ $# -gt 0 ]; do
         --tries) tries=${2:?--tries N}; shift 2 ;;
         --binary) binary=${2:?--binary PATH}; shift 2 ;;
         --baseline) baseline=$(realpath -e "${2:?--baseline PATH}"); shift 2 ;;
-        rates | listing | idle | gaps | failover | repair | shards | across | five | million | deep | sharing)
+        rates | listing | idle | gaps | failover | repair | shards | across | creates | five | million | deep | sharing)
             parts+=("$1"); shift ;;
         *) usage_error ;;
     esac
@@ -46,10 +47,7 @@ export DFS_GRACE=0s
 # Automatic splits are off, because they would disturb the measurements.
 export DFS_SPLIT_ENTRIES=0 DFS_SPLIT_RATE=0
 
-# The client's files are in memory, so that only the nodes use the disk.
-memory_dir=$(mktemp -d -p /dev/shm)
-remove_memory_dir() { rm -rf "$memory_dir"; }
-on_exit remove_memory_dir
+use_memory_dir
 clear_memory_dir() { rm -rf "${memory_dir:?}"/*; }
 
 run_bench() { "$dfs" bench "$@" --json >"$work/bench.json"; }
@@ -160,12 +158,6 @@ record_idle_usage() {
     for name in "${!node_pid[@]}"; do
         record "idle node$1, RssAnon MiB" "$(node_rss_mib "$name")"
     done
-}
-
-# Prints the user and system time of all nodes, in clock ticks.
-cpu_ticks() {
-    local pid
-    for pid in "${node_pid[@]}"; do cat "/proc/$pid/stat"; done | awk '{ sum += $14 + $15 } END { print sum }'
 }
 
 # --- gaps ---
@@ -321,6 +313,29 @@ record_create_scaling() {
     many=$(bench_value "creates, 16 shards" per_second) || fail "dfs bench has no result for 16 shards"
     record "creates in one shard, $1, per second" "$one"
     record "creates in 16 shards, $1, ratio to one shard" "$(calculate "$many / $one")"
+}
+
+# --- creates ---
+
+measure_creates() {
+    for _ in $(seq "$rounds"); do
+        [ -z "$baseline" ] || dfs=$baseline record_creates baseline " (baseline)"
+        record_creates current ""
+        [ -z "$baseline" ] || record "create 1 KiB, 128 clients, ratio to the baseline" \
+            "$(calculate "$(bench_value create per_second current) / $(bench_value create per_second baseline)")"
+    done
+}
+
+# record_creates NAME SUFFIX: keeps the result of `dfs bench meta` in $work/NAME.json.
+record_creates() {
+    new_cluster
+    run_bench meta --clients 128 --duration 5s
+    record_bench "create 1 KiB, 128 clients$2, per second" create per_second
+    mv "$work/bench.json" "$work/$1.json"
+
+    new_cluster
+    run_bench shards --files 100 --size 1KiB
+    record_create_scaling "1 KiB$2"
 }
 
 # --- five ---

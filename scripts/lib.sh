@@ -104,6 +104,15 @@ isolate_configuration() {
 # before $work is removed.
 on_exit() { exit_hooks+=("$1"); }
 
+# Sets $memory_dir to a temporary directory in memory. With the client's files there, only the nodes
+# use the disk.
+use_memory_dir() {
+    memory_dir=$(mktemp -d -p /dev/shm)
+    on_exit remove_memory_dir
+}
+
+remove_memory_dir() { rm -rf "$memory_dir"; }
+
 clean_up() {
     local job hook
     set +e
@@ -231,6 +240,20 @@ new_cluster() {
 
 # node_rss_mib NAME: prints the node's anonymous resident memory (RssAnon) in MiB.
 node_rss_mib() { awk '/RssAnon/ { print $2 / 1024 }' "/proc/${node_pid[$1]}/status"; }
+
+# Prints the largest RssAnon of all nodes in whole MiB. Fails if one of them has exited.
+largest_rss_mib() {
+    local pid statuses=()
+    for pid in "${node_pid[@]}"; do statuses+=("/proc/$pid/status"); done
+    awk '/RssAnon/ { found++; if ($2 > most) most = $2 }
+        END { print int(most / 1024); exit found != ARGC - 1 }' "${statuses[@]}"
+}
+
+# Prints the user and system time of all nodes, in clock ticks.
+cpu_ticks() {
+    local pid
+    for pid in "${node_pid[@]}"; do cat "/proc/$pid/stat"; done | awk '{ sum += $14 + $15 } END { print sum }'
+}
 
 # create_empty_files DIRECTORY COUNT: creates a local directory with that many empty files.
 create_empty_files() {

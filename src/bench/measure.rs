@@ -14,6 +14,9 @@ use tokio::sync::mpsc;
 
 /// Largest latency that the histogram can record: 10 minutes, in microseconds.
 const LATENCY_US_MAX: u64 = 600_000_000;
+/// Latencies that a task collects before it locks the histogram. With thousands of tasks, a histogram
+/// for each would cost more than their requests.
+const BUFFERED_LATENCIES_MAX: usize = 64;
 
 /// The result of one benchmark phase. Printed as JSON, so the field names are stable.
 #[derive(Clone, Debug, PartialEq, Serialize)]
@@ -162,9 +165,7 @@ impl Drop for StopOnDrop {
 
 impl Shared {
     async fn work(&self, env: &Env, task: usize, count: u64, end: Option<Duration>) -> Result<()> {
-        // Each task has its own histogram and merges it at the end, to avoid lock contention.
-        let mut micros =
-            Histogram::<u64>::new_with_bounds(1, LATENCY_US_MAX, 3).expect("fixed bounds");
+        let mut micros = Vec::with_capacity(BUFFERED_LATENCIES_MAX);
         let mut result = Ok(());
         while !self.stop.load(Ordering::Relaxed) {
             let started = env.clock.now();
@@ -177,11 +178,22 @@ impl Shared {
                 break;
             }
             let took = env.clock.now().saturating_sub(started).as_micros() as u64;
-            micros.saturating_record(took.max(1));
+            micros.push(took.max(1));
+            if micros.len() == BUFFERED_LATENCIES_MAX {
+                self.record(&mut micros);
+            }
             self.done.fetch_add(1, Ordering::Relaxed);
         }
-        self.micros.lock().add(&micros).expect("the same bounds");
+        self.record(&mut micros);
         result
+    }
+
+    /// Moves latencies into the histogram.
+    fn record(&self, micros: &mut Vec<u64>) {
+        let mut histogram = self.micros.lock();
+        for took in micros.drain(..) {
+            histogram.saturating_record(took);
+        }
     }
 }
 

@@ -115,7 +115,8 @@ fn no_work_is_marked_unfinished() {
 #[test]
 fn scripts_that_run_dfs_isolate_the_users_configuration() {
     let mut scripts = read(&["scripts"]);
-    scripts.retain(|path, text| path != "scripts/lib.sh" && text.contains("\"$dfs\""));
+    // A file without an interpreter is sourced by a script, which calls `set_up`.
+    scripts.retain(|_, text| text.starts_with("#!") && text.contains("\"$dfs\""));
     assert!(scripts.len() > 2, "the scripts were not found");
     scripts.retain(|_, text| !text.lines().any(|line| line.starts_with("set_up")));
     report(scripts.keys().map(|path| format!("{path}: no set_up")));

@@ -1,0 +1,131 @@
+#!/usr/bin/env python3
+"""Draws the results of `scripts/rack_figures.sh --json RESULTS` as an SVG bar chart.
+
+Usage: scripts/rack/chart.py RESULTS >docs/images/rack.svg
+
+Each put and get has a panel with its own scale, and so has the memory. The chart brings its own
+background, which follows the reader's colour scheme, so it is legible on any page.
+"""
+
+import json
+import sys
+import textwrap
+from xml.sax.saxutils import escape
+
+# In pixels.
+WIDTH, MARGIN, COLUMN_GAP = 880, 28, 40
+PANEL_WIDTH = (WIDTH - 2 * MARGIN - COLUMN_GAP) // 2
+NAME_WIDTH, VALUE_WIDTH = 100, 72
+HEADER_HEIGHT, PANEL_TITLE_HEIGHT, PANEL_GAP = 84, 24, 20
+BAR_HEIGHT, BAR_PITCH, CAPTION_PITCH = 14, 21, 17
+# Characters in a line of the caption, which has the width of a panel.
+CAPTION_COLUMNS = 58
+
+STYLE = """
+text { font: 13px system-ui, -apple-system, "Segoe UI", Helvetica, Arial, sans-serif; fill: #1f2328 }
+.title { font-size: 19px; font-weight: 600 }
+.strong { font-weight: 600 }
+.note { font-size: 12px; fill: #59636e }
+.card { fill: #ffffff; stroke: #d1d9e0 }
+.dfs { fill: #0969da } .other-dfs { fill: #8dbcf2 } .peer { fill: #a5aeb8 }
+@media (prefers-color-scheme: dark) {
+  text { fill: #f0f6fc } .note { fill: #9ba4ae }
+  .card { fill: #0d1117; stroke: #3d444d }
+  .dfs { fill: #4493f8 } .other-dfs { fill: #2b5488 } .peer { fill: #59636e }
+}
+"""
+
+
+def text(x, y, content, style="", anchor="start"):
+    attributes = f'x="{x:.0f}" y="{y}" class="{style}" text-anchor="{anchor}"'
+    return f"<text {attributes}>{escape(content)}</text>"
+
+
+def name_of(system):
+    if system["system"] == "baseline":
+        return f"dfs {system['version']}"
+    return system["title"]
+
+
+def colour_of(system):
+    return {"dfs": "dfs", "baseline": "other-dfs", "dfs-s3": "other-dfs"}.get(system["system"], "peer")
+
+
+def seconds(value):
+    return f"{value:.2f} s" if value < 10 else f"{value:.1f} s"
+
+
+def panels_of(systems):
+    """Yields the title of each panel, the value of each system, and how to print a value."""
+    for work in systems[0]["works"]:
+        if work.startswith(("put ", "get ")):
+            values = [system["works"][work]["wall_seconds"] for system in systems]
+            yield work[0].upper() + work[1:], values, seconds
+    memory = [system["memory_mib"] for system in systems]
+    yield "Memory of all servers afterwards", memory, "{:,} MiB".format
+
+
+def draw_panel(x, y, systems, panel):
+    title, values, printed = panel
+    yield text(x, y + 12, title, "strong")
+    scale = (PANEL_WIDTH - NAME_WIDTH - VALUE_WIDTH) / max(values)
+    for row, (system, value) in enumerate(zip(systems, values)):
+        left, top = x + NAME_WIDTH, y + PANEL_TITLE_HEIGHT + row * BAR_PITCH
+        length, base = max(value * scale, 1), top + BAR_HEIGHT - 2
+        yield text(left - 8, base, name_of(system), anchor="end")
+        yield (
+            f'<rect x="{left}" y="{top}" width="{length:.1f}" height="{BAR_HEIGHT}" rx="2" '
+            f'class="{colour_of(system)}"/>'
+        )
+        yield text(left + length + 6, base, printed(value), "strong" if value == min(values) else "")
+
+
+def caption_of(results):
+    systems, rounds = results["systems"], results["rounds"]
+    versions = ", ".join(f"{system['title']} {system['version']}" for system in systems)
+    runs = "One run" if rounds == 1 else f"Medians of {rounds} runs"
+    return (
+        f"Three hosts and a client in network namespaces on a bridge with MTU {results['mtu']}. They "
+        f"share one machine with {results['cores']} cores and one disk. Each system stores data on all "
+        f"three hosts and is told to sync. dfs uses its own client, and S3 systems use rclone with 32 "
+        f"transfers. {runs}; memory is anonymous resident memory. {versions}."
+    )
+
+
+def draw(results):
+    systems, caption = results["systems"], caption_of(results)
+    panels = list(panels_of(systems))
+    title = "Storing and fetching files on three hosts"
+    parts = [
+        text(MARGIN, 42, title, "title"),
+        text(MARGIN, 62, "Shorter is better. Each panel has its own scale.", "note"),
+    ]
+    pitch = PANEL_TITLE_HEIGHT + len(systems) * BAR_PITCH + PANEL_GAP
+
+    def corner(cell):
+        return MARGIN + cell % 2 * (PANEL_WIDTH + COLUMN_GAP), HEADER_HEIGHT + cell // 2 * pitch
+
+    for cell, panel in enumerate(panels):
+        parts += draw_panel(*corner(cell), systems, panel)
+    # Puts and gets come in pairs, so the cell beside the memory is free.
+    x, y = corner(len(panels))
+    lines = textwrap.wrap(caption, CAPTION_COLUMNS)
+    parts += [text(x, y + 12 + at * CAPTION_PITCH, line, "note") for at, line in enumerate(lines)]
+    height = y + max(pitch - PANEL_GAP, len(lines) * CAPTION_PITCH) + MARGIN - 6
+    return "\n".join(
+        [
+            f'<svg xmlns="http://www.w3.org/2000/svg" width="{WIDTH}" height="{height}" '
+            f'viewBox="0 0 {WIDTH} {height}">',
+            f"<title>{title}</title><desc>{escape(caption)}</desc><style>{STYLE}</style>",
+            f'<rect x="0.5" y="0.5" width="{WIDTH - 1}" height="{height - 1}" rx="8" class="card"/>',
+            *parts,
+            "</svg>\n",
+        ]
+    )
+
+
+if __name__ == "__main__":
+    if len(sys.argv) != 2 or sys.argv[1].startswith("-"):
+        sys.exit(__doc__)
+    with open(sys.argv[1], encoding="utf-8") as file:
+        sys.stdout.buffer.write(draw(json.load(file)).encode())
