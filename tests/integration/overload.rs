@@ -2,6 +2,7 @@
 
 use crate::support::cluster::{Cluster, HEALTHY_WITHIN};
 use crate::support::dialer::{Dialer, load_credentials};
+use crate::support::until;
 use dfs_core::codec;
 use dfs_core::error::Code;
 use dfs_core::limits::BATCH_ITEMS_MAX;
@@ -12,7 +13,6 @@ use dfs_net::{ALPN_CLIENT, Connection};
 use dfs_proto::{AttrChanges, ClientRequest, ClientResponse, Mutation, Op};
 use futures::future::join_all;
 use std::collections::BTreeSet;
-use std::time::Instant;
 
 /// Requests that are sent at once: three times the operations that a shard queues.
 const BURST_REQUESTS: u32 = 384;
@@ -68,9 +68,8 @@ fn a_flood_of_changes_gets_busy_and_only_the_acknowledged_ones_are_applied() {
     let connection = dialer.dial(&to, ALPN_CLIENT, &bob).unwrap();
 
     let (mut acknowledged, mut rejected) = (BTreeSet::new(), Vec::new());
-    let (mut first, deadline) = (0, Instant::now() + HEALTHY_WITHIN);
-    while rejected.is_empty() {
-        assert!(Instant::now() < deadline, "the node was never busy");
+    let mut first = 0;
+    until(HEALTHY_WITHIN, "the node is busy", || {
         let numbers = first..first + BURST_REQUESTS;
         let batches: Vec<_> = numbers.clone().map(batch).collect();
         let sending = batches.iter().map(|batch| is_applied(&connection, batch));
@@ -81,7 +80,8 @@ fn a_flood_of_changes_gets_busy_and_only_the_acknowledged_ones_are_applied() {
             }
         }
         first += BURST_REQUESTS;
-    }
+        !rejected.is_empty()
+    });
 
     let listing = cluster.dfs(&["ls", "/load"]).ok();
     let names = listing.lines().map(|name| name.trim_end_matches('/'));
