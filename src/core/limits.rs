@@ -189,7 +189,7 @@ pub const CHUNKS_QUEUED_BYTES_MAX: u64 = 64 * MIB;
 // --- nodes ---
 /// Default of the `memory` setting.
 pub const MEMORY_BYTES_DEFAULT: u64 = GIB;
-/// Smallest value of that setting. Its budgets still hold the largest log entry and frame.
+/// Smallest value of that setting. A user's share of the frame budget still holds the largest frame.
 pub const MEMORY_BYTES_MIN: u64 = 256 * MIB;
 /// Largest value of that setting.
 pub const MEMORY_BYTES_MAX: u64 = 1_024 * GIB;

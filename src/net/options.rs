@@ -20,7 +20,8 @@ pub struct EndpointOptions {
     /// Memory in KiB for the frames of all user requests that are arriving or being served, and for
     /// their responses. Other nodes have a separate budget of the same size. A decoded request
     /// takes a few times its frame size, so peers can make a node hold at most a few GiB. A request
-    /// that does not fit is rejected as not executed. Default 512 MiB.
+    /// that does not fit is rejected as not executed. Default 512 MiB; a node derives it from its
+    /// `memory` setting.
     pub frames_kib_max: usize,
     /// Time limit from the opening of a stream to its first bytes, and between bytes of a frame or
     /// body. A slower peer is either gone or trying to hold memory. Default 30 s.

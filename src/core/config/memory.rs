@@ -40,11 +40,6 @@ impl Memory {
     pub fn frame_bytes(self) -> u64 {
         self.0 / 4
     }
-
-    /// Returns the memory for small chunks that wait to be written to a pack.
-    pub fn queued_chunk_bytes(self) -> u64 {
-        (self.0 / 16).min(GIB)
-    }
 }
 
 #[cfg(test)]

@@ -19,8 +19,8 @@ const PIECE_BYTES: usize = 512 << 10;
 /// Piece size when many chunks are in flight to one peer. It is the smallest unit that the store
 /// reads from a large chunk.
 const SMALL_PIECE_BYTES: usize = 64 << 10;
-/// Eighths of a peer's memory budget that full-size pieces leave free: enough for 768 small pieces
-/// next to 128 full-size ones. Small pieces leave the remainder for the peer's other requests.
+/// Eighths of a peer's memory budget that full-size pieces leave free: by default, 384 small pieces
+/// fit next to 64 full-size ones. Small pieces leave the remainder for the peer's other requests.
 const RESERVED_EIGHTHS: usize = 4;
 const RESERVED_EIGHTHS_SMALL: usize = 1;
 /// Interval between polls for free budget. Bytes that were read stay in memory until the peer

@@ -9,8 +9,8 @@ use dfs_env::Env;
 use std::sync::Arc;
 use tokio::sync::Semaphore;
 
-/// Watch requests of all users on this node, including administrators: four times what one ordinary
-/// user may have. The memory budget for requests does not cover them.
+/// Watch requests of all ordinary users on this node: four times what one may have. Administrators
+/// have as many for themselves. The memory budget for requests does not cover them.
 const WATCHES_MAX: usize = 40_000;
 
 /// Serves the namespace requests of clients.
@@ -21,7 +21,8 @@ pub(crate) struct Meta {
     pub(super) chunks: Arc<Chunks>,
     pub(super) coordinator: Arc<Coordinator>,
     pub(super) lock_waiters: LockWaiters,
-    pub(super) watches: Semaphore,
+    pub(super) user_watches: Semaphore,
+    pub(super) admin_watches: Semaphore,
 }
 
 impl Meta {
@@ -39,7 +40,8 @@ impl Meta {
             chunks,
             coordinator,
             lock_waiters: LockWaiters::default(),
-            watches: Semaphore::new(WATCHES_MAX),
+            user_watches: Semaphore::new(WATCHES_MAX),
+            admin_watches: Semaphore::new(WATCHES_MAX),
         })
     }
 }

@@ -33,9 +33,13 @@ impl Meta {
         caller: &Caller,
         request: WatchRequest,
     ) -> Result<ClientResponse> {
-        let _user_permit = caller.acquire_watch_permit()?;
+        let user_permit = caller.acquire_watch_permit()?;
+        let watches = match user_permit {
+            Some(_) => &self.user_watches,
+            None => &self.admin_watches,
+        };
         let too_many = |_| Error::from(Reason::Watch(WatchEnd::TooMany));
-        let _node_permit = self.watches.try_acquire().map_err(too_many)?;
+        let _node_permit = watches.try_acquire().map_err(too_many)?;
         let id = request.shard;
         let local = self.replicas.local_shard(id);
         let served = match local.filter(|shard| shard.machine.has_state()) {
