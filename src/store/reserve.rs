@@ -11,7 +11,7 @@ use dfs_env::{Disk, OpenMode};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-/// Enough to flush a full memtable, including the pages that LMDB copies.
+/// Enough for a flush that was not postponed, including the pages that LMDB copies.
 pub const RESERVE_BYTES: u64 = 256 * MIB;
 /// Below this much free space, new data is rejected but deletes continue. Free space is checked
 /// up to five times a second; this covers what a fast disk can write between checks, plus the

@@ -3,8 +3,8 @@
 use crate::replica::manager::{Replicas, RunningReplica};
 use crate::worker::{Errors, Worker};
 use dfs_core::error::{Code, Result};
+use dfs_core::limits::GIB;
 use dfs_core::types::{GroupId, LogIndex};
-use dfs_store::reserve::LOW_SPACE_BYTES;
 use futures::future::join_all;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -24,6 +24,10 @@ const POSTPONED_FACTOR_MAX: u32 = 15;
 /// Disk space that a flush may need for each byte of the memtable: a page of 4 KiB for each of the
 /// smallest records.
 const FLUSH_SPACE_FACTOR: u64 = 64;
+
+/// A flush is postponed only while this much space would remain after it. Uploads to the same disk
+/// go on during a long flush, and must not take the space that it needs.
+const POSTPONE_SPACE_BYTES_MIN: u64 = 16 * GIB;
 
 /// Newest entries that each replica retains, as far as the retained segments allow: ten seconds of
 /// full load, at about 40 bytes of memory each. A replica that was briefly away then needs no Raft
@@ -74,7 +78,7 @@ impl FlushTimer {
     /// `bytes` is the size of the memtable, and `available` the free disk space.
     fn is_due(&mut self, now: Duration, after: Duration, bytes: usize, available: u64) -> bool {
         let waited = now.saturating_sub(self.flushed_at);
-        let space_needed = LOW_SPACE_BYTES + FLUSH_SPACE_FACTOR * bytes as u64;
+        let space_needed = POSTPONE_SPACE_BYTES_MIN + FLUSH_SPACE_FACTOR * bytes as u64;
         if available < space_needed || waited >= after.saturating_mul(POSTPONED_FACTOR_MAX) {
             return waited >= after;
         }
@@ -253,7 +257,7 @@ mod tests {
     #[test]
     fn a_flush_is_not_postponed_until_it_outgrows_the_disk() {
         assert_eq!(first_flush(0, |second| second << 20), Some(2));
-        let available = LOW_SPACE_BYTES + (FLUSH_SPACE_FACTOR << 22);
+        let available = POSTPONE_SPACE_BYTES_MIN + (FLUSH_SPACE_FACTOR << 22);
         assert_eq!(first_flush(available, |second| second << 20), Some(5));
     }
 }
