@@ -125,7 +125,8 @@ impl AsyncUdpSocket for Socket {
         self.send_backlog()?;
         match (self.this.upgrade()).is_some_and(|this| batch::add(this, transmit)) {
             true => Ok(()),
-            false => self.send_now(transmit),
+            // `add` may have moved the previous datagrams to the backlog.
+            false => self.send_backlog().and_then(|()| self.send_now(transmit)),
         }
     }
 
