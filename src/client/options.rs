@@ -1,12 +1,16 @@
 //! The options that callers pass to the client: endpoints, timeouts and operation ids.
 
 use crate::in_flight::InFlightChanges;
-use dfs_core::limits::REQUEST_TIMEOUT;
+use dfs_core::limits::{PAGE_ENTRIES_MAX, REQUEST_TIMEOUT};
 use dfs_core::types::{ClusterId, DfsPath, FileVersion, Name, ReadLevel};
 use dfs_net::ClientTls;
 use dfs_proto::{ClientRequest, LockScope};
 use std::path::PathBuf;
 use std::time::Duration;
+
+/// Entries in the first page of a directory in a walk. It is smaller than the later ones, because many
+/// first pages are requested at once.
+pub(crate) const FIRST_PAGE_ENTRIES: usize = 1_024;
 
 /// Options for [`Client::connect`](crate::Client::connect).
 #[derive(Clone)]
@@ -48,6 +52,16 @@ pub enum FirstRead {
     /// [`Client::get_file`](crate::Client::get_file) or [`Client::cat`](crate::Client::cat) of this
     /// version; `None`: the current one.
     Open(DfsPath, Option<FileVersion>),
+    /// [`Client::list`](crate::Client::list) of a whole directory, or with `is_tree` the first page
+    /// of a [`TreeLister`](crate::TreeLister).
+    List {
+        /// The directory.
+        path: DfsPath,
+        /// See [`ListOptions::attrs`].
+        attrs: bool,
+        /// The directory is the root of a walk.
+        is_tree: bool,
+    },
     /// [`Client::guess_kind`](crate::Client::guess_kind).
     Guess(DfsPath),
 }
@@ -64,6 +78,22 @@ impl FirstRead {
             FirstRead::Locks(paths) => ClientRequest::Locks { paths, level },
             FirstRead::Open(path, version) => ClientRequest::Resolve {
                 files: vec![(path, version)],
+                level,
+            },
+            FirstRead::List {
+                path,
+                attrs,
+                is_tree,
+            } => ClientRequest::List {
+                path,
+                after: None,
+                limit: if is_tree {
+                    FIRST_PAGE_ENTRIES
+                } else {
+                    PAGE_ENTRIES_MAX
+                } as u32,
+                attrs,
+                known: None,
                 level,
             },
             FirstRead::Guess(path) => ClientRequest::Stat {

@@ -6,7 +6,7 @@
 //! and then the next page of the same directory. A wrong prediction costs a request.
 
 use crate::client::Client;
-use crate::options::ListOptions;
+use crate::options::{FIRST_PAGE_ENTRIES, ListOptions};
 use crate::report::Page;
 use dfs_core::error::Result;
 use dfs_core::limits::PAGE_ENTRIES_MAX;
@@ -20,16 +20,13 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// Entries in the first page of a directory. It is smaller than the later ones, because many first
-/// pages are requested at once.
-const FIRST_PAGE_ENTRIES: usize = 1_024;
 /// Only this many of the next pages are requested. A page that has arrived counts once more for
 /// each `FIRST_PAGE_ENTRIES` entries.
 const WINDOW_PAGES_MAX: usize = 64;
 /// Newly found subdirectories push pages out of the window. Those beyond this many, counted in the
-/// same way, are dropped. That bounds the memory to about 50 MB.
+/// same way, are dropped. That bounds the memory to about 50 MB, unless entries have large attributes.
 const HELD_PAGES_MAX: usize = 2 * WINDOW_PAGES_MAX;
-/// A page that was requested longer ago is read again, so that a slow walk sees recent changes.
+/// A page that arrived longer ago is read again, so that a slow walk sees recent changes.
 const PAGE_AGE_MAX: Duration = Duration::from_secs(5);
 
 type Sort = Box<dyn Fn(&mut [(Name, EntryInfo)]) + Send + Sync>;
@@ -48,7 +45,7 @@ pub enum WalkOrder {
 /// [`Client::tree_lister`]. Dropping it cancels its requests.
 ///
 /// Invariants:
-/// 1. A returned page was requested at most `PAGE_AGE_MAX` before the call.
+/// 1. A returned page arrived at most `PAGE_AGE_MAX` before the call.
 /// 2. In each list of slots, those that were requested come first.
 pub struct TreeLister {
     reader: Reader,
@@ -71,14 +68,22 @@ struct Reader {
 struct Slot {
     dir: DfsPath,
     after: Option<Name>,
-    /// When it was requested, and what has come of that. `None`: not yet.
-    request: Option<(Instant, Request)>,
+    /// `None`: not requested yet.
+    request: Option<Request>,
 }
 
 enum Request {
-    Running(RemoteHandle<Result<Page>>),
-    /// The result, and the pages that follow from it.
-    Done(Box<Result<Page>>, VecDeque<Slot>),
+    Running(RemoteHandle<(Instant, Result<Page>)>),
+    Done(Box<Outcome>),
+}
+
+struct Outcome {
+    /// When the page arrived, because on a slow line a whole window of them takes long. For an
+    /// error, when the request was sent: one that has used its timeout early must not fail the walk.
+    as_of: Instant,
+    page: Result<Page>,
+    /// The pages that follow from it.
+    following: VecDeque<Slot>,
 }
 
 impl Client {
@@ -107,17 +112,17 @@ impl TreeLister {
     /// Returns the page of `dir` that follows the name `after`. Fails like [`Client::list_page`].
     pub async fn page(&mut self, dir: &DfsPath, after: Option<&Name>) -> Result<Page> {
         let mut slot = self.take_slot(dir, after);
-        // A request that has used much of its timeout must not fail the walk either.
+        let called = Instant::now();
+        let mut outcome = poll_fn(|cx| self.poll_slot(&mut slot, cx)).await;
         let age_max = PAGE_AGE_MAX.min(self.reader.client.core.timeout / 2);
-        if (slot.request.as_ref()).is_some_and(|(sent, _)| sent.elapsed() > age_max) {
+        if called.saturating_duration_since(outcome.as_of) > age_max {
             self.window_pages = self.window_pages.div_ceil(2);
-            slot.request = None;
             (self.levels.iter_mut().flatten()).for_each(|slot| slot.request = None);
+            outcome = poll_fn(|cx| self.poll_slot(&mut slot, cx)).await;
         } else {
             self.window_pages = WINDOW_PAGES_MAX.min(self.window_pages + 1);
         }
-        let (page, mut following) = poll_fn(|cx| self.poll_slot(&mut slot, cx)).await;
-        let mut page = page?;
+        let (mut page, mut following) = (outcome.page?, outcome.following);
         if page.more && matches!(self.reader.order, WalkOrder::Sorted(_)) {
             let options = ListOptions {
                 after: page.last_name().cloned(),
@@ -147,18 +152,14 @@ impl TreeLister {
     }
 
     /// Advances `wanted` and all later slots, and returns the outcome of `wanted` once it has one.
-    fn poll_slot(
-        &mut self,
-        wanted: &mut Slot,
-        cx: &mut Context<'_>,
-    ) -> Poll<(Result<Page>, VecDeque<Slot>)> {
+    fn poll_slot(&mut self, wanted: &mut Slot, cx: &mut Context<'_>) -> Poll<Outcome> {
         let (reader, window, mut held) = (&self.reader, self.window_pages, 0);
         reader.advance(std::slice::from_mut(wanted), window, &mut held, cx);
         for level in self.levels.iter_mut().rev() {
             reader.advance(level, window, &mut held, cx);
         }
         match wanted.request.take() {
-            Some((_, Request::Done(page, following))) => Poll::Ready((*page, following)),
+            Some(Request::Done(outcome)) => Poll::Ready(*outcome),
             running => {
                 wanted.request = running;
                 Poll::Pending
@@ -186,21 +187,25 @@ impl Reader {
                 slot.request = None;
                 continue;
             }
-            let send = || (Instant::now(), self.send(&slot.dir, slot.after.clone()));
-            let (_, request) = slot.request.get_or_insert_with(send);
+            let send = || self.send(&slot.dir, slot.after.clone());
+            let request = slot.request.get_or_insert_with(send);
             *held += 1;
             if let Request::Running(response) = request
-                && let Poll::Ready(mut page) = response.poll_unpin(cx)
+                && let Poll::Ready((as_of, mut page)) = response.poll_unpin(cx)
             {
                 let predict = |page| self.sort_and_predict(&slot.dir, page);
                 let following = page.as_mut().map(predict).unwrap_or_default();
-                *request = Request::Done(Box::new(page), following);
+                *request = Request::Done(Box::new(Outcome {
+                    as_of,
+                    page,
+                    following,
+                }));
             }
-            if let Request::Done(page, following) = request
-                && let Ok(page) = &**page
+            if let Request::Done(outcome) = request
+                && let Ok(page) = &outcome.page
             {
                 *held += page.entries.len() / FIRST_PAGE_ENTRIES;
-                self.advance(following, window_pages, held, cx);
+                self.advance(&mut outcome.following, window_pages, held, cx);
             }
         }
     }
@@ -218,8 +223,14 @@ impl Reader {
         };
         let mut pages = self.client.list(dir, options);
         let read = async move {
-            let page = pages.next_page().await?;
-            Ok(page.expect("even an empty directory has one page"))
+            let sent = Instant::now();
+            match pages.next_page().await {
+                Ok(page) => (
+                    Instant::now(),
+                    Ok(page.expect("even an empty directory has one page")),
+                ),
+                Err(error) => (sent, Err(error)),
+            }
         };
         let (task, response) = read.remote_handle();
         self.client.core.env.spawn.spawn("list", task.boxed());
@@ -303,8 +314,8 @@ mod tests {
     fn held<'s>(slots: impl IntoIterator<Item = &'s Slot>) -> usize {
         let count = |slot: &Slot| match &slot.request {
             None => 0,
-            Some((_, Request::Running(_))) => 1,
-            Some((_, Request::Done(_, following))) => 1 + held(following),
+            Some(Request::Running(_)) => 1,
+            Some(Request::Done(outcome)) => 1 + held(&outcome.following),
         };
         slots.into_iter().map(count).sum()
     }
@@ -375,7 +386,7 @@ mod tests {
         let (_cluster, client) = cluster_with(&[3]).await;
         let mut lister = lister(&client, WalkOrder::Name);
         lister.page(path("/d/t"), None).await.unwrap();
-        tokio::time::sleep(PAGE_AGE_MAX).await;
+        tokio::time::sleep(PAGE_AGE_MAX + ROUND_TRIP).await;
         let (dir, any) = (path("/d/t/0001"), Precondition::Any);
         let removed = client.remove(dir, Removal::Tree, any, &OpIds::Automatic);
         removed.await.unwrap();
@@ -383,6 +394,17 @@ mod tests {
         let gone = lister.page(dir, None).await;
         assert_eq!(gone.unwrap_err().code, Code::NotFound);
         lister.page(path("/d/t/0002"), None).await.unwrap();
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn pages_that_were_long_on_their_way_are_not_read_again() {
+        let (cluster, client) = cluster_with(&[20]).await;
+        // The page of an empty directory has a few dozen bytes.
+        cluster.set_bandwidth(5);
+        let start = Instant::now();
+        walk(lister(&client, WalkOrder::Name), Duration::ZERO).await;
+        assert!(start.elapsed() > 2 * PAGE_AGE_MAX);
+        assert_eq!(listings(&cluster), 21);
     }
 
     #[tokio::test(start_paused = true)]

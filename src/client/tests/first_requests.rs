@@ -6,7 +6,7 @@ use crate::testing::TestCluster;
 use crate::tests::leaders::{mkdir, ms};
 use crate::tests::path;
 use crate::transfer::progress::NoProgress;
-use crate::{GetOptions, PutOptions};
+use crate::{GetOptions, ListOptions, PutOptions, WalkOrder};
 use bytes::Bytes;
 use dfs_core::error::Code;
 use dfs_core::limits::MIB;
@@ -34,6 +34,38 @@ async fn exists(client: &Client, at: &str) -> bool {
     match found.remove(0) {
         Err(error) if error.code == Code::NotFound => false,
         found => found.is_ok(),
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_announced_listing_takes_no_round_trip_of_its_own() {
+    let (cluster, dir) = (far(TestCluster::new(3)), path("/d"));
+    for is_tree in [false, true] {
+        let (path, attrs) = (dir.clone(), true);
+        let client = announcing(
+            &cluster,
+            1,
+            FirstRead::List {
+                path,
+                attrs,
+                is_tree,
+            },
+        )
+        .await;
+        let (connected, options) = (
+            Instant::now(),
+            ListOptions {
+                attrs,
+                ..ListOptions::default()
+            },
+        );
+        if is_tree {
+            let mut lister = client.tree_lister(options, WalkOrder::Name, |_| true);
+            lister.page(dir, None).await.unwrap();
+        } else {
+            client.list_all(dir, options).await.unwrap();
+        }
+        assert_eq!(connected.elapsed(), Duration::ZERO);
     }
 }
 

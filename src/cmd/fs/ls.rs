@@ -6,12 +6,12 @@ use crate::output::entry::LineStyle;
 use crate::output::error::{Failure, Outcome};
 use crate::output::text::Escaped;
 use crate::support::context::Context;
-use crate::support::expand::expand_all;
+use crate::support::expand::{expand_all, first_to_read};
 use crate::support::items::{Items, parse_paths};
 use crate::support::listing::{Listing, ListingFormat, not_modified};
 use crate::support::ls_order::{Sort, by_name, recursive, sorted};
 use clap::ArgAction;
-use dfs_client::{Client, ListOptions};
+use dfs_client::{Client, FirstRead, ListOptions};
 use dfs_core::error::{Error, Reason};
 use dfs_core::types::{DfsPath, DirTag, Kind, Name};
 use dfs_json::Trailer;
@@ -102,7 +102,16 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
         attrs: args.long || cx.json() || args.sort != Sort::Name,
         level: args.read.level(),
     };
-    let client = cx.connect().await?;
+    let is_whole = options.after.is_none() && args.limit.is_none() && args.if_none_match.is_none();
+    // A JSON document starts with another request, which also returns the revision.
+    let first = first_to_read(&paths, options.level).filter(|_| is_whole && !cx.json());
+    let (attrs, is_tree) = (options.attrs, args.recursive);
+    let first = first.map(|path| FirstRead::List {
+        path,
+        attrs,
+        is_tree,
+    });
+    let client = cx.connect_to_read(Vec::from_iter(first)).await?;
     let paths = expand_all(cx, &client, &paths, options.level).await?;
     if args.if_none_match.is_some() {
         ensure_one_path(&paths)?;
