@@ -9,7 +9,7 @@ use crate::error;
 use crate::network::client::{NetworkFactory, ReadIndexPending};
 use crate::options::Timers;
 use crate::storage::state_machine::StateMachineAdapter;
-use crate::types::{Types, position};
+use crate::types::{StoredMembership, Types, position};
 use dfs_core::error::{Code, Error, Result};
 use dfs_core::limits;
 use dfs_env::Clock;
@@ -18,9 +18,11 @@ use openraft::async_runtime::WatchReceiver;
 use openraft::errors::{LinearizableReadError, RaftError};
 use openraft::raft::linearizable_read::Linearizer;
 use openraft::{LinearizerOption, Raft};
+use parking_lot::Mutex;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{mpsc, oneshot};
+use tokio::time::Instant;
 
 /// How long the state machine may take to reach the read index.
 const APPLY_TIMEOUT: Duration = limits::REQUEST_TIMEOUT;
@@ -31,6 +33,10 @@ const READERS_MAX: usize = limits::PROPOSALS_QUEUED_MAX;
 /// a client has sent together then share it; otherwise all but the first would wait for two.
 const GATHER_BEYOND: Duration = Duration::from_millis(20);
 const GATHER_TIME: Duration = Duration::from_millis(1);
+
+/// A longer round trip counts as this in [`Barrier::replaces_heartbeat`], so that even a learner next to
+/// the leader never gives it up.
+const REPLACED_ROUND_TRIP_MAX: Duration = Duration::from_millis(200);
 
 /// Minimum increase in suspended time that counts as a machine suspend. A smaller one may just be
 /// the delay between reading the two clocks.
@@ -56,6 +62,7 @@ pub(crate) fn lease(timers: Timers) -> Duration {
 /// The queue of waiting readers. Dropping it ends the task that serves them.
 pub(crate) struct Barrier {
     queue: mpsc::Sender<Reader>,
+    replaces_heartbeat_until: Arc<Mutex<Instant>>,
 }
 
 impl Barrier {
@@ -69,7 +76,9 @@ impl Barrier {
     ) -> (Barrier, impl Future<Output = ()> + Send + 'static) {
         let (queue, readers) = mpsc::channel(READERS_MAX);
         let suspended = clock.suspended();
+        let replaces_heartbeat_until = Arc::new(Mutex::new(Instant::now()));
         let worker = BarrierWorker {
+            replaces_heartbeat_until: replaces_heartbeat_until.clone(),
             raft,
             network,
             read_pending,
@@ -78,7 +87,22 @@ impl Barrier {
             round_timeout: timers.election_max,
             suspended,
         };
-        (Barrier { queue }, worker.serve(readers))
+        (
+            Barrier {
+                queue,
+                replaces_heartbeat_until,
+            },
+            worker.serve(readers),
+        )
+    }
+
+    /// Returns whether a ReadIndex round has just sent heartbeats, so that the timer's can be left out.
+    ///
+    /// openraft has one heartbeat in flight to each follower, and the timer's would delay the next
+    /// round by up to a round trip. A round replaces them for two round trips to the nearest voter:
+    /// a client as far away sends its next read by then, and no voter takes the leader for overdue.
+    pub(crate) fn replaces_heartbeat(&self) -> bool {
+        Instant::now() < *self.replaces_heartbeat_until.lock()
     }
 
     /// Waits until the state machine has reached a read index obtained after this call started,
@@ -100,6 +124,8 @@ struct BarrierWorker {
     raft: Raft<Types, StateMachineAdapter>,
     network: NetworkFactory,
     read_pending: ReadIndexPending,
+    /// See [`Barrier::replaces_heartbeat`].
+    replaces_heartbeat_until: Arc<Mutex<Instant>>,
     clock: Arc<dyn Clock>,
     /// Zero if every batch does a ReadIndex round.
     lease: Duration,
@@ -169,8 +195,11 @@ impl BarrierWorker {
 
     /// Returns the longest round-trip time to another voter.
     fn farthest_voter(&self) -> Duration {
-        let members = (self.raft.metrics().borrow_watched().membership_config).clone();
-        self.network.farthest_voter(&members)
+        self.network.farthest_voter(&self.members())
+    }
+
+    fn members(&self) -> Arc<StoredMembership> {
+        (self.raft.metrics().borrow_watched().membership_config).clone()
     }
 
     /// Returns the read index once a majority has confirmed that this replica leads.
@@ -181,6 +210,9 @@ impl BarrierWorker {
         let round_trip = self.farthest_voter();
         let round = LinearizerOption::new(Some(Duration::ZERO), true)
             .with_wait_timeout(limits::with_round_trips(self.round_timeout, round_trip));
+        let nearest = self.network.voter_round_trips(&self.members()).min();
+        let replaced_for = 2 * nearest.unwrap_or_default().min(REPLACED_ROUND_TRIP_MAX);
+        *self.replaces_heartbeat_until.lock() = Instant::now() + replaced_for;
         self.read_pending.set(true);
         let index = self.raft.get_read_linearizer(round).await;
         self.read_pending.set(false);

@@ -108,10 +108,17 @@ impl NetworkFactory {
 
     /// Returns the longest round-trip time to another voter. Any voter may be needed for a quorum.
     pub(crate) fn farthest_voter(&self, members: &StoredMembership) -> Duration {
+        self.voter_round_trips(members).max().unwrap_or_default()
+    }
+
+    /// Returns the round-trip times to the other voters.
+    pub(crate) fn voter_round_trips(
+        &self,
+        members: &StoredMembership,
+    ) -> impl Iterator<Item = Duration> {
         let others = members.voter_ids().filter(|id| *id != self.from.0);
         let hosts = others.filter_map(|id| members.get_node(&id));
-        let round_trips = hosts.map(|host| self.round_trip(host.0));
-        round_trips.max().unwrap_or_default()
+        hosts.map(|host| self.round_trip(host.0))
     }
 
     /// See [`PeerTransport::is_silent`].

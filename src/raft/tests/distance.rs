@@ -41,6 +41,24 @@ async fn distant_replicas_elect_a_leader_serve_and_fail_over() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn consecutive_reads_do_not_wait_for_heartbeats() {
+    let (cluster, round_trip) = (distant_group(3, 60, 1).await, Duration::from_millis(60));
+    let leader = cluster.leader().await;
+    cluster.propose(leader, "a").await.unwrap();
+    sleep(Duration::from_secs(1)).await;
+    let group = cluster.group(leader);
+    group.read_barrier().await.unwrap();
+    let mut waited = Duration::ZERO;
+    for _ in 0..30 {
+        sleep(round_trip / 2).await;
+        let start = Instant::now();
+        group.read_barrier().await.unwrap();
+        waited += start.elapsed();
+    }
+    assert!(waited < 35 * round_trip, "{waited:?}");
+}
+
+#[tokio::test(start_paused = true)]
 async fn leadership_is_transferred_over_a_long_distance() {
     let cluster = distant_group(3, 200, 1).await;
     let leader = cluster.leader().await;
