@@ -21,9 +21,9 @@ use std::hint::black_box;
 use std::sync::Arc;
 
 /// The same allocator as the `dfs` binary.
-#[cfg(feature = "mimalloc")]
+#[cfg(feature = "jemalloc")]
 #[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
 const GROUP: GroupId = GroupId::FIRST;
 const REPLICA: ReplicaId = ReplicaId(1);

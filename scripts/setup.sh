@@ -73,5 +73,6 @@ command -v cargo >/dev/null || {
     exit 1
 }
 need cc gcc
+need make make
 need diff diffutils
 need tar tar

@@ -1,8 +1,9 @@
-//! A node under more load than it can take, from a sender that neither waits nor retries.
+//! A node under more load than it can take, from a sender that neither waits nor retries, and the
+//! memory that it keeps afterwards.
 
 use crate::support::cluster::{Cluster, HEALTHY_WITHIN};
 use crate::support::dialer::{Dialer, load_credentials};
-use crate::support::until;
+use crate::support::{bytes, until};
 use dfs_core::codec;
 use dfs_core::error::Code;
 use dfs_core::limits::BATCH_ITEMS_MAX;
@@ -89,4 +90,22 @@ fn a_flood_of_changes_gets_busy_and_only_the_acknowledged_ones_are_applied() {
     assert_eq!(created, acknowledged);
     let retry = batch(rejected[0]);
     assert!(dialer.runtime.block_on(is_applied(&connection, &retry)));
+}
+
+fn anonymous_mib(pid: impl std::fmt::Display) -> u64 {
+    let status = std::fs::read_to_string(format!("/proc/{pid}/status")).unwrap();
+    let line = status.lines().find(|line| line.starts_with("RssAnon:"));
+    let kib = line.unwrap().split_whitespace().nth(1).unwrap();
+    kib.parse::<u64>().unwrap() >> 10
+}
+
+#[test]
+fn an_idle_node_is_small_and_returns_the_memory_of_a_burst() {
+    let cluster = Cluster::start(1);
+    let memory = || anonymous_mib(cluster.pid(0));
+    until(HEALTHY_WITHIN, "a new node is small", || memory() < 25);
+    cluster.write("f", &bytes(1, 128 << 20));
+    cluster.dfs(&["put", "f", "/f"]).ok();
+    cluster.dfs(&["get", "/f", "g"]).ok();
+    until(HEALTHY_WITHIN, "it is small again", || memory() < 40);
 }

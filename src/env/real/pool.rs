@@ -18,8 +18,7 @@ use std::time::Duration;
 /// bugs. A job takes a few hundred bytes, so a full queue takes a few MiB.
 const QUEUE_MAX: usize = 16_384;
 
-/// A thread exits after this time without a job. The allocator keeps free memory for each thread, and
-/// returns it when the thread exits.
+/// A thread exits after this time without a job. That frees its stack, and the allocator's cache for it.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(2);
 
 pub type Job = Box<dyn FnOnce() + Send>;
