@@ -7,12 +7,15 @@ use std::process::ExitCode;
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
 /// jemalloc's options: a thread returns free pages to the system within half a second, even if the
-/// process allocates nothing more. The environment variable `_RJEM_MALLOC_CONF` overrides them.
+/// process allocates nothing more. Buffers of 8 MiB and more are no exception; by default they would be
+/// returned at once, and zeroed again for the next chunk. `_RJEM_MALLOC_CONF` in the environment
+/// overrides these options.
 #[cfg(feature = "jemalloc")]
 // SAFETY: jemalloc defines this symbol as a weak pointer to a C string, for programs to replace.
 #[unsafe(export_name = "_rjem_malloc_conf")]
 static ALLOCATOR_OPTIONS: &u8 =
-    &c"background_thread:true,max_background_threads:1,dirty_decay_ms:500".to_bytes_with_nul()[0];
+    &c"background_thread:true,max_background_threads:1,dirty_decay_ms:500,oversize_threshold:0"
+        .to_bytes_with_nul()[0];
 
 fn main() -> ExitCode {
     // Disable transparent huge pages: zeroing 2 MiB on first touch costs more than they save here,
