@@ -35,7 +35,7 @@ const GATHER_BEYOND: Duration = Duration::from_millis(20);
 const GATHER_TIME: Duration = Duration::from_millis(1);
 
 /// A longer round trip counts as this in [`Barrier::replaces_heartbeat`], so that even a learner next to
-/// the leader never gives it up.
+/// the leader does not take it for failed.
 const REPLACED_ROUND_TRIP_MAX: Duration = Duration::from_millis(200);
 
 /// Minimum increase in suspended time that counts as a machine suspend. A smaller one may just be
@@ -96,9 +96,9 @@ impl Barrier {
         )
     }
 
-    /// Returns whether a ReadIndex round has just sent heartbeats, so that the timer's can be left out.
+    /// Returns whether a ReadIndex round has just sent heartbeats, so that periodic ones can be skipped.
     ///
-    /// openraft has one heartbeat in flight to each follower, and the timer's would delay the next
+    /// openraft has one heartbeat in flight to each follower, and a periodic one would delay the next
     /// round by up to a round trip. A round replaces them for two round trips to the nearest voter:
     /// a client as far away sends its next read by then, and no voter takes the leader for overdue.
     pub(crate) fn replaces_heartbeat(&self) -> bool {
