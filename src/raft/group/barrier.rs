@@ -6,10 +6,11 @@
 //! explains why leases are safe.
 
 use crate::error;
-use crate::network::client::{NetworkFactory, ReadIndexPending};
+use crate::network::client::NetworkFactory;
+use crate::network::read_index::ReadIndexPending;
 use crate::options::Timers;
 use crate::storage::state_machine::StateMachineAdapter;
-use crate::types::{StoredMembership, Types, position};
+use crate::types::{Types, position};
 use dfs_core::error::{Code, Error, Result};
 use dfs_core::limits;
 use dfs_env::Clock;
@@ -18,25 +19,20 @@ use openraft::async_runtime::WatchReceiver;
 use openraft::errors::{LinearizableReadError, RaftError};
 use openraft::raft::linearizable_read::Linearizer;
 use openraft::{LinearizerOption, Raft};
-use parking_lot::Mutex;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{mpsc, oneshot};
-use tokio::time::Instant;
 
 /// How long the state machine may take to reach the read index.
 const APPLY_TIMEOUT: Duration = limits::REQUEST_TIMEOUT;
 /// Readers that may wait on one group. Further readers get `busy`.
 const READERS_MAX: usize = limits::PROPOSALS_QUEUED_MAX;
 
-/// With a voter farther away than this, a ReadIndex round starts only after `GATHER_TIME`. Reads that
-/// a client has sent together then share it; otherwise all but the first would wait for two.
-const GATHER_BEYOND: Duration = Duration::from_millis(20);
+/// With a voter farther away than this, a ReadIndex round does not wait for heartbeats in flight. And it
+/// starts only after `GATHER_TIME`, so that reads that a client has sent together share it; otherwise
+/// all but the first would wait for two.
+const FAR_BEYOND: Duration = Duration::from_millis(20);
 const GATHER_TIME: Duration = Duration::from_millis(1);
-
-/// A longer round trip counts as this in [`Barrier::replaces_heartbeat`], so that even a learner next to
-/// the leader does not take it for failed.
-const REPLACED_ROUND_TRIP_MAX: Duration = Duration::from_millis(200);
 
 /// Minimum increase in suspended time that counts as a machine suspend. A smaller one may just be
 /// the delay between reading the two clocks.
@@ -62,7 +58,6 @@ pub(crate) fn lease(timers: Timers) -> Duration {
 /// The queue of waiting readers. Dropping it ends the task that serves them.
 pub(crate) struct Barrier {
     queue: mpsc::Sender<Reader>,
-    replaces_heartbeat_until: Arc<Mutex<Instant>>,
 }
 
 impl Barrier {
@@ -76,9 +71,7 @@ impl Barrier {
     ) -> (Barrier, impl Future<Output = ()> + Send + 'static) {
         let (queue, readers) = mpsc::channel(READERS_MAX);
         let suspended = clock.suspended();
-        let replaces_heartbeat_until = Arc::new(Mutex::new(Instant::now()));
         let worker = BarrierWorker {
-            replaces_heartbeat_until: replaces_heartbeat_until.clone(),
             raft,
             network,
             read_pending,
@@ -87,22 +80,7 @@ impl Barrier {
             round_timeout: timers.election_max,
             suspended,
         };
-        (
-            Barrier {
-                queue,
-                replaces_heartbeat_until,
-            },
-            worker.serve(readers),
-        )
-    }
-
-    /// Returns whether a ReadIndex round has just sent heartbeats, so that periodic ones can be skipped.
-    ///
-    /// openraft has one heartbeat in flight to each follower, and a periodic one would delay the next
-    /// round by up to a round trip. A round replaces them for two round trips to the nearest voter:
-    /// a client as far away sends its next read by then, and no voter takes the leader for overdue.
-    pub(crate) fn replaces_heartbeat(&self) -> bool {
-        Instant::now() < *self.replaces_heartbeat_until.lock()
+        (Barrier { queue }, worker.serve(readers))
     }
 
     /// Waits until the state machine has reached a read index obtained after this call started,
@@ -124,8 +102,6 @@ struct BarrierWorker {
     raft: Raft<Types, StateMachineAdapter>,
     network: NetworkFactory,
     read_pending: ReadIndexPending,
-    /// See [`Barrier::replaces_heartbeat`].
-    replaces_heartbeat_until: Arc<Mutex<Instant>>,
     clock: Arc<dyn Clock>,
     /// Zero if every batch does a ReadIndex round.
     lease: Duration,
@@ -140,7 +116,7 @@ impl BarrierWorker {
         let mut batch = Vec::new();
         while readers.recv_many(&mut batch, READERS_MAX).await > 0 {
             let leased = self.lease_read_index().await;
-            if leased.is_none() && self.farthest_voter() > GATHER_BEYOND {
+            if leased.is_none() && self.farthest_voter() > FAR_BEYOND {
                 tokio::time::sleep(GATHER_TIME).await;
                 let arrived = std::iter::from_fn(|| readers.try_recv().ok());
                 batch.extend(arrived.take(READERS_MAX - batch.len()));
@@ -195,11 +171,8 @@ impl BarrierWorker {
 
     /// Returns the longest round-trip time to another voter.
     fn farthest_voter(&self) -> Duration {
-        self.network.farthest_voter(&self.members())
-    }
-
-    fn members(&self) -> Arc<StoredMembership> {
-        (self.raft.metrics().borrow_watched().membership_config).clone()
+        let members = (self.raft.metrics().borrow_watched().membership_config).clone();
+        self.network.farthest_voter(&members)
     }
 
     /// Returns the read index once a majority has confirmed that this replica leads.
@@ -210,10 +183,10 @@ impl BarrierWorker {
         let round_trip = self.farthest_voter();
         let round = LinearizerOption::new(Some(Duration::ZERO), true)
             .with_wait_timeout(limits::with_round_trips(self.round_timeout, round_trip));
-        let nearest = self.network.voter_round_trips(&self.members()).min();
-        let replaced_for = 2 * nearest.unwrap_or_default().min(REPLACED_ROUND_TRIP_MAX);
-        *self.replaces_heartbeat_until.lock() = Instant::now() + replaced_for;
         self.read_pending.set(true);
+        if round_trip > FAR_BEYOND {
+            self.read_pending.interrupt_heartbeats();
+        }
         let index = self.raft.get_read_linearizer(round).await;
         self.read_pending.set(false);
         if index.is_ok() {

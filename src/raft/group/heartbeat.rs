@@ -96,10 +96,8 @@ impl Heartbeats {
         // A task that wakes late could otherwise keep missing the even ticks.
         if !idle || number % 2 == 0 || number >= self.last_sent + 2 {
             self.last_sent = number;
-            if was_quiesced || !replica.barrier.replaces_heartbeat() {
-                // An error means that the replica has stopped, which ends the task.
-                let _ = replica.raft.trigger().heartbeat().await;
-            }
+            // An error means that the replica has stopped, which ends the task.
+            let _ = replica.raft.trigger().heartbeat().await;
         } else if number >= self.last_quiesce_attempt + QUIESCE_RETRY_HEARTBEATS {
             self.last_quiesce_attempt = number;
             self.was_quiesced = replica.try_quiesce().await;

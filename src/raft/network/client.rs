@@ -5,6 +5,7 @@
 use crate::format::message::{Envelope, Request, Response};
 use crate::network::commits;
 use crate::network::progress::{ProgressTracker, SnapshotTransfer};
+use crate::network::read_index::ReadIndexPending;
 use crate::network::votes::PendingVotes;
 use crate::storage::state_machine::SnapshotHandle;
 use crate::traits::{PeerTransport, Route, SendMode, StateMachine};
@@ -27,7 +28,6 @@ use openraft::type_config::alias::SnapshotOf;
 use std::future::Future;
 use std::pin::pin;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -43,21 +43,6 @@ const TRANSFER_TIMEOUT: Duration = Duration::from_millis(400);
 
 type RpcResult<T> = Result<T, RPCError<Types>>;
 pub(super) type SnapshotResult<T> = Result<T, StreamingError<Types>>;
-
-/// Whether readers are waiting for a ReadIndex round. openraft uses ordinary heartbeats for the
-/// round, and the transport must not delay them while this is set.
-#[derive(Clone, Default)]
-pub(crate) struct ReadIndexPending(Arc<AtomicBool>);
-
-impl ReadIndexPending {
-    pub(crate) fn get(&self) -> bool {
-        self.0.load(Ordering::Relaxed)
-    }
-
-    pub(crate) fn set(&self, read_pending: bool) {
-        self.0.store(read_pending, Ordering::Relaxed);
-    }
-}
 
 /// Creates the clients for the other replicas.
 #[derive(Clone)]
@@ -108,17 +93,10 @@ impl NetworkFactory {
 
     /// Returns the longest round-trip time to another voter. Any voter may be needed for a quorum.
     pub(crate) fn farthest_voter(&self, members: &StoredMembership) -> Duration {
-        self.voter_round_trips(members).max().unwrap_or_default()
-    }
-
-    /// Returns the round-trip times to the other voters.
-    pub(crate) fn voter_round_trips(
-        &self,
-        members: &StoredMembership,
-    ) -> impl Iterator<Item = Duration> {
         let others = members.voter_ids().filter(|id| *id != self.from.0);
         let hosts = others.filter_map(|id| members.get_node(&id));
-        hosts.map(|host| self.round_trip(host.0))
+        let round_trips = hosts.map(|host| self.round_trip(host.0));
+        round_trips.max().unwrap_or_default()
     }
 
     /// See [`PeerTransport::is_silent`].
@@ -138,6 +116,7 @@ impl NetworkFactory {
             kind,
             acknowledged: None,
             reported: false,
+            was_interrupted: false,
         }
     }
 }
@@ -190,6 +169,8 @@ pub(crate) struct ReplicaClient {
     acknowledged: Option<LogId>,
     /// A log reversion has already been logged.
     reported: bool,
+    /// The last heartbeat was given up for a ReadIndex round.
+    was_interrupted: bool,
 }
 
 impl ReplicaClient {
@@ -238,6 +219,19 @@ impl ReplicaClient {
             }
         };
         codec::decode(&reply).map_err(|e| NetworkError::from_string(e).into())
+    }
+
+    /// Sends a heartbeat, and gives it up if a ReadIndex round interrupts it. That never happens twice
+    /// in a row, so the responses of a follower that is slower than the rounds still arrive.
+    async fn send_heartbeat(&mut self, request: Request) -> RpcResult<Response> {
+        let may_interrupt = !std::mem::take(&mut self.was_interrupted);
+        tokio::select! {
+            biased;
+            response = self.call(request, HEARTBEAT_TIMEOUT) => return response,
+            () = self.factory.read_pending.interrupted(), if may_interrupt => {}
+        }
+        self.was_interrupted = true;
+        Err(NetworkError::from_string("a ReadIndex round replaces this heartbeat").into())
     }
 
     /// Returns whether the replica grants its pre-vote.
@@ -317,14 +311,15 @@ impl RaftNetworkV2<Types> for ReplicaClient {
         request: AppendEntriesRequest<Types>,
         _option: RPCOption,
     ) -> RpcResult<AppendEntriesResponse<Types>> {
-        let timeout = match self.kind {
-            ClientKind::Heartbeats => HEARTBEAT_TIMEOUT,
-            _ => APPEND_TIMEOUT,
-        };
         let previous = request.prev_log_id;
         let last = request.entries.last().map(|e| e.log_id).or(previous);
         let durable = self.known_durable(previous);
-        match self.call(Request::Append(request.into()), timeout).await? {
+        let request = Request::Append(request.into());
+        let response = match self.kind {
+            ClientKind::Heartbeats => self.send_heartbeat(request).await?,
+            _ => self.call(request, APPEND_TIMEOUT).await?,
+        };
+        match response {
             Response::Append(reply) => {
                 let response = reply.into();
                 self.check_for_reversion(durable, previous, last, &response)?;

@@ -5,11 +5,13 @@
 //! | `client` | the client for one other replica: appends, votes, leadership transfers |
 //! | `snapshot` | offers, builds and sends a snapshot, with backoff |
 //! | `commits` | coalesces commit notifications |
+//! | `read_index` | lets a ReadIndex round overtake periodic heartbeats |
 //! | `votes` | the vote requests that a candidate is waiting for |
 //! | `progress` | snapshots in flight, and replicas that lost acknowledged entries |
 
 pub(crate) mod client;
 mod commits;
 pub(crate) mod progress;
+pub(crate) mod read_index;
 mod snapshot;
 mod votes;

@@ -41,21 +41,40 @@ async fn distant_replicas_elect_a_leader_serve_and_fail_over() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn consecutive_reads_do_not_wait_for_heartbeats() {
+async fn a_read_does_not_wait_for_a_periodic_heartbeat() {
     let (cluster, round_trip) = (distant_group(3, 60, 1).await, Duration::from_millis(60));
     let leader = cluster.leader().await;
     cluster.propose(leader, "a").await.unwrap();
-    sleep(Duration::from_secs(1)).await;
     let group = cluster.group(leader);
-    group.read_barrier().await.unwrap();
     let mut waited = Duration::ZERO;
-    for _ in 0..30 {
-        sleep(round_trip / 2).await;
+    // The reads start at all points of the heartbeat interval.
+    for read in 0..40 {
+        sleep(Duration::from_millis(100 + 4 * read)).await;
         let start = Instant::now();
         group.read_barrier().await.unwrap();
         waited += start.elapsed();
     }
-    assert!(waited < 35 * round_trip, "{waited:?}");
+    assert!(waited < 45 * round_trip, "{waited:?}");
+}
+
+/// With two of three voters left, the follower that no round has waited for is needed at once.
+#[tokio::test(start_paused = true)]
+async fn frequent_reads_do_not_silence_a_distant_follower() {
+    let cluster = Cluster::start(3, 3).await;
+    let leader = cluster.leader().await;
+    let (far, group) = (leader % 3 + 1, cluster.group(leader));
+    cluster.network.set_distance(far, 200);
+    cluster.propose(leader, "a").await.unwrap();
+    let term = group.term();
+    for _ in 0..400 {
+        sleep(Duration::from_millis(25)).await;
+        group.read_barrier().await.unwrap();
+    }
+    cluster.network.isolate(far % 3 + 1);
+    for _ in 0..10 {
+        group.read_barrier().await.unwrap();
+    }
+    assert_eq!((group.term(), cluster.group(far).term()), (term, term));
 }
 
 #[tokio::test(start_paused = true)]
