@@ -3,30 +3,25 @@
 //!
 //! A flush rewrites every page of the engine that one of its keys falls into. The more keys share a
 //! flush, the more share a page, so the memtable is compact: the records are in an [`Arena`], and
-//! the index holds only their addresses.
+//! the [`Index`] holds little more than their addresses.
 
 use crate::meta::arena::{Address, Arena, Record};
+use crate::meta::index::Index;
 use bytes::{Bytes, BytesMut};
 use parking_lot::RwLock;
-use std::cmp::Ordering;
 use std::collections::BTreeMap;
 
 /// A memtable that publishes write to and read views read from.
 pub(super) type SharedMemtable = RwLock<Memtable>;
 
-/// Addresses in one leaf of the index. An insertion moves half of them on average.
-const LEAF_KEYS_MAX: usize = 256;
-/// Memory of the index per key: an address in a leaf that may be half empty.
-const INDEX_BYTES_PER_KEY: usize = 2 * size_of::<Address>();
 /// Memory of an entry in `Memtable::older`, without its key.
 const OLDER_ENTRY_BYTES: usize = 96;
 
 #[derive(Default)]
 pub(super) struct Memtable {
     arena: Arena,
-    /// The newest version of each key, in key order. No leaf is empty.
-    leaves: Vec<Vec<Address>>,
-    len: usize,
+    /// The newest version of each key.
+    index: Index,
     /// Older versions that an open read view can still see, oldest first. Almost always empty.
     older: BTreeMap<Box<[u8]>, Vec<Address>>,
     older_bytes: usize,
@@ -35,24 +30,27 @@ pub(super) struct Memtable {
 impl Memtable {
     /// Returns the approximate memory use in bytes.
     pub fn bytes(&self) -> usize {
-        self.arena.bytes() + self.len * INDEX_BYTES_PER_KEY + self.older_bytes
+        self.arena.bytes() + self.index.bytes() + self.older_bytes
     }
 
     pub fn len(&self) -> usize {
-        self.len
+        self.index.len()
     }
 
     /// Writes a record. Keeps the previous version only if one of `views` can see it (invariant 3).
     pub fn insert(&mut self, record: Record<'_>, views: &BTreeMap<u64, usize>) {
-        let (leaf, slot) = match self.search(record.key) {
-            (leaf, Ok(slot)) => (leaf, slot),
-            (leaf, Err(slot)) => return self.insert_new(leaf, slot, record),
+        let position = match self.index.search(&self.arena, record.key) {
+            Ok(position) => position,
+            Err(position) => {
+                let address = self.arena.push(record);
+                return self.index.insert(&self.arena, position, address);
+            }
         };
-        let previous = self.leaves[leaf][slot];
+        let previous = self.index.get(position);
         let is_visible = |from: u64, to: u64| from < to && views.range(from..to).next().is_some();
         if !is_visible(self.arena.get(previous).sequence, record.sequence) {
-            self.leaves[leaf][slot] = self.arena.replace(previous, record);
-            return;
+            let address = self.arena.replace(previous, record);
+            return self.index.set(position, address);
         }
         let older = self.older.entry(record.key.into()).or_insert_with(|| {
             self.older_bytes += record.key.len() + OLDER_ENTRY_BYTES;
@@ -68,33 +66,7 @@ impl Memtable {
             }
             until = from;
         }
-        self.leaves[leaf][slot] = self.arena.push(record);
-    }
-
-    fn insert_new(&mut self, mut leaf: usize, mut slot: usize, record: Record<'_>) {
-        const HALF: usize = LEAF_KEYS_MAX / 2;
-        if self.leaves.is_empty() {
-            self.leaves.push(Vec::new());
-        }
-        if self.leaves[leaf].len() == LEAF_KEYS_MAX {
-            let upper = self.leaves[leaf].split_off(HALF);
-            self.leaves.insert(leaf + 1, upper);
-            if slot > HALF {
-                (leaf, slot) = (leaf + 1, slot - HALF);
-            }
-        }
-        self.leaves[leaf].insert(slot, self.arena.push(record));
-        self.len += 1;
-    }
-
-    /// Returns the leaf that a key belongs in, and its slot there; `Err` if the key is absent.
-    fn search(&self, key: &[u8]) -> (usize, Result<usize, usize>) {
-        let order = |at: &Address| compare(self.arena.key(*at), key);
-        let after = self.leaves.partition_point(|leaf| order(&leaf[0]).is_le());
-        let Some(leaf) = after.checked_sub(1) else {
-            return (0, Err(0));
-        };
-        (leaf, self.leaves[leaf].binary_search_by(order))
+        self.index.set(position, self.arena.push(record));
     }
 
     /// Returns the newest version at or before `sequence` of the key whose newest record is given.
@@ -111,9 +83,8 @@ impl Memtable {
     /// Returns the value of a key as of `sequence`; the outer `None` if this memtable has no such
     /// version.
     pub fn get(&self, key: &[u8], sequence: u64) -> Option<Option<&[u8]>> {
-        let (leaf, slot) = self.search(key);
-        let slot = slot.ok()?;
-        let newest = self.arena.get(self.leaves[leaf][slot]);
+        let position = self.index.search(&self.arena, key).ok()?;
+        let newest = self.arena.get(self.index.get(position));
         Some(self.as_of(newest, sequence)?.value)
     }
 
@@ -127,13 +98,12 @@ impl Memtable {
         sequence: u64,
         bytes_max: usize,
     ) -> (Vec<(Bytes, Option<Bytes>)>, bool) {
-        let (leaf, slot) = match self.search(from.0) {
-            (leaf, Ok(slot)) => (leaf, slot + usize::from(from.1)),
-            (leaf, Err(slot)) => (leaf, slot),
+        let (position, skipped) = match self.index.search(&self.arena, from.0) {
+            Ok(position) => (position, usize::from(from.1)),
+            Err(position) => (position, 0),
         };
-        let addresses = self.leaves[leaf..].iter().flatten().skip(slot);
-        let visible = addresses
-            .map(|at| self.arena.get(*at))
+        let visible = (self.index.iter_from(position).skip(skipped))
+            .map(|at| self.arena.get(at))
             .take_while(|newest| newest.key < to)
             .filter_map(|newest| self.as_of(newest, sequence));
         let (mut found, mut bytes) = (Vec::new(), 0);
@@ -155,19 +125,8 @@ impl Memtable {
 
     /// Returns the newest version of every key, in order.
     pub fn newest(&self) -> impl Iterator<Item = Record<'_>> {
-        self.leaves.iter().flatten().map(|at| self.arena.get(*at))
+        self.index.iter().map(|at| self.arena.get(at))
     }
-}
-
-/// Compares bytewise. Most keys differ within two words, which takes less than a call of `memcmp`.
-fn compare(mut one: &[u8], mut other: &[u8]) -> Ordering {
-    while let (Some(left), Some(right)) = (one.split_first_chunk(), other.split_first_chunk()) {
-        if left.0 != right.0 {
-            return u64::from_be_bytes(*left.0).cmp(&u64::from_be_bytes(*right.0));
-        }
-        (one, other) = (left.1, right.1);
-    }
-    one.iter().cmp(other)
 }
 
 #[cfg(test)]
@@ -234,17 +193,6 @@ mod tests {
         }
     }
 
-    proptest! {
-        #[test]
-        fn keys_compare_bytewise(
-            prefix in proptest::collection::vec(any::<u8>(), 0..20),
-            ends in proptest::array::uniform2(proptest::collection::vec(0u8..3, 0..12)),
-        ) {
-            let [one, other] = ends.map(|end| [&prefix[..], &end].concat());
-            prop_assert_eq!(compare(&one, &other), one.cmp(&other));
-        }
-    }
-
     #[test]
     fn a_record_costs_little_more_than_its_bytes() {
         let mut memtable = Memtable::default();
@@ -258,8 +206,6 @@ mod tests {
             };
             memtable.insert(record, &BTreeMap::new());
         }
-        assert!(memtable.bytes() < 20_000 * (80 + 33));
-        let slots: usize = memtable.leaves.iter().map(Vec::capacity).sum();
-        assert!(slots * size_of::<Address>() <= 20_000 * INDEX_BYTES_PER_KEY);
+        assert!(memtable.bytes() < 20_000 * (80 + 41));
     }
 }

@@ -15,7 +15,7 @@
 //! - `store`: [`MetaStore`] with its state, publishing and opening read views. `flush`, `lifecycle`
 //!   (adding and removing replicas), `keyspaces` (installing Raft snapshots, deleting unused
 //!   records) and `repair` add methods to it.
-//! - `memtable`, `arena`: the multi-version map and its memory.
+//! - `memtable`, `arena`, `index`: the multi-version map, its records and their order.
 //! - `view`: reads that merge the memtables with the engine.
 //! - `keys`, `replicas`, `keyspace_rows`: the keys and rows in the engine.
 //! - [`snapshot`]: the Raft snapshot file.
@@ -45,6 +45,7 @@
 
 mod arena;
 mod flush;
+mod index;
 mod keys;
 mod keyspace_rows;
 mod keyspaces;
