@@ -232,9 +232,8 @@ impl ConnectionPool {
             let pause =
                 (waited / LOOKUP_AGE_DIVISOR).clamp(LOOKUP_INTERVAL_MIN, LOOKUP_INTERVAL_MAX);
             if !has_new_leader() && self.state.lock().peers.has_others(node) {
-                self.look_up_leader_unless_recent(shard, Some(node), pause)
-                    .await;
-                self.confirm_leader(shard, Some(node)).await;
+                Box::pin(self.look_up_leader_unless_recent(shard, Some(node), pause)).await;
+                Box::pin(self.confirm_leader(shard, Some(node))).await;
             }
             if has_new_leader() {
                 return Ok(());
@@ -281,8 +280,8 @@ impl ConnectionPool {
             return Some(leader);
         }
         let previous = self.routes(|routes| routes.leader_of(shard));
-        self.look_up_leader(shard, previous).await;
-        self.confirm_leader(shard, previous).await;
+        Box::pin(self.look_up_leader(shard, previous)).await;
+        Box::pin(self.confirm_leader(shard, previous)).await;
         self.reachable_leader(shard)
     }
 

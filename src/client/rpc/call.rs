@@ -187,9 +187,9 @@ impl Client {
                     leader => leader,
                 };
             }
-            let backoff = match self.path_changed_shard(to, recipient, &cause).await {
+            let backoff = match Box::pin(self.path_changed_shard(to, recipient, &cause)).await {
                 true => Backoff::Immediate,
-                false => self.fail_over(recipient, &cause).await,
+                false => Box::pin(self.fail_over(recipient, &cause)).await,
             };
             if let Destination::Shard(shard) = to
                 && cause.code == Code::Redirect
@@ -294,14 +294,13 @@ impl Client {
                 self.call_leader(leader, shard, (frame, first_read), attempt_timeout)
                     .await
             }
-            None => match self.connect_for(to, attempt_timeout).await {
+            None => match Box::pin(self.connect_for(to, attempt_timeout)).await {
                 Ok(mut conn) => {
                     if matches!(to, Destination::Replica(_)) {
                         conn = Box::pin(self.core.pool.nearer_than(conn)).await;
                     }
                     node = Some(conn.node);
-                    self.call_any(&conn, (frame, first_read), attempt_timeout)
-                        .await
+                    Box::pin(self.call_any(&conn, (frame, first_read), attempt_timeout)).await
                 }
                 Err(error) => Err(error),
             },

@@ -148,13 +148,13 @@ impl Client {
     pub(crate) async fn send(&self, change: &Change) -> Result<ChangeResponse> {
         change.ensure_op_count()?;
         if change.atomic {
-            return self.send_atomic(change).await;
+            return Box::pin(self.send_atomic(change)).await;
         }
         let all: Vec<usize> = (0..change.ops.len()).collect();
         let targets = self.route_ops(change, &all);
         let (first, is_supplied) = (targets[0], matches!(change.ids, OpIds::Given(_)));
         if is_supplied || targets.iter().any(|shard| *shard != first) {
-            return self.fan_out(FanOut::new(change), all).await;
+            return Box::pin(self.fan_out(FanOut::new(change), all)).await;
         }
         let sent = self.send_to_shard(first, change).await?;
         if !sent.results.iter().any(is_redirect) {
@@ -162,9 +162,9 @@ impl Client {
         }
         let mut fan_out = FanOut::new(change);
         fan_out.record_response(&all, sent);
-        self.refresh_routes(first).await;
+        Box::pin(self.refresh_routes(first)).await;
         let left = fan_out.take_pending();
-        self.fan_out(fan_out, left).await
+        Box::pin(self.fan_out(fan_out, left)).await
     }
 
     /// Generates one id for changes that span several shards. `None`: they already have an id, or a

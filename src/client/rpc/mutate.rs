@@ -76,7 +76,7 @@ impl Client {
         change.ensure_op_count()?;
         let response = match change.ids.text() {
             None => self.send_on_session_slot(shard, change).await?,
-            Some(text) => self.send_under_id(shard, change, text).await?,
+            Some(text) => Box::pin(self.send_under_id(shard, change, text)).await?,
         };
         Ok(response.unwrap_or_else(|| redirect_all(change)))
     }
@@ -148,7 +148,7 @@ impl Client {
             if reply.needs_newer_session() && tried < SESSIONS_TRIED_MAX {
                 tried += 1;
                 self.core.sessions.discard(shard);
-                self.core.pool.refresh(shard, self.core.timeout).await?;
+                Box::pin(self.core.pool.refresh(shard, self.core.timeout)).await?;
                 continue;
             }
             self.core.sessions.release(lease);
@@ -237,7 +237,7 @@ impl Client {
             attempts = attempts.saturating_add(u32::from(processed));
             let last = match is_transient(&cause) {
                 true => {
-                    let backoff = self.fail_over(recipient, &cause).await;
+                    let backoff = Box::pin(self.fail_over(recipient, &cause)).await;
                     match cause.code == Code::Redirect && !self.knows_shard(shard) {
                         true if !maybe_executed => return Ok(None),
                         // A shard that is gone never responds.
@@ -273,7 +273,7 @@ impl Client {
             if let Some(lease) = core.sessions.lease(shard, time, now, &*core.env.rng) {
                 return Ok(Some(lease));
             }
-            time = self.shard_time(shard).await?;
+            time = Box::pin(self.shard_time(shard)).await?;
             if time.is_none() {
                 return Ok(None);
             }

@@ -21,6 +21,7 @@ use dfs_core::error::{Error, Result};
 use dfs_core::limits::MIB;
 use dfs_core::types::{ChunkHash, DfsPath, Precondition};
 use std::path::Path;
+use std::pin::pin;
 use tokio::io::AsyncRead;
 
 /// Largest file whose chunk is located and looked up during the reservation. It is read once for that,
@@ -164,12 +165,16 @@ impl<'a> Writer<'a> {
         target: &WriteTarget,
         mut source: Source<'_>,
     ) -> Result<PutReport> {
-        let write = async {
-            let precondition = self.client.precondition(target).await?;
-            let prepared = self.prepare_put(target, precondition, &mut source, LastChunk::InCommit);
-            self.commit(prepared.await?).await
+        // Pinned here, or `attempt` would hold two more copies of this large future.
+        let attempt = {
+            let write = pin!(async {
+                let precondition = self.client.precondition(target).await?;
+                let prepared =
+                    self.prepare_put(target, precondition, &mut source, LastChunk::InCommit);
+                self.commit(prepared.await?).await
+            });
+            self.attempt(target, write).await
         };
-        let attempt = self.attempt(target, write).await;
         let done = match attempt.map_err(|error| error.at(&target.path))? {
             Attempt::Done(report) => return Ok(report),
             Attempt::Repeated(reply) => {

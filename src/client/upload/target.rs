@@ -99,7 +99,10 @@ impl Client {
     /// # Errors
     /// Only for `Overwrite::Current`: `conflict` for a directory, or the error of the read.
     pub(crate) async fn precondition(&self, target: &WriteTarget) -> Result<Precondition> {
-        let mut preconditions = self.preconditions(std::slice::from_ref(target)).await?;
+        if let Some(precondition) = target.placement.precondition() {
+            return Ok(precondition);
+        }
+        let mut preconditions = Box::pin(self.preconditions(std::slice::from_ref(target))).await?;
         preconditions.pop().expect("there is one result per target")
     }
 
