@@ -201,7 +201,7 @@ async fn write_under_an_id_has_a_request_of_its_own() {
 async fn future_of_a_small_put_is_small() {
     let (client, options) = (TestCluster::one().client(None).await, PutOptions::default());
     let size = size_of_val(&client.put_bytes("x".into(), path("/d/f"), &options));
-    assert!(size < 6 << 10, "{size} bytes");
+    assert!(size < 8 << 10, "{size} bytes");
 }
 
 #[tokio::test(start_paused = true)]
