@@ -323,9 +323,6 @@ measure_creates() {
         record_creates current ""
         [ -z "$baseline" ] || record "create 1 KiB, 128 clients, ratio to the baseline" \
             "$(calculate "$(bench_value create per_second current) / $(bench_value create per_second baseline)")"
-        new_cluster
-        run_bench meta --clients 128 --duration 5s --share-requests
-        record_bench "create 1 KiB, 128 clients, shared requests, per second" create per_second
     done
 }
 

@@ -93,12 +93,7 @@ pub(crate) async fn run(
         )
         .await?,
     );
-    let put_options = PutOptions {
-        share_request: options.share_requests,
-        ..PutOptions::default()
-    };
-    let create = creates_with(files.clone(), put_options);
-    let created = measure(env, "create", create_limits, create).await?;
+    let created = measure(env, "create", create_limits, creates(files.clone())).await?;
     let file_count = created.count;
     measured.push(created);
 
@@ -164,14 +159,7 @@ pub(crate) fn stats(
 pub(crate) fn creates(
     files: Arc<Files>,
 ) -> impl Fn(usize, u64) -> futures::future::BoxFuture<'static, Result<()>> {
-    creates_with(files, PutOptions::default())
-}
-
-fn creates_with(
-    files: Arc<Files>,
-    options: PutOptions,
-) -> impl Fn(usize, u64) -> futures::future::BoxFuture<'static, Result<()>> {
-    let options = Arc::new(options);
+    let options = Arc::new(PutOptions::default());
     move |_, number| {
         let (files, options) = (files.clone(), options.clone());
         Box::pin(async move {

@@ -38,8 +38,6 @@ pub struct BenchOptions {
     pub duration: Option<Duration>,
     /// Puts all files of `meta` in one directory instead of one directory per client.
     pub one_directory: bool,
-    /// Lets the concurrent creates of `meta` share requests. Otherwise each has its own.
-    pub share_requests: bool,
     /// The directory of the cluster in which the benchmark creates its own.
     pub dir: DfsPath,
     /// Local directory in which `data` creates its files.

@@ -13,7 +13,6 @@ use crate::options::ConnectOptions;
 use crate::state::batcher::Batcher;
 use crate::state::budget::{Allowance, StreamBudget};
 use crate::state::locations::OwnersBatcher;
-use crate::state::opid::OpId;
 use crate::state::sessions::Sessions;
 use crate::state::watermarks::ReadWatermarks;
 use bytes::Bytes;
@@ -55,8 +54,8 @@ pub(crate) struct Core {
     pub(crate) owners: OwnersBatcher,
     pub(crate) watermarks: ReadWatermarks,
     /// Small changes, commits of file handles, stats and opens that wait for a shared request.
-    pub(crate) changes: Batcher<Op, (OpId, OpOutput)>,
-    pub(crate) commits: Batcher<Op, (OpId, OpOutput)>,
+    pub(crate) changes: Batcher<Op, OpOutput>,
+    pub(crate) commits: Batcher<Op, OpOutput>,
     pub(crate) stats: Batcher<Vec<DfsPath>, Vec<Result<EntryInfo>>>,
     pub(crate) opens: Batcher<(DfsPath, Option<FileVersion>), Resolved>,
     /// Shared with the cores of all access keys.

@@ -149,7 +149,7 @@ impl ChangeResponse {
 }
 
 /// Returns whether an operation was not executed because another shard owns its path.
-pub(crate) fn is_redirect<T>(result: &Result<T>) -> bool {
+pub(crate) fn is_redirect(result: &Result<OpOutput>) -> bool {
     matches!(result, Err(error) if error.code == Code::Redirect)
 }
 

@@ -4,9 +4,8 @@
 use crate::client::Client;
 use crate::error::{unexpected_response, user_error};
 use crate::rpc::call::Destination;
-use crate::rpc::change::{Change, ChangeResponse, is_redirect};
+use crate::rpc::change::{Change, is_redirect};
 use crate::state::batcher::Batcher;
-use crate::state::opid::OpId;
 use dfs_core::codec;
 use dfs_core::error::{Error, Reason, Result};
 use dfs_core::limits::{BATCH_BYTES_MAX, BATCH_ITEMS_MAX};
@@ -24,11 +23,6 @@ impl Client {
     /// Its rejection; `unavailable` with `may_have_happened` if the outcome is unknown at the
     /// client's timeout.
     pub async fn change_shared(&self, op: Op) -> Result<OpOutput> {
-        Ok(self.change_shared_with_id(op).await?.1)
-    }
-
-    /// Like [`Client::change_shared`], and also returns the id of the request.
-    pub(crate) async fn change_shared_with_id(&self, op: Op) -> Result<(OpId, OpOutput)> {
         self.send_shared(&self.core.changes, op, Duration::ZERO)
             .await
     }
@@ -36,8 +30,7 @@ impl Client {
     /// Like [`Client::change_shared`], with a [`Change::outcome_wait`] that is the same for all
     /// callers. Other changes must not be repeated for that long, so they have other requests.
     pub(crate) async fn commit_shared(&self, op: Op, outcome_wait: Duration) -> Result<OpOutput> {
-        let sent = self.send_shared(&self.core.commits, op, outcome_wait);
-        Ok(sent.await?.1)
+        self.send_shared(&self.core.commits, op, outcome_wait).await
     }
 
     /// Like a linearizable [`Client::stat_many`] of a few paths. Concurrent calls share a request.
@@ -68,10 +61,10 @@ impl Client {
 
     async fn send_shared(
         &self,
-        batcher: &Batcher<Op, (OpId, OpOutput)>,
+        batcher: &Batcher<Op, OpOutput>,
         op: Op,
         outcome_wait: Duration,
-    ) -> Result<(OpId, OpOutput)> {
+    ) -> Result<OpOutput> {
         let (path, bytes) = (op.path().cloned(), codec::encoded_len(&op));
         let at_path = |error| path.iter().fold(error, Error::at);
         let change_of = move |ops| Change {
@@ -94,8 +87,7 @@ impl Client {
                     if sent.results.iter().any(is_redirect) {
                         client.refresh_routes(shard).await;
                     }
-                    let results = sent.ids.into_iter().zip(sent.results);
-                    Ok(results.map(|(id, result)| Ok((id, result?))).collect())
+                    Ok(sent.results)
                 }
             };
             let (core, op) = (&self.core, change.ops[0].clone());
@@ -105,7 +97,8 @@ impl Client {
             }
         }
         let sent = Box::pin(self.send(&change)).await;
-        sent.and_then(ChangeResponse::into_single).map_err(at_path)
+        sent.and_then(|sent| Ok(sent.into_single()?.1))
+            .map_err(at_path)
     }
 
     /// Returns whether the cached routes show that a rename or a removal needs a second shard. Its

@@ -11,7 +11,6 @@ use dfs_core::limits::EMBEDDED_BYTES_MAX;
 use dfs_core::types::{DfsPath, FileVersion, Precondition};
 use dfs_proto::Removal;
 use dfs_shard::schema::keys;
-use futures::future::join_all;
 use std::os::unix::fs::FileExt;
 use std::time::Duration;
 use tokio::time::Instant;
@@ -150,50 +149,6 @@ async fn append_happens_once_despite_lost_replies_and_repeated_ids() {
         assert_eq!(append(with_id("job")).await.unwrap().etag, first.etag);
         assert!(content(&client, "/d/f").await == data.repeat(2));
     }
-}
-
-#[tokio::test(start_paused = true)]
-async fn writes_that_share_a_request_happen_once_and_fail_alone() {
-    let node = TestCluster::one();
-    let client = node.client(None).await;
-    let options = PutOptions {
-        share_request: true,
-        ..PutOptions::default()
-    };
-    put(&client, b"old", "/d/taken", &options).await.unwrap();
-    let (log, taken) = (path("/d/log"), path("/d/taken"));
-    let appends = || join_all((0..20).map(|_| client.append_bytes("x".into(), log, &options)));
-
-    node.counts();
-    let (appended, refused) =
-        tokio::join!(appends(), client.put_bytes("new".into(), taken, &options));
-    assert_eq!(node.counts().requests, 1);
-    assert!(appended.iter().all(Result::is_ok));
-    let refused = refused.unwrap_err();
-    assert_eq!(
-        (refused.code, refused.path.as_deref()),
-        (Code::Exists, Some("/d/taken"))
-    );
-
-    node.faults(|faults| faults.lost_replies = 3);
-    assert!(appends().await.iter().all(Result::is_ok));
-    assert_eq!(content(&client, "/d/log").await, [b'x'; 40]);
-    assert_eq!(content(&client, "/d/taken").await, b"old");
-}
-
-#[tokio::test(start_paused = true)]
-async fn write_under_an_id_has_a_request_of_its_own() {
-    let node = TestCluster::one();
-    let client = node.client(None).await;
-    let options = PutOptions {
-        share_request: true,
-        ..with_id("job")
-    };
-    for _ in 0..2 {
-        let append = client.append_bytes("x".into(), path("/d/log"), &options);
-        append.await.unwrap();
-    }
-    assert_eq!(content(&client, "/d/log").await, b"x");
 }
 
 /// A future is copied whenever it is moved or boxed, so rare paths must be boxed on their own.

@@ -3,7 +3,6 @@
 use crate::client::Client;
 use crate::conn::retry::{Backoff, Retry};
 use crate::error::unexpected_response;
-use crate::options::OpIds;
 use crate::rpc::change::{Change, ChangeResponse};
 use crate::state::opid::{OpId, display_id};
 use crate::transfer::report::PutReport;
@@ -13,7 +12,7 @@ use crate::upload::target::{Placement, WriteTarget};
 use crate::upload::writer::Writer;
 use bytes::Bytes;
 use dfs_core::error::{Code, Result};
-use dfs_core::types::{Ack, ChunkHash, Extent, Precondition, Special};
+use dfs_core::types::{ChunkHash, Extent, Precondition, Special};
 use dfs_proto::{Body, Effect, Op, OpOutput, Proof, Target, Write, XattrChange};
 use tokio::sync::SemaphorePermit;
 
@@ -145,13 +144,6 @@ impl Writer<'_> {
             Some(upload) => write.op(Target::Entry(upload.reference.entry.clone())),
             None => write.op_by_path(),
         };
-        if self.may_share_request(&write) {
-            match Box::pin(self.client.change_shared_with_id(op.clone())).await {
-                // Nothing was written. A request of its own has the retries for this.
-                Err(error) if error.code == Code::NotStored => {}
-                sent => return self.report(&write.target, sent?, write.summary),
-            }
-        }
         let change = Change {
             proofs: std::mem::take(&mut write.proofs),
             ack: self.options.ack,
@@ -174,14 +166,6 @@ impl Writer<'_> {
             write.summary.reused_bytes += chunk.reused_bytes();
         }
         self.report(&write.target, sent, write.summary)
-    }
-
-    /// Ids, proofs and the number of copies apply to an entire request.
-    fn may_share_request(&self, write: &PendingWrite<'_>) -> bool {
-        let options = self.options;
-        options.share_request
-            && (options.op == OpIds::Automatic && options.ack == Ack::default())
-            && (!write.has_upload() && write.proofs.is_empty())
     }
 
     /// Returns the report of a write that the request `id` has executed.

@@ -49,10 +49,6 @@ pub struct PutOptions {
     /// Files, or batches of small files, of a tree that are written concurrently. Default: 8; 0
     /// counts as 1.
     pub jobs: usize,
-    /// Lets a write of up to 256 KiB share a request with concurrent ones of the same client, which
-    /// multiplies their rate. Each still succeeds or fails alone, exactly once, but the operation id in
-    /// its report is that of the request. Applies only with the default `op` and `ack`. Default: false.
-    pub share_request: bool,
 }
 
 impl Default for PutOptions {
@@ -69,7 +65,6 @@ impl Default for PutOptions {
             window_bytes: WINDOW_BYTES_DEFAULT,
             bytes_per_second: None,
             jobs: 8,
-            share_request: false,
         }
     }
 }

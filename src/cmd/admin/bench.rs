@@ -49,9 +49,6 @@ pub struct Args {
     /// In `meta`, put all files in one directory instead of one directory per client
     #[arg(long)]
     one_directory: bool,
-    /// In `meta`, let concurrent creates share requests, as those of a gateway do
-    #[arg(long)]
-    share_requests: bool,
     /// Remote directory in which the benchmark creates its own; you must be able to write there
     #[arg(long, value_name = "PATH", default_value = "/")]
     dir: String,
@@ -83,7 +80,6 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
         clients: args.clients.map(|clients| clients as usize),
         duration: args.duration,
         one_directory: args.one_directory,
-        share_requests: args.share_requests,
         dir: DfsPath::parse(&args.dir)?,
         scratch: args.scratch.unwrap_or_else(std::env::temp_dir),
     };
