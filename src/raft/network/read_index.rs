@@ -6,7 +6,12 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 use tokio::sync::Notify;
+
+/// Time for openraft to queue the round's heartbeat. A client that became free earlier would send a
+/// periodic one that is still queued, and the round would wait for that.
+const ROUND_START_TIME: Duration = Duration::from_millis(1);
 
 /// Whether readers are waiting for a ReadIndex round.
 #[derive(Clone, Default)]
@@ -32,8 +37,9 @@ impl ReadIndexPending {
         self.0.interrupt.notify_waiters();
     }
 
-    /// Resolves at the next [`interrupt_heartbeats`](Self::interrupt_heartbeats).
+    /// Resolves just after the next [`interrupt_heartbeats`](Self::interrupt_heartbeats).
     pub(super) async fn interrupted(&self) {
         self.0.interrupt.notified().await;
+        tokio::time::sleep(ROUND_START_TIME).await;
     }
 }

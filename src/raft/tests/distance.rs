@@ -42,22 +42,25 @@ async fn distant_replicas_elect_a_leader_serve_and_fail_over() {
 
 #[tokio::test(start_paused = true)]
 async fn a_read_does_not_wait_for_a_periodic_heartbeat() {
-    let (cluster, round_trip) = (distant_group(3, 60, 1).await, Duration::from_millis(60));
-    let leader = cluster.leader().await;
-    cluster.propose(leader, "a").await.unwrap();
-    let group = cluster.group(leader);
-    let mut waited = Duration::ZERO;
-    // The reads start at all points of the heartbeat interval.
-    for read in 0..40 {
-        sleep(Duration::from_millis(100 + 4 * read)).await;
-        let start = Instant::now();
-        group.read_barrier().await.unwrap();
-        waited += start.elapsed();
+    // Beyond the heartbeat interval, a second heartbeat is queued behind the one in flight.
+    for round_trip_ms in [60, 150, 300] {
+        let cluster = distant_group(3, round_trip_ms, 1).await;
+        let leader = cluster.leader().await;
+        cluster.propose(leader, "a").await.unwrap();
+        let mut waited = Duration::ZERO;
+        // The reads start at all points of the heartbeat interval.
+        for read in 0..40 {
+            sleep(Duration::from_millis(100 + 4 * read)).await;
+            let start = Instant::now();
+            cluster.group(leader).read_barrier().await.unwrap();
+            waited += start.elapsed();
+        }
+        let round_trips = waited.div_duration_f64(Duration::from_millis(round_trip_ms));
+        assert!(round_trips < 45.0, "{round_trips} of {round_trip_ms} ms");
     }
-    assert!(waited < 45 * round_trip, "{waited:?}");
 }
 
-/// With two of three voters left, the follower that no round has waited for is needed at once.
+/// Every round ends with the near follower's response, before that of the distant one arrives.
 #[tokio::test(start_paused = true)]
 async fn frequent_reads_do_not_silence_a_distant_follower() {
     let cluster = Cluster::start(3, 3).await;
@@ -65,16 +68,11 @@ async fn frequent_reads_do_not_silence_a_distant_follower() {
     let (far, group) = (leader % 3 + 1, cluster.group(leader));
     cluster.network.set_distance(far, 200);
     cluster.propose(leader, "a").await.unwrap();
-    let term = group.term();
     for _ in 0..400 {
         sleep(Duration::from_millis(25)).await;
         group.read_barrier().await.unwrap();
     }
-    cluster.network.isolate(far % 3 + 1);
-    for _ in 0..10 {
-        group.read_barrier().await.unwrap();
-    }
-    assert_eq!((group.term(), cluster.group(far).term()), (term, term));
+    assert!(group.responsive_replicas().contains(&ReplicaId(far)));
 }
 
 #[tokio::test(start_paused = true)]

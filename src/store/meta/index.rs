@@ -60,7 +60,7 @@ impl Index {
         self.len
     }
 
-    /// Returns an upper estimate of the memory use in bytes.
+    /// Returns the approximate memory use in bytes.
     pub fn bytes(&self) -> usize {
         self.len * BYTES_PER_KEY
     }
