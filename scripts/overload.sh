@@ -18,9 +18,8 @@
 #   uploads     128 files of 1 MiB
 #   downloads   128 files of 1 MiB
 #
-# `busy` counts the responses in `dfs_call_failures_total`, and so not the requests that a node rejects
-# unread. SHRINK=N divides the length of each run by N, to try the script. Needs jq, curl, 10 GB in
-# $TMPDIR and 3 GB in /dev/shm.
+# `busy` is counted by `dfs_call_failures_total`. SHRINK=N divides the length of each run by N, to try
+# the script. Needs jq, curl, 10 GB in $TMPDIR and 3 GB in /dev/shm.
 
 . "$(dirname "$0")/lib.sh"
 

@@ -11,6 +11,7 @@ use dfs_core::types::{DfsPath, ReadLevel};
 use dfs_identity::{JoinToken, NodeFiles};
 use dfs_net::{ALPN_CLIENT, ALPN_JOIN, ALPN_NODE, ClientTls, Connection, Stream};
 use dfs_proto::{ClientRequest, ClientResponse, JoinResponse};
+use futures::future::join_all;
 use std::net::SocketAddr;
 use std::path::Path;
 use std::process::Stdio;
@@ -370,6 +371,37 @@ fn garbage_from_unauthenticated_peers_does_no_harm() {
     assert_still_serving(&mut cluster);
 }
 
+/// Returns whether the node's metrics show a `busy` for this kind of request.
+fn has_counted_busy(cluster: &Cluster, call: &str) -> bool {
+    let series = format!(r#"dfs_call_failures_total{{call="{call}",code="busy"}}"#);
+    cluster.dfs(&["status", "--metrics"]).ok().contains(&series)
+}
+
+#[test]
+fn a_request_for_which_the_node_has_no_memory_is_counted() {
+    const FRAME_BYTES: u32 = 8 << 20;
+    let cluster = Cluster::start(1);
+    let to = cluster.members[0].address.clone();
+    let token = cluster.token(&["--client", "--user", "bob"]);
+    let login = ["--identity", "bob.dfs", "login", &to, "--token", &token];
+    cluster.dfs(&login).ok();
+    let (dialer, bob) = (Dialer::new(), load_credentials(&cluster.path("bob.dfs")));
+    let connection = dialer.dial(&to, ALPN_CLIENT, &bob).unwrap();
+    // The node holds each of these frames while it waits for the last byte.
+    let body = vec![0; FRAME_BYTES as usize - 1];
+    let unfinished = Bytes::from([&FRAME_BYTES.to_le_bytes()[..], &body].concat());
+    let send = async || {
+        let mut stream = connection.open().await?;
+        stream.send_bytes(unfinished.clone()).await?;
+        Ok::<_, Error>(stream)
+    };
+    let mut held = Vec::new();
+    until(HEALTHY_WITHIN, "a rejected request is counted", || {
+        held.extend(dialer.runtime.block_on(join_all([(); 4].map(|()| send()))));
+        has_counted_busy(&cluster, "unread")
+    });
+}
+
 /// A user sends many requests and reads no response. Beyond a limit the node buffers nothing more
 /// for that user, and other users are not affected.
 #[test]
@@ -418,6 +450,9 @@ fn unread_responses_are_limited_per_user() {
         || matches!(list(), Ok(ClientResponse::Failed(error)) if error.code == Code::Busy),
     );
     cluster.dfs(&["ls", "/many"]).ok();
+    until(HEALTHY_WITHIN, "the dropped responses are counted", || {
+        has_counted_busy(&cluster, "list")
+    });
     drop(held);
     greedy.close();
     until(HEALTHY_WITHIN, "the user is served again", || {

@@ -27,7 +27,8 @@ use std::sync::Arc;
 pub(super) async fn serve(node: Arc<Node>, mut incoming: Incoming) -> Result<()> {
     let (stream, from) = (&mut incoming.stream, (&incoming.peer, incoming.remote));
     let (call, audited, key) = {
-        let Some(frame) = stream.recv_frame().await? else {
+        let count = |error: &Error| node.status.metrics().record_unread(error.code);
+        let Some(frame) = stream.recv_frame().await.inspect_err(count)? else {
             return Ok(());
         };
         match decode(frame, from.0) {
@@ -81,7 +82,7 @@ pub(super) async fn serve(node: Arc<Node>, mut incoming: Incoming) -> Result<()>
             bill.add_bytes(response.len());
             sample.bytes = response.len() as u64;
         }
-        reply(stream, response, &mut bill).await?;
+        failure = reply(stream, response, &mut bill).await?.or(failure);
     }
     record(sample, failure);
     Ok(())
@@ -129,25 +130,32 @@ fn encoded(response: ClientResponse, replica: Option<Result<Arc<Group>>>) -> Vec
 }
 
 /// Sends a response to a client once the bill is paid. If too many responses are buffered, drops it
-/// and sends an error that makes the client retry.
-async fn reply(stream: &mut Stream, response: Vec<u8>, bill: &mut Bill<'_>) -> Result<()> {
+/// and sends an error that makes the client retry, and returns the code of that error.
+async fn reply(
+    stream: &mut Stream,
+    response: Vec<u8>,
+    bill: &mut Bill<'_>,
+) -> Result<Option<Code>> {
     let failed = |error| encoded(ClientResponse::Failed(error), None);
-    let response = match stream.charge_response(response.len()) {
-        Ok(()) => response,
+    let (response, failure) = match stream.charge_response(response.len()) {
+        Ok(()) => (response, None),
         Err(error) => {
             drop(response);
+            let code = error.code;
             // The request has already been executed.
-            failed(error.unknown_outcome())
+            (failed(error.unknown_outcome()), Some(code))
         }
     };
     bill.pay_in_full(stream).await?;
-    reply_frame(stream, response, failed).await
+    reply_frame(stream, response, failed).await?;
+    Ok(failure)
 }
 
 /// Responds to a request that is not executed.
 async fn reject(stream: &mut Stream, error: Error) -> Result<()> {
     let response = encoded(ClientResponse::Failed(error), None);
-    Box::pin(reply(stream, response, &mut Bill::default())).await
+    Box::pin(reply(stream, response, &mut Bill::default())).await?;
+    Ok(())
 }
 
 impl Node {

@@ -145,6 +145,14 @@ impl Metrics {
         }
     }
 
+    /// Counts a request whose frame was not received, if that is because the node had no memory for it.
+    pub(crate) fn record_unread(&self, code: Code) {
+        if code == Code::Busy {
+            let labels = [("call", "unread"), ("code", label_of(code))];
+            self.failures.get_or_create(&labels).inc();
+        }
+    }
+
     pub(crate) fn traffic_totals(&self) -> TrafficTotals {
         // Read first, so that there are never more errors than requests.
         let errors = self.faults.get();
