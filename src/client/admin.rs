@@ -13,7 +13,7 @@ use dfs_proto::{
     ClusterStatus, FsckCursor, FsckPart, FsckReport, Overview, RecoveryOutcome, RecoveryRequest,
     StatusInfo,
 };
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -84,26 +84,47 @@ impl Client {
     /// # Errors
     /// Only if the check cannot run. The problems that it finds are in the report.
     pub async fn fsck(&self, path: &DfsPath, chunks: bool) -> Result<FsckReport> {
+        // Listed before the first shard is checked: a child that is merged into it meanwhile is in no
+        // later list, and its entries may arrive too late for that check.
+        let mut pending = self.shards_below(path);
         let mut all = self.fsck_shard(path, chunks).await?;
         let first = self.shard_of(path);
-        self.core.pool.refresh(first, self.core.timeout).await?;
-        let others = self.core.pool.routes(|routes| routes.all()).into_iter();
-        let below =
-            |(root, shard): &(DfsPath, GroupId)| *shard != first && root.is_at_or_below(path);
-        for (root, shard) in others.filter(below) {
-            let Some(mut more) = self.fsck_child_shard(root, shard).await? else {
-                continue;
-            };
-            // Do not repeat the node-level findings of the first shard's report.
-            (more.report.chunks, more.report.chunk_bytes) = (0, 0);
-            let problems = &mut more.report.problems;
-            if !problems.is_empty() {
-                let known: BTreeSet<&String> = all.report.problems.iter().collect();
-                problems.retain(|problem| !known.contains(problem));
+        let mut visited = BTreeSet::from([first]);
+        // A shard that is split before its turn leaves entries in a new one.
+        loop {
+            self.core.pool.refresh(first, self.core.timeout).await?;
+            let existing = self.shards_below(path);
+            pending.extend(existing.clone());
+            pending.retain(|shard, _| visited.insert(*shard));
+            if pending.is_empty() {
+                return Ok(all.into_report());
             }
-            all.append(more);
+            for (shard, root) in std::mem::take(&mut pending) {
+                let Some(mut more) = self.fsck_child_shard(root, shard).await? else {
+                    continue;
+                };
+                // Do not repeat the node-level findings of the first shard's report.
+                (more.report.chunks, more.report.chunk_bytes) = (0, 0);
+                let mut problems = std::mem::take(&mut more.report.problems);
+                if !problems.is_empty() {
+                    let known: BTreeSet<&String> = all.report.problems.iter().collect();
+                    problems.retain(|problem| !known.contains(problem));
+                }
+                if !existing.contains_key(&shard) {
+                    // That was a second check of the shard that it was merged into.
+                    more.report = FsckReport::default();
+                }
+                more.report.problems = problems;
+                all.append(more);
+            }
         }
-        Ok(all.into_report())
+    }
+
+    /// Returns the shards whose roots are at or below `path`, according to the cached routes.
+    fn shards_below(&self, path: &DfsPath) -> BTreeMap<GroupId, DfsPath> {
+        let all = self.core.pool.routes(|routes| routes.all()).into_iter();
+        let below = all.filter(|(root, _)| root.is_at_or_below(path));
+        below.map(|(root, shard)| (shard, root)).collect()
     }
 
     /// Checks a child shard last seen at `root`, following it if it was renamed. `None`: the shard

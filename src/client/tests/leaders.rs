@@ -435,6 +435,23 @@ async fn fsck_continues_if_a_shard_is_renamed_or_removed_meanwhile() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn fsck_covers_a_shard_that_is_merged_during_the_check_of_its_parent() {
+    let cluster = TestCluster::new(1);
+    cluster.state().shard.mkdir("/d/a");
+    cluster.state().second = Some(second(Some("/d/a")));
+    let client = cluster.client(None).await;
+    cluster.set_processing_time(ms(60_000));
+    let merge = async {
+        // The last of the first shard's three parts is running.
+        sleep(ms(150_000)).await;
+        cluster.state().second = Some(second(None));
+    };
+    let (checked, ()) = tokio::join!(client.fsck(path("/d"), true), merge);
+    checked.unwrap();
+    assert_eq!(cluster.counts().calls["FsckPart"], 3 + 2);
+}
+
+#[tokio::test(start_paused = true)]
 async fn gc_covers_new_shards_and_skips_destroyed_ones() {
     let (at, first) = (Some("/d/a"), GroupId::FIRST);
     for (before, now, cleaned) in [(at, None, vec![first]), (None, at, vec![SECOND, first])] {
