@@ -450,6 +450,9 @@ impl State {
             let below = second.root.iter();
             routes.extend(below.map(|below| route(below.as_str(), SECOND)));
         }
+        if let Some(third) = &self.third {
+            routes.push(route(third.as_str(), GroupId(3)));
+        }
         HelloResponse {
             cluster: CLUSTER,
             node,

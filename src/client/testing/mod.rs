@@ -131,6 +131,8 @@ pub(crate) struct SecondShard {
 pub(crate) struct State {
     pub(crate) shard: TestShard,
     pub(crate) second: Option<SecondShard>,
+    /// The root of a third shard, which appears only in the routes.
+    pub(crate) third: Option<DfsPath>,
     pub(crate) nodes: BTreeMap<NodeId, NodeState>,
     /// The node that can apply changes.
     pub(crate) leader: Option<NodeId>,
@@ -212,6 +214,7 @@ impl TestCluster {
         let state = State {
             shard,
             second: None,
+            third: None,
             nodes: (1..=nodes).map(node).collect(),
             leader: Some(NodeId(1)),
             without_replica: BTreeSet::new(),

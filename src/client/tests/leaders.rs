@@ -452,6 +452,24 @@ async fn fsck_covers_a_shard_that_is_merged_during_the_check_of_its_parent() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn fsck_covers_a_shard_that_is_split_off_a_child_during_the_check() {
+    let cluster = TestCluster::new(1);
+    cluster.state().shard.mkdir("/d/a");
+    cluster.state().shard.mkdir("/d/a/b");
+    cluster.state().second = Some(second(Some("/d/a")));
+    let client = cluster.client(None).await;
+    cluster.set_processing_time(ms(60_000));
+    let split = async {
+        // The first shard took three minutes; the second is now being checked.
+        sleep(ms(210_000)).await;
+        cluster.state().third = Some(path("/d/a/b").clone());
+    };
+    let (checked, ()) = tokio::join!(client.fsck(path("/d"), true), split);
+    checked.unwrap();
+    assert_eq!(cluster.counts().calls["FsckPart"], 3 + 2 + 2);
+}
+
+#[tokio::test(start_paused = true)]
 async fn gc_covers_new_shards_and_skips_destroyed_ones() {
     let (at, first) = (Some("/d/a"), GroupId::FIRST);
     for (before, now, cleaned) in [(at, None, vec![first]), (None, at, vec![SECOND, first])] {
