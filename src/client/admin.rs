@@ -84,22 +84,27 @@ impl Client {
     /// # Errors
     /// Only if the check cannot run. The problems that it finds are in the report.
     pub async fn fsck(&self, path: &DfsPath, chunks: bool) -> Result<FsckReport> {
-        // Listed before the first shard is checked: a child that is merged into it meanwhile is in no
-        // later list, and its entries may arrive too late for that check.
-        let mut pending = self.shards_below(path);
+        let mut merged = self.shards_below(path);
         let mut all = self.fsck_shard(path, chunks).await?;
         let first = self.shard_of(path);
         let mut visited = BTreeSet::from([first]);
-        // A shard that is split before its turn leaves entries in a new one.
+        // Repeat until no new shard appears: a shard that is split before its check has ended leaves
+        // entries in a new one.
         loop {
             self.core.pool.refresh(first, self.core.timeout).await?;
-            let existing = self.shards_below(path);
-            pending.extend(existing.clone());
-            pending.retain(|shard, _| visited.insert(*shard));
+            let mut pending = self.shards_below(path);
+            merged.retain(|shard, _| !pending.contains_key(shard));
+            pending.retain(|shard, _| !visited.contains(shard));
+            // The entries of a child that was merged during the first check may have arrived too late
+            // for that check. Check the shard that owns them now, again if necessary.
+            for root in std::mem::take(&mut merged).into_values() {
+                pending.entry(self.shard_of(&root)).or_insert(root);
+            }
             if pending.is_empty() {
                 return Ok(all.into_report());
             }
-            for (shard, root) in std::mem::take(&mut pending) {
+            for (shard, root) in pending {
+                let is_repeat = !visited.insert(shard);
                 let Some(mut more) = self.fsck_child_shard(root, shard).await? else {
                     continue;
                 };
@@ -110,8 +115,8 @@ impl Client {
                     let known: BTreeSet<&String> = all.report.problems.iter().collect();
                     problems.retain(|problem| !known.contains(problem));
                 }
-                if !existing.contains_key(&shard) {
-                    // That was a second check of the shard that it was merged into.
+                if is_repeat {
+                    // Its entries were counted already.
                     more.report = FsckReport::default();
                 }
                 more.report.problems = problems;

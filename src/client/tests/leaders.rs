@@ -438,16 +438,20 @@ async fn fsck_continues_if_a_shard_is_renamed_or_removed_meanwhile() {
 async fn fsck_covers_a_shard_that_is_merged_during_the_check_of_its_parent() {
     let cluster = TestCluster::new(1);
     cluster.state().shard.mkdir("/d/a");
+    cluster.state().shard.mkdir("/d/b");
     cluster.state().second = Some(second(Some("/d/a")));
+    cluster.state().third = Some(path("/d/b").clone());
     let client = cluster.client(None).await;
     cluster.set_processing_time(ms(60_000));
     let merge = async {
         // The last of the first shard's three parts is running.
         sleep(ms(150_000)).await;
         cluster.state().second = Some(second(None));
+        cluster.state().third = None;
     };
     let (checked, ()) = tokio::join!(client.fsck(path("/d"), true), merge);
     checked.unwrap();
+    // The parent is checked once more, however many children were merged into it.
     assert_eq!(cluster.counts().calls["FsckPart"], 3 + 2);
 }
 
