@@ -3,6 +3,7 @@
 use crate::support::cluster::READY_WITHIN;
 use crate::support::{Node, command_result, tree, until};
 use serde_json::Value;
+use std::net::UdpSocket;
 use std::path::Path;
 use std::process::Child;
 
@@ -125,6 +126,33 @@ fn a_demo_with_a_directory_keeps_its_files_and_its_key() {
     second.dfs(&["stat", "/kept"]);
     assert_eq!(second.pids().len(), 1);
     assert_eq!(second.ready["secret_key"], first.ready["secret_key"]);
+}
+
+#[test]
+fn a_node_restarts_on_another_port_if_another_cluster_has_taken_its_own() {
+    let user = Node::stopped();
+    // Keep the demo off its usual port, for which the other tests compete.
+    let usual = "127.0.0.1:7541";
+    let mut demo = loop {
+        let _held = UdpSocket::bind(usual);
+        let demo = Demo::start(&user, &["--nodes", "1", "--restart-after", "1s"]);
+        if demo.ready["cluster"] != usual {
+            break demo;
+        }
+    };
+    let address = demo.ready["cluster"].as_str().unwrap().to_owned();
+    send(demo.child.id().into(), libc::SIGSTOP);
+    send(demo.pids()[0], libc::SIGKILL);
+    until(READY_WITHIN, "the node's port is free", || {
+        UdpSocket::bind(&address).is_ok()
+    });
+    let _other = Node::listening(&address);
+    send(demo.child.id().into(), libc::SIGCONT);
+    assert_eq!(demo.line(1)["event"], "down");
+    let back = demo.line(2);
+    assert_eq!(back["event"], "up");
+    demo.ready["cluster"] = back["node"]["listen"].clone();
+    demo.dfs(&["stat", "/docs/plan.md"]);
 }
 
 #[test]

@@ -2,7 +2,7 @@
 //! redundant.
 
 use super::directory::Directory;
-use super::node::Node;
+use super::node::{Node, start_nodes};
 use crate::output::error::{Failure, Outcome};
 use dfs_client::{Client, ConnectOptions, OpIds, Overwrite, PutOptions};
 use dfs_core::types::DfsPath;
@@ -54,12 +54,11 @@ pub async fn start(env: &Env, directory: &Directory, nodes: &mut [Node]) -> Outc
     let identity = nodes[0].data().join("admin.dfs");
     let (count, is_new) = (nodes.len(), !nodes[0].is_member());
     let (mut old, mut new): (Vec<_>, Vec<_>) = nodes.iter_mut().partition(|it| it.is_member());
-    // Old members start at once, because each waits for a quorum. Their ports may have changed.
-    let others = Vec::from_iter(old.iter().map(|node| node.addresses.listen));
     if is_new {
         old.push(new.remove(0));
     }
-    try_join_all(old.iter_mut().map(|node| node.start(&others, None))).await?;
+    // Old members start at once, because each waits for a quorum. Their ports may have changed.
+    start_nodes(&mut old, &[], None).await?;
     let running = Vec::from_iter(old.iter().map(|node| node.addresses.listen));
     let tls = ClientTls::new(&Identity::load(&identity)?.credentials)?;
     let options = ConnectOptions::new(running.iter().map(ToString::to_string).collect(), tls);
@@ -68,7 +67,7 @@ pub async fn start(env: &Env, directory: &Directory, nodes: &mut [Node]) -> Outc
     let (access_key, secret_key) = create_key(&client, directory.saved.key_nonce).await?;
     let joins = new.into_iter().map(async |node| -> Outcome {
         let token = create_token(&client).await?;
-        Ok(node.start(&running, Some(&token)).await?)
+        Ok(start_nodes(&mut [node], &running, Some(&token)).await?)
     });
     let samples = async {
         match is_new {

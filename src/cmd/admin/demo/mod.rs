@@ -14,7 +14,7 @@ use dfs_core::config::units::{human_duration, parse_duration};
 use dfs_core::error::Error;
 use directory::Directory;
 use futures::future::try_join_all;
-use node::{NAMES, Node, POLL_INTERVAL};
+use node::{NAMES, Node, POLL_INTERVAL, start_nodes};
 use serde_json::json;
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -125,6 +125,8 @@ async fn supervise(cx: &Context, node: &mut Node, all: &[SocketAddr], delay: Dur
         }
         cx.out.flush()
     };
+    let mut others = all.to_vec();
+    others.retain(|address| *address != node.addresses.listen);
     loop {
         let Some(status) = node.exited() else {
             sleep(WATCH_INTERVAL).await;
@@ -137,7 +139,7 @@ async fn supervise(cx: &Context, node: &mut Node, all: &[SocketAddr], delay: Dur
             format!("is down ({status}); restarting it in {pause}"),
         )?;
         sleep(delay).await;
-        if let Err(error) = node.start(all, None).await {
+        if let Err(error) = start_nodes(&mut [node], &others, None).await {
             return announce(node, "failed", format!("stays down: {error}"));
         }
         let (pid, http) = (node.pid().unwrap_or_default(), node.addresses.http);

@@ -3,6 +3,7 @@
 use dfs_core::error::{Error, Result};
 use dfs_core::types::NodeId;
 use dfs_identity::NodeMeta;
+use futures::future::try_join_all;
 use rustix::process::{Pid, Signal, getpid, getppid, kill_process};
 use serde::Serialize;
 use std::fs::{File, OpenOptions};
@@ -53,7 +54,7 @@ impl Node {
         Node {
             name: NAMES[usize::from(index)],
             zone: format!("zone-{}", char::from(b'a' + index)),
-            addresses: free_addresses(Addresses { listen, http, s3 }),
+            addresses: Addresses { listen, http, s3 },
             id: NodeId(0),
             home: home.to_owned(),
             child: None,
@@ -77,22 +78,13 @@ impl Node {
         self.child.as_ref().map(Child::id)
     }
 
-    /// Starts the node and waits until it is ready. `others` are addresses of other nodes.
-    ///
-    /// # Errors
-    /// `failed`, with the end of its log, if it exits.
-    pub async fn start(&mut self, others: &[SocketAddr], token: Option<&str>) -> Result<()> {
-        for _ in 0..STARTS_MAX {
-            self.addresses = free_addresses(self.addresses);
-            let spawned = self.spawn(others, token);
-            self.child = Some(spawned.map_err(|e| Error::io("start a node", self.data(), &e))?);
-            if let Some(id) = self.wait_until_ready().await {
-                self.id = id;
-                return Ok(());
-            }
-            if free_addresses(self.addresses) == self.addresses {
-                break;
-            }
+    /// Starts the node and waits until it is ready. `others` may include its own address.
+    async fn start(&mut self, others: &[SocketAddr], token: Option<&str>) -> Result<()> {
+        let spawned = self.spawn(others, token);
+        self.child = Some(spawned.map_err(|e| Error::io("start a node", self.data(), &e))?);
+        if let Some(id) = self.wait_until_ready().await {
+            self.id = id;
+            return Ok(());
         }
         let log = std::fs::read_to_string(self.log()).unwrap_or_default();
         let last = log.lines().last().unwrap_or("it logged nothing");
@@ -181,10 +173,8 @@ impl Node {
             let _ = kill_process(Pid::from_child(child), Signal::TERM);
         }
     }
-}
 
-impl Drop for Node {
-    fn drop(&mut self) {
+    fn kill(&mut self) {
         if let Some(mut child) = self.child.take() {
             // Either fails only if the process is gone already.
             let _ = child.kill();
@@ -193,16 +183,61 @@ impl Drop for Node {
     }
 }
 
-/// Replaces each address that is in use by one with a free port.
-fn free_addresses(wanted: Addresses) -> Addresses {
-    let any = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
-    // A socket binds the first of its addresses that is free.
-    let udp = UdpSocket::bind(&[wanted.listen, any][..]);
-    let [http, s3] = [wanted.http, wanted.s3].map(|at| TcpListener::bind(&[at, any][..]));
-    let bound = |socket: &io::Result<TcpListener>| socket.as_ref().ok()?.local_addr().ok();
-    Addresses {
-        listen: udp.and_then(|it| it.local_addr()).unwrap_or(wanted.listen),
-        http: bound(&http).unwrap_or(wanted.http),
-        s3: bound(&s3).unwrap_or(wanted.s3),
+impl Drop for Node {
+    fn drop(&mut self) {
+        self.kill();
     }
+}
+
+/// Starts `nodes` together and waits until all are ready. Each gets the addresses of the rest, and
+/// those of the `running` nodes.
+///
+/// If another process takes a port meanwhile, all start again: they must not keep that address,
+/// which may now be that of another cluster.
+///
+/// # Errors
+/// `failed`, with the end of its log, if a node exits.
+pub async fn start_nodes(
+    nodes: &mut [&mut Node],
+    running: &[SocketAddr],
+    token: Option<&str>,
+) -> Result<()> {
+    move_to_free_ports(nodes);
+    let mut starts = 0;
+    loop {
+        let mut all = running.to_vec();
+        all.extend(nodes.iter().map(|node| node.addresses.listen));
+        let started = try_join_all(nodes.iter_mut().map(|node| node.start(&all, token))).await;
+        let Err(error) = started else {
+            return Ok(());
+        };
+        nodes.iter_mut().for_each(|node| node.kill());
+        starts += 1;
+        if starts == STARTS_MAX || !move_to_free_ports(nodes) {
+            return Err(error);
+        }
+    }
+}
+
+/// Gives stopped nodes other ports where theirs are in use. Returns whether any were.
+fn move_to_free_ports(nodes: &mut [&mut Node]) -> bool {
+    let any = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
+    let bound = |socket: &io::Result<TcpListener>| socket.as_ref().ok()?.local_addr().ok();
+    // The sockets stay open until the end, so that no two nodes get the same port.
+    let (mut sockets, mut has_moved) = (Vec::new(), false);
+    for node in nodes {
+        let wanted = node.addresses;
+        // A socket binds the first of its addresses that is free.
+        let udp = UdpSocket::bind(&[wanted.listen, any][..]);
+        let [http, s3] = [wanted.http, wanted.s3].map(|at| TcpListener::bind(&[at, any][..]));
+        let listen = udp.as_ref().ok().and_then(|it| it.local_addr().ok());
+        node.addresses = Addresses {
+            listen: listen.unwrap_or(wanted.listen),
+            http: bound(&http).unwrap_or(wanted.http),
+            s3: bound(&s3).unwrap_or(wanted.s3),
+        };
+        has_moved |= node.addresses != wanted;
+        sockets.push((udp, http, s3));
+    }
+    has_moved
 }
