@@ -146,6 +146,23 @@ def test_a_strict_mount_follows_edits_at_once(a, new_mount):
             assert os.pread(reader, 10, 0) == content
 
 
+@pytest.mark.parametrize("growth", [0, 1, -1])
+@pytest.mark.parametrize("count", [40, pytest.param(1000, marks=pytest.mark.slow)])
+def test_a_strict_mount_reads_no_old_page_after_an_edit(a, new_mount, count, growth):
+    # The kernel drops pages in ascending order, so one near the end stays longest.
+    size, offset = 1 << 20, (1 << 20) - 8192
+    (a / "f").write_bytes(bytes(size))
+    strict = new_mount("--strict").path
+    with opened(strict / "f", os.O_RDONLY) as reader, opened(a / "f", os.O_WRONLY) as writer:
+        for number in range(count):
+            content, size = b"%08d" % number, size + growth
+            os.pwrite(writer, content, offset)
+            os.ftruncate(writer, size)
+            os.fsync(writer)
+            assert os.pread(reader, 8, offset) == content
+            assert len(os.pread(reader, 2 * size, 0)) == size
+
+
 def test_two_generations_that_are_open_at_once_do_not_mix(a, b):
     old, new = random_bytes(600_000, 1), random_bytes(700_000, 2)
     (a / "f").write_bytes(old)

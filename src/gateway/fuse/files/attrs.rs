@@ -72,13 +72,16 @@ impl Files {
         Some(known.await)
     }
 
-    /// Returns the attributes once the kernel has no page that ends before their size.
+    /// Returns the attributes once the kernel has no page that is older, or ends before their size.
     async fn known_for_reply(&self, file: &OpenFile) -> Known {
         let known = self.known(file);
-        let has_short_page = {
-            let view = file.view.lock();
-            view.has_grown && view.cached_descriptors > 0
+        let (has_short_page, invalidation) = match &*file.view.lock() {
+            view if view.cached_descriptors == 0 => return known,
+            view => (view.has_grown, view.invalidation.clone()),
         };
+        if let Some(invalidation) = invalidation {
+            invalidation.cancelled().await;
+        }
         if has_short_page {
             // The failure is logged, and the kernel drops the pages when it sees the size.
             let _ = Box::pin(self.refresh_pages(file)).await;
@@ -173,7 +176,9 @@ impl Files {
             self.forget_truncation(fh).await;
         }
         // Unlike an OPEN, this may have moved to a newer version without the kernel dropping pages.
-        self.nodes.notifier.invalidate_pages_later(node);
+        if let Ok(descriptor) = self.descriptor(fh) {
+            self.note_foreign_bytes(&descriptor.file);
+        }
         let released = self.release(fh).await;
         truncated.and_then(|known| released.map(|()| known))
     }

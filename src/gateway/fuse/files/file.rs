@@ -8,6 +8,7 @@ use std::time::Duration;
 use dfs_client::types::{FileId, Timestamp};
 use dfs_client::{AttrChanges, FileHandle, LockToken};
 use parking_lot::Mutex;
+use tokio_util::sync::CancellationToken;
 
 use super::owners::Owners;
 use crate::attr::Stat;
@@ -92,6 +93,8 @@ pub(super) struct View {
     pub moves: u64,
     /// The value of `moves` before the last invalidation of pages that is known to be complete.
     pub invalidated_moves: u64,
+    /// Cancelled when the last invalidation of pages in the background is complete.
+    pub invalidation: Option<CancellationToken>,
 }
 
 impl Content {
@@ -133,6 +136,7 @@ impl View {
             epoch: 0,
             moves: 0,
             invalidated_moves: 0,
+            invalidation: None,
         }
     }
 

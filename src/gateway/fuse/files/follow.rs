@@ -180,12 +180,7 @@ impl Files {
 
     /// Follows the file within its generation, without waiting for the kernel.
     async fn follow_edits(&self, file: &OpenFile, content: &mut Content) -> dfs_client::Result<()> {
-        let (moves, size) = (file.view.lock().moves, content.handle.size());
         Box::pin(self.follow(file, content, Follow::SameGeneration)).await?;
-        // Another size drops the pages once a reply shows it.
-        if file.view.lock().moves != moves && content.handle.size() == size {
-            self.nodes.notifier.invalidate_pages_later(file.node);
-        }
         Ok(())
     }
 
@@ -209,7 +204,8 @@ impl Files {
     }
 
     /// Moves the file to the version of `newest`, which was asked for at `started`. If the file must
-    /// keep its version, retires its node id. The caller sees to the kernel's pages.
+    /// keep its version, retires its node id. After a change of generation, the caller sees to the
+    /// kernel's pages.
     pub(super) async fn adopt(
         &self,
         file: &OpenFile,
@@ -238,6 +234,10 @@ impl Files {
             }
             view.is_kernel_behind |= view.stat != before;
             view.moves += u64::from(has_moved);
+            // Another size drops the pages once a reply shows it.
+            if has_moved && how == Follow::SameGeneration && view.stat.size == before.size {
+                self.invalidate_later(file.node, &mut view);
+            }
         }
         if refreshed == Refreshed::Kept {
             self.nodes.retire(file.node);

@@ -6,8 +6,11 @@
 //!
 //! An invalidation makes the kernel ignore the replies to GETATTRs in flight, and the reads that have
 //! sent them would end at the old size. So the mount then raises the kernel's size itself.
+//!
+//! The kernel starts to ignore those replies before it has dropped the pages, and a read in between
+//! gets old bytes. So a reply with attributes waits for an invalidation that runs in the background.
 
-use super::file::OpenFile;
+use super::file::{OpenFile, View};
 use super::table::Files;
 use crate::errno::Result;
 
@@ -46,7 +49,12 @@ impl Files {
 
     /// Invalidates the file's pages in the background, because they lack another writer's bytes.
     pub(super) fn note_foreign_bytes(&self, file: &OpenFile) {
-        file.view.lock().outdate_pages(false);
-        self.nodes.notifier.invalidate_pages_later(file.node);
+        self.invalidate_later(file.node, &mut file.view.lock());
+    }
+
+    /// Like [`Files::note_foreign_bytes`], for a caller that has locked the view.
+    pub(super) fn invalidate_later(&self, node: u64, view: &mut View) {
+        view.outdate_pages(false);
+        view.invalidation = Some(self.nodes.notifier.invalidate_pages_later(node));
     }
 }

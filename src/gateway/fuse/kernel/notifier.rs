@@ -10,6 +10,7 @@ use std::ffi::OsStr;
 use std::io;
 use std::sync::{Arc, OnceLock};
 use tokio::runtime::Handle;
+use tokio_util::sync::CancellationToken;
 
 /// The offset of `inval_inode` that selects no pages.
 const NO_PAGES: i64 = -1;
@@ -83,14 +84,21 @@ impl Notifier {
         attached.for_pages.run_blocking(send).await
     }
 
-    /// Like [`Notifier::invalidate_pages`], without waiting.
-    pub fn invalidate_pages_later(&self, node: u64) {
+    /// Like [`Notifier::invalidate_pages`], without waiting. The token is cancelled when the pages are
+    /// gone.
+    pub fn invalidate_pages_later(&self, node: u64) -> CancellationToken {
+        let done = CancellationToken::new();
+        let guard = done.clone().drop_guard();
         if let Some(attached) = self.0.get() {
             let notifier = self.clone();
-            // The failure is logged, and no caller waits for it.
-            let send = move || _ = notifier.send_pages(node);
+            let send = move || {
+                // The failure is logged.
+                let _ = notifier.send_pages(node);
+                drop(guard);
+            };
             attached.for_pages.spawn.blocking(Box::new(send));
         }
+        done
     }
 
     /// Makes the kernel look up a name again at its next use. Does not wait. Before Linux 6.2 it does
