@@ -84,6 +84,7 @@ impl Client {
     /// # Errors
     /// Only if the check cannot run. The problems that it finds are in the report.
     pub async fn fsck(&self, path: &DfsPath, chunks: bool) -> Result<FsckReport> {
+        // Those of these shards that are gone after the first check were merged or removed.
         let mut merged = self.shards_below(path);
         let mut all = self.fsck_shard(path, chunks).await?;
         let first = self.shard_of(path);
