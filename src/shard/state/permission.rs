@@ -26,8 +26,16 @@ const OBJECTS_VERSION: u32 = 3;
 const POSIX_VERSION: u32 = 4;
 /// The first state machine version that stores the time to live of an upload.
 const GRANTED_TTL_VERSION: u32 = 5;
+/// The first state machine version that isolates users from each other.
+const ISOLATION_VERSION: u32 = 6;
 
 impl Header {
+    /// Returns whether the shard applies the rules of dfs 0.22, which bound the work of a request
+    /// and isolate users from each other. `docs/design/replication.md` lists them.
+    pub fn has_isolation(&self) -> bool {
+        self.state_machine >= ISOLATION_VERSION
+    }
+
     /// Returns whether the shard stores the time to live in the row of an upload.
     pub fn has_granted_ttl(&self) -> bool {
         self.state_machine >= GRANTED_TTL_VERSION
