@@ -1,7 +1,7 @@
 //! The LMDB implementation of `KvEngine`: one environment, one database, every commit synced.
 //! Created by `node`. LMDB trusts its file, so `fault` notes when a corrupt page kills the process,
 //! and `pages` validates the file before the next open. LMDB never shrinks its file, so `release`
-//! returns its free pages to the file system.
+//! returns its free pages to the file system. `lock_file` keeps readers independent of a hung disk.
 //!
 //! Invariants:
 //! 1. A commit that has returned survives a power loss: the data pages, the meta page and the
@@ -12,6 +12,7 @@
 //! 4. Only one process uses the environment: the caller holds the data directory's lock.
 
 mod fault;
+mod lock_file;
 mod pages;
 mod release;
 
@@ -78,6 +79,8 @@ impl LmdbEngine {
         ensure_not_marked_corrupt(path)?;
         validate_after_fault(path)?;
         resync_meta_pages(&path.join(DATA_FILE)).map_err(|error| resync_error(path, &error))?;
+        let link = lock_file::LockFileLink::create(path)
+            .map_err(|error| Error::io("replace the lock file", path, &error))?;
         let open = || -> heed::Result<_> {
             // SAFETY: the files are memory-mapped, so nothing else may modify them. The directory
             // belongs to this node and is locked (invariant 4), and this process opens an
@@ -89,9 +92,8 @@ impl LmdbEngine {
                     .max_readers(READERS_MAX)
                     .open(path)
             }?;
+            drop(link);
             extend_to_last_page(path, &env)?;
-            // Stale readers of a killed process would prevent page reuse.
-            env.clear_stale_readers()?;
             let mut txn = env.write_txn()?;
             let db = env.create_database(&mut txn, None)?;
             txn.commit()?;
