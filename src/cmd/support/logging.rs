@@ -3,8 +3,10 @@
 use crate::args::globals::Globals;
 use crate::support::context::env_var;
 use crate::support::log_limit::RateLimited;
+use crate::support::log_writer::LogWriter;
 use dfs_core::config::LogFormat;
 use tracing_subscriber::EnvFilter;
+use tracing_subscriber::fmt::writer::BoxMakeWriter;
 
 /// Returns the log filter: `info` for a server and warnings for a client, unless `-q` or `-v` select
 /// another level. With `--json` a client logs nothing by default, so that scripts find only error
@@ -38,6 +40,16 @@ pub enum Log {
     Node(LogFormat),
 }
 
+/// Returns the way to standard error. A node does not wait for it, unless it cannot start a thread.
+fn writer(kind: Log) -> BoxMakeWriter {
+    if matches!(kind, Log::Node(_))
+        && let Ok(writer) = LogWriter::start(std::io::stderr())
+    {
+        return BoxMakeWriter::new(writer);
+    }
+    BoxMakeWriter::new(std::io::stderr)
+}
+
 /// Sets up logging to standard error. `DFS_LOG` replaces the default filter.
 pub fn init_logging(globals: &Globals, kind: Log) {
     let serving = kind != Log::Client;
@@ -51,7 +63,7 @@ pub fn init_logging(globals: &Globals, kind: Log) {
         .with_target(false)
         // The subscriber would panic if standard error cannot be written.
         .log_internal_errors(false)
-        .with_writer(std::io::stderr);
+        .with_writer(writer(kind));
     // A second initialization in the same process (tests) keeps the first subscriber.
     let _ = match kind {
         Log::Client => log.without_time().try_init(),

@@ -15,6 +15,7 @@ pub(crate) mod items;
 pub(crate) mod listing;
 pub(crate) mod locks;
 mod log_limit;
+mod log_writer;
 pub(crate) mod logging;
 pub(crate) mod ls_order;
 pub(crate) mod progress;
