@@ -82,6 +82,7 @@ impl Run {
             FaultAction::ReadErrors { .. }
             | FaultAction::SyncError { .. }
             | FaultAction::SyncLatency { .. }
+            | FaultAction::HangDisk { .. }
             | FaultAction::FillDisk { .. }
             | FaultAction::RestoreDisk { .. } => self.inject_disk_fault(action),
             FaultAction::Join { .. }
@@ -155,6 +156,7 @@ impl Run {
             FaultAction::SyncLatency { node, latency } => {
                 self.cluster.node(*node).set_sync_latency(*latency);
             }
+            FaultAction::HangDisk { node } => self.cluster.node(*node).disk.hang("/"),
             FaultAction::FillDisk { node, left } => {
                 self.faulty_disks.insert(*node);
                 self.cluster.node(*node).fill_up(*left);

@@ -90,6 +90,10 @@ pub enum FaultAction {
         node: usize,
         latency: Duration,
     },
+    /// No operation on a node's disks returns, until they are restored or the node restarts.
+    HangDisk {
+        node: usize,
+    },
     FillDisk {
         node: usize,
         left: u64,

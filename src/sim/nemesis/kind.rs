@@ -58,6 +58,8 @@ pub enum FaultKind {
     DoubleLoss,
     /// Nodes have two chunk directories, and one node loses one of them.
     ChunkDiskLoss,
+    /// A node's disks stop responding.
+    HungDisk,
     /// After all other checks, a majority is lost for good and the operator recovers the cluster.
     LostQuorum,
 }

@@ -312,6 +312,7 @@ impl ScheduleBuilder {
             FaultKind::Distance
             | FaultKind::SlowLine
             | FaultKind::DoubleLoss
+            | FaultKind::HungDisk
             | FaultKind::ChunkDiskLoss => {
                 let (host, hosts) = (self.random_host(), self.host_count());
                 for action in site::actions(kind, (host, hosts), self.size.nodes, &mut self.rng) {

@@ -18,6 +18,8 @@ const KINDS: [FaultKind; 3] = [
 
 /// One in this many seeds gets one of these kinds.
 const ONE_IN: u32 = 3;
+/// One in this many of the other seeds gets a hung disk.
+const HUNG_ONE_IN: u32 = 5;
 
 /// Returns the kind to add to those of a run, if any. Five nodes lose two whenever they can.
 pub fn choose(kinds: &[FaultKind], nodes: usize, rng: &mut StdRng) -> Option<FaultKind> {
@@ -27,7 +29,11 @@ pub fn choose(kinds: &[FaultKind], nodes: usize, rng: &mut StdRng) -> Option<Fau
     }
     let kind = KINDS[rng.random_range(0..KINDS.len())];
     let is_survivable = is_intact || kind != FaultKind::ChunkDiskLoss;
-    (rng.random_ratio(1, ONE_IN) && is_survivable).then_some(kind)
+    if rng.random_ratio(1, ONE_IN) && is_survivable {
+        return Some(kind);
+    }
+    rng.random_ratio(1, HUNG_ONE_IN)
+        .then_some(FaultKind::HungDisk)
 }
 
 /// Returns whether a fault destroys data or changes the members. A cluster need not survive it
@@ -77,6 +83,7 @@ pub fn actions(
             let dir = CHUNK_DIRS[rng.random_range(0..CHUNK_DIRS.len())];
             vec![FaultAction::PullChunkDisk { node, dir }]
         }
+        FaultKind::HungDisk => vec![FaultAction::HangDisk { node }],
         _ => unreachable!("{kind:?} is not a fault of the site"),
     }
 }

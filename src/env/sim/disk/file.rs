@@ -69,6 +69,7 @@ impl SimFile {
         if !latency.is_zero() {
             tokio::time::sleep(latency).await;
         }
+        self.disk.wait_while_hung(&self.path).await;
         let mut state = self.disk.state.lock();
         let state = &mut *state;
         let mut inode = self.inode.lock();
@@ -89,6 +90,7 @@ impl SimFile {
 impl DiskFile for SimFile {
     fn read_at(&self, offset: u64, len: usize) -> BoxFuture<'_, io::Result<Bytes>> {
         async move {
+            self.disk.wait_while_hung(&self.path).await;
             let mut state = self.disk.state.lock();
             state.plan.admit(OpKind::Read, &self.path)?.into_result()?;
             state.plan.admit_read(&self.path, offset, len)?;
@@ -98,11 +100,16 @@ impl DiskFile for SimFile {
     }
 
     fn write_at(&self, offset: u64, parts: Vec<Bytes>) -> BoxFuture<'_, io::Result<()>> {
-        async move { self.write_now(offset, &parts) }.boxed()
+        async move {
+            self.disk.wait_while_hung(&self.path).await;
+            self.write_now(offset, &parts)
+        }
+        .boxed()
     }
 
     fn write_sync(&self, offset: u64, parts: Vec<Bytes>) -> BoxFuture<'_, io::Result<()>> {
         async move {
+            self.disk.wait_while_hung(&self.path).await;
             self.write_now(offset, &parts)?;
             self.sync_now().await
         }
@@ -115,6 +122,7 @@ impl DiskFile for SimFile {
 
     fn len(&self) -> BoxFuture<'_, io::Result<u64>> {
         async move {
+            self.disk.wait_while_hung(&self.path).await;
             let mut state = self.disk.state.lock();
             state.plan.admit(OpKind::Len, &self.path)?.into_result()?;
             Ok(self.inode.lock().live().len())
@@ -124,6 +132,7 @@ impl DiskFile for SimFile {
 
     fn set_len(&self, len: u64) -> BoxFuture<'_, io::Result<()>> {
         async move {
+            self.disk.wait_while_hung(&self.path).await;
             self.check(0, len)?;
             self.change(OpKind::SetLen, Change::SetLen(len))
         }
@@ -132,6 +141,7 @@ impl DiskFile for SimFile {
 
     fn zero(&self, offset: u64, len: u64) -> BoxFuture<'_, io::Result<()>> {
         async move {
+            self.disk.wait_while_hung(&self.path).await;
             self.check(offset, len)?;
             self.change(OpKind::Zero, Change::Zero { offset, len })
         }

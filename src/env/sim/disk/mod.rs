@@ -44,6 +44,9 @@ use std::sync::Arc;
 use std::time::Duration;
 use tree::{InodeRef, Tree};
 
+/// Interval at which a hung operation checks whether it may go on.
+const HANG_POLL_INTERVAL: Duration = Duration::from_millis(50);
+
 /// The disk of one simulated host. Clones share the same disk.
 #[derive(Clone)]
 pub struct SimDisk {
@@ -74,6 +77,7 @@ impl SimDisk {
             plan: FaultPlan::default(),
             limit,
             latency: Duration::ZERO,
+            hung: None,
         };
         SimDisk {
             state: Arc::new(Mutex::new(state)),
@@ -117,9 +121,25 @@ impl SimDisk {
         self.state.lock().plan.add_bad_range(path, range);
     }
 
-    /// Removes all faults and bad ranges.
+    /// Makes all operations below a directory wait until [`clear_faults`](Self::clear_faults) or a
+    /// restart. KV engines go on, because their calls would block the whole simulation.
+    pub fn hang(&self, dir: impl Into<PathBuf>) {
+        self.state.lock().hung = Some(dir.into());
+    }
+
+    async fn wait_while_hung(&self, path: &Path) {
+        let covers = |dir: &PathBuf| path.starts_with(dir);
+        let is_hung = || self.state.lock().hung.as_ref().is_some_and(covers);
+        while is_hung() {
+            tokio::time::sleep(HANG_POLL_INTERVAL).await;
+        }
+    }
+
+    /// Removes all faults and bad ranges, and ends a hang.
     pub fn clear_faults(&self) {
-        self.state.lock().plan.clear_faults();
+        let mut state = self.state.lock();
+        state.plan.clear_faults();
+        state.hung = None;
     }
 
     /// Sets the disk's capacity in bytes; `None` is unlimited. Files count in 4 KiB pages, KV

@@ -13,12 +13,17 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 impl SimDisk {
-    /// Runs one operation when its future is first polled.
+    /// Runs one operation when its future is first polled, unless the disk hangs.
     fn run<'a, T: Send + 'a>(
         &'a self,
+        path: &'a Path,
         work: impl FnOnce(&mut State) -> io::Result<T> + Send + 'a,
     ) -> BoxFuture<'a, io::Result<T>> {
-        async move { work(&mut self.state.lock()) }.boxed()
+        async move {
+            self.wait_while_hung(path).await;
+            work(&mut self.state.lock())
+        }
+        .boxed()
     }
 }
 
@@ -28,7 +33,7 @@ impl Disk for SimDisk {
         path: &'a Path,
         mode: OpenMode,
     ) -> BoxFuture<'a, io::Result<Arc<dyn DiskFile>>> {
-        self.run(move |state| {
+        self.run(path, move |state| {
             let inode = state.open(path, mode)?;
             let disk = self.clone();
             let writable = mode != OpenMode::Read;
@@ -38,7 +43,7 @@ impl Disk for SimDisk {
     }
 
     fn rename<'a>(&'a self, from: &'a Path, to: &'a Path) -> BoxFuture<'a, io::Result<()>> {
-        self.run(move |state| {
+        self.run(from, move |state| {
             state.change_directory(OpKind::Rename, from, |state| {
                 if let Some(replaced) = state.tree.rename(from, to)? {
                     state.unlink(&replaced);
@@ -49,7 +54,7 @@ impl Disk for SimDisk {
     }
 
     fn remove<'a>(&'a self, path: &'a Path) -> BoxFuture<'a, io::Result<()>> {
-        self.run(move |state| {
+        self.run(path, move |state| {
             state.change_directory(OpKind::Remove, path, |state| {
                 let file = state.tree.remove(path)?;
                 state.unlink(&file);
@@ -59,7 +64,7 @@ impl Disk for SimDisk {
     }
 
     fn create_dir<'a>(&'a self, path: &'a Path) -> BoxFuture<'a, io::Result<()>> {
-        self.run(move |state| {
+        self.run(path, move |state| {
             let verdict = state.plan.admit(OpKind::CreateDir, path)?;
             if verdict == Verdict::Proceed || (verdict == Verdict::PowerCut && state.rng.random()) {
                 state.tree.create_dir(path)?;
@@ -69,21 +74,21 @@ impl Disk for SimDisk {
     }
 
     fn list<'a>(&'a self, path: &'a Path) -> BoxFuture<'a, io::Result<Vec<PathBuf>>> {
-        self.run(move |state| {
+        self.run(path, move |state| {
             state.plan.admit(OpKind::List, path)?.into_result()?;
             state.tree.list(path)
         })
     }
 
     fn sync_dir<'a>(&'a self, path: &'a Path) -> BoxFuture<'a, io::Result<()>> {
-        self.run(move |state| {
+        self.run(path, move |state| {
             state.plan.admit(OpKind::SyncDir, path)?.into_result()?;
             state.tree.sync_dir(path)
         })
     }
 
     fn space<'a>(&'a self, path: &'a Path) -> BoxFuture<'a, io::Result<Space>> {
-        self.run(move |state| {
+        self.run(path, move |state| {
             state.plan.admit(OpKind::Space, path)?.into_result()?;
             state.tree.lookup(path)?.ok_or(ErrorKind::NotFound)?;
             Ok(state.space())
@@ -91,7 +96,7 @@ impl Disk for SimDisk {
     }
 
     fn exists<'a>(&'a self, path: &'a Path) -> BoxFuture<'a, io::Result<bool>> {
-        self.run(move |state| {
+        self.run(path, move |state| {
             state.plan.admit(OpKind::Exists, path)?.into_result()?;
             match state.tree.lookup(path) {
                 Ok(entry) => Ok(entry.is_some()),

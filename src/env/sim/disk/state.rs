@@ -26,6 +26,8 @@ pub(super) struct State {
     pub used: u64,
     pub limit: Option<u64>,
     pub latency: Duration,
+    /// Operations on paths below this directory do not return.
+    pub hung: Option<PathBuf>,
 }
 
 impl State {
