@@ -111,8 +111,8 @@ mod writer;
 pub use check::ChunkCheckReport;
 pub use disks::reserved_bytes;
 pub use disks::{
-    ChunkDisks, DISK_OPERATIONS_MAX, DiskAccess, DiskLock, DiskOwner, DiskPlan, DiskReport,
-    DiskWriter, SimDisks,
+    ChunkDisks, DISK_OPERATIONS_MAX, DiskAccess, DiskLock, DiskMonitor, DiskOwner, DiskPlan,
+    DiskReport, DiskWriter, MonitoredDisk, SimDisks, Stall,
 };
 pub use hash::next_hash;
 pub use options::ChunkOptions;

@@ -5,6 +5,7 @@ use crate::chunks::disks::access::{DiskAccess, DiskLock};
 use crate::chunks::disks::files::{
     DiskOwner, MARKER, MARKER_BYTES_MAX, Marker, PROBE, REPLACE, index_path,
 };
+use crate::chunks::disks::stall::OpClass;
 use crate::chunks::disks::watched::{Health, WatchedDisk, is_disk_error};
 use crate::chunks::options::ChunkOptions;
 use crate::chunks::quarantine::QUARANTINED_MAX;
@@ -58,7 +59,7 @@ impl LockedDir {
             created.map_err(|e| Error::io("create the directory", dir, &e))?;
         }
         let locking = || async { Ok(access.lock(dir).await) };
-        let locked = disk.health.run(locking).await;
+        let locked = disk.health.run(OpClass::Write, locking).await;
         let lock = locked.map_err(|e| Error::io("lock", dir, &e))??;
         Ok(LockedDir { disk, id, lock })
     }
@@ -262,16 +263,22 @@ impl ChunkDisk {
         let file = disk.open(&MARKER.path(&self.dir), OpenMode::Write).await?;
         let found = MARKER.parse(&file.read_at(0, MARKER_BYTES_MAX).await?);
         if syncs && found == self.marker {
-            let path = self.dir.join(PROBE);
-            let mode = match disk.exists(&path).await? {
-                true => OpenMode::Write,
-                false => OpenMode::CreateNew,
-            };
-            let probe = disk.open(&path, mode).await?;
-            probe.write_sync(0, vec![Bytes::from_static(b"\n")]).await?;
+            write_probe(disk, &self.dir).await?;
         }
         Ok(found)
     }
+}
+
+/// Writes and syncs one byte in a directory.
+pub(super) async fn write_probe(disk: &dyn Disk, dir: &Path) -> io::Result<()> {
+    let path = dir.join(PROBE);
+    let mode = if disk.exists(&path).await? {
+        OpenMode::Write
+    } else {
+        OpenMode::CreateNew
+    };
+    let probe = disk.open(&path, mode).await?;
+    probe.write_sync(0, vec![Bytes::from_static(b"\n")]).await
 }
 
 /// Returns an error's path and message, without its hint: the remedy for a failed disk is the same

@@ -3,11 +3,12 @@
 //!
 //! # Files
 //! Each line uses only the lines below it.
-//! - `lookup`, `write`, `consolidate`: the operations on chunks.
+//! - `lookup`, `write`, `consolidate`: the operations on chunks. `hung`: the disks that hang.
 //! - `set`: `ChunkDisks`, its free space, and the check and replacement of its disks.
 //! - `plan`: decides at startup which directory is which disk, and rejects bad ones.
 //! - `disk`: one disk and its store. `simulated`: `access` on a simulated host.
 //! - `watched` (timeouts and fencing), `files` (the formats), `access` (what the host provides).
+//! - `stall`: measures for how long a disk has made no progress.
 //!
 //! # Layout
 //! ```text
@@ -33,10 +34,12 @@ mod access;
 mod consolidate;
 mod disk;
 mod files;
+mod hung;
 mod lookup;
 mod plan;
 mod set;
 mod simulated;
+mod stall;
 #[cfg(test)]
 mod tests;
 mod watched;
@@ -45,7 +48,9 @@ mod write;
 pub use access::{DISK_OPERATIONS_MAX, DiskAccess, DiskLock};
 pub use disk::reserved_bytes;
 pub use files::DiskOwner;
+pub use hung::MonitoredDisk;
 pub use plan::DiskPlan;
 pub use set::{ChunkDisks, DiskReport};
 pub use simulated::SimDisks;
+pub use stall::{DiskMonitor, Stall};
 pub use write::DiskWriter;

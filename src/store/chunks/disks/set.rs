@@ -3,6 +3,7 @@
 use crate::chunks::disks::disk::{ChunkDisk, LockedDir, Setup, describe, total_space};
 use crate::chunks::disks::files::{DiskOwner, INDEX_DIR, LIST, REPLACE, index_path};
 use crate::chunks::disks::plan::{DiskPlan, Found, PlannedDisk, foreign_disk_error, inspect};
+use crate::chunks::disks::stall::DiskMonitor;
 use crate::chunks::disks::watched::WatchedDisk;
 use crate::chunks::options::ChunkOptions;
 use crate::chunks::store::ChunkStore;
@@ -51,6 +52,7 @@ pub struct DiskReport {
 pub struct ChunkDisks {
     pub(super) data: PathBuf,
     data_store: Arc<ChunkStore>,
+    pub(super) data_monitor: Arc<DiskMonitor>,
     members: RwLock<Members>,
     /// Not set if all chunks are in the data directory.
     pub(super) setup: OnceLock<Setup>,
@@ -63,10 +65,20 @@ pub struct ChunkDisks {
 impl ChunkDisks {
     /// Returns a set whose only disk is the data directory `data`, with its open store.
     pub fn new(data: &Path, store: Arc<ChunkStore>) -> Arc<ChunkDisks> {
+        ChunkDisks::with_monitor(data, store, Arc::default())
+    }
+
+    /// Like [`ChunkDisks::new`], with the monitor that watches the data directory's disk.
+    pub fn with_monitor(
+        data: &Path,
+        store: Arc<ChunkStore>,
+        data_monitor: Arc<DiskMonitor>,
+    ) -> Arc<ChunkDisks> {
         let disks = vec![Arc::new(ChunkDisk::in_data_dir(data, store.clone(), false))];
         Arc::new(ChunkDisks {
             data: data.to_owned(),
             data_store: store,
+            data_monitor,
             members: RwLock::new(Members { disks, replaced: 0 }),
             setup: OnceLock::new(),
             targets: Arc::default(),

@@ -1,11 +1,12 @@
 //! `WatchedDisk`: the file system of a chunk disk, with a time limit on every operation. Once the
 //! disk has failed, the operations in flight end with an error and no further one is started. So no
 //! request stays blocked, and the tasks of a failed store cannot touch a replacement that is mounted
-//! at the same path.
+//! at the same path. The operations of the data directory are only counted, for its `DiskMonitor`.
 
 use crate::chunks::disks::access::DISK_OPERATIONS_MAX;
+use crate::chunks::disks::stall::{DiskMonitor, OpClass};
 use bytes::Bytes;
-use dfs_env::{Disk, DiskFile, OpenMode, Space};
+use dfs_env::{Disk, DiskFile, Env, OpenMode, Space};
 use futures::future::BoxFuture;
 use std::io;
 use std::path::{Path, PathBuf};
@@ -14,7 +15,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{Semaphore, watch};
 
-/// A disk on which one operation takes this many seconds is hung. Twice the time after which Linux
+/// A disk on which one operation takes this many seconds fails. Twice the time after which Linux
 /// aborts and retries a SCSI or NVMe command.
 pub(super) const HUNG_AFTER_SECONDS: u64 = 60;
 
@@ -25,11 +26,20 @@ pub(super) struct Health {
     /// Operations wait here rather than in the thread pool, which would run them even after a
     /// failure.
     permits: Semaphore,
+    /// False for the data directory, which the node cannot do without.
+    can_fail: bool,
+    pub monitor: Arc<DiskMonitor>,
 }
 
 impl Health {
     pub fn new() -> Arc<Health> {
+        Health::with(Arc::default(), true)
+    }
+
+    fn with(monitor: Arc<DiskMonitor>, can_fail: bool) -> Arc<Health> {
         Arc::new(Health {
+            can_fail,
+            monitor,
             failure: watch::Sender::new(None),
             permits: Semaphore::new(DISK_OPERATIONS_MAX),
         })
@@ -51,7 +61,21 @@ impl Health {
     }
 
     /// Starts an operation and waits for it, unless the disk has failed or fails meanwhile.
-    pub async fn run<T, F>(&self, start: impl FnOnce() -> F) -> io::Result<T>
+    pub async fn run<T, F>(&self, class: OpClass, start: impl FnOnce() -> F) -> io::Result<T>
+    where
+        F: Future<Output = io::Result<T>>,
+    {
+        let operation = self.monitor.start(class);
+        let result = if self.can_fail {
+            self.run_until_failed(start).await
+        } else {
+            start().await
+        };
+        operation.complete();
+        result
+    }
+
+    async fn run_until_failed<T, F>(&self, start: impl FnOnce() -> F) -> io::Result<T>
     where
         F: Future<Output = io::Result<T>>,
     {
@@ -104,6 +128,20 @@ impl WatchedDisk {
     }
 }
 
+impl DiskMonitor {
+    /// Returns `env` with a disk whose operations this monitor counts.
+    pub fn watch(self: &Arc<Self>, env: &Env) -> Env {
+        let disk = Arc::new(WatchedDisk {
+            inner: env.disk.clone(),
+            health: Health::with(self.clone(), false),
+        });
+        Env {
+            disk,
+            ..env.clone()
+        }
+    }
+}
+
 impl Disk for WatchedDisk {
     fn open<'a>(
         &'a self,
@@ -111,9 +149,15 @@ impl Disk for WatchedDisk {
         mode: OpenMode,
     ) -> BoxFuture<'a, io::Result<Arc<dyn DiskFile>>> {
         Box::pin(async move {
-            let opened = self.health.run(|| self.inner.open(path, mode)).await;
+            let class = if mode == OpenMode::CreateNew {
+                OpClass::Write
+            } else {
+                OpClass::Read
+            };
+            let opened = self.health.run(class, || self.inner.open(path, mode)).await;
             // The store treats this as an ordinary error, and would go on rejecting every chunk.
             if let Err(error) = &opened
+                && self.health.can_fail
                 && mode == OpenMode::CreateNew
                 && error.kind() != io::ErrorKind::AlreadyExists
                 && is_disk_error(error)
@@ -127,31 +171,52 @@ impl Disk for WatchedDisk {
     }
 
     fn rename<'a>(&'a self, from: &'a Path, to: &'a Path) -> BoxFuture<'a, io::Result<()>> {
-        Box::pin(self.health.run(move || self.inner.rename(from, to)))
+        Box::pin(
+            self.health
+                .run(OpClass::Write, move || self.inner.rename(from, to)),
+        )
     }
 
     fn remove<'a>(&'a self, path: &'a Path) -> BoxFuture<'a, io::Result<()>> {
-        Box::pin(self.health.run(move || self.inner.remove(path)))
+        Box::pin(
+            self.health
+                .run(OpClass::Write, move || self.inner.remove(path)),
+        )
     }
 
     fn create_dir<'a>(&'a self, path: &'a Path) -> BoxFuture<'a, io::Result<()>> {
-        Box::pin(self.health.run(move || self.inner.create_dir(path)))
+        Box::pin(
+            self.health
+                .run(OpClass::Write, move || self.inner.create_dir(path)),
+        )
     }
 
     fn list<'a>(&'a self, path: &'a Path) -> BoxFuture<'a, io::Result<Vec<PathBuf>>> {
-        Box::pin(self.health.run(move || self.inner.list(path)))
+        Box::pin(
+            self.health
+                .run(OpClass::Read, move || self.inner.list(path)),
+        )
     }
 
     fn sync_dir<'a>(&'a self, path: &'a Path) -> BoxFuture<'a, io::Result<()>> {
-        Box::pin(self.health.run(move || self.inner.sync_dir(path)))
+        Box::pin(
+            self.health
+                .run(OpClass::Sync, move || self.inner.sync_dir(path)),
+        )
     }
 
     fn space<'a>(&'a self, path: &'a Path) -> BoxFuture<'a, io::Result<Space>> {
-        Box::pin(self.health.run(move || self.inner.space(path)))
+        Box::pin(
+            self.health
+                .run(OpClass::Read, move || self.inner.space(path)),
+        )
     }
 
     fn exists<'a>(&'a self, path: &'a Path) -> BoxFuture<'a, io::Result<bool>> {
-        Box::pin(self.health.run(move || self.inner.exists(path)))
+        Box::pin(
+            self.health
+                .run(OpClass::Read, move || self.inner.exists(path)),
+        )
     }
 }
 
@@ -162,21 +227,27 @@ struct WatchedFile {
 
 impl DiskFile for WatchedFile {
     fn read_at(&self, offset: u64, len: usize) -> BoxFuture<'_, io::Result<Bytes>> {
-        Box::pin(self.health.run(move || self.inner.read_at(offset, len)))
+        Box::pin(
+            self.health
+                .run(OpClass::Read, move || self.inner.read_at(offset, len)),
+        )
     }
 
     fn write_at(&self, offset: u64, parts: Vec<Bytes>) -> BoxFuture<'_, io::Result<()>> {
-        Box::pin(self.health.run(move || self.inner.write_at(offset, parts)))
+        Box::pin(
+            self.health
+                .run(OpClass::Write, move || self.inner.write_at(offset, parts)),
+        )
     }
 
     fn write_behind(&self, offset: u64, parts: Vec<Bytes>) -> BoxFuture<'_, io::Result<()>> {
         let start = move || self.inner.write_behind(offset, parts);
-        Box::pin(self.health.run(start))
+        Box::pin(self.health.run(OpClass::Write, start))
     }
 
     fn write_sync(&self, offset: u64, parts: Vec<Bytes>) -> BoxFuture<'_, io::Result<()>> {
         let start = move || self.inner.write_sync(offset, parts);
-        Box::pin(self.health.run(start))
+        Box::pin(self.health.run(OpClass::Sync, start))
     }
 
     fn drop_cache(&self, from: u64, to: u64) {
@@ -186,22 +257,31 @@ impl DiskFile for WatchedFile {
     }
 
     fn sync(&self) -> BoxFuture<'_, io::Result<()>> {
-        Box::pin(self.health.run(move || self.inner.sync()))
+        Box::pin(self.health.run(OpClass::Sync, move || self.inner.sync()))
     }
 
     fn len(&self) -> BoxFuture<'_, io::Result<u64>> {
-        Box::pin(self.health.run(move || self.inner.len()))
+        Box::pin(self.health.run(OpClass::Read, move || self.inner.len()))
     }
 
     fn set_len(&self, len: u64) -> BoxFuture<'_, io::Result<()>> {
-        Box::pin(self.health.run(move || self.inner.set_len(len)))
+        Box::pin(
+            self.health
+                .run(OpClass::Write, move || self.inner.set_len(len)),
+        )
     }
 
     fn zero(&self, offset: u64, len: u64) -> BoxFuture<'_, io::Result<()>> {
-        Box::pin(self.health.run(move || self.inner.zero(offset, len)))
+        Box::pin(
+            self.health
+                .run(OpClass::Write, move || self.inner.zero(offset, len)),
+        )
     }
 
     fn allocate(&self, end: u64, len: u64) -> BoxFuture<'_, io::Result<()>> {
-        Box::pin(self.health.run(move || self.inner.allocate(end, len)))
+        Box::pin(
+            self.health
+                .run(OpClass::Write, move || self.inner.allocate(end, len)),
+        )
     }
 }

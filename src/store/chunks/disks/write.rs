@@ -6,10 +6,12 @@
 
 use crate::chunks::disks::disk::{ChunkDisk, describe};
 use crate::chunks::disks::set::{ChunkDisks, Targets, Working};
+use crate::chunks::disks::stall::DiskMonitor;
 use crate::chunks::writer::ChunkWriter;
 use bytes::Bytes;
 use dfs_core::error::{Code, Error, Result};
 use dfs_core::types::ChunkHash;
+use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -37,6 +39,7 @@ impl Drop for Target {
 /// A [`ChunkWriter`] on one of the node's disks.
 pub struct DiskWriter {
     writer: ChunkWriter,
+    data_monitor: Arc<DiskMonitor>,
     /// `None` if all chunks are in the data directory.
     target: Option<Target>,
     /// The flag to set after the write, if another disk has a copy.
@@ -47,22 +50,37 @@ impl DiskWriter {
     /// See [`ChunkWriter::write`].
     ///
     /// # Errors
-    /// Also `unavailable` if the disk has failed; another attempt goes to another disk.
+    /// Also `unavailable` if the disk has failed or hangs; another attempt goes to another disk.
     pub async fn write(&mut self, bytes: Bytes) -> Result<()> {
-        let written = self.writer.write(bytes).await;
+        let writing = pin!(self.writer.write(bytes));
+        let written = unless_hung(&self.data_monitor, self.target.as_ref(), writing).await;
         unless_failed(self.target.as_ref(), written)
     }
 
     /// See [`ChunkWriter::finish`].
     ///
     /// # Errors
-    /// Also `unavailable` if the disk has failed; another attempt goes to another disk.
+    /// Also `unavailable` if the disk has failed or hangs; another attempt goes to another disk.
     pub async fn finish(self) -> Result<()> {
-        let finished = self.writer.finish().await;
+        let finishing = pin!(self.writer.finish());
+        let finished = unless_hung(&self.data_monitor, self.target.as_ref(), finishing).await;
         if let Some(flag) = &self.needs_consolidation {
             flag.store(true, Ordering::Release);
         }
         unless_failed(self.target.as_ref(), finished)
+    }
+}
+
+/// Waits for a step of a write, unless its disk or that of its index hangs.
+async fn unless_hung<T>(
+    data: &DiskMonitor,
+    target: Option<&Target>,
+    step: Pin<&mut impl Future<Output = Result<T>>>,
+) -> Result<T> {
+    let step = pin!(data.unless_hung(step));
+    match target {
+        Some(target) => target.disk.health.monitor.unless_hung(step).await,
+        None => step.await,
     }
 }
 
@@ -88,11 +106,16 @@ impl ChunkDisks {
     /// Starts writing a chunk of `len` bytes. Waits while too many bytes are in flight.
     ///
     /// # Errors
-    /// `usage` if the chunk is too large; `no_space` if all disks are full or have failed.
+    /// `usage` if the chunk is too large; `no_space` if all disks are full or have failed;
+    /// `unavailable` if the disk hangs.
     pub async fn begin(&self, hash: ChunkHash, len: u64) -> Result<DiskWriter> {
+        self.ensure_responsive()?;
+        let data_monitor = self.data_monitor.clone();
         let Some(setup) = self.setup.get() else {
+            let opening = pin!(self.data_store().begin(hash, len));
             return Ok(DiskWriter {
-                writer: self.data_store().begin(hash, len).await?,
+                writer: data_monitor.unless_hung(opening).await?,
+                data_monitor,
                 target: None,
                 needs_consolidation: None,
             });
@@ -106,13 +129,16 @@ impl ChunkDisks {
             let Some(store) = target.disk.store() else {
                 continue;
             };
-            match store.begin(hash, len).await {
+            let opening = pin!(store.begin(hash, len));
+            let opened = unless_hung(&data_monitor, Some(&target), opening).await;
+            match opened {
                 Ok(writer) => {
                     target.disk.charge(len);
                     let is_other = |(disk, _): &Working| !Arc::ptr_eq(disk, &target.disk);
                     let duplicates = holders.iter().any(is_other);
                     return Ok(DiskWriter {
                         writer,
+                        data_monitor,
                         target: Some(target),
                         needs_consolidation: duplicates.then(|| self.needs_consolidation.clone()),
                     });
@@ -168,6 +194,10 @@ impl ChunkDisks {
         }
         let mut disks = self.disks();
         disks.retain(|disk| disk.free_bytes() > 0 && fits(disk));
+        let responds = |disk: &Arc<ChunkDisk>| !disk.health.monitor.is_hung();
+        if disks.iter().any(responds) {
+            disks.retain(responds);
+        }
         let weight = |disk: &Arc<ChunkDisk>| {
             let sharing = disks.iter().filter(|d| d.file_system == disk.file_system);
             disk.free_bytes().div_ceil(sharing.count() as u64)
