@@ -135,7 +135,7 @@ pub use group::replica::RaftGroup;
 pub use membership::{bootstrap_members, members_in_log, members_of};
 pub use options::{GroupOptions, Timers};
 pub use recovery::{SoleVoter, force_sole_voter, intact_end, voter_sets};
-pub use status::{GroupStatus, Members, Progress};
+pub use status::{Eligibility, GroupStatus, Members, Progress};
 pub use traits::{
     AppliedMark, BuiltRaftSnapshot, Committed, CommittedPayload, PeerTransport,
     ReceivedRaftSnapshot, Reply, Route, SendMode, StagedRaftSnapshot, StateMachine,

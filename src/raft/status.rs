@@ -45,3 +45,16 @@ pub struct Progress {
     /// responded to this leader yet.
     pub matched: Option<LogIndex>,
 }
+
+/// Whether a replica may lead, given the state of its node.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Eligibility {
+    /// It campaigns as usual.
+    #[default]
+    Eligible,
+    /// It campaigns only if no other replica has won an election in time.
+    LastResort,
+    /// It cannot write its log, and behaves as if it had stopped: it knows no leader, sends no
+    /// heartbeats, and rejects messages, proposals and read barriers.
+    Suspended,
+}

@@ -96,6 +96,8 @@ impl RaftGroup {
             }
         } else if let Some(last) = contact {
             self.watch_overdue_leader(last).await;
+        } else if !self.may_campaign() {
+            self.postpone_campaign(Duration::ZERO);
         } else if let Err(error) = self.run_campaign().await {
             tracing::debug!(group = %self.group, %error, "cannot campaign");
             self.postpone_campaign(Duration::ZERO);

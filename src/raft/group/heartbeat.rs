@@ -92,6 +92,9 @@ impl Heartbeats {
         if !was_quiesced {
             sleep(wait).await;
         }
+        if replica.is_suspended() {
+            return;
+        }
         let idle = !was_quiesced && replica.idle_ms() > IDLE_MS;
         // A task that wakes late could otherwise keep missing the even ticks.
         if !idle || number % 2 == 0 || number >= self.last_sent + 2 {

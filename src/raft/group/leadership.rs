@@ -108,7 +108,7 @@ impl RaftGroup {
 
     /// Returns whether this replica believes that it leads and a quorum has confirmed it.
     pub fn is_leader(&self) -> bool {
-        is_confirmed_leader(&self.raft.metrics().borrow_watched())
+        !self.is_suspended() && is_confirmed_leader(&self.raft.metrics().borrow_watched())
     }
 
     /// Waits until this replica is the leader and accepts proposals, or the deadline passes.

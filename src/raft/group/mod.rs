@@ -13,6 +13,7 @@
 //! | `heartbeat` | the timer task, which sends a leader's heartbeats |
 //! | `election`, `election_state` | detects a failed leader, campaigns and votes; the state that this keeps |
 //! | `leadership` | checks, awaits and transfers leadership |
+//! | `eligibility` | keeps a replica on a faulty node from leading |
 //! | `members` | membership queries and changes |
 //! | `purge`, `compaction` | purges the log; decides how much of it other replicas still need |
 //! | `quiesce`, `quiesce_state` | quiesces idle groups; the state that this keeps |
@@ -21,6 +22,7 @@ pub(crate) mod barrier;
 pub(crate) mod compaction;
 mod election;
 pub(crate) mod election_state;
+mod eligibility;
 mod follower_read;
 mod follower_read_state;
 mod heartbeat;

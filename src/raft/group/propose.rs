@@ -44,6 +44,7 @@ impl RaftGroup {
     }
 
     async fn propose_if(&self, term: Option<u64>, command: Bytes) -> Result<Reply> {
+        self.ensure_not_suspended()?;
         self.record_activity();
         if command.len() > limits::ENTRY_BYTES_MAX {
             return Err(Error::failed(format!(

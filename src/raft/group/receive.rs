@@ -23,6 +23,7 @@ impl RaftGroup {
     pub async fn receive(&self, message: Bytes) -> Result<Bytes> {
         let envelope: Envelope = codec::decode(&message)?;
         self.ensure_addressed_here(&envelope)?;
+        self.ensure_not_suspended()?;
         let from = envelope.from;
         let round_trip =
             Duration::from_millis(envelope.round_trip_ms.into()).min(limits::ROUND_TRIP_MAX);

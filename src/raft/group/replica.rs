@@ -9,13 +9,13 @@ use crate::group::quiesce_state::Quiescence;
 use crate::network::client::NetworkFactory;
 use crate::network::progress::ProgressTracker;
 use crate::options::Timers;
-use crate::status::GroupStatus;
+use crate::status::{Eligibility, GroupStatus};
 use crate::storage::log::Installing;
 use crate::storage::state_machine::StateMachineAdapter;
 use crate::traits::StateMachine;
 use crate::types::Types;
 use crate::{error, membership};
-use dfs_core::error::{Error, Result};
+use dfs_core::error::{Code, Error, Result};
 use dfs_core::types::{GroupId, ReplicaId};
 use dfs_env::{Clock, Rng, Spawn};
 use futures::FutureExt;
@@ -25,7 +25,7 @@ use parking_lot::Mutex;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
-use tokio::sync::{Notify, Semaphore};
+use tokio::sync::{Notify, Semaphore, watch};
 
 /// One replica of one group.
 pub struct RaftGroup {
@@ -52,6 +52,7 @@ pub struct RaftGroup {
     pub(super) proposals: Semaphore,
     /// See [`GroupOptions::unapplied_entries_max`](crate::GroupOptions::unapplied_entries_max).
     pub(super) unapplied_entries_max: u64,
+    pub(super) eligibility: watch::Sender<Eligibility>,
     pub(super) barrier: Barrier,
     pub(super) read_index_requests: ReadIndexRequests,
     /// Monotonic time of the last contact with a leader.
@@ -78,6 +79,7 @@ impl RaftGroup {
     /// `redirect` if this replica is not the leader, `unavailable` without a quorum (detected
     /// within the maximum election timeout and four round trips), `busy` if too many readers are waiting.
     pub async fn read_barrier(&self) -> Result<()> {
+        self.ensure_not_suspended()?;
         self.record_activity();
         self.barrier.wait().await.map(drop)
     }
@@ -89,7 +91,24 @@ impl RaftGroup {
     /// As `read_barrier`.
     pub async fn background_read_barrier(&self) -> Result<()> {
         self.wake();
-        self.barrier.wait().await.map(drop)
+        let mut eligibility = self.eligibility.subscribe();
+        tokio::select! {
+            biased;
+            _ = eligibility.wait_for(|it| *it == Eligibility::Suspended) => Err(suspended()),
+            passed = self.barrier.wait() => passed.map(drop),
+        }
+    }
+
+    /// Returns whether this replica is [`Eligibility::Suspended`].
+    pub fn is_suspended(&self) -> bool {
+        *self.eligibility.borrow() == Eligibility::Suspended
+    }
+
+    pub(super) fn ensure_not_suspended(&self) -> Result<()> {
+        if self.is_suspended() {
+            return Err(suspended());
+        }
+        Ok(())
     }
 
     pub(crate) fn record_activity(&self) {
@@ -114,7 +133,10 @@ impl RaftGroup {
         GroupStatus {
             group: self.group,
             replica: self.replica,
-            leader: metrics.current_leader.map(ReplicaId),
+            leader: metrics
+                .current_leader
+                .map(ReplicaId)
+                .filter(|_| !self.is_suspended()),
             term: metrics.current_term,
             applied: metrics.last_applied.as_ref().map_or(0, |id| id.index),
             last: metrics.last_log_index.unwrap_or(0),
@@ -171,6 +193,10 @@ impl RaftGroup {
         (self.raft.shutdown().await)
             .map_err(|e| Error::failed(format!("group {} did not stop cleanly ({e})", self.group)))
     }
+}
+
+fn suspended() -> Error {
+    Error::new(Code::Redirect, "the disk of this node does not respond")
 }
 
 pub(super) fn millis(time: Duration) -> u64 {

@@ -110,6 +110,7 @@ impl RaftGroup {
             installing,
             progress_tracker,
             last_leader_contact: Mutex::new(started_at),
+            eligibility: tokio::sync::watch::Sender::default(),
             lag_tracker: Mutex::default(),
             bytes_after: Box::new(move |index| log.bytes_after(group, LogIndex(index))),
             proposals: Semaphore::new(limits::PROPOSALS_QUEUED_MAX),
