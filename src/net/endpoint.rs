@@ -191,6 +191,13 @@ impl Endpoint {
         self.listener.as_ref()?.server.accounts.for_peer(peer)
     }
 
+    /// Returns whether a handshake from this address is in progress. The address is not
+    /// authenticated, so use this only for diagnosis.
+    pub fn has_unfinished_handshake(&self, from: SocketAddr) -> bool {
+        let listener = self.listener.as_ref();
+        listener.is_some_and(|listener| listener.server.has_unfinished_handshake(from))
+    }
+
     /// Returns the bound address, with the actual port if port 0 was requested.
     pub fn local_addr(&self) -> SocketAddr {
         self.local

@@ -40,8 +40,8 @@ pub(crate) struct Storage {
     /// Bytes of free pages in the databases, which the file system counts as used.
     free_page_bytes: AtomicU64,
     metadata_bytes: AtomicU64,
-    /// When the data disk's space was last measured, and the result; `None`: unknown.
-    space: Mutex<(Duration, Option<Space>)>,
+    /// The data disk's space at the last measurement; `None`: unknown.
+    space: Mutex<Option<Space>>,
 }
 
 impl Storage {
@@ -109,7 +109,7 @@ impl Storage {
         let space = self.env.disk.space(&self.local.data).await;
         let free_pages = self.free_page_bytes.load(Ordering::Relaxed);
         let space = space.map(|space| with_free_pages(space, free_pages));
-        *self.space.lock() = (self.env.clock.now(), space.as_ref().ok().copied());
+        *self.space.lock() = space.as_ref().ok().copied();
         let space = match space {
             Ok(space) => space,
             Err(error) => {
@@ -130,8 +130,8 @@ impl Storage {
         self.free_page_bytes.store(bytes, Ordering::Relaxed);
     }
 
-    /// Returns the time and the result of the last measurement; `None` if it failed.
-    pub(crate) fn last_space(&self) -> (Duration, Option<Space>) {
+    /// Returns the result of the last measurement; `None` if it failed.
+    pub(crate) fn last_space(&self) -> Option<Space> {
         *self.space.lock()
     }
 

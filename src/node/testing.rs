@@ -279,6 +279,14 @@ impl SimNode {
         (running.collect(), held.map(|(_, _, why)| why).collect())
     }
 
+    /// Checks the node's readiness, as `/readyz` does.
+    ///
+    /// # Errors
+    /// Why it is not ready.
+    pub fn ensure_ready(&self) -> Result<()> {
+        self.node.cluster.ensure_ready()
+    }
+
     /// Returns the Raft state of each local replica.
     pub fn replica_states(&self) -> Vec<ReplicaState> {
         let replica_state = |(_, running): (GroupId, RunningReplica)| {

@@ -25,6 +25,8 @@ use dfs_core::types::{
     ChunkHash, DfsPath, Epoch, FileVersion, GroupId, Inode, LogIndex, NodeId, PinId, ReplicaId, Uid,
 };
 
+pub use crate::peer::{ReferencePage, References};
+
 /// A request to another node, with the type of its response.
 pub trait PeerCall: Sized {
     /// What a successful call returns.
@@ -434,6 +436,12 @@ peer_calls! {
         PeerResponse::Diagnosis(facts) => *facts,
     }
 
+    /// Returns the receiver's faults, and those of these nodes that respond to it.
+    Faults { ping: Vec<NodeId> } -> (heartbeat::FaultReport, Vec<NodeId>) {
+        PeerRequest::Faults { ping },
+        PeerResponse::Faults { report, reached } => (report, reached),
+    }
+
     /// Asks about space.
     Space { query: SpaceQuery } -> SpaceAnswer {
         PeerRequest::Space(query),
@@ -461,26 +469,6 @@ peer_calls! {
         PeerRequest::RaftSnapshot { group, from, to, header, len },
         PeerResponse::RaftSnapshot(reply) => reply,
     }
-}
-
-/// The result of [`Referenced`].
-#[derive(Clone, Debug)]
-pub struct References {
-    /// For each chunk: whether the shard references it.
-    pub referenced: Vec<bool>,
-    /// The shard has unfinished uploads.
-    pub uploads: bool,
-}
-
-/// One page of the chunks that shards reference.
-#[derive(Clone, Debug)]
-pub struct ReferencePage {
-    /// The chunks that belong on the requester, with their lengths.
-    pub chunks: Vec<(ChunkHash, u32)>,
-    /// Cursor for the next request; `None`: the listing is complete.
-    pub next: Option<ChunkHash>,
-    /// See [`PeerResponse::Assigned`].
-    pub colocated: Vec<(GroupId, u64)>,
 }
 
 /// Returns the error for any response other than the one that `call` expects.

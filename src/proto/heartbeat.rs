@@ -7,6 +7,59 @@ use dfs_core::types::{
 };
 use serde::{Deserialize, Serialize};
 
+/// The most nodes that one node pings at a time to check its links.
+pub const PINGED_NODES_MAX: usize = 32;
+
+/// Why a running node should not lead a group. Later variants are worse.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum Fault {
+    /// It cannot reach a node that others reach.
+    LinkDown,
+    /// The disk of its data directory has no space for new data.
+    DiskFull,
+    /// Its wall clock differs from the majority's.
+    ClockWrong,
+    /// Other nodes cannot connect to its address.
+    Unreachable,
+    /// The disk of its data directory does not respond.
+    DiskHung,
+}
+
+/// What a node has found out about itself and its links. Also an extension of its heartbeat.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FaultReport {
+    pub faults: Vec<Fault>,
+    /// One of its disks makes no progress just now. That is not a fault yet.
+    pub has_stalled_disk: bool,
+    /// The nodes that respond to others, but not to this one.
+    pub cut_off: Vec<NodeId>,
+    /// The nodes that keep dialling this one, but respond neither to it nor to others.
+    pub deaf: Vec<NodeId>,
+}
+
+impl FaultReport {
+    /// Returns the report in a heartbeat. A node of version 0.21 reports no faults.
+    pub fn of(heartbeat: &NodeHeartbeat) -> FaultReport {
+        heartbeat.extensions.get().unwrap_or_default()
+    }
+
+    /// Returns whether the node has this fault.
+    pub fn has(&self, fault: Fault) -> bool {
+        self.faults.contains(&fault)
+    }
+
+    /// Returns the worst fault that matters to a group's leader. The root group takes no data of
+    /// users, so a full node can lead it.
+    pub fn worst_for(&self, group: GroupId) -> Option<Fault> {
+        let matters = |fault: &Fault| group != GroupId::ROOT || *fault != Fault::DiskFull;
+        self.faults.iter().copied().filter(matters).max()
+    }
+}
+
+impl dfs_core::types::Extension for FaultReport {
+    const TAG: u16 = 150;
+}
+
 /// One incarnation of a node: one run of its process. A start that the root group never confirmed
 /// shares its number with the next start.
 #[derive(

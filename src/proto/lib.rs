@@ -66,9 +66,9 @@ pub use admin::events::{
 };
 pub use admin::space;
 pub use admin::status::{
-    ClusterStatus, DiskStatus, Health, HealthCheck, LOST_CHUNKS_MAX, LostFile, LostFiles,
-    NodeStatus, NodeUsage, REMOVED_PREFIX, ReportedChecks, ReportedDisks, Severity, Traffic,
-    UnavailableChunks, VersionState,
+    CheckRole, ClusterStatus, DiskStatus, Health, HealthCheck, LOST_CHUNKS_MAX, LostFile,
+    LostFiles, NodeStatus, NodeUsage, REMOVED_PREFIX, ReportedChecks, ReportedDisks, Severity,
+    Traffic, UnavailableChunks, VersionState,
 };
 pub use admin::{
     AdminRequest, AdminResponse, LocatedChunk, MemberInfo, MemberResponses, NewUser, PlanInfo,
@@ -77,8 +77,9 @@ pub use admin::{
 pub use client::{ClientRequest, ClientResponse};
 pub use data::{Data, Staged};
 pub use heartbeat::{
-    ChunkSpace, GroupLocation, HandshakeRequest, HandshakeResponse, HeartbeatResponse, Incarnation,
-    LocationCursor, LocationDelta, NodeHeartbeat, NodeReport, ReplicaReport,
+    ChunkSpace, Fault, FaultReport, GroupLocation, HandshakeRequest, HandshakeResponse,
+    HeartbeatResponse, Incarnation, LocationCursor, LocationDelta, NodeHeartbeat, NodeReport,
+    PINGED_NODES_MAX, ReplicaReport,
 };
 pub use info::{
     Accounts, DeletedInfo, DirInfo, EntryInfo, ExtentPage, FsckCursor, FsckPart, FsckReport,

@@ -16,7 +16,8 @@ use crate::admin::space::{SpaceAnswer, SpaceQuery};
 use crate::admin::status::{LOST_CHUNKS_MAX, LostFile};
 use crate::admin::{RepairInfo, ScrubInfo, TokenInfo, UserInfo};
 use crate::heartbeat::{
-    GroupLocation, HandshakeRequest, HandshakeResponse, HeartbeatResponse, NodeHeartbeat,
+    FaultReport, GroupLocation, HandshakeRequest, HandshakeResponse, HeartbeatResponse,
+    NodeHeartbeat, PINGED_NODES_MAX,
 };
 use crate::info::FsckReport;
 use crate::join::{JoinRequest, JoinResponse};
@@ -274,6 +275,11 @@ pub enum PeerRequest {
     },
     /// A part of the count of space, for `dfs df`.
     Space(SpaceQuery),
+    /// Asks for the receiver's faults, and has it ping these nodes. Since version 0.22.
+    Faults {
+        #[serde(deserialize_with = "codec::at_most::<_, _, PINGED_NODES_MAX>")]
+        ping: Vec<NodeId>,
+    },
 }
 
 /// The response to a [`PeerRequest`]. Any request may get `Failed`.
@@ -356,6 +362,31 @@ pub enum PeerResponse {
     Events(EventPage),
     LostFiles(Vec<LostFile>),
     Space(SpaceAnswer),
+    Faults {
+        report: FaultReport,
+        /// The pinged nodes that responded.
+        reached: Vec<NodeId>,
+    },
+}
+
+/// The result of [`PeerRequest::Referenced`].
+#[derive(Clone, Debug)]
+pub struct References {
+    /// For each chunk: whether the shard references it.
+    pub referenced: Vec<bool>,
+    /// The shard has unfinished uploads.
+    pub uploads: bool,
+}
+
+/// One page of the chunks that shards reference.
+#[derive(Clone, Debug)]
+pub struct ReferencePage {
+    /// The chunks that belong on the requester, with their lengths.
+    pub chunks: Vec<(ChunkHash, u32)>,
+    /// Cursor for the next request; `None`: the listing is complete.
+    pub next: Option<ChunkHash>,
+    /// See [`PeerResponse::Assigned`].
+    pub colocated: Vec<(GroupId, u64)>,
 }
 
 /// One shard's part in a search for something that the shard had at an [`Origin`].

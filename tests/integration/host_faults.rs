@@ -1,4 +1,4 @@
-//! Tests of nodes on hosts with a full disk or a wrong clock. The disk test needs root and loop
+//! Tests of nodes on hosts with a full or hung disk or a wrong clock. The disk tests need root and loop
 //! devices. The clock tests need a C compiler and a dynamically linked binary (a debug build). If a
 //! requirement is missing, the test prints that it was skipped and passes.
 
@@ -33,6 +33,64 @@ fn fill(disk: &LoopDisk, leave_mib: u64) {
     let len = (numbers[0] * numbers[1]).saturating_sub(leave_mib << 20);
     let (len, filler) = (len.to_string(), filler.display().to_string());
     crate::support::host::run("fallocate", &["-l", &len, &filler]);
+}
+
+/// Keeps a file system frozen until it is dropped. A process that waits for it cannot be killed.
+struct Frozen(String);
+
+impl Frozen {
+    fn new(disk: &LoopDisk) -> Frozen {
+        let path = disk.path().display().to_string();
+        crate::support::host::run("fsfreeze", &["--freeze", &path]);
+        Frozen(path)
+    }
+}
+
+impl Drop for Frozen {
+    fn drop(&mut self) {
+        crate::support::host::run("fsfreeze", &["--unfreeze", &self.0]);
+    }
+}
+
+/// Unlike a simulated disk, a real one also blocks threads and writes to mapped files.
+#[test]
+fn a_leader_on_a_frozen_file_system_names_its_disk_and_recovers() {
+    if !can_mount() {
+        eprintln!("SKIPPED: a hung disk needs root and loop devices");
+        return;
+    }
+    let dir = tempfile::tempdir().unwrap();
+    let disk = LoopDisk::create(dir.path(), "frozen", DISK_MIB);
+    let mut cluster = Cluster::empty(&[]);
+    cluster.join();
+    cluster.join();
+    let hung = cluster.add("n2", &crate::support::cluster::free_address(), &[]);
+    cluster.members[hung].data = disk.path().join("data");
+    cluster.first_start(hung);
+    cluster.until_clean();
+    for group in ["0", "1"] {
+        until(HEALTHY_WITHIN, "node 3 leads", || {
+            cluster
+                .dfs(&["shard", "transfer", group, "--to", "3"])
+                .status
+                == 0
+        });
+    }
+    cluster.write("file", &bytes(1, 3_000_000));
+
+    let frozen = Frozen::new(&disk);
+    cluster.dfs_at(hung, &["put", "file", "/file"]).ok();
+    cluster.dfs_at(hung, &["get", "/file", "copy"]).ok();
+    until(
+        HEALTHY_WITHIN,
+        "the node itself names its disk first",
+        || {
+            let status = cluster.dfs_at(hung, &["status"]).stdout;
+            status.contains("is yellow\n  [disk_hung] node 3: the disk of ")
+        },
+    );
+    drop(frozen);
+    cluster.until_health("green", HEALTHY_WITHIN);
 }
 
 #[test]

@@ -66,8 +66,8 @@ pub(crate) struct Server {
     /// The budgets of all users combined.
     users: Budgets,
     pub(crate) accounts: Accounts,
-    /// Number of unfinished handshakes per address.
-    handshakes_by_address: Arc<Mutex<BTreeMap<IpAddr, usize>>>,
+    /// The peers with unfinished handshakes, by network.
+    handshakes_by_address: Arc<Mutex<BTreeMap<IpAddr, Vec<SocketAddr>>>>,
     /// Frame memory for other nodes, in KiB.
     node_frames: Arc<Budget>,
     stopping: watch::Sender<bool>,
@@ -90,17 +90,19 @@ impl Drop for StreamGuard {
 
 /// Counts one unfinished handshake of an address until dropped.
 struct HandshakeGuard {
-    all: Arc<Mutex<BTreeMap<IpAddr, usize>>>,
-    from: IpAddr,
+    all: Arc<Mutex<BTreeMap<IpAddr, Vec<SocketAddr>>>>,
+    from: SocketAddr,
 }
 
 impl Drop for HandshakeGuard {
     fn drop(&mut self) {
         let mut all = self.all.lock();
-        if let Entry::Occupied(mut count) = all.entry(self.from) {
-            *count.get_mut() -= 1;
-            if *count.get() == 0 {
-                count.remove();
+        if let Entry::Occupied(mut peers) = all.entry(network_of(self.from))
+            && let Some(at) = peers.get().iter().position(|peer| *peer == self.from)
+        {
+            peers.get_mut().swap_remove(at);
+            if peers.get().is_empty() {
+                peers.remove();
             }
         }
     }
@@ -200,15 +202,21 @@ impl Server {
         }
     }
 
+    pub(crate) fn has_unfinished_handshake(&self, from: SocketAddr) -> bool {
+        let all = self.handshakes_by_address.lock();
+        all.get(&network_of(from))
+            .is_some_and(|peers| peers.contains(&canonical(from)))
+    }
+
     /// Counts a new handshake. Returns `None` if the address has too many unfinished ones.
     fn begin_handshake(&self, from: SocketAddr) -> Option<HandshakeGuard> {
-        let from = network_of(from);
+        let from = canonical(from);
         let mut all = self.handshakes_by_address.lock();
-        let count = all.entry(from).or_default();
-        if *count >= HANDSHAKES_PER_ADDRESS_MAX {
+        let peers = all.entry(network_of(from)).or_default();
+        if peers.len() >= HANDSHAKES_PER_ADDRESS_MAX {
             return None;
         }
-        *count += 1;
+        peers.push(from);
         let all = self.handshakes_by_address.clone();
         Some(HandshakeGuard { all, from })
     }

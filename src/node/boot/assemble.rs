@@ -24,7 +24,7 @@ use dfs_net::ClientTls;
 use dfs_proto::{ClusterView, Incarnation, NodeInfo, NodeState};
 use dfs_raft::{Members, bootstrap_members, members_in_log, members_of};
 use dfs_root::{BootstrapParams, CaRecord};
-use dfs_store::chunks::{ChunkDisks, ChunkOptions, ChunkStore};
+use dfs_store::chunks::{ChunkDisks, ChunkOptions, ChunkStore, DiskMonitor};
 use dfs_store::meta::{
     FlushOptions, MetaStore, ReplicaApplyState, ReplicaKeyspaces, ReplicaRecord,
 };
@@ -119,7 +119,8 @@ impl Core {
             nonce: start.nonce,
         };
         let log = dir.join("log");
-        let wal = Wal::open_with(raft_env.clone(), &log, options.wal).await?;
+        let monitor = Arc::<DiskMonitor>::default();
+        let wal = Wal::open_with(monitor.watch(raft_env), &log, options.wal).await?;
         let store = MetaStore::open_with(engines.meta, options.flush, options.on_fatal);
         let store = store.map_err(|error| lost_db::with_recovery_hint(dir, error))?;
         let recovered = store.recover_keyspaces(env).await;
@@ -131,8 +132,9 @@ impl Core {
                 lost.map_err(|error| lost_db::with_recovery_hint(dir, error))?
             }
         };
-        let chunks = ChunkStore::open_with(env.clone(), dir, engines.index, options.chunks).await?;
-        let chunks = ChunkDisks::new(dir, chunks);
+        let chunks =
+            ChunkStore::open_with(monitor.watch(env), dir, engines.index, options.chunks).await?;
+        let chunks = ChunkDisks::with_monitor(dir, chunks, monitor);
         let reserve = Reserve::new(env.disk.clone(), dir);
         spool::clear(&*env.disk, &dir.join(SPOOL_DIR)).await?;
         if let Some(first) = first {

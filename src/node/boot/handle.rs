@@ -6,7 +6,7 @@ use crate::auth::audit::request::key_id;
 use crate::cluster::accounts::parse_version;
 use crate::node::Node;
 use dfs_core::error::{Error, Result};
-use dfs_core::types::{ClusterId, Credentials, GroupId, NodeId, SecretKey};
+use dfs_core::types::{ClusterId, Credentials, NodeId, SecretKey};
 use dfs_proto::{CallerInfo, NodeState};
 use prometheus_client::registry::Registry;
 use serde_json::json;
@@ -86,14 +86,13 @@ impl NodeHandle {
         self.node.status.metrics().add_source(Box::new(register));
     }
 
-    /// Checks that this node can serve a gateway: as far as it knows, the root group and the shard of
-    /// `/` have a quorum, and all nodes are upgraded.
+    /// Checks that this node can serve a gateway: it has no fault that hinders one, the root group
+    /// and the shard of `/` have a quorum, and all nodes are upgraded.
     ///
     /// # Errors
     /// `unavailable`, with the cause.
     pub fn ensure_ready(&self) -> Result<()> {
-        self.node.cluster.ensure_quorum(GroupId::ROOT)?;
-        self.node.cluster.ensure_quorum(GroupId::FIRST)?;
+        self.node.cluster.ensure_ready()?;
         self.ensure_upgraded()
     }
 

@@ -7,6 +7,7 @@ use crate::auth::audit::log::AuditWorker;
 use crate::auth::ca::IdentityWorker;
 use crate::auth::unfinished_joins::UnfinishedJoinWorker;
 use crate::cluster::discovery::RootViewWorker;
+use crate::cluster::faults::links::LinkWorker;
 use crate::cluster::probe::ProbeWorker;
 use crate::cluster::reachability::ReachabilityWorker;
 use crate::meta::locks::wait::LockWaiterWorker;
@@ -14,8 +15,9 @@ use crate::meta::maintenance::MaintenanceWorker;
 use crate::node::Node;
 use crate::placement::autosplit::AutosplitWorker;
 use crate::placement::balancer::BalanceWorker;
-use crate::placement::disk_pressure::{DiskPressureWorker, RaftSnapshotSpaceWorker};
+use crate::placement::disk_pressure::RaftSnapshotSpaceWorker;
 use crate::placement::epochs::EpochWorker;
+use crate::placement::faults::{FaultWorker, StepDownWorker};
 use crate::placement::membership::{MembershipWorker, StaleReplicaWorker};
 use crate::repair::backfill::BackfillWorker;
 use crate::repair::disks::{DiskCheckWorker, DiskDrainWorker};
@@ -84,9 +86,11 @@ pub(crate) fn start(node: &Arc<Node>) {
     runner.spawn(spawn, BalanceWorker::new(node.placement.clone()));
     runner.spawn_pair(
         spawn,
-        DiskPressureWorker::new(node.placement.clone()),
-        RaftSnapshotSpaceWorker::new(node.placement.clone()),
+        FaultWorker::new(node.placement.clone()),
+        StepDownWorker::new(node.placement.clone()),
     );
+    runner.spawn(spawn, RaftSnapshotSpaceWorker::new(node.placement.clone()));
+    runner.spawn(spawn, LinkWorker::new(node.cluster.clone()));
     runner.spawn(
         spawn,
         FreeSpaceWorker::new(node.replicas.clone(), flush_out_of_space),

@@ -62,6 +62,7 @@ impl Chunks {
         hashes: Vec<ChunkHash>,
         check: ChunkCheck,
     ) -> Result<Vec<Option<u64>>> {
+        self.storage.chunk_store().ensure_responsive()?;
         let mut pins = Vec::new();
         if check != ChunkCheck::CountOnly {
             for hash in &hashes {

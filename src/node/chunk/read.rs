@@ -44,6 +44,7 @@ impl Chunks {
             return Err(Reason::Invalid(Invalid::Extent).into());
         }
         let (hash, len) = (range.chunk.hash, range.len);
+        self.storage.chunk_store().ensure_readable(hash).await?;
         let outboard = self.storage.chunk_store().outboard(range).await;
         let outboard = outboard.inspect_err(|error| self.queue_unreadable_chunk(hash, error))?;
         Ok(ClientResponse::Chunk { len, outboard })
@@ -81,6 +82,7 @@ impl Chunks {
         // Read the first piece before responding, so that corruption in it yields an error response
         // instead of a truncated stream.
         let first = async {
+            self.storage.chunk_store().ensure_readable(hash).await?;
             let mut pieces =
                 PieceReader::open(self.storage.chunk_store(), hash, range, piece_bytes_max).await?;
             let first = pieces.next(piece_bytes_max).await?;

@@ -16,7 +16,7 @@ use dfs_core::limits::ADVERTISED_NODES_MAX;
 use dfs_core::types::{ClusterIncarnation, GroupId, NodeId, ReadLevel, ReplicaId, ShardTime, Uid};
 use dfs_env::Env;
 use dfs_net::Endpoint;
-use dfs_proto::{ClusterView, GroupLocation, NodeAddress, NodeInfo};
+use dfs_proto::{ClusterView, FaultReport, GroupLocation, NodeAddress, NodeInfo};
 use dfs_shard::schema::command::Command;
 use dfs_shard::{STATE_MACHINE_VERSION, read};
 use parking_lot::Mutex;
@@ -49,6 +49,8 @@ pub(crate) struct Cluster {
     /// count as fresh and the term they belong to.
     pub(super) location_log: Mutex<(Option<(Duration, u64)>, LocationLog)>,
     pub(super) tickets: Tickets,
+    /// What this node has found out about itself and its links.
+    pub(super) faults: Mutex<FaultReport>,
     /// Start time, on the monotonic clock.
     started: Duration,
     /// What the nodes have reported since the root group became unreachable.
@@ -83,6 +85,7 @@ impl Cluster {
             offline_after,
             endpoint: OnceLock::new(),
             root_hint: Mutex::default(),
+            faults: Mutex::default(),
             liveness: Mutex::default(),
             location_log: Mutex::default(),
             tickets: Tickets::default(),

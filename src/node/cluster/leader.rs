@@ -18,6 +18,10 @@ impl Cluster {
     /// Returns the leader of a group as far as this node knows.
     pub(crate) fn leader_of(&self, group: GroupId) -> Option<NodeId> {
         match self.replicas.raft(group) {
+            Some(raft) if raft.is_suspended() => {
+                let leader = self.location(group)?.leader;
+                leader.filter(|node| *node != self.local.id)
+            }
             Some(raft) => {
                 let status = raft.status();
                 // Report this node as leader only while a quorum supports it.

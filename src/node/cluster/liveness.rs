@@ -2,11 +2,11 @@
 //! state are written to the log, and not by this module.
 //!
 //! A node that sends heartbeats but cannot be reached at its address counts as unresponsive since
-//! the first failed attempt to reach it.
+//! the first failed attempt to reach it. So does a node since it has reported that its data disk hangs.
 
 use dfs_core::types::{GroupId, LogIndex, NodeId, ReplicaId};
 pub use dfs_proto::REMOVED_PREFIX;
-use dfs_proto::{GroupLocation, NodeHeartbeat, ReplicaReport};
+use dfs_proto::{Fault, FaultReport, GroupLocation, NodeHeartbeat, ReplicaReport};
 use dfs_root::ShardRecord;
 use dfs_store::reserve::LOW_SPACE_BYTES;
 use std::collections::{BTreeMap, BTreeSet};
@@ -31,6 +31,8 @@ pub struct Liveness {
     since: Duration,
     latest: BTreeMap<NodeId, (Duration, NodeHeartbeat)>,
     checks: BTreeMap<NodeId, Check>,
+    /// Since when each node has reported a hung data disk.
+    hung_since: BTreeMap<NodeId, Duration>,
 }
 
 /// The attempts to reach a node during its current series of heartbeats.
@@ -65,6 +67,11 @@ impl Liveness {
             // The node was down, which explains the failures.
             self.checks.remove(&node);
         }
+        if has_hung_disk(&heartbeat) {
+            self.hung_since.entry(node).or_insert(now);
+        } else {
+            self.hung_since.remove(&node);
+        }
         self.latest.insert(node, (now, heartbeat));
     }
 
@@ -94,6 +101,12 @@ impl Liveness {
         last.is_some_and(|(age, _)| age <= ONLINE_WITHIN) && self.unreachable_since(node).is_some()
     }
 
+    /// Returns since when a node has been of no use in spite of its heartbeats.
+    fn unusable_since(&self, node: NodeId) -> Option<Duration> {
+        let hung = self.hung_since.get(&node).copied();
+        hung.into_iter().chain(self.unreachable_since(node)).min()
+    }
+
     fn unreachable_since(&self, node: NodeId) -> Option<Duration> {
         let check = self.checks.get(&node)?;
         (check.failing_since).filter(|since| check.at.saturating_sub(*since) >= UNREACHABLE_AFTER)
@@ -109,8 +122,8 @@ impl Liveness {
     /// Returns how long a node has been unresponsive, at most the age of this leadership.
     pub fn unresponsive_for(&self, node: NodeId, now: Duration) -> Duration {
         let last = self.latest.get(&node).map_or(self.since, |(at, _)| *at);
-        let unreachable = self.unreachable_since(node);
-        now.saturating_sub(unreachable.map_or(last, |since| since.min(last)))
+        let unusable = self.unusable_since(node);
+        now.saturating_sub(unusable.map_or(last, |since| since.min(last)))
     }
 
     /// Returns a node's latest heartbeat and its age; `None`: there was none during this
@@ -120,10 +133,10 @@ impl Liveness {
         Some((now.saturating_sub(*at), heartbeat))
     }
 
-    /// Returns the nodes with a heartbeat within [`ONLINE_WITHIN`], except unreachable ones.
+    /// Returns the nodes with a heartbeat within [`ONLINE_WITHIN`], except unusable ones.
     pub fn online(&self, now: Duration) -> BTreeSet<NodeId> {
-        let is_reachable = |node: &NodeId| self.unreachable_since(*node).is_none();
-        self.heard(now).filter(is_reachable).collect()
+        let is_usable = |node: &NodeId| self.unusable_since(*node).is_none();
+        self.heard(now).filter(is_usable).collect()
     }
 
     /// Returns those of `nodes` that have been unresponsive for at least `offline_after`.
@@ -254,6 +267,11 @@ pub fn prefix_of(group: GroupId) -> String {
         // The root group has not registered the shard yet.
         _ => "(new shard)".into(),
     }
+}
+
+/// Returns whether a node's heartbeat reports that the disk of its data directory hangs.
+pub(crate) fn has_hung_disk(heartbeat: &NodeHeartbeat) -> bool {
+    FaultReport::of(heartbeat).has(Fault::DiskHung)
 }
 
 /// Returns whether a node's heartbeat reports too little space for new data.

@@ -8,6 +8,7 @@
 //! - `leader`: sends requests to a group's leader, using `hedge` for the root group.
 //! - `root_leader`: handles node heartbeats, and records them in `liveness`.
 //! - `reachability`: checks that the nodes can be reached at their addresses.
+//! - `faults`: this node's faults and links, and its readiness.
 //! - `locations`: distributes the locations of groups as deltas.
 //! - `probe`: asks the other nodes directly while the root group is unreachable, and keeps their
 //!   `reports`; `quorum`: tells which groups have no majority.
@@ -21,6 +22,7 @@ mod ban;
 pub(crate) mod component;
 pub(crate) mod discovery;
 pub(crate) mod domains;
+pub(crate) mod faults;
 mod hedge;
 mod leader;
 pub(crate) mod liveness;

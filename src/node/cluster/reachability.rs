@@ -2,8 +2,8 @@
 //! wrong or behind a firewall. Heartbeats do not show that, since their sender opens the connection.
 //!
 //! The root leader calls every node that sends heartbeats, and records the results in `liveness`.
-//! It has its followers connect to its own address. A node that
-//! learns that it is unreachable gives up its leaderships, because clients cannot get to it either.
+//! It has its followers connect to its own address. A node that learns that it is unreachable has a
+//! fault, because clients cannot get to it either.
 
 use crate::cluster::component::{Cluster, HEARTBEAT_TIMEOUT};
 use crate::replica::handle::RootGroup;
@@ -19,23 +19,15 @@ use std::time::Duration;
 const ROUND_PAUSE: Duration = Duration::from_secs(1);
 /// Time that a follower has to connect and to exchange a handshake.
 const DIAL_BACK_TIMEOUT: Duration = Duration::from_secs(5);
-/// Timeout of a leadership transfer.
-const TRANSFER_TIMEOUT: Duration = Duration::from_secs(2);
-/// With fewer voters, no other replica can be elected without reaching this one.
-const TRANSFER_VOTERS_MIN: usize = 3;
 
-/// Checks the other nodes as root leader, and reacts if this node is unreachable.
+/// Checks the other nodes as root leader.
 pub(crate) struct ReachabilityWorker {
     cluster: Arc<Cluster>,
-    was_unreachable: bool,
 }
 
 impl ReachabilityWorker {
     pub(crate) fn new(cluster: Arc<Cluster>) -> Self {
-        Self {
-            cluster,
-            was_unreachable: false,
-        }
+        Self { cluster }
     }
 }
 
@@ -46,7 +38,7 @@ impl Worker for ReachabilityWorker {
         self.cluster.env.wait_for_tick(ROUND_PAUSE).await;
     }
 
-    async fn work(&mut self, errors: &Errors) {
+    async fn work(&mut self, _: &Errors) {
         let cluster = &self.cluster;
         if let Some(root) = cluster.replicas.leading_root() {
             let due = cluster
@@ -54,37 +46,16 @@ impl Worker for ReachabilityWorker {
                 .due_for_check(cluster.env.clock.now());
             join_all(due.into_iter().map(|node| cluster.check(&root, node))).await;
         }
-        // The response to a heartbeat lists its sender as online, unless that is unreachable.
-        let is_unreachable =
-            cluster.has_fresh_response() && !cluster.view().online.contains(&cluster.local.id);
-        if is_unreachable {
-            let address = cluster.peers.address.read().clone();
-            let problem = format!(
-                "other nodes cannot reach this node at {address}; correct --advertise, or let UDP \
-                 traffic pass to that address"
-            );
-            if !self.was_unreachable {
-                tracing::error!("{problem}");
-            }
-            errors.record(&problem);
-            cluster.give_up_leaderships().await;
-        }
-        self.was_unreachable = is_unreachable;
     }
 }
 
 impl Cluster {
     /// Tries to reach a node, and records the result.
     async fn check(&self, root: &RootGroup, node: NodeId) {
-        let reached = match node == self.local.id {
-            true => !self.is_unreachable_for_followers(root).await,
-            false => {
-                let nothing = call::Raft {
-                    messages: Vec::new(),
-                };
-                let response = self.peers.call(node, nothing, HEARTBEAT_TIMEOUT).await;
-                response.is_ok()
-            }
+        let reached = if node == self.local.id {
+            !self.is_unreachable_for_followers(root).await
+        } else {
+            self.ping(node).await
         };
         let now = self.env.clock.now();
         self.liveness(root).record_check(node, reached, now);
@@ -126,21 +97,22 @@ impl Cluster {
         }
     }
 
-    /// Returns whether the latest heartbeat was answered.
-    fn has_fresh_response(&self) -> bool {
-        self.views.last_response().is_some() && self.since_root_contact() < HEARTBEAT_TIMEOUT
+    /// Returns whether a node responds to a request that needs no disk.
+    pub(super) async fn ping(&self, node: NodeId) -> bool {
+        let nothing = call::Raft {
+            messages: Vec::new(),
+        };
+        self.peers
+            .call(node, nothing, HEARTBEAT_TIMEOUT)
+            .await
+            .is_ok()
     }
 
-    async fn give_up_leaderships(&self) {
-        let replicas = self.replicas.all().into_iter();
-        let transfers = replicas.map(|(group, running)| async move {
-            let raft = running.raft();
-            if raft.status().voters.len() >= TRANSFER_VOTERS_MIN
-                && let Err(error) = raft.step_down(TRANSFER_TIMEOUT).await
-            {
-                tracing::debug!(%group, %error, "leadership transfer failed");
-            }
-        });
-        join_all(transfers).await;
+    /// Returns whether the root leader has just answered a heartbeat without listing this node as
+    /// online. Then it cannot reach this node, or this node has reported a hung disk.
+    pub(crate) fn is_listed_as_unresponsive(&self) -> bool {
+        self.views.last_response().is_some()
+            && self.since_root_contact() < HEARTBEAT_TIMEOUT
+            && !self.view().online.contains(&self.local.id)
     }
 }

@@ -11,7 +11,7 @@
 //! 3. Every move reduces the sum of the squared loads, so no sequence of moves forms a cycle.
 //! 4. Small imbalances are tolerated, because they cost less than a move.
 //! 5. A move never spreads a group less evenly over zones, racks and hosts.
-//! 6. A full node receives nothing; it would transfer leadership away again at once. A node that
+//! 6. A faulty node receives nothing; it would transfer leadership away again at once. A node that
 //!    failed to take a replica is excluded for a while, because each attempt may cost a Raft
 //!    snapshot.
 
@@ -86,8 +86,8 @@ pub struct BalancePlanner<'a> {
 pub struct MoveConstraints {
     nodes: BTreeSet<(MoveKind, NodeId)>,
     groups: BTreeSet<GroupId>,
-    /// Nodes without free space for new data.
-    full: BTreeSet<NodeId>,
+    /// Nodes with a full disk or another fault.
+    faulty: BTreeSet<NodeId>,
     /// Nodes that failed to take a replica, each with the end of its exclusion.
     excluded: BTreeMap<NodeId, Duration>,
 }
@@ -100,10 +100,10 @@ impl MoveConstraints {
         self.groups.insert(step.group);
     }
 
-    /// Replaces the set of full nodes and drops exclusions that have expired at `now` (monotonic
+    /// Replaces the set of faulty nodes and drops exclusions that have expired at `now` (monotonic
     /// time).
-    pub fn set_full(&mut self, nodes: BTreeSet<NodeId>, now: Duration) {
-        self.full = nodes;
+    pub fn set_faulty(&mut self, nodes: BTreeSet<NodeId>, now: Duration) {
+        self.faulty = nodes;
         self.excluded.retain(|_, until| *until > now);
     }
 
@@ -118,7 +118,7 @@ impl MoveConstraints {
 
     fn can_be_target(&self, kind: MoveKind, node: NodeId) -> bool {
         let is_excluded = kind == MoveKind::Replica && self.excluded.contains_key(&node);
-        self.can_be_source(kind, node) && !self.full.contains(&node) && !is_excluded
+        self.can_be_source(kind, node) && !self.faulty.contains(&node) && !is_excluded
     }
 
     /// Releases the nodes of a finished move. Its group stays blocked until the cooldown ends.
@@ -537,13 +537,13 @@ mod tests {
     }
 
     #[test]
-    fn a_full_node_gets_nothing() {
+    fn a_faulty_node_gets_nothing() {
         let mut world = TestCluster::new(&[""; 4]);
         (0..8).for_each(|_| world.add_group([1, 2, 3], 5_000));
-        let given = |full: &[u64]| -> Vec<(MoveKind, u64)> {
+        let given = |faulty: &[u64]| -> Vec<(MoveKind, u64)> {
             let mut constraints = MoveConstraints::default();
-            let full = full.iter().map(|id| NodeId(*id)).collect();
-            constraints.set_full(full, Duration::ZERO);
+            let faulty = faulty.iter().map(|id| NodeId(*id)).collect();
+            constraints.set_faulty(faulty, Duration::ZERO);
             let moves = world.moves_with(&constraints).into_iter();
             moves.map(|step| (step.kind, step.to.0)).collect()
         };
@@ -565,7 +565,7 @@ mod tests {
         let (mut constraints, until) = (MoveConstraints::default(), Duration::from_secs(60));
         constraints.exclude(NodeId(4), until);
         assert_eq!(world.moves_with(&constraints), []);
-        constraints.set_full(BTreeSet::new(), until);
+        constraints.set_faulty(BTreeSet::new(), until);
         assert_eq!(world.moves_with(&constraints), moves);
     }
 

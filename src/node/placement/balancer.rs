@@ -8,6 +8,7 @@ use crate::replica::handle::RootGroup;
 use crate::worker::{Errors, Worker};
 use dfs_core::error::{Code, Error, Result};
 use dfs_core::types::NodeId;
+use dfs_proto::FaultReport;
 use parking_lot::Mutex;
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -52,8 +53,10 @@ impl Worker for BalanceWorker {
             return;
         };
         let constraints = &self.constraints;
-        let full = placement.full_nodes(&root);
-        constraints.lock().set_full(full, placement.env.clock.now());
+        let faulty = placement.faulty_nodes(&root);
+        constraints
+            .lock()
+            .set_faulty(faulty, placement.env.clock.now());
         let moves = match placement.plan_balancing_moves(&root, &constraints.lock()) {
             Ok(moves) => moves,
             Err(error) => {
@@ -103,15 +106,15 @@ impl Placement {
         Ok(planner.plan())
     }
 
-    /// Returns the nodes whose last heartbeat reported no free space for new data.
-    fn full_nodes(&self, root: &RootGroup) -> BTreeSet<NodeId> {
+    /// Returns the nodes whose last heartbeat reported a full disk or another fault.
+    fn faulty_nodes(&self, root: &RootGroup) -> BTreeSet<NodeId> {
         let (view, now) = (self.cluster.view(), self.env.clock.now());
         let liveness = self.cluster.liveness(root);
-        let full = view.members().filter(|info| {
+        let faulty = view.members().filter(|info| {
             let last = liveness.last(info.node, now);
-            last.is_some_and(|(_, heartbeat)| is_full(heartbeat))
+            last.is_some_and(|(_, it)| is_full(it) || !FaultReport::of(it).faults.is_empty())
         });
-        full.map(|info| info.node).collect()
+        faulty.map(|info| info.node).collect()
     }
 
     async fn execute_balancing_move(&self, step: Move) -> Result<()> {

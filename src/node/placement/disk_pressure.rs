@@ -1,34 +1,23 @@
-//! Background task that reacts to disk pressure.
+//! Background task that reacts to a lack of space for Raft snapshots. `faults` handles a full disk.
 //!
-//! A leader without space for new data transfers leadership to a node that has space; otherwise it
-//! would reject writes that the others could accept. So does a leader without space to build a Raft
-//! snapshot that a replica needs. If the receiving node has no space for the snapshot, it is
-//! excluded so that another node gets the replica.
+//! A leader without space to build a Raft snapshot that a replica needs transfers leadership to a
+//! node that has space. If the receiving node has no space for the snapshot, it is excluded so that
+//! another node gets the replica.
 
 use crate::placement::component::Placement;
+use crate::placement::leadership::LEADER_TRANSFER_TIMEOUT;
 use crate::placement::member_plan::MemberState;
-use crate::replica::manager::RunningReplica;
 use crate::replica::snapshot_transfer::fits;
 use crate::replica::state_machine::BuildOutcome;
 use crate::worker::{Errors, Worker};
 use dfs_core::error::{Code, Error, Result};
 use dfs_core::types::{GroupId, NodeId, ReplicaId};
-use dfs_proto::call;
 use dfs_raft::RaftGroup;
 use dfs_store::reserve::LOW_SPACE_BYTES;
-use futures::future::join_all;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Interval between checks for whether leadership must be transferred.
-const CHECK_INTERVAL: Duration = Duration::from_millis(300);
-/// Checks skipped after a transfer failed or found no target.
-const CHECKS_SKIPPED_AFTER_FAILURE: u32 = 10;
-/// Timeout for one request to another node.
-const PEER_TIMEOUT: Duration = Duration::from_secs(1);
-/// Timeout for a leadership transfer.
-const LEADER_TRANSFER_TIMEOUT: Duration = Duration::from_secs(2);
 /// Interval between checks of the Raft snapshots built on this node.
 const RAFT_SNAPSHOT_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// How long other nodes are preferred over one that failed to take a replica of a group.
@@ -42,60 +31,6 @@ type FreeBytes = BTreeMap<NodeId, u64>;
 type CheckedReplicas = BTreeSet<(GroupId, ReplicaId)>;
 /// Nodes that failed to take a replica of a group, each with the end of its exclusion.
 type Exclusions = BTreeMap<(GroupId, NodeId), Duration>;
-
-/// Transfers leadership of all shards away while this node is full.
-pub(crate) struct DiskPressureWorker {
-    placement: Arc<Placement>,
-    /// Checks left to skip after a failure.
-    skip: u32,
-}
-
-impl DiskPressureWorker {
-    pub(crate) fn new(placement: Arc<Placement>) -> Self {
-        Self { placement, skip: 0 }
-    }
-}
-
-impl Worker for DiskPressureWorker {
-    const NAME: &'static str = "disk pressure";
-
-    async fn wait(&mut self) {
-        self.placement.env.wait_for_tick(CHECK_INTERVAL).await;
-    }
-
-    async fn work(&mut self, errors: &Errors) {
-        let placement = &self.placement;
-        if placement.storage.ensure_free_space().is_ok() {
-            placement.replicas.set_no_transfer_target(false);
-            self.skip = 0;
-            return;
-        }
-        if self.skip > 0 {
-            self.skip -= 1;
-            return;
-        }
-        let mut transferred = true;
-        for (group, running) in placement.replicas.all() {
-            if let RunningReplica::Shard(shard) = &running
-                && shard.raft.is_leader()
-                && let Err(error) = placement
-                    .transfer_to_voter_with_space(group, &shard.raft)
-                    .await
-            {
-                tracing::warn!(
-                    %group, %error,
-                    "cannot transfer leadership away from a full disk yet"
-                );
-                errors.record(&error);
-                transferred = false;
-            }
-        }
-        placement.replicas.set_no_transfer_target(!transferred);
-        if !transferred {
-            self.skip = CHECKS_SKIPPED_AFTER_FAILURE;
-        }
-    }
-}
 
 /// Looks for other nodes whenever a Raft snapshot does not fit on its sender or receiver.
 pub(crate) struct RaftSnapshotSpaceWorker {
@@ -228,36 +163,6 @@ fn refresh_exclusions(
 }
 
 impl Placement {
-    /// Transfers leadership to a voter with free space. Skips broken voters, which would transfer
-    /// it back.
-    async fn transfer_to_voter_with_space(&self, group: GroupId, raft: &RaftGroup) -> Result<()> {
-        let (voters, broken) = (raft.status().voters, self.cluster.broken_replicas(group));
-        let others = voters
-            .into_iter()
-            .filter(|(replica, node)| *node != self.local.id && !broken.contains(replica));
-        let request = others.map(async |(replica, node)| {
-            let has_space = self.peer_has_space(node).await;
-            matches!(has_space, Ok(true)).then_some(replica)
-        });
-        let targets: BTreeSet<_> = join_all(request).await.into_iter().flatten().collect();
-        raft.step_down_to(
-            |replica| targets.contains(&replica),
-            LEADER_TRANSFER_TIMEOUT,
-        )
-        .await
-    }
-
-    /// Returns whether another node accepts new data.
-    ///
-    /// # Errors
-    /// The node does not respond.
-    pub(super) async fn peer_has_space(&self, node: NodeId) -> Result<bool> {
-        self.cluster
-            .peers()
-            .call(node, call::HasFreeSpace, PEER_TIMEOUT)
-            .await
-    }
-
     /// Reacts to a successful or failed Raft snapshot build in a group that this node leads.
     async fn after_raft_snapshot_build(
         &self,

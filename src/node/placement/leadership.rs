@@ -1,10 +1,11 @@
 //! Transfers the leadership of a group to a given node, for an operator or the balancer.
 
+use crate::cluster::faults::report::describe;
 use crate::placement::component::Placement;
 use dfs_core::error::{Code, Error, Result};
 use dfs_core::limits::REQUEST_TIMEOUT;
 use dfs_core::types::{GroupId, NodeId};
-use dfs_proto::call;
+use dfs_proto::{Fault, call};
 use std::time::Duration;
 
 /// Timeout for a leadership transfer.
@@ -14,8 +15,8 @@ impl Placement {
     /// Transfers leadership of a group that this node leads to another node.
     ///
     /// # Errors
-    /// `not_found` if that node has no voter of the group; `no_space` if it is full; `unavailable`
-    /// if it does not become leader.
+    /// `not_found` if that node has no voter of the group; `no_space` if it is full; `failed` if it
+    /// has another fault; `unavailable` if it does not become leader.
     pub(crate) async fn transfer_leadership_as_leader(
         &self,
         group: GroupId,
@@ -32,12 +33,16 @@ impl Placement {
             let why = format!("node {to} is not a voter of group {group}");
             return Err(Error::not_found(why).hint("`dfs shard ls` shows the voters"));
         };
-        // A full node would transfer leadership away again. An unresponsive node is tried anyway,
+        // A faulty node would transfer leadership away again. An unresponsive node is tried anyway,
         // because it may just be slow.
-        if group != GroupId::ROOT && matches!(self.peer_has_space(to).await, Ok(false)) {
-            let why = format!("node {to} cannot lead shard {group} (its disk is full)");
-            let error = Error::new(Code::NoSpace, why);
-            return Err(error.hint("name another node, or free space on that one"));
+        let theirs = self.cluster.ask_faults(vec![to], &[]).await.remove(&to);
+        if let Some(fault) = theirs.and_then(|it| it.report.worst_for(group)) {
+            let why = format!("node {to} cannot lead shard {group} ({})", describe(fault));
+            return Err(if fault == Fault::DiskFull {
+                Error::new(Code::NoSpace, why).hint("name another node, or free space on that one")
+            } else {
+                Error::failed(why).hint("name another node; `dfs status` has the details")
+            });
         }
         raft.step_down_to(|replica| replica == target, LEADER_TRANSFER_TIMEOUT)
             .await

@@ -5,7 +5,8 @@
 //! - `replica_requests`: creates and removes local replicas for a group's leader.
 //! - `balance_plan`, `balancer`: plan and execute the moves that even out the nodes.
 //! - `relocate`, `leadership`: move a group's replicas or its leader on request.
-//! - `disk_pressure`: moves leaders and replicas away from full disks.
+//! - `faults`: finds this node's faults, and moves its leaderships away.
+//! - `disk_pressure`: moves leaders and replicas that have no space for a Raft snapshot.
 //! - `autosplit`: decides when shards are split and merged.
 //! - `epochs`: opens and closes ring epochs, and rotates the ticket keys.
 //! - `decommission`: drains and removes nodes; `drain_progress`: tells how far a drain is.
@@ -19,6 +20,7 @@ pub(crate) mod decommission;
 pub(crate) mod disk_pressure;
 mod drain_progress;
 pub(crate) mod epochs;
+pub(crate) mod faults;
 mod impact;
 mod leadership;
 mod member_plan;

@@ -135,7 +135,7 @@ impl Worker for FlushWorker {
         let (store, now) = (replicas.storage.meta_store(), replicas.env.clock.now());
         let (after, bytes) = (store.options().after, store.active_bytes());
         let available = match replicas.storage.last_space() {
-            (_, Some(space)) if !replicas.storage.is_low_on_space() => space.available,
+            Some(space) if !replicas.storage.is_low_on_space() => space.available,
             _ => 0,
         };
         let due = store.has_unflushed() && self.timer.is_due(now, after, bytes, available);

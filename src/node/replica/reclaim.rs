@@ -74,7 +74,7 @@ impl ReclaimWorker {
         let databases = self.measure().await?;
         let (env, storage) = (&self.replicas.env, &self.replicas.storage);
         let free: u64 = databases.iter().map(|it| it.free).sum();
-        let (_, space) = storage.last_space();
+        let space = storage.last_space();
         let is_nearly_full = space.is_some_and(|it| it.available < NEARLY_FULL_BYTES + free);
         let began = env.clock.now();
         let next = if is_nearly_full {

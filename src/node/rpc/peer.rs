@@ -338,6 +338,10 @@ impl Node {
             PeerRequest::HasFreeSpace => Ok(PeerResponse::HasFreeSpace(
                 self.storage.ensure_free_space().is_ok(),
             )),
+            PeerRequest::Faults { ping } => Ok(PeerResponse::Faults {
+                reached: self.cluster.ping_for_peer(ping).await,
+                report: self.cluster.faults(),
+            }),
             PeerRequest::Recovery(request) => {
                 let response = self.recovery.handle_peer_request(&request).await?;
                 Ok(PeerResponse::Recovery(response))

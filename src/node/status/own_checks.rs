@@ -2,6 +2,7 @@
 //! than corruption, and its disks, traffic and lost files.
 
 use crate::status::component::Status;
+use crate::status::health::checks::warning;
 use crate::status::vitals::certificates;
 use crate::status::vitals::lag::Follower;
 use crate::status::vitals::rates::Counters;
@@ -22,6 +23,7 @@ impl Status {
             hint: String::new(),
         };
         let mut checks: Vec<HealthCheck> = self.own_problems().into_iter().map(check).collect();
+        checks.extend(self.fault_checks());
         checks.extend(self.certificate_checks());
         let followers = self.followers();
         let counters = Counters {
@@ -40,6 +42,7 @@ impl Status {
                 extensions.set(&traffic);
             }
         }
+        extensions.set_or_remove(&self.cluster.faults());
         extensions.set(&ReportedDisks(self.disks()));
         extensions.set_or_remove(&ReportedChecks(checks));
         extensions.set_or_remove(&self.reported_lost_files());
@@ -99,6 +102,22 @@ impl Status {
         problems
     }
 
+    /// Names the faults whose details only this node knows.
+    fn fault_checks(&self) -> Vec<HealthCheck> {
+        let subject = format!("node {}", self.local.id);
+        let mut checks = Vec::new();
+        for disk in self.storage.chunk_store().monitored() {
+            if disk.monitor.is_hung() {
+                let dir = disk.dir.display();
+                let what = format!("{subject}: the disk of {dir} does not respond");
+                let hint = "check the disk (`dmesg`), and whether its file system is frozen; the \
+                            node uses it again once it responds";
+                checks.push(warning("disk_hung", &subject, what, hint));
+            }
+        }
+        checks
+    }
+
     fn certificate_checks(&self) -> Vec<HealthCheck> {
         let (credentials, now) = (self.auth.identity().credentials(), self.env.clock.wall());
         // Both certificates were parsed when the node started.
@@ -141,7 +160,7 @@ impl Status {
             (.., true) => "full",
             _ => "healthy",
         };
-        let (_, space) = self.storage.last_space();
+        let space = self.storage.last_space();
         let data = &self.local.data;
         let own = state(false, false, self.storage.is_low_on_space());
         let mut disks = vec![(data.clone(), own, space)];

@@ -4,10 +4,11 @@ use crate::status::component::{CachedShardStats, Status};
 use dfs_core::error::Result;
 use dfs_core::types::{GroupId, LogIndex, ReplicaId};
 use dfs_proto::{NodeHeartbeat, NodeReport, ReplicaReport};
+use std::pin::pin;
 use std::time::Duration;
 
-/// A disk that has not reported its free space for this long is considered hung rather than slow.
-const SPACE_AGE_MAX: Duration = Duration::from_secs(30);
+/// Interval at which a heartbeat that waits for a read checks whether the disk hangs.
+const HANG_CHECK_INTERVAL: Duration = Duration::from_millis(300);
 
 /// A replica that a split in the parent's log should create is reported missing after this time. It
 /// does no harm if it appears after its successor.
@@ -17,12 +18,7 @@ impl Status {
     /// Builds this node's heartbeat. It uses the cached disk space, because a disk query waits
     /// behind pending writes and a node that is unresponsive for seconds is considered down.
     pub(crate) async fn build_heartbeat(&self) -> NodeHeartbeat {
-        let (measured_at, _) = self.storage.last_space();
-        if self.env.clock.now().saturating_sub(measured_at) > SPACE_AGE_MAX {
-            // A hung disk blocks the heartbeat on purpose, so that other nodes take over.
-            self.replicas.check_free_space().await;
-        }
-        let (_, space) = self.storage.last_space();
+        let space = self.storage.last_space();
         let (disk_total, disk_available) = space.map_or((0, 0), |s| (s.total, s.available));
         let (chunks, chunk_bytes) = self.storage.chunk_store().totals();
         let mut replicas = Vec::new();
@@ -130,7 +126,16 @@ impl Status {
                 dfs_shard::read::stats(&view)?,
             ))
         };
-        let counted = self.env.run_blocking(read).await;
+        let mut counting = pin!(self.env.run_blocking(read));
+        let counted = loop {
+            // All threads of the pool may be waiting for the disk.
+            if self.storage.chunk_store().is_data_disk_hung() {
+                return;
+            }
+            if let Ok(counted) = tokio::time::timeout(HANG_CHECK_INTERVAL, &mut counting).await {
+                break counted;
+            }
+        };
         if let Ok((deletions, stats)) = counted.map_err(|e| shard.handle_read_error(e)) {
             replica.deletions = deletions;
             (replica.entries, replica.bytes) = (stats.entries, stats.bytes);

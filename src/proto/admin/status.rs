@@ -12,6 +12,20 @@ pub const REMOVED_PREFIX: &str = "(removed)";
 /// The most lost chunks for which a node looks up the files: 64 GiB of large files.
 pub const LOST_CHUNKS_MAX: usize = 4_096;
 
+/// The checks which say that a node, or the way to it, does not work.
+const CAUSES: [&str; 4] = ["node_down", "node_unreachable", "disk_hung", "link_down"];
+/// The checks that those raise in turn.
+const CONSEQUENCES: [&str; 8] = [
+    "no_quorum",
+    "no_leader",
+    "root_unavailable",
+    "few_replicas",
+    "replication_lag",
+    "under_replicated",
+    "not_counted",
+    "error_rate",
+];
+
 /// The health of the cluster, its nodes and its groups, as one node sees it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ClusterStatus {
@@ -44,6 +58,22 @@ impl ClusterStatus {
             Some(Severity::Warning) => Health::Yellow,
             Some(Severity::Critical) => Health::Red,
         }
+    }
+
+    /// Returns the role of each check, in the order of `checks`.
+    pub fn roles(&self) -> impl Iterator<Item = (CheckRole, &HealthCheck)> {
+        let is_cause = |check: &HealthCheck| CAUSES.contains(&check.code.as_str());
+        let has_cause = self.checks.iter().any(is_cause);
+        self.checks.iter().map(move |check| {
+            // A wrong clock is a fault of a node too, but explains no other check.
+            if is_cause(check) || check.code == "clock_wrong" {
+                (CheckRole::Cause, check)
+            } else if has_cause && CONSEQUENCES.contains(&check.code.as_str()) {
+                (CheckRole::Consequence, check)
+            } else {
+                (CheckRole::Independent, check)
+            }
+        })
     }
 
     /// Returns the message of each check.
@@ -133,6 +163,27 @@ pub struct HealthCheck {
     pub message: String,
     /// What to do; empty if the message says it.
     pub hint: String,
+}
+
+/// How a [`HealthCheck`] relates to the others. Operators see them in this order.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum CheckRole {
+    /// A node, a disk or a link does not work.
+    Cause,
+    /// It is expected while there is a cause, and needs attention only if it outlasts that.
+    Consequence,
+    Independent,
+}
+
+impl CheckRole {
+    /// Returns `cause`, `consequence` or `independent`.
+    pub fn as_str(self) -> &'static str {
+        match self {
+            CheckRole::Cause => "cause",
+            CheckRole::Consequence => "consequence",
+            CheckRole::Independent => "independent",
+        }
+    }
 }
 
 /// How bad a [`HealthCheck`] is.

@@ -436,6 +436,17 @@ impl SimCluster {
         }
     }
 
+    /// Returns why a node is not ready; `None` if it is.
+    pub fn why_not_ready(&self, number: usize) -> Option<String> {
+        let ProcessState::Serving(node) = &*self.nodes[number].state.lock() else {
+            return Some("it is not serving".into());
+        };
+        let mut why = None;
+        self.world
+            .run_on_host(self.host_of(number), || why = node.ensure_ready().err());
+        why.map(|error| error.message)
+    }
+
     /// Returns whether a node believes that it leads the shard of `/`.
     pub fn is_leader(&self, number: usize) -> bool {
         match &*self.nodes[number].state.lock() {

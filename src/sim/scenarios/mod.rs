@@ -6,6 +6,7 @@ mod corrupt_records;
 mod dead_node;
 mod distance;
 mod double_loss;
+mod faulty_nodes;
 mod fixture;
 mod full_disks;
 mod lost_chunks;

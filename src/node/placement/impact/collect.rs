@@ -1,6 +1,7 @@
 //! Collects the state of all nodes for an impact calculation. It asks each node directly, because
 //! the root leader takes seconds to notice that one has died.
 
+use crate::cluster::liveness::has_hung_disk;
 use crate::placement::component::Placement;
 use crate::placement::decommission::{ensure_copies_kept, ensure_drainable};
 use crate::placement::impact::survey::{Change, Survey};
@@ -69,11 +70,12 @@ impl Placement {
         self.env.run_blocking(calculate).await
     }
 
-    /// Returns the present state of those of these nodes that respond.
+    /// Returns the present state of those of these nodes that respond and can write.
     async fn probe_heartbeats(&self, nodes: Vec<NodeId>) -> BTreeMap<NodeId, NodeHeartbeat> {
         let probes = stream::iter(nodes).map(|node| self.probe_heartbeat(node));
         let probed: Vec<_> = probes.buffered(CONCURRENT_PROBES_MAX).collect().await;
-        probed.into_iter().flatten().collect()
+        let responded = probed.into_iter().flatten();
+        responded.filter(|(_, it)| !has_hung_disk(it)).collect()
     }
 
     async fn probe_heartbeat(&self, node: NodeId) -> Option<(NodeId, NodeHeartbeat)> {

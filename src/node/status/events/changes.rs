@@ -12,8 +12,14 @@ use dfs_proto::{
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-/// The checks that a routine election, split, join or restart raises for a moment.
-const TRANSIENT_CODES: [&str; 4] = ["no_leader", "few_replicas", "not_counted", "rebalancing"];
+/// The checks that a routine election, split, join, restart or slow sync raises for a moment.
+const TRANSIENT_CODES: [&str; 5] = [
+    "disk_hung",
+    "no_leader",
+    "few_replicas",
+    "not_counted",
+    "rebalancing",
+];
 /// The first check of each pair is also absent while the second holds, and is not cleared then.
 const HIDDEN_BY: [(&str, &str); 7] = [
     ("disk_filling", "disk_full"),
@@ -154,9 +160,13 @@ impl<'a> Round<'a> {
         }
     }
 
-    /// Reports the checks that are new or have become worse.
+    /// Reports the checks that are new or have become worse, causes first.
     fn raise_checks(&mut self) {
-        for (key, check) in &self.checks {
+        let roles = self.status.roles().map(|(role, check)| (&check.code, role));
+        let roles: BTreeMap<_, _> = roles.collect();
+        let mut checks = Vec::from_iter(&self.checks);
+        checks.sort_by_key(|(_, check)| roles.get(&check.code));
+        for (key, check) in checks {
             let severity = severity_of(check);
             let (before, since) = match self.known.get(key) {
                 Some(Fact::Check { severity, since }) => (*severity, *since),

@@ -60,6 +60,9 @@ pub(super) fn cleared(code: &str, subject: &str, lasted_ms: i64) -> Change {
     let what = match code {
         "node_down" => format!("{name} is back"),
         "node_unreachable" => format!("{name} is reachable again"),
+        "link_down" => format!("the links of {name} are no longer down"),
+        "disk_hung" => format!("{name} no longer waits for a disk"),
+        "clock_wrong" => format!("the clock of {name} is right again"),
         "node_draining" => format!("{name} is no longer draining"),
         "no_quorum" => format!("{name} has a quorum again"),
         "no_leader" => format!("{name} has a leader again"),

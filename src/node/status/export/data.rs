@@ -23,7 +23,7 @@ pub(super) fn register(registry: &mut Registry, storage: &Storage, repair: &Repa
 
 fn register_disks(registry: &mut Registry, storage: &Storage) {
     let store = storage.chunk_store();
-    let spaces = [("data", storage.last_space().1), ("chunks", store.space())];
+    let spaces = [("data", storage.last_space()), ("chunks", store.space())];
     let series = |value: fn(Space) -> u64| {
         let known = spaces.into_iter();
         known.filter_map(move |(disk, it)| Some(([("disk", disk.to_owned())], value(it?))))

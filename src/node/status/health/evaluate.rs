@@ -1,5 +1,6 @@
 //! Pure: computes the status of the cluster from what one node has observed.
 
+use crate::cluster::liveness::has_hung_disk;
 use crate::status::health::checks::{Facts, critical, merge, warning};
 use crate::status::health::{copies, groups, nodes};
 use crate::status::redundancy::Redundancy;
@@ -25,10 +26,17 @@ pub(super) fn evaluate(facts: &Facts<'_>) -> ClusterStatus {
     let nodes = nodes::summarize(facts, &mut checks);
     let groups = groups::summarize(facts, &mut checks);
     let (ring, lost_files) = copies::summarize(facts, &mut checks);
-    // A node that has just gone silent still has a recent heartbeat, which must not count.
+    // A node that has just gone silent, or whose disk hangs, has a recent heartbeat, which must not
+    // count.
+    let hung = observed
+        .heartbeats
+        .iter()
+        .filter(|(.., it)| has_hung_disk(it));
+    let mut failed = observed.down.clone();
+    failed.extend(hung.map(|(node, ..)| *node));
     let mut heartbeats = Cow::Borrowed(&observed.heartbeats[..]);
-    if !observed.down.is_empty() {
-        let counts = |node| !observed.down.contains(node) || observed.offline.contains(node);
+    if !failed.is_empty() {
+        let counts = |node| !failed.contains(node) || observed.offline.contains(node);
         let counted = observed.heartbeats.iter().filter(|(node, ..)| counts(node));
         heartbeats = counted.cloned().collect();
     }

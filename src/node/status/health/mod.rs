@@ -2,13 +2,14 @@
 //! folder turn them into health checks. docs/guide/health.md describes each check.
 //!
 //! - `checks`: the list of checks, and the facts that they are raised from.
-//! - `nodes`, `groups`, `copies`: the checks of nodes, Raft groups and chunks.
+//! - `nodes`, `links`, `groups`, `copies`: the checks of nodes, links, Raft groups and chunks.
 //! - `evaluate`: puts them together.
 
 pub(super) mod checks;
 mod copies;
 mod evaluate;
 mod groups;
+mod links;
 mod nodes;
 #[cfg(test)]
 mod tests;

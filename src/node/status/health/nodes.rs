@@ -1,12 +1,14 @@
 //! Pure: the state of each node, and the health checks about nodes.
 
+use crate::cluster::liveness::has_hung_disk;
 use crate::cluster::root_leader::LastHeartbeat;
 use crate::status::health::checks::{Facts, critical, warning};
+use crate::status::health::links::Links;
 use dfs_core::limits::COPIES;
-use dfs_core::types::{Extensions, NodeId};
+use dfs_core::types::{Extensions, GroupId, NodeId};
 use dfs_proto::{
-    HealthCheck, NodeHeartbeat, NodeInfo, NodeState, NodeStatus, NodeUsage, ReportedChecks,
-    ReportedDisks,
+    Fault, FaultReport, HealthCheck, NodeHeartbeat, NodeInfo, NodeState, NodeStatus, NodeUsage,
+    ReportedChecks, ReportedDisks,
 };
 use std::collections::BTreeMap;
 
@@ -23,6 +25,8 @@ pub(super) fn summarize(facts: &Facts<'_>, checks: &mut Vec<HealthCheck>) -> Vec
     let members: Vec<&NodeInfo> = facts.view.members().collect();
     check_count(members.len(), checks);
     check_addresses(&members, checks);
+    let links = Links::of(facts);
+    checks.extend(links.checks());
     let heartbeats = facts.observed.heartbeats.iter();
     let heartbeats: BTreeMap<NodeId, &LastHeartbeat> = heartbeats.map(|it| (it.0, it)).collect();
     let mut leaderships: BTreeMap<NodeId, u64> = BTreeMap::new();
@@ -32,15 +36,18 @@ pub(super) fn summarize(facts: &Facts<'_>, checks: &mut Vec<HealthCheck>) -> Vec
     let summarize = |info: &NodeInfo| {
         let last = heartbeats.get(&info.node);
         let heartbeat = last.map(|(_, _, heartbeat)| heartbeat);
-        // An unreachable node is offline after a while, but its heartbeats are still current.
-        let current = heartbeat.filter(|it| it.is_unreachable || !facts.is_down(info.node));
+        // A node that is unreachable or has a hung disk becomes offline, but keeps reporting.
+        let is_reporting = !facts.observed.down.contains(&info.node);
+        let current = heartbeat.filter(|it| {
+            it.is_unreachable || is_reporting && has_hung_disk(it) || !facts.is_down(info.node)
+        });
         let is_offline = facts.observed.offline.contains(&info.node);
         let disks = current.and_then(|it| it.extensions.get::<ReportedDisks>());
         NodeStatus {
             node: info.node,
             name: info.name(),
             address: info.address.clone(),
-            state: check_node(info, current, is_offline, checks).into(),
+            state: check_node(info, current, is_offline, &links, checks).into(),
             zone: info.zone.clone(),
             rack: info.rack.clone(),
             version: info.version.clone(),
@@ -102,18 +109,13 @@ fn check_node(
     info: &NodeInfo,
     current: Option<&NodeHeartbeat>,
     is_offline: bool,
+    links: &Links,
     checks: &mut Vec<HealthCheck>,
 ) -> &'static str {
     let subject = format!("node {}", info.node);
     let mut state = match current {
-        None => {
-            let state = if is_offline { "offline" } else { "silent" };
-            let hint = "start it, or check its machine and network; if it is lost for good, \
-                        run `dfs node remove --force`";
-            let what = format!("{subject} is {state}");
-            checks.push(warning("node_down", &subject, what, hint));
-            state
-        }
+        None => check_absent(info, is_offline, links, checks),
+        Some(heartbeat) if heartbeat.is_unreachable && links.is_cut(info.node) => "unreachable",
         Some(heartbeat) if heartbeat.is_unreachable => {
             let address = &info.address;
             let what = format!("{subject} is running, but cannot be reached at {address}");
@@ -123,6 +125,12 @@ fn check_node(
         }
         Some(heartbeat) => check_space(&subject, heartbeat, checks),
     };
+    let faults = current.map(FaultReport::of).unwrap_or_default();
+    if faults.has(Fault::DiskHung) {
+        state = "critical";
+    } else if state == "healthy" && faults.worst_for(GroupId::ROOT).is_some() {
+        state = "warning";
+    }
     if info.state == NodeState::Draining {
         state = "draining";
         let hint = "remove it once `dfs node ls` shows it as drained, or run `dfs node undrain`";
@@ -132,6 +140,35 @@ fn check_node(
     if let Some(heartbeat) = current {
         add_reported(&subject, heartbeat, checks);
     }
+    state
+}
+
+/// Says why a node sends no heartbeats, and returns its state.
+fn check_absent(
+    info: &NodeInfo,
+    is_offline: bool,
+    links: &Links,
+    checks: &mut Vec<HealthCheck>,
+) -> &'static str {
+    let subject = format!("node {}", info.node);
+    if links.is_cut(info.node) {
+        return "unreachable";
+    }
+    if links.is_deaf(info.node) {
+        let address = &info.address;
+        let what = format!("{subject} is running and sends, but receives nothing at {address}");
+        let hint = "let incoming UDP traffic pass in the firewalls of its machine and network";
+        checks.push(warning("node_unreachable", &subject, what, hint));
+        return "unreachable";
+    }
+    let state = if is_offline { "offline" } else { "silent" };
+    let mut hint = "start it, or check its machine and network".to_owned();
+    // Before that, the other nodes may not have found out yet that it is running.
+    if is_offline {
+        hint += "; if it is lost for good, run `dfs node remove --force`";
+    }
+    let what = format!("{subject} is {state}");
+    checks.push(warning("node_down", &subject, what, &hint));
     state
 }
 

@@ -1,0 +1,149 @@
+//! Publishes this node's faults, asks other nodes for theirs, and decides whether this node is ready
+//! for the clients of its gateways.
+
+use crate::cluster::accounts::parse_version;
+use crate::cluster::component::Cluster;
+use dfs_core::error::{Error, Result};
+use dfs_core::types::{GroupId, NodeId};
+use dfs_proto::{Fault, FaultReport, call};
+use futures::future::join_all;
+use std::collections::BTreeMap;
+use std::time::Duration;
+use tokio::time::timeout;
+
+/// The first version that decodes [`call::Faults`].
+const FAULTS_SINCE: [u64; 3] = [0, 22, 0];
+/// Time that a node has to report its faults, including the time to connect to it. It needs no disk.
+const REPORT_TIMEOUT: Duration = Duration::from_secs(1);
+/// Time that it gives to the nodes that it pings meanwhile.
+const PING_TIMEOUT: Duration = Duration::from_millis(500);
+/// A node compares itself with this many others: with it, as many as the largest group has voters.
+pub(crate) const WITNESSES_MAX: usize = 4;
+
+/// Another node's response to [`Cluster::ask_faults`].
+pub(crate) struct PeerFaults {
+    pub report: FaultReport,
+    /// The pinged nodes that responded to it.
+    pub reached: Vec<NodeId>,
+}
+
+/// Describes a fault of a node that the caller has named. Any user may see the text.
+pub(crate) fn describe(fault: Fault) -> &'static str {
+    match fault {
+        Fault::LinkDown => "its link to another node is down",
+        Fault::DiskFull => "its disk is full",
+        Fault::ClockWrong => "its clock is wrong",
+        Fault::Unreachable => "other nodes cannot reach it",
+        Fault::DiskHung => "its disk does not respond",
+    }
+}
+
+impl Cluster {
+    /// Returns what this node has found out about itself and its links.
+    pub(crate) fn faults(&self) -> FaultReport {
+        self.faults.lock().clone()
+    }
+
+    /// Replaces this node's faults, and reports a change to the root leader at once.
+    pub(crate) fn set_faults(&self, faults: Vec<Fault>, has_stalled_disk: bool) {
+        let mut report = self.faults.lock();
+        report.has_stalled_disk = has_stalled_disk;
+        if report.faults != faults {
+            report.faults = faults;
+            self.local.heartbeat_now.notify_one();
+        }
+    }
+
+    /// Checks that a load balancer should send requests to this node. A full disk is no obstacle,
+    /// and neither is a link that leads to no leader.
+    ///
+    /// # Errors
+    /// `unavailable`, with the cause.
+    pub(crate) fn ensure_ready(&self) -> Result<()> {
+        let not_ready = |why: &str| {
+            let why = format!("node {} is not ready ({why})", self.local.id);
+            Err(Error::unavailable(why).hint("use another node; `dfs status` has the details"))
+        };
+        let report = self.faults();
+        for fault in [Fault::DiskHung, Fault::Unreachable, Fault::ClockWrong] {
+            if report.has(fault) {
+                return not_ready(describe(fault));
+            }
+        }
+        for node in report.cut_off {
+            let mut groups = self.located_groups().into_iter();
+            if let Some(group) = groups.find(|group| self.leader_of(*group) == Some(node)) {
+                return not_ready(&format!(
+                    "it cannot reach node {node}, which leads group {group}"
+                ));
+            }
+        }
+        self.ensure_quorum(GroupId::ROOT)?;
+        self.ensure_quorum(GroupId::FIRST)
+    }
+
+    /// Returns the nodes with which this one compares itself: the next members that are not down.
+    pub(crate) fn witnesses(&self) -> Vec<NodeId> {
+        let view = self.view();
+        let down = self.peers.down();
+        let mut nodes: Vec<NodeId> = view.members().map(|info| info.node).collect();
+        nodes.retain(|node| *node != self.local.id && !down.contains(node));
+        nodes.sort_by_key(|node| (*node < self.local.id, *node));
+        nodes.truncate(WITNESSES_MAX);
+        nodes
+    }
+
+    /// Asks nodes for their faults, and has each ping the nodes in `ping`. Leaves out those that do
+    /// not respond.
+    pub(crate) async fn ask_faults(
+        &self,
+        mut nodes: Vec<NodeId>,
+        ping: &[NodeId],
+    ) -> BTreeMap<NodeId, PeerFaults> {
+        let down = self.peers.down();
+        nodes.retain(|node| *node != self.local.id && !down.contains(node));
+        let limit = self.peers.with_round_trips(REPORT_TIMEOUT);
+        let ask = |node| async move {
+            let response = timeout(limit, self.ask_faults_of(node, ping.to_vec())).await;
+            Some((node, response.ok()?.ok()?))
+        };
+        let responses = join_all(nodes.into_iter().map(ask)).await;
+        responses.into_iter().flatten().collect()
+    }
+
+    async fn ask_faults_of(&self, node: NodeId, ping: Vec<NodeId>) -> Result<PeerFaults> {
+        let version = self
+            .view()
+            .node(node)
+            .and_then(|info| parse_version(&info.version));
+        if version >= Some(FAULTS_SINCE) {
+            let request = call::Faults { ping };
+            let (report, reached) = self.peers.call(node, request, REPORT_TIMEOUT).await?;
+            return Ok(PeerFaults { report, reached });
+        }
+        let mut report = FaultReport::default();
+        if !self
+            .peers
+            .call(node, call::HasFreeSpace, REPORT_TIMEOUT)
+            .await?
+        {
+            report.faults.push(Fault::DiskFull);
+        }
+        let reached = Vec::new();
+        Ok(PeerFaults { report, reached })
+    }
+
+    /// Pings nodes for a peer that cannot reach them, and returns those that respond.
+    pub(crate) async fn ping_for_peer(&self, mut nodes: Vec<NodeId>) -> Vec<NodeId> {
+        let view = self.view();
+        let down = self.peers.down();
+        nodes.retain(|node| view.node(*node).is_some() && !down.contains(node));
+        let limit = self.peers.with_round_trips(PING_TIMEOUT);
+        let ping = |node| async move {
+            let responds = timeout(limit, self.ping(node)).await == Ok(true);
+            responds.then_some(node)
+        };
+        let reached = join_all(nodes.into_iter().map(ping)).await;
+        reached.into_iter().flatten().collect()
+    }
+}

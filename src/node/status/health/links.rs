@@ -1,0 +1,48 @@
+//! Pure: what the nodes have reported about their links, and the health checks about those.
+
+use crate::status::health::checks::{Facts, warning};
+use dfs_core::types::NodeId;
+use dfs_proto::{FaultReport, HealthCheck};
+use std::collections::BTreeSet;
+
+/// The findings of all nodes that are up.
+#[derive(Default)]
+pub(super) struct Links {
+    /// The two ends of each link that is down, the lower id first.
+    down: BTreeSet<(NodeId, NodeId)>,
+    deaf: BTreeSet<NodeId>,
+}
+
+impl Links {
+    pub fn of(facts: &Facts<'_>) -> Links {
+        let mut links = Links::default();
+        for (node, _, heartbeat) in facts.current_heartbeats() {
+            let report = FaultReport::of(heartbeat);
+            let ends = |other: NodeId| (other.min(*node), other.max(*node));
+            links.down.extend(report.cut_off.into_iter().map(ends));
+            links.deaf.extend(report.deaf);
+        }
+        links
+    }
+
+    /// Returns whether a node is at one end of a link that is down. Other nodes reach it.
+    pub fn is_cut(&self, node: NodeId) -> bool {
+        self.down
+            .iter()
+            .any(|ends| node == ends.0 || node == ends.1)
+    }
+
+    /// Returns whether a node sends, but does not receive.
+    pub fn is_deaf(&self, node: NodeId) -> bool {
+        self.deaf.contains(&node)
+    }
+
+    pub fn checks(&self) -> impl Iterator<Item = HealthCheck> {
+        self.down.iter().map(|(one, other)| {
+            let what = format!("nodes {one} and {other} are running, but cannot reach each other");
+            let hint =
+                "check the firewalls and routes between the two; `dfs doctor` tests each link";
+            warning("link_down", &format!("node {one}"), what, hint)
+        })
+    }
+}
