@@ -3,7 +3,8 @@
 use crate::values::text;
 use dfs_core::types::{ClusterId, GroupId, NodeId};
 use dfs_proto::{
-    ClusterStatus, DiskStatus, GroupInfo, HealthCheck, LostFile, NodeStatus, RingHealth, Traffic,
+    CheckRole, ClusterStatus, DiskStatus, GroupInfo, HealthCheck, LostFile, NodeStatus, RingHealth,
+    Traffic,
 };
 use serde::Serialize;
 use utoipa::ToSchema;
@@ -44,7 +45,7 @@ impl<'a> StatusJson<'a> {
             node: status.node,
             health: status.health().as_str(),
             reasons: status.reasons(),
-            checks: status.checks.iter().map(check_json).collect(),
+            checks: status.roles().map(check_json).collect(),
             lost_files: status.lost_files.iter().map(lost_file_json).collect(),
             notes: &status.notes,
             failures_tolerated: status.failures_tolerated,
@@ -68,6 +69,8 @@ struct CheckJson<'a> {
     message: &'a str,
     /// What to do; may be empty.
     hint: &'a str,
+    /// `cause` for a node, disk or link that does not work, `consequence`, or `independent`.
+    role: &'a str,
 }
 
 /// A file version with a chunk of which no node has an intact copy.
@@ -174,13 +177,14 @@ struct ShardJson<'a> {
     ops_per_second: Option<u64>,
 }
 
-fn check_json(check: &HealthCheck) -> CheckJson<'_> {
+fn check_json((role, check): (CheckRole, &HealthCheck)) -> CheckJson<'_> {
     CheckJson {
         code: &check.code,
         subject: &check.subject,
         severity: check.severity.as_str(),
         message: &check.message,
         hint: &check.hint,
+        role: role.as_str(),
     }
 }
 

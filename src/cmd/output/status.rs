@@ -6,7 +6,8 @@ use crate::output::text::{Count, Escaped};
 use dfs_core::config::units::{human_duration, human_size};
 use dfs_core::types::{GroupId, NodeId};
 use dfs_proto::{
-    ClusterStatus, GroupInfo, HealthCheck, LostFile, NodeStatus, REMOVED_PREFIX, RingHealth,
+    CheckRole, ClusterStatus, GroupInfo, HealthCheck, LostFile, NodeStatus, REMOVED_PREFIX,
+    RingHealth,
 };
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -39,17 +40,65 @@ pub fn render_status(status: &ClusterStatus) -> String {
     format!("{text}\n{}", render_ring(status.ring))
 }
 
-/// Renders the checks by code, each code with its hint.
+/// Renders the causes, then their consequences in brief, and then the other checks.
 fn render_checks(status: &ClusterStatus) -> String {
+    render_in_full(status, CheckRole::Cause)
+        + &render_consequences(status)
+        + &render_in_full(status, CheckRole::Independent)
+}
+
+/// Groups the checks that have this role by their code.
+fn by_code(status: &ClusterStatus, role: CheckRole) -> Vec<Vec<&HealthCheck>> {
     let mut by_code: Vec<Vec<&HealthCheck>> = Vec::new();
-    for check in &status.checks {
+    for (_, check) in status.roles().filter(|(its, _)| *its == role) {
         match by_code.iter_mut().find(|all| all[0].code == check.code) {
             Some(all) => all.push(check),
             None => by_code.push(vec![check]),
         }
     }
+    by_code
+}
+
+/// Renders all consequences in one line. Only a lost quorum may need more than its cause's remedy.
+fn render_consequences(status: &ClusterStatus) -> String {
+    let mut parts = Vec::new();
+    let mut hint = String::new();
+    for all in by_code(status, CheckRole::Consequence) {
+        let shown = all.iter().take(CHECKS_PER_CODE_MAX);
+        let mut subjects: Vec<String> = shown.filter_map(|it| subject_name(status, it)).collect();
+        if let more @ 1.. = all.len().saturating_sub(CHECKS_PER_CODE_MAX) {
+            subjects.push(format!("{more} more"));
+        }
+        let mut part = safe(&all[0].code.replace('_', " "));
+        if !subjects.is_empty() {
+            part += &format!(" ({})", subjects.join(", "));
+        }
+        parts.push(part);
+        if all[0].code == "no_quorum" {
+            hint = format!("      {}\n", safe(&all[0].hint));
+        }
+    }
+    if parts.is_empty() {
+        return String::new();
+    }
+    format!("  as a result: {}\n{hint}", parts.join("; "))
+}
+
+/// Names the subject of a check: a shard by its directory, if the user may see that.
+fn subject_name(status: &ClusterStatus, check: &HealthCheck) -> Option<String> {
+    let is_subject = |it: &&GroupInfo| check.subject == format!("shard {}", it.group);
+    match status.groups.iter().find(is_subject) {
+        Some(it) if it.group == GroupId::ROOT => Some("root group".into()),
+        Some(it) if it.prefix.starts_with('/') => Some(safe(&it.prefix)),
+        _ if check.subject.is_empty() => None,
+        _ => Some(safe(&check.subject)),
+    }
+}
+
+/// Renders the checks that have this role by code, each code with its hint.
+fn render_in_full(status: &ClusterStatus, role: CheckRole) -> String {
     let mut text = String::new();
-    for all in by_code {
+    for all in by_code(status, role) {
         let (code, hint) = (safe(&all[0].code), safe(&all[0].hint));
         // Version 0.18 reports different problems under this one code.
         let shown = match code == "unclassified" {

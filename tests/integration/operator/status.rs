@@ -70,7 +70,7 @@ fn lost_data_is_red_and_named_until_its_file_is_replaced() {
     cluster.kill(2);
     let status_of = |flags: &[&str]| cluster.dfs_at(0, &[flags, &["status"]].concat()).stdout;
     until(WITHIN, "no quorum is reported", || {
-        status_of(&[]).contains("(/secret) has no quorum")
+        status_of(&[]).contains("as a result: root unavailable; no quorum (root group, /, /secret)")
     });
     let seen = status_of(&["--identity", "ann"]);
     assert!(

@@ -180,3 +180,31 @@ dfs_worker_last_error{worker="chunk gc",error="\"a\\b\"} 5\n"} 1
     }]);
     assert_eq!(serde_json::json!(workers::parse(metrics)), expected);
 }
+
+#[test]
+fn a_cause_comes_first_and_its_consequences_take_one_line() {
+    let mut status = status();
+    status.groups = vec![shard(1, "/")];
+    let no_quorum = |id| HealthCheck {
+        subject: format!("shard {id}"),
+        ..check("no_quorum", "it has no quorum")
+    };
+    status.checks = (1..=5).map(no_quorum).collect();
+    status.checks.push(check("disk_full", "node 1 is full"));
+    status
+        .checks
+        .push(check("not_counted", "it has not counted"));
+    assert!(!render_status(&status).contains("as a result"));
+    status.checks.push(check("node_down", "node 2 is silent"));
+    let expected = [
+        "  [node_down] node 2 is silent",
+        "      do this",
+        "  as a result: no quorum (/, shard 2, shard 3, 2 more); not counted",
+        "      do this",
+        "  [disk_full] node 1 is full",
+    ];
+    assert_eq!(
+        Vec::from_iter(render_status(&status).lines())[1..6],
+        expected
+    );
+}

@@ -25,10 +25,22 @@ export const withStatus = (View) => () => {
   return html`<${Empty} icon="warning" title="No status yet">The console keeps trying.<//>`;
 };
 
+/** Puts the causes first, and replaces their consequences with one entry. */
+function summarize(checks) {
+  const withRole = (role) => checks.filter((it) => it.role === role);
+  const causes = withRole("cause");
+  const consequences = withRole("consequence");
+  if (!causes.length) return checks;
+  const names = [...new Set(consequences.map((it) => it.code.replaceAll("_", " ")))];
+  const message = `as a result: ${names.join("; ")}`;
+  const worst = consequences.find((it) => it.code === "no_quorum") ?? consequences[0];
+  return [...causes, ...(worst ? [{ ...worst, message }] : []), ...withRole("independent")];
+}
+
 export const Checks = ({ checks }) =>
   checks.length > 0 &&
   html`<ul class="checks">
-    ${checks.map(
+    ${summarize(checks).map(
       (check) => html`<li class=${check.severity}>
         <${Icon} name=${check.severity} />
         <p><${Prose} of=${check.message} /><small><${Prose} of=${check.hint} /></small></p>
