@@ -28,6 +28,11 @@ pub const FRAME_BYTES_MAX: usize = 9 * MIB as usize;
 pub const BATCH_ITEMS_MAX: usize = 512;
 /// Bytes of content in one batch request.
 pub const BATCH_BYTES_MAX: usize = 4 * MIB as usize;
+/// Encoded size of a mutation: a full batch of content, and as much again for its names.
+pub const MUTATION_BYTES_MAX: usize = 2 * BATCH_BYTES_MAX;
+/// Units of work that applying one request may cost a shard: about three times as much as 10,000
+/// creates in one directory. Changing it needs a new state machine version.
+pub const REQUEST_WORK_MAX: u64 = 5_000_000;
 /// Operations in one atomic batch.
 pub const ATOMIC_BATCH_OPS_MAX: usize = 10_000;
 /// Shards in one atomic batch. All are contacted at once, and each keeps its names locked until the

@@ -107,7 +107,8 @@ pub use peer::{
 };
 pub use recovery::{RecoveredGroup, RecoveryInfo, RecoveryOutcome, RecoveryRequest};
 pub use reply::{
-    Effect, OpOutput, OpResult, Origin, PosixAttrs, Rejection, is_rejected, was_redirected,
+    Effect, OpOutput, OpResult, Origin, PosixAttrs, Rejection, is_deferred, is_rejected,
+    redirect_deferred, was_redirected,
 };
 pub use scan::{
     ScanEntry, ScanItem, ScanPage, ScanRequest, position_after_key, position_after_prefix,

@@ -2,7 +2,7 @@
 
 use crate::lease::{LeaseOp, LeaseTarget, LockToken};
 use crate::op::Op;
-use dfs_core::error::{Error, Reason};
+use dfs_core::error::{Error, Reason, compat};
 use dfs_core::types::{
     Attrs, ClusterIncarnation, DfsPath, ETag, FileId, FileVersion, Generation, Gid, GroupId, Inode,
     Revision, Timestamp, Uid,
@@ -133,6 +133,7 @@ pub struct Origin {
 /// Why an operation changed nothing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Rejection {
+    #[serde(serialize_with = "compat::reason")]
     pub reason: Reason,
     /// The reason concerns the target of a rename, not its source.
     pub at_target: bool,
@@ -162,6 +163,19 @@ impl From<Reason> for Rejection {
 /// Returns whether an operation was rejected for this reason.
 pub fn is_rejected(result: &OpResult, reason: Reason) -> bool {
     matches!(result, Err(rejection) if rejection.reason == reason)
+}
+
+/// Returns whether an operation is left for a later part of its request.
+pub fn is_deferred(result: &OpResult) -> bool {
+    is_rejected(result, Reason::Deferred)
+}
+
+/// Shows the deferred operations of a stored reply as redirected. To a client, both are operations
+/// that are still to be sent.
+pub fn redirect_deferred(results: &mut [OpResult]) {
+    for result in results.iter_mut().filter(|result| is_deferred(result)) {
+        *result = Err(Reason::WrongShard.into());
+    }
 }
 
 /// Returns whether no operation of a request was executed because another shard owns one of its

@@ -12,16 +12,23 @@ use crate::schema::command::{
 };
 use crate::schema::records::STATE_MACHINE_VERSION;
 use crate::schema::reject::StepResult;
+use crate::schema::steps::TxnStep;
 use crate::schema::txn_record::Transaction;
 use crate::sessions;
 use crate::state::changelog;
 use crate::state::transactions::transactions;
 use crate::state::write_batch::WriteBatch;
+use crate::state::write_batch::budget::USER_ENTRY_WORK_MAX;
 use crate::txn::{self, merge, split};
 use dfs_core::codec;
-use dfs_core::error::{Error, Result};
-use dfs_core::types::{ShardTime, Timestamp};
+use dfs_core::error::{Error, Reason, Result};
+use dfs_core::types::{ShardTime, Timestamp, Uid};
 use dfs_proto::OpOutput;
+use std::collections::BTreeMap;
+
+/// The rejection of a request whose user has had its share of a log entry. It is not cached, and the
+/// leader proposes the request again.
+const POSTPONED: Reason = Reason::RateLimited;
 
 /// Decodes one log entry's command and applies it to the write batch.
 ///
@@ -82,20 +89,60 @@ fn change_boundary(
 fn propose(batch: &mut WriteBatch<'_>, proposal: &Proposal) -> Result<ApplyOutput> {
     batch.advance_time(proposal.time);
     let mut applied = ApplyOutput::default();
+    let mut shares = Shares::default();
     for request in &proposal.requests {
-        let results = sessions::apply_request(batch, request, proposal.wall)?;
-        applied.requests.push(results);
+        let run =
+            |batch: &mut WriteBatch<'_>| sessions::apply_request(batch, request, proposal.wall);
+        let results = shares.run(batch, request.user.uid, run)?;
+        let postponed = || vec![Err(POSTPONED.into()); request.mutation.ops.len()];
+        applied.requests.push(results.unwrap_or_else(postponed));
     }
     for task in &proposal.tasks {
+        batch.start_budget();
         applied
             .tasks
             .push(run_maintenance(batch, task, proposal.wall)?);
     }
     for step in &proposal.steps {
-        let output = txn::apply_step(batch, step, proposal.wall)?;
+        let run = |batch: &mut WriteBatch<'_>| txn::apply_step(batch, step, proposal.wall);
+        let output = match step {
+            TxnStep::Prepare(prepare) | TxnStep::PrepareWithTokens(prepare, _) => {
+                let output = shares.run(batch, prepare.user.uid, run)?;
+                output.unwrap_or(Err(POSTPONED.into()))
+            }
+            _ => {
+                batch.start_budget();
+                run(batch)?
+            }
+        };
         applied.steps.push(output);
     }
     Ok(applied)
+}
+
+/// The work that each user has caused in one log entry.
+#[derive(Default)]
+struct Shares(BTreeMap<Uid, u64>);
+
+impl Shares {
+    /// Runs a user's request under a new budget. Returns `None` instead if that user has had its
+    /// share of the entry.
+    fn run<T>(
+        &mut self,
+        batch: &mut WriteBatch<'_>,
+        user: Uid,
+        run: impl FnOnce(&mut WriteBatch<'_>) -> Result<T>,
+    ) -> Result<Option<T>> {
+        let used = self.0.entry(user).or_default();
+        if *used >= USER_ENTRY_WORK_MAX && batch.header().has_isolation() {
+            return Ok(None);
+        }
+        let before = batch.work();
+        batch.start_budget();
+        let output = run(batch)?;
+        *used += batch.work() - before;
+        Ok(Some(output))
+    }
 }
 
 fn run_maintenance(

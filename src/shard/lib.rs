@@ -97,4 +97,3 @@ pub use bootstrap::bootstrap;
 pub use schema::records::STATE_MACHINE_VERSION;
 pub use sessions::has_final_reply;
 pub use state::write_batch::WriteBatch;
-pub use state::write_batch::work_limits::PARENT_DIRS_MAX;

@@ -10,14 +10,18 @@
 //!    retry that carries a later shard time is evaluated again; a duplicate that was already in
 //!    flight gets the cached reply (`is_redirect_retry`). The client skips the operations that it
 //!    sends to other shards, and those that have a result.
+//! 6. A request that is not atomic pauses after a slice of work, and its other operations get the
+//!    result `Deferred`. A request under the same id executes them only if it skips every operation
+//!    that is not deferred (`is_continuation`). Any other gets the cached reply.
 
 use crate::ops::{leases, move_across};
 use crate::read;
 use crate::schema::command::{CHUNK_PIN_MS, MaintenanceProgress, Request};
+use crate::schema::cross_shard::CrossShard;
 use crate::schema::keys;
 use crate::schema::payload::SessionSlots;
 use crate::schema::records::{SessionSlotRow, decode, encode};
-use crate::schema::reject::corrupt_record;
+use crate::schema::reject::{aborts_request, corrupt_record};
 use crate::state::caller::Caller;
 use crate::state::intents::{MountState, mount_state};
 use crate::state::write_batch::WriteBatch;
@@ -26,7 +30,9 @@ use bytes::Bytes;
 use dfs_core::error::{Code, Invalid, Reason, Result};
 use dfs_core::limits::{SESSION_HORIZON_MS, SESSION_ROWS_MAX, SESSION_SLOTS_MAX};
 use dfs_core::types::{OpSeq, SessionId, SessionSlot, ShardTime, Timestamp};
-use dfs_proto::{LockToken, Mutation, Op, OpResult, Rejection, is_rejected, was_redirected};
+use dfs_proto::{
+    LockToken, Mutation, Op, OpResult, Rejection, is_deferred, is_rejected, was_redirected,
+};
 use dfs_store::KeyspaceRead;
 
 const MINUTE_MS: u64 = 60_000;
@@ -54,7 +60,7 @@ pub(crate) fn apply_request(
         Some(row) if mutation.seq < row.seq => {
             return rejected(Reason::StaleSequence { last: row.seq });
         }
-        Some(row) if mutation.seq == row.seq && !is_redirect_retry(&row, mutation) => {
+        Some(row) if mutation.seq == row.seq && is_final(&row, mutation) => {
             return match (mutation.digest, mutation.ops.len()) == (row.digest, row.results.len()) {
                 true => Ok(row.results),
                 false => rejected(Reason::OpIdReused),
@@ -80,6 +86,16 @@ pub(crate) fn apply_request(
         Err(abort) if abort.rejection.reason == Reason::WrongShard && abort.at > 0 => {
             return rejected(Reason::PreparationOutdated);
         }
+        Err(abort) if abort.rejection.reason == Reason::OverBudget && !mutation.atomic => {
+            // The leader tries again with fewer operations, unless there is only one.
+            let open = mutation.ops.iter().filter(|op| **op != Op::Skip).count();
+            let reason = if open > 1 {
+                Reason::Deferred
+            } else {
+                Reason::OverBudget
+            };
+            not_executed(&mutation.ops, reason).collect()
+        }
         Err(abort) => {
             let mut results = vec![Err(Reason::NotExecuted.into()); mutation.ops.len()];
             results[abort.at] = Err(abort.rejection);
@@ -100,6 +116,14 @@ pub(crate) fn apply_request(
     Ok(row.results)
 }
 
+/// Returns the results of operations that were not executed for this reason.
+fn not_executed(ops: &[Op], reason: Reason) -> impl Iterator<Item = OpResult> {
+    ops.iter().map(move |op| match op {
+        Op::Skip => Err(Reason::WrongShard.into()),
+        _ => Err(reason.into()),
+    })
+}
+
 /// Gives the skipped operations of a request that was evaluated again their earlier results.
 fn keep_earlier_results(results: &mut [OpResult], last: &SessionSlotRow, mutation: &Mutation) {
     for ((result, earlier), op) in results.iter_mut().zip(&last.results).zip(&mutation.ops) {
@@ -116,8 +140,7 @@ struct Abort {
     rejection: Rejection,
 }
 
-/// Runs the operations of a request. Any rejection aborts an atomic batch, and one that asks for a
-/// retry aborts any request.
+/// Runs the operations of a request. Any rejection aborts an atomic batch.
 fn execute(
     batch: &mut WriteBatch<'_>,
     request: &Request,
@@ -130,12 +153,18 @@ fn execute(
         ..Caller::new(&request.user, wall).checked_in(batch.header())
     };
     let Mutation { ops, atomic, .. } = &request.mutation;
+    // Other shards have prepared for all of a request's operations.
+    let may_pause = !atomic && request.cross_shard == CrossShard::default();
     let run = |batch: &mut WriteBatch<'_>| {
         move_across::begin(batch, &request.cross_shard);
         let mut results = Vec::with_capacity(ops.len());
         for at in 0..ops.len() {
-            match move_across::run_op(batch, &caller, request, at)? {
-                Err(rejection) if *atomic || rejection.reason.code() == Code::Busy => {
+            if may_pause && batch.is_slice_used() {
+                results.extend(not_executed(&ops[at..], Reason::Deferred));
+                break;
+            }
+            match batch.within_budget(|batch| move_across::run_op(batch, &caller, request, at))? {
+                Err(rejection) if *atomic || aborts_request(rejection) => {
                     return Ok(Err(Abort { at, rejection }));
                 }
                 result => results.push(result),
@@ -173,6 +202,20 @@ fn may_be_evicted(batch: &WriteBatch<'_>, mutation: &Mutation) -> Result<bool> {
     Ok(first_contact < evicted::horizon(batch)? || evicted::is_marked(batch, &key)?)
 }
 
+/// Returns whether a request gets the reply that is cached under its id.
+fn is_final(row: &SessionSlotRow, mutation: &Mutation) -> bool {
+    !is_redirect_retry(row, mutation) && !is_continuation(row, mutation)
+}
+
+/// Returns whether a request is the next part of one that has paused (rule 6).
+fn is_continuation(row: &SessionSlotRow, mutation: &Mutation) -> bool {
+    let is_open = |(op, result): (&Op, &OpResult)| *op == Op::Skip || is_deferred(result);
+    (mutation.digest, mutation.ops.len()) == (row.digest, row.results.len())
+        && !mutation.atomic
+        && row.results.iter().any(is_deferred)
+        && mutation.ops.iter().zip(&row.results).all(is_open)
+}
+
 /// Returns whether a request is to be evaluated again (rule 5): this shard has redirected all the
 /// operations that it does not skip.
 fn is_redirect_retry(row: &SessionSlotRow, mutation: &Mutation) -> bool {
@@ -194,7 +237,7 @@ pub fn has_final_reply(view: &dyn KeyspaceRead, request: &Request) -> Result<boo
     let mutation = &request.mutation;
     let row = read::session_slot(view, mutation.session, mutation.slot)?;
     Ok(row.is_some_and(|row| {
-        row.seq > mutation.seq || row.seq == mutation.seq && !is_redirect_retry(&row, mutation)
+        row.seq > mutation.seq || row.seq == mutation.seq && is_final(&row, mutation)
     }))
 }
 
@@ -235,14 +278,15 @@ pub(crate) fn merge_replies(
         // batch belong together.
         return Some(child.clone());
     }
-    let is_redirect = |result: &OpResult| is_rejected(result, Reason::WrongShard);
+    let is_open =
+        |result: &OpResult| is_rejected(result, Reason::WrongShard) || is_deferred(result);
     let is_same = (local.digest, local.results.len()) == (child.digest, child.results.len());
-    if !is_same || !local.results.iter().any(is_redirect) {
+    if !is_same || !local.results.iter().any(is_open) {
         return None;
     }
     let mut merged = local.clone();
     for (result, theirs) in merged.results.iter_mut().zip(&child.results) {
-        if is_redirect(result) {
+        if is_open(result) {
             *result = *theirs;
         }
     }
@@ -321,7 +365,7 @@ fn drop_oldest(
         if !is_expired(minute) && batch.header().session_slots <= SESSION_ROWS_MAX {
             return Ok((dropped, false));
         }
-        if dropped == limit as u64 {
+        if dropped == limit as u64 || dropped > 0 && batch.is_slice_used() {
             return Ok((dropped, true));
         }
         let key: Bytes = [&[keys::SESSION_SLOTS][..], &age_key[9..]].concat().into();

@@ -121,11 +121,12 @@ impl FileHandle {
                 error.reason,
                 Some(Reason::VersionMismatch { .. } | Reason::VersionExpired)
             );
+            let is_too_costly = error.is(Reason::TooManyExtents) || error.is(Reason::OverBudget);
             if error.may_have_happened || is_transient(&error) {
                 return Err(error);
             } else if !attempt.compacted.is_empty() {
                 attempt.compacted = 0..0;
-            } else if error.is(Reason::TooManyExtents) && !attempt.as_one_edit {
+            } else if is_too_costly && !attempt.as_one_edit {
                 attempt.as_one_edit = true;
             } else if is_outdated && self.options.posix {
                 Box::pin(self.rebase_after(error, &mut retry)).await?;

@@ -267,6 +267,12 @@ pub enum Reason {
     PosixUnsupported,
     /// The path does not lead to the file or directory whose id the operation names.
     StalePath,
+
+    // --- since 0.22; `compat` hides these from older builds ---
+    /// An atomic batch or a single operation costs more than `REQUEST_WORK_MAX`.
+    OverBudget,
+    /// The operation is left for a later part of its request. Only the shard's leader sees this.
+    Deferred,
 }
 
 /// How a request is malformed.
@@ -348,6 +354,7 @@ impl Reason {
             | R::DepthUnknown
             | R::TooManyShards { .. }
             | R::TooManyExtents
+            | R::OverBudget
             | R::OpIdReused => Code::Usage,
             R::Locked { .. }
             | R::LockedBelow
@@ -399,6 +406,7 @@ impl Reason {
             | R::Unreconciled
             | R::TxnInDoubt
             | R::RateLimited
+            | R::Deferred
             | R::TooManyPins => Code::Busy,
         }
     }

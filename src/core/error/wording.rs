@@ -4,7 +4,7 @@ use crate::error::reason::{Invalid, Reason};
 use crate::error::report::Error;
 use crate::limits::{
     ATOMIC_BATCH_SHARDS_MAX, DEPTH_MAX, LEASE_TTL_MS_MAX, LEASE_TTL_MS_MIN, LINK_TARGET_BYTES_MAX,
-    REQUEST_TOKENS_MAX, XATTR_NAME_BYTES_MAX, XATTRS_BYTES_MAX,
+    REQUEST_TOKENS_MAX, REQUEST_WORK_MAX, XATTR_NAME_BYTES_MAX, XATTRS_BYTES_MAX,
 };
 use crate::values::{GroupId, NodeId};
 
@@ -222,6 +222,13 @@ fn message(reason: Reason, path: Option<&str>) -> String {
         R::OtherUsersSession => "the session belongs to another user",
         R::Invalid(what) => return format!("bad request ({})", invalid(what)),
         R::NotExecuted => "not executed, because another operation of the batch was rejected",
+        R::OverBudget => {
+            return format!(
+                "the request reads or changes too many records (a shard's work budget is \
+                 {REQUEST_WORK_MAX} units per request, and creating a file costs about 150)"
+            );
+        }
+        R::Deferred => "the operation has not been executed yet",
         R::TooManyDirs => "the request would create too many directories",
         R::TooManyExtents => "the request would rewrite too many extents",
         R::StaleSequence { last } => {
@@ -357,6 +364,7 @@ fn hint(reason: Reason) -> Option<String> {
         R::OpenFileLost => "read it again under its new name",
         R::Watch(why) => why.hint(),
         R::OtherUsersSession => "start a new session",
+        R::OverBudget => "nothing was changed; split it into smaller requests",
         R::TooManyDirs => "create fewer directories in one request",
         R::TooManyExtents => "change fewer large files in one request",
         R::OpIdReused => "use a new id for a new operation",

@@ -137,6 +137,12 @@ impl DfsPath {
         })
     }
 
+    /// Returns the path that consists of the first `depth` names; `None` unless there are more.
+    pub fn ancestor(&self, depth: usize) -> Option<DfsPath> {
+        let (cut, _) = self.0.match_indices('/').nth(depth)?;
+        (!self.is_root()).then(|| DfsPath(self.0[..cut.max(1)].into()))
+    }
+
     /// Returns the path of the entry `name` in this directory.
     ///
     /// # Errors

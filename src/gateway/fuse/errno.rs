@@ -110,6 +110,7 @@ fn of_reason(reason: Reason) -> Option<Errno> {
         | R::TicketExpired
         | R::UnalignedEdit
         | R::TooManyExtents
+        | R::OverBudget
         | R::OpIdReused => Errno::EIO,
         _ => return None,
     })

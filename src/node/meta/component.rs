@@ -3,6 +3,7 @@
 use crate::chunk::component::Chunks;
 use crate::cluster::component::Cluster;
 use crate::meta::lock_waiters::LockWaiters;
+use crate::meta::turns::Turns;
 use crate::replica::manager::Replicas;
 use crate::txn::coordinator::Coordinator;
 use dfs_env::Env;
@@ -21,6 +22,7 @@ pub(crate) struct Meta {
     pub(super) chunks: Arc<Chunks>,
     pub(super) coordinator: Arc<Coordinator>,
     pub(super) lock_waiters: LockWaiters,
+    pub(super) turns: Turns,
     pub(super) user_watches: Semaphore,
     pub(super) admin_watches: Semaphore,
 }
@@ -40,6 +42,7 @@ impl Meta {
             chunks,
             coordinator,
             lock_waiters: LockWaiters::default(),
+            turns: Turns::default(),
             user_watches: Semaphore::new(WATCHES_MAX),
             admin_watches: Semaphore::new(WATCHES_MAX),
         })

@@ -10,13 +10,14 @@ use crate::replica::handle::Group;
 use bytes::Bytes;
 use dfs_core::error::{Code, Error, Reason, Result};
 use dfs_core::limits::EMBEDDED_BYTES_MAX;
-use dfs_core::types::{Ack, ChunkHash, ChunkRange, DfsPath, Extent, Settings};
+use dfs_core::types::{Ack, ChunkHash, ChunkRange, DfsPath, Extent, Policy, Settings};
 use dfs_proto::{Body, Data, Edit, EntryInfo, MultipartStep, ObjectStep, Op, Target, Write};
 use dfs_shard::read;
 use dfs_shard::schema::keys;
 use dfs_shard::schema::records::{Entry, decode};
-use dfs_store::KeyspaceRead;
+use dfs_store::{KeyspaceRead, VisitRecord};
 use futures::stream::{self, StreamExt, TryStreamExt};
+use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -24,6 +25,9 @@ use std::time::Duration;
 const WRITE_CONCURRENCY: usize = 16;
 /// Timeout for all chunks of one request, unless they wait for a slow line. The client retries.
 const STORE_TIMEOUT: Duration = Duration::from_secs(5);
+/// Records that are read for one request: enough for 10,000 writes in different shallow
+/// directories. Further writes get the settings of the last directory, and count as new files.
+const READS_MAX: usize = 1 << 17;
 
 /// The chunks that were cut from a request's embedded content.
 pub(super) type EmbeddedChunks = BTreeMap<ChunkHash, Bytes>;
@@ -60,8 +64,12 @@ pub(super) fn cut_embedded(shard: &Group, ops: &mut [Op]) -> Result<EmbeddedChun
     }
     let view = shard.machine.view()?;
     let mut cutter = Cutter {
-        view: &view,
+        view: CountingView {
+            view: &view,
+            reads: Cell::new(0),
+        },
         last_dir: None,
+        settings: Policy::default().settings(),
         chunks: EmbeddedChunks::new(),
     };
     ops.try_for_each(|op| cutter.cut_op(op)).map_err(|error| {
@@ -73,11 +81,35 @@ pub(super) fn cut_embedded(shard: &Group, ops: &mut [Op]) -> Result<EmbeddedChun
     Ok(cutter.chunks)
 }
 
+/// Counts the lookups in a view.
+struct CountingView<'v> {
+    view: &'v dyn KeyspaceRead,
+    reads: Cell<usize>,
+}
+
+impl KeyspaceRead for CountingView<'_> {
+    fn get(&self, key: &[u8]) -> Result<Option<Bytes>> {
+        self.reads.set(self.reads.get() + 1);
+        self.view.get(key)
+    }
+
+    fn scan(&self, from: &[u8], to: Option<&[u8]>, visit: &mut VisitRecord<'_>) -> Result<()> {
+        self.reads.set(self.reads.get() + 1);
+        self.view.scan(from, to, visit)
+    }
+
+    fn is_exclusive(&self) -> bool {
+        self.view.is_exclusive()
+    }
+}
+
 /// Cuts the embedded content of one request.
 struct Cutter<'v> {
-    view: &'v dyn KeyspaceRead,
-    /// The directory of the previous write with its settings. Most requests have only one.
-    last_dir: Option<(DfsPath, Settings)>,
+    view: CountingView<'v>,
+    /// The directory of the previous write, if it named a path. Most requests have only one.
+    last_dir: Option<DfsPath>,
+    /// The settings of the previous write.
+    settings: Settings,
     chunks: EmbeddedChunks,
 }
 
@@ -112,7 +144,7 @@ impl Cutter<'_> {
             Op::Stage {
                 upload, extents, ..
             } => {
-                let settings = read::settings_in(self.view, upload.entry.dir)?;
+                let settings = self.settings_of(&Target::Entry(upload.entry.clone()))?;
                 self.cut(extents, &settings);
                 Ok(())
             }
@@ -189,22 +221,28 @@ impl Cutter<'_> {
     }
 
     fn settings_of(&mut self, target: &Target) -> Result<Settings> {
-        let dir = match target {
-            Target::Path(path) => path.parent().unwrap_or_else(DfsPath::root),
-            Target::Entry(entry) => return read::settings_in(self.view, entry.dir),
-        };
-        let settings = match &self.last_dir {
-            Some((last, settings)) if *last == dir => *settings,
-            _ => read::settings_at(self.view, &dir)?,
-        };
-        self.last_dir = Some((dir, settings));
-        Ok(settings)
+        match target {
+            _ if self.view.reads.get() > READS_MAX => {}
+            Target::Path(path) => {
+                let dir = path.parent().unwrap_or_else(DfsPath::root);
+                if self.last_dir.as_ref() != Some(&dir) {
+                    self.settings = read::settings_at(&self.view, &dir)?;
+                    self.last_dir = Some(dir);
+                }
+            }
+            Target::Entry(entry) => {
+                self.settings = read::settings_in(&self.view, entry.dir)?;
+                self.last_dir = None;
+            }
+        }
+        Ok(self.settings)
     }
 
     /// Returns the current size of a file; 0 if this shard cannot tell.
     fn size_of(&self, target: &Target) -> Result<u64> {
         Ok(match target {
-            Target::Path(path) => match read::stat(self.view, path) {
+            _ if self.view.reads.get() > READS_MAX => 0,
+            Target::Path(path) => match read::stat(&self.view, path) {
                 Ok(EntryInfo::File(file)) => file.size,
                 Err(error) if error.code == Code::Corrupt => return Err(error),
                 Ok(_) | Err(_) => 0,

@@ -13,7 +13,7 @@ use crate::replica::handle::Group;
 use crate::storage::has_rows;
 use crate::worker::{Errors, Worker};
 use dfs_core::error::{Error, Result};
-use dfs_core::limits::{GIB, SESSION_HORIZON_MS, SESSION_ROWS_MAX};
+use dfs_core::limits::{GIB, PURGE_BATCH_DEFAULT, SESSION_HORIZON_MS, SESSION_ROWS_MAX};
 use dfs_core::types::{GroupId, Inode, Name, ShardTime};
 use dfs_env::Env;
 use dfs_shard::STATE_MACHINE_VERSION;
@@ -311,11 +311,15 @@ impl ShardMaintenance {
                 };
                 files = found;
             }
-            let task = MaintenanceTask::DropVersions(files.clone());
+            // Each attempt walks to all its files again.
+            let count = files.len().min(PURGE_BATCH_DEFAULT);
+            let task = MaintenanceTask::DropVersions(files[..count].to_vec());
             if files.is_empty() || propose_until_done(env, shard, deadline, task).await? {
-                files.clear();
+                files.drain(..count);
             }
-            tokio::time::sleep(BATCH_PAUSE).await;
+            if files.is_empty() {
+                tokio::time::sleep(BATCH_PAUSE).await;
+            }
             if env.clock.now() >= deadline {
                 self.version_scan = Some((walk, files));
                 return Ok(false);

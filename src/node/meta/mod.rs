@@ -3,6 +3,7 @@
 //! - `component`: the components that it uses.
 //! - `read`, `write`: namespace reads and mutations.
 //! - `validate`: the checks before a mutation; `embedded`: turns its embedded content into chunks.
+//! - `division`: the parts of a costly mutation; `turns`: one at a time for each user.
 //! - `content`: opens file versions, and serves their extents and pins by ticket.
 //! - `renewal`: renews those tickets, after checking the permissions again.
 //! - `search`: finds an entry that was renamed, for a mount.
@@ -16,6 +17,7 @@
 
 pub(crate) mod component;
 mod content;
+mod division;
 mod embedded;
 mod locate;
 mod lock_waiters;
@@ -27,6 +29,7 @@ mod read;
 mod renewal;
 mod search;
 pub(crate) mod sweep;
+mod turns;
 mod unfinished;
 mod uploads;
 mod validate;

@@ -3,103 +3,12 @@
 
 use crate::caller::Caller;
 use crate::cluster::component::Cluster;
-use crate::meta::component::Meta;
-use crate::replica::handle::Group;
 use dfs_core::codec;
-use dfs_core::error::{Code, Error, Invalid, Reason, Result};
-use dfs_core::limits::{BATCH_BYTES_MAX, REQUEST_EXTENTS_MAX, SESSION_SLOTS_MAX};
-use dfs_core::types::{DfsPath, Replacement};
+use dfs_core::error::{Error, Invalid, Reason, Result};
+use dfs_core::limits::{MUTATION_BYTES_MAX, REQUEST_EXTENTS_MAX, SESSION_SLOTS_MAX};
+use dfs_core::types::Replacement;
 use dfs_proto::{MultipartStep, Mutation, ObjectStep, Op, Proof};
-use dfs_shard::PARENT_DIRS_MAX;
-use dfs_shard::read::UserView;
-use dfs_shard::schema::command::Request;
 use dfs_shard::txn::trial::cleared_path;
-use std::collections::HashSet;
-
-/// Cost of creating one directory, counted in extents.
-const EXTENTS_PER_DIR: u64 = 8;
-/// Encoded size of a mutation: a full batch of content, and as much again for its names.
-const MUTATION_BYTES_MAX: usize = 2 * BATCH_BYTES_MAX;
-
-impl Meta {
-    /// Returns the cost, counted in extents, of the missing ancestor directories that a request
-    /// may have to create. One that the user may not look up counts as missing.
-    ///
-    /// # Errors
-    /// `usage` above the limit for one request.
-    pub(super) async fn weight_of_parents(&self, shard: &Group, request: &Request) -> Result<u64> {
-        let ops = &request.mutation.ops;
-        if let Some(dirs) = count_missing_ancestors(paths_with_parents(ops), |_| Ok(false))? {
-            return Ok(dirs * EXTENTS_PER_DIR);
-        }
-        let paths: Vec<DfsPath> = paths_with_parents(ops).cloned().collect();
-        let (machine, user) = (shard.machine.clone(), request.user.clone());
-        let count = move || {
-            let view = machine.view()?;
-            count_missing_ancestors(paths.iter(), |path| {
-                exists(UserView::new(&view, &user), path)
-            })
-        };
-        let dirs = self.env.run_blocking(count).await;
-        let dirs = dirs.map_err(|error| shard.handle_read_error(error))?;
-        let dirs = dirs.ok_or_else(|| {
-            let why = format!(
-                "the directories to create have more than {PARENT_DIRS_MAX} missing ancestors"
-            );
-            Error::usage(why).hint("create fewer directories in one request")
-        })?;
-        Ok(dirs * EXTENTS_PER_DIR)
-    }
-}
-
-/// Returns whether this shard has an entry at a path.
-fn exists(view: UserView<'_>, path: &str) -> Result<bool> {
-    match view.stat(&DfsPath::parse(path)?) {
-        Err(error) if error.code == Code::Corrupt => Err(error),
-        found => Ok(found.is_ok()),
-    }
-}
-
-/// Returns the paths of the operations that also create their ancestors.
-fn paths_with_parents(ops: &[Op]) -> impl Iterator<Item = &DfsPath> {
-    ops.iter().filter_map(|op| match op {
-        Op::Mkdir {
-            path,
-            parents: true,
-            ..
-        } => Some(path),
-        Op::Object(op) if matches!(op.step, ObjectStep::PutDirMarker { .. }) => Some(&op.path),
-        _ => cleared_path(op),
-    })
-}
-
-/// Counts the ancestors of these paths that do not exist. Returns `None` for more than
-/// [`PARENT_DIRS_MAX`].
-///
-/// # Errors
-/// Those of the existence check.
-fn count_missing_ancestors<'p>(
-    paths: impl Iterator<Item = &'p DfsPath>,
-    exists: impl Fn(&str) -> Result<bool>,
-) -> Result<Option<u64>> {
-    let (mut known, mut dirs) = (HashSet::new(), 0);
-    for path in paths {
-        let mut at = path.as_str();
-        // Stop at a directory that exists or was counted: the same holds for its ancestors.
-        while let Some((above, _)) = at.rsplit_once('/')
-            && !above.is_empty()
-            && known.insert(above)
-            && !exists(above)?
-        {
-            dirs += 1;
-            at = above;
-        }
-        if dirs > PARENT_DIRS_MAX {
-            return Ok(None);
-        }
-    }
-    Ok(Some(dirs))
-}
 
 /// Returns whether an operation adds data. All other operations must work on a full disk.
 pub(super) fn needs_space(op: &Op) -> bool {
@@ -195,40 +104,4 @@ pub(super) fn verify_proofs(
         signer.verify_range(proofs.next().ok_or(Reason::BadProof)?, range)?;
     }
     Ok(())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use dfs_shard::testing::path;
-
-    fn mkdir_p(at: &str) -> Op {
-        Op::Mkdir {
-            path: path(at),
-            attrs: Default::default(),
-            parents: true,
-        }
-    }
-
-    /// Without the limit, many new paths of maximum depth would exhaust the memory of every
-    /// replica.
-    #[test]
-    fn ancestors_created_by_one_request_are_limited() {
-        let deep = |at: u64| mkdir_p(&format!("/{at}{}", "/d".repeat(254)));
-        let limit = PARENT_DIRS_MAX / 254;
-        let fits: Vec<Op> = (0..limit).map(deep).collect();
-        let above =
-            |ops: &[Op]| count_missing_ancestors(paths_with_parents(ops), |_| Ok(false)).unwrap();
-        assert_eq!(above(&fits), Some(limit * 254));
-        let more: Vec<Op> = (0..=limit).map(deep).collect();
-        assert_eq!(above(&more), None);
-        // All but the deepest 100 ancestors of each path exist.
-        let exists = |path: &str| Ok(path.matches("/d").count() < 154);
-        let missing = count_missing_ancestors(paths_with_parents(&more), exists).unwrap();
-        assert_eq!(missing, Some((limit + 1) * 100));
-        // A shared ancestor counts once, and the named directories do not count.
-        let sibling = |at: u64| mkdir_p(&format!("/a/b/c/{at}"));
-        let many: Vec<Op> = (0..10_000).map(sibling).collect();
-        assert_eq!(above(&many), Some(3));
-    }
 }

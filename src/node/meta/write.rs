@@ -4,7 +4,9 @@
 use crate::caller::Caller;
 use crate::chunk::confirm::referenced_chunks;
 use crate::meta::component::Meta;
+use crate::meta::division::Division;
 use crate::meta::embedded::cut_embedded;
+use crate::meta::turns::Turn;
 use crate::meta::validate::{count_extents, needs_space, validate_mutation, verify_proofs};
 use crate::replica::clock::Leadership;
 use crate::replica::handle::Group;
@@ -13,6 +15,7 @@ use dfs_core::error::{Code, Error, Reason, Result};
 use dfs_core::types::{Ack, ChunkHash, Epoch, GroupId, ReadLevel, SessionId, ShardTime, UploadId};
 use dfs_proto::{
     ClientResponse, LockTokens, MultipartStep, Mutation, ObjectStep, Op, OpResult, Proof,
+    is_deferred, redirect_deferred,
 };
 use dfs_shard::schema::command::{CHUNK_PIN_MS, Request};
 use dfs_shard::schema::cross_shard::CrossShard;
@@ -68,10 +71,18 @@ impl Meta {
             cross_shard: CrossShard::default(),
         };
         let ops = &request.mutation.ops;
-        let (results, time) = match verify_proofs(&self.cluster, caller, ops, proofs) {
-            Ok(()) => self.execute(caller, &shard, &request, ack).await?,
+        let verified = verify_proofs(&self.cluster, caller, ops, proofs);
+        let mut applied = match verified.clone() {
+            Ok(()) => self.execute(caller, &shard, &request, ack, None).await?,
             Err(error) => cached_reply_or(&shard, &request, error).await?,
         };
+        if applied.0.iter().any(is_deferred) {
+            // Some operations may have been executed, so the client must keep the request's id.
+            verified.map_err(Error::unknown_outcome)?;
+            let rest = self.execute_deferred(caller, &shard, &request, ack, applied);
+            applied = Box::pin(rest).await.map_err(Error::unknown_outcome)?;
+        }
+        let (results, time) = applied;
         for (op, result) in ops.iter().zip(&results) {
             if let (Op::Lease(op), Ok(_)) = (op, result) {
                 self.lock_waiters.note_executed(shard.id, caller.uid, op);
@@ -90,13 +101,37 @@ impl Meta {
         })
     }
 
-    /// Executes a request, retrying briefly while it must wait for another shard.
+    /// Executes the operations that the shard has deferred, in as many log entries as they need.
+    async fn execute_deferred(
+        &self,
+        caller: &Caller,
+        shard: &Arc<Group>,
+        request: &Request,
+        ack: Ack,
+        (results, mut time): Applied,
+    ) -> Result<Applied> {
+        let mut division = Division::new(&request.mutation, results);
+        let mut part = request.clone();
+        while let Some(ops) = division.next_part() {
+            part.mutation.ops = ops;
+            let turn = self.turns.take(shard.id, caller.uid).await;
+            let (results, now) = self.execute(caller, shard, &part, ack, Some(turn)).await?;
+            division.record(&results);
+            time = now;
+        }
+        // The client has skipped those that are still deferred.
+        redirect_deferred(&mut division.results);
+        Ok((division.results, time))
+    }
+
+    /// Executes a request, retrying briefly while it must wait for another shard or for its turn.
     async fn execute(
         &self,
         caller: &Caller,
         shard: &Arc<Group>,
         request: &Request,
         ack: Ack,
+        mut turn: Option<Turn>,
     ) -> Result<Applied> {
         if request.mutation.ops.iter().any(needs_space) {
             match self.replicas.ensure_leader_has_space(&shard.raft) {
@@ -129,6 +164,10 @@ impl Meta {
             };
             match finished {
                 Ok(applied) => return Ok(applied),
+                Err(error) if error.is(Reason::RateLimited) && turn.is_none() => {
+                    turn = Some(Box::pin(self.turns.take(shard.id, caller.uid)).await);
+                    ensure_leader(shard)?;
+                }
                 Err(error) if tries == BUSY_RETRIES_MAX => return Err(error),
                 // The other shard will decide soon. Jitter spreads out requests that compete for
                 // one name.
@@ -150,12 +189,11 @@ impl Meta {
         mut request: Request,
         ack: Ack,
     ) -> Result<Attempt> {
-        let parents = self.weight_of_parents(shard, &request).await?;
         let ops = &mut request.mutation.ops;
         let leadership = shard.proposer.leadership();
         let mut to_confirm = referenced_chunks(ops)?;
         let embedded = cut_embedded(shard, ops)?;
-        let weight = parents + count_extents(ops)?;
+        let weight = count_extents(ops)?;
         let mut stored_under = None;
         if !embedded.is_empty() {
             stored_under = Some(self.cluster.view().newest_epoch());
@@ -189,7 +227,8 @@ impl Meta {
         let request = &mut attempt.request;
         // An operation on an object rarely removes a child shard, so it is first proposed without
         // preparation. If it does remove one, the state machine has it retried.
-        let preparation = match !is_retry && request.mutation.ops.iter().all(Op::is_on_object) {
+        let is_on_object = |op: &Op| op.is_on_object() || *op == Op::Skip;
+        let preparation = match !is_retry && request.mutation.ops.iter().all(is_on_object) {
             true => Ok(None),
             false => self.coordinator.prepare_cross_shard(shard, request).await,
         };
@@ -210,7 +249,8 @@ impl Meta {
                 .await?;
         }
         let (results, time) = proposed?;
-        let mut rejections = results.iter().filter_map(|result| result.err());
+        let finished = results.iter().filter(|result| !is_deferred(result));
+        let mut rejections = finished.filter_map(|result| result.err());
         Ok(match rejections.find(|it| it.reason.code() == Code::Busy) {
             Some(busy) => Err(busy.reason.into()),
             None => Ok((results, time)),
@@ -312,7 +352,7 @@ pub(crate) fn ensure_leader(shard: &Group) -> Result<()> {
 
 /// Scopes a session id to its user. User-supplied operation ids become session ids by a public
 /// hash, so two users could otherwise collide, by accident or on purpose.
-pub(super) fn user_scoped_session(caller: &Caller, session: SessionId) -> SessionId {
+pub(crate) fn user_scoped_session(caller: &Caller, session: SessionId) -> SessionId {
     let mut hasher = blake3::Hasher::new();
     hasher.update(b"dfs session 2");
     hasher.update(&caller.uid.0.to_le_bytes());

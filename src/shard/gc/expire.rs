@@ -27,7 +27,7 @@ pub(crate) fn drop_uploads(
 ) -> Result<MaintenanceProgress> {
     let mut budget = Budget::new(TASK_DROPS_MAX);
     for key in rows {
-        if budget.is_empty() {
+        if budget.is_empty(batch) {
             return Ok(budget.progress(true));
         }
         let Some(raw) = changeable_row(batch, keys::UPLOADS, key)? else {
@@ -73,7 +73,7 @@ pub(crate) fn drop_versions(
     let mut budget = Budget::new(TASK_DROPS_MAX);
     for (dir, name) in files {
         budget.take(apply_retention(batch, *dir, name, budget.left())?.into());
-        if budget.is_empty() {
+        if budget.is_empty(batch) {
             return Ok(budget.progress(true));
         }
     }
@@ -100,9 +100,15 @@ fn apply_retention(batch: &mut WriteBatch<'_>, dir: Inode, name: &Name, limit: u
         return Ok(0);
     };
     let settings = resolved.policy.settings();
-    let dropped = versions::drop_expired(batch, *inode, (*old_versions, file), &settings, limit)?;
+    let mut dropped = 0;
+    while dropped < limit
+        && (dropped == 0 || !batch.is_slice_used())
+        && versions::drop_expired(batch, *inode, (*old_versions, file), &settings, 1)? == 1
+    {
+        *old_versions -= 1;
+        dropped += 1;
+    }
     if dropped > 0 {
-        *old_versions -= dropped;
         let hash = checksum::replace(batch, key, Some(&raw), Some(encode(&entry)));
         checksum::propagate(batch, dir, DirDelta::checksum(hash))?;
     }

@@ -145,10 +145,13 @@ fn purge_tree(
     let removed = deletion.row.at;
     let mut frames = vec![Frame::new(Link::Deleted(deletion))];
     while let Some(mut frame) = frames.pop() {
-        if budget.is_empty() {
+        if budget.is_empty(batch) {
             return Ok(false);
         }
         let Some((key, raw)) = frame.next(batch, budget.left())? else {
+            if !drop_old_versions(batch, &mut frame.link, budget)? {
+                return Ok(false);
+            }
             budget.take(drop_leaf(batch, &frame.link, removed)?);
             continue;
         };
@@ -171,6 +174,42 @@ fn purge_tree(
         }
     }
     Ok(true)
+}
+
+/// Drops the old versions of a file. Returns false if some are left for the next task; their number
+/// is then stored in the link's row.
+fn drop_old_versions(
+    batch: &mut WriteBatch<'_>,
+    link: &mut Link,
+    budget: &mut Budget,
+) -> Result<bool> {
+    let entry = match link {
+        Link::Entry { entry, .. } => entry,
+        Link::Deleted(deletion) => &mut deletion.row.entry,
+    };
+    let Entry::File {
+        inode,
+        old_versions,
+        file,
+    } = entry
+    else {
+        return Ok(true);
+    };
+    let dropped = versions::drop_old(batch, *inode, *old_versions, file)?;
+    budget.take(2 * u64::from(dropped));
+    *old_versions -= dropped;
+    if *old_versions == 0 || dropped == 0 {
+        return Ok(true);
+    }
+    let (key, old, new) = match &*link {
+        Link::Entry {
+            key, raw, entry, ..
+        } => (key, raw, encode(entry)),
+        Link::Deleted(StoredDeletion { key, raw, row }) => (key, raw, encode(row)),
+    };
+    let hash = checksum::replace(batch, key.clone(), Some(old), Some(new));
+    checksum::propagate(batch, keys::inode_of(key)?, DirDelta::checksum(hash))?;
+    Ok(false)
 }
 
 /// Drops a file, a mount point or an empty directory with its link. `removed` is the time at which
@@ -199,13 +238,9 @@ fn drop_leaf(batch: &mut WriteBatch<'_>, link: &Link, removed: ShardTime) -> Res
             batch.set_dir(*inode, None)?;
             Ok(2)
         }
-        Entry::File {
-            inode,
-            old_versions,
-            file,
-        } => {
-            versions::drop_file(batch, *inode, *old_versions, file)?;
-            Ok(2 * (u64::from(*old_versions) + 1))
+        Entry::File { inode, file, .. } => {
+            versions::drop_current(batch, *inode, file)?;
+            Ok(2)
         }
         // The child shard is destroyed with its mount point.
         Entry::Mount { shard, .. } => {

@@ -27,7 +27,7 @@ pub(crate) fn drop_released(
         {
             continue;
         }
-        while !budget.is_empty()
+        while !budget.is_empty(batch)
             && let Some(page) = row.pages.pop()
         {
             budget.take(pages::remove(batch, page)?);

@@ -30,9 +30,10 @@ impl Budget {
         self.spent += records;
     }
 
-    /// Returns whether the budget is used up.
-    pub fn is_empty(&self) -> bool {
-        self.left() == 0
+    /// Returns whether the budget is used up, or the task's slice of work. The slice counts only
+    /// once something was dropped, so that every task makes progress.
+    pub fn is_empty(&self, batch: &WriteBatch<'_>) -> bool {
+        self.left() == 0 || self.spent > 0 && batch.is_slice_used()
     }
 
     /// Returns the number of records that may still be dropped.

@@ -73,8 +73,7 @@ pub(crate) fn unless_hidden(
     else {
         return error;
     };
-    let mut ancestors = std::iter::successors(path.parent(), DfsPath::parent);
-    match ancestors.find(|above| above.depth() == usize::from(depth)) {
+    match path.ancestor(depth.into()) {
         Some(last) if caller.checked => locate(batch, caller, &last).err().unwrap_or(error),
         _ => error,
     }

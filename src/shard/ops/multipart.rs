@@ -85,11 +85,11 @@ pub(crate) fn release_parts(
     stats_until: Option<Inode>,
 ) -> Result<usize> {
     let parts = parts(batch, keys)?;
-    let count = parts.len();
-    for part in parts {
-        uploads::release(batch, part, stats_until)?;
+    uploads::remove_rows(batch, &parts, stats_until)?;
+    for part in &parts {
+        uploads::release_pages(batch, &part.row)?;
     }
-    Ok(count)
+    Ok(parts.len())
 }
 
 fn create(
@@ -197,6 +197,7 @@ fn join_parts(
 ) -> StepResult<Draft> {
     let parts = parts(batch, keys)?;
     batch.charge_extents(parts.len() * EXTENTS_PER_PART)?;
+    uploads::remove_rows(batch, &parts, None)?;
     let pages = parts.iter().filter_map(|part| part.row.pages);
     let is_packed = pages.map(|pages| pages.chunks().max(1)).sum::<u64>() <= PACKED_CHUNKS_MAX;
     let (mut draft, mut named) = (Draft::default(), named.iter().peekable());
@@ -206,10 +207,9 @@ fn join_parts(
             .next_if_eq(&&(info.number, info.digests.md5))
             .is_none()
         {
-            uploads::release(batch, part, None)?;
+            uploads::release_pages(batch, &part.row)?;
             continue;
         }
-        uploads::set_row(batch, part.key, Some(&part.raw), None, None)?;
         draft.append(match is_packed {
             true => records.take(batch, &part.row)?,
             false => records.take_unopened(batch, &part.row)?,

@@ -188,7 +188,13 @@ pub(crate) fn release(
     stored: StoredUpload,
     stats_until: Option<Inode>,
 ) -> Result<()> {
-    if let Some(paged) = &stored.row.pages {
+    release_pages(batch, &stored.row)?;
+    set_row(batch, stored.key, Some(&stored.raw), None, stats_until)
+}
+
+/// Releases the pages of an upload whose row is removed.
+pub(crate) fn release_pages(batch: &mut WriteBatch<'_>, upload: &Upload) -> Result<()> {
+    if let Some(paged) = &upload.pages {
         let list = pages::list(batch, paged)?;
         let row = Released {
             of: None,
@@ -197,7 +203,25 @@ pub(crate) fn release(
         };
         released::add(batch, &row);
     }
-    set_row(batch, stored.key, Some(&stored.raw), None, stats_until)
+    Ok(())
+}
+
+/// Removes the rows of several uploads of one directory, with a single walk to the root.
+pub(crate) fn remove_rows(
+    batch: &mut WriteBatch<'_>,
+    uploads: &[StoredUpload],
+    stats_until: Option<Inode>,
+) -> Result<()> {
+    let Some(first) = uploads.first() else {
+        return Ok(());
+    };
+    let mut delta = DirDelta::default();
+    for stored in uploads {
+        let hash = checksum::replace(batch, stored.key.clone(), Some(&stored.raw), None);
+        delta.checksum = delta.checksum.wrapping_add(hash);
+    }
+    delta.stats.uploads = (uploads.len() as u64).wrapping_neg();
+    checksum::propagate_until(batch, keys::inode_of(&first.key)?, delta, stats_until)
 }
 
 /// Looks up an upload, and rejects it if it is another user's.

@@ -1,7 +1,7 @@
 //! Pure: the two ways in which an operation can fail. A rejection is a result that the user reads;
 //! corruption stops the replica.
 
-use dfs_core::error::{Error, Reason};
+use dfs_core::error::{Code, Error, Reason};
 use dfs_core::types::Inode;
 use dfs_proto::Rejection;
 
@@ -10,7 +10,8 @@ use dfs_proto::Rejection;
 pub(crate) enum OpError {
     /// Returned to the client. The operation changed nothing.
     Rejected(Rejection),
-    /// A record is missing or unreadable: `apply` fails and the replica stops.
+    /// A record is missing or unreadable: `apply` fails and the replica stops. The interruption of
+    /// an operation takes the same way, up to `WriteBatch::within_budget`.
     Corrupt(Error),
 }
 
@@ -46,6 +47,11 @@ pub(crate) type StepResult<T> = Result<T, OpError>;
 /// Rejects the operation.
 pub(crate) fn reject<T>(reason: Reason) -> StepResult<T> {
     Err(reason.into())
+}
+
+/// Returns whether a rejection rolls back its entire request, even one that is not atomic.
+pub(crate) fn aborts_request(rejection: Rejection) -> bool {
+    rejection.reason.code() == Code::Busy || rejection.reason == Reason::OverBudget
 }
 
 /// Returns the error for a required record that is missing or has an impossible value.

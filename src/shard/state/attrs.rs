@@ -18,6 +18,9 @@ const SET_UID: u16 = 0o4000;
 /// The extended attribute that grants privileges to a program; see capabilities(7).
 const CAPABILITIES: &str = "security.capability";
 
+/// Units of the work budget for decoding, copying and comparing one extended attribute.
+const XATTR_COST: u64 = 32;
+
 /// Returns the attributes of an entry that the caller creates now.
 pub(crate) fn new(caller: &Caller<'_>, id: FileId, mode: u16) -> Attrs {
     Attrs {
@@ -144,6 +147,7 @@ pub(crate) fn apply(
     }
     if let Some(change) = &changes.xattrs {
         let old = blobs::xattrs(batch, attrs.xattrs)?;
+        batch.charge(XATTR_COST * old.0.len() as u64)?;
         batch.charge_extents(bytes_as_extents(old.bytes() as u64))?;
         let new = match follows_linux && !caller.user.admin {
             true => changed_visible_xattrs(&old, change)?,
@@ -175,6 +179,7 @@ pub(crate) fn apply_to_version(
     let mut stripped = None;
     if attrs.xattrs.is_some() && batch.header().has_posix() {
         let mut xattrs = blobs::xattrs(batch, attrs.xattrs)?;
+        batch.charge(XATTR_COST * xattrs.0.len() as u64)?;
         // `apply` charges for those that it changes.
         if changes.xattrs.is_none() {
             batch.charge_extents(bytes_as_extents(xattrs.bytes() as u64))?;

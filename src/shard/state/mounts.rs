@@ -36,7 +36,12 @@ pub(crate) fn before_change(batch: &mut WriteBatch<'_>, entry: &Entry) -> StepRe
 pub(crate) fn before_dir_change(batch: &mut WriteBatch<'_>, dir: Inode) -> StepResult<()> {
     ensure_no_intent_below(batch, dir)?;
     for child in children_under(batch, dir)? {
-        note_link(batch, child.shard)?;
+        if batch.remount_log.before.contains_key(&child.shard) {
+            note_link(batch, child.shard)?;
+        } else {
+            // A directory can be changed however many shards are below it.
+            batch.uncharged(|batch| note_link(batch, child.shard))?;
+        }
     }
     Ok(())
 }

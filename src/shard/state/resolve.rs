@@ -8,10 +8,11 @@ use crate::schema::records::{Entry, ParentLink, decode, encode};
 use crate::schema::reject::{StepResult, WALK_MAX, corrupt_record, reject, unreachable_dir};
 use crate::state::intents::ensure_no_intent;
 use crate::state::permission::Permissions;
+use crate::state::write_batch::meter::DIR_COST;
 use crate::state::write_batch::{ResolvedDir, WriteBatch};
 use bytes::Bytes;
 use dfs_core::error::{Reason, Result};
-use dfs_core::limits::{PATH_BYTES_MAX, SNAPSHOTS_NAME};
+use dfs_core::limits::{DEPTH_MAX, PATH_BYTES_MAX, SNAPSHOTS_NAME};
 use dfs_core::types::{DfsPath, Inode, Name, Policy, Settings};
 use dfs_proto::EntryRef;
 use std::sync::Arc;
@@ -55,21 +56,22 @@ impl EntryLocation {
     }
 
     /// Continues the walk into `inode`, the directory at this location.
-    pub fn enter(&self, batch: &mut WriteBatch<'_>, inode: Inode) -> Result<Arc<ResolvedDir>> {
-        let (record, depth) = (batch.dir(inode)?, self.dir.depth + 1);
-        let permissions = Permissions::from(&record.attrs);
-        let mut restricted = self.dir.restricted.clone();
-        if permissions.is_restricted() {
-            restricted.push((depth, permissions));
+    pub fn enter(mut self, batch: &mut WriteBatch<'_>, inode: Inode) -> Result<Arc<ResolvedDir>> {
+        let record = batch.dir(inode)?;
+        // A walk has the only reference, so no step copies the path.
+        let dir = Arc::make_mut(&mut self.dir);
+        if !dir.path.is_empty() {
+            dir.path.push('/');
         }
-        Ok(Arc::new(ResolvedDir {
-            inode,
-            path: self.path(),
-            policy: record.policy.or(&self.dir.policy),
-            permissions,
-            depth,
-            restricted,
-        }))
+        dir.path.push_str(self.name.as_str());
+        dir.inode = inode;
+        dir.depth += 1;
+        dir.policy = record.policy.or(&dir.policy);
+        dir.permissions = Permissions::from(&record.attrs);
+        if dir.permissions.is_restricted() {
+            dir.restricted.push((dir.depth, dir.permissions));
+        }
+        Ok(self.dir)
     }
 }
 
@@ -247,6 +249,15 @@ pub(crate) fn is_own_root(batch: &mut WriteBatch<'_>, path: &DfsPath) -> Result<
 /// Returns whether a directory is reachable from the shard's root, deleted or not. An inode from a
 /// request may belong to another shard, whose records share the keyspace on only some replicas.
 pub(crate) fn is_own(batch: &mut WriteBatch<'_>, dir: Inode) -> Result<bool> {
+    let is_own = batch.uncharged(|batch| leads_to_root(batch, dir))?;
+    // The caller walks to an own directory again. For any other, charge the longest walk.
+    if !is_own {
+        batch.charge(DIR_COST * DEPTH_MAX as u64)?;
+    }
+    Ok(is_own)
+}
+
+fn leads_to_root(batch: &mut WriteBatch<'_>, dir: Inode) -> Result<bool> {
     let root = batch.header().root;
     let mut at = dir;
     for _ in 0..WALK_MAX {

@@ -82,6 +82,11 @@ pub(crate) fn is_held(batch: &mut WriteBatch<'_>, dir: Inode, name: &Name) -> Re
     if !batch.has_intents() {
         return Ok(false);
     }
+    // `has_intents` may differ between replicas. Each caller pays for the same walk anyway.
+    batch.uncharged(|batch| has_intent_above(batch, dir, name))
+}
+
+fn has_intent_above(batch: &mut WriteBatch<'_>, dir: Inode, name: &Name) -> Result<bool> {
     let (mut at, mut name) = (dir, name.clone());
     for _ in 0..WALK_MAX {
         if batch.get(&keys::intent(at, &name))?.is_some() {

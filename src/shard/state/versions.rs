@@ -207,17 +207,32 @@ pub(crate) fn drop_expired(
     Ok(dropped)
 }
 
-/// Drops all versions of a file. The caller removes its entry.
-pub(crate) fn drop_file(
+/// Drops a file's old versions, oldest first, until the slice of work is used. Returns how many it
+/// dropped: at least one, if there is any.
+pub(crate) fn drop_old(
     batch: &mut WriteBatch<'_>,
     inode: Inode,
     old_versions: u32,
     current: &FileInfo,
-) -> Result<()> {
+) -> Result<u32> {
+    let mut dropped = 0;
     for number in numbers(old_versions, current) {
         let oldest = old(batch, inode, number)?;
         drop_oldest(batch, inode, &oldest.file, current)?;
+        dropped += 1;
+        if batch.is_slice_used() {
+            break;
+        }
     }
+    Ok(dropped)
+}
+
+/// Drops the only version that a file has left. The caller removes its entry.
+pub(crate) fn drop_current(
+    batch: &mut WriteBatch<'_>,
+    inode: Inode,
+    current: &FileInfo,
+) -> Result<()> {
     let owned = owned(current, None, |paged| pages::list(batch, paged))?;
     release_owned(batch, inode, owned, number_after(current.version, current))
 }

@@ -135,3 +135,11 @@ impl TestShard {
         assert_eq!(self.keys(keys::RELEASED), left.collect::<Vec<_>>());
     }
 }
+
+/// Returns appends that create a file. Each copies 60 KB, so about 250 fit in the work budget.
+pub fn costly_ops(at: &str, count: usize) -> Vec<Op> {
+    let of_len = |len| append(at, bytes::Bytes::from(vec![b'x'; len]).into());
+    let mut ops = vec![of_len(1); count];
+    ops[0] = of_len(60_000);
+    ops
+}

@@ -148,8 +148,9 @@ fn cost_of_an_append_stays_flat() {
 
 /// A small request can ask for many rewrites, and it is applied in one step.
 #[test]
-fn extents_that_a_request_opens_are_limited() {
+fn extents_that_a_request_opens_are_limited_in_version_5() {
     let mut shard = TestShard::default();
+    shard.edit_header(|header| header.state_machine = 5);
     shard.op(replace(
         "/f",
         data(chunks(0..32 * 256)),

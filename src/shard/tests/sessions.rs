@@ -1,5 +1,7 @@
 //! Tests exactly-once execution.
 
+mod budget;
+
 use crate::schema::command::{CHUNK_PIN_MS, MaintenanceTask, Request};
 use crate::schema::keys;
 use crate::schema::payload::SessionSlots;

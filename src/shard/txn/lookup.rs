@@ -21,7 +21,7 @@ use bytes::Bytes;
 use dfs_core::error::Result;
 use dfs_core::limits::{MOVED_BYTES_MAX, MOVED_NAMES_MAX, SESSION_HORIZON_MS};
 use dfs_core::types::{GroupId, ShardTime, Uid};
-use dfs_proto::{Recollection, RequestId, Scope, StoredReply, was_redirected};
+use dfs_proto::{Recollection, RequestId, Scope, StoredReply, redirect_deferred, was_redirected};
 use dfs_store::KeyspaceRead;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
@@ -82,12 +82,13 @@ fn ancestry(path: &str) -> impl Iterator<Item = &str> {
 /// Returns what this shard knows about a request. Another user's session looks like an unknown one.
 fn recollect(batch: &WriteBatch<'_>, user: Uid, request: RequestId) -> Result<Recollection> {
     let RequestId(session, slot, seq) = request;
-    let Some(row) = read::session_slot(batch, session, slot)? else {
+    let Some(mut row) = read::session_slot(batch, session, slot)? else {
         return Ok(Recollection {
             reply: None,
             has_gaps: evicted::is_marked(batch, &keys::session_slot(session, slot))?,
         });
     };
+    redirect_deferred(&mut row.results);
     let is_executed = (row.user, row.seq) == (user, seq) && !was_redirected(&row.results);
     Ok(Recollection {
         has_gaps: row.user == user && row.seq > seq,

@@ -15,7 +15,7 @@
 //! 4. A staged tree is held, and maintenance skips the trash in it.
 //! 5. The state machine version is not raised while a transaction is prepared.
 //!
-//! Permissions and locks are checked only in the first run.
+//! Permissions, locks and the work budget are checked only in the first run.
 //!
 //! The chunks of the operations count as referenced meanwhile
 //! ([`prepared_chunks`](crate::state::transactions::prepared_chunks)).
@@ -26,7 +26,7 @@ use crate::schema::command::CHUNK_PIN_MS;
 use crate::schema::cross_shard::{Incoming, Move, Participant, Staging};
 use crate::schema::keys;
 use crate::schema::records::{Entry, encode};
-use crate::schema::reject::{StepResult, corrupt_record, reject};
+use crate::schema::reject::{OpError, StepResult, corrupt_record, reject};
 use crate::schema::steps::{Prepare, TxnOutput};
 use crate::schema::txn_record::{Prepared, Transaction};
 use crate::state::caller::Caller;
@@ -36,7 +36,7 @@ use crate::state::mounts;
 use crate::state::write_batch::WriteBatch;
 use crate::state::{entries, resolve};
 use crate::transfer::staging::{self, STAGING_TTL_MS};
-use crate::txn::trial;
+use crate::txn::trial::{self, Trial};
 use dfs_core::error::{Invalid, Reason, Result};
 use dfs_core::types::{DfsPath, Inode, Name, Timestamp, TxnId};
 use dfs_proto::{LockToken, Op};
@@ -71,7 +71,7 @@ pub(super) fn prepare(
         move_across::run_part(batch, &caller, op, half.as_ref())
     };
     let ops = (request.ops.len(), request.atomic);
-    let (trial, left) = trial::run(batch, ops, &request.not_empty, run_op)?;
+    let (mut trial, left) = trial::run(batch, ops, &request.not_empty, run_op)?;
     let results = request.ops.iter().zip(&trial.results);
     let accepted = results.filter(|(_, result)| result.is_ok() && !trial.is_aborted);
     let mut prepared = Prepared {
@@ -86,8 +86,9 @@ pub(super) fn prepare(
         ops: accepted.map(|(op, _)| op.clone()).collect(),
     };
     let mut participant = None;
-    if !prepared.ops.is_empty() {
-        lock(batch, txn, &mut prepared)?;
+    if !prepared.ops.is_empty() && !lock_within_budget(batch, txn, &mut prepared)? {
+        trial = Trial::over_budget(request.ops.len());
+    } else if !prepared.ops.is_empty() {
         let row = encode(&Transaction::Prepared(prepared));
         batch.put(keys::transaction(txn), row);
         let header = batch.header_mut();
@@ -100,6 +101,21 @@ pub(super) fn prepare(
         results: trial.results,
         remounts: trial.remounts,
     })
+}
+
+/// Like [`lock`], under a budget of its own. Returns false, and locks nothing, if that is exceeded.
+fn lock_within_budget(
+    batch: &mut WriteBatch<'_>,
+    txn: TxnId,
+    prepared: &mut Prepared,
+) -> StepResult<bool> {
+    batch.start_budget();
+    let attempt = |batch: &mut WriteBatch<'_>| batch.attempt(|batch| lock(batch, txn, prepared));
+    match batch.keep_if(|batch| batch.within_budget(attempt), Result::is_ok)? {
+        Ok(()) => Ok(true),
+        Err(why) if why.reason == Reason::OverBudget => Ok(false),
+        Err(why) => Err(OpError::Rejected(why)),
+    }
 }
 
 /// Takes the locks for the prepared operations, and lists them in the record.

@@ -8,15 +8,19 @@ use crate::schema::command::Request;
 use crate::schema::cross_shard::{Remount, Role};
 use crate::schema::keys;
 use crate::schema::records::IdRange;
+use crate::schema::reject::aborts_request;
 use crate::state::caller::Caller;
 use crate::state::mounts;
 use crate::state::write_batch::WriteBatch;
 use crate::state::write_batch::remount_log::RemountLog;
 use dfs_core::error::{Code, Reason, Result};
 use dfs_core::types::{DfsPath, GroupId, Replacement, ShardTime, Timestamp};
-use dfs_proto::{LockToken, MultipartStep, ObjectStep, Op, OpResult, Rejection};
+use dfs_proto::{LockToken, MultipartStep, ObjectStep, Op, OpResult, Rejection, is_rejected};
 use dfs_store::KeyspaceRead;
 use std::collections::{BTreeMap, BTreeSet};
+
+/// Path components that are looked up to avoid a trial. Beyond that, the trial is cheaper.
+const LOOKUP_NAMES_MAX: usize = 1 << 16;
 
 /// What some operations would do.
 #[derive(Debug, Default)]
@@ -27,6 +31,18 @@ pub struct Trial {
     pub remounts: Vec<Remount>,
     /// The last result is such a rejection.
     pub is_aborted: bool,
+}
+
+impl Trial {
+    /// Returns the trial of `count` operations that exceed the budget together. All are rejected,
+    /// so that a coordinator takes none of them for prepared.
+    pub(super) fn over_budget(count: usize) -> Trial {
+        Trial {
+            results: vec![Err(Reason::OverBudget.into()); count],
+            remounts: Vec::new(),
+            is_aborted: true,
+        }
+    }
 }
 
 /// The unused ids of a shard: its current range and its next one.
@@ -45,9 +61,13 @@ pub(super) fn run(
     batch.remount_log = RemountLog::new(not_empty.clone());
     batch.attempt_all(|batch| {
         while trial.results.len() < count && !trial.is_aborted {
-            let result = run_op(batch, trial.results.len())?;
-            trial.is_aborted = result.is_err_and(|why| atomic || why.reason.code() == Code::Busy);
+            let result = batch.within_budget(|batch| run_op(batch, trial.results.len()))?;
+            trial.is_aborted = result.is_err_and(|why| atomic || aborts_request(why));
             trial.results.push(result);
+            if is_rejected(&result, Reason::OverBudget) {
+                trial = Trial::over_budget(count);
+                return Ok(None);
+            }
         }
         trial.remounts = mounts::remounts(batch)?;
         left = (batch.header().ids, batch.header().next_ids);
@@ -66,6 +86,7 @@ pub fn of_request(view: &dyn KeyspaceRead, request: &Request) -> Result<Trial> {
         return Ok(Trial::default());
     }
     let mut batch = WriteBatch::new(view)?;
+    batch.start_trial_budget();
     let tokens = tokens_of(batch.header(), &request.mutation).unwrap_or_default();
     let caller = caller_of(&batch, request, &tokens);
     let ops = (request.mutation.ops.len(), request.mutation.atomic);
@@ -88,13 +109,19 @@ pub fn forbidden_ops(
     now: ShardTime,
 ) -> Result<BTreeSet<usize>> {
     let mut batch = WriteBatch::new(view)?;
+    batch.start_trial_budget();
     batch.advance_time(now);
     let tokens = tokens_of(batch.header(), &request.mutation).unwrap_or_default();
     let (caller, mut forbidden) = (caller_of(&batch, request, &tokens), BTreeSet::new());
     move_across::begin(&mut batch, &request.cross_shard);
     batch.attempt_all(|batch| {
         for (at, op) in request.mutation.ops.iter().enumerate() {
-            let result = move_across::run_part(batch, &caller, op, None)?;
+            let result =
+                batch.within_budget(|batch| move_across::run_part(batch, &caller, op, None))?;
+            if is_rejected(&result, Reason::OverBudget) {
+                // The request will be rolled back, and be tried again in parts.
+                break;
+            }
             let is_forbidden = |why: Rejection| match why.reason.code() {
                 Code::Locked | Code::Denied => true,
                 Code::Busy | Code::Redirect => false,
@@ -185,5 +212,7 @@ fn may_remount(view: &dyn KeyspaceRead, request: &Request) -> Result<bool> {
     let may_remount = |op: &Op| {
         matches!(op, Op::Undelete { .. }) || remounted_paths(op).into_iter().any(has_mounts)
     };
-    Ok(has_children && request.mutation.ops.iter().any(may_remount))
+    let ops = &request.mutation.ops;
+    let depths = ops.iter().flat_map(remounted_paths).map(DfsPath::depth);
+    Ok(has_children && (depths.sum::<usize>() > LOOKUP_NAMES_MAX || ops.iter().any(may_remount)))
 }

@@ -3,10 +3,9 @@
 use crate::tests::support::ops::{rename, reserve};
 use crate::tests::support::user::User;
 use crate::tests::{bob, run};
-use dfs_core::error::{Code, Reason};
+use dfs_core::error::Reason;
 use dfs_core::types::Replacement;
 use dfs_proto::{AttrChanges, Op, Removal};
-use dfs_shard::PARENT_DIRS_MAX;
 use dfs_shard::testing::{self, mkdir, mkdir_all, remove, set_attrs};
 
 fn chmod(at: &str, mode: u16) -> Op {
@@ -107,24 +106,6 @@ fn a_sticky_directory_protects_the_root_of_a_shard() {
         ];
         for ops in [swap, vec![remove("/t/s/ann", Removal::EmptyDir)]] {
             assert_eq!(failure(&mut bob, ops).await, Some(Reason::StickyDir));
-        }
-        bob.stop();
-    });
-}
-
-#[test]
-fn the_limit_on_new_ancestors_does_not_tell_what_a_private_directory_has() {
-    run(async {
-        let mut bob = start(3, &[("/p", 0o700), ("/p/secret", 0o755)], &[]).await;
-        for name in ["secret", "none"] {
-            let deep = |at: u64| mkdir_all(&format!("/{at}{}", "/d".repeat(254)));
-            let mut ops = Vec::from_iter((0..PARENT_DIRS_MAX / 254).map(deep));
-            // Exactly at the limit if `name` counts as existing.
-            let rest = "/d".repeat((PARENT_DIRS_MAX % 254) as usize + 1);
-            ops.push(mkdir_all(&format!("/p/{name}{rest}")));
-            let request = bob.next_request(ops);
-            let error = bob.mutate(&request, &[]).await.unwrap_err();
-            assert_eq!(error.code, Code::Usage, "{name}: {error}");
         }
         bob.stop();
     });

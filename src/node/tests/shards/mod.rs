@@ -3,6 +3,7 @@
 mod access;
 mod cross_shard;
 mod depth_limit;
+mod division;
 mod in_doubt;
 mod leases;
 mod objects;

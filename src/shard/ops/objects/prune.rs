@@ -29,7 +29,7 @@ pub(crate) fn prune_dirs(
 ) -> Result<MaintenanceProgress> {
     let mut progress = MaintenanceProgress::default();
     for key in rows.iter().filter(|key| key.starts_with(&[keys::DIRS])) {
-        if progress.dropped >= TASK_DIRS_MAX {
+        if progress.dropped >= TASK_DIRS_MAX || progress.dropped > 0 && batch.is_slice_used() {
             progress.more = true;
             break;
         }
@@ -50,8 +50,20 @@ pub(super) fn prune_upward(
     wall: Timestamp,
     from: Inode,
 ) -> Result<u64> {
-    let (mut at, mut pruned) = (from, 0);
-    while let Some(location) = location_if_unused(batch, at)? {
+    if !is_empty(batch, from)? {
+        return Ok(0);
+    }
+    let mut pruned = 0;
+    for (location, at) in locations_down_to(batch, from)?.into_iter().rev() {
+        let is_used = !is_empty(batch, at)?
+            || locks::covering(batch, location.parent, &location.name)?.is_some()
+            // This covers all ancestors.
+            || at == from && transactions::is_held(batch, location.parent, &location.name)?
+            // A prepared rename may put an entry into it.
+            || !passes(ensure_no_intent_below(batch, at))?;
+        if is_used {
+            break;
+        }
         let Some(found) = resolve::find(batch, location.parent, &location.name)? else {
             break;
         };
@@ -67,30 +79,33 @@ pub(super) fn prune_upward(
             blobs::remove(batch, xattrs)?;
         }
         batch.set_dir(at, None)?;
-        (at, pruned) = (location.parent, pruned + 1);
+        pruned += 1;
     }
     Ok(pruned)
 }
 
-/// Returns the location of a directory that may be pruned now.
-fn location_if_unused(batch: &mut WriteBatch<'_>, inode: Inode) -> Result<Option<EntryLocation>> {
-    let is_root = inode == batch.header().root;
+/// Returns whether a directory is implicit, and has no entry, upload or trash.
+fn is_empty(batch: &mut WriteBatch<'_>, inode: Inode) -> Result<bool> {
     let record = batch.dir(inode)?;
-    let (parent, name) = (record.parent, record.name.clone());
-    let is_empty = record.stats.entries == 0 && record.stats.is_replaceable(record.origin);
-    let Some(name) = name.filter(|_| is_empty && !is_root) else {
-        return Ok(None);
-    };
-    let is_used = trash::has_rows(batch, inode)?
-        || resolve::removed_ancestor(batch, inode)?.is_some()
-        || locks::covering(batch, parent, &name)?.is_some()
-        || transactions::is_held(batch, parent, &name)?
-        // A prepared rename may put an entry into it.
-        || !passes(ensure_no_intent_below(batch, inode))?;
-    if is_used {
-        return Ok(None);
+    Ok(record.stats.entries == 0
+        && record.stats.is_replaceable(record.origin)
+        && !trash::has_rows(batch, inode)?)
+}
+
+/// Returns the directories from the shard's root (exclusive) down to `inode`, with their locations.
+/// Returns none if it is in the trash.
+fn locations_down_to(
+    batch: &mut WriteBatch<'_>,
+    inode: Inode,
+) -> Result<Vec<(EntryLocation, Inode)>> {
+    let mut locations = Vec::new();
+    let mut dir = resolve::root_dir(batch)?;
+    for (name, inode) in resolve::steps_to(batch, inode)?.unwrap_or_default() {
+        let location = EntryLocation::new(dir, name);
+        dir = location.clone().enter(batch, inode)?;
+        locations.push((location, inode));
     }
-    Ok(resolve::live_dir(batch, parent)?.map(|dir| EntryLocation::new(dir, name)))
+    Ok(locations)
 }
 
 /// Returns whether a check has passed. If not, the leader finds the directory again later.

@@ -112,6 +112,15 @@ impl Draft {
         self.parts.len()
     }
 
+    /// Returns the number of stored pages and open extents.
+    pub fn items(&self) -> usize {
+        let items = self.parts.iter().map(|part| match part {
+            Part::Stored(_) => 1,
+            Part::Open(run) => run.len(),
+        });
+        items.sum()
+    }
+
     /// Adds a content at the end.
     pub fn append(&mut self, other: Draft) -> StepResult<()> {
         self.grow(other.size)?;

@@ -13,6 +13,8 @@ use std::collections::HashSet;
 
 /// This many entries of an index cost about as much to rewrite as one extent with its reference.
 const INDEX_ENTRIES_PER_EXTENT: usize = 16;
+/// An edit passes over this many pages or open extents for one unit of the work budget.
+const ITEMS_SEARCHED_PER_UNIT: usize = 4;
 
 impl PageSource for WriteBatch<'_> {
     fn open(&mut self, id: PageId) -> StepResult<Page> {
@@ -41,6 +43,7 @@ pub(crate) fn of_file(batch: &mut WriteBatch<'_>, file: &FileInfo) -> StepResult
 
 /// Charges the search for the pages that one edit touches.
 pub(crate) fn charge_edit(batch: &mut WriteBatch<'_>, draft: &Draft) -> StepResult<()> {
+    batch.charge((draft.items() / ITEMS_SEARCHED_PER_UNIT) as u64)?;
     batch.charge_extents(draft.parts() / INDEX_ENTRIES_PER_EXTENT.pow(2))
 }
 
@@ -153,6 +156,7 @@ impl ContentWriter {
     /// Stores a page in place of the first unused page of an upload, which normally has most of its
     /// references already, or else under a new id.
     fn store_page(&mut self, batch: &mut WriteBatch<'_>, page: &Page) -> StepResult<PageRef> {
+        batch.charge(page.extents.len() as u64)?;
         if let Some(id) = self.upload_pages.pop() {
             pages::rewrite(batch, id, page)?;
             return Ok(pages::describe(id, page));

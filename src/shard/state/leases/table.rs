@@ -153,6 +153,7 @@ pub(crate) fn rows_below(
     top: Inode,
 ) -> Result<Vec<(Bytes, Bytes)>> {
     let (prefix, mut below) = (keys::table(table), Vec::new());
+    let mut known = BTreeMap::from([(top, true)]);
     for (key, value) in batch.collect(&prefix, &prefix, usize::MAX)? {
         let dir = match LeaseRow::decode(&key, &value)? {
             LeaseRow::Lock(_) => keys::inode_of(&key)?,
@@ -161,23 +162,32 @@ pub(crate) fn rows_below(
                 Place::Renamed(_) | Place::Split(_) => continue,
             },
         };
-        if is_at_or_below(batch, dir, top)? {
+        if is_at_or_below(batch, dir, &mut known)? {
             below.push((key, value));
         }
     }
     Ok(below)
 }
 
-fn is_at_or_below(batch: &mut WriteBatch<'_>, dir: Inode, top: Inode) -> Result<bool> {
+/// Walks up to a directory whose verdict is `known`, and adds those on the way.
+fn is_at_or_below(
+    batch: &mut WriteBatch<'_>,
+    dir: Inode,
+    known: &mut BTreeMap<Inode, bool>,
+) -> Result<bool> {
+    let mut visited = Vec::new();
     let mut at = dir;
-    for _ in 0..WALK_MAX {
-        if at == top {
-            return Ok(true);
+    let is_below = loop {
+        if let Some(is_below) = known.get(&at) {
+            break *is_below;
         }
+        visited.push(at);
         match batch.find_dir(at)?.map(|record| record.parent) {
+            _ if visited.len() > WALK_MAX => return Err(unreachable_dir(dir)),
             Some(parent) if parent != at => at = parent,
-            _ => return Ok(false),
+            _ => break false,
         }
-    }
-    Err(unreachable_dir(dir))
+    };
+    known.extend(visited.into_iter().map(|dir| (dir, is_below)));
+    Ok(is_below)
 }

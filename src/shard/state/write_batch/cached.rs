@@ -4,10 +4,37 @@ use crate::schema::records::{DirRecord, Newest, Reach};
 use crate::state::dir_delta::{DirDelta, attrs_hash};
 use crate::state::permission::Permissions;
 use dfs_core::types::{DirVersion, Inode, Policy, Timestamp};
+use std::collections::HashMap;
+use std::hash::{BuildHasherDefault, Hasher};
+
+/// The directories that a write batch has read. Boxed, so that spare capacity takes little memory.
+pub(super) type DirCache = HashMap<Inode, Box<CachedDir>, BuildHasherDefault<InodeHasher>>;
+
+/// Fibonacci hashing (Knuth, volume 3, section 6.4). Every change looks up all its ancestors, and
+/// users do not choose their inodes.
+#[derive(Default)]
+pub(super) struct InodeHasher(u64);
+
+impl Hasher for InodeHasher {
+    fn write(&mut self, bytes: &[u8]) {
+        for byte in bytes {
+            self.write_u64(u64::from(*byte));
+        }
+    }
+
+    fn write_u64(&mut self, number: u64) {
+        self.0 = (self.0 ^ number).wrapping_mul(0x9e37_79b9_7f4a_7c15);
+    }
+
+    fn finish(&self) -> u64 {
+        // The table uses the low bits, and the high ones are mixed best.
+        self.0.rotate_left(26)
+    }
+}
 
 /// A directory of this shard that has a path, with what the walk to it has found. It is cached for
 /// all users, so nothing in it may depend on the user.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct ResolvedDir {
     pub inode: Inode,
     /// Its path below the shard's root, without a leading `/`; empty for that root.
@@ -30,6 +57,8 @@ pub(super) struct CachedDir {
     /// See [`attrs_hash`].
     pub attrs_hash: u64,
     pub dirty: bool,
+    /// The number of the last budget that has paid for this record; 0: none.
+    pub charged_to: u64,
 }
 
 impl CachedDir {
@@ -38,6 +67,7 @@ impl CachedDir {
             attrs_hash: record.as_mut().map_or(0, |dir| attrs_hash(inode, dir)),
             record,
             dirty,
+            charged_to: 0,
         }
     }
 }

@@ -5,25 +5,30 @@ use crate::schema::records::{DirRecord, Newest, Reach, decode};
 use crate::schema::reject::{WALK_MAX, corrupt_record, unreachable_dir};
 use crate::state::dir_delta::{DirDelta, attrs_hash};
 use crate::state::write_batch::cached::{CachedDir, DirUndo, Walk};
+use crate::state::write_batch::meter::ITEM_COST;
 use crate::state::write_batch::{Undo, WriteBatch};
 use dfs_core::error::{Error, Result};
 use dfs_core::types::{Inode, RecursiveStats, Timestamp};
 use std::collections::hash_map::Entry::{Occupied, Vacant};
 
 impl WriteBatch<'_> {
+    /// Never fails for lack of budget, because a walk gets its undo record only at its end.
     fn cached(&mut self, inode: Inode) -> Result<&mut CachedDir> {
-        match self.dirs.entry(inode) {
-            Occupied(entry) => Ok(entry.into_mut()),
+        let dir = match self.dirs.entry(inode) {
+            Occupied(entry) => entry.into_mut(),
             Vacant(entry) => {
                 let bytes = self.view.get(&keys::dir(inode))?;
                 let record = bytes.map(|bytes| decode(&bytes)).transpose()?;
-                Ok(entry.insert(CachedDir::new(inode, record, false)))
+                entry.insert(Box::new(CachedDir::new(inode, record, false)))
             }
-        }
+        };
+        self.meter.charge_dir(&mut dir.charged_to);
+        Ok(dir)
     }
 
     /// Returns a directory's record, if it exists.
     pub(crate) fn find_dir(&mut self, inode: Inode) -> Result<Option<&DirRecord>> {
+        self.meter.check()?;
         Ok(self.cached(inode)?.record.as_ref())
     }
 
@@ -124,6 +129,7 @@ impl WriteBatch<'_> {
                 newest.push((inode, record.newest));
             }
         })?;
+        self.meter.charge(ITEM_COST * newest.len() as u64);
         self.push_undo(Undo::Dir(DirUndo::Walked {
             walk,
             delta,
@@ -161,7 +167,7 @@ impl WriteBatch<'_> {
     /// ancestors that it had then.
     pub(super) fn undo_dir(&mut self, undo: DirUndo) -> Result<()> {
         match undo {
-            DirUndo::Replaced(inode, before) => drop(self.dirs.insert(inode, *before)),
+            DirUndo::Replaced(inode, before) => drop(self.dirs.insert(inode, before)),
             DirUndo::Touched {
                 inode,
                 version,

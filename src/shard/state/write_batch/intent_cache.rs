@@ -19,6 +19,10 @@ impl WriteBatch<'_> {
         if let Some(known) = &self.intent_dirs {
             return Ok(Arc::clone(known));
         }
+        self.uncharged(Self::find_intent_dirs)
+    }
+
+    fn find_intent_dirs(&mut self) -> Result<Arc<BTreeSet<Inode>>> {
         let table = keys::table(keys::INTENTS);
         let mut parents = BTreeSet::new();
         self.scan(&table, keys::after(&table).as_deref(), &mut |key, _| {

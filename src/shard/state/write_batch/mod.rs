@@ -10,12 +10,14 @@
 //! 2. The resulting records do not depend on how commands are grouped into write batches.
 //!
 //! The other files add caches to it (`cached`, `dirs`, `paths`, `intent_cache`), allocate ids
-//! (`ids`) and bound the work of a request (`work_limits`).
+//! (`ids`) and bound the work of a request (`budget`, `meter`, `work_limits`).
 
+pub(crate) mod budget;
 mod cached;
 mod dirs;
 mod ids;
 mod intent_cache;
+pub(crate) mod meter;
 mod paths;
 pub(crate) mod remount_log;
 pub(crate) mod work_limits;
@@ -28,11 +30,12 @@ use crate::schema::records::{Header, STATE_MACHINE_VERSION, decode, encode};
 use crate::schema::reject::{OpError, StepResult, corrupt_record};
 use crate::state::write_batch::remount_log::RemountLog;
 use bytes::Bytes;
-use cached::{CachedDir, DirUndo};
+use cached::{DirCache, DirUndo};
 use dfs_core::error::{Error, Result};
 use dfs_core::types::{Inode, ShardTime};
 use dfs_proto::Rejection;
 use dfs_store::{Change, KeyspaceRead, VisitRecord};
+use meter::Meter;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::ops::Bound;
 use std::sync::Arc;
@@ -43,7 +46,7 @@ pub struct WriteBatch<'v> {
     header: Header,
     header_before: Header,
     staged: BTreeMap<Bytes, Option<Bytes>>,
-    dirs: HashMap<Inode, CachedDir>,
+    dirs: DirCache,
     /// Path of the shard's root; empty for `/`. `None`: not read yet.
     prefix: Option<Arc<str>>,
     /// The directories that were resolved, by absolute path; the path of `/` is empty.
@@ -56,6 +59,7 @@ pub struct WriteBatch<'v> {
     /// Cache of the directories that contain intents, and their ancestors. These directories cannot
     /// move while an intent is below them.
     intent_dirs: Option<Arc<BTreeSet<Inode>>>,
+    meter: Meter,
     /// Directories that the current request has created.
     dirs_created: u64,
     /// Stored extents that the current request has read in order to rewrite or compare them.
@@ -100,6 +104,7 @@ impl<'v> WriteBatch<'v> {
         Ok(WriteBatch {
             intents: has_intents(view)?,
             intent_dirs: None,
+            meter: Meter::default(),
             dirs_created: 0,
             extents_opened: 0,
             names_measured: 0,
@@ -107,7 +112,7 @@ impl<'v> WriteBatch<'v> {
             header_before: header.clone(),
             header,
             staged: BTreeMap::new(),
-            dirs: HashMap::new(),
+            dirs: DirCache::default(),
             prefix: None,
             paths: HashMap::new(),
             undo: Vec::new(),
@@ -205,7 +210,7 @@ impl<'v> WriteBatch<'v> {
         let result = result?;
         if !keep(&result) {
             self.header = header;
-            self.roll_back(from)?;
+            self.uncharged(|batch| batch.roll_back(from))?;
         }
         Ok(result)
     }
@@ -220,11 +225,14 @@ impl<'v> WriteBatch<'v> {
     fn roll_back(&mut self, from: usize) -> Result<()> {
         if self.undo.len() > from {
             self.paths.clear();
-            (self.prefix, self.intent_dirs) = (None, None);
+            self.prefix = None;
         }
         while self.undo.len() > from
             && let Some(undo) = self.undo.pop()
         {
+            if matches!(&undo, Undo::Staged(key, _) if key[0] == keys::INTENTS) {
+                self.intent_dirs = None;
+            }
             match undo {
                 Undo::Staged(key, Some(before)) => drop(self.staged.insert(key, before)),
                 Undo::Staged(key, None) => drop(self.staged.remove(&key)),
@@ -239,10 +247,16 @@ impl<'v> WriteBatch<'v> {
     /// Reads a record, including staged changes.
     pub(crate) fn get(&self, key: &[u8]) -> Result<Option<Bytes>> {
         debug_assert!(!matches!(key[0], keys::HEADER | keys::DIRS));
-        match self.staged.get(key) {
-            Some(staged) => Ok(staged.clone()),
-            None => self.view.get(key),
+        let value = match self.staged.get(key) {
+            Some(staged) => staged.clone(),
+            None => self.view.get(key)?,
+        };
+        // Whether intents are looked up depends on the earlier commands of the write batch.
+        if key[0] != keys::INTENTS {
+            let bytes = key.len() + value.as_ref().map_or(0, Bytes::len);
+            self.meter.charge_read(bytes)?;
         }
+        Ok(value)
     }
 
     /// Stages a record.
@@ -260,7 +274,9 @@ impl<'v> WriteBatch<'v> {
         if key[0] == keys::INTENTS {
             self.intent_dirs = None;
         }
-        self.bytes += key.len() + value.as_ref().map_or(0, Bytes::len);
+        let bytes = key.len() + value.as_ref().map_or(0, Bytes::len);
+        self.bytes += bytes;
+        self.meter.charge_staged(bytes);
         let before = self.staged.insert(key.clone(), value);
         self.push_undo(Undo::Staged(key, before));
     }
@@ -275,6 +291,11 @@ impl<'v> WriteBatch<'v> {
         if to.is_some_and(|to| from >= to) {
             return Ok(());
         }
+        self.meter.charge_read(from.len())?;
+        let mut visit = |key: &[u8], value: &[u8]| {
+            self.meter.charge_read(key.len() + value.len())?;
+            visit(key, value)
+        };
         let bounds = (
             Bound::Included(from),
             to.map_or(Bound::Unbounded, Bound::Excluded),

@@ -1,15 +1,16 @@
-//! Pure: limits the directories that one request creates, the extents that it rewrites and the
-//! names that it measures. A single operation can cause hundreds of each, and a request is applied
-//! in one step, on every replica and again on each replay.
+//! Pure: limits the names that one request reads to check path limits. Before state machine
+//! version 6, also the directories that it creates and the extents that it rewrites; the work
+//! budget has replaced these two limits.
 
 use crate::schema::reject::{StepResult, reject};
 use crate::state::write_batch::WriteBatch;
+use crate::state::write_batch::meter::ITEM_COST;
 use dfs_core::error::Reason;
 use dfs_core::limits::{ATOMIC_BATCH_OPS_MAX, BATCH_ITEMS_MAX, INLINE_BYTES_MAX, PAGE_EXTENTS_MAX};
 
 /// Maximum number of missing parent directories that a request may create, in addition to those it
 /// names. Each is three records.
-pub const PARENT_DIRS_MAX: u64 = 32_768;
+const PARENT_DIRS_MAX: u64 = 32_768;
 /// Maximum number of directories that one request may create. Those that it removes again count
 /// too, because their records remain.
 const DIRS_CREATED_MAX: u64 = PARENT_DIRS_MAX + ATOMIC_BATCH_OPS_MAX as u64;
@@ -31,6 +32,9 @@ impl WriteBatch<'_> {
     /// Charges stored extents that an operation opens, and rejects it if the request has opened too
     /// many. Those of rejected operations count too.
     pub(crate) fn charge_extents(&mut self, extents: usize) -> StepResult<()> {
+        if self.header.has_isolation() {
+            return Ok(self.charge(ITEM_COST * extents as u64)?);
+        }
         self.extents_opened += extents;
         match self.extents_opened <= EXTENTS_OPENED_MAX || extents == 0 {
             true => Ok(()),
@@ -57,7 +61,7 @@ impl WriteBatch<'_> {
     /// directories count too, because they cost the same.
     pub(crate) fn charge_dir(&mut self) -> StepResult<()> {
         self.dirs_created += 1;
-        match self.dirs_created <= DIRS_CREATED_MAX {
+        match self.dirs_created <= DIRS_CREATED_MAX || self.header.has_isolation() {
             true => Ok(()),
             false => reject(Reason::TooManyDirs),
         }
@@ -76,9 +80,15 @@ mod tests {
     use dfs_core::types::{Replacement, Timestamp};
     use dfs_proto::{AttrChanges, Body, Edit, Op, OpResult, Removal, XattrChange};
 
+    fn version_5() -> TestShard {
+        let mut shard = TestShard::default();
+        shard.edit_header(|header| header.state_machine = 5);
+        shard
+    }
+
     /// Returns the results of `ops` in a request that has already created `made` directories.
     fn after(made: u64, ops: &[Op]) -> Vec<OpResult> {
-        let (shard, user) = (TestShard::default(), ann());
+        let (shard, user) = (version_5(), ann());
         let mut batch = WriteBatch::new(&shard.keyspace).unwrap();
         let caller = Caller::new(&user, Timestamp::default());
         let results = batch.attempt_all(|batch| {
@@ -101,7 +111,7 @@ mod tests {
             };
             set_attrs("/", changes)
         };
-        let (mut shard, user) = (TestShard::default(), ann());
+        let (mut shard, user) = (version_5(), ann());
         shard.op(set("user.large", large.clone()));
         let edit = |at, edit| write(at, Body::Edit(vec![edit]), Supersede);
         for at in ["/inline", "/paged"] {

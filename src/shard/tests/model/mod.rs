@@ -288,13 +288,21 @@ fn compare(shard: &TestShard, at: &DfsPath, node: &mut Node, ids: &mut BTreeSet<
     }
 }
 
-/// Applies a history in batches of `size`, and asserts that it has the same outputs.
+/// Applies a history in batches of `size`, and asserts that it has the same outputs, and that each
+/// command costs as much as in a batch of its own.
 fn replay(history: &[(Command, ApplyOutput)], size: usize) -> TestShard {
     let mut shard = new_shard();
+    let mut unbatched = shard.keyspace.clone();
     for commands in history.chunks(size) {
         let mut batch = WriteBatch::new(&shard.keyspace).unwrap();
         for (command, output) in commands {
+            let before = batch.work();
             assert_eq!(apply(&mut batch, command).unwrap(), *output);
+            let mut alone = WriteBatch::new(&unbatched).unwrap();
+            apply(&mut alone, command).unwrap();
+            assert_eq!(batch.work() - before, alone.work(), "{command:?}");
+            let changes = alone.finish();
+            unbatched.write(changes);
         }
         let changes = batch.finish();
         shard.keyspace.write(changes);

@@ -7,7 +7,7 @@ use crate::schema::steps::{Decision, Prepare, TxnOutput, TxnStep};
 use crate::testing::{
     TestShard, admin, mkdir, mkdir_all, path, put, remove, rename, set_attrs, set_policy, undelete,
 };
-use crate::tests::content_support::{chunks, data, hash, replace};
+use crate::tests::content_support::{chunks, costly_ops, data, hash, replace};
 use crate::tests::shards::comparison::any_op;
 use crate::tests::shards::shard_set::{FIRST, ShardSet};
 use dfs_core::error::{Code, Reason};
@@ -269,5 +269,19 @@ fn batch_renames_between_any_shards_into_directories_that_it_creates() {
         assert!(set.has(set.at(dir), dir), "{dir}");
     }
     assert_eq!(set.describe("/b", false).len(), 1);
+    set.check();
+}
+
+#[test]
+fn a_participant_checks_the_work_budget_when_it_prepares() {
+    let mut set = ShardSet::with(&[], &["/s"]);
+    for (count, fits) in [(500, false), (240, true)] {
+        let ops = [vec![mkdir("/d")], costly_ops("/s/f", count)].concat();
+        let pending = set.prepare(ops, true).unwrap();
+        let results = set.complete(&pending);
+        assert_eq!(results.contains(&Err(Reason::OverBudget.into())), !fits);
+        assert_eq!(set.has(set.at("/"), "/d"), fits);
+        assert_eq!(set.has(set.at("/s"), "/s/f"), fits);
+    }
     set.check();
 }

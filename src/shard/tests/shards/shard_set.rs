@@ -140,7 +140,11 @@ impl ShardSet {
         let run = |view: &dyn KeyspaceRead| {
             let mut batch = WriteBatch::new(view).unwrap();
             let output = apply(&mut batch, command).unwrap();
-            (output, batch.take_split_off(), batch.finish())
+            (
+                (output, batch.work()),
+                batch.take_split_off(),
+                batch.finish(),
+            )
         };
         let (output, new, changes) = run(&self.state(shard));
         let (other_output, other_new, other_changes) = run(&self.shards[&shard].alone);
@@ -155,7 +159,7 @@ impl ShardSet {
             self.add(group, records);
             self.install_raft_snapshot(shard);
         }
-        output
+        output.0
     }
 
     /// Asserts that all replicas are consistent, and that those of a shard have the same records.

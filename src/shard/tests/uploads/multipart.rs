@@ -295,3 +295,31 @@ fn listing_of_uploads_is_paged_and_stays_below_its_directory() {
     assert_eq!(uploads(&shard, "/b/many"), (many, 2));
     assert_eq!(uploads(&shard, "/b/d").0, [KEY]);
 }
+
+#[test]
+fn the_most_parts_at_the_deepest_key_fit_in_the_work_budget() {
+    let mut shard = started();
+    let parts = Vec::from_iter((1..=dfs_core::limits::PARTS_MAX as u16).map(|at| (at, 1)));
+    let mut batch = crate::WriteBatch::new(&shard.keyspace).unwrap();
+    let mut client = shard.clone();
+    for some in parts.chunks(500) {
+        let ops = some
+            .iter()
+            .map(|(at, md5)| put(*at, *md5, data(chunks(0..1))));
+        let request = client.request(ops.collect());
+        crate::apply(&mut batch, &client.proposal(vec![request], Vec::new())).unwrap();
+    }
+    let changes = batch.finish();
+    shard.keyspace.write(changes);
+    shard.seq = client.seq;
+    let deep = "/a".repeat(253);
+    let Op::Multipart(completion) = complete(&parts, Precondition::Absent) else {
+        unreachable!()
+    };
+    let request = shard.request(vec![
+        crate::testing::mkdir_all(&deep),
+        rename("/b/d", &format!("{deep}/d"), Replacement::Never),
+        step_at(&format!("{deep}/d/k"), completion.step),
+    ]);
+    assert!(shard.send(request).iter().all(Result::is_ok));
+}

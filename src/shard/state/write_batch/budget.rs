@@ -1,0 +1,92 @@
+//! Pure: the work budget, to which a write batch charges every record that it reads or stages.
+//! `docs/design/work-budget.md` has the rules. It is enforced from state machine version 6 on.
+//!
+//! 1. The charges are the same on every replica. Each budget starts as if all caches were empty,
+//!    and reads that only some replicas make are [`uncharged`](WriteBatch::uncharged).
+//! 2. Work that is rolled back stays charged.
+//! 3. Reads fail only inside [`within_budget`](WriteBatch::within_budget). So a decided transaction
+//!    and a maintenance task are never interrupted.
+//!
+//! The charges decide results. Changing a cost, a limit or the reads of an operation needs a new
+//! state machine version.
+
+use crate::state::write_batch::WriteBatch;
+use dfs_core::error::{Reason, Result};
+use dfs_core::limits::REQUEST_WORK_MAX;
+use dfs_proto::Rejection;
+
+/// Work that can be resumed pauses after this much. A batch of 4 MiB of small files needs no pause.
+const SLICE: u64 = 1_250_000;
+/// A user's further requests in a log entry are postponed after this much. A full entry of small
+/// files costs less.
+pub(crate) const USER_ENTRY_WORK_MAX: u64 = 3_000_000;
+/// An operation is interrupted only this far beyond the budget: more than resolving its paths can
+/// cost. Otherwise its rejection would tell how much of a path exists in a private directory.
+const OVERDRAFT: u64 = 250_000;
+
+impl WriteBatch<'_> {
+    /// Returns the units of work that were charged to all budgets so far.
+    pub(crate) fn work(&self) -> u64 {
+        self.meter.total.get()
+    }
+
+    /// Starts the budget of a request, a transaction step or a maintenance task.
+    pub(crate) fn start_budget(&mut self) {
+        self.meter.start = self.work();
+        self.meter.budget += 1;
+        self.meter.extra = 0;
+        self.prefix = None;
+        self.clear_path_cache();
+    }
+
+    /// Starts the budget of a trial on the leader. It is larger, because a trial has other clocks,
+    /// and must not give up on a request that will fit.
+    pub(crate) fn start_trial_budget(&mut self) {
+        self.start_budget();
+        self.meter.extra = REQUEST_WORK_MAX / 4;
+    }
+
+    /// Charges work other than reading and staging. Fails like a read if the budget is exceeded.
+    pub(crate) fn charge(&self, units: u64) -> Result<()> {
+        self.meter.charge(units);
+        self.meter.check()
+    }
+
+    /// Runs work for free, such as reads that differ between replicas. The caller must bound it.
+    pub(crate) fn uncharged<T>(&mut self, run: impl FnOnce(&mut Self) -> T) -> T {
+        let was_paused = std::mem::replace(&mut self.meter.is_paused, true);
+        let result = run(self);
+        self.meter.is_paused = was_paused;
+        result
+    }
+
+    /// Returns whether work that a later log entry can resume should pause.
+    pub(crate) fn is_slice_used(&self) -> bool {
+        self.header.has_isolation() && self.work() - self.meter.start >= SLICE
+    }
+
+    /// Runs an operation, and rejects it with `Reason::OverBudget` if the budget does not suffice.
+    /// It may then be half done, so the caller must roll back the enclosing attempt.
+    pub(crate) fn within_budget<T>(
+        &mut self,
+        run: impl FnOnce(&mut Self) -> Result<Result<T, Rejection>>,
+    ) -> Result<Result<T, Rejection>> {
+        debug_assert!(self.attempts > 0 && self.meter.interrupt_above.is_none());
+        if !self.header.has_isolation() {
+            return run(self);
+        }
+        let limit = self.meter.start + REQUEST_WORK_MAX + self.meter.extra;
+        self.meter.interrupt_above = Some(limit + OVERDRAFT);
+        let result = run(self);
+        self.meter.interrupt_above = None;
+        let is_over = match &result {
+            Ok(Ok(_)) => self.work() > limit,
+            Ok(Err(_)) => self.work() > limit + OVERDRAFT,
+            Err(error) => error.is(Reason::OverBudget),
+        };
+        if is_over {
+            return Ok(Err(Reason::OverBudget.into()));
+        }
+        result
+    }
+}

@@ -1,0 +1,68 @@
+//! Pure: what reading and staging records costs. `budget` has the rules.
+
+use dfs_core::error::{Reason, Result};
+use std::cell::Cell;
+
+/// Reading one record. The unit of all costs is one access to a directory that is already decoded.
+const READ_COST: u64 = 16;
+const READ_BYTES_PER_UNIT: usize = 16;
+/// Staging one record. These two bound memory: a budget holds at most 20 MB of keys and values.
+const STAGE_COST: u64 = 32;
+const STAGED_BYTES_PER_UNIT: usize = 4;
+/// The first access to a directory under a budget, or replacing its record. The record is decoded,
+/// kept in memory, and usually written back.
+pub(crate) const DIR_COST: u64 = 96;
+/// Decoding and copying one item of a list inside a record, such as an extent.
+pub(crate) const ITEM_COST: u64 = 4;
+
+/// Counts the work of a write batch.
+#[derive(Default)]
+pub(super) struct Meter {
+    pub total: Cell<u64>,
+    /// The total at the start of the current budget.
+    pub start: u64,
+    /// Numbers the budgets, from 1.
+    pub budget: u64,
+    /// Units that the current budget has beyond `REQUEST_WORK_MAX`.
+    pub extra: u64,
+    /// The total above which reads fail.
+    pub interrupt_above: Option<u64>,
+    pub is_paused: bool,
+}
+
+impl Meter {
+    pub fn charge(&self, units: u64) {
+        if !self.is_paused {
+            self.total.set(self.total.get() + units);
+        }
+    }
+
+    pub fn charge_read(&self, bytes: usize) -> Result<()> {
+        self.charge(READ_COST + (bytes / READ_BYTES_PER_UNIT) as u64);
+        self.check()
+    }
+
+    pub fn charge_staged(&self, bytes: usize) {
+        self.charge(STAGE_COST + (bytes / STAGED_BYTES_PER_UNIT) as u64);
+    }
+
+    /// Charges an access to a directory. `charged_to` is the last budget that has paid for it.
+    pub fn charge_dir(&self, charged_to: &mut u64) {
+        if *charged_to == self.budget {
+            self.charge(1);
+        } else if !self.is_paused {
+            *charged_to = self.budget;
+            self.charge(DIR_COST);
+        }
+    }
+
+    /// Fails with `Reason::OverBudget` if the running operation must be interrupted.
+    pub fn check(&self) -> Result<()> {
+        match self.interrupt_above {
+            Some(limit) if self.total.get() > limit && !self.is_paused => {
+                Err(Reason::OverBudget.into())
+            }
+            _ => Ok(()),
+        }
+    }
+}
