@@ -5,12 +5,14 @@
 //! failed, on which path, why, and what to do.
 //!
 //! - `code`: the kinds of failure that scripts distinguish, with their exit statuses.
+//! - [`compat`]: hides new reasons from builds that cannot decode them.
 //! - `reason`: the exact causes. Shards store these, without any text.
 //! - `report`: [`Error`] itself.
 //! - `watch`: the reasons for which a watch ends.
 //! - `wording`: the message and hint for each reason.
 
 mod code;
+pub mod compat;
 mod reason;
 mod report;
 mod watch;

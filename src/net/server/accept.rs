@@ -243,6 +243,7 @@ impl Server {
             peer,
             remote,
             alpn,
+            version: Arc::default(),
         };
         let registration = self.open.register(&connection, &admitted);
         if let Err(rejection) = self.admission.admits(&admitted.peer) {
@@ -459,6 +460,7 @@ async fn serve_stream(service: Arc<dyn Service>, admitted: AdmittedPeer, mut str
         alpn: admitted.alpn,
         stream,
         account: admitted.account,
+        version: admitted.version,
     };
     service.serve(incoming).await;
 }

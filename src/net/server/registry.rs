@@ -6,7 +6,7 @@ use crate::server::account::Account;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use tokio::time::Instant;
 
 /// A peer that has passed the TLS handshake and may use its protocol.
@@ -17,6 +17,8 @@ pub(crate) struct AdmittedPeer {
     pub(super) alpn: &'static [u8],
     /// Set for ordinary users only.
     pub(super) account: Option<Arc<Account>>,
+    /// See `Incoming::version`.
+    pub(super) version: Arc<OnceLock<[u64; 3]>>,
 }
 
 /// Open connections in order of arrival. Each is registered from before its admission check until

@@ -8,7 +8,7 @@ use crate::stream::Stream;
 use crate::tls::config::ServerTls;
 use futures::future::BoxFuture;
 use std::net::SocketAddr;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 /// An inbound stream: a request frame, followed by whatever the protocol defines.
 pub struct Incoming {
@@ -21,6 +21,9 @@ pub struct Incoming {
     /// The per-user limits across all of the user's connections; `None` unless the peer is an
     /// ordinary user.
     pub account: Option<Arc<Account>>,
+    /// The peer's version of dfs, once the service has learned it. Shared by all streams of the
+    /// connection.
+    pub version: Arc<OnceLock<[u64; 3]>>,
 }
 
 /// Serves inbound streams. Each call handles one stream from start to finish.

@@ -4,6 +4,7 @@
 use crate::auth::audit::event::{Actor, Event};
 use crate::auth::audit::request::Audited;
 use crate::caller::{Caller, local_failure_as_unavailable};
+use crate::cluster::accounts::parse_version;
 use crate::node::Node;
 use crate::peers::reply_frame;
 use crate::replica::handle::Group;
@@ -11,13 +12,17 @@ use crate::status::metrics::Sample;
 use crate::user_limits::rates::Bill;
 use bytes::Bytes;
 use dfs_core::codec;
+use dfs_core::error::compat::{self, ALL_REASONS_SINCE};
 use dfs_core::error::{Code, Error, Result};
 use dfs_core::limits::PACK_CHUNK_BYTES_MAX;
 use dfs_core::types::{Ack, ChunkRange};
 use dfs_net::{Incoming, Peer, Stream};
 use dfs_proto::{ClientRequest, ClientResponse, WriteTicket};
 use std::net::SocketAddr;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
+
+/// The version that a client has named in the hello of its connection.
+type ClientVersion = OnceLock<[u64; 3]>;
 
 /// Serves one client stream. Returns an error only if the stream itself fails: a failed request is
 /// sent as a response.
@@ -33,9 +38,10 @@ pub(super) async fn serve(node: Arc<Node>, mut incoming: Incoming) -> Result<()>
         };
         match decode(frame, from.0) {
             Ok(decoded) => decoded,
-            Err(error) => return reject(stream, error).await,
+            Err(error) => return reject(stream, error, &incoming.version).await,
         }
     };
+    note_version(&call, &incoming.version);
     let (started, mut sample) = (node.env.clock.now(), Sample::of(&call));
     let record = |sample, failure| {
         let took = node.env.clock.now().saturating_sub(started);
@@ -50,7 +56,7 @@ pub(super) async fn serve(node: Arc<Node>, mut incoming: Incoming) -> Result<()>
         Err(error) => {
             node.audit(from, None, audited, &ClientResponse::Failed(error.clone()));
             record(sample, Some(error.code));
-            return reject(stream, error).await;
+            return reject(stream, error, &incoming.version).await;
         }
     };
     let trusted = node.cluster.ensure_trusted(&caller, &call);
@@ -58,7 +64,7 @@ pub(super) async fn serve(node: Arc<Node>, mut incoming: Incoming) -> Result<()>
         Ok(bill) => bill,
         Err(error) => {
             record(sample, Some(error.code));
-            return reject(stream, error).await;
+            return reject(stream, error, &incoming.version).await;
         }
     };
     // Capture the replica now: if it is replaced meanwhile, it is unknown which one served the read.
@@ -77,7 +83,7 @@ pub(super) async fn serve(node: Arc<Node>, mut incoming: Incoming) -> Result<()>
         failure = Box::pin(node.send_chunk(response, range, bill, incoming.stream)).await?;
     } else {
         let has_content = matches!(response, ClientResponse::Resolved(_));
-        let response = encoded(response, replica);
+        let response = encoded(response, replica, &incoming.version);
         if has_content {
             bill.add_bytes(response.len());
             sample.bytes = response.len() as u64;
@@ -105,6 +111,25 @@ fn decode(frame: Bytes, peer: &Peer) -> Result<(ClientRequest, Audited, Option<S
     Ok((call, audited, key))
 }
 
+/// Notes the client's version if the request is a hello, for all shards or for one.
+fn note_version(call: &ClientRequest, known: &ClientVersion) {
+    /// A longer request is not a hello, and is not decoded here.
+    const HELLO_BYTES_MAX: usize = 128;
+    let version = match call {
+        ClientRequest::Hello { version } => parse_version(version),
+        ClientRequest::ForShard { request, .. } if request.len() <= HELLO_BYTES_MAX => {
+            match codec::decode(request) {
+                Ok(ClientRequest::Hello { version }) => parse_version(&version),
+                _ => None,
+            }
+        }
+        _ => None,
+    };
+    if let Some(version) = version {
+        known.get_or_init(|| version);
+    }
+}
+
 /// Wraps a response that was just read from a replica with that replica's applied index. The index
 /// may be ahead of the state that was read, but never behind it.
 pub(crate) fn with_applied_index(
@@ -122,11 +147,17 @@ pub(crate) fn with_applied_index(
 
 /// Encodes a response and drops it, so that only the encoding is held while waiting for the peer.
 /// `replica` is the one that served a read which asks for its applied index.
-fn encoded(response: ClientResponse, replica: Option<Result<Arc<Group>>>) -> Vec<u8> {
-    match replica {
-        Some(replica) => codec::encode(&with_applied_index(replica, &response)),
+fn encoded(
+    response: ClientResponse,
+    replica: Option<Result<Arc<Group>>>,
+    version: &ClientVersion,
+) -> Vec<u8> {
+    // A read may overtake the hello, so an unknown version counts as an old one.
+    let is_current = || version.get() >= Some(&ALL_REASONS_SINCE);
+    compat::encode_for(is_current, || match &replica {
+        Some(replica) => codec::encode(&with_applied_index(replica.clone(), &response)),
         None => codec::encode(&response),
-    }
+    })
 }
 
 /// Sends a response to a client once the bill is paid. If too many responses are buffered, drops it
@@ -136,7 +167,7 @@ async fn reply(
     response: Vec<u8>,
     bill: &mut Bill<'_>,
 ) -> Result<Option<Code>> {
-    let failed = |error| encoded(ClientResponse::Failed(error), None);
+    let failed = |error| encoded(ClientResponse::Failed(error), None, &ClientVersion::new());
     let (response, failure) = match stream.charge_response(response.len()) {
         Ok(()) => (response, None),
         Err(error) => {
@@ -152,8 +183,8 @@ async fn reply(
 }
 
 /// Responds to a request that is not executed.
-async fn reject(stream: &mut Stream, error: Error) -> Result<()> {
-    let response = encoded(ClientResponse::Failed(error), None);
+async fn reject(stream: &mut Stream, error: Error, version: &ClientVersion) -> Result<()> {
+    let response = encoded(ClientResponse::Failed(error), None, version);
     Box::pin(reply(stream, response, &mut Bill::default())).await?;
     Ok(())
 }
@@ -291,6 +322,40 @@ mod tests {
         };
         let (call, _, key) = decode(frame, &admin).unwrap();
         assert_eq!((call, key), (wrapped, None));
+    }
+
+    #[test]
+    fn an_old_client_gets_no_reason_that_it_cannot_decode() {
+        use dfs_core::error::Reason::{self, OverBudget, StalePath, TooManyExtents};
+        let received = |version: &str, response| -> ClientResponse {
+            let version = version.to_owned();
+            let hello = ClientRequest::ForShard {
+                shard: dfs_core::types::GroupId::FIRST,
+                request: codec::encode(&ClientRequest::Hello { version }).into(),
+            };
+            let known = ClientVersion::new();
+            note_version(&hello, &known);
+            codec::decode(&encoded(response, None, &known)).unwrap()
+        };
+        let rejected = |reason: Reason| ClientResponse::Mutated {
+            results: vec![Err(reason.into()), Err(StalePath.into())],
+            time: dfs_core::types::ShardTime(0),
+            tickets: Vec::new(),
+        };
+        let failed = |reason| {
+            let error = OverBudget.at("/a");
+            ClientResponse::Resolved(vec![Err(Error { reason, ..error })])
+        };
+        for old in ["0.21.0", "unknown"] {
+            assert_eq!(
+                received(old, rejected(OverBudget)),
+                rejected(TooManyExtents)
+            );
+            assert_eq!(received(old, failed(Some(OverBudget))), failed(None));
+        }
+        for response in [rejected(OverBudget), failed(Some(OverBudget))] {
+            assert_eq!(received("0.22.0", response.clone()), response);
+        }
     }
 
     #[test]

@@ -5,6 +5,7 @@ use crate::node::Node;
 use crate::peers::reply_frame;
 use crate::rpc::accounts::list_tokens_as_leader;
 use dfs_core::codec;
+use dfs_core::error::compat::{self, ALL_REASONS_SINCE};
 use dfs_core::error::{Error, Result};
 use dfs_core::types::{NodeId, ReadLevel, Subject};
 use dfs_net::Stream;
@@ -22,7 +23,7 @@ pub(crate) async fn serve(node: Arc<Node>, from: NodeId, stream: &mut Stream) ->
         Ok(call) => call,
         Err(error) => {
             let error = Error::usage(format!("cannot decode the request ({})", error.message));
-            return send_response(stream, &PeerResponse::Failed(error)).await;
+            return send_response(&node, stream, &PeerResponse::Failed(error)).await;
         }
     };
     drop(frame);
@@ -30,7 +31,7 @@ pub(crate) async fn serve(node: Arc<Node>, from: NodeId, stream: &mut Stream) ->
         PeerRequest::PutChunk { hash, len, epoch } => {
             let put = Box::pin(node.chunks.receive_copy(hash, len, epoch, stream)).await;
             let done = put.map_or_else(PeerResponse::Failed, |()| PeerResponse::Done);
-            send_response(stream, &done).await
+            send_response(&node, stream, &done).await
         }
         PeerRequest::GetChunk { hash, offset, len } => {
             let range = (u64::from(offset), u64::from(len));
@@ -50,18 +51,24 @@ pub(crate) async fn serve(node: Arc<Node>, from: NodeId, stream: &mut Stream) ->
                 )
                 .await;
             let done = deliveries.map_or_else(PeerResponse::Failed, PeerResponse::RaftSnapshot);
-            send_response(stream, &done).await
+            send_response(&node, stream, &done).await
         }
         call => {
             let done = Box::pin(node.handle_peer_request(from, call)).await;
-            send_response(stream, &done.unwrap_or_else(PeerResponse::Failed)).await
+            send_response(&node, stream, &done.unwrap_or_else(PeerResponse::Failed)).await
         }
     }
 }
 
-async fn send_response(stream: &mut Stream, response: &PeerResponse) -> Result<()> {
+async fn send_response(node: &Node, stream: &mut Stream, response: &PeerResponse) -> Result<()> {
     let too_long = |error| codec::encode(&PeerResponse::Failed(error));
-    reply_frame(stream, codec::encode(response), too_long).await
+    let is_current = || {
+        node.cluster
+            .ensure_all_run(ALL_REASONS_SINCE, "respond")
+            .is_ok()
+    };
+    let frame = compat::encode_for(is_current, || codec::encode(response));
+    reply_frame(stream, frame, too_long).await
 }
 
 impl Node {
