@@ -10,7 +10,7 @@ use dfs_proto::{RouteInfo, call};
 use dfs_shard::read;
 use dfs_shard::state::transactions;
 use dfs_store::meta::ReadView;
-use std::collections::{BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet};
 use std::iter::successors;
 use std::time::Duration;
 
@@ -28,8 +28,9 @@ pub(crate) struct PathRouter<'n> {
     prefixes: Option<PrefixTable>,
 }
 
-/// Shards by prefix, without the initial slash.
-pub(crate) type PrefixTable = HashMap<String, GroupId>;
+/// Shards by prefix, without the initial slash. Hashing every ancestor of a deep path would take
+/// quadratic time.
+pub(crate) type PrefixTable = BTreeMap<String, GroupId>;
 
 impl PathRouter<'_> {
     /// Returns the shard with the longest matching prefix, according to local knowledge.

@@ -174,15 +174,17 @@ impl Plan {
                     Op::Check { .. } => {}
                     Op::Lease(lease) if matches!(**lease, LeaseOp::Check(_)) => {}
                     Op::Rename { .. } | Op::Remove { .. } | Op::Undelete { .. } => {
-                        moved.extend(remounted_paths(op));
-                        changed.extend(remounted_paths(op).into_iter().flat_map(ancestry));
+                        moved.extend(remounted_paths(op).into_iter().map(DfsPath::as_str));
+                        changed.extend(remounted_paths(op).into_iter().map(DfsPath::as_str));
                     }
-                    _ => changed.extend(op.path().into_iter().flat_map(ancestry)),
+                    _ => changed.extend(op.path().map(DfsPath::as_str)),
                 }
             }
             seen = rename.index;
             let is_affected = |path: &DfsPath| {
-                changed.contains(path) || ancestry(path).any(|above| moved.contains(&above))
+                let path = path.as_str();
+                let mut ancestors = path.match_indices('/').map(|(at, _)| &path[..at.max(1)]);
+                has_at_or_below(&changed, path) || ancestors.any(|above| moved.contains(above))
             };
             if rename.outgoing().any(is_affected) {
                 return Err(Obstacle::Boundary(rename.boundary.clone()));
@@ -275,6 +277,13 @@ fn routing_dir(op: &Op) -> Option<DfsPath> {
         (Op::Lease(lease), _) if lease.enters_dir() => Some(path.clone()),
         (_, parent) => parent,
     }
+}
+
+/// Returns whether one of `paths` is `top`, which is not `/`, or is below it.
+fn has_at_or_below(paths: &BTreeSet<&str>, top: &str) -> bool {
+    let prefix = format!("{top}/");
+    let next = paths.range(prefix.as_str()..).next();
+    paths.contains(top) || next.is_some_and(|path| path.starts_with(&prefix))
 }
 
 /// Returns a path and all its ancestors.
