@@ -14,9 +14,10 @@ use crate::upload::target::WriteTarget;
 use crate::upload::writer::Writer;
 use crate::version::OpenVersion;
 use dfs_core::error::{Error, Reason, Result};
-use dfs_core::limits::{BATCH_ITEMS_MAX, CONCAT_SOURCES_MAX};
+use dfs_core::limits::CONCAT_SOURCES_MAX;
 use dfs_core::types::{Content, DfsPath, FileVersion, Precondition, ReadLevel};
 use dfs_proto::EntryInfo;
+use std::collections::VecDeque;
 
 /// A file version to copy; `None` is the current one.
 pub(super) type CopySource = (DfsPath, Option<FileVersion>);
@@ -122,26 +123,45 @@ impl Client {
     }
 
     async fn add_all(&self, composer: &mut Composer<'_>, sources: &[DfsPath]) -> Result<()> {
-        for paths in sources.chunks(BATCH_ITEMS_MAX) {
-            let current: Vec<CopySource> = paths.iter().map(|path| (path.clone(), None)).collect();
-            for source in self.open_all(&current).await? {
-                composer.add(&source?).await?;
-            }
+        let current: Vec<CopySource> = sources.iter().map(|path| (path.clone(), None)).collect();
+        let mut opener = SourceOpener::new(self, &current);
+        for _ in sources {
+            composer.add(&opener.open_next().await??).await?;
         }
         Ok(())
     }
+}
 
-    /// Opens each of the sources, in as few requests as possible.
-    pub(super) async fn open_all(
-        &self,
-        sources: &[CopySource],
-    ) -> Result<Vec<Result<OpenVersion>>> {
-        let mut opened = Vec::with_capacity(sources.len());
-        while opened.len() < sources.len() {
-            let rest = &sources[opened.len()..];
-            opened.extend(self.open_some(rest, ReadLevel::Linearizable).await?);
+/// Opens sources in order. It holds only one response at a time, because each source brings its
+/// inline content and extended attributes.
+pub(super) struct SourceOpener<'a> {
+    client: &'a Client,
+    unopened: &'a [CopySource],
+    opened: VecDeque<Result<OpenVersion>>,
+}
+
+impl<'a> SourceOpener<'a> {
+    pub(super) fn new(client: &'a Client, sources: &'a [CopySource]) -> Self {
+        SourceOpener {
+            client,
+            unopened: sources,
+            opened: VecDeque::new(),
         }
-        Ok(opened)
+    }
+
+    /// Returns the next source; call it once for each. The outer error is that of a whole request.
+    pub(super) async fn open_next(&mut self) -> Result<Result<OpenVersion>> {
+        if self.opened.is_empty() {
+            let opening = self
+                .client
+                .open_some(self.unopened, ReadLevel::Linearizable);
+            self.opened = opening.await?.into();
+            self.unopened = &self.unopened[self.opened.len()..];
+        }
+        Ok(self
+            .opened
+            .pop_front()
+            .expect("a response has at least one source"))
     }
 }
 

@@ -3,7 +3,7 @@
 //! each way, concurrently with other batches.
 
 use crate::client::Client;
-use crate::fs::copy::CopySource;
+use crate::fs::copy::{CopySource, SourceOpener};
 use crate::fs::tree_lister::{TreeLister, WalkOrder};
 use crate::options::ListOptions;
 use crate::transfer::progress::Progress;
@@ -14,7 +14,7 @@ use crate::upload::target::WriteTarget;
 use crate::upload::tree_writer::{NewDir, TreeWriter};
 use crate::upload::writer::Writer;
 use dfs_core::error::{Code, Error, Reason, Result};
-use dfs_core::limits::BATCH_ITEMS_MAX;
+use dfs_core::limits::{BATCH_BYTES_MAX, BATCH_ITEMS_MAX};
 use dfs_core::types::{DfsPath, Kind, Name, ReadLevel, Xattrs};
 use dfs_proto::EntryInfo;
 use futures::{FutureExt, StreamExt, TryStreamExt, stream};
@@ -169,14 +169,23 @@ async fn copy_files(tree: &TreeWriter<'_>, files: Vec<Entry>) -> Result<()> {
     }
     let (writer, mut writes) = (tree.writer, Vec::with_capacity(targets.len()));
     let preconditions = writer.client.preconditions(&targets).await?;
-    let opened = writer.client.open_all(&sources).await?;
-    for ((target, precondition), source) in targets.into_iter().zip(preconditions).zip(opened) {
+    let mut opener = SourceOpener::new(writer.client, &sources);
+    let mut bytes = 0;
+    for (target, precondition) in targets.into_iter().zip(preconditions) {
+        if bytes >= BATCH_BYTES_MAX as u64 {
+            tree.commit_all(std::mem::take(&mut writes)).await?;
+            bytes = 0;
+        }
+        let source = opener.open_next().await?;
         let path = target.path.clone();
         let write = async { writer.prepare_copy(target, precondition?, &source?).await };
         match write.await {
             // Commit it at once, while the proofs of its last extents are fresh.
             Ok(write) if write.has_upload() => tree.commit_all(vec![write]).await?,
-            Ok(write) => writes.push(write),
+            Ok(write) => {
+                bytes += write.cost();
+                writes.push(write);
+            }
             Err(error) => tree.fail(error.at(path))?,
         }
     }

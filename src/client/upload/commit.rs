@@ -117,7 +117,7 @@ impl<'a> PendingWrite<'a> {
     }
 
     /// Returns roughly how many bytes the write adds to a request.
-    pub(super) fn cost(&self) -> u64 {
+    pub(crate) fn cost(&self) -> u64 {
         let content = match &self.body {
             Body::Special(Special::Symlink(link)) => link.len() as u64,
             body => {

@@ -5,12 +5,13 @@
 //! that it is still the version that was read. If a guard fails, the sources are read again.
 
 mod op;
+mod size;
 
 pub use op::{BatchContent, BatchError, BatchOp};
 
 use crate::client::Client;
 use crate::error::is_transient;
-use crate::fs::copy::CopySource;
+use crate::fs::copy::{CopySource, SourceOpener};
 use crate::options::OpIds;
 use crate::rpc::change::{Change, digest_of};
 use crate::state::opid::display_id;
@@ -24,10 +25,11 @@ use crate::upload::target::{Placement, WriteTarget};
 use crate::upload::writer::Writer;
 use crate::version::OpenVersion;
 use dfs_core::error::{Error, Reason, Result};
-use dfs_core::limits::{ATOMIC_BATCH_OPS_MAX, REQUEST_EXTENTS_MAX};
+use dfs_core::limits::ATOMIC_BATCH_OPS_MAX;
 use dfs_core::types::{DfsPath, Precondition, Special};
 use dfs_proto::{ModeChange, Op, OpOutput};
 use op::Independent;
+use size::Size;
 use std::collections::BTreeMap;
 use std::path::Path;
 
@@ -138,9 +140,15 @@ impl<'a> Batch<'a> {
         let is_copy = |write: &FileWrite| source_of(write.op).is_some();
         let (copies, others): (Vec<_>, Vec<_>) =
             self.file_writes().await?.into_iter().partition(is_copy);
+        let mut size = Size::default();
+        for op in self.ops {
+            if let BatchOp::Plain(op) = op {
+                size.add(op)?;
+            }
+        }
         for write in &others {
             let prepared = self.prepare(write, None).await?;
-            self.writes.insert(write.index, prepared);
+            self.add(write.index, prepared, &mut size).await?;
         }
         // The rejection of a supplied id is final, so only an automatic one can try again.
         let mut reads_left = match self.writer.options.op {
@@ -148,9 +156,9 @@ impl<'a> Batch<'a> {
             OpIds::Given(_) | OpIds::Generated(_) => 1,
         };
         loop {
-            self.prepare_copies(&copies).await?;
+            self.prepare_copies(&copies, size).await?;
             reads_left -= 1;
-            let sent = self.writer.client.send_references(&self.change()?).await?;
+            let sent = self.writer.client.send_references(&self.change()).await?;
             let cause = sent.cause_of_abort().map(|(at, error)| (at, error.clone()));
             match cause.map(|(at, error)| (at.checked_sub(self.guards.len()), at, error)) {
                 None => {
@@ -196,19 +204,23 @@ impl<'a> Batch<'a> {
     }
 
     /// Reads the sources of the copies, and replaces the guards and any earlier writes of them.
-    async fn prepare_copies(&mut self, copies: &[FileWrite<'a>]) -> Result<(), BatchError> {
+    /// `size` is that of the other operations.
+    async fn prepare_copies(
+        &mut self,
+        copies: &[FileWrite<'a>],
+        mut size: Size,
+    ) -> Result<(), BatchError> {
         let sources: Vec<CopySource> = copies
             .iter()
             .filter_map(|copy| source_of(copy.op))
             .collect();
-        let opened = self.writer.client.open_all(&sources).await?;
-        let mut guards: BTreeMap<CopySource, (usize, Op)> = BTreeMap::new();
-        for ((copy, source), opened) in copies.iter().zip(sources).zip(opened) {
+        let mut opener = SourceOpener::new(self.writer.client, &sources);
+        let mut guards: BTreeMap<&CopySource, (usize, Op)> = BTreeMap::new();
+        for (copy, source) in copies.iter().zip(&sources) {
+            let opened = opener.open_next().await?;
             let opened = opened.map_err(|error| BatchError::at(copy.index, error))?;
             let prepared = self.prepare(copy, Some(&opened)).await?;
-            if let Some(outdated) = self.writes.insert(copy.index, prepared) {
-                outdated.abort().await;
-            }
+            self.add(copy.index, prepared, &mut size).await?;
             // The precondition of a restore already names the file.
             if !matches!(copy.op, BatchOp::Restore { .. }) {
                 let precondition = match source.1 {
@@ -222,7 +234,20 @@ impl<'a> Batch<'a> {
             }
         }
         self.guards = guards.into_values().collect();
-        Ok(())
+        Ok(self
+            .guards
+            .iter()
+            .try_for_each(|(_, check)| size.add(check))?)
+    }
+
+    /// Sets the write of an operation, and fails as soon as the batch is too large.
+    async fn add(&mut self, index: usize, write: PendingWrite<'a>, size: &mut Size) -> Result<()> {
+        let fits = size.add(&write.op_by_path());
+        // It is kept in any case, so that its upload is aborted with the others.
+        if let Some(outdated) = self.writes.insert(index, write) {
+            outdated.abort().await;
+        }
+        fits
     }
 
     /// Embeds, uploads or refers to the content of one write. `source` is that of a copy.
@@ -275,7 +300,7 @@ impl<'a> Batch<'a> {
     }
 
     /// Returns the request: the guards, and then the operations.
-    fn change(&self) -> Result<Change> {
+    fn change(&self) -> Change {
         let op_of = |(index, op): (usize, &BatchOp)| match op {
             BatchOp::Plain(op) => op.clone(),
             _ => self.writes[&index].op_by_path(),
@@ -284,15 +309,8 @@ impl<'a> Batch<'a> {
         let ops: Vec<Op> = guards
             .chain(self.ops.iter().enumerate().map(op_of))
             .collect();
-        let extents: usize = ops.iter().map(|op| op.extents().len()).sum();
-        if ops.len() > ATOMIC_BATCH_OPS_MAX || extents > REQUEST_EXTENTS_MAX {
-            return Err(Error::usage(format!(
-                "the batch is too large (at most {ATOMIC_BATCH_OPS_MAX} operations and sources of \
-                 copies, with {REQUEST_EXTENTS_MAX} chunks in the copies)"
-            )));
-        }
         let options = self.writer.options;
-        Ok(Change {
+        Change {
             proofs: self
                 .writes
                 .values()
@@ -302,7 +320,7 @@ impl<'a> Batch<'a> {
             ack: options.ack,
             digest: Some(self.digest),
             ..Change::new(ops).under(&options.op, "")
-        })
+        }
     }
 
     /// Returns the result of an earlier run under the same caller-supplied id, if there was one.

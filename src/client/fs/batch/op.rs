@@ -140,6 +140,8 @@ pub(super) struct Independent<'a> {
     batch: &'a [BatchOp],
     /// The operation that changes each path.
     changed: BTreeMap<&'a DfsPath, usize>,
+    /// For each path of the batch that has one, its nearest ancestor that is changed.
+    above: BTreeMap<&'a DfsPath, &'a DfsPath>,
 }
 
 impl<'a> Independent<'a> {
@@ -159,6 +161,7 @@ impl<'a> Independent<'a> {
                 }
             }
         }
+        let above = changed_ancestors(batch, &changed);
         let is_mkdir = |at: usize| matches!(batch[at], BatchOp::Plain(Op::Mkdir { .. }));
         for (at, op) in batch.iter().enumerate() {
             let mut paths = op.changed_paths();
@@ -169,15 +172,19 @@ impl<'a> Independent<'a> {
                 paths.push(path);
             }
             for path in paths {
-                let ancestors = std::iter::successors(path.parent(), DfsPath::parent);
-                let mut others = ancestors.filter_map(|dir| changed.get(&dir).copied());
-                if let Some(other) = others.find(|other| !is_mkdir(*other) || *other > at) {
+                // If the nearest is an earlier mkdir, its own ancestors were checked already.
+                let nearest = above.get(path).map(|dir| changed[dir]);
+                if let Some(other) = nearest.filter(|other| !is_mkdir(*other) || *other > at) {
                     let reason = "another operation changes one of its ancestors";
                     return reject(at, other, path, reason);
                 }
             }
         }
-        Ok(Independent { batch, changed })
+        Ok(Independent {
+            batch,
+            changed,
+            above,
+        })
     }
 
     /// Returns the batch with each copy's source described by the state before the batch.
@@ -210,8 +217,8 @@ impl<'a> Independent<'a> {
             return Ok(());
         };
         // No path is changed twice, so one step leads back to the state before the batch.
-        let mut paths = std::iter::successors(Some(from.clone()), DfsPath::parent);
-        let changer = |path: DfsPath| Some((*self.changed.get(&path)?, path));
+        let mut paths = std::iter::successors(Some(&*from), |path| self.above.get(*path).copied());
+        let changer = |path: &DfsPath| Some((*self.changed.get(path)?, path.clone()));
         let is_earlier = |(other, _): &(usize, DfsPath)| *other < earlier.len();
         let Some((other, path)) = paths.find_map(|path| changer(path).filter(is_earlier)) else {
             return Ok(());
@@ -245,6 +252,31 @@ impl<'a> Independent<'a> {
         }
         Ok(())
     }
+}
+
+/// Finds the nearest changed ancestor of each path in one pass over the sorted paths. Looking up
+/// every ancestor of 10,000 deep paths would take seconds.
+fn changed_ancestors<'a>(
+    batch: &'a [BatchOp],
+    changed: &BTreeMap<&'a DfsPath, usize>,
+) -> BTreeMap<&'a DfsPath, &'a DfsPath> {
+    let paths = batch
+        .iter()
+        .flat_map(|op| op.path().into_iter().chain(op.from()));
+    let mut paths = Vec::from_iter(paths);
+    // In this order a directory is followed directly by all that is below it.
+    paths.sort_by_cached_key(|path| path.as_str().replace('/', "\0"));
+    paths.dedup();
+    let mut nearest = BTreeMap::new();
+    let mut ancestors: Vec<&DfsPath> = Vec::new();
+    for path in paths {
+        while ancestors.pop_if(|dir| !path.is_at_or_below(dir)).is_some() {}
+        nearest.extend(ancestors.last().map(|dir| (path, *dir)));
+        if changed.contains_key(path) {
+            ancestors.push(path);
+        }
+    }
+    nearest
 }
 
 #[cfg(test)]
@@ -329,6 +361,10 @@ mod tests {
         assert_eq!(conflict(&[mkdir("/a"), text("/a/b/c")]), None);
         assert_eq!(conflict(&[text("/a/b"), mkdir("/a")]), Some((0, 1)));
         assert_eq!(conflict(&[rm("/a"), text("/a/b/c")]), Some((1, 0)));
+        assert_eq!(
+            conflict(&[rm("/a"), text("/a.b"), text("/a/c")]),
+            Some((2, 0))
+        );
         assert_eq!(conflict(&[mv("/a", "/x"), text("/x/b")]), Some((1, 0)));
         assert_eq!(conflict(&[mv("/a/b", "/x"), mv("/c", "/a/d")]), None);
     }
