@@ -24,6 +24,15 @@ pub const USER_NAME_BYTES_MAX: usize = 32;
 // --- wire ---
 /// Size of a control frame. The largest is a request with a batch of inline files.
 pub const FRAME_BYTES_MAX: usize = 9 * MIB as usize;
+/// Size of a client request that has no list of paths, operations or proofs. The largest names
+/// `HAVE_HASHES_MAX` chunks.
+pub const SMALL_REQUEST_BYTES_MAX: usize = 256 << 10;
+/// Memory for the items of all lists in a client request, without their strings. The largest batch
+/// with all its extents and proofs takes about half.
+pub const REQUEST_LIST_BYTES_MAX: usize = 12 * MIB as usize;
+/// Path components that one read of many paths resolves: `BATCH_ITEMS_MAX` paths of depth 32, or
+/// some tens of milliseconds. The client asks again for the rest.
+pub const READ_NAMES_MAX: usize = 16_384;
 /// Items in one batch request of small mutations.
 pub const BATCH_ITEMS_MAX: usize = 512;
 /// Bytes of content in one batch request.

@@ -22,7 +22,10 @@ use crate::watch::{Position, WatchRequest, WatchResponse};
 use bytes::Bytes;
 use dfs_core::codec;
 use dfs_core::error::Error;
-use dfs_core::limits::{BATCH_ITEMS_MAX, HAVE_HASHES_MAX, REQUEST_EXTENTS_MAX, STAT_PATHS_MAX};
+use dfs_core::limits::{
+    BATCH_ITEMS_MAX, HAVE_HASHES_MAX, REQUEST_EXTENTS_MAX, REQUEST_LIST_BYTES_MAX,
+    SMALL_REQUEST_BYTES_MAX, STAT_PATHS_MAX,
+};
 use dfs_core::types::{
     Ack, ChunkHash, ChunkId, ChunkRange, DfsPath, DirTag, FileId, FileInfo, FileVersion, GroupId,
     Inode, Name, NodeId, PinId, Policy, ReadLevel, ShardIndex, ShardTime, WallTime, Xattrs,
@@ -51,7 +54,8 @@ pub enum ClientRequest {
         path: DfsPath,
         level: ReadLevel,
     },
-    /// Stats many paths against one consistent state of the shard.
+    /// Stats many paths against one consistent state of the shard. The paths beyond
+    /// `READ_NAMES_MAX` get `busy`.
     StatMany {
         /// At most `STAT_PATHS_MAX`.
         #[serde(deserialize_with = "codec::at_most::<_, _, STAT_PATHS_MAX>")]
@@ -249,7 +253,30 @@ pub enum ClientRequest {
     Space(SpaceRequest),
 }
 
+/// The positions of the requests that may exceed `SMALL_REQUEST_BYTES_MAX`: `Mutate`, `StatMany`,
+/// `Resolve`, `Confirm`, `OpStatus`, `Locks` and `ForKey`. All their lists use [`codec::at_most`].
+const LARGE_REQUESTS: [u32; 7] = [1, 3, 5, 17, 21, 35, 40];
+
 impl ClientRequest {
+    /// Decodes a request from the network, in bounded memory.
+    ///
+    /// # Errors
+    /// `usage` if it is malformed, unknown or over a limit.
+    pub fn decode(frame: &[u8]) -> Result<ClientRequest, Error> {
+        let bytes = frame.len();
+        if bytes > SMALL_REQUEST_BYTES_MAX
+            && !codec::decode_start(frame).is_ok_and(|(kind, _)| LARGE_REQUESTS.contains(&kind))
+        {
+            return Err(Error::usage(format!(
+                "a request of this kind may have at most {SMALL_REQUEST_BYTES_MAX} bytes, not {bytes}"
+            )));
+        }
+        codec::decode_within(frame, REQUEST_LIST_BYTES_MAX).map_err(|error| Error {
+            hint: error.hint,
+            ..Error::usage(format!("cannot decode the request ({})", error.message))
+        })
+    }
+
     /// Returns this read with another consistency level. Other requests are returned unchanged.
     pub fn at_level(mut self, new: ReadLevel) -> ClientRequest {
         match &mut self {

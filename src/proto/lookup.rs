@@ -2,6 +2,7 @@
 
 use crate::op::Mutation;
 use crate::reply::{OpResult, is_rejected};
+use dfs_core::codec;
 use dfs_core::error::Reason;
 use dfs_core::types::{DfsPath, OpSeq, SessionId, SessionSlot};
 use serde::{Deserialize, Serialize};
@@ -16,13 +17,16 @@ impl From<&Mutation> for RequestId {
     }
 }
 
+/// Paths in a scope: more than a batch or a command line names.
+const SCOPE_PATHS_MAX: usize = 1 << 17;
+
 /// Where a request may have been executed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Scope {
     /// At one of these paths.
-    Paths(Vec<DfsPath>),
+    Paths(#[serde(deserialize_with = "codec::at_most::<_, _, SCOPE_PATHS_MAX>")] Vec<DfsPath>),
     /// At or below one of these paths.
-    Trees(Vec<DfsPath>),
+    Trees(#[serde(deserialize_with = "codec::at_most::<_, _, SCOPE_PATHS_MAX>")] Vec<DfsPath>),
 }
 
 /// The reply to a request of which some operations were executed.

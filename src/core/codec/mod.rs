@@ -4,12 +4,13 @@
 //! and keep reading the old form. The golden files in `testdata/golden/` enforce this for every
 //! stored type.
 //!
-//! Decoding is safe on untrusted input: it returns an error instead of panicking, and never
-//! reserves more memory than the size of the input.
+//! Decoding is safe on untrusted input: it returns an error instead of panicking. A list may take
+//! far more memory than its encoding; [`at_most`] and [`decode_within`] bound that.
 
 #[cfg(any(test, feature = "testing"))]
 pub mod golden;
 
+use crate::allowance::{ALLOWANCE, Allowance, charge, exceeded};
 use crate::error::{Code, Error, Result};
 use serde::{Serialize, de::DeserializeOwned};
 use std::cell::RefCell;
@@ -63,6 +64,20 @@ pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T> {
     Ok(value)
 }
 
+/// Like [`decode`], but stops once the items of all [`at_most`] lists and extended attributes take
+/// more than `bytes_max` of memory. The limits of nested lists would otherwise multiply. The error
+/// names the limit that was exceeded.
+pub fn decode_within<T: DeserializeOwned>(bytes: &[u8], bytes_max: usize) -> Result<T> {
+    let outer = ALLOWANCE.replace(Allowance::Bytes(bytes_max));
+    let decoded = decode(bytes);
+    let why = match ALLOWANCE.replace(outer) {
+        Allowance::Unlimited | Allowance::Bytes(_) => return decoded,
+        Allowance::Spent => format!("its lists take more than {bytes_max} bytes of memory"),
+        Allowance::ListTooLong(max) => format!("a list has more than {max} items"),
+    };
+    Err(Error::usage(why).hint("send it in smaller parts"))
+}
+
 /// Decodes only the first fields of an encoded struct, and also returns the remaining bytes.
 pub fn decode_start<'a, T: serde::Deserialize<'a>>(bytes: &'a [u8]) -> Result<(T, &'a [u8])> {
     let (&format, body) = bytes.split_first().ok_or_else(|| malformed("empty"))?;
@@ -99,11 +114,12 @@ where
             self,
             mut items: A,
         ) -> std::result::Result<Vec<T>, A::Error> {
-            let mut list = Vec::new();
+            let mut list = Vec::with_capacity(items.size_hint().unwrap_or(0).min(MAX));
             while let Some(item) = items.next_element()? {
                 if list.len() == MAX {
-                    return Err(serde::de::Error::custom("a list is too long"));
+                    return Err(exceeded(Allowance::ListTooLong(MAX)));
                 }
+                charge::<A::Error>(size_of::<T>())?;
                 list.push(item);
             }
             Ok(list)

@@ -119,6 +119,12 @@ impl DfsPath {
         components(&self.0).count()
     }
 
+    /// Returns what resolving the path counts against `limits::READ_NAMES_MAX`: its depth, but at
+    /// least one for each 64 bytes, because an error repeats the path.
+    pub fn read_cost(&self) -> usize {
+        self.depth().max(self.as_str().len().div_ceil(64))
+    }
+
     /// Returns the last name; `None` for `/`.
     pub fn name(&self) -> Option<Name> {
         self.names().next_back()
