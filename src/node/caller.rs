@@ -6,6 +6,7 @@ use dfs_net::Account;
 use dfs_proto::{AccessKey, RateLimits};
 use dfs_shard::schema::command::Principal;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 /// Name of the first administrator, and of that user's group.
 pub(crate) const ADMIN: &str = "admin";
@@ -33,6 +34,36 @@ pub(crate) struct Caller {
     pub limits: RateLimits,
     /// The access key that limits this caller; `None`: the caller has a certificate.
     pub key: Option<Arc<AccessKey>>,
+    pub cancellation: Cancellation,
+}
+
+/// Tells a change that its client no longer waits for it. Clones share their state. The default is
+/// never cancelled.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Cancellation(Option<Arc<AtomicBool>>);
+
+impl Cancellation {
+    /// Returns one that can be cancelled.
+    pub fn armed() -> Cancellation {
+        Cancellation(Some(Arc::default()))
+    }
+
+    pub fn cancel(&self) {
+        if let Some(flag) = &self.0 {
+            flag.store(true, Ordering::Relaxed);
+        }
+    }
+
+    pub fn is_cancelled(&self) -> bool {
+        self.0
+            .as_ref()
+            .is_some_and(|flag| flag.load(Ordering::Relaxed))
+    }
+}
+
+/// Returns the error of a cancelled request. Like every `busy`, it means that nothing was executed.
+pub(crate) fn cancelled() -> Error {
+    Error::new(Code::Busy, "the client no longer waits for the response")
 }
 
 impl Caller {
@@ -49,6 +80,7 @@ impl Caller {
             account: None,
             limits: RateLimits::default(),
             key: None,
+            cancellation: Cancellation::default(),
         }
     }
 

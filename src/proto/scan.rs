@@ -48,7 +48,8 @@ impl ScanRequest {
 
     /// Returns the common prefix that replaces a key, if any.
     pub fn common_prefix<'k>(&self, key: &'k str) -> Option<&'k str> {
-        if self.delimiter.is_empty() {
+        // A search takes time for the length of the delimiter, even in a short key.
+        if self.delimiter.is_empty() || self.delimiter.len() > key.len() {
             return None;
         }
         let at = key.strip_prefix(&self.prefix)?.find(&self.delimiter)?;

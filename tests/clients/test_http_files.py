@@ -216,3 +216,13 @@ def test_a_batch_applies_all_or_names_the_rejected_operation(cluster, directory)
 def test_bad_input_is_a_usage_problem(cluster, method, target, body, headers, status):
     response = cluster.api(method, target.format("/never-made"), body, headers)
     assert problem(response) == (status, "usage")
+
+
+def test_a_directory_with_a_long_path_is_listed_in_shorter_pages(cluster, directory):
+    top = directory + f"/{'n' * 250}" * 15
+    cluster.dfs("mkdir", "-p", top)
+    operations = [{"op": "mkdir", "path": f"{top}/{number}"} for number in range(300)]
+    assert cluster.api("POST", "/v1/batch", {"operations": operations}).status == 200
+    first = cluster.api("GET", f"/v1/dirs{top}").json()
+    second = cluster.api("GET", f"/v1/dirs{top}?after={first['next']}").json()
+    assert len(first["entries"]) + len(second["entries"]) == 300

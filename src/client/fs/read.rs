@@ -63,8 +63,8 @@ impl Client {
     }
 
     /// Like [`Client::stat`] for many paths. Returns one result per path, in order. Paths in
-    /// different shards, or beyond `limits::BATCH_ITEMS_MAX`, are read by separate requests, each
-    /// at its own point in time.
+    /// different shards, or beyond `limits::BATCH_ITEMS_MAX` or `limits::READ_NAMES_MAX`, are read by
+    /// separate requests, each at its own point in time.
     ///
     /// # Errors
     /// Only the failure of a whole request, such as `unavailable`.

@@ -8,7 +8,7 @@ use crate::rpc::change::{Change, is_redirect};
 use crate::state::batcher::Batcher;
 use dfs_core::codec;
 use dfs_core::error::{Error, Reason, Result};
-use dfs_core::limits::{BATCH_BYTES_MAX, BATCH_ITEMS_MAX};
+use dfs_core::limits::{BATCH_BYTES_MAX, BATCH_ITEMS_MAX, READ_NAMES_MAX};
 use dfs_core::types::{DfsPath, FileVersion, ReadLevel};
 use dfs_proto::{ClientRequest, ClientResponse, EntryInfo, Op, OpOutput, Resolved};
 use std::time::Duration;
@@ -53,7 +53,9 @@ impl Client {
             }
         };
         // A batch then fits in one request, and is read from one view.
+        let names: usize = paths.iter().map(DfsPath::read_cost).sum();
         let cost = paths.len() * (BATCH_BYTES_MAX / BATCH_ITEMS_MAX);
+        let cost = cost.max(names * (BATCH_BYTES_MAX / READ_NAMES_MAX));
         let (core, last) = (&self.core, paths[paths.len() - 1].clone());
         let found = core.stats.call(&core.env, (shard, cost), paths, send).await;
         found.map_err(|error| error.at(&last))

@@ -74,7 +74,8 @@ impl Connection {
 
     async fn serve_http(self: &Arc<Self>, mut socket: impl AsyncRead + AsyncWrite + Unpin) {
         let this = self.clone();
-        let service = service_fn(move |request| RunToEnd {
+        let service = service_fn(move |request: Request<Incoming>| RunToEnd {
+            is_change: !request.method().is_safe(),
             connection: this.clone(),
             response: Some(this.clone().respond(request).boxed()),
         });
@@ -132,8 +133,9 @@ pub(crate) async fn contain_panic(work: impl Future<Output = ()>) {
     }
 }
 
-/// A response that continues in a task of its own if it is dropped. Other requests need no task.
+/// A pending response. That of a change continues in a task of its own if it is dropped.
 struct RunToEnd {
+    is_change: bool,
     connection: Arc<Connection>,
     /// `None`: it has finished.
     response: Option<BoxFuture<'static, Reply>>,
@@ -154,7 +156,9 @@ impl Future for RunToEnd {
 
 impl Drop for RunToEnd {
     fn drop(&mut self) {
-        if let Some(response) = self.response.take() {
+        if let Some(response) = self.response.take()
+            && self.is_change
+        {
             let rest = contain_panic(response.map(drop)).boxed();
             self.connection.env.spawn.spawn("finish a request", rest);
         }

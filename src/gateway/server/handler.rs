@@ -2,7 +2,7 @@
 
 use crate::body::RequestBody;
 use bytes::Bytes;
-use dfs_client::{Error, Result};
+use dfs_client::{Code, Error, Result};
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use http::{HeaderValue, Request, Response};
@@ -34,8 +34,29 @@ pub struct Peer {
     pub closed: CancellationToken,
 }
 
-/// Responds to requests. Its future runs to the end even if the client vanishes, so that no change
-/// is abandoned halfway. The body of the response is dropped in that case.
+impl Peer {
+    /// Fails with `interrupted` once the connection has ended.
+    pub fn ensure_connected(&self) -> Result<()> {
+        if self.closed.is_cancelled() {
+            return Err(disconnected());
+        }
+        Ok(())
+    }
+
+    /// Runs long work that leaves nothing behind if it is dropped. Drops it and fails with
+    /// `interrupted` once the connection has ended.
+    pub async fn while_connected<T>(&self, work: impl Future<Output = T>) -> Result<T> {
+        let done = self.closed.run_until_cancelled(Box::pin(work)).await;
+        done.ok_or_else(disconnected)
+    }
+}
+
+fn disconnected() -> Error {
+    Error::new(Code::Interrupted, "the client has closed the connection")
+}
+
+/// Responds to requests. If the client vanishes, the future of a read is dropped. That of a change
+/// runs on, so that it can release what it has reserved; it stops its long steps through [`Peer`].
 #[derive(Clone)]
 pub struct Handler(Arc<dyn Fn(Request<RequestBody>) -> BoxFuture<'static, Reply> + Send + Sync>);
 

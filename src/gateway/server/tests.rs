@@ -166,7 +166,19 @@ async fn a_connection_ends_if_its_client_neither_asks_nor_reads() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_handler_runs_to_its_end_after_its_client_has_vanished() {
+async fn a_read_ends_when_its_client_vanishes() {
+    let (mut client, permits) = connect(Handler::new(respond));
+    client
+        .write_all(b"GET /late HTTP/1.1\r\n\r\n")
+        .await
+        .unwrap();
+    sleep(SECOND).await;
+    drop(client);
+    assert!(timeout(SECOND, permits.acquire()).await.is_ok());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_change_runs_to_its_end_after_its_client_has_vanished() {
     let finished = Arc::new(Notify::new());
     let notify = finished.clone();
     let (mut client, permits) = connect(Handler::new(move |request: Request<RequestBody>| {
@@ -179,7 +191,10 @@ async fn a_handler_runs_to_its_end_after_its_client_has_vanished() {
             Response::new(Full::<Bytes>::default())
         }
     }));
-    client.write_all(GET).await.unwrap();
+    client
+        .write_all(b"DELETE / HTTP/1.1\r\n\r\n")
+        .await
+        .unwrap();
     sleep(SECOND).await;
     drop(client);
     sleep(SECOND).await;

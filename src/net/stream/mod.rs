@@ -11,6 +11,7 @@ use crate::stream::recv::{FrameLimits, PROGRESS_REPORT, RecvHalf};
 use crate::stream::send::SendHalf;
 use bytes::{Bytes, BytesMut};
 use dfs_core::error::{Code, Error, Result};
+use futures::FutureExt;
 use futures::future::{Either, select};
 use quinn::{RecvStream, SendStream, VarInt};
 use std::pin::pin;
@@ -110,6 +111,12 @@ impl Stream {
                 }
             }
         }
+    }
+
+    /// Resolves once the requester has dropped its stream or lost its connection. Valid only before
+    /// the response to an inbound request.
+    pub fn abandoned(&self) -> impl Future<Output = ()> + use<> {
+        self.send.delivered().map(drop)
     }
 
     /// Restarts the stall timeout of the requester. Valid only before the response to an inbound

@@ -212,6 +212,10 @@ async fn respond(incoming: Incoming) -> Result<()> {
             stream.report_progress(&line, work).await;
             stream.send_frame(b"done").await?;
         }
+        b"abandoned" => {
+            stream.abandoned().await;
+            ABANDONED.notify_one();
+        }
         b"never" => std::future::pending().await,
         b"hang up" => return Ok(()),
         other if other.starts_with(b"source ") => {
@@ -303,3 +307,6 @@ pub async fn pair() -> (Endpoint, Connection, Ca) {
     assert_eq!(connection.peer(), node_peer(1));
     (server, connection, ca)
 }
+
+/// Notified once the stream of the request `abandoned` has lost its requester.
+pub static ABANDONED: tokio::sync::Notify = tokio::sync::Notify::const_new();

@@ -4,11 +4,12 @@ use crate::connection::Connection;
 use crate::endpoint::Endpoint;
 use crate::peer::ALPN_CLIENT;
 use crate::server::service::{ServerParts, Service};
-use crate::tests::support::{Echo, WAIT, bind, client, loopback, pair, pattern};
+use crate::tests::support::{ABANDONED, Echo, WAIT, bind, client, loopback, pair, pattern};
 use crate::tls::config::{ClientTls, ServerTls};
 use bytes::{Bytes, BytesMut};
 use dfs_core::error::Code;
 use dfs_core::limits::FRAME_BYTES_MAX;
+use futures::FutureExt;
 use futures::future::join_all;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -36,6 +37,20 @@ async fn calls_beyond_the_stream_limit_all_complete() {
         }
     });
     join_all(calls).await;
+}
+
+#[tokio::test]
+async fn a_server_learns_that_a_request_is_abandoned() {
+    let (_server, connection, _) = pair().await;
+    let mut stream = connection.open().await.unwrap();
+    stream.send_frame(b"abandoned").await.unwrap();
+    stream.finish().unwrap();
+    connection.call(b"later", WAIT).await.unwrap();
+    assert!(ABANDONED.notified().now_or_never().is_none());
+    drop(stream);
+    tokio::time::timeout(WAIT, ABANDONED.notified())
+        .await
+        .unwrap();
 }
 
 #[tokio::test]

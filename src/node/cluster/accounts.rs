@@ -1,7 +1,7 @@
 //! Admits peers and identifies callers, from the users and groups in the cluster view. A request
 //! needs the root group only if its user is newer than this node's view.
 
-use crate::caller::Caller;
+use crate::caller::{Caller, Cancellation};
 use crate::cluster::component::Cluster;
 use dfs_core::codec;
 use dfs_core::error::{Code, Error, Reason, Result};
@@ -132,6 +132,7 @@ impl Cluster {
             account,
             limits: user.limits(),
             key: None,
+            cancellation: Cancellation::default(),
         })
     }
 

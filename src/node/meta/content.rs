@@ -9,6 +9,7 @@ use crate::caller::Caller;
 use crate::cluster::tickets::Signer;
 use crate::meta::component::Meta;
 use crate::meta::locate::addresses_of;
+use crate::meta::read::paths_in_one_read;
 use bytes::Bytes;
 use dfs_core::error::{Code, Error, Reason, Result};
 use dfs_core::limits::PAGE_BYTES_MAX;
@@ -36,10 +37,11 @@ impl Meta {
     pub(crate) async fn resolve(
         &self,
         caller: &Caller,
-        files: Vec<Wanted>,
+        mut files: Vec<Wanted>,
         level: ReadLevel,
         as_owner: bool,
     ) -> Result<ClientResponse> {
+        files.truncate(paths_in_one_read(files.iter().map(|(path, _)| path)));
         let Some((first, _)) = files.first() else {
             return Ok(ClientResponse::Resolved(Vec::new()));
         };

@@ -5,6 +5,7 @@ use crate::caller::Caller;
 use crate::meta::component::Meta;
 use crate::meta::origin::SHARD_TIMEOUT;
 use crate::meta::write::user_scoped_session;
+use dfs_core::codec;
 use dfs_core::error::{Error, Reason, Result};
 use dfs_core::types::GroupId;
 use dfs_proto::{ClientResponse, Recollection, RequestId, Scope};
@@ -15,6 +16,8 @@ use std::collections::BTreeSet;
 
 /// Shards that one lookup asks at a time.
 const CONCURRENT_SHARDS_MAX: usize = 16;
+/// Bytes of the copies of a lookup that are in flight. A large one asks fewer shards at a time.
+const CONCURRENT_BYTES_MAX: usize = 2 << 20;
 
 impl Meta {
     /// Returns what is known about some of this user's requests.
@@ -36,12 +39,13 @@ impl Meta {
             requests,
             scope,
         };
+        let copies = CONCURRENT_BYTES_MAX / codec::encoded_len(lookup);
         let mut level = BTreeSet::from([GroupId::FIRST]);
         let mut asked = level.clone();
         while !level.is_empty() {
             let shards = stream::iter(std::mem::take(&mut level));
             let responses = shards.map(|shard| self.look_up_in(shard, lookup));
-            let mut responses = responses.buffered(CONCURRENT_SHARDS_MAX);
+            let mut responses = responses.buffered(copies.clamp(1, CONCURRENT_SHARDS_MAX));
             while let Some(response) = responses.try_next().await? {
                 let Some(found) = response else {
                     // The first shard may have adopted its replies only after it was asked.

@@ -4,12 +4,23 @@
 use crate::caller::Caller;
 use crate::meta::component::Meta;
 use crate::replica::handle::Group;
-use dfs_core::error::{Code, Reason, Result};
+use dfs_core::error::{Code, Error, Reason, Result};
+use dfs_core::limits::READ_NAMES_MAX;
 use dfs_core::types::{DfsPath, DirTag, Name, ReadLevel};
 use dfs_proto::{ClientResponse, ScanRequest};
-use dfs_shard::read::{ListQuery, Listing, UserView};
+use dfs_shard::read::{ListQuery, Listing, TrashListing, UserView};
 use dfs_store::KeyspaceRead;
 use std::sync::Arc;
+
+/// Returns how many of the first paths one read resolves: at least one, if there is one.
+pub(super) fn paths_in_one_read<'p>(paths: impl Iterator<Item = &'p DfsPath>) -> usize {
+    let mut names = 0;
+    let fitting = paths.take_while(|path| {
+        names += path.read_cost();
+        names <= READ_NAMES_MAX
+    });
+    fitting.count()
+}
 
 impl Meta {
     /// Returns the local replica that serves a read of a path.
@@ -46,16 +57,19 @@ impl Meta {
     }
 
     /// Returns the entry or the error for each path. The shard of the first path serves them all.
+    /// Those that do not fit in one read get `busy`, so that the client asks for them again.
     pub(crate) async fn stat_many(
         &self,
         caller: &Caller,
-        paths: Vec<DfsPath>,
+        mut paths: Vec<DfsPath>,
         level: ReadLevel,
     ) -> Result<ClientResponse> {
         let shard = match paths.first() {
             Some(first) => self.shard_to_read(first, level)?,
             None => return Ok(ClientResponse::StatMany(Vec::new())),
         };
+        let requested = paths.len();
+        paths.truncate(paths_in_one_read(paths.iter()));
         (shard.load).record(paths.len() as u64, |at| paths[at as usize].parent());
         let user = caller.principal();
         let read = move |view: &dyn KeyspaceRead| {
@@ -67,9 +81,12 @@ impl Meta {
                 })
                 .collect()
         };
-        Ok(ClientResponse::StatMany(
-            shard.read_names(level, read).await?,
-        ))
+        let mut results: Vec<_> = shard.read_names(level, read).await?;
+        results.resize_with(requested, || {
+            let why = format!("one request resolves at most {READ_NAMES_MAX} names");
+            Err(Error::new(Code::Busy, why))
+        });
+        Ok(ClientResponse::StatMany(results))
     }
 
     /// Returns one page of a directory, unless it still has the `known` tag.
@@ -160,8 +177,15 @@ impl Meta {
         path: DfsPath,
         level: ReadLevel,
     ) -> Result<ClientResponse> {
-        let found = self.read_at(caller, path, level, |view, path| view.deleted(path));
-        found.await.map(ClientResponse::Deleted)
+        let mut listing = TrashListing::default();
+        loop {
+            let step =
+                move |view: UserView<'_>, path: &DfsPath| view.deleted_step(path, listing.clone());
+            listing = self.read_at(caller, path.clone(), level, step).await?;
+            if let Some(all) = listing.finished() {
+                return Ok(ClientResponse::Deleted(all));
+            }
+        }
     }
 
     /// Runs a query on the shard that owns its path.
@@ -170,7 +194,7 @@ impl Meta {
         caller: &Caller,
         path: DfsPath,
         level: ReadLevel,
-        query: fn(UserView<'_>, &DfsPath) -> Result<T>,
+        query: impl Fn(UserView<'_>, &DfsPath) -> Result<T> + Send + Sync + 'static,
     ) -> Result<T> {
         let shard = self.shard_to_read(&path, level)?;
         let user = caller.principal();

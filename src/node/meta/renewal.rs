@@ -14,7 +14,7 @@ use dfs_store::meta::ReadView;
 use std::collections::BTreeSet;
 
 /// Steps of one trace. They cover some millions of changes between two renewals.
-const TRACE_STEPS_MAX: u32 = 1_024;
+const TRACE_STEPS_MAX: u32 = 4_096;
 
 impl Meta {
     /// Exchanges a ticket, which may have expired, for a fresh one, if no check is needed for that.

@@ -1,7 +1,7 @@
 //! Handler for client requests that change the namespace. Runs on the leader of the shard that owns
 //! the path.
 
-use crate::caller::Caller;
+use crate::caller::{Caller, Cancellation, cancelled};
 use crate::chunk::confirm::referenced_chunks;
 use crate::meta::component::Meta;
 use crate::meta::division::Division;
@@ -146,6 +146,9 @@ impl Meta {
             .await?;
         let mut tries = 0;
         loop {
+            if caller.cancellation.is_cancelled() {
+                return Err(cancelled());
+            }
             if has_lease_ops(&request.mutation)
                 && let Some(results) =
                     Box::pin(self.reject_newcomer(caller, shard, request)).await?
@@ -156,7 +159,10 @@ impl Meta {
                 Ok(attempt) => attempt,
                 Err(error) => return cached_reply_or(shard, request, error).await,
             };
-            let finished = match self.finish_attempt(shard, attempt, ack, tries > 0).await {
+            let finished = match self
+                .finish_attempt(caller, shard, attempt, ack, tries > 0)
+                .await
+            {
                 Err(error) if error.code == Code::NotStored => {
                     return cached_reply_or(shard, request, error).await;
                 }
@@ -219,6 +225,7 @@ impl Meta {
     /// that the request must wait for another shard and nothing was executed.
     async fn finish_attempt(
         &self,
+        caller: &Caller,
         shard: &Arc<Group>,
         mut attempt: Attempt,
         ack: Ack,
@@ -242,7 +249,15 @@ impl Meta {
         // times.
         let ops = &request.mutation.ops;
         (shard.load).record(ops.len() as u64, |at| ops[at as usize].path()?.parent());
-        let proposed = self.propose_mutation(shard, attempt, ack).await;
+        // A prepared transaction goes on without its client. Preparing may take longer than a client
+        // waits for one attempt, and its retry then gets the cached reply.
+        let cancellation = match prepared {
+            Some(_) => Cancellation::default(),
+            None => caller.cancellation.clone(),
+        };
+        let proposed = self
+            .propose_mutation(shard, attempt, ack, cancellation)
+            .await;
         if let Some(prepared) = prepared {
             self.coordinator
                 .finish_cross_shard(shard, prepared, &proposed)
@@ -270,7 +285,13 @@ impl Meta {
     ///
     /// # Errors
     /// As `Chunks::confirm_for_request` and `Proposer::propose`; `busy` if the ring has changed.
-    async fn propose_mutation(&self, shard: &Group, attempt: Attempt, ack: Ack) -> Result<Applied> {
+    async fn propose_mutation(
+        &self,
+        shard: &Group,
+        attempt: Attempt,
+        ack: Ack,
+        cancellation: Cancellation,
+    ) -> Result<Applied> {
         let Attempt {
             mut request,
             leadership,
@@ -291,7 +312,9 @@ impl Meta {
         }
         let bytes = codec::encoded_len(&request);
         let proposer = &shard.proposer;
-        proposer.propose(leadership, request, bytes, weight).await
+        proposer
+            .propose(leadership, request, bytes, weight, cancellation)
+            .await
     }
 }
 

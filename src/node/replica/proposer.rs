@@ -1,6 +1,7 @@
 //! Batches the proposals of one shard: requests that arrive while entries are in flight share the
 //! next log entry. Stamps each entry with the shard time and the wall clock.
 
+use crate::caller::{Cancellation, cancelled};
 use crate::replica::clock::{GroupClock, Leadership};
 use crate::replica::pipeline::{InFlight, NodeInFlight};
 use crate::replica::state_machine::GroupStateMachine;
@@ -53,6 +54,7 @@ enum Work {
         request: Request,
         /// See [`Proposer::propose`].
         leadership: Leadership,
+        cancellation: Cancellation,
         bytes: usize,
         items: usize,
         reply_tx: oneshot::Sender<RequestResult>,
@@ -144,21 +146,22 @@ impl Proposer {
 
     /// Proposes a request and waits until it is applied. `bytes` is its encoded size, and `extents`
     /// the number that it names. The request is proposed only within the given leadership, in which
-    /// it was prepared.
+    /// it was prepared, and only if it is not cancelled while it is queued.
     ///
     /// # Errors
     /// `busy` or `redirect` if it was definitely not proposed; an error with `may_have_happened` if
     /// its outcome is unknown. Rejections are returned as results, not as errors.
-    pub async fn propose(
+    pub(crate) async fn propose(
         &self,
         leadership: Leadership,
         request: Request,
         bytes: usize,
         extents: u64,
+        cancellation: Cancellation,
     ) -> RequestResult {
         if bytes > BATCH_BYTES_MAX {
             return Err(Error::usage(format!(
-                "a request of {bytes} bytes is too large"
+                "a request of {bytes} bytes is too large (at most {BATCH_BYTES_MAX})"
             )));
         }
         let (reply_tx, receive) = oneshot::channel();
@@ -166,6 +169,7 @@ impl Proposer {
             items: weight_of(request.mutation.ops.len(), extents),
             request,
             leadership,
+            cancellation,
             bytes,
             reply_tx,
         })?;
@@ -397,6 +401,13 @@ impl ProposalBatch {
                 ..
             } if leadership != self.leadership => {
                 let _ = reply_tx.send(Err(leadership_changed()));
+            }
+            Work::Request {
+                cancellation,
+                reply_tx,
+                ..
+            } if cancellation.is_cancelled() => {
+                let _ = reply_tx.send(Err(cancelled()));
             }
             Work::Step {
                 leadership: Some(leadership),

@@ -44,7 +44,7 @@ pub struct Reader {
     /// Limits the follower, bounded and stale reads that are queued or running.
     waiting: Semaphore,
     /// Limits the stale reads that are running.
-    stale: Semaphore,
+    stale: Arc<Semaphore>,
     /// Reads that need the leader's barrier.
     fresh: mpsc::Sender<Job>,
     /// Reads that have passed their barrier.
@@ -65,7 +65,7 @@ impl Reader {
         };
         Reader {
             waiting: Semaphore::new(QUEUED_MAX),
-            stale: Semaphore::new(STALE_MAX),
+            stale: Arc::new(Semaphore::new(STALE_MAX)),
             fresh: queue(Some(raft.clone())),
             ready: queue(None),
             env: env.clone(),
@@ -89,9 +89,18 @@ impl Reader {
             if let ReadLevel::Since(since) = level {
                 self.machine.catch_up(since).await?;
             }
-            let _running = self.stale.acquire().await.expect("never closed");
+            let running = self
+                .stale
+                .clone()
+                .acquire_owned()
+                .await
+                .expect("never closed");
             let machine = self.machine.clone();
-            let read = move || read(&CachedView::new(machine.view()?, 1));
+            let read = move || {
+                // The read runs on if its caller is dropped, so it holds the permit itself.
+                let _running = running;
+                read(&CachedView::new(machine.view()?, 1))
+            };
             return self.env.run_blocking(read).await;
         }
         let queue = match level {
@@ -104,6 +113,9 @@ impl Reader {
         };
         let (send, receive) = oneshot::channel();
         let job: Job = Box::new(move |view| {
+            if send.is_closed() {
+                return Box::new(|| ());
+            }
             let result = view.and_then(read);
             Box::new(move || {
                 // The caller may have given up.

@@ -6,17 +6,16 @@ use crate::caller::Caller;
 use crate::node::Node;
 use crate::rpc::key_scope::ensure_in_scope;
 use crate::rpc::{exchange, peer};
-use dfs_core::codec;
 use dfs_core::error::{Code, Error, Result};
-use dfs_core::types::{GroupId, ReadLevel};
+use dfs_core::types::{DfsPath, GroupId, ReadLevel};
 use dfs_net::{ALPN_JOIN, ALPN_NODE, Incoming, Peer, Service};
 use dfs_proto::{ClientRequest, ClientResponse, StatTag};
 use futures::future::BoxFuture;
 use std::sync::Arc;
 
-/// A `StatMany` of up to this many paths costs about as much as a listing page, and is not a long
-/// read.
-const SHORT_PATHS_MAX: usize = 256;
+/// A `StatMany` that resolves up to this many names costs about as much as a listing page, and is
+/// not a long read.
+const SHORT_NAMES_MAX: usize = 2_048;
 
 /// The service that the endpoint calls for each incoming stream.
 pub(crate) struct NodeService(pub Arc<Node>);
@@ -151,9 +150,7 @@ impl Node {
                 shard,
                 request: call,
             } => {
-                let call = codec::decode(&call).map_err(|e| {
-                    Error::usage(format!("cannot decode the request ({})", e.message))
-                })?;
+                let call = ClientRequest::decode(&call)?;
                 Box::pin(self.handle_shard_request(caller, shard, call)).await
             }
             ClientRequest::Confirm { proofs, ack } => {
@@ -223,8 +220,9 @@ impl Node {
         caller: &Caller,
         request: ClientRequest,
     ) -> Result<ClientResponse> {
+        let names_in = |paths: &[DfsPath]| paths.iter().map(DfsPath::read_cost).sum::<usize>();
         let _permit = match &request {
-            ClientRequest::StatMany { paths, .. } if paths.len() <= SHORT_PATHS_MAX => None,
+            ClientRequest::StatMany { paths, .. } if names_in(paths) <= SHORT_NAMES_MAX => None,
             _ => caller.acquire_read_permit().await,
         };
         match request {

@@ -3,11 +3,12 @@
 
 use crate::auth::audit::event::{Actor, Event};
 use crate::auth::audit::request::Audited;
-use crate::caller::{Caller, local_failure_as_unavailable};
+use crate::caller::{Caller, Cancellation, local_failure_as_unavailable};
 use crate::cluster::accounts::parse_version;
 use crate::node::Node;
 use crate::peers::reply_frame;
 use crate::replica::handle::Group;
+use crate::rpc::cancel;
 use crate::status::metrics::Sample;
 use crate::user_limits::rates::Bill;
 use bytes::Bytes;
@@ -51,7 +52,7 @@ pub(super) async fn serve(node: Arc<Node>, mut incoming: Incoming) -> Result<()>
         Some(id) => Box::pin(node.auth.identify_key(&id)).await,
         None => node.cluster.identify(from.0, incoming.account).await,
     };
-    let caller = match identified {
+    let mut caller = match identified {
         Ok(caller) => caller,
         Err(error) => {
             node.audit(from, None, audited, &ClientResponse::Failed(error.clone()));
@@ -59,6 +60,9 @@ pub(super) async fn serve(node: Arc<Node>, mut incoming: Incoming) -> Result<()>
             return reject(stream, error, &incoming.version).await;
         }
     };
+    if matches!(call, ClientRequest::Mutate { .. }) {
+        caller.cancellation = Cancellation::armed();
+    }
     let trusted = node.cluster.ensure_trusted(&caller, &call);
     let mut bill = match trusted.and_then(|()| caller.admit(&call)) {
         Ok(bill) => bill,
@@ -97,13 +101,10 @@ pub(super) async fn serve(node: Arc<Node>, mut incoming: Incoming) -> Result<()>
 /// Decodes a request. If a node has sent it for an access key, returns the request inside and the
 /// key's id. Any other `ForKey` stays as it is, and is denied.
 fn decode(frame: Bytes, peer: &Peer) -> Result<(ClientRequest, Audited, Option<String>)> {
-    let decode = |frame: &[u8]| {
-        codec::decode::<ClientRequest>(frame)
-            .map_err(|error| Error::usage(format!("cannot decode the request ({})", error.message)))
-    };
-    let (call, frame, key) = match (decode(&frame)?, peer) {
+    let (call, frame, key) = match (ClientRequest::decode(&frame)?, peer) {
         (ClientRequest::ForKey { id, request }, Peer::Node { .. }) => {
-            (decode(&request)?, request, Some(id))
+            drop(frame);
+            (ClientRequest::decode(&request)?, request, Some(id))
         }
         (call, _) => (call, frame, None),
     };
@@ -238,13 +239,18 @@ impl Node {
             ClientRequest::Mutate { .. } => {
                 let line = self.cluster.peers().line();
                 let handling = Box::pin(self.handle_client_request(caller, call));
+                let handling =
+                    cancel::run_change(stream.abandoned(), &caller.cancellation, handling);
                 Box::pin(stream.report_progress(&line, handling)).await
             }
-            ClientRequest::Watch(_) => {
-                stream.release_request_charge();
-                Box::pin(self.handle_client_request(caller, call)).await
+            _ if cancel::is_droppable(&call) => {
+                if matches!(call, ClientRequest::Watch(_)) {
+                    stream.release_request_charge();
+                }
+                let handling = Box::pin(self.handle_client_request(caller, call));
+                cancel::run_read(stream.abandoned(), handling).await
             }
-            _ => self.handle_client_request(caller, call).await,
+            _ => Box::pin(self.handle_client_request(caller, call)).await,
         };
         response.unwrap_or_else(|error| {
             bill.waive_bytes();

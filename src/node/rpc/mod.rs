@@ -11,6 +11,7 @@
 
 mod accounts;
 mod admin;
+mod cancel;
 pub(crate) mod client;
 mod control;
 pub(crate) mod doctor;

@@ -22,11 +22,14 @@ fn work_prepared_in_an_earlier_leadership_is_not_proposed() {
             pinned_at: None,
             cross_shard: Default::default(),
         };
-        let rejected = shard.proposer.propose(earlier, request(1), 100, 0).await;
+        let rejected = shard
+            .proposer
+            .propose(earlier, request(1), 100, 0, Default::default())
+            .await;
         assert_eq!(rejected.unwrap_err().code, Code::Busy);
         let (outcomes, _) = shard
             .proposer
-            .propose(now, request(2), 100, 0)
+            .propose(now, request(2), 100, 0, Default::default())
             .await
             .unwrap();
         assert!(outcomes[0].is_ok());

@@ -16,6 +16,7 @@ mod proofs;
 mod raft_snapshot;
 mod renewals;
 mod replicas;
+mod request_bounds;
 mod scrub;
 mod shards;
 mod stale_reads;

@@ -8,10 +8,11 @@ use crate::schema::reject::corrupt_record;
 use crate::schema::steps::Principal;
 use crate::state::intents::first_locked_name;
 use crate::state::permission::{READ, SEARCH};
+use bytes::Bytes;
 use dfs_core::codec;
 use dfs_core::error::{Reason, Result};
 use dfs_core::limits::{PAGE_BYTES_MAX, PAGE_ENTRIES_MAX};
-use dfs_core::types::{ChunkHash, DfsPath, DirTag, DirVersion, Name};
+use dfs_core::types::{ChunkHash, DfsPath, DirTag, DirVersion, Inode, Name, ShardTime};
 use dfs_proto::{DeletedInfo, EntryInfo};
 use dfs_store::KeyspaceRead;
 use std::collections::BTreeMap;
@@ -20,6 +21,8 @@ use std::collections::BTreeMap;
 /// of an entry without attributes.
 const DIR_INFO_BYTES: usize = 128;
 const BARE_INFO_BYTES: usize = 12;
+/// Rows of the trash that one step of its listing reads: a few milliseconds.
+const TRASH_ROWS_MAX: usize = 2 * PAGE_ENTRIES_MAX;
 
 /// A page of a listing.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -47,6 +50,24 @@ pub struct ListQuery<'a> {
     /// not cover the times and totals of subdirectories, so with `attrs` these need the tag of
     /// [`UserView::validator`].
     pub known: Option<DirTag>,
+}
+
+/// The newest deletions of a directory that were found so far. The trash is ordered by name and may
+/// have any size, so it is read in steps.
+#[derive(Clone, Debug, Default)]
+pub struct TrashListing {
+    by_age: BTreeMap<(ShardTime, u64, Name), DeletedInfo>,
+    /// The directory and the key at which the next step starts.
+    next: Option<(Inode, Bytes)>,
+}
+
+impl TrashListing {
+    /// Returns the deletions, oldest first, if the step that returned this listing was the last.
+    pub fn finished(&self) -> Option<Vec<DeletedInfo>> {
+        self.next
+            .is_none()
+            .then(|| self.by_age.values().cloned().collect())
+    }
 }
 
 impl UserView<'_> {
@@ -124,12 +145,34 @@ impl UserView<'_> {
     /// Returns the newest `PAGE_ENTRIES_MAX` deletions of a directory that can be undeleted, oldest
     /// first. Errors as [`lookup`](Self::lookup), `conflict` for a file, `NoReadPermission`.
     pub fn deleted(&self, path: &DfsPath) -> Result<Vec<DeletedInfo>> {
+        let mut listing = TrashListing::default();
+        loop {
+            listing = self.deleted_step(path, listing)?;
+            if let Some(all) = listing.finished() {
+                return Ok(all);
+            }
+        }
+    }
+
+    /// Runs one bounded step of [`deleted`](Self::deleted). It starts over if the path names another
+    /// directory than in the previous step.
+    pub fn deleted_step(&self, path: &DfsPath, earlier: TrashListing) -> Result<TrashListing> {
         let view = self.view;
         let (inode, ..) = self.readable_dir(path)?;
         let time = header(view)?.time;
         let prefix = keys::rows_of(keys::DELETED, inode);
-        let mut by_age = BTreeMap::new();
-        view.scan(&prefix, keys::after(&prefix).as_deref(), &mut |key, raw| {
+        let (from, mut by_age) = match earlier.next {
+            Some((dir, from)) if dir == inode => (from, earlier.by_age),
+            _ => (prefix.clone(), BTreeMap::new()),
+        };
+        let mut rows = 0;
+        let mut next = None;
+        view.scan(&from, keys::after(&prefix).as_deref(), &mut |key, raw| {
+            if rows == TRASH_ROWS_MAX {
+                next = Some((inode, Bytes::copy_from_slice(key)));
+                return Ok(false);
+            }
+            rows += 1;
             let row: Deleted = decode(raw)?;
             if row.due > time && !row.is_hidden() {
                 let inverted = key.last_chunk().copied().map(u64::from_be_bytes);
@@ -147,7 +190,7 @@ impl UserView<'_> {
             }
             Ok(true)
         })?;
-        Ok(by_age.into_values().collect())
+        Ok(TrashListing { by_age, next })
     }
 }
 

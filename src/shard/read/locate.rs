@@ -24,7 +24,7 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 
 /// Steps of one search. They cover up to a million changes.
-const STEPS_MAX: u32 = 128;
+const STEPS_MAX: u32 = 512;
 /// Rows that the first step in a shard reads. The change is usually a recent one.
 const FIRST_ROWS_MAX: u64 = 256;
 /// Leads after which a step ends, so that its response stays small.

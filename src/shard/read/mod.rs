@@ -14,6 +14,7 @@
 //! - `content`: file versions, their contents and extended attributes.
 //! - `multipart`: multipart uploads and their parts.
 //! - `uploads`: the unfinished uploads of both kinds.
+//! - `metered`: bounds the lookups of such listings.
 //! - `space`: what holds the content of the shard.
 //! - `references`: the chunks that the shard refers to.
 //! - `due`, `changes`: find work for maintenance tasks.
@@ -24,6 +25,7 @@ mod content;
 mod due;
 mod list;
 mod locate;
+mod metered;
 mod multipart;
 mod paths;
 mod policy;
@@ -44,8 +46,9 @@ pub use due::{
     Due, VersionsWalk, deletions_due, dirs_due, is_own, leases_due, pins_due, released_due,
     uploads_due,
 };
-pub use list::{ListQuery, Listing};
+pub use list::{ListQuery, Listing, TrashListing};
 pub use locate::{Probe, Probed, Search, probe};
+pub(crate) use metered::Metered;
 pub use paths::{LookupResult, UserView, dir_path};
 pub use policy::{settings_at, settings_in};
 pub(crate) use records::dir_record;

@@ -1,5 +1,6 @@
 //! Pure: lists multipart uploads and their parts.
 
+use crate::read::metered::Metered;
 use crate::read::paths::{LookupResult, UserView, dir_path};
 use crate::schema::keys;
 use crate::schema::multipart::MultipartKeys;
@@ -79,8 +80,10 @@ impl UserView<'_> {
         if record.stats.uploads > 0 {
             page.next = Some(from.unwrap_or(&table).max(&table).clone());
         }
+        let metered = Metered::new(self.view);
+        let dirs = UserView::new(&metered, user);
         for _ in 0..SCANNED_UPLOADS_MAX {
-            let Some(from) = page.next.take() else {
+            let Some(from) = page.next.take_if(|_| !metered.is_spent()) else {
                 break;
             };
             let Some((key, row)) = self.first_upload_row(&from)? else {
@@ -93,7 +96,7 @@ impl UserView<'_> {
                 Some((_, id, None)) => {
                     let upload: Upload = decode(&row)?;
                     if (upload.user == user.uid || user.admin)
-                        && let Some(dir) = self.reachable_dir(keys::inode_of(&key)?, top)?
+                        && let Some(dir) = dirs.reachable_dir(keys::inode_of(&key)?, top)?
                     {
                         page.uploads.push(MultipartInfo {
                             path: dir.join(&keys::name_of(&key)?)?,

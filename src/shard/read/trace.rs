@@ -28,8 +28,9 @@ use dfs_proto::{OpenFile, Origin, SeenAt};
 use dfs_store::KeyspaceRead;
 use serde::{Deserialize, Serialize};
 
-/// Change rows that one step reads, so that it delays other reads by milliseconds only.
-pub(super) const STEP_ROWS_MAX: u64 = 8_192;
+/// Change rows that one step reads, so that it delays other reads by milliseconds only. With the
+/// longest paths they take 16 MiB.
+pub(super) const STEP_ROWS_MAX: u64 = 2_048;
 /// How far the wall clocks of two leaders may differ for a trace to pair their rows.
 const CLOCK_SKEW_MS_MAX: i64 = 10 * 60_000;
 

@@ -1,5 +1,6 @@
 //! Pure: lists the unfinished uploads of a shard, native and multipart, for `dfs upload`.
 
+use crate::read::metered::Metered;
 use crate::read::paths::dir_path;
 use crate::read::policy::settings_in;
 use crate::read::records::{header, stats};
@@ -42,6 +43,7 @@ pub fn unfinished_uploads(
     let (table, mut page) = (keys::table(keys::UPLOADS), UploadPage::default());
     let (end, mut scanned, mut part_bytes) = ([keys::UPLOADS + 1], 0, 0);
     let from = from.filter(|from| from.starts_with(&table));
+    let metered = Metered::new(view);
     if stats(view)?.uploads > 0 {
         view.scan(from.unwrap_or(&table), Some(&end), &mut |key, row| {
             let row: Upload = decode(row)?;
@@ -53,13 +55,14 @@ pub fn unfinished_uploads(
             }
             let parts = std::mem::take(&mut part_bytes);
             if filter.user.is_none_or(|user| user == row.user)
-                && let Some(mut found) = describe(view, key, &row, time)?
+                && let Some(mut found) = describe(&metered, key, &row, time)?
                 && found.path.is_at_or_below(&filter.under)
             {
                 found.bytes += parts;
                 page.uploads.push(found);
             }
-            page.next = (scanned >= SCANNED_ROWS_MAX).then(|| keys::successor(key));
+            let is_full = scanned >= SCANNED_ROWS_MAX || metered.is_spent();
+            page.next = is_full.then(|| keys::successor(key));
             Ok(page.next.is_none())
         })?;
     }

@@ -1,7 +1,7 @@
 //! Tests listings and the tags that validate them.
 
 use super::namespace::shard_with;
-use crate::read::{self, ListQuery, Listing};
+use crate::read::{self, ListQuery, Listing, TrashListing, UserView};
 use crate::schema::keys;
 use crate::schema::records::encode;
 use crate::testing::{TestShard, mkdir, path, put, remove, rename, set_attrs};
@@ -155,4 +155,26 @@ fn intent_blocks_reads_of_its_name_and_of_all_below_it() {
     };
     assert_eq!(["/d/a", "/d/a/f", "/d/new"].map(is_locked), [true; 3]);
     assert_eq!(["/d", "/d/b"].map(is_locked), [false; 2]);
+}
+
+#[test]
+fn a_large_trash_is_read_in_steps_that_find_its_newest_entries() {
+    let mut shard = TestShard::default();
+    shard.mkdir("/d");
+    shard.put("/d/f", "", Precondition::Absent);
+    shard.op(remove("/d/f", Removal::File));
+    // Copies of its row under other names; of equally old ones, the last names count as newest.
+    let key = shard.keys(keys::DELETED).remove(0);
+    let row = dfs_store::KeyspaceRead::get(&shard.keyspace, &key).unwrap();
+    let (start, end) = key.split_at(keys::rows_of(keys::DELETED, shard.inode("/d")).len());
+    let copy = |number: u32| [start, format!("z{number:04}").as_bytes(), end].concat();
+    let copies = (0..9_000).map(|number| (copy(number).into(), row.clone()));
+    shard.keyspace.write(copies.collect());
+
+    let view = UserView::unchecked(&shard.keyspace);
+    let first = view.deleted_step(&path("/d"), TrashListing::default());
+    assert!(first.unwrap().finished().is_none());
+    let found = view.deleted(&path("/d")).unwrap().into_iter();
+    let newest = (9_000 - 4_096..9_000).map(|number| format!("z{number:04}f"));
+    assert!(found.map(|it| it.name.to_string()).eq(newest));
 }

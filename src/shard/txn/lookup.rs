@@ -18,13 +18,16 @@ use crate::schema::reject::corrupt_record;
 use crate::state::write_batch::WriteBatch;
 use crate::state::{evicted, mounts};
 use bytes::Bytes;
-use dfs_core::error::Result;
+use dfs_core::error::{Error, Result};
 use dfs_core::limits::{MOVED_BYTES_MAX, MOVED_NAMES_MAX, SESSION_HORIZON_MS};
 use dfs_core::types::{GroupId, ShardTime, Uid};
 use dfs_proto::{Recollection, RequestId, Scope, StoredReply, redirect_deferred, was_redirected};
 use dfs_store::KeyspaceRead;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
+
+/// Results of operations that one lookup returns: the replies to three of the largest batches.
+const RESULTS_MAX: usize = 32_768;
 
 /// A search for the replies to some requests of one user.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -49,9 +52,17 @@ pub(super) fn look_up(
     lookup: &Lookup,
     now: ShardTime,
 ) -> Result<Found> {
-    let recollect = |request: &RequestId| recollect(batch, lookup.user, *request);
-    let recollections = lookup.requests.iter().map(recollect);
-    let recollections = recollections.collect::<Result<_>>()?;
+    let mut recollections = Vec::with_capacity(lookup.requests.len());
+    let mut results = 0;
+    for request in &lookup.requests {
+        let known = recollect(batch, lookup.user, *request)?;
+        results += known.reply.as_ref().map_or(0, |reply| reply.results.len());
+        if results > RESULTS_MAX {
+            let why = format!("the requests to look up have more than {RESULTS_MAX} operations");
+            return Err(Error::usage(why).hint("look up fewer at once"));
+        }
+        recollections.push(known);
+    }
     let mut children = mounts::mounted_children(batch)?;
     let table = keys::table(keys::FORMER_CHILDREN);
     for (_, row) in batch.collect(&table, &table, usize::MAX)? {
@@ -62,11 +73,15 @@ pub(super) fn look_up(
     }
     let (Scope::Paths(paths) | Scope::Trees(paths)) = &lookup.scope;
     let paths: BTreeSet<&str> = paths.iter().map(|path| path.as_str()).collect();
-    let on_the_way: BTreeSet<&str> = paths.iter().copied().flat_map(ancestry).collect();
+    let is_on_the_way = |prefix: &str| {
+        let below = format!("{}/", prefix.trim_end_matches('/'));
+        let mut later = paths.range(below.as_str()..);
+        paths.contains(prefix) || later.next().is_some_and(|path| path.starts_with(&below))
+    };
     let is_in_tree = |prefix: &str| {
         matches!(lookup.scope, Scope::Trees(_)) && ancestry(prefix).any(|at| paths.contains(at))
     };
-    children.retain(|child| on_the_way.contains(&*child.prefix) || is_in_tree(&child.prefix));
+    children.retain(|child| is_on_the_way(&child.prefix) || is_in_tree(&child.prefix));
     Ok(Found {
         recollections,
         next: children.iter().map(|child| child.shard).collect(),

@@ -6,11 +6,12 @@ use crate::request::caller::{Caller, Change};
 use crate::request::conditions::{NoConditions, quoted, tags};
 use crate::request::headers;
 use crate::request::url::{Params, TreePath, read_level};
-use axum::Json;
 use axum::response::IntoResponse;
+use axum::{Extension, Json};
 use dfs_client::limits::PAGE_ENTRIES_MAX;
 use dfs_client::types::{DfsPath, DirTag, Name, Precondition};
 use dfs_client::{Effect, Error, ListOptions, Op, Removal, Result};
+use dfs_gateway_server::Peer;
 use dfs_json::values::parse_mode;
 use dfs_json::{ChangedJson, EntryJson, ListingJson, Revision, Trailer, learn_names};
 use http::header::ETAG;
@@ -21,6 +22,8 @@ use utoipa::IntoParams;
 
 /// The entries of a page unless the request says otherwise, as in S3.
 const PAGE_ENTRIES_DEFAULT: u64 = 1_000;
+/// Each entry repeats the path of its directory. A page ends before these copies exceed this size.
+const PAGE_PATH_BYTES_MAX: usize = 1 << 20;
 
 #[derive(Deserialize, IntoParams)]
 #[serde(deny_unknown_fields)]
@@ -39,7 +42,7 @@ pub(super) struct ListQuery {
 }
 
 impl ListQuery {
-    fn options(&self) -> Result<ListOptions> {
+    fn options(&self, dir: &DfsPath) -> Result<ListOptions> {
         let limit = self.limit.unwrap_or(PAGE_ENTRIES_DEFAULT);
         if !(1..=PAGE_ENTRIES_MAX as u64).contains(&limit) {
             let error = Error::usage(format!("bad limit (not from 1 to {PAGE_ENTRIES_MAX})"));
@@ -47,7 +50,7 @@ impl ListQuery {
         }
         Ok(ListOptions {
             after: self.after.as_deref().map(Name::parse).transpose()?,
-            limit: Some(limit),
+            limit: Some(limit.min((PAGE_PATH_BYTES_MAX / dir.as_str().len()) as u64)),
             attrs: true,
             level: read_level(self.read.as_deref())?,
         })
@@ -75,7 +78,7 @@ pub(super) async fn list_dir(
     Params(query): Params<ListQuery>,
     headers: HeaderMap,
 ) -> Reply {
-    let (client, options) = (caller.client(), query.options()?);
+    let (client, options) = (caller.client(), query.options(&path)?);
     let known = headers::text(&headers, "If-None-Match")?;
     let known = known.and_then(|list| tags(&list, true).find_map(DirTag::parse));
     if let Some(known) = known
@@ -175,6 +178,7 @@ pub(super) struct DeleteQuery {
 )]
 pub(super) async fn delete_dir(
     caller: Caller,
+    Extension(peer): Extension<Peer>,
     TreePath(path): TreePath,
     Params(DeleteQuery { recursive, purge }): Params<DeleteQuery>,
     _: NoConditions,
@@ -187,7 +191,8 @@ pub(super) async fn delete_dir(
         let on_failure = |error: &Error| {
             first_failure.get_or_init(|| error.to_string());
         };
-        client.remove_tree(&path, purge, ids, &on_failure).await
+        let removing = client.remove_tree(&path, purge, ids, &on_failure);
+        peer.while_connected(removing).await?
     } else {
         let op = Op::Remove {
             path: path.clone(),

@@ -65,9 +65,8 @@ pub(super) async fn lock(
         }
     };
     let held = HeldLock::acquire(caller.client(), &path, ttl, give_up).await?;
-    if peer.closed.is_cancelled() {
+    if let Err(error) = peer.ensure_connected() {
         // No client will get the token.
-        let error = Error::new(Code::Interrupted, "the client has closed the connection");
         return Err(held.abandon(error).await.into());
     }
     Ok(hand_over(&path, held))

@@ -2,6 +2,7 @@
 
 use crate::caller::Caller;
 use crate::meta::component::Meta;
+use crate::meta::read::paths_in_one_read;
 use crate::replica::handle::Group;
 use dfs_core::error::{Code, Result};
 use dfs_core::types::{DfsPath, FileId, GroupId, LeaseId, ReadLevel, ShardTime};
@@ -14,9 +15,10 @@ impl Meta {
     pub(crate) async fn locks(
         &self,
         caller: &Caller,
-        paths: Vec<(DfsPath, LockScope)>,
+        mut paths: Vec<(DfsPath, LockScope)>,
         level: ReadLevel,
     ) -> Result<ClientResponse> {
+        paths.truncate(paths_in_one_read(paths.iter().map(|(path, _)| path)));
         let Some((path, scope)) = paths.first() else {
             return Ok(ClientResponse::Locks(Vec::new()));
         };

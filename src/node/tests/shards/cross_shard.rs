@@ -100,13 +100,16 @@ fn cached_reply_waits_until_the_target_has_the_entry() {
         let leadership = source.proposer.leadership();
         source
             .proposer
-            .propose(leadership, request, 0, 0)
+            .propose(leadership, request, 0, 0, Default::default())
             .await
             .unwrap();
         drop(first);
         let second = coordinator.prepare_cross_shard(&source, &mut retry).await;
         let (prepared, _) = second.unwrap().unwrap();
-        let cached = source.proposer.propose(leadership, retry, 0, 0).await;
+        let cached = source
+            .proposer
+            .propose(leadership, retry, 0, 0, Default::default())
+            .await;
         coordinator
             .finish_cross_shard(&source, prepared, &cached)
             .await

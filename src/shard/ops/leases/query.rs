@@ -2,6 +2,7 @@
 //! and treat a lease as expired if it is at `now`, the leader's present shard time.
 
 use crate::ops::leases::subject::{Subject, ensure_lockable, locked_file};
+use crate::read::Metered;
 use crate::schema::keys;
 use crate::schema::leases::{Lease, LockedFile, Place};
 use crate::schema::records::decode;
@@ -86,9 +87,14 @@ pub fn lock_below(
     top: &DfsPath,
     now: ShardTime,
 ) -> Result<Option<(DfsPath, LeaseInfo)>> {
-    read_at(view, user, top, now, |batch, _| {
+    let metered = Metered::new(view);
+    read_at(&metered, user, top, now, |batch, _| {
         let (table, mut passed) = (keys::table(keys::LOCKS), None);
         for (key, row) in batch.collect(&table, &table, usize::MAX)? {
+            // The result only explains a rejection, so the search may give up.
+            if metered.is_spent() {
+                break;
+            }
             let (dir, lease) = (keys::inode_of(&key)?, decode::<Lease>(&row)?);
             if !lease.is_live(now) || passed == Some(dir) {
                 continue;
