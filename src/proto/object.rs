@@ -41,6 +41,12 @@ pub enum ObjectStep {
     DeleteDirMarker,
     /// Moves the directory at `path` to the trash, if it holds nothing but hidden directories.
     DeleteBucket,
+    /// Like `PutDirMarker`, with the key's metadata. Needs state machine version 6.
+    PutDirMarkerWith {
+        precondition: Precondition,
+        /// Replaces the directory's attributes `user.mime_type` and `user.s3.*`.
+        xattrs: Xattrs,
+    },
 }
 
 /// A version of an object.
@@ -72,7 +78,9 @@ impl ObjectOp {
     pub fn enters_dir(&self) -> bool {
         matches!(
             self.step,
-            ObjectStep::PutDirMarker { .. } | ObjectStep::DeleteDirMarker
+            ObjectStep::PutDirMarker { .. }
+                | ObjectStep::PutDirMarkerWith { .. }
+                | ObjectStep::DeleteDirMarker
         )
     }
 }

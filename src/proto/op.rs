@@ -213,6 +213,7 @@ impl Op {
                 ObjectStep::Reserve { .. }
                 | ObjectStep::Delete { .. }
                 | ObjectStep::PutDirMarker { .. }
+                | ObjectStep::PutDirMarkerWith { .. }
                 | ObjectStep::DeleteDirMarker
                 | ObjectStep::DeleteBucket => Vec::new(),
             },

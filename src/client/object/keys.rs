@@ -4,7 +4,7 @@
 use crate::client::Client;
 use crate::options::OpIds;
 use crate::rpc::change::Change;
-use dfs_core::error::{Reason, Result};
+use dfs_core::error::{Code, Reason, Result};
 use dfs_core::types::{DfsPath, ETag, Precondition, Replacement, Xattrs};
 use dfs_proto::{AttrChanges, Effect, ObjectOp, ObjectStep, Op, XattrChange};
 
@@ -78,6 +78,35 @@ impl Client {
     ) -> Result<()> {
         let op = ObjectOp::new(bucket, path, ObjectStep::PutDirMarker { precondition });
         self.change_shared(op.into()).await.map(drop)
+    }
+
+    /// Like [`Client::put_dir_marker`], and stores the key's metadata. A shard keeps none until all
+    /// nodes run version 0.22.
+    pub async fn put_dir_marker_with(
+        &self,
+        bucket: &DfsPath,
+        path: &DfsPath,
+        precondition: Precondition,
+        xattrs: Xattrs,
+    ) -> Result<()> {
+        if !xattrs.is_within_limit() {
+            let bytes = xattrs.bytes() as u64;
+            return Err(Reason::XattrsTooLarge { bytes }.at(path));
+        }
+        if !xattrs.0.is_empty() {
+            let step = ObjectStep::PutDirMarkerWith {
+                precondition,
+                xattrs,
+            };
+            let op = ObjectOp::new(bucket, path, step);
+            match self.change_shared(op.into()).await {
+                // The leader or the shard is too old. Other faults of the metadata have a reason,
+                // and those of the key recur below.
+                Err(error) if error.code == Code::Usage && error.reason.is_none() => {}
+                result => return result.map(drop),
+            }
+        }
+        self.put_dir_marker(bucket, path, precondition).await
     }
 
     /// Removes the key `path/` if it exists, and nothing below it.

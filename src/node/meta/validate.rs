@@ -5,17 +5,24 @@ use crate::caller::Caller;
 use crate::cluster::component::Cluster;
 use dfs_core::codec;
 use dfs_core::error::{Error, Invalid, Reason, Result};
-use dfs_core::limits::{MUTATION_BYTES_MAX, REQUEST_EXTENTS_MAX, SESSION_SLOTS_MAX};
+use dfs_core::limits::{
+    MUTATION_BYTES_MAX, PATH_BYTES_MAX, REQUEST_EXTENTS_MAX, REQUEST_TOKENS_MAX, SESSION_SLOTS_MAX,
+};
 use dfs_core::types::Replacement;
 use dfs_proto::{MultipartStep, Mutation, ObjectStep, Op, Proof};
 use dfs_shard::txn::trial::cleared_path;
+
+/// Encoded size of a mutation's optional fields: twice the most lock tokens with the longest paths.
+const EXTENSIONS_BYTES_MAX: usize = 2 * REQUEST_TOKENS_MAX * PATH_BYTES_MAX;
 
 /// Returns whether an operation adds data. All other operations must work on a full disk.
 pub(super) fn needs_space(op: &Op) -> bool {
     let op = op.plain();
     if let Op::Object(op) = op {
         return match &op.step {
-            ObjectStep::Reserve { .. } | ObjectStep::PutDirMarker { .. } => true,
+            ObjectStep::Reserve { .. }
+            | ObjectStep::PutDirMarker { .. }
+            | ObjectStep::PutDirMarkerWith { .. } => true,
             ObjectStep::Put(put) => put.data.staged.is_none(),
             ObjectStep::Delete { .. } | ObjectStep::DeleteDirMarker | ObjectStep::DeleteBucket => {
                 false
@@ -51,6 +58,11 @@ pub(super) fn validate_mutation(mutation: &Mutation) -> Result<()> {
     if clears_after_move(&mutation.ops) {
         let why = "an operation on an object cannot follow a rename or an undelete in one request";
         return Err(Error::usage(why).hint("send them in separate requests"));
+    }
+    if codec::encoded_len(&mutation.extensions) > EXTENSIONS_BYTES_MAX {
+        return Err(Error::usage(format!(
+            "the lock tokens of a request may have at most {EXTENSIONS_BYTES_MAX} bytes"
+        )));
     }
     let bytes = codec::encoded_len(mutation);
     if bytes > MUTATION_BYTES_MAX {

@@ -63,6 +63,7 @@ impl Meta {
         ensure_leader(&shard)?;
         validate_mutation(&mutation)?;
         ensure_supported(&shard, &mutation).await?;
+        ensure_marker_metadata_supported(&shard, &mutation).await?;
         mutation.session = user_scoped_session(caller, mutation.session);
         let request = Request {
             mutation,
@@ -345,6 +346,27 @@ async fn ensure_supported(shard: &Group, mutation: &Mutation) -> Result<()> {
         dfs_shard::read::header(view)
     });
     missing(&header.await?).map_or(Ok(()), |reason| Err(reason.into()))
+}
+
+/// Rejects the metadata of a key `d/` before state machine version 6. The error is `usage` without
+/// a reason, like that of an older leader that cannot decode the request.
+async fn ensure_marker_metadata_supported(shard: &Group, mutation: &Mutation) -> Result<()> {
+    let has_metadata = |op: &Op| match op.plain() {
+        Op::Object(op) => matches!(op.step, ObjectStep::PutDirMarkerWith { .. }),
+        _ => false,
+    };
+    if !mutation.ops.iter().any(has_metadata) || shard.applied_header()?.has_isolation() {
+        return Ok(());
+    }
+    // A new leader may not have applied the upgrade yet.
+    let header = shard.read(ReadLevel::Linearizable, |view| {
+        dfs_shard::read::header(view)
+    });
+    if header.await?.has_isolation() {
+        return Ok(());
+    }
+    let why = "a directory keeps no S3 metadata until all nodes run version 0.22 or later";
+    Err(Error::usage(why).hint("upgrade the remaining nodes"))
 }
 
 /// Returns the cached reply of a request that could not be proposed, or else the reason. A retry

@@ -181,6 +181,7 @@ pub fn cleared_path(op: &Op) -> Option<&DfsPath> {
             }
             ObjectStep::Delete { .. }
             | ObjectStep::PutDirMarker { .. }
+            | ObjectStep::PutDirMarkerWith { .. }
             | ObjectStep::DeleteDirMarker => None,
         },
         Op::Multipart(op) => match op.step {

@@ -211,7 +211,7 @@ fn change(op: &Op) -> Action {
         Op::Object(op) => match op.step {
             ObjectStep::Reserve { .. } => named("upload"),
             ObjectStep::Put(_) => named("write"),
-            ObjectStep::PutDirMarker { .. } => named("mkdir"),
+            ObjectStep::PutDirMarker { .. } | ObjectStep::PutDirMarkerWith { .. } => named("mkdir"),
             ObjectStep::Delete { .. } | ObjectStep::DeleteDirMarker | ObjectStep::DeleteBucket => {
                 named("remove")
             }

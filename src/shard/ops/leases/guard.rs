@@ -126,12 +126,14 @@ fn check(
                 check_object(batch, caller, &op.path)
             }
             ObjectStep::Delete { .. } => check_path(batch, caller, &op.path).map(drop),
-            ObjectStep::PutDirMarker { .. } => match check_attrs(batch, caller, &op.path) {
-                Err(OpError::Rejected(why)) if why.reason.code() == Code::NotFound => {
-                    check_mkdir_all(batch, caller, &op.path)
+            ObjectStep::PutDirMarker { .. } | ObjectStep::PutDirMarkerWith { .. } => {
+                match check_attrs(batch, caller, &op.path) {
+                    Err(OpError::Rejected(why)) if why.reason.code() == Code::NotFound => {
+                        check_mkdir_all(batch, caller, &op.path)
+                    }
+                    checked => checked,
                 }
-                checked => checked,
-            },
+            }
             ObjectStep::DeleteDirMarker => check_attrs(batch, caller, &op.path),
             ObjectStep::DeleteBucket => check_tree(batch, caller, &op.path),
         },

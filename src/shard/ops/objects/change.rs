@@ -13,7 +13,9 @@ use crate::state::resolve::{self, EntryLocation, StoredEntry};
 use crate::state::write_batch::WriteBatch;
 use crate::state::{changelog, checksum, entries, mounts, precondition, versions};
 use dfs_core::error::Reason;
-use dfs_core::types::{DfsPath, ETag, Extensions, FileInfo, Kind, Precondition, SET_ID_BITS};
+use dfs_core::types::{
+    DfsPath, ETag, Extensions, FileInfo, Kind, Precondition, SET_ID_BITS, Xattrs,
+};
 use dfs_proto::{Effect, ObjectOp, ObjectStep, OpOutput, PutObject};
 
 /// Applies `Op::Object`.
@@ -36,7 +38,13 @@ pub(crate) fn apply(
             precondition,
             version,
         } => delete(batch, caller, op, *precondition, *version),
-        ObjectStep::PutDirMarker { precondition } => markers::put(batch, caller, op, *precondition),
+        ObjectStep::PutDirMarker { precondition } => {
+            markers::put(batch, caller, op, *precondition, &Xattrs::default())
+        }
+        ObjectStep::PutDirMarkerWith {
+            precondition,
+            xattrs,
+        } => markers::put(batch, caller, op, *precondition, xattrs),
         ObjectStep::DeleteDirMarker => markers::delete(batch, caller, op),
         ObjectStep::DeleteBucket => delete_bucket(batch, caller, &op.path),
     }

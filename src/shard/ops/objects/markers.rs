@@ -5,26 +5,31 @@ use crate::ops::objects::{paths, prune};
 use crate::ops::{access, attrs};
 use crate::schema::records::{DirRecord, Entry};
 use crate::schema::reject::{StepResult, reject};
+use crate::state::attrs::{apply, authorize, is_hidden_xattr};
+use crate::state::blobs;
 use crate::state::caller::Caller;
 use crate::state::permission::WRITE;
 use crate::state::resolve::{self, EntryLocation};
 use crate::state::write_batch::WriteBatch;
 use dfs_core::error::{Invalid, Reason};
-use dfs_core::types::{DirOrigin, Inode, Precondition, S3Checksum};
-use dfs_proto::{Effect, ObjectOp, OpOutput};
+use dfs_core::types::{Attrs, DirOrigin, Inode, Kind, Precondition, S3Checksum, Xattrs};
+use dfs_proto::{AttrChanges, Effect, ObjectOp, OpOutput, XattrChange};
 
+/// The attribute that holds the content type of a key.
+const TYPE_XATTR: &str = "user.mime_type";
 /// The S3 ETag of a marker: the MD5 of no bytes (RFC 1321, appendix A.5).
 const MARKER_CHECKSUM: S3Checksum = S3Checksum {
     md5: 0xd41d_8cd9_8f00_b204_e980_0998_ecf8_427e_u128.to_be_bytes(),
     parts: 0,
 };
 
-/// Applies `ObjectStep::PutDirMarker`.
+/// Applies `ObjectStep::PutDirMarker` and `ObjectStep::PutDirMarkerWith`.
 pub(super) fn put(
     batch: &mut WriteBatch<'_>,
     caller: &Caller<'_>,
     op: &ObjectOp,
     wanted: Precondition,
+    metadata: &Xattrs,
 ) -> StepResult<OpOutput> {
     let (location, inode) = match own_root(batch, caller, op)? {
         Some(root) => (None, root),
@@ -37,6 +42,9 @@ pub(super) fn put(
                 None => {
                     check(wanted, false)?;
                     let dir = paths::create_dir(batch, caller, &location, DirOrigin::Marker)?;
+                    if !metadata.0.is_empty() {
+                        set_key(batch, caller, Some(location), dir.inode(), Some(metadata))?;
+                    }
                     return Ok(dir.output(Effect::Changed));
                 }
             }
@@ -47,7 +55,7 @@ pub(super) fn put(
     let is_empty = dir.stats.visible_entries() == 0 && dir.stats.mounts == 0;
     let exists = dir.origin == DirOrigin::Marker || dir.origin == DirOrigin::Plain && is_empty;
     check(wanted, exists)?;
-    set_origin(batch, caller, location, inode, DirOrigin::Marker)
+    set_key(batch, caller, location, inode, Some(metadata))
 }
 
 /// Applies `ObjectStep::DeleteDirMarker`. An implicit directory may be pruned, so the caller must be
@@ -75,7 +83,7 @@ pub(super) fn delete(
         return Ok(OpOutput::UNCHANGED);
     }
     access::unlink_dir(batch, caller, location.as_ref(), inode)?;
-    let output = set_origin(batch, caller, location, inode, DirOrigin::Implicit)?;
+    let output = set_key(batch, caller, location, inode, None)?;
     prune::prune_upward(batch, caller.wall, inode)?;
     Ok(output)
 }
@@ -108,18 +116,57 @@ fn check(wanted: Precondition, exists: bool) -> StepResult<()> {
     }
 }
 
-fn set_origin(
+/// Makes a directory a key with this metadata, or an implicit directory if there is `None`.
+fn set_key(
     batch: &mut WriteBatch<'_>,
     caller: &Caller<'_>,
     location: Option<EntryLocation>,
     inode: Inode,
-    origin: DirOrigin,
+    metadata: Option<&Xattrs>,
 ) -> StepResult<OpOutput> {
-    let record = DirRecord {
-        origin,
+    let mut record = DirRecord {
+        origin: metadata.map_or(DirOrigin::Implicit, |_| DirOrigin::Marker),
         ..batch.dir(inode)?.clone()
     };
+    if batch.header().has_isolation() {
+        replace_metadata(batch, caller, &mut record.attrs, metadata)?;
+    }
     let id = record.attrs.id;
     let is_changed = attrs::change_dir(batch, caller, location, inode, record)?;
     Ok(Entry::Dir { inode, id }.output(attrs::effect(is_changed)))
+}
+
+/// Replaces the extended attributes that hold a key's metadata. The directory keeps all others,
+/// because S3 clients put the key `d/` again whenever they write below it.
+fn replace_metadata(
+    batch: &mut WriteBatch<'_>,
+    caller: &Caller<'_>,
+    attrs: &mut Attrs,
+    metadata: Option<&Xattrs>,
+) -> StepResult<()> {
+    let mut old = blobs::xattrs(batch, attrs.xattrs)?;
+    // `apply` keeps the hidden ones, and rejects a change that names them.
+    old.0
+        .retain(|name, _| caller.user.admin || !is_hidden_xattr(name));
+    let mut new = old.clone();
+    new.0
+        .retain(|name, _| name != TYPE_XATTR && !name.starts_with("user.s3."));
+    new.0.extend(metadata.cloned().unwrap_or_default().0);
+    if new == old {
+        return Ok(());
+    }
+    let changes = AttrChanges {
+        xattrs: Some(Box::new(XattrChange::Replace(new))),
+        ..AttrChanges::default()
+    };
+    // The right to delete the key includes its metadata.
+    if let Some(metadata) = metadata
+        && let Err(denied) = authorize(caller, attrs, Kind::Dir, &changes)
+    {
+        // Whoever may write in a sticky directory may put its key again, which leaves its owner's
+        // metadata. Clients add a content type by themselves.
+        let is_bare = metadata.0.keys().all(|name| name == TYPE_XATTR);
+        return if is_bare { Ok(()) } else { Err(denied) };
+    }
+    apply(batch, caller, attrs, Kind::Dir, &changes).map(drop)
 }

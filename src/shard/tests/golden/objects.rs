@@ -1,7 +1,7 @@
 //! The operations on objects.
 
 use super::values::{ETAG, S3_CHECKSUM, extents, xattrs};
-use super::{golden, golden_variants};
+use super::{golden, golden_by_version};
 use crate::testing::path;
 use dfs_core::types::{ChunkHash, ErasedVersions, Extensions, Precondition, UploadId};
 use dfs_proto::{Data, ObjectOp, ObjectStep, Op, PutObject};
@@ -35,8 +35,12 @@ fn object_encoding_is_stable() {
         ObjectStep::PutDirMarker { precondition },
         ObjectStep::DeleteDirMarker,
         ObjectStep::DeleteBucket,
+        ObjectStep::PutDirMarkerWith {
+            precondition,
+            xattrs: xattrs(),
+        },
     ];
-    golden_variants("object-steps", steps);
+    golden_by_version("object-steps", [6, 6, 6, 6, 6, 7], steps);
     let mut extensions = Extensions::default();
     extensions.set(&ErasedVersions(vec![(2, 3), (5, 8)]));
     golden("erased-versions", &extensions);

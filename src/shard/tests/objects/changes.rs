@@ -12,9 +12,9 @@ use crate::tests::lease_support::acquire;
 use dfs_core::error::{Code, Invalid, Reason};
 use dfs_core::types::DirOrigin::{Implicit, Marker, Plain};
 use dfs_core::types::Precondition::{Absent, Any, Exists, Matches, MatchesS3, Supersede};
-use dfs_core::types::{Gid, Kind, OverwriteRule, Policy, Special};
-use dfs_proto::ObjectStep::{DeleteBucket, DeleteDirMarker};
-use dfs_proto::{AttrChanges, Body, Effect, LockScope, Op, Removal};
+use dfs_core::types::{Gid, Kind, OverwriteRule, Policy, Special, Xattrs};
+use dfs_proto::ObjectStep::{DeleteBucket, DeleteDirMarker, PutDirMarkerWith};
+use dfs_proto::{AttrChanges, Body, Effect, LockScope, Op, Removal, XattrChange};
 
 fn link(at: &str) -> Op {
     write(at, Body::Special(Special::Symlink("x".into())), Absent)
@@ -374,5 +374,45 @@ fn objects_need_version_3_and_are_not_part_of_a_batch() {
         rename_object("/b/f", "/b/g", Any, Absent),
     ] {
         shard.rejected_with(op, Reason::ObjectsUnsupported);
+    }
+}
+
+#[test]
+fn a_marker_replaces_only_the_s3_attributes_of_its_directory() {
+    let mut shard = bucket();
+    let one = |name: &str| Xattrs([(name.to_owned(), "1".into())].into());
+    let put_with = |name| {
+        on_key(
+            "/b/d",
+            PutDirMarkerWith {
+                precondition: Supersede,
+                xattrs: one(name),
+            },
+        )
+    };
+    let names = |shard: &TestShard| {
+        let xattrs = read::xattrs(&shard.keyspace, &path("/b/d")).unwrap();
+        Vec::from_iter(xattrs.0.into_keys())
+    };
+    shard.op(put_with("user.s3.meta.a"));
+    shard.op(put_object("/b/d/k", "", Absent));
+    let own = XattrChange::Set {
+        name: "user.own".into(),
+        value: "1".into(),
+    };
+    let changes = AttrChanges {
+        xattrs: Some(Box::new(own)),
+        ..AttrChanges::default()
+    };
+    shard.op(set_attrs("/b/d", changes));
+    assert_eq!(names(&shard), ["user.own", "user.s3.meta.a"]);
+    for clear in [
+        put_marker("/b/d", Supersede),
+        on_key("/b/d", DeleteDirMarker),
+    ] {
+        shard.op(put_with("user.mime_type"));
+        assert_eq!(names(&shard), ["user.mime_type", "user.own"]);
+        shard.op(clear);
+        assert_eq!(names(&shard), ["user.own"]);
     }
 }
