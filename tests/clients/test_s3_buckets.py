@@ -116,3 +116,22 @@ def test_a_bucket_is_created_with_its_tags(cluster, s3, bucket):
         body = f"<CreateBucketConfiguration>{xml}</CreateBucketConfiguration>".encode()
         assert cluster.raw("PUT", f"/{bucket}-bad", body).error == error
     assert error_of(s3.head_bucket, Bucket=f"{bucket}-bad")[0] == 404
+
+
+def test_only_its_owner_creates_a_bucket_again(cluster, s3):
+    owner_key = cluster.key(user="s3-owner")
+    name = cluster.bucket(owner_key)
+    cluster.dfs("chmod", "777", f"/s3/{name}")
+    limited = cluster.s3(key=cluster.key("--prefix", f"/s3/{name}/in", user="s3-guest"))
+    for other in [s3, cluster.s3(key=cluster.key(user="s3-guest")), limited]:
+        assert error_of(other.create_bucket, Bucket=name, ACL="public-read") == (409, "BucketAlreadyExists")
+    assert cluster.raw("GET", f"/{name}", signed=False).error == DENIED
+    cluster.s3(key=owner_key).create_bucket(Bucket=name)
+
+    owner = s3.get_bucket_acl(Bucket=name)["Owner"]["ID"]
+    assert owner == cluster.s3(key=owner_key).list_buckets()["Owner"]["ID"]
+    limited.put_object(Bucket=name, Key="in/k", ExpectedBucketOwner=owner)
+    assert error_of(limited.put_object, Bucket=name, Key="in/k", ExpectedBucketOwner="0") == DENIED
+    copy = {"Bucket": name, "Key": "copy", "CopySource": f"{name}/in/k"}
+    assert error_of(s3.copy_object, **copy, ExpectedSourceBucketOwner="0") == DENIED
+    s3.copy_object(**copy, ExpectedSourceBucketOwner=owner)

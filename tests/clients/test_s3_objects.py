@@ -132,8 +132,7 @@ def test_deleting_a_directory_or_a_missing_key_does_nothing(s3, bucket):
         assert error_of(s3.get_object, Bucket=bucket, Key=key) == NO_KEY
     objects = [{"Key": key} for key in [*keys, "a//b"]]
     result = s3.delete_objects(Bucket=bucket, Delete={"Objects": objects})
-    assert [item["Key"] for item in result["Deleted"]] == keys
-    assert [item["Key"] for item in result["Errors"]] == ["a//b"]
+    assert [item["Key"] for item in result["Deleted"]] == [*keys, "a//b"]
     assert keys_of(s3, bucket) == ["d/k"]
     too_many = {"Objects": [{"Key": "d/k"}] * 1001}
     assert error_of(s3.delete_objects, Bucket=bucket, Delete=too_many) == (400, "MalformedXML")

@@ -160,7 +160,9 @@ def test_only_a_small_body_may_lack_its_length(cluster, bucket):
     assert cluster.raw("GET", f"/{bucket}/k").body == b"small"
 
 
-def test_unsigned_chunks_with_a_trailer(cluster, s3, bucket):
+# A request with a value that is no date passes s3s twice.
+@pytest.mark.parametrize("expires", [None, "0"])
+def test_unsigned_chunks_with_a_trailer(cluster, s3, bucket, expires):
     data = random_bytes(MIB, 5)
 
     def put(size=len(data), trailer=f"x-amz-checksum-crc32:{crc32(data)}\r\n", last=b"0\r\n"):
@@ -169,6 +171,7 @@ def test_unsigned_chunks_with_a_trailer(cluster, s3, bucket):
             "x-amz-decoded-content-length": size,
             "x-amz-trailer": "x-amz-checksum-crc32",
             "content-encoding": "gzip,aws-chunked",
+            "expires": expires,
         }
         body = b"%x\r\n%b\r\n%b%b\r\n" % (len(data), data, last, trailer.encode())
         return cluster.raw("PUT", f"/{bucket}/k", body, headers)
@@ -223,6 +226,8 @@ def test_xml_is_verified_and_bounded(cluster, s3, bucket):
     assert delete(**{"content-md5": b64(hashlib.md5().digest())}).error == BAD_DIGEST
     assert delete(**{"x-amz-content-sha256": hashlib.sha256().hexdigest()}).status == 400
     assert delete(xml[:-3]).error == (400, "MalformedXML")
+    assert b"100000 elements" in delete(b"<Delete>" + b"<Object/>" * 100_000).body
+    assert b"16384 bytes" in cluster.raw("PUT", f"/{bucket}?acl", b" " * 20_000).body
     assert delete(xml + b" " * (4 * MIB)).error == (400, "MaxMessageLengthExceeded")
     assert keys_of(s3, bucket) == ["k"]
     assert delete(**{"x-amz-checksum-crc32": crc32(xml)}).status == 200

@@ -63,14 +63,34 @@ pub(crate) async fn describe(
 pub(crate) fn is_public(
     canned: Option<&str>,
     policy: Option<&dto::AccessControlPolicy>,
+    owner: Uid,
 ) -> S3Result<bool> {
-    match (canned, policy) {
-        (Some("private"), None) => Ok(false),
-        (Some(PUBLIC_READ), None) => Ok(true),
-        _ => Err(not_implemented(
-            "ACLs other than private and public-read (`dfs chmod` gives users access)",
-        )),
+    let is_public = match (canned, policy) {
+        (Some("private"), None) => Some(false),
+        (Some(PUBLIC_READ), None) => Some(true),
+        (None, Some(policy)) => is_public_policy(policy, &owner.0.to_string()),
+        _ => None,
+    };
+    let others = "ACLs other than private and public-read (`dfs chmod` gives users access)";
+    is_public.ok_or_else(|| not_implemented(others))
+}
+
+/// Recognises the two documents of [`describe`], with their grants in any order. `None`: the document
+/// names another owner, or grants more or less.
+fn is_public_policy(policy: &dto::AccessControlPolicy, owner: &str) -> Option<bool> {
+    let mut has_owner = false;
+    let mut is_public = false;
+    for grant in policy.grants.as_ref()? {
+        let grantee = grant.grantee.as_ref()?;
+        let permission = grant.permission.as_ref()?.as_str();
+        match (permission, grantee.id.as_deref(), grantee.uri.as_deref()) {
+            (dto::Permission::FULL_CONTROL, Some(id), None) if id == owner => has_owner = true,
+            (dto::Permission::READ, None, Some(ALL_USERS)) => is_public = true,
+            _ => return None,
+        }
     }
+    let named = policy.owner.as_ref().and_then(|it| it.id.as_deref());
+    (has_owner && named.is_none_or(|id| id == owner)).then_some(is_public)
 }
 
 /// Publishes the listing of a bucket, or ends that.

@@ -118,8 +118,9 @@ impl Names {
     }
 }
 
-/// Checks the headers `x-amz-copy-source-if-*`. The error is 412.
+/// Checks the headers `x-amz-copy-source-if-*`. The error is 412, or 400 for a bad date.
 pub(crate) fn check_source(headers: &HeaderMap, source: &FileInfo) -> S3Result<()> {
+    COPY_SOURCE.require_dates(headers)?;
     Ok(COPY_SOURCE.check_file(headers, source)?)
 }
 
@@ -178,9 +179,12 @@ pub(crate) fn matching(text: &str) -> Precondition {
     }
 }
 
-/// Parses an HTTP date. s3cmd writes `+0000` for `GMT`.
+/// Parses an HTTP date. s3cmd writes `+0000` for `GMT`, and the SDK for Java days of one digit.
 pub(crate) fn date(value: &[u8]) -> Option<dto::Timestamp> {
-    let text = str::from_utf8(value).ok()?.replace("+0000", "GMT");
+    let mut text = str::from_utf8(value).ok()?.replace("+0000", "GMT");
+    if let [_, _, _, b',', b' ', _, b' ', ..] = text.as_bytes() {
+        text.insert("Mon, ".len(), '0');
+    }
     dto::Timestamp::parse(TimestampFormat::HttpDate, &text).ok()
 }
 

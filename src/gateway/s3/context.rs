@@ -6,14 +6,14 @@ use std::sync::Arc;
 use bytes::Bytes;
 use dfs_client::types::{self, DfsPath, Kind, Name, Precondition, ReadLevel, Uid};
 use dfs_client::{AttrChanges, Client, DirInfo, EntryInfo, Object, Op, OpIds, Reason, XattrChange};
-use dfs_gateway_server::{Gateway, Key as AccessKey};
+use dfs_gateway_server::{Gateway, Key as AccessKey, Peer};
 use http::HeaderMap;
 use s3s::{S3Error, S3ErrorCode, S3Result, dto, s3_error};
 
-use crate::error::{no_such_bucket, not_implemented, to_s3};
-use crate::etag;
+use crate::error::{by_code, no_such_bucket, not_implemented, printable, to_s3};
 use crate::key::Key;
 use crate::public::{self, Subject};
+use crate::{etag, metadata};
 
 /// S3 promises that a read sees every write that was acknowledged before it.
 pub(crate) const LEVEL: ReadLevel = ReadLevel::Linearizable;
@@ -33,6 +33,13 @@ pub(crate) fn not_public() -> S3Error {
     )
 }
 
+/// A key that ends in `/`.
+pub(crate) struct Marker {
+    /// Those of its directory.
+    pub(crate) attrs: types::Attrs,
+    pub(crate) xattrs: types::Xattrs,
+}
+
 /// An admitted request.
 #[derive(Clone)]
 pub(crate) struct Context {
@@ -41,6 +48,7 @@ pub(crate) struct Context {
     pub(crate) access_key: Arc<AccessKey>,
     /// The request has no signature, and reads what `access_key` has published.
     pub(crate) is_anonymous: bool,
+    pub(crate) peer: Peer,
     pub(crate) shared: Arc<Shared>,
 }
 
@@ -56,9 +64,34 @@ impl Context {
         Key::parse(self.bucket(bucket)?, key)
     }
 
+    /// Validates the key of an object that must exist. One that a tree cannot hold is missing.
+    pub(crate) async fn existing_key(&self, bucket: &str, key: &str) -> S3Result<Key> {
+        match self.key(bucket, key) {
+            Err(error) if *error.code() == S3ErrorCode::InvalidArgument => {
+                // Boxed, because few requests get here.
+                Box::pin(self.stat_bucket(&self.bucket(bucket)?)).await?;
+                let key = printable(key);
+                Err(s3_error!(
+                    NoSuchKey,
+                    "{key}: no such key (a directory tree cannot hold it)"
+                ))
+            }
+            parsed => parsed,
+        }
+    }
+
+    /// See [`Peer::while_connected`].
+    pub(crate) async fn while_connected<T>(
+        &self,
+        work: impl Future<Output = S3Result<T>>,
+    ) -> S3Result<T> {
+        let done = self.peer.while_connected(work).await;
+        done.map_err(|error| by_code(&error))?
+    }
+
     /// Returns the key and the version that `x-amz-copy-source` names. Unlike s3s, it takes `+` for
     /// a space, which is how s5cmd writes one; see `findings/s5cmd-copy-source.sh`.
-    pub(crate) fn source(&self, headers: &HeaderMap) -> S3Result<(Key, Option<types::ETag>)> {
+    pub(crate) async fn source(&self, headers: &HeaderMap) -> S3Result<(Key, Option<types::ETag>)> {
         let header = headers.get("x-amz-copy-source");
         let text = header.and_then(|value| str::from_utf8(value.as_bytes()).ok());
         let source = dto::CopySource::parse(&text.unwrap_or_default().replace('+', "%20"))
@@ -72,7 +105,7 @@ impl Context {
             return Err(not_implemented("access points"));
         };
         let version = etag::parse_version_id(version_id.as_deref())?;
-        Ok((self.key(bucket, key)?, version))
+        Ok((self.existing_key(bucket, key).await?, version))
     }
 
     /// Returns this node's time.
@@ -113,13 +146,7 @@ impl Context {
         if object.file().kind() != Kind::File {
             return Err(key.not_found());
         }
-        // The guard may have seen another version.
-        if self.is_anonymous {
-            let subject = Subject::object(&etag::of(object.file()));
-            if !subject.is_signed(object.xattrs(), self.access_key.secret()) {
-                return Err(not_public());
-            }
-        }
+        self.require_published(|| etag::of(object.file()), object.xattrs())?;
         match version {
             // An earlier file of this name had a version with the same number.
             Some(wanted) if wanted != object.file().etag() => Err(s3_error!(
@@ -130,6 +157,55 @@ impl Context {
         }
     }
 
+    /// Fails if a request without a signature has opened something that is not public. The guard
+    /// may have seen another version.
+    fn require_published(
+        &self,
+        etag: impl Fn() -> dto::ETag,
+        xattrs: &types::Xattrs,
+    ) -> S3Result<()> {
+        let secret = self.access_key.secret();
+        if self.is_anonymous && !Subject::object(&etag()).is_signed(xattrs, secret) {
+            return Err(not_public());
+        }
+        Ok(())
+    }
+
+    /// Reads a key that ends in `/`. It has no versions, so any `version` is `NoSuchKey`.
+    pub(crate) async fn open_marker(
+        &self,
+        key: &Key,
+        version: Option<types::ETag>,
+    ) -> S3Result<Marker> {
+        let attrs = self.marker_attrs(key).await?.filter(|_| version.is_none());
+        let attrs = attrs.ok_or_else(|| key.not_found())?;
+        let xattrs = match attrs.xattrs {
+            Some(_) => self.client.xattrs(&key.path, LEVEL).await,
+            None => Ok(types::Xattrs::default()),
+        };
+        let xattrs = xattrs.map_err(|error| key.read_error(error))?;
+        self.require_published(etag::of_marker, &xattrs)?;
+        Ok(Marker { attrs, xattrs })
+    }
+
+    /// Creates a key that ends in `/`, or replaces its metadata.
+    pub(crate) async fn put_marker(
+        &self,
+        key: &Key,
+        precondition: Precondition,
+        mut xattrs: types::Xattrs,
+        is_public: bool,
+    ) -> dfs_client::Result<()> {
+        metadata::retain_for_marker(&mut xattrs);
+        if is_public {
+            let value = self.sign(&Subject::object(&etag::of_marker()));
+            xattrs.0.insert(public::XATTR.to_owned(), value);
+        }
+        self.client
+            .put_dir_marker_with(&key.bucket, &key.path, precondition, xattrs)
+            .await
+    }
+
     /// Returns when a key that ends in `/` was created, if it exists.
     pub(crate) async fn marker(&self, key: &Key) -> S3Result<Option<dto::Timestamp>> {
         let attrs = self.marker_attrs(key).await?;
@@ -137,7 +213,7 @@ impl Context {
     }
 
     /// Returns the attributes of a key that ends in `/`, if it exists.
-    pub(crate) async fn marker_attrs(&self, key: &Key) -> S3Result<Option<types::Attrs>> {
+    async fn marker_attrs(&self, key: &Key) -> S3Result<Option<types::Attrs>> {
         let text = format!("{}/", key.relative_path());
         let found = self.client.stat_marker(&key.bucket, &text).await;
         found.map_err(|error| key.error(error))
@@ -219,6 +295,18 @@ impl Context {
                 Ok(None)
             }
             _ => Err(to_s3(error, bucket)),
+        }
+    }
+
+    /// Returns the owner of a bucket, also for an access key that is limited to a path below it.
+    pub(crate) async fn bucket_owner(&self, bucket: &DfsPath) -> S3Result<Uid> {
+        if let Some(dir) = self.stat_bucket(bucket).await? {
+            return Ok(dir.attrs.uid);
+        }
+        match self.shared.gateway.node_client().stat(bucket, LEVEL).await {
+            Ok(EntryInfo::Dir(dir)) => Ok(dir.attrs.uid),
+            Ok(_) => Err(no_such_bucket(bucket)),
+            Err(error) => Err(to_s3(error, bucket)),
         }
     }
 

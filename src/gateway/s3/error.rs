@@ -126,6 +126,13 @@ pub(crate) fn not_implemented(what: impl std::fmt::Display) -> S3Error {
     S3Error::with_message(S3ErrorCode::NotImplemented, printable(&text))
 }
 
+/// Returns the error for a response that s3s has failed to write.
+pub(crate) fn unencodable(error: s3s::HttpError) -> S3Error {
+    let error = s3s::StdError::from(error);
+    tracing::warn!(%error, "cannot encode an S3 response");
+    S3Error::with_message(S3ErrorCode::InternalError, "cannot encode the response")
+}
+
 /// Returns an error whose name s3s does not know.
 pub(crate) fn custom(name: &'static str, status: StatusCode, text: impl AsRef<str>) -> S3Error {
     let code = S3ErrorCode::Custom(name.into());

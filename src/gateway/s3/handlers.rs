@@ -6,7 +6,7 @@ use async_trait::async_trait;
 use s3s::{S3, S3Request, S3Response, S3Result, dto, s3_error};
 
 use crate::context::Context;
-use crate::guard::{self, Exchange};
+use crate::guard::{self, Exchange, Verified};
 use crate::{bucket, list, multipart, object};
 
 /// All operations.
@@ -26,6 +26,7 @@ async fn run<I, T, F: Future<Output = S3Result<T>>>(
         ));
     };
     exchange.dispatched();
+    Verified::restore(&mut request);
     operation(cx, request).await.map_err(|mut error| {
         error.set_request_id(exchange.id.as_str());
         error
@@ -55,6 +56,16 @@ macro_rules! operations {
                     bucket::create_bucket(cx, request, tags).await
                 };
                 run(request, create).await.map(S3Response::new)
+            }
+
+            async fn delete_objects(
+                &self,
+                request: S3Request<dto::DeleteObjectsInput>,
+            ) -> S3Result<S3Response<dto::DeleteObjectsOutput>> {
+                let delete = |cx: Context, request| async move {
+                    cx.while_connected(object::delete_objects(cx.clone(), request)).await
+                };
+                run(request, delete).await.map(S3Response::new)
             }
 
             async fn get_object(
@@ -107,7 +118,6 @@ operations! {
     list::list_object_versions(ListObjectVersionsInput) -> ListObjectVersionsOutput;
     object::copy_object(CopyObjectInput) -> CopyObjectOutput;
     object::delete_object(DeleteObjectInput) -> DeleteObjectOutput;
-    object::delete_objects(DeleteObjectsInput) -> DeleteObjectsOutput;
     object::get_object_acl(GetObjectAclInput) -> GetObjectAclOutput;
     object::put_object_acl(PutObjectAclInput) -> PutObjectAclOutput;
     object::get_object_tagging(GetObjectTaggingInput) -> GetObjectTaggingOutput;

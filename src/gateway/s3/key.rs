@@ -58,13 +58,13 @@ impl Key {
         &self.path.as_str()[self.bucket.as_str().len() + 1..]
     }
 
-    /// Rejects a marker, for an operation that needs content or metadata.
+    /// Rejects a marker, for an operation that needs content.
     pub(crate) fn require_file(&self) -> S3Result<()> {
         match self.is_marker {
             false => Ok(()),
             true => Err(s3_error!(
                 InvalidArgument,
-                "{}/: a key that ends in `/` is a directory, and has no content or metadata; \
+                "{}/: a key that ends in `/` is a directory, and has no content; \
                  use another key",
                 printable(self.path.as_str())
             )),

@@ -24,7 +24,7 @@ use crate::{etag, tags};
 
 /// The standard headers that an object keeps, each with its attribute.
 const STANDARD: [(&str, &str); 6] = [
-    ("content-type", "user.mime_type"),
+    ("content-type", TYPE_XATTR),
     ("cache-control", "user.s3.cache-control"),
     ("content-disposition", "user.s3.content-disposition"),
     ("content-encoding", "user.s3.content-encoding"),
@@ -32,6 +32,9 @@ const STANDARD: [(&str, &str); 6] = [
     ("expires", "user.s3.expires"),
 ];
 
+const TYPE_XATTR: &str = "user.mime_type";
+/// The content type of a key that ends in `/`, unless it was given another.
+const MARKER_TYPE: &str = "application/x-directory";
 const META_HEADER_PREFIX: &str = "x-amz-meta-";
 const META_XATTR_PREFIX: &str = "user.s3.meta.";
 const CHECKSUM_XATTR: &str = "user.s3.checksum";
@@ -129,6 +132,23 @@ pub(crate) fn to_headers(xattrs: &Xattrs, has_md5: bool) -> HeaderMap {
         headers.insert("x-amz-tagging-count", tags.into());
     }
     headers
+}
+
+/// Returns the headers of a key that ends in `/`.
+pub(crate) fn to_marker_headers(xattrs: &Xattrs) -> HeaderMap {
+    let mut headers = to_headers(xattrs, true);
+    if !xattrs.0.contains_key(TYPE_XATTR) {
+        headers.insert(CONTENT_TYPE, HeaderValue::from_static(MARKER_TYPE));
+    }
+    headers
+}
+
+/// Keeps what a key that ends in `/` stores: its tags, and its headers except the default type.
+pub(crate) fn retain_for_marker(xattrs: &mut Xattrs) {
+    xattrs.0.retain(|name, value| match name.as_str() {
+        TYPE_XATTR => *value != MARKER_TYPE,
+        name => is_header(name) || name == tags::XATTR,
+    });
 }
 
 /// Records the checksum of the content whose ETag is `content`.

@@ -9,11 +9,12 @@ use http::header::{CONTENT_LENGTH, CONTENT_RANGE};
 use http::{HeaderValue, Request, StatusCode};
 use s3s::config::{S3Config, StaticConfigProvider};
 use s3s::service::{S3Service, S3ServiceBuilder};
-use s3s::{HttpResponse, S3Error, S3ErrorCode, s3_error};
+use s3s::{HttpResponse, S3Error, S3ErrorCode};
 
 use crate::body::Payload;
 use crate::context::Shared;
-use crate::guard::{self, Access, Domains, Exchange, XML_BYTES_MAX};
+use crate::error::unencodable;
+use crate::guard::{self, Access, Domains, Exchange, SecondPass, XML_BYTES_MAX};
 use crate::handlers::Handlers;
 use crate::object;
 
@@ -39,21 +40,28 @@ pub fn handler(gateway: Gateway, options: S3Options) -> dfs_client::Result<Handl
         gateway,
         directory: options.directory,
     });
-    let mut config = S3Config::default();
-    config.xml_max_body_size = XML_BYTES_MAX;
-    let mut builder = S3ServiceBuilder::new(Handlers);
-    builder.set_config(Arc::new(StaticConfigProvider::new(Arc::new(config))));
-    builder.set_auth(Access(shared.clone()));
-    builder.set_access(Access(shared.clone()));
-    if !options.domains.is_empty() {
-        builder.set_host(Domains::new(&options.domains));
-    }
+    let second_pass = SecondPass(s3s_builder(&shared, &options.domains).build());
+    let mut builder = s3s_builder(&shared, &options.domains);
+    builder.set_route(second_pass);
     let service = Arc::new(Service {
         s3s: builder.build(),
         next_id: AtomicU64::new(shared.gateway.env().rng.u64()),
         shared,
     });
     Ok(Handler::new(move |request| service.clone().serve(request)))
+}
+
+fn s3s_builder(shared: &Arc<Shared>, domains: &[String]) -> S3ServiceBuilder {
+    let mut config = S3Config::default();
+    config.xml_max_body_size = XML_BYTES_MAX;
+    let mut builder = S3ServiceBuilder::new(Handlers);
+    builder.set_config(Arc::new(StaticConfigProvider::new(Arc::new(config))));
+    builder.set_auth(Access(shared.clone()));
+    builder.set_access(Access(shared.clone()));
+    if !domains.is_empty() {
+        builder.set_host(Domains::new(domains));
+    }
+    builder
 }
 
 fn is_host_name(name: &str) -> bool {
@@ -90,6 +98,7 @@ impl Service {
         if response.status() == StatusCode::OK && response.headers().contains_key(CONTENT_RANGE) {
             *response.status_mut() = StatusCode::PARTIAL_CONTENT;
         }
+        object::add_actual_size(&mut response);
         object::unquote_etag(&mut response);
         escape_carriage_returns(&mut response);
         let id = HeaderValue::from_str(&exchange.id).expect("an id is hexadecimal");
@@ -107,11 +116,7 @@ impl Service {
     ) -> Result<HttpResponse, S3Error> {
         let now_seconds = self.shared.gateway.env().clock.wall().0.div_euclid(1_000);
         let request = guard::admit(request, exchange, now_seconds).await?;
-        let response = self.s3s.call(request).await.map_err(|error| {
-            let error = s3s::StdError::from(error);
-            tracing::warn!(%error, "cannot encode an S3 response");
-            s3_error!(InternalError, "cannot encode the response")
-        })?;
+        let response = self.s3s.call(request).await.map_err(unencodable)?;
         let cause = exchange.cause_of(response.status());
         cause
             .or_else(|| explain(&response))

@@ -1,15 +1,16 @@
 //! CreateBucket, HeadBucket and DeleteBucket.
 
 use dfs_client::types::{DfsPath, Xattrs};
-use dfs_client::{Code, Reason};
-use s3s::{S3ErrorCode, S3Request, S3Result, dto, s3_error};
+use dfs_client::{Code, Error, Reason};
+use http::StatusCode;
+use s3s::{S3Request, S3Result, dto, s3_error};
 
 use super::settings::{set_tags, xattrs_for_location};
 use crate::context::Context;
 use crate::error::{by_code, not_implemented, to_s3};
 use crate::{acl, public, tags};
 
-/// Creates a bucket. As in AWS's first region, it is no error if the caller has it already. There
+/// Creates a bucket. As in AWS's first region, it is no error if the caller owns it already. There
 /// are no regions, so its location is only a label.
 pub(crate) async fn create_bucket(
     cx: Context,
@@ -32,16 +33,7 @@ pub(crate) async fn create_bucket(
         Ok(()) => {}
         // rclone creates the bucket before an upload, also with a key that is limited to a part.
         Err(error) if matches!(error.code, Code::Exists | Code::Denied) => {
-            if let Err(unusable) = cx.require_bucket(&bucket).await {
-                return Err(match (error.code, unusable.code()) {
-                    (_, S3ErrorCode::ServiceUnavailable | S3ErrorCode::SlowDown) => unusable,
-                    (Code::Denied, _) => by_code(&error),
-                    _ => s3_error!(
-                        BucketAlreadyExists,
-                        "{bucket}: another user or a file has this name; choose another"
-                    ),
-                });
-            }
+            require_own(&cx, &bucket, &error).await?;
             if !tag_set.is_empty() {
                 set_tags(&cx, &name, tag_set).await?;
             }
@@ -55,6 +47,20 @@ pub(crate) async fn create_bucket(
     }
     let location = Some(format!("/{name}"));
     Ok(dto::CreateBucketOutput { location })
+}
+
+/// Fails unless the bucket that could not be created is the caller's. Permission to use it is not
+/// enough, even for an administrator: its owner could read what the caller goes on to store.
+async fn require_own(cx: &Context, bucket: &DfsPath, rejection: &Error) -> S3Result<()> {
+    match cx.bucket_owner(bucket).await {
+        Ok(owner) if owner == cx.access_key.caller().uid => Ok(()),
+        Err(error) if error.status_code() == Some(StatusCode::SERVICE_UNAVAILABLE) => Err(error),
+        Err(_) if rejection.code == Code::Denied => Err(by_code(rejection)),
+        _ => Err(s3_error!(
+            BucketAlreadyExists,
+            "{bucket}: another user or a file has this name; choose another"
+        )),
+    }
 }
 
 async fn create(cx: &Context, bucket: &DfsPath, xattrs: Xattrs) -> dfs_client::Result<()> {

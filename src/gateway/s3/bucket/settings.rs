@@ -89,8 +89,9 @@ pub(crate) async fn put_bucket_acl(
     let input = req.input;
     let canned = input.acl.as_ref().map(dto::BucketCannedACL::as_str);
     let policy = input.access_control_policy.as_ref();
-    let is_public = acl::is_public(canned, policy)?;
-    acl::set_on_bucket(&cx, &cx.bucket(&input.bucket)?, is_public).await?;
+    let bucket = cx.bucket(&input.bucket)?;
+    let is_public = acl::is_public(canned, policy, cx.bucket_owner(&bucket).await?)?;
+    acl::set_on_bucket(&cx, &bucket, is_public).await?;
     Ok(dto::PutBucketAclOutput::default())
 }
 

@@ -34,9 +34,10 @@ pub(super) async fn publisher(
     let bucket = bucket.map_err(|_| not_public())?;
     let found = match (operation, path.get_object_key()) {
         ("ListObjects" | "ListObjectsV2" | "HeadBucket", _) => of_bucket(shared, &bucket).await?,
-        ("GetObject" | "HeadObject", Some(key)) => {
-            of_object(shared, &Key::parse(bucket, key)?).await?
-        }
+        ("GetObject" | "HeadObject", Some(key)) => match Key::parse(bucket.clone(), key) {
+            Ok(key) => of_object(shared, &key).await?,
+            Err(_) => of_bucket(shared, &bucket).await?,
+        },
         _ => None,
     };
     found.ok_or_else(not_public)
@@ -55,11 +56,14 @@ async fn of_bucket(shared: &Shared, bucket: &DfsPath) -> S3Result<Option<Arc<Acc
 }
 
 async fn of_object(shared: &Shared, key: &Key) -> S3Result<Option<Arc<AccessKey>>> {
-    if key.is_marker {
-        return Ok(None);
-    }
     let node = shared.gateway.node_client();
-    if let Some(object) = found(node.open_object(&key.path, None, LEVEL).await)? {
+    if key.is_marker {
+        let text = format!("{}/", key.relative_path());
+        if let Some(Some(_)) = found(node.stat_marker(&key.bucket, &text).await)? {
+            let xattrs = found(node.xattrs(&key.path, LEVEL).await)?.unwrap_or_default();
+            return acl::publisher(shared, &Subject::object(&etag::of_marker()), &xattrs).await;
+        }
+    } else if let Some(object) = found(node.open_object(&key.path, None, LEVEL).await)? {
         let subject = Subject::object(&etag::of(object.file()));
         return acl::publisher(shared, &subject, object.xattrs()).await;
     }

@@ -31,7 +31,6 @@ fn missing_feature(name: &str, value: &[u8]) -> Option<&'static str> {
         "website-redirect-location" => Some("websites"),
         "write-offset-bytes" => Some("appends through S3"),
         "mfa" => Some("multi-factor authentication"),
-        "source-expected-bucket-owner" => Some("a condition on the owner of a source"),
         "checksum-mode" | "checksum-type" | "checksum-algorithm" => None,
         rest if rest.starts_with("checksum-") && Algorithm::of_header(name).is_none() => {
             Some("this checksum algorithm")

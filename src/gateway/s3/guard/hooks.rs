@@ -4,7 +4,9 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use dfs_client::Code;
-use dfs_gateway_server::Key as AccessKey;
+use dfs_client::types::DfsPath;
+use dfs_gateway_server::{Key as AccessKey, Peer};
+use http::HeaderValue;
 use http::header::CONTENT_LENGTH;
 use s3s::access::{S3Access, S3AccessContext};
 use s3s::auth::{S3Auth, SecretKey};
@@ -12,6 +14,7 @@ use s3s::host::{S3Host, VirtualHost};
 use s3s::{S3Result, s3_error};
 
 use super::exchange::Exchange;
+use super::rewrite::Verified;
 use super::{anonymous, operations};
 use crate::context::{Context, Shared};
 use crate::error::by_code;
@@ -46,32 +49,41 @@ impl S3Access for Access {
     async fn check(&self, request: &mut S3AccessContext<'_>) -> S3Result<()> {
         let exchange = request.extensions_mut().get::<Arc<Exchange>>().cloned();
         let exchange = exchange.ok_or_else(|| s3_error!(InternalError, "no request id"))?;
-        let (operation, uri) = (request.s3_op().name(), request.uri());
+        let peer = request.extensions_mut().get::<Peer>().cloned();
+        let peer = peer.ok_or_else(|| s3_error!(InternalError, "no connection"))?;
+        let verified = request.extensions_mut().get::<Verified>().cloned();
+        let (signer, uri, headers) = match &verified {
+            Some(first) => (first.signer.as_ref(), &first.uri, &first.headers),
+            None => {
+                let signer = request.credentials().map(|it| &it.access_key);
+                (signer, request.uri(), request.headers())
+            }
+        };
+        let operation = request.s3_op().name();
         exchange.operation.get_or_init(|| operation.to_owned());
-        let access_key = match request.credentials() {
-            Some(credentials) => {
+        let access_key = match signer {
+            Some(id) => {
                 exchange.authenticated();
-                self.key(&credentials.access_key).await?
+                self.key(id).await?
             }
             None => anonymous::publisher(&self.0, operation, request.s3_path(), uri).await?,
         };
-        operations::check(operation, request.method(), uri, request.headers())?;
+        operations::check(operation, request.method(), uri, headers)?;
         let cx = Context {
             client: access_key.client().clone(),
             access_key,
-            is_anonymous: request.credentials().is_none(),
+            is_anonymous: signer.is_none(),
+            peer,
             shared: self.0.clone(),
         };
-        if let Some(expected) = request.headers().get("x-amz-expected-bucket-owner")
+        if let Some(expected) = headers.get("x-amz-expected-bucket-owner")
             && let Some(bucket) = request.s3_path().get_bucket_name()
         {
-            let owner = cx.bucket_dir(&cx.bucket(bucket)?).await?.attrs.uid.0;
-            if *expected != owner.to_string() {
-                return Err(s3_error!(
-                    AccessDenied,
-                    "the bucket belongs to uid {owner}, not to the expected owner"
-                ));
-            }
+            require_owner(&cx, &cx.bucket(bucket)?, expected).await?;
+        }
+        if let Some(expected) = headers.get("x-amz-source-expected-bucket-owner") {
+            let (source, _) = cx.source(headers).await?;
+            require_owner(&cx, &source.bucket, expected).await?;
         }
         exchange.admitted(&cx.access_key);
         if operation == "CreateBucket" {
@@ -85,6 +97,17 @@ impl S3Access for Access {
         request.extensions_mut().insert(cx);
         Ok(())
     }
+}
+
+/// Fails with 403 unless a bucket's owner has the expected uid.
+async fn require_owner(cx: &Context, bucket: &DfsPath, expected: &HeaderValue) -> S3Result<()> {
+    if *expected == cx.bucket_owner(bucket).await?.0.to_string() {
+        return Ok(());
+    }
+    Err(s3_error!(
+        AccessDenied,
+        "{bucket}: the bucket does not belong to the expected owner; GetBucketAcl shows its owner"
+    ))
 }
 
 /// The domains below which a host name is a bucket. Any other host name is the node's own, and the

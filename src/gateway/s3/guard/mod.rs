@@ -6,6 +6,7 @@
 //! - `received`, `chunks`: the body as it arrives, before s3s reads it.
 //! - `xml`: the checks of an XML body that s3s lacks.
 //! - `query`, `signature`: the query string, and what a signature must cover.
+//! - `rewrite`: query names that stand for headers, and dates that s3s cannot parse.
 //! - `operations`, `headers`: what is implemented.
 //! - `anonymous`: the access key for a request without a signature.
 //! - `hooks`: the calls that s3s makes for the secret, the bucket in the host name, and access.
@@ -18,6 +19,7 @@ mod hooks;
 mod operations;
 mod query;
 mod received;
+mod rewrite;
 mod signature;
 mod xml;
 
@@ -25,5 +27,6 @@ pub(crate) use exchange::Exchange;
 pub(crate) use hooks::{Access, Domains};
 pub(crate) use operations::{XML_BYTES_MAX, is_rename};
 pub(crate) use received::admit;
+pub(crate) use rewrite::{SecondPass, Verified};
 pub(crate) use signature::claimed_key;
 pub(crate) use xml::bucket_tags;

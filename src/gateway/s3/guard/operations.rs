@@ -5,6 +5,7 @@ use s3s::{S3Result, s3_error};
 
 use super::headers;
 use super::query::Query;
+use super::signature::EMPTY_CRC32;
 use crate::body::Payload;
 use crate::checksum::Algorithm;
 use crate::conditions;
@@ -13,13 +14,40 @@ use crate::public::PUBLIC_READ;
 
 /// The most bytes of an XML body: enough for 10,000 parts with checksums, or 1,000 long keys.
 pub(crate) const XML_BYTES_MAX: usize = 4 << 20;
+/// The most bytes of the XML of an ACL, which has at most two grants.
+const ACL_BYTES_MAX: usize = 16 << 10;
+/// The most bytes of any other XML without keys or parts: 50 tags of 384 escaped characters.
+const SETTINGS_BYTES_MAX: usize = 256 << 10;
 
 /// Selects RenameObject, which s3s takes for PutObject.
 const RENAME: &str = "renameObject";
 
 /// The query names of every operation: the SDKs' name for it, and those of presigned URLs.
+/// `response-*` affects only reads of objects, but Bun adds it to every URL.
 const COMMON: &str = "x-id AWSAccessKeyId Expires Signature X-Amz-Algorithm X-Amz-Credential \
-    X-Amz-Date X-Amz-Expires X-Amz-Signature X-Amz-SignedHeaders";
+    X-Amz-Date X-Amz-Expires X-Amz-Signature X-Amz-SignedHeaders response-cache-control \
+    response-content-disposition response-content-encoding response-content-language \
+    response-content-type response-expires";
+
+/// The query names with which S3 selects another operation, or another thing to read.
+const SUBRESOURCES: &str = "abac accelerate acl analytics annotation attributes cors delete \
+    encryption intelligent-tiering inventory legal-hold lifecycle list-type location logging \
+    metadataConfiguration metadataInventoryTable metadataJournalTable metadataTable metrics \
+    notification object-lock ownershipControls partNumber policy policyStatus publicAccessBlock \
+    renameObject replication requestPayment restore retention select session tagging torrent \
+    uploadId uploads versionId versioning versions website";
+
+/// Returns whether a request is served even if its operation does not know this query name. Only a
+/// read is: web pages add names that defeat caches, and mc asks for extensions of MinIO.
+pub(super) fn is_ignored(method: &Method, name: &str) -> bool {
+    let mut reserved = SUBRESOURCES
+        .split_whitespace()
+        .chain(COMMON.split_whitespace());
+    method.is_safe()
+        && !reserved.any(|reserved| reserved == name)
+        && !name.starts_with("response-")
+        && !name.to_ascii_lowercase().starts_with("x-amz-")
+}
 
 /// Returns the query names of an operation, separated by spaces. `None`: it is not implemented.
 fn query_names(operation: &str) -> Option<&'static str> {
@@ -38,11 +66,7 @@ fn query_names(operation: &str) -> Option<&'static str> {
         "ListObjectVersions" => {
             "versions delimiter encoding-type key-marker max-keys prefix version-id-marker"
         }
-        "GetObject" | "HeadObject" => {
-            "partNumber versionId response-cache-control response-content-disposition \
-             response-content-encoding response-content-language response-content-type \
-             response-expires"
-        }
+        "GetObject" | "HeadObject" => "partNumber versionId",
         "GetObjectAttributes" => "attributes versionId",
         "GetObjectAcl" | "PutObjectAcl" => "acl versionId",
         "GetObjectTagging" | "PutObjectTagging" | "DeleteObjectTagging" => "tagging versionId",
@@ -81,7 +105,10 @@ pub(super) fn check(
     let known = query_names(operation).ok_or_else(|| not_implemented(operation))?;
     for (name, value) in query.pairs() {
         let mut known = known.split_whitespace().chain(COMMON.split_whitespace());
-        if !known.any(|known| known == name) && !is_redundant(name, value, headers) {
+        if !known.any(|known| known == name)
+            && !is_redundant(name, value, headers)
+            && !is_ignored(method, name)
+        {
             let what = format_args!("the query name {name:?} in this {method} request");
             return Err(not_implemented(what));
         }
@@ -123,6 +150,7 @@ fn ignores(operation: &str, header: &str) -> bool {
         "copy-source-range" => operation != "UploadPartCopy",
         "if-match-size" | "if-match-last-modified-time" => operation != "DeleteObject",
         "if-match-initiated-time" => true,
+        "source-expected-bucket-owner" => !is_copy,
         rest if rest.starts_with("copy-source") => !is_copy,
         rest if rest.starts_with("rename-source") => operation != "RenameObject",
         _ => is_copy && Algorithm::of_header(header).is_some(),
@@ -133,6 +161,11 @@ fn ignores(operation: &str, header: &str) -> bool {
 fn check_body(operation: &str, headers: &HeaderMap) -> S3Result<()> {
     let length = headers.get("content-length");
     let length = length.and_then(|length| length.to_str().ok()?.parse::<usize>().ok());
+    let bytes_max = match operation {
+        "DeleteObjects" | "CompleteMultipartUpload" => XML_BYTES_MAX,
+        "PutBucketAcl" | "PutObjectAcl" => ACL_BYTES_MAX,
+        _ => SETTINGS_BYTES_MAX,
+    };
     match operation {
         "PutObject" | "UploadPart" => Ok(()),
         "CopyObject" | "UploadPartCopy" | "RenameObject" if length > Some(0) => Err(s3_error!(
@@ -143,10 +176,9 @@ fn check_body(operation: &str, headers: &HeaderMap) -> S3Result<()> {
         _ if Payload::of(headers) != Payload::Plain => Err(not_implemented(format_args!(
             "the encoding aws-chunked on {operation}"
         ))),
-        // s3s enforces the limit too, but reports an internal error.
-        _ if length > Some(XML_BYTES_MAX) => Err(s3_error!(
+        _ if length > Some(bytes_max) => Err(s3_error!(
             MaxMessageLengthExceeded,
-            "the body of {operation} has at most {XML_BYTES_MAX} bytes; send less at once"
+            "the body of {operation} has at most {bytes_max} bytes; send less at once"
         )),
         _ => Ok(()),
     }
@@ -159,12 +191,11 @@ fn is_redundant(name: &str, value: &str, headers: &HeaderMap) -> bool {
     match name.as_str() {
         "x-amz-user-agent" | "x-amz-checksum-mode" | "x-amz-sdk-checksum-algorithm" => true,
         "x-amz-content-sha256" => value == "UNSIGNED-PAYLOAD",
-        // The SDK for JavaScript adds the checksum of the empty body that it has at that time.
-        "x-amz-checksum-crc32" if value == "AAAAAA==" => true,
+        "x-amz-checksum-crc32" if value == EMPTY_CRC32 => true,
         "x-amz-acl" | "x-amz-storage-class" if headers::check(&name, value.as_bytes()).is_ok() => {
             true
         }
-        // With signature version 2, boto3 copies the signed headers, which must be sent too.
+        // `rewrite` has made it a header, or boto3 has copied a header that version 2 signs.
         _ if name.starts_with("x-amz-") || name.starts_with("content-") => {
             headers.get(&name).is_some_and(|sent| sent == value)
         }

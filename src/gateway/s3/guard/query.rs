@@ -28,9 +28,13 @@ impl<'a> Query<'a> {
         self.0.iter().map(|(name, value)| (&**name, &**value))
     }
 
-    /// Rejects a name that occurs twice, because it has no one meaning.
-    pub(super) fn require_unique(&self) -> S3Result<()> {
-        match self.0.windows(2).find(|pair| pair[0].0 == pair[1].0) {
+    /// Rejects a name that occurs twice, because it has no one meaning, unless it is ignored.
+    pub(super) fn require_unique(&self, is_ignored: impl Fn(&str) -> bool) -> S3Result<()> {
+        match self
+            .0
+            .windows(2)
+            .find(|pair| pair[0].0 == pair[1].0 && !is_ignored(&pair[0].0))
+        {
             None => Ok(()),
             Some(pair) => Err(s3_error!(
                 InvalidArgument,

@@ -16,8 +16,8 @@ use s3s::{S3Error, S3Result, s3_error};
 use super::chunks::Chunks;
 use super::exchange::Exchange;
 use super::query::Query;
-use super::signature;
 use super::xml::XmlChecks;
+use super::{operations, rewrite, signature};
 use crate::body::Payload;
 use crate::error::not_implemented;
 
@@ -48,11 +48,19 @@ pub(crate) async fn admit(
         ));
     }
     let query = Query::of(&head.uri);
-    query.require_unique()?;
+    query.require_unique(|name| operations::is_ignored(&head.method, name))?;
     signature::check(&head.headers, &query, now_seconds)?;
 
     let payload = Payload::of(&head.headers);
-    let checks = XmlChecks::of(&head.method, &query, &head.headers);
+    let checks = match rewrite::plan(&head.headers, &query)? {
+        None => XmlChecks::of(&head.method, &query, &head.headers),
+        Some(planned) => {
+            let mut headers = head.headers.clone();
+            headers.extend(planned.0.clone());
+            head.extensions.insert(planned);
+            XmlChecks::of(&head.method, &query, &headers)
+        }
+    };
     let mut body = match body.is_end_stream() {
         true => s3s::Body::empty(),
         false => s3s::Body::http_body(Received {

@@ -16,6 +16,17 @@ const PRESIGNED_SECONDS_MAX: u32 = 7 * 24 * 3_600;
 /// How far the date of a signed request may be from this node's clock, as in AWS.
 const SKEW_SECONDS_MAX: u64 = 15 * 60;
 
+/// The CRC32 of no bytes. The SDK for JavaScript adds it to a presigned URL, because it has no body
+/// at that time.
+pub(super) const EMPTY_CRC32: &str = "AAAAAA==";
+
+/// Returns whether a request that has passed [`check`] has a signature of version 4, which covers
+/// the whole query.
+pub(super) fn covers_query(headers: &HeaderMap, query: &Query<'_>) -> bool {
+    let header = headers.get(AUTHORIZATION);
+    query.has("X-Amz-Signature") || header.is_some_and(|it| it.as_bytes().starts_with(b"AWS4-"))
+}
+
 /// Checks a request against the rules of the way in which it is signed, if it is.
 pub(super) fn check(headers: &HeaderMap, query: &Query<'_>, now_seconds: i64) -> S3Result<()> {
     let (is_url_v2, is_url_v4) = (query.has("Signature"), query.has("X-Amz-Signature"));

@@ -2,7 +2,7 @@
 
 use http::{HeaderMap, Method};
 use s3s::xml::{DeError, Deserializer};
-use s3s::{S3Result, dto};
+use s3s::{S3Result, dto, s3_error};
 
 use super::query::Query;
 use crate::body::Checks;
@@ -11,22 +11,27 @@ use crate::error::not_implemented;
 /// Begins a CDATA section. s3s drops its text; see `findings/s3s-cdata.sh`.
 const CDATA_START: [u8; 3] = *b"<![";
 const CDATA: &str = "CDATA sections (escape the text instead)";
+/// The most elements of a body: 10,000 parts with all their fields. Parsing takes about 200 bytes
+/// for an empty element.
+const ELEMENTS_MAX: usize = 100_000;
 
 /// s3s parses XML without comparing it with its digests, and drops some of its text.
 pub(super) struct XmlChecks {
     digests: Checks,
     /// The bytes that arrived last.
     recent: [u8; 3],
+    /// The elements that have started.
+    elements: usize,
 }
 
 impl XmlChecks {
-    /// Returns `None` unless the request's body is XML that names keys, parts or tags.
+    /// Returns `None` unless the request's body is XML that names keys, parts, tags or grants.
     pub(super) fn of(
         method: &Method,
         query: &Query<'_>,
         headers: &HeaderMap,
     ) -> Option<S3Result<XmlChecks>> {
-        let digests = if query.has("delete") || query.has("tagging") {
+        let digests = if query.has("delete") || query.has("tagging") || query.has("acl") {
             Checks::new(headers, None)
         } else if method == Method::POST && query.has("uploadId") {
             // The other checksums of CompleteMultipartUpload are those of the object.
@@ -37,10 +42,14 @@ impl XmlChecks {
             return None;
         };
         let recent = [0; 3];
-        Some(digests.map(|digests| XmlChecks { digests, recent }))
+        Some(digests.map(|digests| XmlChecks {
+            digests,
+            recent,
+            elements: 0,
+        }))
     }
 
-    /// Takes the next bytes. Fails with 501 at a CDATA section.
+    /// Takes the next bytes. Fails with 501 at a CDATA section, and with 400 at too many elements.
     pub(super) fn update(&mut self, bytes: &[u8]) -> S3Result<()> {
         self.digests.update(bytes);
         for byte in bytes {
@@ -48,6 +57,13 @@ impl XmlChecks {
             if self.recent == CDATA_START {
                 return Err(not_implemented(CDATA));
             }
+            self.elements += usize::from(self.recent[1] == b'<' && *byte != b'/');
+        }
+        if self.elements > ELEMENTS_MAX {
+            return Err(s3_error!(
+                MaxMessageLengthExceeded,
+                "an XML body has at most {ELEMENTS_MAX} elements; send less at once"
+            ));
         }
         Ok(())
     }

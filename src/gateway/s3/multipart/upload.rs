@@ -10,7 +10,7 @@ use crate::{conditions, etag, metadata, public};
 use dfs_client::PartDigests;
 use dfs_client::limits::PARTS_MAX;
 use dfs_client::types::S3Checksum;
-use futures::TryStreamExt;
+use futures::{StreamExt, TryStreamExt};
 use http::HeaderMap;
 use parking_lot::Mutex;
 use s3s::dto::{
@@ -94,7 +94,7 @@ pub(crate) async fn upload_part_copy(
     let input = req.input;
     let number = part_number(input.part_number)?;
     let target = Target::new(&cx, &input.bucket, &input.key, &input.upload_id).await?;
-    let (from, version) = cx.source(&req.headers)?;
+    let (from, version) = cx.source(&req.headers).await?;
     let source = cx.open(&from, version).await?;
     conditions::check_source(&req.headers, source.file())?;
     let range = source_range(input.copy_source_range.as_deref(), source.file().size)?;
@@ -104,6 +104,8 @@ pub(crate) async fn upload_part_copy(
     let (checks, mut digests) = (Mutex::new(Some(checks)), None);
     let size = range.end - range.start;
     let body = source.read(range).map_err(|error| from.read_error(error))?;
+    // The upload fails, and is aborted, once the client has gone.
+    let body = body.map(|piece| cx.peer.ensure_connected().and(piece));
     let body = body.inspect_ok(|piece| checks.lock().iter_mut().for_each(|it| it.update(piece)));
     let finish = || {
         let checks = checks.lock().take().expect("a body ends only once");

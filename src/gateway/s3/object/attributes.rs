@@ -35,7 +35,7 @@ pub(crate) async fn get_object_attributes(
             "{name:?} is no attribute; use {known}"
         ));
     }
-    let key = cx.key(&input.bucket, &input.key)?;
+    let key = cx.existing_key(&input.bucket, &input.key).await?;
     let version = etag::parse_version_id(input.version_id.as_deref())?;
     let mut output = dto::GetObjectAttributesOutput::default();
     let (etag, size) = if key.is_marker {

@@ -18,7 +18,7 @@ pub(crate) async fn copy_object(
 ) -> S3Result<dto::CopyObjectOutput> {
     let (input, headers) = (req.input, &req.headers);
     let key = cx.key(&input.bucket, &input.key)?;
-    let (from, version) = cx.source(headers)?;
+    let (from, version) = cx.source(headers).await?;
     let precondition = conditions::for_write(headers)?;
     let algorithm = input.checksum_algorithm.as_ref();
     let algorithm = algorithm
@@ -39,10 +39,9 @@ pub(crate) async fn copy_object(
         return Err(from.not_found());
     }
     let is_public = public::is_requested(headers);
-    if from.is_marker && !is_public {
-        return copy_marker(&cx, &from, &key, precondition, headers).await;
+    if from.is_marker {
+        return copy_marker(&cx, &from, &key, precondition, replaces, headers).await;
     }
-    from.require_file()?;
     key.require_file()?;
 
     let source = cx.open(&from, version).await?;
@@ -55,7 +54,8 @@ pub(crate) async fn copy_object(
     let is_new = algorithm.is_some() && algorithm != checksum.as_ref().map(|sum| sum.algorithm);
     // The ACL names the ETag, which is known before the commit only if it is an MD5.
     if is_new || (is_public && attrs.checksum.is_none()) {
-        checksum = rehash(&from, &source, algorithm, &mut attrs).await?;
+        let hashing = rehash(&from, &source, algorithm, &mut attrs);
+        checksum = cx.while_connected(hashing).await?;
     }
     if let Some(content) = attrs.checksum.filter(|_| is_public) {
         cx.publish(&mut attrs.xattrs, content);
@@ -148,14 +148,18 @@ async fn copy_marker(
     from: &Key,
     to: &Key,
     precondition: Precondition,
+    replaces: Replaces,
     headers: &HeaderMap,
 ) -> S3Result<dto::CopyObjectOutput> {
-    let created = cx.marker(from).await?.ok_or_else(|| from.not_found())?;
+    let source = cx.open_marker(from, None).await?;
     if !to.is_marker {
         from.require_file()?;
     }
+    let created = etag::time(source.attrs.created);
+    conditions::COPY_SOURCE.require_dates(headers)?;
     conditions::COPY_SOURCE.check(headers, &etag::of_marker(), &created)?;
-    let put = cx.client.put_dir_marker(&to.bucket, &to.path, precondition);
+    let xattrs = xattrs_of_copy(&source.xattrs, replaces, headers)?;
+    let put = cx.put_marker(to, precondition, xattrs, public::is_requested(headers));
     put.await.map_err(|error| to.error(error))?;
     Ok(output(cx, etag::of_marker(), None))
 }

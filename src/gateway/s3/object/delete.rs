@@ -132,7 +132,11 @@ async fn delete(
     version_id: Option<&str>,
     expected: Expected,
 ) -> S3Result<()> {
-    let (key, version) = (cx.key(bucket, key)?, etag::parse_version_id(version_id)?);
+    let version = etag::parse_version_id(version_id)?;
+    let key = match cx.existing_key(bucket, key).await {
+        Err(error) if is_missing(&error) => return Ok(()),
+        key => key?,
+    };
     if key.is_marker {
         return delete_marker(cx, &key, version, expected).await;
     }

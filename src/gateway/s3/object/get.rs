@@ -3,7 +3,7 @@
 use std::ops::Range;
 
 use dfs_client::Object;
-use dfs_client::types::{S3Checksum, Xattrs};
+use dfs_client::types::S3Checksum;
 use futures::{StreamExt, TryStreamExt, stream};
 use http::header::{ACCEPT_RANGES, CONTENT_RANGE, ETAG};
 use http::{HeaderMap, HeaderValue};
@@ -51,7 +51,7 @@ pub(crate) async fn get_object(
 ) -> S3Result<S3Response<dto::GetObjectOutput>> {
     let input = req.input;
     let query = Query {
-        key: cx.key(&input.bucket, &input.key)?,
+        key: cx.existing_key(&input.bucket, &input.key).await?,
         version_id: input.version_id.as_deref(),
         range: input.range,
         part_number: input.part_number,
@@ -81,7 +81,7 @@ pub(crate) async fn head_object(
 ) -> S3Result<S3Response<dto::HeadObjectOutput>> {
     let input = req.input;
     let query = Query {
-        key: cx.key(&input.bucket, &input.key)?,
+        key: cx.existing_key(&input.bucket, &input.key).await?,
         version_id: input.version_id.as_deref(),
         range: input.range,
         part_number: input.part_number,
@@ -171,18 +171,13 @@ async fn answer(cx: &Context, query: &Query<'_>) -> S3Result<Answer> {
 async fn find(cx: &Context, query: &Query<'_>) -> S3Result<Answer> {
     let (key, version) = (&query.key, etag::parse_version_id(query.version_id)?);
     if key.is_marker {
-        let created = cx.marker(key).await?.filter(|_| version.is_none());
-        let mut headers = metadata::to_headers(&Xattrs::default(), true);
-        headers.insert(
-            "content-type",
-            HeaderValue::from_static("application/x-directory"),
-        );
+        let marker = cx.open_marker(key, version).await?;
         return Ok(Answer {
             object: None,
             bytes: 0..0,
             etag: etag::of_marker(),
-            modified: created.ok_or_else(|| key.not_found())?,
-            headers,
+            modified: etag::time(marker.attrs.created),
+            headers: metadata::to_marker_headers(&marker.xattrs),
         });
     }
     let object = match query.is_head {
@@ -265,6 +260,20 @@ fn unsatisfiable(size: u64) -> S3Error {
         "the range is outside the object's {size} bytes"
     );
     with_header(error, CONTENT_RANGE, ascii(format!("bytes */{size}")))
+}
+
+/// Adds the size of the object to the error `InvalidRange`; s3s has no field for it. AWS's CRT starts
+/// each download with a range, and recognises an empty object by this element.
+pub(crate) fn add_actual_size(response: &mut s3s::HttpResponse) {
+    let range = response.headers().get(CONTENT_RANGE);
+    if let Some(size) = range.and_then(|range| range.to_str().ok()?.strip_prefix("bytes */"))
+        && let Some(xml) = response.body().bytes()
+    {
+        let end = format!("<ActualObjectSize>{size}</ActualObjectSize></Error>");
+        *response.body_mut() = String::from_utf8_lossy(&xml)
+            .replace("</Error>", &end)
+            .into();
+    }
 }
 
 fn ascii(text: String) -> HeaderValue {

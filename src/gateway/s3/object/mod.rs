@@ -15,7 +15,7 @@ mod settings;
 pub(crate) use attributes::{get_object_attributes, unquote_etag};
 pub(crate) use copy::copy_object;
 pub(crate) use delete::{delete_object, delete_objects};
-pub(crate) use get::{get_object, head_object};
+pub(crate) use get::{add_actual_size, get_object, head_object};
 pub(crate) use put::put_object;
 pub(crate) use rename::rename_object;
 pub(crate) use settings::{

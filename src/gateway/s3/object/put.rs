@@ -1,15 +1,13 @@
 //! PutObject. Nothing that can fail follows the commit: a client that got an error would send the
 //! request again, and its condition would then fail on its own write.
 
-use dfs_client::types::{Precondition, S3Checksum};
+use dfs_client::types::S3Checksum;
 use dfs_client::{ObjectAttrs, ObjectTarget};
 use futures::TryStreamExt;
 use s3s::{S3Request, S3Response, S3Result, dto};
 
-use crate::body::{self, Body};
 use crate::context::Context;
-use crate::key::Key;
-use crate::{conditions, etag, metadata, public};
+use crate::{body, conditions, etag, metadata, public};
 
 pub(crate) async fn put_object(
     cx: Context,
@@ -21,11 +19,14 @@ pub(crate) async fn put_object(
     let (body, verdict) = body::verified(req.input.body, &req.headers, req.trailing_headers, None)?;
     let size = body.size();
     let is_public = public::is_requested(&req.headers);
-    if size > 0 || is_public {
+    if size > 0 {
         key.require_file()?;
     }
     let stored = if key.is_marker {
-        put_marker(&cx, &key, body, precondition).await
+        match body.try_for_each(|_| async { Ok(()) }).await {
+            Ok(()) => cx.put_marker(&key, precondition, xattrs, is_public).await,
+            rejected => rejected,
+        }
     } else {
         let target = ObjectTarget {
             bucket: key.bucket.clone(),
@@ -57,20 +58,6 @@ pub(crate) async fn put_object(
         checksum.add_to(&mut response.headers);
     }
     Ok(response)
-}
-
-/// Creates a key that ends in `/`. It is a directory, and keeps no metadata.
-async fn put_marker(
-    cx: &Context,
-    key: &Key,
-    body: Body,
-    precondition: Precondition,
-) -> dfs_client::Result<()> {
-    body.try_for_each(|_| async { Ok(()) }).await?;
-    let client = &cx.client;
-    client
-        .put_dir_marker(&key.bucket, &key.path, precondition)
-        .await
 }
 
 fn whole(md5: [u8; 16]) -> S3Checksum {

@@ -15,9 +15,9 @@ pub(crate) async fn get_object_tagging(
     cx: Context,
     req: S3Request<dto::GetObjectTaggingInput>,
 ) -> S3Result<dto::GetObjectTaggingOutput> {
-    let key = cx.key(&req.input.bucket, &req.input.key)?;
+    let key = cx.existing_key(&req.input.bucket, &req.input.key).await?;
     let version_id = req.input.version_id;
-    let (_, _, xattrs) = look_up(&cx, &key, version_id.as_deref()).await?;
+    let Found { xattrs, .. } = look_up(&cx, &key, version_id.as_deref()).await?;
     Ok(dto::GetObjectTaggingOutput {
         tag_set: tags::of(&xattrs),
         version_id,
@@ -28,7 +28,7 @@ pub(crate) async fn put_object_tagging(
     cx: Context,
     req: S3Request<dto::PutObjectTaggingInput>,
 ) -> S3Result<dto::PutObjectTaggingOutput> {
-    let key = cx.key(&req.input.bucket, &req.input.key)?;
+    let key = cx.existing_key(&req.input.bucket, &req.input.key).await?;
     let version_id = req.input.version_id;
     set_tags(&cx, &key, version_id.as_deref(), req.input.tagging.tag_set).await?;
     Ok(dto::PutObjectTaggingOutput { version_id })
@@ -38,7 +38,7 @@ pub(crate) async fn delete_object_tagging(
     cx: Context,
     req: S3Request<dto::DeleteObjectTaggingInput>,
 ) -> S3Result<dto::DeleteObjectTaggingOutput> {
-    let key = cx.key(&req.input.bucket, &req.input.key)?;
+    let key = cx.existing_key(&req.input.bucket, &req.input.key).await?;
     let version_id = req.input.version_id;
     set_tags(&cx, &key, version_id.as_deref(), Vec::new()).await?;
     Ok(dto::DeleteObjectTaggingOutput { version_id })
@@ -48,9 +48,9 @@ pub(crate) async fn get_object_acl(
     cx: Context,
     req: S3Request<dto::GetObjectAclInput>,
 ) -> S3Result<dto::GetObjectAclOutput> {
-    let key = cx.key(&req.input.bucket, &req.input.key)?;
-    let (uid, etag, xattrs) = look_up(&cx, &key, req.input.version_id.as_deref()).await?;
-    let (owner, grants) = acl::describe(&cx, uid, &Subject::object(&etag), &xattrs).await?;
+    let key = cx.existing_key(&req.input.bucket, &req.input.key).await?;
+    let found = look_up(&cx, &key, req.input.version_id.as_deref()).await?;
+    let (owner, grants) = acl::describe(&cx, found.owner, &found.subject, &found.xattrs).await?;
     Ok(dto::GetObjectAclOutput {
         grants: Some(grants),
         owner: Some(owner),
@@ -63,20 +63,19 @@ pub(crate) async fn put_object_acl(
     req: S3Request<dto::PutObjectAclInput>,
 ) -> S3Result<dto::PutObjectAclOutput> {
     let input = req.input;
-    let key = cx.key(&input.bucket, &input.key)?;
+    let key = cx.existing_key(&input.bucket, &input.key).await?;
     let canned = input.acl.as_ref().map(dto::ObjectCannedACL::as_str);
-    let is_public = acl::is_public(canned, input.access_control_policy.as_ref())?;
-    key.require_file()?;
-    let version = etag::parse_version_id(input.version_id.as_deref())?;
-    let file = cx.open(&key, version).await?.file().clone();
-    let value = match is_public {
-        true => cx.sign(&Subject::object(&etag::of(&file))),
-        false => Bytes::new(),
+    let found = look_up(&cx, &key, input.version_id.as_deref()).await?;
+    let value = if acl::is_public(canned, input.access_control_policy.as_ref(), found.owner)? {
+        cx.sign(&found.subject)
+    } else {
+        Bytes::new()
     };
-    let same = Precondition::Matches(file.etag());
-    let stored = cx.set_xattr(&key.path, same, public::XATTR, value).await;
+    let stored = cx
+        .set_xattr(&key.path, found.same, public::XATTR, value)
+        .await;
     stored.map_err(|error| match error.reason {
-        Some(Reason::VersionMismatch { .. }) if version.is_some() => {
+        Some(Reason::VersionMismatch { .. }) if input.version_id.is_some() => {
             not_implemented("changes to the ACL of an old version")
         }
         _ => key.read_error(error),
@@ -84,21 +83,34 @@ pub(crate) async fn put_object_acl(
     Ok(dto::PutObjectAclOutput::default())
 }
 
-/// Returns the owner, the ETag and the attributes of an object or marker.
-async fn look_up(
-    cx: &Context,
-    key: &Key,
-    version_id: Option<&str>,
-) -> S3Result<(Uid, dto::ETag, Xattrs)> {
+/// An object or a marker.
+struct Found {
+    owner: Uid,
+    subject: Subject,
+    xattrs: Xattrs,
+    /// Holds until it is replaced.
+    same: Precondition,
+}
+
+async fn look_up(cx: &Context, key: &Key, version_id: Option<&str>) -> S3Result<Found> {
     let version = etag::parse_version_id(version_id)?;
     if key.is_marker {
-        let attrs = cx.marker_attrs(key).await?.filter(|_| version.is_none());
-        let uid = attrs.ok_or_else(|| key.not_found())?.uid;
-        return Ok((uid, etag::of_marker(), Xattrs::default()));
+        let marker = cx.open_marker(key, version).await?;
+        return Ok(Found {
+            owner: marker.attrs.uid,
+            subject: Subject::object(&etag::of_marker()),
+            xattrs: marker.xattrs,
+            same: Precondition::Is(marker.attrs.id),
+        });
     }
     let object = cx.open(key, version).await?;
     let file = object.file();
-    Ok((file.attrs.uid, etag::of(file), object.xattrs().clone()))
+    Ok(Found {
+        owner: file.attrs.uid,
+        subject: Subject::object(&etag::of(file)),
+        xattrs: object.xattrs().clone(),
+        same: Precondition::Matches(file.etag()),
+    })
 }
 
 async fn set_tags(
@@ -107,10 +119,13 @@ async fn set_tags(
     version_id: Option<&str>,
     set: dto::TagSet,
 ) -> S3Result<()> {
-    key.require_file()?;
     let value = tags::from_set(set, tags::OBJECT_TAGS_MAX)?;
     let version = etag::parse_version_id(version_id)?;
-    let precondition = version.map_or(Precondition::Exists, Precondition::Matches);
+    let precondition = if key.is_marker {
+        look_up(cx, key, version_id).await?.same
+    } else {
+        version.map_or(Precondition::Exists, Precondition::Matches)
+    };
     let stored = cx
         .set_xattr(&key.path, precondition, tags::XATTR, value)
         .await;
