@@ -273,6 +273,11 @@ fn content_requests() -> Vec<ClientRequest> {
             request: codec::encode(&ClientRequest::UploadTicket(upload())).into(),
         },
         ClientRequest::Known(vec![range.chunk]),
+        ClientRequest::Staged {
+            shard: GroupId(2),
+            upload: upload(),
+            chunks: vec![(0, range.chunk)],
+        },
         ClientRequest::Confirm {
             proofs: vec![proof],
             ack: Ack::All,

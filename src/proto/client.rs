@@ -124,8 +124,8 @@ pub enum ClientRequest {
     },
     /// Returns a ticket for writing the chunks of an upload that this user has reserved.
     UploadTicket(UploadRef),
-    /// Returns a proof for each of these chunks that the user has stored in the shard, whether in a
-    /// file or in an upload.
+    /// Returns proofs for chunks that the user has stored in the shard, in a file or an upload. It
+    /// is a hint for deduplication: it may miss a chunk, which the caller must then send.
     Known(#[serde(deserialize_with = "codec::at_most::<_, _, HAVE_HASHES_MAX>")] Vec<ChunkId>),
     /// Checks that as many owners as `ack` requires have each chunk, and keeps GC away from them
     /// for a while. Any node accepts the request and queries the owners.
@@ -251,6 +251,14 @@ pub enum ClientRequest {
     ClusterStatus,
     /// Asks what uses the space of the cluster, or lists or aborts unfinished uploads.
     Space(SpaceRequest),
+    /// Returns a proof for each chunk that the user has staged at the given offset of an upload.
+    /// Unlike `Known`, it misses none.
+    Staged {
+        shard: GroupId,
+        upload: UploadRef,
+        #[serde(deserialize_with = "codec::at_most::<_, _, HAVE_HASHES_MAX>")]
+        chunks: Vec<(u64, ChunkId)>,
+    },
 }
 
 /// The positions of the requests that may exceed `SMALL_REQUEST_BYTES_MAX`: `Mutate`, `StatMany`,
@@ -325,6 +333,13 @@ impl ClientRequest {
                 known: None,
                 level: *level,
             }),
+            ClientRequest::Staged { shard, chunks, .. } => {
+                let known = ClientRequest::Known(chunks.iter().map(|(_, chunk)| *chunk).collect());
+                Some(ClientRequest::ForShard {
+                    shard: *shard,
+                    request: codec::encode(&known).into(),
+                })
+            }
             ClientRequest::ClusterStatus => Some(ClientRequest::Overview),
             ClientRequest::StatUnless { path, level, .. } => Some(ClientRequest::Stat {
                 path: path.clone(),
@@ -394,8 +409,8 @@ pub enum ClientResponse {
         path: DfsPath,
     },
     WriteTicket(WriteTicket),
-    /// The response to `Known` and `Confirm`, in request order: a proof for each chunk that
-    /// passed. `Confirm` returns the proofs that it was given.
+    /// The response to `Known`, `Staged` and `Confirm`, in request order: a proof for each chunk
+    /// that passed. `Confirm` returns the proofs that it was given.
     Proofs(Vec<Option<Proof>>),
     PutChunk {
         /// The number of durable copies so far; more may follow.

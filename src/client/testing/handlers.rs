@@ -211,10 +211,11 @@ impl State {
             }
             ClientRequest::Known(chunks) => {
                 let lengths = read::known_chunks(keyspace, self.shard.user.uid, &chunks)?;
-                let proof = |(chunk, len): (ChunkId, Option<u32>)| {
-                    Some(self.sign(ChunkRange::entire(chunk, len?)))
-                };
-                ClientResponse::Proofs(chunks.into_iter().zip(lengths).map(proof).collect())
+                self.sign_chunks(chunks.into_iter().zip(lengths))
+            }
+            ClientRequest::Staged { upload, chunks, .. } => {
+                let lengths = read::staged_chunks(keyspace, self.shard.user.uid, &upload, &chunks)?;
+                self.sign_chunks(chunks.into_iter().map(|(_, chunk)| chunk).zip(lengths))
             }
             ClientRequest::Owners { hashes } => ClientResponse::Owners {
                 owners: hashes.iter().map(|hash| self.owners(hash)).collect(),
@@ -281,6 +282,11 @@ impl State {
             true => Ok(()),
             false => Err(Error::new(Code::Redirect, "another node is the leader")),
         }
+    }
+
+    fn sign_chunks(&self, chunks: impl Iterator<Item = (ChunkId, Option<u32>)>) -> ClientResponse {
+        let proofs = chunks.map(|(chunk, len)| Some(self.sign(ChunkRange::entire(chunk, len?))));
+        ClientResponse::Proofs(proofs.collect())
     }
 
     /// Returns the owners and up to three handoff nodes.

@@ -6,7 +6,6 @@ use crate::client::Client;
 use crate::error::unexpected_response;
 use crate::rpc::call::Destination;
 use crate::rpc::change::Change;
-use crate::rpc::route::for_shard;
 use crate::transfer::progress::NoProgress;
 use crate::upload::options::PutOptions;
 use crate::upload::reservation::{Suspended, Upload};
@@ -15,11 +14,14 @@ use crate::upload::writer::Writer;
 use bytes::Bytes;
 use dfs_core::error::{Code, Error, Reason, Result};
 use dfs_core::limits::HAVE_HASHES_MAX;
-use dfs_core::types::{Ack, ChunkHash, ChunkRange, DfsPath, Extent, Precondition, UploadId};
+use dfs_core::types::{
+    Ack, ChunkHash, ChunkId, ChunkRange, DfsPath, Extent, Precondition, UploadId,
+};
 use dfs_proto::{ClientRequest, ClientResponse, Op, PosixOptions, Proof};
 use futures::future::BoxFuture;
 use futures::{FutureExt, StreamExt, TryStreamExt, stream};
 use parking_lot::Mutex;
+use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 use tokio::sync::watch;
@@ -47,6 +49,8 @@ pub(crate) struct Spool {
     /// Where the next chunk is staged. No offset is used twice, so that a request that arrives late
     /// cannot replace a chunk.
     end: AtomicU64,
+    /// An offset at which each stored chunk is staged.
+    offsets: Mutex<BTreeMap<ChunkId, u64>>,
     _stop: watch::Sender<()>,
 }
 
@@ -102,6 +106,7 @@ impl Spool {
             upload: Mutex::new(upload),
             stager: Stager::default(),
             end: AtomicU64::new(0),
+            offsets: Mutex::default(),
             _stop: stop,
         })
     }
@@ -123,7 +128,7 @@ impl Spool {
         while !rest.is_empty() {
             let bytes = rest.split_to(rest.len().min(upload.chunk_bytes as usize));
             let staged_at = self.end.fetch_add(bytes.len() as u64, Ordering::Relaxed);
-            stores.push(store_chunk(&upload, &self.stager, bytes, staged_at));
+            stores.push(store_chunk(&upload, self, bytes, staged_at));
         }
         let concurrency = writer.window.chunk_concurrency(upload.chunk_bytes);
         let stores = stream::iter(stores).buffered(concurrency);
@@ -158,9 +163,9 @@ impl Spool {
         let writer = self.writer();
         let upload = self.resume(&writer);
         let mut proofs = Vec::with_capacity(ranges.len());
-        for ranges in ranges.chunks(HAVE_HASHES_MAX) {
+        for chunks in self.locate(ranges).chunks(HAVE_HASHES_MAX) {
             proofs.extend(loop {
-                match known(&upload, ranges).await? {
+                match staged(&upload, chunks).await? {
                     Some(proofs) => break proofs,
                     None if upload.relocate().await? => {}
                     None => return Err(Error::from(Reason::NoSuchUpload)),
@@ -168,6 +173,16 @@ impl Spool {
             });
         }
         Ok(proofs)
+    }
+
+    /// Returns the chunk of each range, with its offset in the upload.
+    fn locate(&self, ranges: &[ChunkRange]) -> Vec<(u64, ChunkId)> {
+        let offsets = self.offsets.lock();
+        let locate = |range: &ChunkRange| {
+            let offset = offsets.get(&range.chunk);
+            (*offset.expect("`store` has returned it"), range.chunk)
+        };
+        ranges.iter().map(locate).collect()
     }
 
     fn writer(&self) -> Writer<'_> {
@@ -195,7 +210,7 @@ async fn hold(
 /// Returns the chunk once it is staged at `staged_at`.
 fn store_chunk<'a>(
     upload: &'a Upload<'a>,
-    stager: &'a Stager,
+    spool: &'a Spool,
     bytes: Bytes,
     staged_at: u64,
 ) -> BoxFuture<'a, Result<ChunkRange>> {
@@ -203,20 +218,26 @@ fn store_chunk<'a>(
         let (env, hashed) = (&upload.writer.client.core.env, bytes.clone());
         let hash = env.run_blocking(move || ChunkHash::of(&hashed)).await;
         let mut held = [upload.store(hash, bytes, false).await?];
-        let stage = |proofs: Vec<Proof>| stager.stage(upload, staged_at, proofs[0]);
+        let stage = |proofs: Vec<Proof>| spool.stager.stage(upload, staged_at, proofs[0]);
         upload.refer_to(&mut held, stage).await?;
-        Ok(held[0].range)
+        let range = held[0].range;
+        spool.offsets.lock().insert(range.chunk, staged_at);
+        Ok(range)
     }
     .boxed()
 }
 
 /// Returns `None` unless the shard in which the upload was last seen has all the chunks.
-async fn known(upload: &Upload<'_>, ranges: &[ChunkRange]) -> Result<Option<Vec<Proof>>> {
-    let (shard, chunks) = (upload.shard(), ranges.iter().map(|range| range.chunk));
-    let request = for_shard(shard, ClientRequest::Known(chunks.collect()));
+async fn staged(upload: &Upload<'_>, chunks: &[(u64, ChunkId)]) -> Result<Option<Vec<Proof>>> {
+    let shard = upload.shard();
+    let request = ClientRequest::Staged {
+        shard,
+        upload: upload.reference.clone(),
+        chunks: chunks.to_vec(),
+    };
     let client = upload.writer.client;
     match client.call(Destination::Shard(shard), &request).await {
-        Ok(ClientResponse::Proofs(proofs)) if proofs.len() == ranges.len() => {
+        Ok(ClientResponse::Proofs(proofs)) if proofs.len() == chunks.len() => {
             Ok(proofs.into_iter().collect())
         }
         Ok(_) => Err(unexpected_response("one proof per chunk")),

@@ -4,7 +4,7 @@
 use crate::caller::Caller;
 use crate::meta::component::Meta;
 use dfs_core::error::{Reason, Result};
-use dfs_core::types::{ChunkId, ChunkRange, GroupId, ReadLevel};
+use dfs_core::types::{ChunkId, ChunkRange, GroupId, ReadLevel, Uid};
 use dfs_proto::{ClientResponse, MultipartQuery, MultipartResponse, UploadRef};
 use dfs_shard::read;
 use dfs_store::KeyspaceRead;
@@ -58,8 +58,33 @@ impl Meta {
         let queried = chunks.clone();
         let read = move |view: &ReadView| read::known_chunks(view, user, &queried);
         let lengths = shard.read(ReadLevel::Linearizable, read).await?;
+        self.sign_chunks(user, chunks.into_iter().zip(lengths))
+    }
+
+    /// Returns proofs for the chunks that the user has staged at these offsets of an upload.
+    pub(crate) async fn staged_chunks(
+        &self,
+        caller: &Caller,
+        shard: GroupId,
+        upload: UploadRef,
+        chunks: Vec<(u64, ChunkId)>,
+    ) -> Result<ClientResponse> {
+        let shard = self.replicas.shard(shard)?;
+        let user = caller.uid;
+        let ids: Vec<ChunkId> = chunks.iter().map(|(_, chunk)| *chunk).collect();
+        let read = move |view: &ReadView| read::staged_chunks(view, user, &upload, &chunks);
+        let lengths = shard.read(ReadLevel::Linearizable, read).await?;
+        self.sign_chunks(user, ids.into_iter().zip(lengths))
+    }
+
+    /// Returns a proof for each chunk that has a length.
+    fn sign_chunks(
+        &self,
+        user: Uid,
+        chunks: impl Iterator<Item = (ChunkId, Option<u32>)>,
+    ) -> Result<ClientResponse> {
         let signer = self.cluster.signer(user);
-        let proofs = chunks.into_iter().zip(lengths).map(|(chunk, len)| {
+        let proofs = chunks.map(|(chunk, len)| {
             let range = len.map(|len| ChunkRange::entire(chunk, len));
             range.map(|range| signer.sign(range)).transpose()
         });

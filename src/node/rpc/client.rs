@@ -146,6 +146,9 @@ impl Node {
             | ClientRequest::Gc { .. }) => {
                 Box::pin(self.handle_shard_request(caller, GroupId::FIRST, call)).await
             }
+            call @ ClientRequest::Staged { shard, .. } => {
+                Box::pin(self.handle_shard_request(caller, shard, call)).await
+            }
             ClientRequest::ForShard {
                 shard,
                 request: call,
@@ -252,6 +255,9 @@ impl Node {
                 self.meta.upload_ticket(caller, shard, upload).await
             }
             ClientRequest::Known(chunks) => self.meta.known_chunks(caller, shard, chunks).await,
+            ClientRequest::Staged { upload, chunks, .. } => {
+                self.meta.staged_chunks(caller, shard, upload, chunks).await
+            }
             ClientRequest::Gc { now } => {
                 caller.ensure_admin("clean up the cluster")?;
                 self.gc(shard, now).await

@@ -52,6 +52,7 @@ pub(super) fn ensure_in_scope(scope: &KeyScope, request: &ClientRequest) -> Resu
         }
         ClientRequest::UploadTicket(_)
         | ClientRequest::Known(_)
+| ClientRequest::Staged { .. }
         | ClientRequest::Confirm { .. }
         | ClientRequest::OpStatus { .. } => ensure_writable(scope),
         ClientRequest::Hello { .. }

@@ -1,11 +1,13 @@
 //! Pure: queries for the chunks that a shard references. Released pages and uploads count.
 
+use crate::read::content::page_index;
 use crate::schema::keys;
-use crate::schema::records::{Reference, decode};
+use crate::schema::records::{Reference, Upload, decode};
 use crate::schema::reject::corrupt_record;
 use crate::state::transactions::prepared_chunks;
 use dfs_core::error::Result;
-use dfs_core::types::{ChunkHash, ChunkId, PageId, Uid};
+use dfs_core::types::{ChunkHash, ChunkId, PageId, PageRef, Pages, Uid};
+use dfs_proto::UploadRef;
 use dfs_store::KeyspaceRead;
 
 /// References of one chunk that are scanned to find one by a given user. If others have more
@@ -13,7 +15,8 @@ use dfs_store::KeyspaceRead;
 const USER_REFERENCE_SCAN_MAX: usize = 64;
 
 /// Returns the length of each chunk that the user has proved to know entirely. `None` may also mean
-/// that too many other users reference it.
+/// that too many other users reference it, so a caller that no longer has the bytes needs
+/// [`staged_chunks`].
 ///
 /// # Errors
 /// `corrupt` for a corrupt row.
@@ -35,6 +38,49 @@ pub fn known_chunks(
         Ok(len)
     };
     chunks.iter().map(known).collect()
+}
+
+/// Returns the length of each chunk that the user has staged entirely at the given offset of an
+/// upload. Reads one reference per chunk, however many it has. The upload's directory may be in the
+/// trash, because a file that was removed while open stays readable.
+///
+/// # Errors
+/// `corrupt` for a corrupt row.
+pub fn staged_chunks(
+    view: &dyn KeyspaceRead,
+    user: Uid,
+    upload: &UploadRef,
+    chunks: &[(u64, ChunkId)],
+) -> Result<Vec<Option<u32>>> {
+    let pages = pages_of_upload(view, upload)?;
+    let mut ends = Vec::with_capacity(pages.len());
+    for page in &pages {
+        ends.push(page.bytes.saturating_add(ends.last().copied().unwrap_or(0)));
+    }
+    let staged = |(offset, chunk): &(u64, ChunkId)| {
+        let Some(page) = pages.get(ends.partition_point(|end| end <= offset)) else {
+            return Ok(None);
+        };
+        let Some(row) = view.get(&keys::reference(chunk, page.id))? else {
+            return Ok(None);
+        };
+        let reference: Reference = decode(&row)?;
+        Ok((reference.known_to == Some(user)).then_some(reference.len))
+    };
+    chunks.iter().map(staged).collect()
+}
+
+/// Returns no pages if the upload has ended, or a split has taken its records.
+fn pages_of_upload(view: &dyn KeyspaceRead, upload: &UploadRef) -> Result<Vec<PageRef>> {
+    let key = keys::upload(upload.entry.dir, &upload.entry.name, upload.id);
+    let Some(row) = view.get(&key)? else {
+        return Ok(Vec::new());
+    };
+    Ok(match decode::<Upload>(&row)?.pages {
+        None => Vec::new(),
+        Some(Pages::One(page)) => vec![page],
+        Some(Pages::Index { id, .. }) => page_index(view, id)?.map_or(Vec::new(), |it| it.pages),
+    })
 }
 
 /// Returns for each chunk whether the shard references it, counting prepared transactions. If the

@@ -5,8 +5,8 @@ mod multipart;
 use crate::read;
 use crate::schema::command::MaintenanceTask;
 use crate::schema::keys;
-use crate::testing::{TestShard, admin, ann, remove, rename, set_policy, undelete, write};
-use crate::tests::content_support::{CHUNK, append, chunks, hash, replace, reserve, stage};
+use crate::testing::{TestShard, admin, ann, mkdir, remove, rename, set_policy, undelete, write};
+use crate::tests::content_support::{CHUNK, append, chunks, data, hash, replace, reserve, stage};
 use dfs_core::error::Reason;
 use dfs_core::limits::{CHUNK_BYTES_DEFAULT, UPLOAD_TTL_MS_DEFAULT};
 use dfs_core::types::{Content, Extent, Inode, Policy, Precondition, Replacement, ShardTime};
@@ -268,4 +268,27 @@ fn abort_of_a_large_upload_leaves_its_pages_to_maintenance() {
     assert_eq!(shard.keys(keys::REFERENCES).len(), 1_500);
     shard.drop_released();
     assert_eq!(shard.header().content_checksum, 0);
+}
+
+#[test]
+fn staged_chunks_are_found_whatever_other_users_store() {
+    let mut shard = TestShard::default();
+    shard.op(mkdir("/d"));
+    shard.user = admin();
+    for number in 0..70 {
+        let at = format!("/{number}");
+        shard.op(replace(&at, data(chunks(0..1)), Precondition::Absent));
+    }
+    shard.user = ann();
+    let upload = shard.start_upload("/d/f", 1);
+    shard.op(stage(&upload, 0, chunks(0..300)));
+    let asked = [0, 255, 256, 299, 300].map(|number| (number * CHUNK, hash(number).into()));
+    let found = |shard: &TestShard, user| {
+        read::staged_chunks(&shard.keyspace, user, &upload, &asked).unwrap()
+    };
+    let len = Some(CHUNK as u32);
+    assert_eq!(found(&shard, ann().uid), [len, len, len, len, None]);
+    assert_eq!(found(&shard, admin().uid), [None; 5]);
+    shard.op(remove("/d", Removal::Tree));
+    assert_eq!(found(&shard, ann().uid), [len, len, len, len, None]);
 }

@@ -396,3 +396,36 @@ async fn a_copy_of_inline_content_counts_against_the_budget() {
     assert!(options.dirty.used_bytes() > 0);
     assert_eq!(copy.read_at(0, 9).await.unwrap(), "ext");
 }
+
+/// Writes more than the budget holds, reads it back and commits it.
+async fn spill_and_commit(client: &Client, data: &[u8]) {
+    let mut file = open(client).await;
+    file.append(data).await.unwrap();
+    assert_eq!(uploads(client).await, 1);
+    assert!(file.read_at(0, usize::MAX).await.unwrap() == data);
+    file.commit().await.unwrap();
+    assert!(stored(client, "/d/f").await == data);
+}
+
+#[tokio::test(start_paused = true)]
+async fn spilled_chunks_that_another_user_references_often_are_committed() {
+    let (cluster, client) = cluster_with(b"").await;
+    let data = vec![7; 3 * CHUNK as usize];
+    let user = std::mem::replace(&mut cluster.state().shard.user, dfs_shard::testing::admin());
+    let other = cluster.client(None).await;
+    let mut file = other.create(path("/original"), &options(false));
+    file.append(&data).await.unwrap();
+    for number in 0..70 {
+        file.commit_as(path(&format!("/{number}"))).await.unwrap();
+    }
+    file.close().await;
+    cluster.state().shard.user = user;
+    spill_and_commit(&client, &data).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn spilled_chunks_are_committed_through_an_older_node() {
+    let (cluster, client) = cluster_with(b"").await;
+    cluster.state().node(1).is_old = true;
+    spill_and_commit(&client, &bytes(3 * CHUNK, 1)).await;
+}

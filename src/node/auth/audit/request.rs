@@ -181,7 +181,11 @@ fn actions(request: &ClientRequest) -> Vec<Action> {
         R::RenewRead(ticket) => named("read").at(&ticket.right.path),
         R::GetChunk { .. } | R::ReadCandidates { .. } => named("chunk read"),
         R::PutChunk { .. } | R::Owners { .. } => named("chunk write"),
-        R::UploadTicket(_) | R::Known(_) | R::Confirm { .. } | R::FindDir { .. } => named("upload"),
+        R::UploadTicket(_)
+        | R::Known(_)
+        | R::Staged { .. }
+        | R::Confirm { .. }
+        | R::FindDir { .. } => named("upload"),
         R::Hello { .. } | R::Replicas { .. } => named("connect"),
         R::Lock(LockQuery::Wait { op, .. } | LockQuery::Leave(op) | LockQuery::Blocker(op)) => {
             named("lock").at(op.path())
