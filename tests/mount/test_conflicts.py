@@ -332,9 +332,10 @@ def test_an_unmount_without_a_cluster_saves_the_changes_on_the_local_disk(new_cl
     assert mount.stop() != 0
     for fd in (new, large):
         errno_of(os.close, fd)
-    partial, complete = sorted(mount.dir.glob("home/**/conflicts/*"))
+    missing, partial, complete = sorted(mount.dir.glob("home/**/conflicts/*"))
     assert complete.read_bytes() == b"unsynced"
     assert partial.suffix == ".partial"
+    assert missing == partial.with_suffix(".missing") and missing.read_text() == "8 999984\n"
     assert partial.read_bytes() == b"unsynced" + bytes(999_984) + b"unsynced"
 
 

@@ -1,6 +1,7 @@
 //! Saves content that cannot become a version of its file: beside the file, else on the local disk.
 
 use std::fs::{DirBuilder, File};
+use std::io::Write;
 use std::ops::Range;
 use std::os::unix::fs::{DirBuilderExt, FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
@@ -14,6 +15,7 @@ use tokio::task::unconstrained;
 use tokio::time::timeout;
 
 use super::file::{Content, Home, OpenFile};
+use super::follow::is_transient;
 use super::table::Files;
 
 /// Names to try, for conflicts of one file and host within a second.
@@ -31,12 +33,23 @@ const FREE_BYTES_MIN: u64 = 256 << 20;
 /// Ends the name of a local copy until it has all the content.
 const PARTIAL: &str = ".partial";
 
+/// The extension of the file beside a partial copy that lists the ranges which it lacks.
+const MISSING: &str = "missing";
+
+/// Unreadable pieces after which a local copy stops asking the cluster: 16 chunks of the default
+/// size. A revoked identity would otherwise send a request for each piece of a huge file.
+const FAILURES_MAX: usize = 256;
+
 /// A copy on the local disk that is being written.
 struct LocalCopy<'a> {
     file: Arc<File>,
     path: &'a Path,
     /// Why it lacks some of the content.
     unreadable: Option<Error>,
+    /// The ranges that it lacks.
+    missing: Vec<Range<u64>>,
+    /// Whether only the bytes in memory are still worth trying.
+    has_given_up: bool,
 }
 
 impl Files {
@@ -152,22 +165,36 @@ impl Files {
             file: Arc::new(local.await?),
             path: &partial,
             unreadable: None,
+            missing: Vec::new(),
+            has_given_up: false,
         };
 
         // The changed bytes first: they are the only ones that exist nowhere else.
         let (changed, mut start) = (handle.dirty_ranges(), 0);
         for bytes in &changed {
-            self.copy_out(handle, bytes.clone(), &mut local).await?;
+            let mut rest = bytes.clone();
+            while !rest.is_empty() {
+                rest.start = self.copy_piece(handle, rest.clone(), &mut local).await?;
+            }
         }
         for next in changed.into_iter().chain(std::iter::once(size..size)) {
-            if local.unreadable.is_none() {
-                self.copy_out(handle, start..next.start, &mut local).await?;
+            while start < next.start && !local.has_given_up {
+                start = self
+                    .copy_piece(handle, start..next.start, &mut local)
+                    .await?;
+            }
+            if start < next.start {
+                local.missing.push(start..next.start);
             }
             start = next.end;
         }
-        let (written, is_complete) = (local.file, local.unreadable.is_none());
-        let target = is_complete.then(|| copy.clone());
-        let finished = self.on_disk(&partial, move |path| finish(&written, path, target));
+        let missing_bytes: u64 = local.missing.iter().map(|it| it.end - it.start).sum();
+        let missing = list_ranges(local.missing);
+        let written = local.file;
+        let target = copy.clone();
+        let finished = self.on_disk(&partial, move |path| {
+            finish(&written, path, &target, &missing)
+        });
         finished.await?;
         match local.unreadable {
             None => {
@@ -176,55 +203,56 @@ impl Files {
             }
             Some(error) => {
                 let copy = partial.display();
-                let message =
-                    "saved a part of the content on this machine; the rest reads as zeros";
-                tracing::error!(%path, %copy, %error, "{message}");
+                let message = "saved only a part of the content on this machine; the .missing \
+                               file beside it lists the ranges that read as zeros";
+                tracing::error!(%path, %copy, missing_bytes, %error, "{message}");
             }
         }
         Ok(())
     }
 
-    /// Copies these bytes to the same offsets of a local file. Skips holes, and what it cannot read.
+    /// Copies the first piece of `bytes` that is no hole to the same offset of a local file, or
+    /// records it as missing. Returns the offset at which to continue.
     ///
     /// # Errors
     /// Only those of the local disk.
-    async fn copy_out(
+    async fn copy_piece(
         &self,
         handle: &FileHandle,
-        mut bytes: Range<u64>,
+        bytes: Range<u64>,
         local: &mut LocalCopy<'_>,
-    ) -> Result<()> {
-        while !bytes.is_empty() {
-            let piece = async {
-                let data = handle.seek_data(bytes.start).await?;
-                let start = data.unwrap_or(bytes.end).min(bytes.end);
-                let len = PIECE_BYTES.min(bytes.end - start) as usize;
-                Ok::<_, Error>((start, handle.read_at(start, len).await?))
-            };
-            // After one failure, only what is in memory is worth trying.
-            let wait = match local.unreadable {
-                None => PIECE_TIMEOUT,
-                Some(_) => Duration::ZERO,
-            };
-            let piece = timeout(wait, unconstrained(piece)).await;
-            let late = |_| Err(Error::unavailable("the cluster does not respond"));
-            match piece.unwrap_or_else(late) {
-                Ok((start, data)) => {
-                    bytes.start = start + data.len() as u64;
-                    let file = local.file.clone();
-                    let written = self.on_disk(local.path, move |_| {
-                        ensure_space(&file)?;
-                        file.write_all_at(&data, start)
-                    });
-                    written.await?;
-                }
-                Err(error) => {
-                    bytes.start = bytes.end.min(bytes.start + PIECE_BYTES);
-                    local.unreadable.get_or_insert(error);
-                }
+    ) -> Result<u64> {
+        let mut start = bytes.start;
+        let piece = async {
+            let data = handle.seek_data(start).await?;
+            start = data.unwrap_or(bytes.end).min(bytes.end);
+            let len = PIECE_BYTES.min(bytes.end - start) as usize;
+            handle.read_at(start, len).await
+        };
+        let wait = if local.has_given_up {
+            Duration::ZERO
+        } else {
+            PIECE_TIMEOUT
+        };
+        let piece = timeout(wait, unconstrained(piece)).await;
+        let end = bytes.end.min(start + PIECE_BYTES);
+        let late = |_| Err(Error::unavailable("the cluster does not respond"));
+        match piece.unwrap_or_else(late) {
+            Ok(data) => {
+                let file = local.file.clone();
+                let written = self.on_disk(local.path, move |_| {
+                    ensure_space(&file)?;
+                    file.write_all_at(&data, start)
+                });
+                written.await?;
+            }
+            Err(error) => {
+                local.missing.push(start..end);
+                local.has_given_up |= is_transient(&error) || local.missing.len() >= FAILURES_MAX;
+                local.unreadable.get_or_insert(error);
             }
         }
-        Ok(())
+        Ok(end)
     }
 
     async fn on_disk<T: Send + 'static>(
@@ -258,11 +286,29 @@ fn ensure_space(file: &File) -> std::io::Result<()> {
     }
 }
 
-/// Makes a local copy durable, under the name `target` if there is one.
-fn finish(file: &File, path: &Path, target: Option<PathBuf>) -> std::io::Result<()> {
+/// Returns a line `OFFSET LENGTH` for each run of adjacent ranges, in order.
+fn list_ranges(mut ranges: Vec<Range<u64>>) -> String {
+    ranges.sort_unstable_by_key(|range| range.start);
+    let line = |run: &[Range<u64>]| {
+        let start = run[0].start;
+        format!("{start} {}\n", run[run.len() - 1].end - start)
+    };
+    ranges.chunk_by(|a, b| a.end == b.start).map(line).collect()
+}
+
+/// Makes a local copy durable: under the name `target` if it is complete, and else together with the
+/// list of its `missing` ranges.
+fn finish(file: &File, path: &Path, target: &Path, missing: &str) -> std::io::Result<()> {
     file.sync_all()?;
-    if let Some(target) = target {
+    let list = path.with_extension(MISSING);
+    if missing.is_empty() {
         std::fs::rename(path, target)?;
+        // It exists only if an earlier attempt was partial.
+        let _ = std::fs::remove_file(list);
+    } else {
+        let mut list = create(&list, 0)?;
+        list.write_all(missing.as_bytes())?;
+        list.sync_all()?;
     }
     (path.parent()).map_or(Ok(()), |dir| File::open(dir)?.sync_all())
 }
@@ -289,6 +335,11 @@ mod tests {
         let name = |number| copy_name("a.txt", "web-1.example.org", 86_461, number, 255);
         assert_eq!(name(1), "a.txt.conflict-web-1-19700102T000101Z");
         assert_eq!(name(2), "a.txt.conflict-web-1-19700102T000101Z-2");
+    }
+
+    #[test]
+    fn missing_ranges_are_sorted_and_joined() {
+        assert_eq!(list_ranges(vec![9..10, 4..6, 1..4]), "1 5\n9 1\n");
     }
 
     #[test]
