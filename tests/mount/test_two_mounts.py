@@ -110,3 +110,20 @@ def test_what_one_interface_has_written_every_other_reads_at_once(cluster, mount
     with pytest.raises(FileNotFoundError):
         a.read_bytes()
     assert os.listdir(b.parent) == []
+
+
+@pytest.mark.parametrize("first_call", ["open", "stat"])
+@pytest.mark.parametrize("flags", [0, os.O_TRUNC], ids=["edit", "replacement"])
+def test_a_version_that_s3_has_deleted_is_not_served(cluster, new_mount, flags, first_call):
+    s3, bucket = cluster.s3(), cluster.bucket()
+    options = ["--strict"] if first_call == "stat" else []
+    path = new_mount(*options, remote=f"/s3/{bucket}").path / "f"
+    s3.put_object(Bucket=bucket, Key="f", Body=b"good")
+    with opened(path, os.O_RDWR | flags) as fd:
+        os.write(fd, b"withdrawn")
+        os.fsync(fd)
+        version = cluster.json("stat", f"/s3/{bucket}/f")["etag"]
+        s3.delete_object(Bucket=bucket, Key="f", VersionId=version)
+        if first_call == "stat":
+            assert path.stat().st_size == 4
+        assert path.read_bytes() == b"good"

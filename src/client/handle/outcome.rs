@@ -55,6 +55,7 @@ impl FileHandle {
         if self.attrs == sent.attrs {
             self.attrs = AttrChanges::default();
         }
+        // If the base was deleted, the shard has skipped the number after it.
         let follows_base = self
             .etag()
             .is_some_and(|base| base.version.next() == etag.version);
@@ -64,7 +65,7 @@ impl FileHandle {
             Kind::Attrs => {
                 if let (Some(file), Some(reported)) = (&mut self.info, &reported) {
                     set_attrs(&mut file.attrs, reported, &sent.attrs);
-                    file.attr_changes += 1;
+                    file.attr_changes += u64::from(file.etag() == etag);
                 } else {
                     self.info = None;
                 }

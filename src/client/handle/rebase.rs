@@ -6,9 +6,9 @@ use crate::handle::file::FileHandle;
 use crate::handle::options::HandleOptions;
 use crate::handle::slice;
 use crate::handle::version::{Version, as_stale_path};
-use dfs_core::error::{Reason, Result};
+use dfs_core::error::{Code, Reason, Result};
 use dfs_core::limits::MIB;
-use dfs_core::types::{ETag, ReadLevel};
+use dfs_core::types::{ETag, ErasedVersions, FileInfo, ReadLevel, SET_ID_BITS};
 use std::ops::Range;
 
 /// Bytes of each version that a comparison reads at a time.
@@ -53,15 +53,44 @@ impl FileHandle {
         self.move_to(newest, follow).await
     }
 
-    /// Like [`refresh`](FileHandle::refresh), with a handle that has just been opened.
-    pub async fn follow(&mut self, newest: FileHandle, follow: Follow) -> Result<Refreshed> {
+    /// Like [`refresh`](FileHandle::refresh), with a handle that has just been opened. If that may
+    /// show an earlier state of the file than this handle, `reopen` must open the file again.
+    pub async fn follow(
+        &mut self,
+        mut newest: FileHandle,
+        follow: Follow,
+        reopen: impl Future<Output = Result<FileHandle>>,
+    ) -> Result<Refreshed> {
         self.settle().await?;
-        let order = |etag: ETag| (etag.incarnation.0, etag.version);
-        match self.etag().zip(newest.etag()) {
-            // It may have been opened before this handle's last commit.
-            Some((own, other)) if order(other) < order(own) => self.refresh(follow).await,
-            _ => self.move_to(newest, follow).await,
+        if newest.etag().is_some_and(|etag| self.may_have_left(etag)) {
+            newest = match reopen.await {
+                // The file was removed after both were opened.
+                Err(error) if error.code == Code::NotFound => return Ok(Refreshed::Unchanged),
+                reopened => reopened?,
+            };
         }
+        self.move_to(newest, follow).await
+    }
+
+    /// Returns whether `other` was current before the handle's version. It may be current again,
+    /// because S3 can delete the newest version and a recovery can lose it.
+    fn may_have_left(&self, other: ETag) -> bool {
+        let order = |etag: ETag| (etag.incarnation.0, etag.version);
+        let erased = self.info.as_ref().and_then(|it| it.attrs.extensions.get());
+        let ErasedVersions(gaps) = erased.unwrap_or_default();
+        let is_erased = |(start, end): &(u64, u64)| (*start..*end).contains(&other.version.0);
+        self.etag().is_some_and(|own| order(other) < order(own)) || gaps.iter().any(is_erased)
+    }
+
+    /// Keeps the handle's version, with the attributes that belong to the file and not to a content.
+    fn keep_version(&mut self, newest: &FileInfo) -> Refreshed {
+        if let Some(own) = &mut self.info {
+            own.attrs.uid = newest.attrs.uid;
+            own.attrs.gid = newest.attrs.gid;
+            // The set-id bits were granted to the other content.
+            own.attrs.mode = newest.attrs.mode & !SET_ID_BITS;
+        }
+        Refreshed::Kept
     }
 
     async fn move_to(&mut self, newest: FileHandle, follow: Follow) -> Result<Refreshed> {
@@ -83,12 +112,12 @@ impl FileHandle {
         }
         let is_same_generation = self.generation() == Some(file.generation());
         if !is_same_generation && follow == Follow::SameGeneration {
-            return Ok(Refreshed::Kept);
+            return Ok(self.keep_version(&file));
         }
         let version = Version::new(other.etag, &self.place, &self.options, other.resolved());
         let content = Content::of(&version, file.size);
         if !self.may_rebase(&content, is_same_generation).await? {
-            return Ok(Refreshed::Kept);
+            return Ok(self.keep_version(&file));
         }
         self.content.rebase(content);
         (self.version, self.info, self.has_foreign_changes) = (Some(version), Some(file), true);

@@ -5,6 +5,8 @@
 //! 2. A version shares records only with its predecessor: pages that an edit did not touch, and
 //!    extended attributes that did not change. Inline content and indexes are never shared.
 //! 3. No number is given to two versions of a file, not even after the current one was erased.
+//! 4. A version with the number N + 1 was made from version N. Erasing the current version skips a
+//!    number, so that a client which appends without a condition can tell what it has appended to.
 //!
 //! So a record is named by a run of consecutive versions. The newest of them *owns* it, and a
 //! comparison with the next version shows what a version owns. No reference counts are needed.
@@ -137,7 +139,12 @@ pub(crate) fn erase(
     // The row of the erased version goes, or that of the version that is current again.
     let row = keys::version(inode, erased.version.min(left.version));
     checksum::set_content(batch, row, None)?;
-    kept.push(number_after(current.version, current));
+    let mut next_write = number_after(current.version, current);
+    if erased.version.next() == next_write && batch.header().has_isolation() {
+        // Rule 4.
+        next_write = next_write.next();
+    }
+    kept.push(next_write);
     set_gaps(&mut left, &kept);
     Ok(left)
 }

@@ -44,6 +44,15 @@ async fn overwrite(client: &Client, data: &[u8]) {
     put(client, data, "/d/f", &options).await.unwrap();
 }
 
+async fn follow(
+    client: &Client,
+    file: &mut FileHandle,
+    to: FileHandle,
+) -> Result<Refreshed, Error> {
+    let reopen = async { Ok(open(client).await) };
+    file.follow(to, Follow::SameGeneration, reopen).await
+}
+
 fn is_conflict(error: &Error) -> bool {
     matches!(error.reason, Some(Reason::VersionMismatch { .. }))
 }
@@ -181,7 +190,7 @@ async fn a_handle_does_not_go_back_to_a_version_before_its_commit() {
     let (mut file, earlier) = (open(&client).await, open(&client).await);
     file.append(b"b").await.unwrap();
     file.commit().await.unwrap();
-    let refreshed = file.follow(earlier, Follow::SameGeneration).await;
+    let refreshed = follow(&client, &mut file, earlier).await;
     assert_eq!((refreshed.unwrap(), file.size()), (Refreshed::Unchanged, 2));
 }
 
@@ -321,4 +330,34 @@ async fn concurrent_commits_and_stats_share_requests() {
     futures::future::join_all((0..20).map(create)).await;
     let counts = cluster.counts();
     assert!(counts.requests <= 2 && counts.calls["StatMany"] <= 2);
+}
+
+/// Returns two handles of an edit that was then deleted, so that its predecessor is current again.
+async fn open_deleted_edit(client: &Client) -> [FileHandle; 2] {
+    let mut file = open(client).await;
+    file.write_at(0, b"bad").await.unwrap();
+    let edit = Some(file.commit().await.unwrap());
+    let files = [file, open(client).await];
+    let deleted = client.delete_object(path("/d"), path("/d/f"), Precondition::Any, edit);
+    assert_eq!(deleted.await.unwrap(), edit);
+    files
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_handle_leaves_a_deleted_version_and_a_late_reply_does_not_bring_it_back() {
+    let (_cluster, client) = cluster_with(b"old").await;
+    let [mut file, late] = open_deleted_edit(&client).await;
+    for offered in [open(&client).await, late] {
+        follow(&client, &mut file, offered).await.unwrap();
+        assert_eq!(file.read_at(0, 9).await.unwrap(), "old");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_appender_notices_that_its_base_was_deleted() {
+    let (_cluster, client) = cluster_with(b"old").await;
+    let [mut file, _] = open_deleted_edit(&client).await;
+    file.append(b"er").await.unwrap();
+    file.commit().await.unwrap();
+    assert_eq!(file.read_at(0, 9).await.unwrap(), "older");
 }

@@ -26,23 +26,31 @@ impl Files {
 
     /// Takes note of what a lookup has found, before its node id is chosen. A new generation gets a
     /// new node id while the old one is open.
-    pub fn saw(&self, stat: &Stat) {
+    pub async fn saw(&self, stat: &Stat) {
         for file in self.files_of(stat.id) {
             if stat.kind != Kind::File {
                 // The kernel would fail all descriptors of a node that changes its type.
                 self.nodes.retire(file.node);
                 continue;
             }
-            let mut view = file.view.lock();
-            // While the file is dirty, the version may be that of its own commit.
-            if view.dirty_since.is_some() || stat.version <= view.stat.version {
+            let own = {
+                let mut view = file.view.lock();
+                // While the file is dirty, the version may be that of its own commit. 0 is unknown.
+                if view.dirty_since.is_some() || [0, view.stat.version].contains(&stat.version) {
+                    continue;
+                }
+                view.expire(self.clock());
+                view.stat.clone()
+            };
+            if stat.generation == own.generation {
                 continue;
             }
-            view.expire(self.clock());
-            let is_replaced = stat.generation != view.stat.generation;
-            drop(view);
-            if is_replaced {
+            if stat.version > own.version {
                 self.nodes.retire(file.node);
+            } else if self.nodes.node_of(stat.id) == file.node {
+                // Either the lookup is outdated, or the open version was deleted. A failure is
+                // logged, and the view stays expired.
+                let _ = Box::pin(self.follow_if_due(&file)).await;
             }
         }
     }

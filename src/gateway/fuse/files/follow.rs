@@ -215,13 +215,13 @@ impl Files {
         started: Duration,
     ) -> dfs_client::Result<Refreshed> {
         content.handle.set_path(newest.path().clone());
-        let order = |handle: &FileHandle| handle.etag().map(|it| (it.incarnation.0, it.version));
-        if order(&newest) < order(&content.handle) {
-            // This mount has committed since.
-            return Ok(Refreshed::Unchanged);
-        }
-        let refreshed = self.bounded(content.handle.follow(newest, how)).await?;
+        let reopen = async { Box::pin(self.open_by_id(file.id)).await };
+        let followed = content.handle.follow(newest, how, reopen);
+        let refreshed = self.bounded(followed).await?;
         let has_moved = content.handle.take_foreign_changes() || refreshed == Refreshed::Moved;
+        if has_moved {
+            self.cached_pages.remove(&file.node);
+        }
         {
             let mut view = file.view.lock();
             let before = view.stat.clone();

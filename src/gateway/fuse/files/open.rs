@@ -243,6 +243,10 @@ impl Files {
         let mut reply = FopenFlags::empty();
         reply.set(FopenFlags::FOPEN_DIRECT_IO, is_uncached);
         let has_pages = opened_at.is_some() && self.cached_pages.get(&file.node) == opened_at;
+        if !has_pages {
+            // The pages will be of another version, and the recorded one can become current again.
+            self.cached_pages.remove(&file.node);
+        }
         reply.set(FopenFlags::FOPEN_KEEP_CACHE, has_pages);
         let handle = self.add_descriptor(Descriptor {
             file,

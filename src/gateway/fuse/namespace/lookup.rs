@@ -34,7 +34,7 @@ impl Namespace {
     /// Returns the reply for an entry, with what the mount has not committed yet, and counts a lookup.
     pub(super) async fn entry(&self, dir: FileId, name: &Name, mut found: Found) -> Entry {
         if found.known.stat.kind != Kind::Dir {
-            self.files.saw(&found.known.stat);
+            self.files.saw(&found.known.stat).await;
             let node = self.nodes.node_of(found.known.stat.id);
             self.files.amend(node, &mut found.known).await;
         }

@@ -20,8 +20,8 @@ fn an_etag_is_never_issued_twice() {
     shard.op(delete(KEY, Any, Some(etags[2])));
     assert_eq!((shard.etag(KEY), shard.text(KEY)), (etags[1], "2".into()));
     shard.op(delete(KEY, Any, Some(etags[1])));
-    assert_eq!(shard.overwrite(KEY, "4").etag.version.0, 4);
-    assert_eq!(shard.kept_versions(KEY), [4, 1]);
+    assert_eq!(shard.overwrite(KEY, "4").etag.version.0, 5);
+    assert_eq!(shard.kept_versions(KEY), [5, 1]);
 }
 
 #[test]
@@ -145,6 +145,7 @@ proptest! {
                 Step::Erase(_) if kept.len() == 1 => None,
                 Step::Erase(index) => {
                     let (etag, ..) = kept.remove(index % kept.len());
+                    highest += u64::from(etag.version.0 == highest);
                     shard.op(delete(KEY, Any, Some(etag)));
                     None
                 }

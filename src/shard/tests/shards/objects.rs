@@ -29,7 +29,8 @@ fn a_rename_between_shards_creates_ancestors_and_keeps_the_gaps_between_versions
     set.split("/b/s/d").unwrap();
     set.merge("/b/s/d").unwrap();
     let next = set.op(put_object("/b/s/d/e/f", "4", Matches(first)));
-    assert_eq!(next.etag.version.0, 4);
+    // Versions 2 and 4 were erased, and the number after each was skipped.
+    assert_eq!(next.etag.version.0, 6);
     set.check();
 }
 
