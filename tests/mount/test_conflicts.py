@@ -250,6 +250,19 @@ def test_the_loser_of_a_conflict_gets_eio_and_goes_on_in_a_copy(a, b, mount_b):
     assert (a / "f").read_bytes() == b"A..."
 
 
+def test_a_chmod_holds_although_the_writes_before_it_conflict(a, b):
+    (a / "f").write_bytes(b".")
+    loser = os.open(b / "f", os.O_WRONLY)
+    os.write(loser, b"B")
+    (a / "f").write_bytes(b"A")
+    os.fchmod(loser, 0o600)
+    assert errno_of(os.close, loser) == "EIO"
+    [copy] = copies(a)
+    for path in (a / "f", copy):
+        with opened(path, os.O_RDONLY) as fd:
+            assert stat.S_IMODE(os.fstat(fd).st_mode) == 0o600
+
+
 def test_a_writer_that_has_truncated_never_replaces_what_it_has_not_seen(a, b):
     (a / "f").write_bytes(b"old")
     loser = os.open(b / "f", os.O_WRONLY | os.O_TRUNC)

@@ -10,7 +10,7 @@ from collections import Counter
 
 import pytest
 
-from mounts import MIB, errno_of, fallocate, opened, random_bytes, run, sh, until, versions
+from mounts import MIB, background, errno_of, fallocate, opened, random_bytes, run, sh, until, versions
 
 CREATE = os.O_RDWR | os.O_CREAT | os.O_EXCL
 KEEP_SIZE, PUNCH_HOLE, ZERO_RANGE = 1, 2, 16
@@ -58,18 +58,44 @@ def test_fsyncs_do_not_push_out_the_history(a, cluster, remote):
     assert sorted(version["size"] for version in versions(cluster, f"{remote}/f")) == [8, 115]
 
 
-def test_attributes_that_are_set_before_the_close_join_its_commit(a, b):
+def test_attributes_that_the_creator_sets_are_kept_by_its_close(a, b):
     with opened(a / "f", CREATE, 0o600) as fd:
         os.write(fd, b"x")
         os.utime(fd, ns=(5, 7))
         os.fchmod(fd, 0o444)
         assert (os.fstat(fd).st_mtime_ns, stat.S_IMODE(os.fstat(fd).st_mode)) == (7, 0o444)
-        assert stat.S_IMODE((b / "f").stat().st_mode) == 0o600
+        assert stat.S_IMODE((b / "f").stat().st_mode) == 0o444
     with opened(b / "f", os.O_RDONLY) as fd:
         there = os.fstat(fd)
     here = (a / "f").stat()
     assert (there.st_mtime_ns, there.st_atime_ns, stat.S_IMODE(there.st_mode)) == (7, 5, 0o444)
     assert (here.st_ino, here.st_ctime_ns, here.st_size) == (there.st_ino, there.st_ctime_ns, 1)
+
+
+@pytest.mark.parametrize("is_new", [False, True])
+@pytest.mark.parametrize(
+    "change, read",
+    [
+        (os.chmod, lambda path: stat.S_IMODE(os.stat(path).st_mode)),
+        (lambda path, n: os.chown(path, n, -1), lambda path: os.stat(path).st_uid),
+        (lambda path, n: os.utime(path, (n, n)), lambda path: os.stat(path).st_mtime),
+        (
+            lambda path, n: os.setxattr(path, "user.n", b"%d" % n),
+            lambda path: int(os.getxattr(path, "user.n")),
+        ),
+    ],
+    ids=["chmod", "chown", "utime", "setxattr"],
+)
+def test_attributes_hold_at_once_while_another_thread_writes(a, b, change, read, is_new):
+    if not is_new:
+        os.mknod(a / "f")
+    with opened(a / "f", CREATE if is_new else os.O_WRONLY) as fd:
+        os.write(fd, b"x")
+        background(change, a / "f", 0o660).result()
+        assert read(a / "f") == read(b / "f") == 0o660
+        change(b / "f", 0o600)
+    with opened(b / "f", os.O_RDONLY) as fd:
+        assert read(fd) == 0o600 and os.read(fd, 9) == b"x"
 
 
 def test_the_time_of_a_write_is_kept_by_its_commit(a):

@@ -6,7 +6,7 @@ use dfs_client::AttrChanges;
 use dfs_client::types::{FileId, Kind, Name};
 use fuser::OpenFlags;
 
-use super::file::{Home, OpenFile, View};
+use super::file::{Content, Home, OpenFile, View};
 use super::follow::is_transient;
 use super::io::Change;
 use super::table::Files;
@@ -17,6 +17,18 @@ use crate::nodes::Known;
 
 /// The set-user-id and set-group-id bits.
 const SET_ID: u16 = 0o6000;
+
+/// How a change of attributes reaches the cluster while its file is open.
+enum Route {
+    /// With the next commit.
+    Deferred,
+    /// With a commit that starts now.
+    InCommit,
+    /// By itself, after a commit that would otherwise undo it.
+    AfterCommit,
+    /// By itself. The writes stay uncommitted, so their failure cannot affect it.
+    Alone,
+}
 
 impl Files {
     /// Returns what a lookup must find, if it is the one between two attempts of the caller's open.
@@ -111,8 +123,8 @@ impl Files {
         Known { stat, ttl }
     }
 
-    /// Changes the size, or adds attribute changes to an open file's next commit. Returns `None` if
-    /// the caller must send the changes itself; earlier ones are then committed.
+    /// Changes the size, or attributes that join a commit of an open file. Returns `None` if the
+    /// caller must send the changes itself; no commit of earlier writes will undo them.
     pub async fn setattr(
         &self,
         caller: &Caller,
@@ -137,27 +149,81 @@ impl Files {
         if let Err(errno) = caller.ensure_waiting() {
             return Some(Err(errno));
         }
-        if self.can_stage(&file.view.lock(), changes) {
-            self.stage(&file, &mut content, changes.clone());
-            drop(content);
-            return Some(Ok(self.known_for_reply(&file).await));
+        let route = self.route(caller, &file.view.lock(), changes);
+        match route {
+            Route::Alone => return None,
+            Route::AfterCommit => {
+                let committed = self.commit_content(&file, &mut content).await;
+                return committed.err().map(Err);
+            }
+            Route::InCommit => {
+                if let Err(errno) = self.commit_attrs(&file, &mut content, changes).await {
+                    return Some(Err(errno));
+                }
+            }
+            Route::Deferred => {
+                let mut changes = changes.clone();
+                if file.view.lock().home == Home::File {
+                    // They are the present ones, and must not undo a later chown.
+                    changes.uid = None;
+                    changes.gid = None;
+                }
+                self.stage(&file, &mut content, changes);
+            }
         }
-        self.commit_content(&file, &mut content)
-            .await
-            .err()
-            .map(Err)
+        drop(content);
+        Some(Ok(self.known_for_reply(&file).await))
     }
 
-    /// Returns whether a commit is coming that will surely accept these changes.
-    fn can_stage(&self, view: &View, changes: &AttrChanges) -> bool {
-        let (ids, stat) = (&self.nodes.ids, &view.stat);
-        let is_coming = view.writers > 0 && (view.is_new || view.dirty_since.is_some());
+    /// A change holds when its call returns. Only the creator of a file may defer one, and only
+    /// if that changes no permission, so that `tar x` needs a single commit after each create.
+    fn route(&self, caller: &Caller, view: &View, changes: &AttrChanges) -> Route {
+        if view.home != Home::File {
+            return Route::Deferred;
+        }
+        let ids = &self.nodes.ids;
+        let stat = &view.stat;
+        // A commit clears these bits.
+        if (stat.mode | changes.mode.set) & SET_ID != 0 {
+            return Route::AfterCommit;
+        }
+        let sets_mode = changes.mode.set | changes.mode.clear != 0;
+        let sets_times = changes.mtime.is_some() || changes.atime.is_some();
         let keeps_owner = changes.uid.is_none_or(|uid| uid == stat.uid)
             && changes.gid.is_none_or(|gid| gid == stat.gid);
         let is_allowed = ids.is_admin() || (ids.is_owner(stat) && keeps_owner);
-        // Writes and changes of owner clear these bits, so their order matters.
-        let has_set_id = (stat.mode | changes.mode.set) & SET_ID != 0;
-        view.home != Home::File || (is_coming && is_allowed && !has_set_id)
+        if view.creator != Some(caller.pid) || !is_allowed {
+            return if sets_times {
+                Route::AfterCommit
+            } else {
+                Route::Alone
+            };
+        }
+        let is_commit_coming = sets_times || view.dirty_since.is_some();
+        if is_commit_coming && keeps_owner && !sets_mode && !self.ttl(view).is_zero() {
+            Route::Deferred
+        } else {
+            Route::InCommit
+        }
+    }
+
+    /// Commits the file together with these changes. If that fails, no later commit repeats them.
+    async fn commit_attrs(
+        &self,
+        file: &OpenFile,
+        content: &mut Content,
+        changes: &AttrChanges,
+    ) -> Result<()> {
+        let earlier = content.handle.staged_attrs().clone();
+        self.stage(file, content, changes.clone());
+        let committed = self.commit_content(file, content).await;
+        let mut view = file.view.lock();
+        if committed.is_err() && view.home == Home::File && content.handle.is_dirty() {
+            content.handle.take_attrs();
+            content.handle.set_attrs(earlier);
+            view.expire(self.clock());
+        }
+        committed
     }
 
     async fn truncate_open(&self, caller: &Caller, fh: u64, size: u64) -> Result<Known> {

@@ -49,6 +49,7 @@ impl Files {
             let mut content = file.content.lock().await;
             if !self.expects_writes(caller, &descriptor, &content).await {
                 file.view.lock().is_new = false;
+                file.view.lock().creator = None;
                 committed = self.commit_content(file, &mut content).await;
             }
         }
@@ -119,7 +120,6 @@ impl Files {
     fn leave(&self, descriptor: &Descriptor) -> bool {
         let mut view = descriptor.file.view.lock();
         view.descriptors -= 1;
-        view.writers -= usize::from(descriptor.can_write);
         view.cached_descriptors -= usize::from(!descriptor.is_uncached);
         if descriptor.epoch.load(Ordering::Relaxed) != view.epoch {
             view.stale_descriptors = view.stale_descriptors.saturating_sub(1);

@@ -70,6 +70,9 @@ pub(super) struct View {
     pub is_gone: bool,
     /// Whether this mount has created the file, and no descriptor was flushed since.
     pub is_new: bool,
+    /// The thread that has created the file with `O_EXCL` or `O_TRUNC`, as `tar` and `cp` do, until
+    /// the first close or fsync. It expects no other writer.
+    pub creator: Option<u32>,
     /// Whether the kernel may have cached attributes from before the last ones that arrived.
     pub is_kernel_behind: bool,
     /// Whether bytes that bypassed the pages have extended the file since those were last refreshed.
@@ -81,8 +84,6 @@ pub(super) struct View {
     /// When the oldest uncommitted change was made, or the last commit failed.
     pub dirty_since: Option<Duration>,
     pub descriptors: usize,
-    /// Descriptors that can write.
-    pub writers: usize,
     /// Descriptors that use the page cache.
     pub cached_descriptors: usize,
     /// Descriptors that were opened on a generation which the file has left.
@@ -124,13 +125,13 @@ impl View {
             home: Home::File,
             is_gone: false,
             is_new: false,
+            creator: None,
             is_kernel_behind: true,
             has_grown: false,
             checked: Some(checked),
             outdated_at: Duration::ZERO,
             dirty_since: None,
             descriptors: 0,
-            writers: 0,
             cached_descriptors: 0,
             stale_descriptors: 0,
             epoch: 0,

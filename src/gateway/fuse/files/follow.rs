@@ -230,7 +230,8 @@ impl Files {
             view.load(&content.handle, self.nodes.now());
             // The change time of a dirty file is only an estimate.
             if content.handle.is_dirty() && !has_moved {
-                view.stat.ctime = before.ctime;
+                let stored = content.handle.info().map(|info| info.attrs.ctime);
+                view.stat.ctime = before.ctime.max(stored.unwrap_or_default());
             }
             view.is_kernel_behind |= view.stat != before;
             view.moves += u64::from(has_moved);

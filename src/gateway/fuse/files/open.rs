@@ -234,7 +234,6 @@ impl Files {
                 self.nodes.notifier.invalidate_attrs(file.node);
             }
             view.descriptors += 1;
-            view.writers += usize::from(can_write);
             view.cached_descriptors += usize::from(!is_uncached);
             view.epoch
         };
@@ -295,7 +294,6 @@ impl Files {
                         stat,
                         asked,
                     };
-                    let flags = OpenFlags(flags.0 & !libc::O_TRUNC);
                     return self
                         .enter(caller, (parent, &name), newest, flags, true)
                         .await;
@@ -347,9 +345,13 @@ impl Files {
         caller: &Caller,
         (parent, name): (FileId, &Name),
         newest: Newest,
-        flags: OpenFlags,
+        mut flags: OpenFlags,
         is_new: bool,
     ) -> Result<(Entry, Opened)> {
+        let is_creator = is_new && caller.pid != 0 && flags.0 & (libc::O_EXCL | libc::O_TRUNC) != 0;
+        if is_new {
+            flags.0 &= !libc::O_TRUNC;
+        }
         let (stat, ttl) = (newest.stat.clone(), Duration::ZERO);
         let mut entry = self.nodes.entry(parent, name, &Known { stat, ttl });
         let node = entry.attr.ino.0;
@@ -359,6 +361,7 @@ impl Files {
                 return Err(Errno::ESTALE);
             };
             file.view.lock().is_new = is_new;
+            file.view.lock().creator = is_creator.then_some(caller.pid);
             let opened = self.describe(caller, file.clone(), reserved, flags).await?;
             let view = file.view.lock();
             entry.attr = self.nodes.ids.file_attr(&view.stat);

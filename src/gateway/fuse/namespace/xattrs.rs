@@ -63,7 +63,7 @@ impl Namespace {
 
     async fn change_xattrs(&self, call: &str, node: u64, change: XattrChange) -> Result<()> {
         let id = self.nodes.file_id(node);
-        // A mode that has not been committed may be what permits the change.
+        // The commit of earlier writes would drop `security.capability`.
         self.files.commit(id).await?;
         let changes = AttrChanges {
             xattrs: Some(Box::new(change)),
