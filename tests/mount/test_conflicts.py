@@ -2,6 +2,7 @@
 
 import contextlib
 import json
+import mmap
 import os
 import re
 import signal
@@ -9,7 +10,6 @@ import stat
 import subprocess
 import sys
 import threading
-import time
 
 import pytest
 
@@ -102,16 +102,49 @@ def test_readers_of_a_growing_file_get_no_zeros(a, new_mount, appenders, count, 
     assert (local / "f").read_bytes() == start + record * count * len(directories)
 
 
-@pytest.mark.parametrize("flags", [["--strict"], pytest.param([], marks=pytest.mark.slow)])
-def test_a_write_over_an_earlier_edit_of_another_mount_is_no_conflict(a, new_mount, flags):
-    (a / "f").write_bytes(b"..")
-    with opened(new_mount(*flags).path / "f", os.O_WRONLY) as fd:
-        with opened(a / "f", os.O_WRONLY) as other:
-            os.write(other, b"AA")
-        # Any call that could poll would follow the file itself.
-        time.sleep(0 if flags else 1.1)
-        os.write(fd, b"B")
-    assert (a / "f").read_bytes() == b"BA"
+@pytest.mark.parametrize("access", [os.O_WRONLY, os.O_RDWR])
+def test_a_write_over_what_another_mount_has_synced_is_no_conflict(a, b, access):
+    with opened(a / "f", access | os.O_CREAT) as one, opened(b / "f", access) as other:
+        for number, fd in enumerate([other, one] * 3):
+            os.pwrite(fd, b"%d" % number * (6 - number), 0)
+            os.fsync(fd)
+    assert (b / "f").read_bytes() == b"543210" and os.listdir(a) == ["f"]
+
+
+@pytest.mark.parametrize("has_changes", [False, True])
+def test_fsync_shows_what_another_mount_has_synced(a, b, has_changes):
+    (a / "f").write_bytes(b"." * 9000)
+    with opened(a / "f", os.O_RDWR) as writer, opened(b / "f", os.O_RDWR) as reader:
+        with mmap.mmap(reader, 2) as mapping:
+            for number, size in enumerate([9000, 9000, 20_000, 5000]):
+                if has_changes:
+                    os.pwrite(reader, b".", 0)
+                data = bytes([number + 1]) * (size - 1)
+                os.pwrite(writer, data, 1)
+                os.ftruncate(writer, size)
+                os.fsync(writer)
+                os.fsync(reader)
+                assert mapping[1] == data[0]
+                assert os.pread(reader, 30_000, 1) == data
+
+
+def test_fsync_moves_only_its_descriptor_to_a_replaced_content(a, b):
+    (a / "f").write_bytes(b"old")
+    with opened(b / "f", os.O_RDWR) as fd, opened(b / "f", os.O_RDONLY) as other:
+        assert os.read(other, 1) == b"o"
+        (a / "f").write_bytes(b"newer")
+        os.fsync(fd)
+        assert os.pread(fd, 9, 0) == b"newer" and errno_of(os.read, other, 9) == "ESTALE"
+        os.pwrite(fd, b"f", 0)
+    assert (a / "f").read_bytes() == b"fewer" and os.listdir(a) == ["f"]
+
+
+def test_fsync_of_an_unchanged_file_that_was_removed_elsewhere_succeeds(a, b):
+    (a / "f").write_bytes(b"old")
+    with opened(b / "f", os.O_RDWR) as fd:
+        os.unlink(a / "f")
+        os.fsync(fd)
+        assert os.read(fd, 9) == b"old"
 
 
 @pytest.mark.slow
@@ -228,7 +261,7 @@ def test_writers_of_disjoint_bytes_keep_them_all(a, b):
         assert os.pread(other, 8, 0) == b"..BB...."
         os.fsync(one)
         os.fsync(other)
-        until(lambda: os.pread(other, 8, 0) == b"AABB....", "the other writer's bytes")
+        assert os.pread(other, 8, 0) == b"AABB...."
     assert (a / "f").read_bytes() == b"AABB...." and os.listdir(a) == ["f"]
 
 

@@ -24,7 +24,7 @@ enum Route {
     Deferred,
     /// With a commit that starts now.
     InCommit,
-    /// By itself, after a commit that would otherwise undo it.
+    /// By itself, after a commit of the earlier writes.
     AfterCommit,
     /// By itself. The writes stay uncommitted, so their failure cannot affect it.
     Alone,
@@ -193,7 +193,9 @@ impl Files {
             && changes.gid.is_none_or(|gid| gid == stat.gid);
         let is_allowed = ids.is_admin() || (ids.is_owner(stat) && keeps_owner);
         if view.creator != Some(caller.pid) || !is_allowed {
-            return if sets_times {
+            // New readers must not get the content that the writes have replaced.
+            let grants_access = !keeps_owner || changes.mode.set & !stat.mode != 0;
+            return if sets_times || grants_access {
                 Route::AfterCommit
             } else {
                 Route::Alone
@@ -242,7 +244,7 @@ impl Files {
         let fh = opened.handle;
         let truncated = async {
             self.truncate_open(caller, fh, size).await?;
-            self.fsync(fh).await?;
+            self.commit_file(&self.descriptor(fh)?.file).await?;
             Ok(self.known(&self.descriptor(fh)?.file))
         };
         let truncated = truncated.await;

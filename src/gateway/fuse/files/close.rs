@@ -77,9 +77,28 @@ impl Files {
         timeout(PROC_TIMEOUT, asked).await.unwrap_or(false)
     }
 
-    /// Makes the file's changes durable on a quorum.
+    /// Makes the file's changes durable on a quorum, and moves it to its newest version. The kernel
+    /// has no older page or size when this returns.
     pub async fn fsync(&self, fh: u64) -> Result<()> {
-        self.commit_file(&self.descriptor(fh)?.file).await
+        let descriptor = self.descriptor(fh)?;
+        let file = &descriptor.file;
+        let mut content = file.content.lock().await;
+        file.view.lock().creator = None;
+        let base = content.handle.etag();
+        self.commit_content(file, &mut content).await?;
+        // A version that this call has committed is the newest.
+        if content.handle.etag() == base {
+            Box::pin(self.follow_for_sync(file, &mut content)).await?;
+        }
+        descriptor.make_current();
+        drop(content);
+        if file.view.lock().cached_descriptors > 0 {
+            Box::pin(self.refresh_pages(file)).await?;
+        }
+        if std::mem::take(&mut file.view.lock().is_kernel_behind) {
+            self.nodes.notifier.invalidate_attrs(file.node);
+        }
+        Ok(())
     }
 
     /// Ends a descriptor. No program sees the result, so the last one keeps trying to commit.

@@ -1,6 +1,5 @@
 //! Moves an open file to newer versions.
 
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use dfs_client::types::{DfsPath, FileId, Kind, ReadLevel};
@@ -88,10 +87,18 @@ impl Files {
             .await
     }
 
-    /// Follows the file before its first write since a commit. A change that another client has made
-    /// long ago would otherwise count as a conflict.
+    /// Follows the file before its first write since a commit. A change that another client has
+    /// synced before this write would otherwise count as a conflict.
     pub(super) async fn follow_for_write(&self, file: &OpenFile) -> Result<()> {
-        let is_recent = |view: &View| view.dirty_since.is_some() || !self.ttl(view).is_zero();
+        if file.view.lock().dirty_since.is_some() {
+            return Ok(());
+        }
+        // Taking the lock has followed the file.
+        let is_locked = !file.owners.writers_tokens().is_empty();
+        let is_recent = |view: &View| {
+            let is_alone = is_locked || view.creator.is_some();
+            view.dirty_since.is_some() || (is_alone && !self.ttl(view).is_zero())
+        };
         self.follow_unless(file, is_recent).await
     }
 
@@ -153,12 +160,33 @@ impl Files {
             if view.stat.generation != generation && !content.handle.is_only_replaced() {
                 view.leave_generation();
             }
-            if descriptor.epoch.swap(view.epoch, Ordering::Relaxed) != view.epoch {
-                view.stale_descriptors = view.stale_descriptors.saturating_sub(1);
-            }
         }
+        descriptor.make_current();
         drop(content);
         self.refresh_pages(file).await
+    }
+
+    /// Moves a file without changes to its newest version of any generation. The caller sees to the
+    /// kernel's pages.
+    pub(super) async fn follow_for_sync(
+        &self,
+        file: &OpenFile,
+        content: &mut Content,
+    ) -> Result<()> {
+        let can_follow = file.view.lock().can_follow();
+        if !can_follow || file.owners.has_lost_lease() {
+            return Ok(());
+        }
+        let generation = content.handle.generation();
+        match self.follow(file, content, Follow::AnyGeneration).await {
+            Err(error) if is_transient(&error) => return Err(errno::report("fsync", &error)),
+            Err(error) => tracing::debug!(%error, "an open file keeps its version"),
+            Ok(_) => {}
+        }
+        if content.handle.generation() != generation {
+            file.view.lock().leave_generation();
+        }
+        Ok(())
     }
 
     /// Repeats a truncation to zero on the newest version. The content must be empty.

@@ -210,6 +210,14 @@ impl Files {
 }
 
 impl Descriptor {
+    /// Moves this descriptor to the generation that its file has now.
+    pub(super) fn make_current(&self) {
+        let mut view = self.file.view.lock();
+        if self.epoch.swap(view.epoch, Ordering::Relaxed) != view.epoch {
+            view.stale_descriptors = view.stale_descriptors.saturating_sub(1);
+        }
+    }
+
     /// Fails with ESTALE if the file has left this descriptor's generation.
     pub(super) fn ensure_current(&self) -> Result<()> {
         let view = self.file.view.lock();
