@@ -432,13 +432,15 @@ pub fn set_policy(at: &str, set: Policy) -> Op {
 
 /// Describes all that users can see at and below a path, in a tree that consists of these shards:
 /// all versions with their extents and attributes, policies and the trash. Paths are relative to
-/// `at`. Ids, times and directory versions are included only if `exact` is set.
+/// `at`. Ids, times and directory versions are included only if `exact` is set. The ctime of `at`
+/// itself is left out, because a rename sets it.
 pub fn describe(shards: &[&dyn KeyspaceRead], at: &str, exact: bool) -> Vec<String> {
     let (mut lines, mut todo) = (Vec::new(), vec![path(at)]);
     while let Some(next) = todo.pop() {
         let shown = &next.as_str()[at.trim_end_matches('/').len()..];
         let attrs = |attrs: &Attrs| {
-            let exact = exact.then_some((attrs.id, attrs.created, attrs.ctime, attrs.mtime));
+            let ctime = (!shown.is_empty()).then_some(attrs.ctime);
+            let exact = exact.then_some((attrs.id, attrs.created, ctime, attrs.mtime));
             format!(
                 "{shown}: {:o} {} {exact:?} {:?}",
                 attrs.mode, attrs.uid, attrs.extensions

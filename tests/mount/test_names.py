@@ -235,3 +235,17 @@ def test_a_large_directory_is_listed_once_while_it_is_emptied(cluster, remote, a
         if len(seen) % 20 == 0:
             os.unlink(entry.path)
     assert seen == names
+
+
+@pytest.mark.parametrize("flags", [0, RENAME_EXCHANGE])
+@pytest.mark.parametrize("make", [os.mknod, os.mkdir])
+def test_a_rename_sets_the_ctime_on_every_mount(a, b, make, flags):
+    make(a / "x")
+    make(a / "y")
+    before = {name: identity(a / name) for name in "xy"}
+    with opened(a / "x", os.O_RDONLY):
+        renameat2(a / "x", a / "y", flags)
+        for old, new in ["xy", "yx"] if flags else ["xy"]:
+            after = identity(a / new)
+            assert after == identity(b / new)
+            assert after.pop("ctime_ns") > before[old].pop("ctime_ns") and after == before[old]

@@ -202,6 +202,8 @@ fn apply_half(
         other_end: OtherEnd::Remote(if half.is_target { from } else { to }.to_string()),
     };
     let stamp = changelog::record_move(batch, caller, subject.id(), &location, (change, moved));
+    let incoming = incoming.map(|entry| entries::with_new_ctime(batch, stamp, &entry));
+    let incoming = incoming.transpose()?;
     entries::set(batch, stamp, &location, present.as_ref(), incoming.as_ref())?;
     if let Some(arrived) = &incoming {
         add_child_row(batch, &location, arrived);

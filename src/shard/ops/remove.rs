@@ -104,6 +104,7 @@ pub(crate) fn undelete(
     };
     let stamp = changelog::record_move(batch, caller, entry.id(), &location, (created, moved));
     trash::take(batch, &found)?;
+    let entry = &entries::with_new_ctime(batch, stamp, entry)?;
     entries::set(batch, stamp, &location, None, Some(entry))?;
     Ok(access::output(caller, entry, Effect::Changed))
 }

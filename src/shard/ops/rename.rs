@@ -1,5 +1,5 @@
 //! Pure: renames and exchanges entries within a shard. A rename is one delete and one insert,
-//! whatever is below the entry. Identities, versions and times stay as they are.
+//! whatever is below the entry. It gets a new ctime, and keeps its identity and versions.
 
 use crate::ops::remove::before_rmdir;
 use crate::ops::{access, objects, path_limits};
@@ -245,6 +245,7 @@ fn link(
         mounts::update_child_row(batch, *shard, location.parent, &location.name)?;
     }
     ranges::follow(batch, entry, location)?;
+    let entry = &entries::with_new_ctime(batch, stamp, entry)?;
     entries::set(batch, stamp, location, old, Some(entry))?;
     entries::keep_renamed(batch, stamp, entry)
 }

@@ -110,6 +110,34 @@ pub(crate) fn update_dir(
     checksum::propagate(batch, parent, delta.plus(touched))
 }
 
+/// Sets the ctime of an entry that is about to get a new name, and returns the entry to store.
+/// Incremental backups find it by that time. A directory must not count in any other. The root of a
+/// child shard gets its ctime when that shard is unfrozen.
+pub(crate) fn with_new_ctime(
+    batch: &mut WriteBatch<'_>,
+    stamp: Stamp,
+    entry: &Entry,
+) -> Result<Entry> {
+    let mut entry = entry.clone();
+    if !batch.header().has_isolation() {
+        return Ok(entry);
+    }
+    match &mut entry {
+        Entry::File { file, .. } => {
+            file.attrs.ctime = stamp.wall;
+            file.attr_changes = file.attr_changes.saturating_add(1);
+        }
+        Entry::Dir { inode, .. } => {
+            let mut record = batch.dir(*inode)?.clone();
+            record.attrs.ctime = stamp.wall;
+            let hash = batch.set_dir(*inode, Some(record))?;
+            batch.apply_delta(*inode, DirDelta::checksum(hash))?;
+        }
+        Entry::Mount { .. } => {}
+    }
+    Ok(entry)
+}
+
 /// Makes an entry that a user has renamed a plain directory, if it is an implicit one. It may have
 /// left its bucket, or have become one, and must not be pruned.
 pub(crate) fn keep_renamed(batch: &mut WriteBatch<'_>, stamp: Stamp, entry: &Entry) -> Result<()> {

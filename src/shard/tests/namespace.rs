@@ -278,8 +278,12 @@ fn exchange_swaps_entries_of_any_kinds() {
     shard.rejected_with(exchange("/a", "/a/tree/x"), Reason::BelowItself);
     shard.rejected_with(exchange("/a/tree/x", "/a"), Reason::BelowItself);
     shard.rejected_with(exchange("/a", "/none"), Reason::NoSuchEntry);
-    let (tree, file) = (shard.dir("/a/tree"), shard.file("/b/c/file"));
+    let mut tree = shard.dir("/a/tree");
+    let mut file = shard.file("/b/c/file");
     shard.op(exchange("/a/tree", "/b/c/file"));
+    tree.attrs.ctime = shard.wall();
+    file.attrs.ctime = shard.wall();
+    file.attr_changes += 1;
     let (with, other) = ("a/tree".into(), file.attrs.id);
     assert_eq!(
         last_change(&shard).change,

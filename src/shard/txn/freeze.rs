@@ -146,11 +146,16 @@ pub(super) fn finish(
             DirOrigin::Implicit if remount.unlinks_root() => DirOrigin::Plain,
             origin => origin,
         };
-        let record = DirRecord {
+        let mut record = DirRecord {
             name,
             origin,
             ..record
         };
+        // As in `entries::with_new_ctime`. The shard cannot tell whether its root was undeleted or
+        // an ancestor, and a needless ctime is the harmless error.
+        if batch.header().has_isolation() && (frozen.was_removed || remount.unlinks_root()) {
+            record.attrs.ctime = wall;
+        }
         let hash = batch.set_dir(root, Some(record))?;
         batch.apply_delta(root, DirDelta::checksum(hash))?;
         batch.put(keys::parent_link(), encode(&to));

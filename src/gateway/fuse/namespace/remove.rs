@@ -176,6 +176,9 @@ impl Namespace {
             replace == Replacement::Exchange,
             changed_at(&output),
         );
+        for id in other.into_iter().chain([output.etag.id]) {
+            self.files.attrs_changed(id);
+        }
         Ok(())
     }
 

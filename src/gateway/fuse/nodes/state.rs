@@ -314,10 +314,12 @@ impl Nodes {
             // The source's directory must stay in the table until its name has been given away.
             let is_held = state.table.hold(from.0);
             state.table.relink(moved, to.0, to.1);
+            state.change_ctime(moved, time, now);
             state.cache.told(to.0, to.1, Some(moved), now + MAX_AGE);
             match other.filter(|other| *other != moved) {
                 Some(other) if exchanged => {
                     state.table.relink(other, from.0, from.1);
+                    state.change_ctime(other, time, now);
                     state.cache.told(from.0, from.1, Some(other), now + MAX_AGE);
                 }
                 Some(other) => state.unlink(other, now),
@@ -340,6 +342,14 @@ impl State {
                 }
             }),
             None => self.cache.change(dir, None, now),
+        }
+    }
+
+    /// Without a `time`, the entry's attributes are read again.
+    fn change_ctime(&mut self, id: FileId, time: Option<Timestamp>, now: Duration) {
+        match time {
+            Some(time) => self.cache.amend(id, now, |stat| stat.ctime = time),
+            None => self.cache.change(id, None, now),
         }
     }
 

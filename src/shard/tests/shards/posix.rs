@@ -2,11 +2,11 @@
 
 use super::shard_set::ShardSet;
 use crate::read::{self, Search};
-use crate::testing::{ann, bob, mkdir, mkdir_all, path, put, remove, rename, set_attrs};
+use crate::testing::{ann, bob, mkdir, mkdir_all, path, put, remove, rename, set_attrs, undelete};
 use dfs_core::error::Reason;
 use dfs_core::types::Precondition::Absent;
 use dfs_core::types::Replacement::{Exchange, Never, Posix};
-use dfs_core::types::{FileId, Replacement};
+use dfs_core::types::{Attrs, FileId, Replacement};
 use dfs_proto::{AttrChanges, Located, Op, PosixOptions, Removal};
 
 fn mv(from: &str, to: &str) -> Op {
@@ -25,6 +25,11 @@ impl ShardSet {
             search.record(read::probe(&self.state(shard), &self.client.user, &probe).unwrap());
         }
         search.finish()
+    }
+
+    fn attrs_at(&self, at: &str) -> Attrs {
+        let info = read::stat(&self.state(self.owner(&path(at))), &path(at));
+        info.unwrap().attrs().unwrap().clone()
     }
 
     /// Makes more changes than the first step of a search reads.
@@ -193,4 +198,54 @@ fn a_guessed_id_tells_no_name_that_the_user_may_not_list() {
     );
     let removal = remove("/e/secret", Removal::File);
     assert_eq!(locate(&mut set, removal, "/e/secret"), Located::Unknown);
+}
+
+#[test]
+fn an_entry_that_gets_a_name_gets_a_ctime_from_version_6_on() {
+    let layouts: [&[&str]; 4] = [&[], &["/b"], &["/b", "/a/d"], &["/a/d/below"]];
+    for (shards, version) in layouts.into_iter().flat_map(|it| [(it, 5), (it, 6)]) {
+        let mut set = ShardSet::with(&["/a/d/below", "/b"], shards);
+        for shard in set.ids() {
+            set.edit_header(shard, |header| header.state_machine = version);
+        }
+        set.op(put("/a/f", "x", Absent));
+        let below = set.attrs_at("/a/d/below");
+        let run = |set: &mut ShardSet, ops: &[Op], moves: &[(&str, &str)]| {
+            let before = Vec::from_iter(moves.iter().map(|(from, _)| set.attrs_at(from)));
+            set.client.time += 1_000;
+            for op in ops {
+                set.op(op.clone());
+            }
+            set.check();
+            for ((_, to), before) in moves.iter().zip(before) {
+                let after = set.attrs_at(to);
+                assert_eq!(after.ctime > before.ctime, version == 6, "{shards:?} {to}");
+                assert_eq!(after.mtime, before.mtime);
+            }
+        };
+        for (from, to) in [("/a/f", "/b/f"), ("/a/d", "/a/e")] {
+            run(&mut set, &[mv(from, to)], &[(from, to)]);
+        }
+        let exchange = rename("/a/e", "/b/f", Exchange);
+        run(&mut set, &[exchange], &[("/a/e", "/b/f"), ("/b/f", "/a/e")]);
+        assert_eq!(set.attrs_at("/b/f/below"), below);
+        for at in ["/a/e", "/b/f"] {
+            run(
+                &mut set,
+                &[remove(at, Removal::Tree), undelete(at)],
+                &[(at, at)],
+            );
+        }
+    }
+}
+
+#[test]
+fn a_split_or_merge_sets_no_ctime() {
+    let mut set = ShardSet::with(&[], &["/a/b"]);
+    let attrs = |set: &ShardSet| ["/a", "/a/b"].map(|at| set.attrs_at(at));
+    let before = attrs(&set);
+    set.client.time += 1_000;
+    set.split("/a").unwrap();
+    set.merge("/a/b").unwrap();
+    assert_eq!(attrs(&set), before);
 }
