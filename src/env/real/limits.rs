@@ -6,7 +6,7 @@ use dfs_core::error::{Error, Result};
 use dfs_core::limits::MIB;
 use parking_lot::RwLock;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 /// Open files that a node needs: 256 each for chunk writers, chunks and packs, and the rest for the
 /// log, the databases and Raft snapshots.
@@ -44,16 +44,24 @@ fn memory_bytes() -> Option<u64> {
         let kib = line.strip_prefix("MemTotal:")?.trim_end_matches("kB");
         kib.trim().parse::<u64>().ok()?.checked_mul(1_024)
     });
-    // The limits of all enclosing control groups apply. Only cgroup v2 is read.
-    let groups = read("/proc/self/cgroup".as_ref());
-    let own = groups.lines().find_map(|line| line.strip_prefix("0::/"));
-    let limits = Path::new(own.unwrap_or(""))
-        .ancestors()
-        .filter_map(|group| {
-            let file = Path::new("/sys/fs/cgroup").join(group).join("memory.max");
-            read(&file).trim().parse::<u64>().ok()
-        });
+    let files = memory_limit_files(&read("/proc/self/cgroup".as_ref()));
+    let limits = files
+        .iter()
+        .filter_map(|file| read(file).trim().parse::<u64>().ok());
     limits.chain(total).min()
+}
+
+/// Returns the files with the limits of all enclosing control groups, given the text of
+/// `/proc/self/cgroup`. Distributions with Linux 5.4 have the memory controller in cgroup v1.
+fn memory_limit_files(groups: &str) -> Vec<PathBuf> {
+    let v1 = groups.lines().find_map(|line| line.split_once(":memory:/"));
+    let v2 = groups.lines().find_map(|line| line.strip_prefix("0::/"));
+    let (root, own, name) = match v1 {
+        Some((_, own)) => ("/sys/fs/cgroup/memory", own, "memory.limit_in_bytes"),
+        None => ("/sys/fs/cgroup", v2.unwrap_or(""), "memory.max"),
+    };
+    let file = |group| Path::new(root).join(group).join(name);
+    Path::new(own).ancestors().map(file).collect()
 }
 
 /// Prepares the process of a client.
@@ -138,4 +146,21 @@ fn ensure_threads(count: usize) -> Result<()> {
              or on address space (`ulimit -v`, or LimitAS=)",
         )
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn memory_limits_are_found_in_both_versions_of_control_groups() {
+        let at = |file| Path::new("/sys/fs/cgroup").join(file);
+        let v2 = ["a/memory.max", "memory.max"];
+        assert_eq!(memory_limit_files("0::/a\n"), v2.map(at));
+        let v1 = [
+            "memory/b/memory.limit_in_bytes",
+            "memory/memory.limit_in_bytes",
+        ];
+        assert_eq!(memory_limit_files("5:memory:/b\n0::/a\n"), v1.map(at));
+    }
 }

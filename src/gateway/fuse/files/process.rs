@@ -1,45 +1,67 @@
 //! Asks `/proc` whether a process still has a file open. FLUSH does not say whether it is the last.
 
 use std::fs;
+use std::path::Path;
+
+use rustix::fs::{AtFlags, CWD, StatxFlags, statx};
 
 /// Descriptors of one process that are examined. Shells and `dd` use the lowest ones.
 const DESCRIPTORS_MAX: usize = 256;
 
 /// Returns whether the process has a file with this inode number and name open for writing. Returns
-/// false if that cannot be found out. Sends no request to any file system but `/proc`, and may block
-/// while the process is in `execve`.
+/// false if that cannot be found out. Sends no request to a FUSE file system, and may block while the
+/// process is in `execve`.
 pub(super) fn is_writing(pid: u32, inodes: [u64; 2], name: &str) -> bool {
-    let Ok(descriptors) = fs::read_dir(format!("/proc/{pid}/fdinfo")) else {
+    is_writing_in(Path::new(&format!("/proc/{pid}")), inodes, name)
+}
+
+fn is_writing_in(process: &Path, inodes: [u64; 2], name: &str) -> bool {
+    let Ok(descriptors) = fs::read_dir(process.join("fdinfo")) else {
         return false;
     };
     descriptors.take(DESCRIPTORS_MAX).flatten().any(|entry| {
-        let info = fs::read_to_string(entry.path());
-        let link = format!("/proc/{pid}/fd/{}", entry.file_name().display());
+        let link = process.join("fd").join(entry.file_name());
         // Other file systems have the same inode numbers, hence the name.
-        info.is_ok_and(|info| written_inode(&info).is_some_and(|inode| inodes.contains(&inode)))
-            && fs::read_link(link).is_ok_and(|path| path.ends_with(name))
+        fs::read_link(&link).is_ok_and(|path| path.ends_with(name))
+            && fs::read_to_string(entry.path()).is_ok_and(|info| can_write(&info))
+            && cached_inode(&link).is_some_and(|inode| inodes.contains(&inode))
     })
 }
 
-/// Returns the inode number in the text of an `fdinfo` file, if the descriptor is open for writing.
-/// Linux has it from 5.14 on.
-fn written_inode(info: &str) -> Option<u64> {
-    let field = |name| info.lines().find_map(|line| line.strip_prefix(name));
-    let flags = i32::from_str_radix(field("flags:")?.trim(), 8).ok()?;
-    let inode = field("ino:")?.trim().parse().ok()?;
-    (flags & libc::O_ACCMODE != libc::O_RDONLY).then_some(inode)
+/// Returns whether the text of an `fdinfo` file is that of a descriptor that is open for writing.
+fn can_write(info: &str) -> bool {
+    let flags = info.lines().find_map(|line| line.strip_prefix("flags:"));
+    let flags = flags.and_then(|flags| i32::from_str_radix(flags.trim(), 8).ok());
+    flags.is_some_and(|flags| flags & libc::O_ACCMODE != libc::O_RDONLY)
+}
+
+/// Returns an inode number from the kernel's cache; a GETATTR would wait for the FLUSH that asks.
+/// FUSE honours the flag from Linux 4.16 on, whereas `fdinfo` has the number only from 5.14 on.
+fn cached_inode(path: &Path) -> Option<u64> {
+    let found = statx(CWD, path, AtFlags::STATX_DONT_SYNC, StatxFlags::INO);
+    found.ok().map(|found| found.stx_ino)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use std::os::unix::fs::{MetadataExt, symlink};
 
     #[test]
-    fn only_a_descriptor_that_can_write_counts() {
-        let info = |flags| format!("pos:\t0\nflags:\t{flags}\nmnt_id:\t31\nino:\t77\n");
-        assert_eq!(written_inode(&info("0100001")), Some(77));
-        assert_eq!(written_inode(&info("02100002")), Some(77));
-        assert_eq!(written_inode(&info("0100000")), None);
-        assert_eq!(written_inode("pos:\t0\nflags:\t01\n"), None);
+    fn a_writer_is_found_in_the_proc_of_linux_5_4() {
+        let dir = tempfile::tempdir().unwrap();
+        let at = |name| dir.path().join(name);
+        fs::create_dir(at("fd")).unwrap();
+        fs::create_dir(at("fdinfo")).unwrap();
+        fs::write(at("log"), "").unwrap();
+        symlink(at("log"), at("fd/1")).unwrap();
+        let inode = fs::metadata(at("log")).unwrap().ino();
+        for (flags, writes) in [("0100001", true), ("02100002", true), ("0100000", false)] {
+            let info = format!("pos:\t0\nflags:\t{flags}\nmnt_id:\t31\n");
+            fs::write(at("fdinfo/1"), info).unwrap();
+            assert_eq!(is_writing_in(dir.path(), [0, inode], "log"), writes);
+            assert!(!is_writing_in(dir.path(), [0, inode + 1], "log"));
+            assert!(!is_writing_in(dir.path(), [0, inode], "other"));
+        }
     }
 }

@@ -33,6 +33,9 @@ const REQUIRED: InitFlags = InitFlags::FUSE_ATOMIC_O_TRUNC
 /// that another machine has changed.
 const WANTED: InitFlags = InitFlags::FUSE_DO_READDIRPLUS
     .union(InitFlags::FUSE_PARALLEL_DIROPS)
+    // Linux has V2 from 5.11 on. Without either, a write clears set-id bits with a chmod, which only
+    // the owner may send.
+    .union(InitFlags::FUSE_HANDLE_KILLPRIV)
     .union(InitFlags::FUSE_HANDLE_KILLPRIV_V2)
     .union(InitFlags::FUSE_CACHE_SYMLINKS)
     .union(InitFlags::FUSE_DIRECT_IO_ALLOW_MMAP);
