@@ -5,7 +5,7 @@ use crate::files::{pem_of, pem_to_der};
 use crate::keys::{key_pair, new_key};
 use crate::request::RequestedKey;
 use dfs_core::error::{Error, Result};
-use dfs_core::types::{ClusterId, Credentials, Subject, WallTime, cluster_of, valid_from};
+use dfs_core::types::{ClusterId, Credentials, Subject, WallTime, cluster_of};
 use dfs_env::Rng;
 use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa,
@@ -46,10 +46,19 @@ impl Validity {
             not_after: WallTime(now.0.saturating_add(i64::from(days).saturating_mul(DAY_MS))),
         }
     }
+
+    /// Returns the period from 1970 to `days` days after `now`. Nodes issue all certificates like
+    /// this, so that no wrong clock, of the signer or of a verifier, makes one not valid yet.
+    pub fn until(now: WallTime, days: u32) -> Validity {
+        Validity {
+            not_before: WallTime(0),
+            ..Validity::days(now, days)
+        }
+    }
 }
 
 /// Returns whether less than a third of `days` remains until `not_after`. The certificate's start
-/// date is ignored because it may be as old as the CA.
+/// date is ignored because it is not the date of issue.
 pub(crate) fn expires_soon(not_after: WallTime, now: WallTime, days: u32) -> bool {
     let third = i64::from(days).saturating_mul(DAY_MS) / 3;
     not_after.0.saturating_sub(now.0) < third
@@ -121,18 +130,6 @@ impl Authority {
         Ok(authority)
     }
 
-    /// Returns a period that ends `days` days after `now` and starts when the CA became valid. The
-    /// early start keeps a fast clock from producing a certificate that is not valid yet.
-    ///
-    /// # Errors
-    /// `corrupt` if the start date cannot be read from the CA certificate.
-    pub fn validity(&self, now: WallTime, days: u32) -> Result<Validity> {
-        Ok(Validity {
-            not_before: valid_from(&self.certificate)?,
-            ..Validity::days(now, days)
-        })
-    }
-
     /// Generates a key and issues a certificate for it.
     ///
     /// `serial` identifies the certificate in revocations; it must be nonzero and never reused.
@@ -200,9 +197,8 @@ impl Authority {
         Ok(certificate.der().to_vec())
     }
 
-    /// Issues new credentials for the same subject if less than a third of `days` remains on `old`;
-    /// otherwise returns `None`. The new certificate starts no later than the old one, so that a
-    /// clock that was once far ahead does not leave a certificate that is not valid yet.
+    /// Issues new credentials for the same subject if less than a third of `days` remains on `old`,
+    /// or if `old` is not valid yet; otherwise returns `None`. They never expire before `old`.
     ///
     /// # Errors
     /// `corrupt` if the old certificate cannot be parsed; otherwise as [`Authority::issue`].
@@ -215,14 +211,11 @@ impl Authority {
         addresses: &[String],
     ) -> Result<Option<Credentials>> {
         let info = old.certificate_info()?;
-        if !expires_soon(info.not_after, now, days) {
+        if info.not_before <= now && !expires_soon(info.not_after, now, days) {
             return Ok(None);
         }
-        let fresh = Validity::days(now, days);
-        let validity = Validity {
-            not_before: info.not_before.min(fresh.not_before),
-            not_after: fresh.not_after,
-        };
+        let mut validity = Validity::until(now, days);
+        validity.not_after = validity.not_after.max(info.not_after);
         self.issue(rng, &info.subject, serial, validity, addresses)
             .map(Some)
     }
@@ -400,9 +393,12 @@ mod tests {
         for now in [after(201), after(299), after(1_000)] {
             let info = renewed(now).unwrap().certificate_info().unwrap();
             assert_eq!((info.subject, info.serial), (subject.clone(), 2));
-            assert_eq!(info.not_before.0, NOW.0 - DAY_MS);
+            assert_eq!(info.not_before.0, 0);
             assert_eq!(info.not_after.0, now.0 + 300 * DAY_MS);
         }
+        // The old certificate is not valid yet, and either clock may be the wrong one.
+        let info = renewed(after(-900)).unwrap().certificate_info().unwrap();
+        assert_eq!((info.not_before.0, info.not_after), (0, after(300)));
     }
 
     #[test]

@@ -2,7 +2,7 @@
 //! devices. The clock tests need a C compiler and a dynamically linked binary (a debug build). If a
 //! requirement is missing, the test prints that it was skipped and passes.
 
-use crate::support::cluster::{Cluster, HEALTHY_WITHIN};
+use crate::support::cluster::{Cluster, HEALTHY_WITHIN, free_address};
 use crate::support::host::{LoopDisk, can_mount};
 use crate::support::{bytes, until};
 use std::path::Path;
@@ -104,7 +104,7 @@ fn a_full_node_rejects_data_and_the_others_take_over() {
     let mut cluster = Cluster::empty(&[]);
     cluster.join();
     cluster.join();
-    let full = cluster.add("n2", &crate::support::cluster::free_address(), &[]);
+    let full = cluster.add("n2", &free_address(), &[]);
     cluster.members[full].data = disk.path().join("data");
     cluster.first_start(full);
     cluster.until_clean();
@@ -228,18 +228,47 @@ fn check_clock_skew(days: i64) {
             cluster.log(skewed)
         );
     }
-    // A client with a wrong clock gets an error that mentions the clock.
+    // By a client's clock that is so far ahead, the nodes' certificates have expired.
     let mut user = cluster.command_at(others[0], &["--timeout", "5s", "ls", "/"]);
     let output = user.env("LD_PRELOAD", &library).output().unwrap();
     let stderr = String::from_utf8_lossy(&output.stderr).into_owned();
-    assert!(matches!(output.status.code(), Some(5 | 6)), "{stderr}");
-    assert!(stderr.contains("clock"), "{stderr}");
+    if days > 0 {
+        assert!(matches!(output.status.code(), Some(5 | 6)), "{stderr}");
+        assert!(stderr.contains("clock"), "{stderr}");
+    } else {
+        assert!(output.status.success(), "{stderr}");
+    }
     serving.kill().unwrap();
     serving.wait().unwrap();
     cluster.run(skewed);
     cluster.until_health("green", HEALTHY_WITHIN);
     cluster.assert_same_tree(skewed, "tree", "/round2");
     cluster.dfs(&["fsck"]).ok();
+}
+
+#[test]
+fn a_cluster_that_was_created_with_a_wrong_clock_works_once_it_is_corrected() {
+    for days in [TEN_YEARS_DAYS, -5 * TEN_YEARS_DAYS] {
+        let dir = tempfile::tempdir().unwrap();
+        let Some(library) = clock_skew_library(dir.path(), days) else {
+            eprintln!("SKIPPED: a wrong clock needs cc and a program that is linked dynamically");
+            return;
+        };
+        let mut cluster = Cluster::empty(&[]);
+        let address = free_address();
+        let wrong = cluster.add("n0", &address, &[("LD_PRELOAD", &library)]);
+        cluster.run(wrong);
+        cluster.kill(wrong);
+        let corrected = cluster.add("n0", &address, &[]);
+        cluster.run(corrected);
+        cluster.dfs(&["mkdir", "/after"]).ok();
+        cluster
+            .dfs(&["--identity", "new.dfs", "login", "--data", "n0"])
+            .ok();
+        cluster.dfs(&["--identity", "new.dfs", "ls", "/after"]).ok();
+        let health = health(&cluster);
+        assert!(!health.contains("certificate"), "{health}");
+    }
 }
 
 /// A client renews its certificate before it expires, through any node.

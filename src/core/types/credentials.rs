@@ -92,16 +92,8 @@ pub fn cluster_of(der: &[u8]) -> Result<ClusterId> {
     organisation(&parse(der)?)
 }
 
-/// Returns the start of the validity period of a DER certificate, which may be the CA's. Safe on
+/// Returns the end of the validity period of a DER certificate, which may be the CA's. Safe on
 /// untrusted input.
-///
-/// # Errors
-/// `corrupt` if it cannot be parsed.
-pub fn valid_from(der: &[u8]) -> Result<WallTime> {
-    wall_time(parse(der)?.validity().not_before.timestamp())
-}
-
-/// Returns the end of the validity period of a DER certificate, like [`valid_from`].
 ///
 /// # Errors
 /// `corrupt` if it cannot be parsed.

@@ -10,7 +10,7 @@ mod secret_key;
 mod subject;
 
 pub use crate::values::*;
-pub use credentials::{CertificateInfo, Credentials, cluster_of, valid_from, valid_until};
+pub use credentials::{CertificateInfo, Credentials, cluster_of, valid_until};
 pub use dir::{DirOrigin, DirTag, NameRange, RecursiveStats};
 pub use path::{DfsPath, Name};
 pub use secret_key::SecretKey;

@@ -18,7 +18,7 @@ use dfs_core::error::{Code, Error, Result};
 use dfs_core::limits::REQUEST_TIMEOUT;
 use dfs_core::types::{CertificateInfo, GroupId, NodeId, Subject, SubjectKind, WallTime};
 use dfs_env::Env;
-use dfs_identity::{Authority, KeyEncryptionKey, KeyRequest, NODE_DAYS};
+use dfs_identity::{Authority, KeyEncryptionKey, KeyRequest, NODE_DAYS, Validity};
 use dfs_net::{ClientTls, ServerTls};
 use dfs_proto::{NodeState, call};
 use std::sync::Arc;
@@ -32,7 +32,7 @@ const KEK_POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// its root replica within that time.
 const KEK_EXPECTED_WITHIN: Duration = Duration::from_secs(5);
 /// Interval between checks of the certificate's expiry.
-const RENEW_CHECK_INTERVAL: Duration = Duration::from_secs(60);
+const RENEW_CHECK_INTERVAL_MS: u64 = 60_000;
 const DAY_MS: i64 = 24 * 3_600 * 1_000;
 /// A node certificate is renewed at this age.
 const RENEWED_AFTER_DAYS: u32 = 365;
@@ -45,8 +45,8 @@ pub fn serial(env: &Env) -> u64 {
 /// Fetches the KEK when needed and renews certificates.
 pub(crate) struct IdentityWorker {
     auth: Arc<Auth>,
-    /// Time of the next check of the certificates.
-    renew_at: Duration,
+    /// When the certificates were last checked. Wall time, so that a jump causes a check at once.
+    checked_at: Option<WallTime>,
     started_at: Duration,
 }
 
@@ -54,7 +54,7 @@ impl IdentityWorker {
     pub(crate) fn new(auth: Arc<Auth>) -> Self {
         Self {
             started_at: auth.env.clock.now(),
-            renew_at: auth.env.clock.now() + POLL_INTERVAL,
+            checked_at: None,
             auth,
         }
     }
@@ -85,9 +85,13 @@ impl Worker for IdentityWorker {
                 }
             }
         }
-        let now = auth.env.clock.now();
-        if now >= self.renew_at {
-            self.renew_at = now + RENEW_CHECK_INTERVAL;
+        let now = auth.env.clock.wall();
+        let is_due = match self.checked_at {
+            Some(at) => at.0.abs_diff(now.0) >= RENEW_CHECK_INTERVAL_MS,
+            None => auth.env.clock.now() >= self.started_at + POLL_INTERVAL,
+        };
+        if is_due {
+            self.checked_at = Some(now);
             if let Err(error) = auth.renew_node_certificate().await {
                 tracing::warn!(%error, "cannot renew the node's certificate; will retry");
                 errors.record(&error);
@@ -192,7 +196,7 @@ impl Auth {
             let lifetime_ms = i64::from(NODE_DAYS).saturating_mul(DAY_MS);
             now = now.max(WallTime(own.not_after.0.saturating_sub(lifetime_ms)));
         }
-        let validity = authority.validity(now, days)?;
+        let validity = Validity::until(now, days);
         let serial = serial(&self.env);
         authority.sign_request(request, subject, serial, validity, addresses)
     }

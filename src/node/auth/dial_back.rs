@@ -9,7 +9,7 @@ use crate::auth::component::Auth;
 use dfs_core::error::{Code, Error, Result};
 use dfs_core::types::{CaPin, ClusterId, NodeId, Subject};
 use dfs_env::Env;
-use dfs_identity::{Authority, CA_DAYS, NODE_DAYS, Validity};
+use dfs_identity::{Authority, CA_DAYS, Validity};
 use dfs_net::{
     ALPN_JOIN, ClientTls, Endpoint, Incoming, ListenSocket, ServerParts, ServerTls, Service,
 };
@@ -27,12 +27,10 @@ const DIAL_TIMEOUT: Duration = Duration::from_secs(5);
 /// # Errors
 /// The socket cannot be used.
 pub(crate) fn answer(env: &Env, socket: &ListenSocket) -> Result<(Endpoint, CaPin)> {
-    let (now, cluster) = (env.clock.wall(), ClusterId(env.rng.bytes16()));
-    let authority = Authority::create(&*env.rng, cluster, Validity::days(now, CA_DAYS))?;
-    let (subject, validity) = (
-        Subject::Node(NodeId(1)),
-        authority.validity(now, NODE_DAYS)?,
-    );
+    let cluster = ClusterId(env.rng.bytes16());
+    let validity = Validity::until(env.clock.wall(), CA_DAYS);
+    let authority = Authority::create(&*env.rng, cluster, validity)?;
+    let subject = Subject::Node(NodeId(1));
     let credentials = authority.issue(&*env.rng, &subject, serial(env), validity, &[])?;
     let parts = ServerParts::new(ServerTls::new(&credentials)?, Arc::new(NoService));
     let endpoint = Endpoint::serve(env, socket, parts)?;

@@ -4,9 +4,9 @@
 use crate::auth::ca::serial;
 use crate::cluster::view;
 use dfs_core::error::{Error, Result};
-use dfs_core::types::{Credentials, Subject};
+use dfs_core::types::{Credentials, Subject, WallTime};
 use dfs_env::Env;
-use dfs_identity::{ADMIN_DAYS, Identity, KeyEncryptionKey, NodeFiles, NodeMeta};
+use dfs_identity::{ADMIN_DAYS, Identity, KeyEncryptionKey, NodeFiles, NodeMeta, Validity};
 use dfs_proto::ClusterView;
 use std::path::Path;
 
@@ -27,12 +27,16 @@ pub async fn identity_from_data_dir(env: &Env, dir: &Path) -> Result<Identity> {
             .at(dir.display())
             .hint("name the directory that `dfs serve --data` uses on this machine")
     })?;
-    let view = view::load(env, dir).await?;
+    let (view, times) = view::load_with_times(env, dir).await?.unzip();
+    // If this machine's clock is far behind, the certificate would have expired already.
+    let own = env.clock.wall();
+    let saved = times.and_then(|times| times.confirmed);
+    let now = saved.map_or(own, |saved| saved.max(own));
     let mut nodes: Vec<_> = view.iter().flat_map(|view| &view.nodes).collect();
     nodes.retain(|info| info.state.is_in_cluster() && !info.address.is_empty());
     nodes.sort_by_key(|info| info.node != files.meta.node);
     let signed = match (&files.kek, &view) {
-        (Some(kek), Some(view)) if view.version > 0 => sign(env, kek, view)?,
+        (Some(kek), Some(view)) if view.version > 0 => sign(env, kek, view, now)?,
         _ => None,
     };
     Ok(Identity {
@@ -41,13 +45,18 @@ pub async fn identity_from_data_dir(env: &Env, dir: &Path) -> Result<Identity> {
     })
 }
 
-fn sign(env: &Env, kek: &KeyEncryptionKey, view: &ClusterView) -> Result<Option<Credentials>> {
+fn sign(
+    env: &Env,
+    kek: &KeyEncryptionKey,
+    view: &ClusterView,
+    now: WallTime,
+) -> Result<Option<Credentials>> {
     let Some(admin) = view.accounts.first_administrator() else {
         return Ok(None);
     };
     let authority = kek.open(view.cluster, &view.sealed_ca)?;
     let subject = Subject::user(&admin.name, &view.accounts.group_name(admin.gid), true)?;
-    let validity = authority.validity(env.clock.wall(), ADMIN_DAYS)?;
+    let validity = Validity::until(now, ADMIN_DAYS);
     let issued = authority.issue(&*env.rng, &subject, serial(env), validity, &[]);
     issued.map(Some)
 }

@@ -24,7 +24,7 @@ use crate::cluster::view;
 use bytes::Bytes;
 use dfs_core::config::ServerSettings;
 use dfs_core::error::{Code, Error, Result};
-use dfs_core::types::{ClusterId, NodeId, Subject};
+use dfs_core::types::{ClusterId, NodeId, Subject, WallTime};
 use dfs_env::kv::{LmdbEngine, META_MAP_BYTES};
 use dfs_env::{Env, OpenMode, Rng};
 use dfs_identity::{
@@ -44,6 +44,10 @@ use std::time::Duration;
 /// Marker file that exists from before the first write of a first start until `DIR/node` is
 /// written.
 const FIRST_START: &str = "first-start";
+/// 2026-01-01, which is before this release. The CA and the first node's certificate are dated no
+/// earlier, and later node certificates no earlier than their signer's. So they outlast the
+/// correction of a clock that was never set.
+const CREATED_AT_MIN: WallTime = WallTime(1_767_225_600_000);
 /// Length of the secret in the marker.
 const SECRET_BYTES: usize = 32;
 /// The files and directories that a first start creates before `DIR/node`.
@@ -316,10 +320,12 @@ fn new_cluster(env: &Env, settings: &ServerSettings) -> Result<(NodeFiles, NewCl
     let cluster = ClusterId(env.rng.bytes16());
     let node = NodeId(1);
     let now = env.clock.wall();
-    let authority = Authority::create(&*env.rng, cluster, Validity::days(now, CA_DAYS))?;
+    let created_at = now.max(CREATED_AT_MIN);
+    let authority = Authority::create(&*env.rng, cluster, Validity::until(created_at, CA_DAYS))?;
+    let node_validity = Validity::until(created_at, NODE_DAYS);
+    let admin_validity = Validity::until(now, ADMIN_DAYS);
     let addresses = settings.advertise.as_slice();
-    let issue = |subject: &Subject, days, addresses: &[String]| {
-        let validity = authority.validity(now, days)?;
+    let issue = |subject: &Subject, validity, addresses: &[String]| {
         authority.issue(&*env.rng, subject, serial(env), validity, addresses)
     };
     let kek = KeyEncryptionKey::create(&*env.rng);
@@ -330,7 +336,7 @@ fn new_cluster(env: &Env, settings: &ServerSettings) -> Result<(NodeFiles, NewCl
         },
         admin: Identity {
             addresses: Vec::new(),
-            credentials: issue(&Subject::user(ADMIN, ADMIN, true)?, ADMIN_DAYS, &[])?,
+            credentials: issue(&Subject::user(ADMIN, ADMIN, true)?, admin_validity, &[])?,
         },
     };
     let files = NodeFiles {
@@ -340,7 +346,7 @@ fn new_cluster(env: &Env, settings: &ServerSettings) -> Result<(NodeFiles, NewCl
             zone: settings.zone.clone(),
             rack: settings.rack.clone(),
         },
-        credentials: issue(&Subject::Node(node), NODE_DAYS, addresses)?,
+        credentials: issue(&Subject::Node(node), node_validity, addresses)?,
         kek: Some(kek),
     };
     Ok((files, created))

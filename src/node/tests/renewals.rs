@@ -75,9 +75,10 @@ fn a_clock_decades_behind_issues_no_expired_node_certificate() {
         let old = node.auth.identity().credentials();
         // As after a GPS week rollover.
         process.handles.clock.skew_wall(-1_024 * 7 * DAY_MS);
-        let rejected = node.auth.renew_node_certificate().await.unwrap_err();
-        assert_eq!(rejected.code, Code::Corrupt, "{rejected}");
-        assert_eq!(node.auth.identity().credentials(), old);
+        node.auth.renew_node_certificate().await.unwrap();
+        let renewed = node.auth.identity().credentials().certificate_info();
+        let expires = old.certificate_info().unwrap().not_after;
+        assert_eq!(renewed.unwrap().not_after, expires);
 
         let request = KeyRequest::new(&*node.env.rng).unwrap();
         let joins = Subject::Node(NodeId(2));
@@ -85,7 +86,7 @@ fn a_clock_decades_behind_issues_no_expired_node_certificate() {
             .auth
             .sign_certificate(request.request_der(), &joins, NODE_DAYS, &[]);
         let facts = CertificateInfo::read(&signed.unwrap()).unwrap();
-        assert_eq!(facts.not_after, old.certificate_info().unwrap().not_after);
+        assert_eq!(facts.not_after, expires);
         process.assert_no_failures();
         process.stop();
     });
@@ -96,8 +97,7 @@ fn a_certificate_that_is_not_yet_valid_is_replaced() {
     run(async {
         let process = TestProcess::start(&SimDisk::new(8)).await.unwrap();
         let node = &process.node;
-        // Advance the clock into the validity period of the test CA.
-        process.handles.clock.skew_wall(365 * DAY_MS);
+        // The test CA is not valid yet either, as after a first start with a clock that was ahead.
         let now = node.env.clock.wall();
         let ahead = Validity::days(WallTime(now.0 + 30 * DAY_MS), NODE_DAYS);
         let authority = node.auth.authority().unwrap();
