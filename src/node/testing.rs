@@ -207,7 +207,7 @@ impl Opened {
         let tls = ServerTls::new(&start.identity.credentials)?;
         let deferred = Arc::new(DeferredService::default());
         let endpoint = bind(
-            &env,
+            &core.wall_clock.wrap(&env),
             ServerParts::new(tls, deferred.clone()).with_admission_check(deferred.clone()),
         )?;
         let end = start.on_exit.clone();

@@ -3,7 +3,8 @@
 
 use crate::admin::RepairInfo;
 use dfs_core::types::{
-    ClusterIncarnation, Epoch, Extensions, GroupId, LogIndex, NodeId, ReplicaId, ShardTime,
+    ClusterIncarnation, Epoch, Extension, Extensions, GroupId, LogIndex, NodeId, ReplicaId,
+    ShardTime, WallTime,
 };
 use serde::{Deserialize, Serialize};
 
@@ -97,6 +98,20 @@ pub struct HandshakeResponse {
     /// Cluster time on the responder.
     pub time: ShardTime,
     pub extensions: Extensions,
+}
+
+/// The sender's wall clocks, in a [`HandshakeResponse`], a [`NodeHeartbeat`] or a
+/// [`HeartbeatResponse`]. Nodes before 0.22 send none.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ClockReport {
+    /// The clock of the sender's machine.
+    pub host: WallTime,
+    /// The time of the majority of the nodes; `None`: the sender has not learned it yet.
+    pub majority: Option<WallTime>,
+}
+
+impl Extension for ClockReport {
+    const TAG: u16 = 170;
 }
 
 /// The report that a node sends to the root group's leader once a second.

@@ -77,9 +77,9 @@ pub use admin::{
 pub use client::{ClientRequest, ClientResponse};
 pub use data::{Data, Staged};
 pub use heartbeat::{
-    ChunkSpace, Fault, FaultReport, GroupLocation, HandshakeRequest, HandshakeResponse,
-    HeartbeatResponse, Incarnation, LocationCursor, LocationDelta, NodeHeartbeat, NodeReport,
-    PINGED_NODES_MAX, ReplicaReport,
+    ChunkSpace, ClockReport, Fault, FaultReport, GroupLocation, HandshakeRequest,
+    HandshakeResponse, HeartbeatResponse, Incarnation, LocationCursor, LocationDelta,
+    NodeHeartbeat, NodeReport, PINGED_NODES_MAX, ReplicaReport,
 };
 pub use info::{
     Accounts, DeletedInfo, DirInfo, EntryInfo, ExtentPage, FsckCursor, FsckPart, FsckReport,

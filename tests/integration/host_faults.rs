@@ -4,9 +4,9 @@
 
 use crate::support::cluster::{Cluster, HEALTHY_WITHIN, free_address};
 use crate::support::host::{LoopDisk, can_mount};
-use crate::support::{bytes, until};
+use crate::support::{bytes, command_result, until};
 use std::path::Path;
-use std::process::{Command, Stdio};
+use std::process::Command;
 use std::time::Duration;
 
 /// Enough for a node's reserve and logs, and slightly more than the free space that it requires.
@@ -189,12 +189,12 @@ fn clock_skew_library(dir: &Path, days: i64) -> Option<String> {
 }
 
 #[test]
-fn a_clock_ten_years_ahead_affects_no_other_node_and_is_recoverable() {
+fn a_node_serves_with_a_clock_ten_years_ahead() {
     check_clock_skew(TEN_YEARS_DAYS);
 }
 
 #[test]
-fn a_clock_ten_years_behind_affects_no_other_node_and_is_recoverable() {
+fn a_node_serves_with_a_clock_ten_years_behind() {
     check_clock_skew(-TEN_YEARS_DAYS);
 }
 
@@ -212,22 +212,18 @@ fn check_clock_skew(days: i64) {
     let skewed = cluster.leader(1);
     let others: Vec<_> = (0..3).filter(|index| *index != skewed).collect();
     cluster.kill(skewed);
-    let mut serving = cluster.serve(skewed);
-    serving.env("LD_PRELOAD", &library).stdout(Stdio::null());
-    let mut serving = serving.spawn().unwrap();
-    // The skewed node and the others reject each other, and the others continue without it.
-    for round in 0..3 {
-        let to = format!("/round{round}");
-        cluster
-            .dfs_at(others[0], &["put", "-q", "-r", "tree", &to])
-            .ok();
-        cluster.assert_same_tree(others[1], "tree", &to);
-        assert!(
-            serving.try_wait().unwrap().is_none(),
-            "{}",
-            cluster.log(skewed)
-        );
-    }
+    let address = cluster.members[skewed].address.clone();
+    let data = format!("n{skewed}");
+    let restarted = cluster.add(&data, &address, &[("LD_PRELOAD", &library)]);
+    cluster.run(restarted);
+    cluster
+        .dfs_at(restarted, &["put", "-q", "-r", "tree", "/during"])
+        .ok();
+    cluster.assert_same_tree(others[1], "tree", "/during");
+    // A login on the machine with the wrong clock yields a valid certificate.
+    let mut login = cluster.command(&["--identity", "new.dfs", "login", "--data", &data]);
+    command_result(login.env("LD_PRELOAD", &library).output().unwrap()).ok();
+    cluster.dfs(&["--identity", "new.dfs", "ls", "/"]).ok();
     // By a client's clock that is so far ahead, the nodes' certificates have expired.
     let mut user = cluster.command_at(others[0], &["--timeout", "5s", "ls", "/"]);
     let output = user.env("LD_PRELOAD", &library).output().unwrap();
@@ -238,11 +234,10 @@ fn check_clock_skew(days: i64) {
     } else {
         assert!(output.status.success(), "{stderr}");
     }
-    serving.kill().unwrap();
-    serving.wait().unwrap();
+    cluster.kill(restarted);
     cluster.run(skewed);
     cluster.until_health("green", HEALTHY_WITHIN);
-    cluster.assert_same_tree(skewed, "tree", "/round2");
+    cluster.assert_same_tree(skewed, "tree", "/during");
     cluster.dfs(&["fsck"]).ok();
 }
 

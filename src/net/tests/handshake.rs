@@ -155,6 +155,21 @@ async fn expired_and_future_identities_are_denied_on_both_sides() {
 }
 
 #[tokio::test]
+async fn a_node_that_ignores_dates_still_checks_the_signature() {
+    let ca = Ca::new(1);
+    let tls = ClientTls::new(&ca.node(2)).unwrap().ignoring_dates();
+    for valid in [(-10, -1), (1, 10)] {
+        let server = server(&ca.issue("node:1", valid)).await;
+        connect(&server, ALPN_NODE, &tls).await.unwrap();
+    }
+    let mut forged = Ca::new(1).node(1);
+    forged.ca = ca.der().to_vec();
+    let server = server(&forged).await;
+    let error = connect(&server, ALPN_NODE, &tls).await.unwrap_err();
+    assert_eq!(error.code, Code::Denied);
+}
+
+#[tokio::test]
 async fn a_user_is_denied_on_the_nodes_protocol() {
     let ca = Ca::new(1);
     let tls = ClientTls::new(&ca.user()).unwrap();

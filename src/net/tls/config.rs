@@ -36,6 +36,7 @@ pub struct ServerTls {
 #[derive(Clone)]
 pub struct ClientTls {
     config: ClientConfig,
+    verifier: ServerVerifier,
     /// The configuration trusts the CA pinned by a token and is valid only for joining.
     pinned: bool,
 }
@@ -100,10 +101,10 @@ impl ClientTls {
     /// Builds the configuration without checking the certificate's subject.
     pub(crate) fn unchecked(credentials: &Credentials, cluster: ClusterId) -> Result<ClientTls> {
         let verifier = ServerVerifier::for_ca(&credentials.ca, cluster, provider())?;
-        let config = Self::builder(verifier)?
+        let config = Self::builder(verifier.clone())?
             .with_client_auth_cert(chain(credentials), key(credentials))
             .map_err(|e| unusable(&e))?;
-        Ok(Self::from_config(config))
+        Ok(Self::from_config(config, verifier))
     }
 
     /// Builds the configuration for a peer that knows the CA but has no certificate yet. Valid only
@@ -114,8 +115,8 @@ impl ClientTls {
     #[cfg(test)]
     pub fn without_identity(ca: &[u8]) -> Result<ClientTls> {
         let verifier = ServerVerifier::for_ca(ca, dfs_core::types::cluster_of(ca)?, provider())?;
-        let config = Self::builder(verifier)?.with_no_client_auth();
-        Ok(Self::from_config(config))
+        let config = Self::builder(verifier.clone())?.with_no_client_auth();
+        Ok(Self::from_config(config, verifier))
     }
 
     /// Builds the configuration for a peer that has only a token's CA pin. Valid only on
@@ -125,11 +126,20 @@ impl ClientTls {
     /// Not expected to fail.
     pub fn pinned(pin: CaPin) -> Result<ClientTls> {
         let verifier = ServerVerifier::for_pin(pin, provider());
-        let config = Self::builder(verifier)?.with_no_client_auth();
+        let config = Self::builder(verifier.clone())?.with_no_client_auth();
         Ok(ClientTls {
             pinned: true,
-            ..Self::from_config(config)
+            ..Self::from_config(config, verifier)
         })
+    }
+
+    /// Skips the check of the dates in the server's certificate, and no other. For a node that must
+    /// reach its peers before it can know the time.
+    pub fn ignoring_dates(mut self) -> ClientTls {
+        self.verifier.checks_dates = false;
+        let verifier = Arc::new(self.verifier.clone());
+        self.config.dangerous().set_certificate_verifier(verifier);
+        self
     }
 
     fn builder(verifier: ServerVerifier) -> Result<ConfigBuilder<ClientConfig, WantsClientCert>> {
@@ -140,11 +150,12 @@ impl ClientTls {
             .with_custom_certificate_verifier(Arc::new(verifier)))
     }
 
-    fn from_config(mut config: ClientConfig) -> ClientTls {
+    fn from_config(mut config: ClientConfig, verifier: ServerVerifier) -> ClientTls {
         config.resumption = Resumption::disabled();
         config.enable_early_data = false;
         ClientTls {
             config,
+            verifier,
             pinned: false,
         }
     }

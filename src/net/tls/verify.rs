@@ -16,17 +16,19 @@ use rustls::{
 use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
 use std::fmt;
 use std::sync::Arc;
+use std::time::Duration;
 
 /// A client's or joiner's verifier for servers. webpki checks the chain, dates and name; the
 /// subject must then be a node of the CA's cluster.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct ServerVerifier {
     trust: Trust,
+    pub(super) checks_dates: bool,
     provider: Arc<CryptoProvider>,
 }
 
 /// How a [`ServerVerifier`] gets its root.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 enum Trust {
     /// The CA is known in advance.
     Ca(TrustedCa),
@@ -58,13 +60,21 @@ impl ServerVerifier {
         provider: Arc<CryptoProvider>,
     ) -> Result<ServerVerifier> {
         let trust = Trust::Ca(TrustedCa::new(ca, cluster, provider.clone())?);
-        Ok(ServerVerifier { trust, provider })
+        Ok(ServerVerifier {
+            trust,
+            checks_dates: true,
+            provider,
+        })
     }
 
     /// Returns a verifier that trusts the CA with this pin.
     pub(super) fn for_pin(pin: CaPin, provider: Arc<CryptoProvider>) -> ServerVerifier {
         let trust = Trust::Pin(pin);
-        ServerVerifier { trust, provider }
+        ServerVerifier {
+            trust,
+            checks_dates: true,
+            provider,
+        }
     }
 
     /// Returns the root for a server that presents these certificates after its own.
@@ -93,6 +103,11 @@ impl ServerCertVerifier for ServerVerifier {
         now: UnixTime,
     ) -> Result<ServerCertVerified, rustls::Error> {
         let TrustedCa { webpki, cluster } = self.trusted_ca(intermediates)?;
+        let now = if self.checks_dates {
+            now
+        } else {
+            last_valid_time(end_entity).unwrap_or(now)
+        };
         let verified = webpki.verify_server_cert(
             end_entity,
             intermediates,
@@ -207,6 +222,11 @@ fn verify_subject(der: &CertificateDer<'_>, cluster: ClusterId) -> Result<Subjec
         Ok(info) if info.cluster == cluster => Ok(info.subject),
         _ => Err(CertificateError::ApplicationVerificationFailure.into()),
     }
+}
+
+fn last_valid_time(der: &CertificateDer<'_>) -> Option<UnixTime> {
+    let ms = u64::try_from(CertificateInfo::read(der).ok()?.not_after.0).ok()?;
+    Some(UnixTime::since_unix_epoch(Duration::from_millis(ms)))
 }
 
 fn roots(ca: &[u8]) -> Result<Arc<RootCertStore>> {

@@ -54,7 +54,8 @@ impl Auth {
     pub(super) async fn dial_back(&self, address: &str, pin: CaPin) -> Result<()> {
         let starting = || Error::unavailable("this node is still starting");
         let endpoint = self.cluster.endpoint().ok_or_else(starting)?;
-        let tls = ClientTls::pinned(pin)?;
+        // The pin proves that the certificate is new, whatever the joiner's clock shows.
+        let tls = ClientTls::pinned(pin)?.ignoring_dates();
         let dial = async {
             let to = endpoint.resolve(address).await?;
             endpoint
@@ -66,9 +67,7 @@ impl Auth {
                 connection.close();
                 return Ok(());
             }
-            Ok(Err(error)) if error.code == Code::Denied => {
-                "another node answers there, or this machine's clock is wrong".to_owned()
-            }
+            Ok(Err(error)) if error.code == Code::Denied => "another node answers there".to_owned(),
             Ok(Err(error)) => error.message,
             Err(_) => format!("no response within {DIAL_TIMEOUT:?}"),
         };

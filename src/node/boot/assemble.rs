@@ -8,6 +8,7 @@ use crate::caller::ADMIN;
 use crate::cluster::component::Cluster;
 use crate::cluster::view::{self, ViewCache};
 use crate::node::Node;
+use crate::peers::wall_clock::WallClock;
 use crate::peers::{OnSuperseded, Peers};
 use crate::replica::apply::BOOTSTRAP_POSITION;
 use crate::replica::handle::GroupContext;
@@ -88,6 +89,8 @@ pub(crate) struct FirstNodeParams {
 pub(crate) struct Core {
     /// This start's incarnation.
     pub incarnation: Incarnation,
+    /// Needed before the node is assembled, because its endpoint checks certificates by it.
+    pub wall_clock: Arc<WallClock>,
     pub wal: Arc<Wal>,
     pub store: Arc<MetaStore>,
     pub chunks: Arc<ChunkDisks>,
@@ -162,6 +165,7 @@ impl Core {
         broken.extend(lost);
         Ok(Core {
             incarnation,
+            wall_clock: WallClock::new(env),
             wal,
             store,
             chunks,
@@ -191,6 +195,8 @@ impl Core {
         raft_runtime: &Handle,
         config: NodeConfig,
     ) -> Result<Arc<Node>> {
+        let env = &self.wall_clock.wrap(env);
+        let raft_env = self.wall_clock.wrap(&raft_env);
         let tls = ClientTls::new(&config.identity.credentials())?;
         let on_exit = config.on_exit.clone();
         let on_superseded: OnSuperseded = Arc::new(move |error| on_exit(error));
@@ -201,6 +207,7 @@ impl Core {
             self.incarnation,
             address,
             tls,
+            self.wall_clock,
             on_superseded,
         );
         let transport = Transport::new(env.clone(), raft_env.clone(), peers.clone());

@@ -7,6 +7,7 @@ use crate::cluster::accounts::parse_version;
 use crate::node::Node;
 use dfs_core::error::{Error, Result};
 use dfs_core::types::{ClusterId, Credentials, NodeId, SecretKey};
+use dfs_env::Env;
 use dfs_proto::{CallerInfo, NodeState};
 use prometheus_client::registry::Registry;
 use serde_json::json;
@@ -42,6 +43,11 @@ impl NodeHandle {
     /// Returns the cluster that the node belongs to.
     pub fn cluster(&self) -> ClusterId {
         self.node.local.cluster
+    }
+
+    /// Returns the node's environment, whose wall clock follows the majority of the nodes.
+    pub fn env(&self) -> Env {
+        self.node.env.clone()
     }
 
     /// Returns the UDP address that the node is bound to.

@@ -164,7 +164,8 @@ async fn start(
     let tls = ServerTls::new(&files.credentials)?;
     let deferred = Arc::new(DeferredService::default());
     let parts = ServerParts::new(tls, deferred.clone()).with_admission_check(deferred.clone());
-    let endpoint = Endpoint::on_listen_socket(&env, &socket, Some(parts), limits(settings))?;
+    let tls_env = core.wall_clock.wrap(&env);
+    let endpoint = Endpoint::on_listen_socket(&tls_env, &socket, Some(parts), limits(settings))?;
     let listen = endpoint.local_addr();
     let Advertised {
         address,

@@ -200,6 +200,8 @@ impl Cluster {
         let is_known = view.cluster.version > 0;
         (self.peers).set_cluster_incarnation(is_known.then_some(ban.incarnation));
         self.peers.clock().advance_to(view.cluster.time);
+        let members = view.members().map(|info| info.node).collect();
+        self.peers.wall_clock.set_members(self.local.id, members);
         let mut addresses = more.to_vec();
         for info in view.members() {
             addresses.retain(|known| known.node != info.node);

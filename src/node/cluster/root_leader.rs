@@ -6,7 +6,7 @@ use crate::cluster::liveness::Liveness;
 use crate::cluster::locations::fresh_until;
 use crate::replica::handle::RootGroup;
 use dfs_core::error::{Code, Error, Reason, Result};
-use dfs_core::types::{Extensions, GroupId, NodeId};
+use dfs_core::types::{GroupId, NodeId};
 use dfs_proto::{
     GroupLocation, HeartbeatResponse, LocationCursor, LocationDelta, NodeHeartbeat, NodeState,
 };
@@ -54,6 +54,12 @@ impl Cluster {
         self.peers
             .clock()
             .advance_to(heartbeat.time.max(root.time()));
+        let wall_clock = &self.peers.wall_clock;
+        wall_clock.record(from, &heartbeat.extensions);
+        // An update sorts the clocks of all nodes, so it does not run for every heartbeat.
+        if from == self.local.id || !wall_clock.is_known() {
+            wall_clock.update();
+        }
         let (now, reported) = (self.env.clock.now(), heartbeat.location_cursor);
         let mut liveness = self.liveness(root);
         liveness.record(from, heartbeat, now);
@@ -73,7 +79,7 @@ impl Cluster {
             groups: self.location_delta(root, term, reported)?,
             destroyed,
             time: self.peers.clock().now(),
-            extensions: Extensions::default(),
+            extensions: wall_clock.report(),
         })
     }
 

@@ -30,7 +30,7 @@ impl Peers {
             requester_incarnation: self.newest_incarnation(node),
             cluster_incarnation: self.cluster_incarnation.lock().unwrap_or_default(),
             time: self.clock.now(),
-            extensions: Extensions::default(),
+            extensions: self.wall_clock.report(),
         }
     }
 
@@ -137,6 +137,7 @@ impl Peers {
             extensions: Extensions::default(),
         };
         let handshake = call::Handshake { request };
+        let sent_ms = self.wall_clock.uptime_ms();
         let frame = connection.call(&handshake.encode(), DIAL_TIMEOUT).await?;
         let response = call::Handshake::decode_response(&frame)?;
         self.clock.advance_to(response.time);
@@ -148,6 +149,9 @@ impl Peers {
                 code: Code::Unavailable,
                 ..error
             })?;
+        if !self.wall_clock.is_known() {
+            self.wall_clock.adopt(&response.extensions, sent_ms);
+        }
         Ok(response.incarnation)
     }
 }

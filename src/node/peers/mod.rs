@@ -10,7 +10,8 @@
 //! incarnation of itself runs on an old or duplicated data directory, and stops
 //! ([`Peers::on_superseded`]).
 //!
-//! The handshake also carries cluster time (`clock`) and the cluster's incarnation.
+//! The handshake also carries cluster time (`clock`), majority time (`wall_clock`) and the
+//! cluster's incarnation.
 //!
 //! Addresses normally come from the cluster view. If several nodes move at once, they may be unable
 //! to elect the root leader that would register their new addresses. Each node therefore announces
@@ -22,10 +23,12 @@ mod handshake;
 mod link_state;
 mod links;
 pub(crate) mod unanswered;
+pub(crate) mod wall_clock;
 
 use crate::peers::clock::ClusterClock;
 use crate::peers::link_state::Link;
 use crate::peers::unanswered::Unanswered;
+use crate::peers::wall_clock::WallClock;
 use dfs_core::codec;
 use dfs_core::error::{Code, Error, Reason, Result};
 use dfs_core::limits::FRAME_BYTES_MAX;
@@ -59,6 +62,7 @@ pub struct Peers {
     /// The cluster's incarnation as this node knows it; `None`: it has only just joined.
     cluster_incarnation: Mutex<Option<ClusterIncarnation>>,
     clock: ClusterClock,
+    pub wall_clock: Arc<WallClock>,
     /// This node's advertised address.
     pub address: RwLock<String>,
     endpoint: OnceLock<Endpoint>,
@@ -106,10 +110,12 @@ impl Peers {
         incarnation: Incarnation,
         address: String,
         tls: ClientTls,
+        wall_clock: Arc<WallClock>,
         on_superseded: OnSuperseded,
     ) -> Arc<Peers> {
         Arc::new(Peers {
             clock: ClusterClock::new(&env),
+            wall_clock,
             cluster_incarnation: Mutex::default(),
             env,
             me,
@@ -151,6 +157,11 @@ impl Peers {
     /// Returns this node's count of cluster time.
     pub fn clock(&self) -> &ClusterClock {
         &self.clock
+    }
+
+    /// Returns this machine's wall clock minus the majority's, while it is wrong.
+    pub fn clock_error_ms(&self) -> Option<i64> {
+        self.wall_clock.error_ms()
     }
 
     /// Replaces the addresses, and closes the connections to nodes that are gone or have moved.
@@ -400,7 +411,10 @@ impl Peers {
             .get()
             .ok_or_else(|| Error::unavailable("this node is still starting"))?;
         let to = endpoint.resolve(address).await?;
-        let tls = self.tls.read().clone();
+        let mut tls = self.tls.read().clone();
+        if !self.wall_clock.is_known() {
+            tls = tls.ignoring_dates();
+        }
         let connected = endpoint.connect(to, ALPN_NODE, &tls, DIAL_TIMEOUT).await;
         // At once: nodes that were lost together could otherwise elect a leader.
         if let Err(error) = &connected

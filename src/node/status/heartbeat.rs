@@ -124,6 +124,8 @@ impl Status {
     pub(crate) async fn send_heartbeat(&self) -> Result<()> {
         let heartbeat = self.build_heartbeat().await;
         let sent = heartbeat.location_cursor;
+        let wall_clock = &self.cluster.peers().wall_clock;
+        let sent_ms = wall_clock.uptime_ms();
         let mut handled = None;
         if let Some(root) = self.replicas.leading_root() {
             let (id, own) = (self.local.id, heartbeat.clone());
@@ -137,9 +139,10 @@ impl Status {
                 let request = call::NodeHeartbeat {
                     heartbeat: Box::new(heartbeat),
                 };
-                self.cluster
-                    .call_root_leader(request, HEARTBEAT_TIMEOUT)
-                    .await?
+                let call = self.cluster.call_root_leader(request, HEARTBEAT_TIMEOUT);
+                let response = call.await?;
+                wall_clock.adopt(&response.extensions, sent_ms);
+                response
             }
         };
         self.cluster.peers().clock().advance_to(response.time);

@@ -31,7 +31,7 @@ impl Status {
             traffic: self.metrics.traffic_totals(),
             syncs: self.storage.sync_totals(),
         };
-        let mut extensions = Extensions::default();
+        let mut extensions = self.cluster.peers().wall_clock.report();
         {
             let mut vitals = self.vitals.lock();
             vitals.rates.record(counters);

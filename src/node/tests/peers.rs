@@ -2,6 +2,7 @@
 //! incarnation. Also tests which Raft messages can block each other.
 
 use crate::peers::Peers;
+use crate::peers::wall_clock::WallClock;
 use crate::replica::transport::Transport;
 use crate::tests::CLUSTER;
 use dfs_core::codec;
@@ -119,6 +120,7 @@ impl TestPeer {
             incarnation,
             address.clone(),
             ClientTls::new(credentials).unwrap(),
+            WallClock::new(env),
             Arc::new(|error| panic!("{error}")),
         );
         peers.set_endpoint(endpoint.clone());

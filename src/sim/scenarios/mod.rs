@@ -11,3 +11,4 @@ mod fixture;
 mod full_disks;
 mod lost_chunks;
 mod lost_quorum;
+mod wrong_clocks;

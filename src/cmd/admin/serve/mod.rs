@@ -178,7 +178,9 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
             s3: gateways.s3.as_ref().map(|it| it.address()),
         };
         let ready = || show_ready(cx, &ready);
-        gateways.serve(&cx.env, Arc::new(node), ready, stop).await
+        gateways
+            .serve(&node.env(), Arc::new(node), ready, stop)
+            .await
     };
     let serving = dfs_node::serve(cx.env.clone(), settings, run, stop_starting);
     tokio::pin!(serving);

@@ -48,7 +48,8 @@ impl Node {
     }
 
     pub(super) async fn diagnose_self(&self) -> Result<NodeFacts> {
-        let started = self.env.clock.wall();
+        let wall_clock = &self.cluster.peers().wall_clock;
+        let started = wall_clock.read().host;
         let endpoint = self.cluster.endpoint();
         let endpoint = endpoint.ok_or_else(|| Error::unavailable("this node is still starting"))?;
         let tls = ClientTls::new(&self.auth.identity().credentials())?;
@@ -78,7 +79,7 @@ impl Node {
         Ok(NodeFacts {
             version: env!("CARGO_PKG_VERSION").into(),
             started,
-            finished: self.env.clock.wall(),
+            finished: wall_clock.read().host,
             machine,
             links,
             no_quorum: self.cluster.ensure_quorum(GroupId::ROOT).err(),
