@@ -4,6 +4,7 @@
 use crate::auth::enroll::enroll_on_endpoint;
 use crate::auth::identity::Identity;
 use crate::boot::assemble::{Core, CoreOptions, FirstNodeParams, KvEngines};
+use crate::boot::clone_check::ensure_not_a_clone;
 use crate::boot::config::NodeConfig;
 use crate::boot::serve::DeferredService;
 use crate::boot::tasks;
@@ -241,6 +242,7 @@ impl Opened {
             },
             on_exit: Arc::new(move |error| end(&error.to_string())),
         };
+        ensure_not_a_clone(&env, &endpoint, &config).await?;
         let node = core
             .into_node(&env, env.clone(), &Handle::current(), config)
             .await?;

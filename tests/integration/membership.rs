@@ -296,10 +296,40 @@ fn a_clone_of_a_running_node_is_rejected() {
     cluster.dfs(&["fsck"]).ok();
 }
 
-/// A host is cloned while it runs. The later incarnation wins, and the original finds out even
-/// though its connections stay open. The clone catches up on the data that it lacks.
+/// Snapshots of all nodes, and so of every leader, are started at once.
 #[test]
-fn a_clone_started_later_supersedes_the_original() {
+fn snapshots_of_running_nodes_are_rejected() {
+    let mut cluster = Cluster::start(3);
+    let clones = [0, 1, 2].map(|index| {
+        let name = format!("clone{index}");
+        cluster.signal(index, "STOP");
+        copy_dir(&cluster.members[index].data, &cluster.path(&name));
+        cluster.signal(index, "CONT");
+        cluster.add(&name, &free_address(), &[])
+    });
+    // Only the peers know where this original is now.
+    cluster.kill(2);
+    cluster.members[2].address = free_address();
+    cluster.run(2);
+    put_tree(&cluster);
+    for clone in clones {
+        cluster.run_without_waiting(clone);
+    }
+    for clone in clones {
+        assert_eq!(cluster.wait_for_exit(clone), 5);
+        let log = cluster.log(clone);
+        assert!(log.contains("copy of its data directory"), "{log}");
+    }
+    for index in 0..3 {
+        assert_eq!(cluster.try_exit_status(index), None);
+        cluster.assert_same_tree(index, "tree", "/t");
+    }
+}
+
+/// A clone replaces an original that does not respond. The original finds out even though its
+/// connections stay open. The clone catches up on the data that it lacks.
+#[test]
+fn a_clone_supersedes_an_original_that_is_paused() {
     let mut cluster = Cluster::start(3);
     put_tree(&cluster);
     cluster.signal(2, "STOP");
@@ -313,7 +343,9 @@ fn a_clone_started_later_supersedes_the_original() {
             .ok();
     }
     let index = cluster.add("clone", &free_address(), &[]);
+    cluster.signal(2, "STOP");
     cluster.run(index);
+    cluster.signal(2, "CONT");
     assert_eq!(cluster.wait_for_exit(2), 5);
     cluster.until_health("green", HEALTHY_WITHIN);
     cluster.assert_same_tree(index, "tree", "/t");

@@ -7,12 +7,14 @@
 //! - `settings_check`: compares the settings of a restart with the cluster.
 //! - `lost_db`, `wal_tail`: recovery from a lost metadata database and from a corrupt log.
 //! - `advertise`: determines the address at which other nodes reach this one.
+//! - `clone_check`: rejects a copy of a node that is still running.
 //! - `config`, `assemble`, `components`: the configuration, the stores and the components.
 //! - `tasks`: the list of background tasks.
 
 pub(crate) mod advertise;
 pub(crate) mod assemble;
 mod chunk_disks;
+pub(crate) mod clone_check;
 mod components;
 pub(crate) mod config;
 mod data_dir;

@@ -4,6 +4,7 @@
 use crate::auth::audit::event::Event;
 use crate::auth::identity::Identity as NodeIdentity;
 use crate::boot::advertise::{Advertised, advertised_address, monitor_address};
+use crate::boot::clone_check::ensure_not_a_clone;
 use crate::boot::config::NodeConfig;
 use crate::boot::data_dir::{Opened, open};
 use crate::boot::handle::NodeHandle;
@@ -196,6 +197,7 @@ async fn start(
         },
         on_exit,
     };
+    ensure_not_a_clone(&env, &endpoint, &config).await?;
     let node = core.into_node(&env, raft_env, raft_runtime, config).await?;
     node.cluster.set_endpoint(endpoint.clone());
     deferred.set(node.clone());
