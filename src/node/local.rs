@@ -29,6 +29,8 @@ pub(crate) struct Local {
     pub cluster: ClusterId,
     /// The HOST:PORT advertised at startup; `Peers` has the current one.
     pub address: String,
+    /// The address comes from a route, not from the settings.
+    pub detects_address: bool,
     pub description: Description,
     pub zone: String,
     pub rack: String,

@@ -216,6 +216,7 @@ impl Opened {
             id: node_of(&start.identity)?,
             cluster: start.cluster,
             address: start.address,
+            detects_address: false,
             zone: String::new(),
             rack: String::new(),
             weight: 1,

@@ -1,6 +1,6 @@
-//! Tests of nodes on hosts with a full or hung disk or a wrong clock. The disk tests need root and loop
-//! devices. The clock tests need a C compiler and a dynamically linked binary (a debug build). If a
-//! requirement is missing, the test prints that it was skipped and passes.
+//! Tests of nodes on hosts with a bad disk, a wrong clock or no default route. The disk and route
+//! tests need root. The clock tests need a C compiler and a dynamically linked binary (a debug
+//! build). If a requirement is missing, the test prints that it was skipped and passes.
 
 use crate::support::cluster::{Cluster, HEALTHY_WITHIN, free_address};
 use crate::support::host::{LoopDisk, can_mount};
@@ -292,4 +292,56 @@ fn any_command_renews_a_certificate_that_expires_soon() {
         });
     }
     cluster.dfs(&["--identity", &bob, "ls", "/"]).ok();
+}
+
+/// Two hosts without a default route. The first also has a network that the second cannot reach.
+const NO_DEFAULT_ROUTE: &str = r#"
+    mount -t tmpfs none /run
+    ip netns add other
+    ip link add private up type veth peer name unused
+    ip link add storage up type veth peer name storage netns other
+    ip link set lo up
+    ip address add 10.1.0.1/24 dev private
+    ip address add 10.9.0.1/24 dev storage
+    ip -n other address add 10.9.0.2/24 dev storage
+    ip -n other link set storage up
+    ready() { until grep -qs ^ready "$1"; do sleep 0.05; done; }
+    join() {
+        nsenter --net=/run/netns/other "$DFS" serve --data n2 --join 10.9.0.1 --token "$token"
+    }
+
+    "$DFS" serve --data n1 --advertise 127.0.0.1:7440 >loopback &
+    ready loopback
+    token=$("$DFS" token create -q)
+    join 2>&1 | grep 'node 1 advertises 127.0.0.1:7440'
+    kill $! && wait $!
+
+    "$DFS" serve --data n1 >first &
+    ready first
+    "$DFS" token create 2>&1 | grep 10.1.0.1:7440
+    join >second &
+    ready second
+    "$DFS" node ls | grep 10.9.0.1:7440
+"#;
+
+#[test]
+fn a_first_node_without_a_default_route_advertises_what_its_joiner_can_reach() {
+    let dir = tempfile::tempdir().unwrap();
+    let in_namespaces = |script: &str| {
+        let mut command = Command::new("timeout");
+        command
+            .args(["-s", "KILL", "120", "unshare", "--net", "--pid"])
+            .args(["--mount-proc", "--kill-child", "bash", "-euxc", script])
+            .current_dir(dir.path())
+            .env_clear()
+            .env("HOME", dir.path())
+            .env("PATH", std::env::var_os("PATH").unwrap_or_default())
+            .env("DFS", crate::support::program());
+        command_result(command.output().unwrap())
+    };
+    if in_namespaces("ip link add type veth").status != 0 {
+        eprintln!("SKIPPED: network namespaces need root and `ip`");
+        return;
+    }
+    in_namespaces(NO_DEFAULT_ROUTE).ok();
 }

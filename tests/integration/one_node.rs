@@ -649,20 +649,24 @@ fn a_client_token_without_a_user_is_for_its_creator() {
     assert_eq!(users[0]["admin"], true, "{users}");
 }
 
-/// Returns this machine's address on its default route, or loopback if it has none.
-fn own_ip() -> String {
+/// Returns this machine's address on its default route, if it has one.
+fn own_ip() -> Option<String> {
     let socket = std::net::UdpSocket::bind("0.0.0.0:0").unwrap();
     // Connecting a UDP socket selects the route and sends nothing.
     let own = socket.connect("192.0.2.1:9");
     let own = own.and_then(|()| socket.local_addr());
-    own.map_or("127.0.0.1".to_owned(), |own| own.ip().to_string())
+    own.ok().map(|own| own.ip().to_string())
 }
 
 #[test]
 fn a_wildcard_listener_advertises_a_reachable_address() {
     let node = Node::listening("0.0.0.0:0");
     let (_, port) = node.address.rsplit_once(':').unwrap();
-    let reported = format!("{}:{port}", own_ip());
+    let nodes = node.dfs(&["--json", "node", "ls"]).json();
+    let reported = nodes[0]["address"].as_str().unwrap();
+    if let Some(ip) = own_ip() {
+        assert_eq!(reported, format!("{ip}:{port}"));
+    }
     let create = ["token", "create", "--client", "--user", "bob"];
     let created = node.dfs(&create);
     let stderr = created.stderr.clone();

@@ -14,6 +14,7 @@ use dfs_net::{
     ALPN_JOIN, ClientTls, Endpoint, Incoming, ListenSocket, ServerParts, ServerTls, Service,
 };
 use futures::future::BoxFuture;
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -46,12 +47,12 @@ impl Service for NoService {
 }
 
 impl Auth {
-    /// Connects to a joiner. Call it only for the bearer of a valid token, so that no one else can
-    /// make this node send packets to an address.
+    /// Connects to a joiner, and returns its resolved address. Call it only for the bearer of a
+    /// valid token, so that no one else can make this node send packets to an address.
     ///
     /// # Errors
     /// `failed`, naming the address, if the joiner does not answer there.
-    pub(super) async fn dial_back(&self, address: &str, pin: CaPin) -> Result<()> {
+    pub(super) async fn dial_back(&self, address: &str, pin: CaPin) -> Result<SocketAddr> {
         let starting = || Error::unavailable("this node is still starting");
         let endpoint = self.cluster.endpoint().ok_or_else(starting)?;
         // The pin proves that the certificate is new, whatever the joiner's clock shows.
@@ -65,7 +66,7 @@ impl Auth {
         let cause = match tokio::time::timeout(DIAL_TIMEOUT, dial).await {
             Ok(Ok(connection)) => {
                 connection.close();
-                return Ok(());
+                return Ok(connection.remote());
             }
             Ok(Err(error)) if error.code == Code::Denied => "another node answers there".to_owned(),
             Ok(Err(error)) => error.message,

@@ -113,7 +113,8 @@ impl Auth {
             let token = root.read(|view| dfs_root::token(view, request.token))?;
             let is_valid = token.is_some_and(|it| it.admits_node(&secret, &key, root.time()));
             if let (true, Some(pin)) = (is_valid, pin) {
-                self.dial_back(address, *pin).await?;
+                let joiner = self.dial_back(address, *pin).await?;
+                self.ensure_reachable_from(&root, joiner).await?;
             }
         }
         let node = match request.kind {

@@ -19,6 +19,7 @@ pub(crate) mod dial_back;
 pub(crate) mod enroll;
 pub(crate) mod identity;
 pub(crate) mod join;
+pub(crate) mod join_address;
 mod key_index;
 pub(crate) mod local_login;
 mod renew;

@@ -3,6 +3,7 @@
 //! nodes. Called once at startup; if the machine booted before its network, the route is polled
 //! until it is stable. Route detection sends no packets.
 
+use crate::auth::join_address::{is_loopback_address, needs_no_scope_id};
 use crate::cluster::view;
 use crate::node::Node;
 use dfs_core::config::ServerSettings;
@@ -94,7 +95,7 @@ pub(super) async fn advertised_address(
 }
 
 /// Returns the address that the settings determine; `None` if it has to be detected.
-fn fixed_address(settings: &ServerSettings, listen: SocketAddr) -> Option<String> {
+pub(super) fn fixed_address(settings: &ServerSettings, listen: SocketAddr) -> Option<String> {
     let bound = (!listen.ip().is_unspecified()).then(|| listen.to_string());
     settings.advertise.clone().or(bound)
 }
@@ -124,6 +125,17 @@ async fn detect_address(
 ) -> Advertised {
     let targets = resolve_peers(env, &others).await;
     let ip = source_ip(listen, &targets, Endpoint::local_ip_for);
+    if ip.is_none()
+        && others.is_empty()
+        && previous.is_none()
+        && let Some(ip) = any_network_ip(listen)
+    {
+        // Tentative, because a default route may still appear.
+        return Advertised {
+            address: SocketAddr::new(ip, listen.port()).to_string(),
+            peers_to_monitor: Some(others),
+        };
+    }
     if ip.is_none() {
         tracing::warn!("no route to other machines was found; polling until there is one");
     }
@@ -160,7 +172,7 @@ pub(crate) async fn monitor_address(
     route: impl Fn(SocketAddr) -> Option<IpAddr>,
 ) {
     // Without a route there is no address to register.
-    let mut address = wait_for_address_change(&node.env, listen, &others, &route, "").await;
+    let mut address = wait_for_address_change(&node, listen, &others, &route, "").await;
     loop {
         tracing::info!(%address, first = %node.local.address, "found a route to other machines");
         node.cluster.peers().address.write().clone_from(&address);
@@ -172,7 +184,7 @@ pub(crate) async fn monitor_address(
         };
         address = tokio::select! {
             biased;
-            other = wait_for_address_change(&node.env, listen, &others, &route, &address) => other,
+            other = wait_for_address_change(&node, listen, &others, &route, &address) => other,
             () = stable => return,
         };
     }
@@ -180,15 +192,20 @@ pub(crate) async fn monitor_address(
 
 /// Waits until the route to the peers has a source address other than `known`, and returns it.
 async fn wait_for_address_change(
-    env: &Env,
+    node: &Node,
     listen: SocketAddr,
     others: &[String],
     route: &impl Fn(SocketAddr) -> Option<IpAddr>,
     known: &str,
 ) -> String {
     loop {
-        env.wait_for_tick(POLL_INTERVAL).await;
-        let targets = resolve_peers(env, others).await;
+        node.env.wait_for_tick(POLL_INTERVAL).await;
+        // Nodes may have joined since the start.
+        let current = node.cluster.peers().addresses().into_iter();
+        let current = current.map(|peer| peer.address);
+        let mut peers = others.to_vec();
+        peers.extend(current.filter(|address| !is_loopback_address(address)));
+        let targets = resolve_peers(&node.env, &peers).await;
         if let Some(ip) = source_ip(listen, &targets, route) {
             let address = SocketAddr::new(ip, listen.port()).to_string();
             if address != known {
@@ -229,12 +246,6 @@ fn previous_address(listen: SocketAddr, me: NodeId, saved: &[NodeInfo]) -> Optio
         at.is_ok_and(|at| !at.ip().is_loopback() && at.port() == listen.port())
     });
     known.map(|info| info.address.clone())
-}
-
-/// Returns true if the address is reachable only from this machine.
-fn is_loopback_address(address: &str) -> bool {
-    let at = address.parse::<SocketAddr>();
-    at.is_ok_and(|at| at.ip().is_loopback()) || address.starts_with("localhost:")
 }
 
 /// Returns the numeric addresses or, if there are none, resolves the first few host names.
@@ -285,13 +296,26 @@ fn is_link_local_v4(ip: IpAddr) -> bool {
     matches!(ip, IpAddr::V4(ip) if ip.is_link_local())
 }
 
-/// Returns false for a link-local IPv6 address: it needs an interface name, which differs between
-/// machines.
-fn needs_no_scope_id(ip: IpAddr) -> bool {
-    match ip {
-        IpAddr::V4(_) => true,
-        IpAddr::V6(ip) => !ip.is_unicast_link_local(),
-    }
+/// Returns this machine's address on one of the networks that it has a route to.
+fn any_network_ip(listen: SocketAddr) -> Option<IpAddr> {
+    // Without these files, the node advertises loopback and warns.
+    let read = |path| std::fs::read_to_string(path).unwrap_or_default();
+    let targets = network_probes(&read("/proc/net/route"), &read("/proc/net/if_inet6"));
+    source_ip(listen, &targets, Endpoint::local_ip_for)
+}
+
+/// Returns an address in each network, from the kernel's tables of IPv4 routes and IPv6 addresses.
+fn network_probes(routes_v4: &str, addresses_v6: &str) -> Vec<SocketAddr> {
+    let v4 = routes_v4.lines().filter_map(|line| {
+        let network = u32::from_str_radix(line.split_whitespace().nth(1)?, 16).ok()?;
+        Some(IpAddr::V4((u32::from_be(network) | 1).into()))
+    });
+    let v6 = addresses_v6.lines().filter_map(|line| {
+        let address = u128::from_str_radix(line.split_whitespace().next()?, 16).ok()?;
+        Some(IpAddr::V6(address.into()))
+    });
+    let ips = v4.chain(v6).filter(|ip| !ip.is_loopback());
+    ips.map(|ip| SocketAddr::new(ip, ANY_PORT)).collect()
 }
 
 #[cfg(test)]
@@ -381,6 +405,16 @@ mod tests {
             detected(ALL_V4, &["169.254.1.1:7440"], &routes),
             "169.254.1.7"
         );
+    }
+
+    #[test]
+    fn the_kernels_tables_yield_an_address_in_each_network() {
+        let network = u32::from_ne_bytes([10, 9, 0, 0]);
+        let v4 = format!("Iface\tDestination\tGateway\neth0\t{network:08X}\t00000000\n");
+        let v6 = "00000000000000000000000000000001 01 80 10 80 lo\n\
+                  fd000000000000000000000000000007 02 40 00 80 eth0\n";
+        let expected = ["10.9.0.1:9", "[fd00::7]:9"].map(|it| it.parse::<SocketAddr>().unwrap());
+        assert_eq!(network_probes(&v4, v6), expected);
     }
 
     fn info(node: u64, address: &str) -> NodeInfo {

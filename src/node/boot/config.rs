@@ -18,6 +18,8 @@ pub(crate) struct NodeConfig {
     pub cluster: ClusterId,
     /// The advertised HOST:PORT.
     pub address: String,
+    /// The address comes from a route, not from the settings.
+    pub detects_address: bool,
     pub description: Description,
     pub zone: String,
     pub rack: String,
@@ -50,6 +52,7 @@ impl NodeConfig {
             id: self.id,
             cluster: self.cluster,
             address: self.address.clone(),
+            detects_address: self.detects_address,
             description: self.description.clone(),
             zone: self.zone.clone(),
             rack: self.rack.clone(),

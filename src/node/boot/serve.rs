@@ -3,7 +3,7 @@
 
 use crate::auth::audit::event::Event;
 use crate::auth::identity::Identity as NodeIdentity;
-use crate::boot::advertise::{Advertised, advertised_address, monitor_address};
+use crate::boot::advertise::{Advertised, advertised_address, fixed_address, monitor_address};
 use crate::boot::clone_check::ensure_not_a_clone;
 use crate::boot::config::NodeConfig;
 use crate::boot::data_dir::{Opened, open};
@@ -176,6 +176,7 @@ async fn start(
         id: files.meta.node,
         cluster: files.meta.cluster,
         address,
+        detects_address: fixed_address(settings, listen).is_none(),
         description: describe(settings),
         zone: files.meta.zone.clone(),
         rack: files.meta.rack.clone(),

@@ -252,6 +252,7 @@ impl TestProcess {
             id: NodeId(1),
             cluster: CLUSTER,
             address: "node:1".into(),
+            detects_address: false,
             zone: String::new(),
             rack: String::new(),
             weight: 1,
