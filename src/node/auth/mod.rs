@@ -4,6 +4,7 @@
 //! - `ca`: signs certificates, fetches the CA's key-encryption key, renews this node's certificate.
 //! - `enroll`, `join`: the client side and the server side of redeeming a join token.
 //! - `dial_back`: checks a joiner's address; `unfinished_joins`: removes joiners that never start.
+//! - `join_address`: checks the addresses that a joiner gets.
 //! - `renew`: renews the certificates of users.
 //! - `access_keys`, `key_index`: verify and create access keys.
 //! - `admin_file`: keeps the first administrator's identity file current.

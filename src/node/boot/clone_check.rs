@@ -3,7 +3,7 @@
 //! Such a clone has the next incarnation number, so the root group would take it for a restart. It
 //! therefore looks for the original before it starts any replica. It connects to its previous
 //! address, and asks some peers to connect to its registered one. A starting node admits no
-//! connection, so whoever accepts one under this node's id is another process.
+//! connection, so only another process can accept one under this node's id.
 
 use crate::boot::config::NodeConfig;
 use crate::cluster::view;
