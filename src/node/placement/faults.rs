@@ -63,6 +63,10 @@ impl FaultWorker {
                 Fault::Unreachable,
                 !was_hung && cluster.is_listed_as_unresponsive(),
             ),
+            (
+                Fault::ClockWrong,
+                cluster.peers().clock_error_ms().is_some(),
+            ),
             (Fault::DiskHung, is_hung),
         ];
         let present = all.into_iter().filter(|(_, holds)| *holds);

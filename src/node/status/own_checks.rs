@@ -6,10 +6,12 @@ use crate::status::health::checks::warning;
 use crate::status::vitals::certificates;
 use crate::status::vitals::lag::Follower;
 use crate::status::vitals::rates::Counters;
+use dfs_core::config::units::human_duration;
 use dfs_core::types::{Extensions, valid_until};
 use dfs_proto::{
     DiskStatus, HealthCheck, ReportedChecks, ReportedDisks, Severity, UnavailableChunks,
 };
+use std::time::Duration;
 
 impl Status {
     /// Samples this node's counters, and returns the extensions of its heartbeat.
@@ -114,6 +116,13 @@ impl Status {
                             node uses it again once it responds";
                 checks.push(warning("disk_hung", &subject, what, hint));
             }
+        }
+        if let Some(ahead_ms) = self.cluster.peers().clock_error_ms() {
+            let amount = human_duration(Duration::from_millis(ahead_ms.unsigned_abs()));
+            let side = if ahead_ms < 0 { "behind" } else { "ahead of" };
+            let what = format!("{subject}: its clock is {amount} {side} that of most nodes");
+            let hint = "turn on NTP on its machine (`timedatectl set-ntp true`)";
+            checks.push(warning("clock_wrong", &subject, what, hint));
         }
         checks
     }

@@ -203,6 +203,19 @@ fn disks_that_are_all_slow_are_no_fault() {
 }
 
 #[test]
+fn a_root_leader_whose_clock_is_wrong_is_avoided_and_named() {
+    let mut cluster = formed(&SimConfig::lan(8, NODES));
+    pass(&mut cluster, PAUSE_MAX);
+    cluster.node(0).set_wall_skew(400 * 86_400_000);
+    assert_serves(&mut cluster, 0..4);
+    pass(&mut cluster, PAUSE_MAX);
+    assert_named(&mut cluster, "clock_wrong", "node 1: its clock is ");
+    assert_avoided(&mut cluster, "its clock is wrong");
+    cluster.node(0).set_wall_skew(0);
+    assert_recovers(&mut cluster);
+}
+
+#[test]
 fn a_link_that_is_down_is_named_and_the_third_node_leads() {
     for (links, third) in [(&[(0, 2)][..], 1), (&[(1, 2), (2, 1)], 0)] {
         let mut cluster = formed(&SimConfig::lan(4, NODES));
