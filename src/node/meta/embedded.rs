@@ -12,12 +12,11 @@ use dfs_core::error::{Code, Error, Reason, Result};
 use dfs_core::limits::EMBEDDED_BYTES_MAX;
 use dfs_core::types::{Ack, ChunkHash, ChunkRange, DfsPath, Extent, Policy, Settings};
 use dfs_proto::{Body, Data, Edit, EntryInfo, MultipartStep, ObjectStep, Op, Target, Write};
-use dfs_shard::read;
+use dfs_shard::read::{self, Metered};
 use dfs_shard::schema::keys;
 use dfs_shard::schema::records::{Entry, decode};
-use dfs_store::{KeyspaceRead, VisitRecord};
+use dfs_store::KeyspaceRead;
 use futures::stream::{self, StreamExt, TryStreamExt};
-use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -64,10 +63,7 @@ pub(super) fn cut_embedded(shard: &Group, ops: &mut [Op]) -> Result<EmbeddedChun
     }
     let view = shard.machine.view()?;
     let mut cutter = Cutter {
-        view: CountingView {
-            view: &view,
-            reads: Cell::new(0),
-        },
+        view: Metered::new(&view),
         last_dir: None,
         settings: Policy::default().settings(),
         chunks: EmbeddedChunks::new(),
@@ -81,31 +77,9 @@ pub(super) fn cut_embedded(shard: &Group, ops: &mut [Op]) -> Result<EmbeddedChun
     Ok(cutter.chunks)
 }
 
-/// Counts the lookups in a view.
-struct CountingView<'v> {
-    view: &'v dyn KeyspaceRead,
-    reads: Cell<usize>,
-}
-
-impl KeyspaceRead for CountingView<'_> {
-    fn get(&self, key: &[u8]) -> Result<Option<Bytes>> {
-        self.reads.set(self.reads.get() + 1);
-        self.view.get(key)
-    }
-
-    fn scan(&self, from: &[u8], to: Option<&[u8]>, visit: &mut VisitRecord<'_>) -> Result<()> {
-        self.reads.set(self.reads.get() + 1);
-        self.view.scan(from, to, visit)
-    }
-
-    fn is_exclusive(&self) -> bool {
-        self.view.is_exclusive()
-    }
-}
-
 /// Cuts the embedded content of one request.
 struct Cutter<'v> {
-    view: CountingView<'v>,
+    view: Metered<'v>,
     /// The directory of the previous write, if it named a path. Most requests have only one.
     last_dir: Option<DfsPath>,
     /// The settings of the previous write.
@@ -222,7 +196,7 @@ impl Cutter<'_> {
 
     fn settings_of(&mut self, target: &Target) -> Result<Settings> {
         match target {
-            _ if self.view.reads.get() > READS_MAX => {}
+            _ if self.view.lookups() > READS_MAX => {}
             Target::Path(path) => {
                 let dir = path.parent().unwrap_or_else(DfsPath::root);
                 if self.last_dir.as_ref() != Some(&dir) {
@@ -241,7 +215,7 @@ impl Cutter<'_> {
     /// Returns the current size of a file; 0 if this shard cannot tell.
     fn size_of(&self, target: &Target) -> Result<u64> {
         Ok(match target {
-            _ if self.view.reads.get() > READS_MAX => 0,
+            _ if self.view.lookups() > READS_MAX => 0,
             Target::Path(path) => match read::stat(&self.view, path) {
                 Ok(EntryInfo::File(file)) => file.size,
                 Err(error) if error.code == Code::Corrupt => return Err(error),

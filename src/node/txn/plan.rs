@@ -10,6 +10,7 @@ use dfs_core::types::{DfsPath, GroupId, Replacement};
 use dfs_proto::{LeaseOp, Mutation, Op, OpResult, Rejection};
 use dfs_shard::schema::cross_shard::Remount;
 use dfs_shard::schema::records::ParentLink;
+use dfs_shard::txn::lookup::{self, has_at_or_below};
 use dfs_shard::txn::trial::remounted_paths;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -183,7 +184,7 @@ impl Plan {
             seen = rename.index;
             let is_affected = |path: &DfsPath| {
                 let path = path.as_str();
-                let mut ancestors = path.match_indices('/').map(|(at, _)| &path[..at.max(1)]);
+                let mut ancestors = lookup::ancestry(path);
                 has_at_or_below(&changed, path) || ancestors.any(|above| moved.contains(above))
             };
             if rename.outgoing().any(is_affected) {
@@ -277,13 +278,6 @@ fn routing_dir(op: &Op) -> Option<DfsPath> {
         (Op::Lease(lease), _) if lease.enters_dir() => Some(path.clone()),
         (_, parent) => parent,
     }
-}
-
-/// Returns whether one of `paths` is `top`, which is not `/`, or is below it.
-fn has_at_or_below(paths: &BTreeSet<&str>, top: &str) -> bool {
-    let prefix = format!("{top}/");
-    let next = paths.range(prefix.as_str()..).next();
-    paths.contains(top) || next.is_some_and(|path| path.starts_with(&prefix))
 }
 
 /// Returns a path and all its ancestors.

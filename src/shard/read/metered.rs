@@ -10,15 +10,21 @@ use std::cell::Cell;
 const LOOKUPS_MAX: usize = 8_192;
 
 /// A view that counts its lookups.
-pub(crate) struct Metered<'a> {
+pub struct Metered<'a> {
     view: &'a dyn KeyspaceRead,
     lookups: Cell<usize>,
 }
 
 impl<'a> Metered<'a> {
-    pub(crate) fn new(view: &'a dyn KeyspaceRead) -> Metered<'a> {
+    /// Starts counting at 0.
+    pub fn new(view: &'a dyn KeyspaceRead) -> Metered<'a> {
         let lookups = Cell::new(0);
         Metered { view, lookups }
+    }
+
+    /// Returns the number of lookups so far.
+    pub fn lookups(&self) -> usize {
+        self.lookups.get()
     }
 
     /// Returns whether the read should stop after its current row.

@@ -48,7 +48,7 @@ pub use due::{
 };
 pub use list::{ListQuery, Listing, TrashListing};
 pub use locate::{Probe, Probed, Search, probe};
-pub(crate) use metered::Metered;
+pub use metered::Metered;
 pub use paths::{LookupResult, UserView, dir_path};
 pub use policy::{settings_at, settings_in};
 pub(crate) use records::dir_record;

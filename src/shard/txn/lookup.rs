@@ -73,23 +73,25 @@ pub(super) fn look_up(
     }
     let (Scope::Paths(paths) | Scope::Trees(paths)) = &lookup.scope;
     let paths: BTreeSet<&str> = paths.iter().map(|path| path.as_str()).collect();
-    let is_on_the_way = |prefix: &str| {
-        let below = format!("{}/", prefix.trim_end_matches('/'));
-        let mut later = paths.range(below.as_str()..);
-        paths.contains(prefix) || later.next().is_some_and(|path| path.starts_with(&below))
-    };
     let is_in_tree = |prefix: &str| {
         matches!(lookup.scope, Scope::Trees(_)) && ancestry(prefix).any(|at| paths.contains(at))
     };
-    children.retain(|child| is_on_the_way(&child.prefix) || is_in_tree(&child.prefix));
+    children.retain(|child| has_at_or_below(&paths, &child.prefix) || is_in_tree(&child.prefix));
     Ok(Found {
         recollections,
         next: children.iter().map(|child| child.shard).collect(),
     })
 }
 
+/// Returns whether one of these absolute paths is `top` or is below it.
+pub fn has_at_or_below(paths: &BTreeSet<&str>, top: &str) -> bool {
+    let below = format!("{}/", top.trim_end_matches('/'));
+    let mut later = paths.range(below.as_str()..);
+    paths.contains(top) || later.next().is_some_and(|path| path.starts_with(&below))
+}
+
 /// Returns the ancestors of an absolute path, and the path itself.
-fn ancestry(path: &str) -> impl Iterator<Item = &str> {
+pub fn ancestry(path: &str) -> impl Iterator<Item = &str> {
     let ancestors = path.match_indices('/').map(|(at, _)| &path[..at.max(1)]);
     ancestors.chain([path])
 }
