@@ -1,0 +1,303 @@
+"""Runs each operation on the cluster and on the model, and compares them.
+
+Users take turns, so each result has exactly one right value. Two kinds of work are concurrent: the
+races, and the splits, merges and leadership transfers that run during the users' operations.
+"""
+
+import collections
+import contextlib
+import os
+import random
+import zlib
+
+from harness import keys_of, until
+from mounts import background, opened, versions
+
+from .interfaces import S3, Cli, Fuse, Http
+from .tree import ADMIN, READ, WRITE, Directory, File, Rejected, Tree, User
+from .workload import CHUNK_BYTES, DIRECTORY_NAMES, SHARED_CHUNKS, WEIGHTS, NoCandidate, Workload
+
+ANN, BOB, EVE = User("ann", "staff"), User("bob", "staff"), User("eve", "guests")
+
+# Steps that consist of several operations, or that the model does not see.
+SCENARIO_WEIGHTS = {
+    "keep_open": 5,
+    "share_by_fsync": 2,
+    "race_to_create": 2,
+    "race_to_overwrite": 2,
+    "change_shards": 6,
+    "collect_garbage": 0.5,
+}
+STEPS_PER_COMPARISON = 50
+OPEN_FILES_MAX = 12
+SHARDS_MAX = 6
+# More references to a chunk than a shard examines when it looks for a duplicate.
+PRIVATE_COPIES = 70
+
+
+def _brief(value):
+    if isinstance(value, bytes):
+        return f"<{len(value)} bytes, CRC {zlib.crc32(value):08x}>"
+    return "/" + "/".join(value) if isinstance(value, tuple) else repr(value)
+
+
+def _outcome(function, *args):
+    """Returns the result of the call, or its `Rejected`."""
+    try:
+        return function(*args)
+    except Rejected as rejected:
+        return rejected
+
+
+def _agrees(actual, expected):
+    if isinstance(actual, Rejected) and isinstance(expected, Rejected):
+        return actual.args[0] in expected.args
+    return actual == expected
+
+
+class Runner:
+    """Needs a cluster of its own, and a umask of 0. It prints each step, which pytest shows on failure."""
+
+    def __init__(self, cluster, new_mount, seed):
+        self.cluster = cluster
+        self.rng = random.Random(seed)
+        self.tree = Tree()
+        self.workload = Workload(self.tree, self.rng)
+        self.succeeded = collections.Counter()  # By operation.
+        self.open_files = collections.deque()  # Descriptors.
+        self.shard_change = None  # The future of the one that may be running.
+
+        self.bucket = cluster.bucket()
+        self.root = f"/s3/{self.bucket}"
+        cluster.dfs("chmod", "777", self.root)
+        cluster.dfs("policy", "set", "/", "--chunk-size", CHUNK_BYTES)
+        self.admin = Http(cluster, self.bucket, ADMIN, cluster.admin_key, 0)
+        self.interfaces = [self.admin, S3(cluster, self.bucket, ADMIN, cluster.admin_key, 1)]
+        for node, user in enumerate([ANN, BOB, EVE]):
+            self._add_user(user, node)
+        self.mounts = [
+            Fuse(cluster, self.bucket, user, new_mount(*flags, cluster=cluster, remote=self.root, user=user.name))
+            for user, flags in [(ANN, []), (BOB, ["--strict"])]
+        ]
+        self.interfaces += 3 * self.mounts  # A mount has the most state, so it gets more turns.
+        for name in DIRECTORY_NAMES[:2]:
+            self.check(self.admin, "mkdir", (name,), 0o777)
+        cluster.dfs("shard", "split", f"{self.root}/{DIRECTORY_NAMES[0]}")
+        self._store_private_copies()
+
+    def _add_user(self, user, node):
+        cluster = self.cluster
+        cluster.dfs("user", "add", user.name, "--group", user.group)
+        key = cluster.key("--user", user.name)
+        identity = cluster.dir / f"{user.name}.dfs"
+        token = cluster.dfs("token", "create", "-q", "--user", user.name).stdout.decode().strip()
+        cluster.dfs("--identity", identity, "login", cluster.nodes[0].listen, "--token", token)
+        self.interfaces += [
+            Cli(cluster, self.bucket, user, identity),
+            Http(cluster, self.bucket, user, key, node),
+            S3(cluster, self.bucket, user, key, node - 1),
+        ]
+
+    def _store_private_copies(self):
+        """Stores half of the shared chunks many times, where no ordinary user can read them."""
+        self.cluster.dfs("mkdir", "--mode", "700", "/private")
+        self.cluster.dfs("put", "-", "/private/original", input=b"".join(2 * SHARED_CHUNKS[:3]))
+        copies = [{"op": "cp", "from": "/private/original", "to": f"/private/{n}"} for n in range(PRIVATE_COPIES)]
+        assert self.cluster.api("POST", "/v1/batch", {"operations": copies}).status == 200
+
+    def run(self, steps):
+        weights = WEIGHTS | SCENARIO_WEIGHTS
+        for step in range(1, steps + 1):
+            [name] = self.rng.choices(list(weights), list(weights.values()))
+            with contextlib.suppress(NoCandidate):
+                if name in WEIGHTS:
+                    self._run_operation(name)
+                else:
+                    getattr(self, name)()
+            if step % STEPS_PER_COMPARISON == 0:
+                self.compare_entries()
+
+    def close(self):
+        while self.open_files:
+            os.close(self.open_files.pop())
+
+    def _supporting(self, operation):
+        return [interface for interface in self.interfaces if hasattr(interface, operation)]
+
+    def _run_operation(self, operation):
+        args = getattr(self.workload, operation)()
+        interface = self.rng.choice(self._supporting(operation))
+        # For other users, these two depend on shard boundaries; see docs/design/permissions.md.
+        if operation in ("remove_tree", "undelete") and args[0][-1] in DIRECTORY_NAMES:
+            interface = self.admin
+        ctime = self._ctime(args[0]) if operation in ("rename", "rename_over", "exchange") else None
+        if self.check(interface, operation, *args) is not None:
+            return
+        if ctime:
+            assert self._ctime(args[1]) > ctime, "a rename must set the ctime"
+        for path in (arg for arg in args if isinstance(arg, tuple)):
+            read = "list" if path[-1] in DIRECTORY_NAMES else "read"
+            self.check(self.rng.choice(self._supporting(read)), read, path)
+
+    def _ctime(self, path):
+        return self.cluster.api("GET", f"/v1/entries{self.admin.remote(path)}").json()["ctime"]
+
+    def check(self, interface, operation, *args):
+        """Runs the operation on both sides, and returns its result or its `Rejected`."""
+        expected = _outcome(getattr(self.tree, operation), interface.user, *args)
+        print(f"{interface}: {operation} {' '.join(map(_brief, args))} -> {_brief(expected)}")
+        actual = None
+
+        def is_final():
+            nonlocal actual
+            actual = _outcome(interface.call, operation, *args)
+            # The guide allows these two errors for a second after a name has changed elsewhere.
+            may_lag = interface is self.mounts[0] and _agrees(actual, Rejected("exists", "ESTALE"))
+            return _agrees(actual, expected) or not may_lag
+
+        until(is_final, "the mount's cached names expire", seconds=10)
+        if not _agrees(actual, expected):
+            cause = actual if isinstance(actual, Rejected) else None
+            raise AssertionError(f"{interface}: {operation} gave {_brief(actual)}, not {_brief(expected)}") from cause
+        self.succeeded[operation] += not isinstance(expected, Rejected)
+        return expected
+
+    def _allows(self, interfaces, access):
+        """Returns a filter for the entries to which all of these users have the access."""
+        return lambda path, entry: all(
+            _outcome(self.tree.lookup, interface.user, path, access) is entry for interface in interfaces
+        )
+
+    # --- Scenarios ---
+
+    def keep_open(self):
+        """Leaves a file open and cached on a mount, which must not change any later result."""
+        mount = self.rng.choice(self.mounts)
+        path, file = self.workload.existing(File, self._allows([mount], READ))
+        print(f"{mount}: keep_open {_brief(path)}")
+        self.open_files.append(os.open(mount.local(path), os.O_RDONLY))
+        assert os.read(self.open_files[-1], len(file.data) + 1) == file.data
+        if len(self.open_files) > OPEN_FILES_MAX:
+            os.close(self.open_files.popleft())
+
+    def share_by_fsync(self):
+        """Both mounts have a file open, and overwrite the same bytes in an order that fsync defines."""
+        path, file = self.workload.existing(File, self._allows(self.mounts, READ | WRITE))
+        offset = self.rng.randrange(len(file.data))
+        print(f"share_by_fsync {_brief(path)} {offset}")
+        with contextlib.ExitStack() as stack:
+            fds = [stack.enter_context(opened(mount.local(path), os.O_RDWR)) for mount in self.mounts]
+            for writer, reader in self.rng.sample([fds, fds[::-1]], 2):
+                data = self.workload.content()
+                os.pwrite(writer, data, offset)
+                os.fsync(writer)
+                self.tree.write_at(ADMIN, path, offset, data)
+                os.fsync(reader)
+                assert os.pread(reader, len(file.data) + 1, 0) == file.data, "stale bytes after fsync"
+
+    def _race(self, interfaces, operation, args_for):
+        """Runs the operation concurrently with different contents. Returns the one winner and its content."""
+        contents = [self.workload.content() for _ in interfaces]
+        print(f"race of {', '.join(map(str, interfaces))}: {operation} {_brief(args_for(b'')[0])}")
+        calls = [
+            background(_outcome, interface.call, operation, *args_for(data))
+            for interface, data in zip(interfaces, contents)
+        ]
+        outcomes = [call.result() for call in calls]
+        losers = [outcome for outcome in outcomes if _agrees(outcome, Rejected("exists", "conflict"))]
+        assert outcomes.count(None) == 1 and len(losers) == len(outcomes) - 1, outcomes
+        winner = outcomes.index(None)
+        return interfaces[winner].user, contents[winner]
+
+    def race_to_create(self):
+        interfaces = self.rng.sample(self._supporting("create"), 3)
+        directory, _ = self.workload.existing(Directory, self._allows(interfaces, 0o7))
+        path = (*directory, f"race-{self.rng.randrange(1 << 32)}")
+        user, data = self._race(interfaces, "create", lambda data: [path, data, 0o666])
+        self.tree.create(user, path, data, 0o666)
+        self._read_and_purge(path)
+
+    def race_to_overwrite(self):
+        interfaces = self.rng.sample(self._supporting("overwrite_if"), 3)
+        directory, _ = self.workload.existing(Directory, self._allows(interfaces, 0o7))
+        path = (*directory, f"race-{self.rng.randrange(1 << 32)}")
+        self.check(self.admin, "create", path, self.workload.content(), 0o666)
+        etag = versions(self.cluster, self.admin.remote(path))[0]["etag"]
+        user, data = self._race(interfaces, "overwrite_if", lambda data: [path, etag, data])
+        self.tree.overwrite(user, path, data)
+        self._read_and_purge(path)
+
+    def _read_and_purge(self, path):
+        """Ends a race. Its file must go, or later steps would depend on the winner as well as the seed."""
+        self.check(self.rng.choice(self._supporting("read")), "read", path)
+        self.cluster.dfs("rm", "--purge", self.admin.remote(path))
+        del self.tree.lookup(ADMIN, path[:-1]).entries[path[-1]]
+
+    def change_shards(self):
+        """Starts a split, a merge or a leadership transfer, and lets it run during the next steps."""
+        self._finish_shard_change()
+        directory = self.admin.remote(self.workload.existing(Directory)[0])
+        rng = random.Random(self.rng.random())  # The existing shards depend on timing.
+        shards = [shard for shard in self.cluster.json("shard", "ls") if shard["prefix"].startswith("/")]
+        shard = rng.choice(shards)
+        commands = [["transfer", shard["group"], "--to", rng.choice(self.cluster.nodes).id]]
+        if shard["prefix"] != "/":
+            commands += [["merge", shard["prefix"]]]
+        if len(shards) < SHARDS_MAX:
+            commands += 2 * [["split", directory]]
+        command = rng.choice(commands)
+        print("shard", *command)
+        self.shard_change = background(self.cluster.dfs, "shard", *command, status=None)
+
+    def _finish_shard_change(self):
+        if self.shard_change:
+            result = self.shard_change.result()
+            self.shard_change = None
+            # It is `not_found` or `conflict` if the users have changed the directory meanwhile.
+            assert result.returncode in (0, 3, 4), result
+            self.succeeded[result.args[2]] += result.returncode == 0
+
+    def collect_garbage(self):
+        """Purges the trash, and deletes the chunks that have been unused for a minute."""
+        self._finish_shard_change()
+        print("gc --now")
+        self.cluster.dfs("gc", "--now")
+        self.tree.purge_trash()
+
+    # --- Comparisons of the whole tree ---
+
+    def _files(self):
+        return {path: entry for path, entry in self.tree.root.walk() if isinstance(entry, File)}
+
+    def compare_entries(self):
+        """Compares `find`, `du` and the bucket's keys with the model."""
+        self._finish_shard_change()
+        files = self._files()
+        expected = {
+            self.admin.remote(path): (entry.owner, entry.mode, len(entry.data) if path in files else None)
+            for path, entry in self.tree.root.walk()
+            if path
+        }
+        found = {
+            entry["path"]: (User(entry["owner"], entry["group"]), int(entry["mode"], 8), entry.get("size"))
+            for entry in self.cluster.json("find", self.root)["entries"]
+        }
+        assert found == expected
+        usage = self.cluster.json("du", self.root)
+        assert usage["entries"] == len(expected)
+        assert usage["bytes"] == sum(len(file.data) for file in files.values())
+        keys = [key for key in keys_of(self.cluster.s3(), self.bucket) if not key.endswith("/")]
+        assert keys == sorted("/".join(path) for path in files)
+
+    def compare_contents(self):
+        """Reads every version of every file, and runs `dfs fsck`."""
+        self._finish_shard_change()
+        for path, file in self._files().items():
+            remote = self.admin.remote(path)
+            stored = [
+                self.cluster.api("GET", f"/v1/files{remote}?version={version['version']}").body
+                for version in reversed(versions(self.cluster, remote))
+            ]
+            expected = [data for data, _ in file.history] + [file.data]
+            assert list(map(_brief, stored)) == list(map(_brief, expected)), remote
+        self.cluster.dfs("fsck")

@@ -1,0 +1,257 @@
+"""The reference model: a tree in memory, with the rules of docs/design/permissions.md.
+
+It knows nothing of shards, chunks or caches, because no result may depend on them. A path is a
+tuple of names below the root. An operation either raises `Rejected` and changes nothing, or succeeds.
+"""
+
+from dataclasses import dataclass, field
+
+READ, WRITE, SEARCH = 0o4, 0o2, 0o1
+STICKY = 0o1000
+
+
+class Rejected(Exception):
+    """`args` are error codes. The model lists all that apply, and dfs may return any of them."""
+
+
+@dataclass(frozen=True)
+class User:
+    name: str
+    group: str
+
+
+ADMIN = User("admin", "admin")
+
+
+@dataclass(eq=False)
+class Entry:
+    owner: User
+    mode: int
+
+    def allows(self, user, access):
+        shift = 6 if user == self.owner else 3 if user.group == self.owner.group else 0
+        return user == ADMIN or (self.mode >> shift) & access == access
+
+    def is_owned_by(self, user):
+        return user in (ADMIN, self.owner)
+
+
+@dataclass(eq=False)
+class File(Entry):
+    data: bytes
+    history: list = field(default_factory=list)  # (data, mode) of old versions, oldest first.
+
+    def commit(self, data):
+        self.history.append((self.data, self.mode))
+        self.data = data
+
+
+@dataclass(eq=False)
+class Directory(Entry):
+    entries: dict = field(default_factory=dict)
+    trash: list = field(default_factory=list)  # (name, entry, user who removed it), oldest first.
+
+    def walk(self, path=()):
+        """Yields the path and entry of this directory and of everything below it."""
+        yield path, self
+        for name, entry in sorted(self.entries.items()):
+            if isinstance(entry, Directory):
+                yield from entry.walk((*path, name))
+            else:
+                yield (*path, name), entry
+
+    def may_purge(self, user, entry):
+        return self.is_owned_by(user) or entry.is_owned_by(user)
+
+    def may_remove(self, user, entry):
+        return self.allows(user, WRITE) and (not self.mode & STICKY or self.may_purge(user, entry))
+
+    def move_to_trash(self, user, name):
+        self.trash.append((name, self.entries.pop(name), user))
+
+
+def _reject_if(**conditions):
+    if codes := [code for code, applies in conditions.items() if applies]:
+        raise Rejected(*codes)
+
+
+def _check_all(*checks):
+    """Returns the results of the functions, or raises the codes of all that are rejected."""
+    results = []
+    codes = []
+    for check in checks:
+        try:
+            results.append(check())
+        except Rejected as rejected:
+            codes += rejected.args
+    if codes:
+        raise Rejected(*codes)
+    return results
+
+
+class Tree:
+    def __init__(self):
+        self.root = Directory(ADMIN, 0o777)
+
+    def lookup(self, user, path, access=0):
+        entry = self.root
+        for name in path:
+            _reject_if(denied=not entry.allows(user, SEARCH))
+            _reject_if(not_found=name not in entry.entries)
+            entry = entry.entries[name]
+        _reject_if(denied=not entry.allows(user, access))
+        return entry
+
+    def _parent_to_create(self, user, path):
+        parent = self.lookup(user, path[:-1], SEARCH)
+        _reject_if(exists=path[-1] in parent.entries, denied=not parent.allows(user, WRITE))
+        return parent
+
+    def _parent_to_remove(self, user, path):
+        parent = self.lookup(user, path[:-1], SEARCH)
+        entry = parent.entries.get(path[-1])
+        _reject_if(not_found=not entry, denied=not parent.may_remove(user, entry or parent))
+        return parent
+
+    def _parent_to_move(self, user, source, target):
+        parent = self._parent_to_remove(user, source)
+        entry = parent.entries[source[-1]]
+        if isinstance(entry, Directory) and source[:-1] != target[:-1]:
+            _reject_if(denied=not entry.allows(user, WRITE))
+        return parent
+
+    # --- Reads ---
+
+    def read(self, user, path):
+        return self.lookup(user, path, READ).data
+
+    def read_range(self, user, path, offset, length):
+        return self.read(user, path)[offset : offset + length]
+
+    def read_previous(self, user, path):
+        """Reads the version before the current one."""
+        file = self.lookup(user, path, READ)
+        data, mode = file.history[-1]
+        _reject_if(denied=not Entry(file.owner, mode).allows(user, READ))
+        return data
+
+    def list(self, user, path):
+        return sorted(self.lookup(user, path, READ).entries)
+
+    # --- Content ---
+
+    def create(self, user, path, data, mode):
+        self._parent_to_create(user, path).entries[path[-1]] = File(user, mode, data)
+
+    def create_object(self, user, path, data):
+        # A multipart upload starts like an overwrite; only its completion has the condition.
+        taken = self.lookup(user, path[:-1], SEARCH).entries.get(path[-1])
+        parent, _ = _check_all(
+            lambda: self._parent_to_create(user, path),
+            lambda: _reject_if(denied=taken and not taken.allows(user, WRITE)),
+        )
+        inherited = 0 if parent.mode & STICKY else parent.mode & 0o666
+        self.create(user, path, data, 0o644 | inherited)
+
+    def overwrite(self, user, path, data):
+        self.lookup(user, path, WRITE).commit(data)
+
+    def append(self, user, path, data):
+        file = self.lookup(user, path, WRITE)
+        file.commit(file.data + data)
+
+    def write_at(self, user, path, offset, data):
+        file = self.lookup(user, path, WRITE)
+        file.commit(file.data[:offset].ljust(offset, b"\0") + data + file.data[offset + len(data) :])
+
+    def truncate(self, user, path, size):
+        file = self.lookup(user, path, WRITE)
+        file.commit(file.data[:size].ljust(size, b"\0"))
+
+    def copy(self, user, source, target):
+        file, _ = _check_all(
+            lambda: self.lookup(user, source, READ), lambda: self._parent_to_create(user, target)
+        )
+        self.create(user, target, file.data, file.mode)
+
+    def restore_previous(self, user, path):
+        self.overwrite(user, path, self.read_previous(user, path))
+
+    def delete_version(self, user, path):
+        """Erases the current version of a file that has an older one."""
+        parent = self._parent_to_remove(user, path)
+        file = parent.entries[path[-1]]
+        _reject_if(denied=not parent.may_purge(user, file) or not file.allows(user, READ))
+        file.data, mode = file.history.pop()
+        file.mode &= mode
+
+    # --- Names and attributes ---
+
+    def mkdir(self, user, path, mode):
+        self._parent_to_create(user, path).entries[path[-1]] = Directory(user, mode)
+
+    def chmod(self, user, path, mode):
+        entry = self.lookup(user, path)
+        _reject_if(denied=not entry.is_owned_by(user))
+        entry.mode = mode
+
+    def remove(self, user, path):
+        self._parent_to_remove(user, path).move_to_trash(user, path[-1])
+
+    # The workload removes a tree only as the administrator, for whom that is one step.
+    remove_tree = remove
+
+    def rmdir(self, user, path):
+        _check_all(
+            lambda: self._parent_to_remove(user, path),
+            lambda: _reject_if(not_empty=self.lookup(user, path).entries),
+        )
+        self.remove(user, path)
+
+    def undelete(self, user, path):
+        """Restores the newest deletion of the name that the user has removed or owns."""
+        trash = self.lookup(user, path[:-1], SEARCH).trash
+        rows = [
+            (name, entry, remover)
+            for name, entry, remover in trash
+            if name == path[-1] and (user == remover or entry.is_owned_by(user))
+        ]
+        parent, _ = _check_all(lambda: self._parent_to_create(user, path), lambda: _reject_if(denied=not rows))
+        trash.remove(rows[-1])
+        name, entry, _ = rows[-1]
+        parent.entries[name] = entry
+
+    def rename(self, user, source, target):
+        """Renames to a name that must be free."""
+        old, new = _check_all(
+            lambda: self._parent_to_move(user, source, target),
+            lambda: self._parent_to_create(user, target),
+        )
+        new.entries[target[-1]] = old.entries.pop(source[-1])
+
+    def rename_over(self, user, source, target):
+        """Renames a file over another file."""
+        old, new = _check_all(
+            lambda: self._parent_to_move(user, source, target),
+            lambda: self._parent_to_remove(user, target),
+        )
+        new.move_to_trash(user, target[-1])
+        new.entries[target[-1]] = old.entries.pop(source[-1])
+
+    def exchange(self, user, first, second):
+        a, b = _check_all(
+            lambda: self._parent_to_move(user, first, second),
+            lambda: self._parent_to_move(user, second, first),
+        )
+        a.entries[first[-1]], b.entries[second[-1]] = b.entries[second[-1]], a.entries[first[-1]]
+
+    def create_batch(self, user, paths, data):
+        """Creates all of the files, or none."""
+        _check_all(*(lambda path=path: self._parent_to_create(user, path) for path in paths))
+        for path in paths:
+            self.create(user, path, data, 0o666)
+
+    def purge_trash(self):
+        for _, entry in self.root.walk():
+            if isinstance(entry, Directory):
+                entry.trash.clear()

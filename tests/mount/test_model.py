@@ -1,0 +1,55 @@
+"""Random operations of four users through every interface, against the reference model in `model/`.
+
+MODEL_SEEDS (as `A..B`, both included) and MODEL_STEPS change the long run. A seed repeats the users'
+operations, but not their timing.
+"""
+
+import contextlib
+import os
+
+import pytest
+
+from harness import until
+
+pytest.register_assert_rewrite("model")
+
+from model import Runner  # noqa: E402
+from model.workload import WEIGHTS  # noqa: E402
+
+FIRST_SEED, LAST_SEED = map(int, os.environ.get("MODEL_SEEDS", "1..2").split(".."))
+STEPS = int(os.environ.get("MODEL_STEPS", "2000"))
+
+
+@pytest.fixture
+def runner(new_cluster, new_mount, seed):
+    with contextlib.ExitStack() as stack:
+        stack.callback(os.umask, os.umask(0))
+        yield stack.enter_context(contextlib.closing(Runner(new_cluster(), new_mount, seed)))
+
+
+def deleted_chunks(cluster):
+    lines = cluster.api("GET", "/metrics").body.decode().splitlines()
+    return sum(int(line.split()[-1]) for line in lines if line.startswith("dfs_gc_removed_chunks_total"))
+
+
+@pytest.mark.seconds(300)
+@pytest.mark.parametrize("seed", [0])
+def test_short_run(runner):
+    runner.run(400)
+    runner.compare_contents()
+    assert [operation for operation in WEIGHTS if not runner.succeeded[operation]] == []
+
+
+@pytest.mark.slow
+@pytest.mark.seconds(600 + STEPS)
+@pytest.mark.parametrize("seed", range(FIRST_SEED, LAST_SEED + 1))
+def test_long_run(runner):
+    def has_deleted_chunks():
+        runner.collect_garbage()
+        runner.run(50)
+        return deleted_chunks(runner.cluster) > 0
+
+    runner.run(STEPS)
+    until(has_deleted_chunks, "garbage collection deletes a chunk", seconds=400)
+    runner.compare_contents()
+    print(runner.succeeded)
