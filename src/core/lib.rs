@@ -4,13 +4,16 @@
 //! - [`types`]: identifiers, paths, attributes and certificates.
 //! - [`limits`]: every limit and default.
 //! - [`outboard`]: the verification of part of a chunk.
+//! - [`text`]: the escaping of untrusted text.
 //! - [`codec`]: the binary encoding on the wire and on disk.
 //! - [`config`]: the settings, and the syntax of sizes and durations.
 
+mod allowance;
 pub mod codec;
 pub mod config;
 pub mod error;
 pub mod limits;
 pub mod outboard;
+pub mod text;
 pub mod types;
 mod values;
