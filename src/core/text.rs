@@ -1,5 +1,6 @@
 //! Pure: makes text that a user has chosen, such as a file name, safe to show to another user.
 
+use std::borrow::Cow;
 use std::fmt::{self, Write};
 
 /// Displays untrusted text. With `escape`, control characters are written as escape sequences, so
@@ -25,10 +26,10 @@ impl<'a> Escaped<'a> {
     }
 }
 
-/// Returns whether `c` changes how a terminal shows the following text: control characters and
-/// bidirectional formatting characters.
+/// Returns whether `c` changes how a terminal shows the following text: control characters, line
+/// separators and bidirectional formatting characters.
 fn needs_escape(c: char) -> bool {
-    c.is_control() || matches!(c, '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
+    c.is_control() || matches!(c, '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
 }
 
 impl fmt::Display for Escaped<'_> {
@@ -45,6 +46,24 @@ impl fmt::Display for Escaped<'_> {
         }
         Ok(())
     }
+}
+
+/// Escapes output that is formatted already, and keeps its line feeds and tabs. It uses the notation
+/// of JSON, so a JSON document keeps its meaning. Encoders of JSON escape only U+0000 to U+001F.
+pub fn escape_document(text: &str) -> Cow<'_, str> {
+    let is_unsafe = |c: char| needs_escape(c) && !matches!(c, '\n' | '\t');
+    if !text.contains(is_unsafe) {
+        return text.into();
+    }
+    let mut escaped = String::new();
+    for c in text.chars() {
+        if is_unsafe(c) {
+            escaped += &format!("\\u{:04x}", u32::from(c));
+        } else {
+            escaped.push(c);
+        }
+    }
+    escaped.into()
 }
 
 #[cfg(test)]

@@ -3,7 +3,6 @@
 use crate::admin::node::show_done;
 use crate::output::error::{Failure, Outcome, print_note};
 use crate::output::table::Table;
-use crate::output::text::Escaped;
 use crate::support::confirm::ConfirmFlags;
 use crate::support::context::Context;
 use crate::support::secret::read_secret;
@@ -191,7 +190,7 @@ fn table(keys: &[KeyInfo], now: WallTime) -> Table {
         table.row(vec![
             key.id.clone(),
             key.user.clone(),
-            Escaped::always(scope.prefix.as_str()).to_string(),
+            scope.prefix.to_string(),
             format!("{access}{}", if scope.admin { ",admin" } else { "" }),
             Time::human(key.created).to_string(),
             match scope.expires {

@@ -1,7 +1,7 @@
 //! `dfs df`: shows the capacity of the cluster, and what uses it.
 
 use crate::output::error::{Failure, Outcome, print_note};
-use crate::output::text::{Count, Escaped};
+use crate::output::text::Count;
 use crate::support::context::Context;
 use dfs_core::config::units::{human_duration, human_size};
 use dfs_core::error::Code;
@@ -37,7 +37,7 @@ pub async fn run(_: Args, cx: &Context) -> Outcome {
         cx.out.write(|out| write_text(out, &df))?;
         cx.out.flush()?;
         for problem in &df.problems {
-            print_note(Escaped::always(problem));
+            print_note(problem);
         }
     }
     match df.problems.is_empty() {

@@ -105,7 +105,7 @@ fn print(cx: &Context, page: &EventPage) -> Outcome {
             continue;
         }
         let (time, severity, code) = (Time::human(event.time), event.severity, event.code);
-        let message = Escaped::new(event.message, cx.out.terminal);
+        let message = Escaped::always(event.message);
         (cx.out).line(format_args!("{time}  {severity:<8}  {code:<24}  {message}"))?;
     }
     Ok(())

@@ -2,6 +2,7 @@
 
 use crate::admin::ring::show_chunk_locations;
 use crate::output::error::{Failure, Outcome};
+use crate::output::text::Escaped;
 use crate::support::context::Context;
 use dfs_core::error::Error;
 use dfs_core::types::{DfsPath, GroupId, NodeId, ReadLevel};
@@ -100,7 +101,8 @@ fn show(
     let replicas: Vec<String> = shard.replicas.iter().map(ToString::to_string).collect();
     cx.out.line(format_args!(
         "   shard: {}, rooted at {}",
-        shard.group, shard.prefix
+        shard.group,
+        Escaped::always(&shard.prefix)
     ))?;
     cx.out
         .line(format_args!("  leader: {leader} (term {})", shard.term))?;

@@ -81,7 +81,7 @@ fn show(cx: &Context, path: &DfsPath, report: &FsckReport) -> Outcome {
         });
     }
     for problem in &report.problems {
-        cx.out.line(Escaped::new(problem, cx.out.terminal))?;
+        cx.out.line(Escaped::always(problem))?;
     }
     let dirs = Count(report.dirs, "directory", "directories");
     let files = Count(report.files, "file", "files");

@@ -2,7 +2,7 @@
 
 use crate::admin::df::{size, write_rows};
 use crate::output::error::{Outcome, print_note};
-use crate::output::text::{Count, Escaped};
+use crate::output::text::Count;
 use crate::support::confirm::ConfirmFlags;
 use crate::support::context::Context;
 use dfs_client::Client;
@@ -94,7 +94,7 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
     cx.out.write(|out| write_text(out, &gc, args.now))?;
     cx.out.flush()?;
     for problem in &df.problems {
-        print_note(Escaped::always(problem));
+        print_note(problem);
     }
     Ok(())
 }

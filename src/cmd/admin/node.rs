@@ -6,7 +6,6 @@ mod wait;
 use crate::admin::node_names::{names, resolve};
 use crate::output::error::{Failure, Outcome};
 use crate::output::table::Table;
-use crate::output::text::Escaped;
 use crate::support::confirm::ConfirmFlags;
 use crate::support::context::Context;
 use dfs_client::Client;
@@ -264,7 +263,7 @@ async fn list(client: &Client, cx: &Context) -> Outcome {
         };
         table.row(vec![
             node.node.to_string(),
-            Escaped::always(name_of(node.node).unwrap_or("-")).to_string(),
+            name_of(node.node).unwrap_or("-").to_string(),
             node.state.clone(),
             node.address.clone(),
             node.zone.clone(),

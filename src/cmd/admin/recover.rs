@@ -2,6 +2,7 @@
 
 use crate::admin::node_names::resolve_all;
 use crate::output::error::{Outcome, print_note};
+use crate::output::text::Escaped;
 use crate::support::confirm::ask;
 use crate::support::context::Context;
 use dfs_core::error::Error;
@@ -96,7 +97,7 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
         return cx.out.json(&to_json(&outcome, args.dry_run));
     }
     for line in details(&outcome) {
-        cx.out.line(line)?;
+        cx.out.line(Escaped::always(&line))?;
     }
     if args.finish {
         return Ok(());

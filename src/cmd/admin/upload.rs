@@ -2,7 +2,7 @@
 
 use crate::output::error::{Failure, Outcome};
 use crate::output::table::Table;
-use crate::output::text::{Count, Escaped};
+use crate::output::text::Count;
 use crate::support::confirm::ConfirmFlags;
 use crate::support::context::Context;
 use crate::support::items::Items;
@@ -233,11 +233,11 @@ fn table(uploads: &[UnfinishedUpload], names: &AccountNames) -> Table {
         table.row(vec![
             upload.upload.id.to_string(),
             kind(upload).into(),
-            Escaped::always(&names.user(upload.user)).to_string(),
+            names.user(upload.user).to_string(),
             human_size(upload.bytes),
             duration(upload.idle_ms),
             duration(upload.expires_in_ms),
-            Escaped::always(upload.path.as_str()).to_string(),
+            upload.path.to_string(),
         ]);
     }
     table

@@ -3,6 +3,7 @@
 
 use crate::output::text::Escaped;
 use dfs_core::error::{Code, Error, Reason};
+use dfs_core::text::escape_document;
 use dfs_core::types::Kind;
 use dfs_json::ErrorJson;
 use serde::Serialize;
@@ -101,10 +102,9 @@ pub fn render_error(error: &Error, json: bool) -> String {
     let document = ErrorDocument {
         error: ErrorJson::new(error),
     };
-    let mut line =
+    let line =
         serde_json::to_string(&document).expect("strings and numbers always serialize to JSON");
-    line.push('\n');
-    line
+    format!("{}\n", escape_document(&line))
 }
 
 /// Writes an error to standard error.

@@ -2,6 +2,7 @@
 //! buffer. A closed pipe ends the command without a message.
 
 use crate::output::error::{Failure, Outcome};
+use dfs_core::text::escape_document;
 use parking_lot::Mutex;
 use serde::Serialize;
 use std::fs::File;
@@ -37,15 +38,20 @@ impl Output {
         Output { writer, terminal }
     }
 
-    /// Runs `write` with the lock held, so that its output is not interleaved.
+    /// Runs `write` with the lock held, so that its output is not interleaved. A terminal gets no
+    /// control characters but line feeds and tabs, whatever `write` produces.
     pub fn write(&self, write: impl FnOnce(&mut dyn Write) -> io::Result<()>) -> Outcome {
         let mut writer = self.writer.lock();
-        let written = write(&mut *writer);
-        let flushed = match written {
-            Ok(()) if self.terminal => writer.flush(),
-            other => other,
-        };
-        flushed.map_err(Failure::output)
+        if !self.terminal {
+            return write(&mut *writer).map_err(Failure::output);
+        }
+        let mut bytes = Vec::new();
+        write(&mut bytes).map_err(Failure::output)?;
+        let text = String::from_utf8_lossy(&bytes);
+        let written = writer.write_all(escape_document(&text).as_bytes());
+        written
+            .and_then(|()| writer.flush())
+            .map_err(Failure::output)
     }
 
     /// Writes one JSON document on its own line.
@@ -105,6 +111,20 @@ mod tests {
         assert!(shared.0.lock().is_empty(), "output to a pipe is buffered");
         output.flush().unwrap();
         assert_eq!(&shared.0.lock()[..], b"[1,2]\nx\n");
+    }
+
+    #[test]
+    fn a_terminal_gets_no_escape_sequence_and_json_keeps_its_meaning() {
+        let name = "a\x1b[2J\u{9b}2J\u{202e}";
+        let shared = Shared::default();
+        let output = Output::new(Box::new(shared.clone()), true);
+        output.line(name).unwrap();
+        output.json(&name).unwrap();
+        let text = String::from_utf8(shared.0.lock().clone()).unwrap();
+        let (line, json) = text.split_once('\n').unwrap();
+        assert_eq!(line, r"a\u001b[2J\u009b2J\u202e");
+        assert!(json.is_ascii());
+        assert_eq!(serde_json::from_str::<String>(json).unwrap(), name);
     }
 
     #[test]

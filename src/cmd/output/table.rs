@@ -1,6 +1,7 @@
 //! Pure: formats small tables in aligned columns. Meant for output that fits on a screen; listings
 //! write their lines directly.
 
+use crate::output::text::Escaped;
 use comfy_table::presets::NOTHING;
 use std::fmt::{self, Display};
 
@@ -17,10 +18,11 @@ impl Table {
         Table(table)
     }
 
-    /// Adds a row. It must have as many cells as the header.
+    /// Adds a row, and escapes its cells. It must have as many cells as the header.
     pub fn row(&mut self, cells: Vec<String>) {
         debug_assert_eq!(cells.len(), self.0.column_iter().count());
-        self.0.add_row(cells);
+        self.0
+            .add_row(cells.iter().map(|cell| Escaped::always(cell)));
     }
 }
 

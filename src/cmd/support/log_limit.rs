@@ -4,6 +4,7 @@
 //! Lines are alike if they come from the same place in the code and name the same node, group or
 //! disk. Events and debug lines are never suppressed.
 
+use dfs_core::text::escape_document;
 use dfs_node::EVENT_LOG_TARGET;
 use parking_lot::Mutex;
 use std::collections::HashMap;
@@ -79,12 +80,15 @@ where
     ) -> fmt::Result {
         let suppressed = match self.admit(event) {
             None => return Ok(()),
-            Some(0) => return self.format.format_event(cx, writer, event),
+            Some(0) if !self.is_json => return self.format.format_event(cx, writer, event),
             Some(suppressed) => suppressed,
         };
         let mut line = String::new();
         (self.format).format_event(cx, Writer::new(&mut line), event)?;
-        let line = line.trim_end();
+        let line = escape_document(line.trim_end());
+        if suppressed == 0 {
+            return writeln!(writer, "{line}");
+        }
         match line.strip_suffix('}').filter(|_| self.is_json) {
             Some(open) => writeln!(writer, "{open},\"suppressed\":{suppressed}}}"),
             None => writeln!(writer, "{line} suppressed={suppressed}"),

@@ -5,8 +5,12 @@ use crate::support::context::env_var;
 use crate::support::log_limit::RateLimited;
 use crate::support::log_writer::LogWriter;
 use dfs_core::config::LogFormat;
+use dfs_core::text::Escaped;
 use tracing_subscriber::EnvFilter;
 use tracing_subscriber::fmt::writer::BoxMakeWriter;
+use tracing_subscriber::field::RecordFields;
+use tracing_subscriber::fmt::FormatFields;
+use tracing_subscriber::fmt::format::{DefaultFields, Writer};
 
 /// Returns the log filter: `info` for a server and warnings for a client, unless `-q` or `-v` select
 /// another level. With `--json` a client logs nothing by default, so that scripts find only error
@@ -50,6 +54,17 @@ fn writer(kind: Log) -> BoxMakeWriter {
     BoxMakeWriter::new(std::io::stderr)
 }
 
+/// Escapes the message and the fields of a text line, so that a file name cannot forge another line.
+struct EscapedFields;
+
+impl<'w> FormatFields<'w> for EscapedFields {
+    fn format_fields<R: RecordFields>(&self, mut out: Writer<'w>, fields: R) -> std::fmt::Result {
+        let mut text = String::new();
+        DefaultFields::new().format_fields(Writer::new(&mut text), fields)?;
+        write!(out, "{}", Escaped::always(&text))
+    }
+}
+
 /// Sets up logging to standard error. `DFS_LOG` replaces the default filter.
 pub fn init_logging(globals: &Globals, kind: Log) {
     let serving = kind != Log::Client;
@@ -59,6 +74,7 @@ pub fn init_logging(globals: &Globals, kind: Log) {
         && env_var("NO_COLOR").is_none_or(|value| value.is_empty());
     let log = tracing_subscriber::fmt()
         .with_env_filter(env_filter.unwrap_or_else(|| EnvFilter::new(level)))
+        .fmt_fields(EscapedFields)
         .with_ansi(colour)
         .with_target(false)
         // The subscriber would panic if standard error cannot be written.

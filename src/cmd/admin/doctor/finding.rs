@@ -129,7 +129,7 @@ pub fn render(findings: &[Finding], verbose: bool) -> String {
         // Messages and paths come from other machines.
         let mut row = |level: Level, subject: &str, text: &str| {
             let cells = [level.name(), name, subject, text];
-            table.row(cells.map(|cell| Escaped::always(cell).to_string()).into());
+            table.row(cells.map(|cell| cell.to_string()).into());
         };
         let is_shared = !verbose && all.iter().filter(|it| it.result == Level::Ok).count() > 1;
         if is_shared {

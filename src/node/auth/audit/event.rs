@@ -2,6 +2,7 @@
 
 use crate::caller::Caller;
 use dfs_core::error::{Code, Error, Reason};
+use dfs_core::text::escape_document;
 use dfs_core::types::{DfsPath, WallTime};
 use dfs_net::{AdmissionError, Peer};
 use serde::Serialize;
@@ -164,7 +165,8 @@ pub(super) fn line(time: WallTime, fields: &impl Serialize) -> String {
     let time = jiff::Timestamp::from_millisecond(time.0).unwrap_or(jiff::Timestamp::UNIX_EPOCH);
     let time = format!("{time:.3}");
     let line = serde_json::to_string(&Line { time, fields });
-    line.expect("the fields are an object with text keys") + "\n"
+    let line = line.expect("the fields are an object with text keys");
+    format!("{}\n", escape_document(&line))
 }
 
 fn shorten(value: &mut Value) {

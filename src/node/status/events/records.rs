@@ -1,6 +1,7 @@
 //! Pure: turns the changes of one round into events. Many changes of one kind become one event.
 
 use crate::status::events::wording::Change;
+use dfs_core::text::Escaped;
 use dfs_core::types::{Extensions, NodeId, WallTime};
 use dfs_proto::{ClusterEvent, EventRecord};
 
@@ -60,10 +61,8 @@ fn summarize(mut all: Vec<Change>) -> Change {
     }
 }
 
-/// Shortens a message and replaces its control characters, with which a path could forge log lines.
+/// Shortens a message and escapes its control characters, with which a path could forge log lines.
 fn one_line(message: &str) -> String {
-    let chars = message.chars().take(MESSAGE_CHARS_MAX);
-    chars
-        .map(|c| if c.is_control() { '?' } else { c })
-        .collect()
+    let escaped = Escaped::always(message).to_string();
+    escaped.chars().take(MESSAGE_CHARS_MAX).collect()
 }

@@ -134,7 +134,7 @@ fn a_check_is_reported_when_it_is_raised_changes_its_severity_and_ends() {
     monitor.status.checks.clear();
     assert_eq!(monitor.run(10), ["disk_filling_cleared node 2"]);
     let expected = [
-        "a?b",
+        "a\\nb",
         "the cluster is yellow",
         "c",
         "the cluster is red",
