@@ -3,12 +3,14 @@
 use crate::client::Client;
 use crate::download::options::GetOptions;
 use crate::version::OpenVersion;
-use dfs_core::error::{Error, Reason, Result};
+use dfs_core::error::{Code, Error, Reason, Result};
 use dfs_core::types::{Content, DfsPath, FileInfo, Kind, Name, ReadLevel, Special};
 use dfs_proto::EntryInfo;
 
 /// Links followed for one path (Linux `MAXSYMLINKS`).
 const LINKS_MAX: u32 = 40;
+/// The mode bit that protects the users of a shared directory from each other (`S_ISVTX`).
+const STICKY: u16 = 0o1000;
 
 impl Client {
     /// Follows every symbolic link in `path`, as realpath(3) does, and returns the resulting path
@@ -16,7 +18,8 @@ impl Client {
     /// read at its own point in time.
     ///
     /// # Errors
-    /// `not_found` for a dangling link; `failed` for a loop.
+    /// `not_found` for a dangling link; `failed` for a loop; `denied` for another user's link in a
+    /// sticky directory.
     pub async fn follow_links(
         &self,
         path: &DfsPath,
@@ -60,6 +63,8 @@ impl Client {
                 (path, found) = (next, Some(entry));
                 continue;
             };
+            let trusted = self.ensure_link_trusted(&path, &entry, level).await;
+            trusted.map_err(|e| e.at(&next))?;
             links += 1;
             if links > LINKS_MAX {
                 return Err(Error::failed("too many levels of symbolic links (a loop)")
@@ -78,6 +83,30 @@ impl Client {
             Some(entry) => Ok((path, entry)),
             None => self.stat(&path, level).await.map(|entry| (path, entry)),
         }
+    }
+
+    /// Rejects a link in a sticky directory unless the caller or the directory's owner owns it, like
+    /// Linux's `fs.protected_symlinks`. It could lead to a file that only the caller may read.
+    async fn ensure_link_trusted(
+        &self,
+        dir: &DfsPath,
+        link: &EntryInfo,
+        level: ReadLevel,
+    ) -> Result<()> {
+        let owner = link.attrs().map(|attrs| attrs.uid);
+        if owner == Some(self.with_hello(|hello| hello.user.0)) {
+            return Ok(());
+        }
+        let dir = self.stat(dir, level).await?;
+        if dir
+            .attrs()
+            .is_some_and(|dir| dir.mode & STICKY != 0 && Some(dir.uid) != owner)
+        {
+            let why =
+                "the link is not followed (it is another user's, and its directory is sticky)";
+            return Err(Error::new(Code::Denied, why).hint("use the path of its target"));
+        }
+        Ok(())
     }
 
     /// Opens the version that `options` selects, after following links if it asks for that.

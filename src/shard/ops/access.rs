@@ -10,16 +10,20 @@
 
 use crate::schema::command::Principal;
 use crate::schema::cross_shard::Remount;
-use crate::schema::records::{Deleted, DirRecord, Entry};
+use crate::schema::records::{DirRecord, Entry};
 use crate::schema::reject::{OpError, StepResult, reject};
 use crate::state::caller::Caller;
 use crate::state::permission::{Permissions, READ, STICKY, WRITE};
 use crate::state::precondition;
 use crate::state::resolve::{self, EntryLocation, StoredEntry};
+use crate::state::trash::{self, StoredDeletion};
 use crate::state::write_batch::WriteBatch;
 use dfs_core::error::{Reason, Result};
 use dfs_core::types::{Attrs, DfsPath, ETag, FileInfo, Inode, Precondition, RecursiveStats};
 use dfs_proto::{Effect, EntryRef, OpOutput};
+
+/// Deletions of one name by other users that an undelete skips. Each costs a seek.
+const SKIPPED_DELETIONS_MAX: usize = 256;
 
 // --- paths ---
 
@@ -203,18 +207,27 @@ pub(crate) fn purge(
     ensure(caller, may, Reason::OnlyOwnerPurges)
 }
 
-/// Rejects unless the caller has removed an entry or owns it. The owner of a removed mount point is
-/// unknown.
-pub(crate) fn undelete(
+/// Returns the newest deletion of a name that the caller has removed or owns. Skips those of other
+/// users, who could otherwise block it. The owner of a removed mount point is unknown.
+pub(crate) fn deletion_to_restore(
     batch: &mut WriteBatch<'_>,
     caller: &Caller<'_>,
-    row: &Deleted,
-) -> StepResult<()> {
+    location: &EntryLocation,
+) -> StepResult<StoredDeletion> {
     let user = caller.user;
-    let may = user.admin
-        || row.user == Some(user.uid)
-        || permissions(batch, &row.entry)?.is_some_and(|entry| user.owns(entry));
-    ensure(caller, may, Reason::NotOwnerOrRemover)
+    let newest = trash::newest(batch, location, None)?;
+    let mut found = newest.ok_or(Reason::NothingToUndelete)?;
+    for _ in 0..SKIPPED_DELETIONS_MAX {
+        let may = user.admin
+            || found.row.user == Some(user.uid)
+            || permissions(batch, &found.row.entry)?.is_some_and(|entry| user.owns(entry));
+        if may || !batch.header().has_isolation() {
+            return ensure(caller, may, Reason::NotOwnerOrRemover).map(|()| found);
+        }
+        let older = trash::newest(batch, location, Some(&found))?;
+        found = older.ok_or(Reason::NotOwnerOrRemover)?;
+    }
+    reject(Reason::NotOwnerOrRemover)
 }
 
 // --- ETags ---

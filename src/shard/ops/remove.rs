@@ -91,9 +91,7 @@ pub(crate) fn undelete(
     let taken = taken.as_ref().map(|found| &found.entry);
     access::precondition(caller, Precondition::Absent, taken)?;
     access::write_parent(caller, &location)?;
-    let found = trash::newest(batch, location.parent, &location.name)?;
-    let found = found.ok_or(Reason::NothingToUndelete)?;
-    access::undelete(batch, caller, &found.row)?;
+    let found = access::deletion_to_restore(batch, caller, &location)?;
     let entry = &found.row.entry;
     mounts::before_change(batch, entry)?;
     let created = Change::Created(entry.kind());

@@ -149,10 +149,13 @@ pub(crate) fn apply(
         let old = blobs::xattrs(batch, attrs.xattrs)?;
         batch.charge(XATTR_COST * old.0.len() as u64)?;
         batch.charge_extents(bytes_as_extents(old.bytes() as u64))?;
-        let new = match follows_linux && !caller.user.admin {
+        let mut new = match follows_linux && !caller.user.admin {
             true => changed_visible_xattrs(&old, change)?,
             false => changed_xattrs(&old, change)?,
         };
+        if batch.header().has_isolation() && !caller.user.owns(&before) {
+            keep_owner_xattrs(kind, &old, change, &mut new)?;
+        }
         if new != old {
             validate_xattrs(caller.user, &old, &new)?;
             attrs.xattrs = blobs::put_xattrs(batch, &new)?;
@@ -235,6 +238,30 @@ fn changed_visible_xattrs(old: &Xattrs, change: &XattrChange) -> StepResult<Xatt
         new.0.insert(name.clone(), value.clone());
     }
     Ok(new)
+}
+
+/// Keeps the extended attributes that only the owner may change: ACLs, as in xattr(7), and the S3
+/// settings of a bucket. Rejects a change that names one. Replacing all attributes leaves these as
+/// they are, like the mode.
+fn keep_owner_xattrs(
+    kind: Kind,
+    old: &Xattrs,
+    change: &XattrChange,
+    new: &mut Xattrs,
+) -> StepResult<()> {
+    let needs_owner = |name: &str| {
+        name.starts_with("system.") || kind == Kind::Dir && name.starts_with("user.s3.")
+    };
+    if let XattrChange::Set { name, .. } | XattrChange::Remove(name) = change
+        && needs_owner(name)
+    {
+        return reject(Reason::NotOwner);
+    }
+    new.0.retain(|name, _| !needs_owner(name));
+    for (name, value) in old.0.iter().filter(|(name, _)| needs_owner(name)) {
+        new.0.insert(name.clone(), value.clone());
+    }
+    Ok(())
 }
 
 fn changed_xattrs(old: &Xattrs, change: &XattrChange) -> StepResult<Xattrs> {

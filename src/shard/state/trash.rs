@@ -78,15 +78,17 @@ pub(crate) fn has_rows(view: &dyn KeyspaceRead, dir: Inode) -> Result<bool> {
     Ok(found)
 }
 
-/// Returns the newest deletion of a name that can still be undeleted.
+/// Returns the newest deletion of a name that can still be undeleted, and is older than `before`.
 pub(crate) fn newest(
     batch: &WriteBatch<'_>,
-    dir: Inode,
-    name: &Name,
+    location: &EntryLocation,
+    before: Option<&StoredDeletion>,
 ) -> Result<Option<StoredDeletion>> {
-    let (prefix, now) = (keys::deletions_of(dir, name), batch.header().time);
+    let prefix = keys::deletions_of(location.parent, &location.name);
+    let from = before.map_or(prefix.clone(), |newer| keys::successor(&newer.key));
+    let now = batch.header().time;
     let mut found = None;
-    batch.scan(&prefix, keys::after(&prefix).as_deref(), &mut |key, raw| {
+    batch.scan(&from, keys::after(&prefix).as_deref(), &mut |key, raw| {
         let row: Deleted = decode(raw)?;
         if row.due > now && !row.is_hidden() {
             let (key, raw) = (Bytes::copy_from_slice(key), Bytes::copy_from_slice(raw));

@@ -81,8 +81,8 @@ impl Subject {
     }
 
     /// Rejects a caller who may not lock it. A regular file must be writable or the caller's own;
-    /// for all else, the directory must be writable. A holder may replace the file, so for a
-    /// renewal a writable directory is always enough.
+    /// any other entry must be removable, and a free name creatable. A holder may replace the file,
+    /// so for a renewal a writable directory is always enough.
     pub fn ensure_writable(
         &self,
         batch: &mut WriteBatch<'_>,
@@ -109,7 +109,12 @@ impl Subject {
             Some(file) if !is_renewal || caller.user.may(&file.attrs, WRITE) => {
                 access::require(caller, &file.attrs, WRITE)
             }
-            _ => access::write_parent(caller, location),
+            _ => match &entry {
+                Some(entry) if !is_renewal && batch.header().has_isolation() => {
+                    access::unlink(batch, caller, location, entry)
+                }
+                _ => access::write_parent(caller, location),
+            },
         }
     }
 }
