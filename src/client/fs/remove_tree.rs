@@ -102,8 +102,13 @@ impl Remover<'_> {
             }
             match level.pages.next_page().await {
                 Ok(Some(page)) => {
-                    let paths = page.entries.iter().map(|(name, _)| level.dir.join(name));
-                    let paths: Vec<DfsPath> = paths.collect::<Result<_>>()?;
+                    let mut paths = Vec::new();
+                    for (name, _) in &page.entries {
+                        match level.dir.join(name) {
+                            Ok(path) => paths.push(path),
+                            Err(error) => self.fail(error)?,
+                        }
+                    }
                     level.subdirs = self.remove_all(&paths, Removal::Tree).await?;
                     levels.push(level);
                 }

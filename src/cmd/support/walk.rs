@@ -2,12 +2,12 @@
 //! for each directory on the current path. Used by `ls -R`, `tree`, `find`, `chmod -R` and others.
 //!
 //! A walk is not a point-in-time view: each page is read when the walk reaches it, or up to a few
-//! seconds earlier by a [`TreeLister`]. A directory that is removed before that counts as empty. So
-//! does one that the user may not read, after a [`Step::Denied`].
+//! seconds earlier by a [`TreeLister`]. A directory that is removed or replaced before that counts
+//! as empty. So does one that the user may not read, after a [`Step::Denied`].
 
-use crate::output::error::{Failure, Outcome, report};
+use crate::output::error::{Failure, Outcome, replace_hint, report};
 use dfs_client::{Page, TreeLister, lacks_permission};
-use dfs_core::error::{Code, Error, Result};
+use dfs_core::error::{Code, Error, Reason, Result};
 use dfs_core::limits::DEPTH_MAX;
 use dfs_core::types::{DfsPath, Kind, Name};
 use dfs_proto::EntryInfo;
@@ -40,7 +40,8 @@ pub enum Step {
     Entry(Box<Visit>),
     /// The innermost open directory has no more entries.
     Leave,
-    /// The user may not list the innermost open directory, or the rest of it. `Leave` comes next.
+    /// The user may not list the innermost open directory, or the rest of it; or one of its
+    /// entries is too deep for a path.
     Denied(Box<Error>),
 }
 
@@ -138,7 +139,13 @@ impl<L: Lister> Walk<L> {
             self.stack.pop();
             return Ok((!self.stack.is_empty()).then_some(Step::Leave));
         };
-        let path = level.path.join(&name)?;
+        let path = match level.path.join(&name) {
+            Ok(path) => path,
+            Err(error) => {
+                let error = replace_hint(error, "move a directory above it closer to /");
+                return Ok(Some(Step::Denied(Box::new(error))));
+            }
+        };
         let last = level.buffered.is_empty() && !level.more;
         if info.kind() == Kind::Dir {
             self.pending = Some(path.clone());
@@ -161,7 +168,7 @@ impl<L: Lister> Walk<L> {
         };
         while level.buffered.is_empty() && level.more {
             let page = match self.lister.page(&level.path, level.after.as_ref()).await {
-                Err(e) if below_root && e.code == Code::NotFound => {
+                Err(e) if below_root && is_gone(&e) => {
                     level.more = false;
                     return Ok(None);
                 }
@@ -179,6 +186,15 @@ impl<L: Lister> Walk<L> {
         }
         Ok(None)
     }
+}
+
+/// Returns whether a directory was removed, or replaced by a file or a link.
+fn is_gone(error: &Error) -> bool {
+    error.code == Code::NotFound
+        || matches!(
+            error.reason,
+            Some(Reason::NotDir { .. } | Reason::AncestorNotDir { .. })
+        )
 }
 
 #[cfg(test)]

@@ -19,6 +19,7 @@ use crate::state::resolve::{self, EntryLocation, StoredEntry};
 use crate::state::trash::{self, StoredDeletion};
 use crate::state::write_batch::WriteBatch;
 use dfs_core::error::{Reason, Result};
+use dfs_core::limits::DEPTH_MAX;
 use dfs_core::types::{Attrs, DfsPath, ETag, FileInfo, Inode, Precondition, RecursiveStats};
 use dfs_proto::{Effect, EntryRef, OpOutput};
 
@@ -51,7 +52,8 @@ pub(crate) fn target(
 }
 
 /// Like [`resolve::target_entry`], for a caller who may search all ancestors. Unlike an open
-/// directory, an inode number is no capability: it can be guessed.
+/// directory, an inode number is no capability: it can be guessed. Rejects a name that is too deep
+/// for a path.
 pub(crate) fn target_entry(
     batch: &mut WriteBatch<'_>,
     caller: &Caller<'_>,
@@ -59,6 +61,9 @@ pub(crate) fn target_entry(
 ) -> StepResult<EntryLocation> {
     let location = resolve::target_entry(batch, entry)?;
     search(caller, &location)?;
+    if location.depth() > DEPTH_MAX && batch.header().has_isolation() {
+        return reject(Reason::TooDeep);
+    }
     Ok(location)
 }
 

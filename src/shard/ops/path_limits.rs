@@ -10,8 +10,9 @@
 //! each checks its own tree then.
 
 use crate::schema::keys;
-use crate::schema::records::{Deleted, Entry, Reach, decode};
+use crate::schema::records::{Deleted, Entry, Reach};
 use crate::schema::reject::{StepResult, reject};
+use crate::state::subtree::DirRow;
 use crate::state::write_batch::WriteBatch;
 use dfs_core::error::Reason;
 use dfs_core::limits::{DEPTH_MAX, PATH_BYTES_MAX};
@@ -31,7 +32,8 @@ pub(crate) fn ensure_entry_fits(
 }
 
 /// Rejects the move of a directory between two absolute paths if something below it would exceed a
-/// limit. Removed entries count, because they move with it and are purged there.
+/// limit. Removed entries count, because they move with it and are purged there. So do uploads,
+/// which could not be committed.
 pub(crate) fn ensure_dir_fits(
     batch: &mut WriteBatch<'_>,
     dir: Inode,
@@ -54,7 +56,10 @@ pub(crate) fn ensure_dir_fits(
         if (batch.find_dir(dir)?).is_none_or(|record| spare.covers(record.reach)) {
             continue;
         }
-        for table in [keys::ENTRIES, keys::DELETED] {
+        for table in [keys::ENTRIES, keys::DELETED, keys::UPLOADS] {
+            if table == keys::UPLOADS && !batch.header().has_isolation() {
+                continue;
+            }
             let (prefix, limit) = (keys::rows_of(table, dir), batch.names_left() + 1);
             let rows = batch.collect(&prefix, &prefix, limit)?;
             let charged = batch.charge_names(rows.len());
@@ -67,16 +72,14 @@ pub(crate) fn ensure_dir_fits(
     Ok(())
 }
 
-/// Rejects an entry or a deletion whose name does not fit in `spare`. If it is a directory, returns
-/// it with what is left below it.
+/// Rejects an entry, deletion or upload whose name does not fit in `spare`. If it is a directory,
+/// returns it with what is left below it.
 fn visit(key: &[u8], row: &[u8], spare: Reach) -> StepResult<Option<(Inode, Reach)>> {
-    let entry = match key[0] {
-        keys::DELETED => match decode::<Deleted>(row)? {
-            // It stays in the shard's root, and gets no path there.
-            deleted if deleted.is_hidden() => return Ok(None),
-            deleted => deleted.entry,
-        },
-        _ => decode(row)?,
+    let entry = match DirRow::decode(key, row)? {
+        // It stays in the shard's root, and gets no path there.
+        DirRow::Deleted(deleted) if deleted.is_hidden() => return Ok(None),
+        DirRow::Deleted(Deleted { entry, .. }) | DirRow::Entry(entry) => Some(entry),
+        DirRow::Upload(_) => None,
     };
     let own = Reach::default().behind(&keys::name_of(key)?);
     let Some(depth) = spare.depth.checked_sub(own.depth) else {
@@ -86,7 +89,7 @@ fn visit(key: &[u8], row: &[u8], spare: Reach) -> StepResult<Option<(Inode, Reac
         return reject(Reason::PathTooLong);
     };
     Ok(match entry {
-        Entry::Dir { inode, .. } => Some((inode, Reach { depth, bytes })),
-        Entry::File { .. } | Entry::Mount { .. } => None,
+        Some(Entry::Dir { inode, .. }) => Some((inode, Reach { depth, bytes })),
+        _ => None,
     })
 }

@@ -6,7 +6,7 @@
 
 use crate::ops::access;
 use crate::schema::keys;
-use crate::schema::records::{GrantedTtl, Header, Released, Upload, decode, encode};
+use crate::schema::records::{GrantedTtl, Header, Reach, Released, Upload, decode, encode};
 use crate::schema::reject::{StepResult, reject};
 use crate::state::caller::Caller;
 use crate::state::dir_delta::DirDelta;
@@ -251,6 +251,9 @@ pub(crate) fn set_row(
     stats_until: Option<Inode>,
 ) -> Result<()> {
     let dir = keys::inode_of(&key)?;
+    if old.is_none() && batch.header().has_isolation() {
+        batch.raise_reach(dir, Reach::default().behind(&keys::name_of(&key)?))?;
+    }
     let mut delta = DirDelta::checksum(checksum::replace(batch, key, old, new.map(encode)));
     delta.stats.uploads = u64::from(new.is_some()).wrapping_sub(old.is_some().into());
     checksum::propagate_until(batch, dir, delta, stats_until)

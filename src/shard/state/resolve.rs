@@ -40,6 +40,11 @@ impl EntryLocation {
         }
     }
 
+    /// Returns the number of components of its absolute path.
+    pub fn depth(&self) -> usize {
+        self.dir.depth + 1
+    }
+
     /// Returns the settings in effect in the directory that holds the name.
     pub fn settings(&self) -> Settings {
         self.dir.policy.settings()

@@ -7,7 +7,7 @@ use crate::schema::command::Principal;
 use crate::schema::history::{ChangeDetails, Guard, Moved, OtherEnd};
 use crate::schema::records::{Change, ChangeRow};
 use crate::state::permission::{Permissions, READ, SEARCH};
-use dfs_core::error::{Result, WatchEnd};
+use dfs_core::error::WatchEnd;
 use dfs_core::types::{DfsPath, FileId, Kind};
 use dfs_proto::watch::{Boundary, EntryChange, EventKind, Item, Pairing, Relation, WatchScope};
 
@@ -51,13 +51,8 @@ impl<'a> Watcher<'a> {
     }
 
     /// Sets the change, the pairing and the boundary of a row's item.
-    pub fn describe(
-        &self,
-        row: &ChangeRow,
-        details: &ChangeDetails,
-        item: &mut Item,
-    ) -> Result<()> {
-        let here = self.end(&row.path, &details.guards)?;
+    pub fn describe(&self, row: &ChangeRow, details: &ChangeDetails, item: &mut Item) {
+        let here = self.end(&row.path, &details.guards);
         if let Some(moved) = &details.moved {
             return self.describe_move(row, moved, here, item);
         }
@@ -82,16 +77,9 @@ impl<'a> Watcher<'a> {
             }
             _ => {}
         }
-        Ok(())
     }
 
-    fn describe_move(
-        &self,
-        row: &ChangeRow,
-        moved: &Moved,
-        here: End,
-        item: &mut Item,
-    ) -> Result<()> {
+    fn describe_move(&self, row: &ChangeRow, moved: &Moved, here: End, item: &mut Item) {
         let (id, kind) = (row.id, moved.kind);
         let (is_source, exchanged) = match row.change {
             Change::MovedOut { .. } => (true, None),
@@ -103,7 +91,7 @@ impl<'a> Watcher<'a> {
                 OtherEnd::Local(guards),
                 Change::Renamed { from: path, .. } | Change::Exchanged { with: path, .. },
             ) => {
-                let there = self.end(path, guards)?;
+                let there = self.end(path, guards);
                 let relation = there.relation;
                 (Some(there), Some(relation))
             }
@@ -120,7 +108,7 @@ impl<'a> Watcher<'a> {
         };
         if let Some(why) = ends {
             item.boundary = Some(Boundary::Ended(why));
-            return Ok(());
+            return;
         }
         let is_inside = here.relation == Relation::Inside;
         item.pairing = match (is_inside, other_relation, &there) {
@@ -153,11 +141,10 @@ impl<'a> Watcher<'a> {
                 )
             }),
         };
-        Ok(())
     }
 
     /// Places a path of a row, which is below the shard's root.
-    fn end(&self, path: &str, guards: &[Guard]) -> Result<End> {
+    fn end(&self, path: &str, guards: &[Guard]) -> End {
         let path = match path {
             "" => self.prefix.to_owned(),
             _ => [self.prefix, "/", path].concat(),
@@ -166,10 +153,11 @@ impl<'a> Watcher<'a> {
         let is_covered = matches!(relation, Relation::Same | Relation::Inside);
         let shown = match is_covered && guards.iter().all(|guard| self.may_pass(guard)) {
             true if path.is_empty() => Some(DfsPath::root()),
-            true => Some(DfsPath::try_from(path)?),
+            // Before state machine version 6, a file could be committed beyond the depth limit.
+            true => DfsPath::try_from(path).ok(),
             false => None,
         };
-        Ok(End { relation, shown })
+        End { relation, shown }
     }
 
     /// The user needs what a recursive listing of the watched directory needs.

@@ -87,7 +87,7 @@ pub fn changes(
             moved = Some((item, row));
             return Ok(false);
         }
-        watcher.describe(&row, &details, &mut item)?;
+        watcher.describe(&row, &details, &mut item);
         let is_last = matches!(
             item.boundary,
             Some(

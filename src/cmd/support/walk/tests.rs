@@ -49,6 +49,10 @@ impl Lister for Model {
         if path.as_str().ends_with("/private") {
             return std::future::ready(Err(Reason::NoReadPermission.at(path))).boxed();
         }
+        if path.as_str().ends_with("/replaced") {
+            let kind = Kind::Symlink;
+            return std::future::ready(Err(Reason::NotDir { kind }.at(path))).boxed();
+        }
         let page = self.children(path).map(|children| {
             let mut rest = children
                 .into_iter()
@@ -156,4 +160,18 @@ fn a_directory_removed_during_the_walk_counts_as_empty() {
         steps += 1;
     }
     assert_eq!(steps, 3);
+}
+
+#[test]
+fn a_walk_goes_on_after_a_directory_that_became_a_link() {
+    let shown = render_walk(Model::of(&["/replaced/", "/z"]), "/", None);
+    assert_eq!(shown.unwrap(), "1/replaced < 1/z.");
+}
+
+#[test]
+fn a_walk_goes_on_after_a_file_that_no_path_reaches() {
+    let top = "/d".repeat(254);
+    let paths = ["/", "/up/", "/up/f", "/z"].map(|rest| format!("{top}{rest}"));
+    let shown = render_walk(Model(paths.into()), &top, None).unwrap();
+    assert_eq!(shown.replace(&top, ""), "1/up denied < 1/z.");
 }
