@@ -149,7 +149,8 @@ impl<'a> Download<'a> {
         let run_all = move || writes.into_iter().map(LocalWrite::run).collect::<Vec<_>>();
         let results = self.client.core.env.run_blocking(run_all).await;
         let reports = results.iter().flatten().flatten();
-        self.progress.advance(reports.map(|done| done.size).sum());
+        let sizes = reports.map(|done| done.size);
+        self.progress.advance(sizes.fold(0, u64::saturating_add));
         results
     }
 

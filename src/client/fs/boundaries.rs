@@ -48,7 +48,12 @@ impl Client {
             let (mut stats, mut shards, mut denied) = (dir.stats, 0, Vec::new());
             for root in self.child_shard_stats(path, level).await? {
                 match root {
-                    Ok(root) => stats = stats.zip(root, u64::wrapping_add),
+                    Ok(root) => {
+                        stats = RecursiveStats {
+                            bytes: stats.bytes.saturating_add(root.bytes),
+                            ..stats.zip(root, u64::wrapping_add)
+                        };
+                    }
                     Err(error) => denied.push(error),
                 }
                 shards += 1;

@@ -26,7 +26,7 @@ dfs du /docs /photos";
 ///
 /// Every directory stores its total size, so this takes the same time however large the directory
 /// is. The total is the sum of the sizes of the regular files, including their holes.
-/// A total of 16 EiB or more, which only holes can reach, is shown modulo 16 EiB.
+/// A total of 16 EiB or more, which only holes can reach, is shown as 16 EiB less one byte.
 ///
 /// You must be able to read and search the directory. Its total includes subdirectories that you
 /// may not read, except those in other shards: they are reported, and the exit status is 10.

@@ -94,10 +94,10 @@ async fn describe(args: &Args, client: &Client, paths: &[DfsPath]) -> Outcome<St
         match info {
             Err(error) if args.force && error.code == Code::NotFound => continue,
             Err(error) => return Err(error.at(path).into()),
-            Ok(EntryInfo::File(file)) => bytes += file.size,
+            Ok(EntryInfo::File(file)) => bytes = file.size.saturating_add(bytes),
             Ok(EntryInfo::Dir(dir)) if args.recursive => {
                 entries += dir.stats.entries;
-                bytes += dir.stats.bytes;
+                bytes = dir.stats.bytes.saturating_add(bytes);
                 shards += dir.stats.mounts;
             }
             Ok(_) => {}

@@ -48,6 +48,7 @@ impl Dir {
             live,
             stored: DirDelta {
                 stats: record.stats,
+                bytes_high: record.subtree_fields().bytes_high,
                 checksum: record.checksum,
                 newest: record.newest,
             },
@@ -225,7 +226,8 @@ impl Check<'_> {
     /// Compares the stored and the computed values of a directory whose records have all been read.
     fn verify_dir(&mut self, dir: &Dir) {
         let (inode, stored, computed) = (dir.inode, dir.stored, dir.computed);
-        if computed.stats != stored.stats {
+        // A sum that wrapped before state machine version 6 has lost its carry.
+        if computed.stats != stored.stats || computed.bytes_high < stored.bytes_high {
             self.problem(format!(
                 "directory {inode} stores {:?}, but its entries add up to {:?}",
                 stored.stats, computed.stats

@@ -40,7 +40,7 @@ pub(super) fn prefix(view: &dyn KeyspaceRead) -> Result<String> {
 /// `corrupt` for a corrupt record.
 pub fn stats(view: &dyn KeyspaceRead) -> Result<RecursiveStats> {
     let root = header(view)?.root;
-    Ok(dir_record(view, root)?.stats)
+    Ok(dir_record(view, root)?.shown_stats())
 }
 
 /// Returns the number of deletions that are not purged yet. Returns 0 after a split until the

@@ -218,6 +218,25 @@ pub struct DirRecord {
 }
 
 impl DirRecord {
+    /// Returns the stats that users are shown: their bytes saturate instead of wrapping.
+    pub fn shown_stats(&self) -> RecursiveStats {
+        let mut stats = self.stats;
+        if self.subtree_fields().bytes_high > 0 {
+            stats.bytes = u64::MAX;
+        }
+        stats
+    }
+
+    pub(crate) fn subtree_fields(&self) -> SubtreeFields {
+        self.attrs.extensions.get().unwrap_or_default()
+    }
+
+    pub(crate) fn edit_subtree_fields(&mut self, edit: impl FnOnce(&mut SubtreeFields)) {
+        let mut fields = self.subtree_fields();
+        edit(&mut fields);
+        self.attrs.extensions.set_or_remove(&fields);
+    }
+
     /// Returns the attributes that affect everything below the directory.
     pub fn inherited(&self) -> Inherited {
         Inherited {
@@ -228,6 +247,21 @@ impl DirRecord {
             quota: self.quota,
         }
     }
+}
+
+/// The extension field of a directory that describes its subtree, from state machine version 6 on.
+/// It does not count in the record's own hash, and clients never get it.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SubtreeFields {
+    /// The upper 64 bits of the sum whose lower bits are `stats.bytes`. Negative only if that had
+    /// wrapped under an earlier version.
+    pub bytes_high: i64,
+    /// No deletion in the subtree is due later. It never decreases.
+    pub trash_due: ShardTime,
+}
+
+impl Extension for SubtreeFields {
+    const TAG: u16 = 83;
 }
 
 /// Upper bounds over a directory and everything below it in its shard, by which a scan can skip a

@@ -2,7 +2,7 @@
 //! checksum and propagates deltas up the tree.
 
 use crate::schema::keys;
-use crate::schema::records::{DirRecord, Entry, Newest};
+use crate::schema::records::{DirRecord, Entry, Newest, SubtreeFields};
 use dfs_core::codec;
 use dfs_core::types::{DirOrigin, Inode, Kind, RecursiveStats};
 use dfs_store::record::record_hash;
@@ -12,6 +12,8 @@ use dfs_store::record::record_hash;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct DirDelta {
     pub stats: RecursiveStats,
+    /// Extends `stats.bytes` to 128 bits. Three sparse files can exceed 64.
+    pub bytes_high: i64,
     pub checksum: u64,
     /// The bounds are raised to this. The default raises nothing.
     pub newest: Newest,
@@ -38,6 +40,7 @@ impl DirDelta {
         };
         DirDelta {
             stats: record.stats.zip(own, u64::wrapping_add),
+            bytes_high: record.subtree_fields().bytes_high,
             checksum: record.checksum,
             newest: record.newest,
         }
@@ -63,6 +66,7 @@ impl DirDelta {
     pub fn negated(self) -> DirDelta {
         DirDelta {
             stats: RecursiveStats::default().zip(self.stats, u64::wrapping_sub),
+            bytes_high: (!self.bytes_high).wrapping_add((self.stats.bytes == 0).into()),
             checksum: self.checksum.wrapping_neg(),
             newest: Newest::default(),
         }
@@ -72,13 +76,24 @@ impl DirDelta {
     pub fn plus(self, other: DirDelta) -> DirDelta {
         DirDelta {
             stats: self.stats.zip(other.stats, u64::wrapping_add),
+            bytes_high: other.bytes_high.wrapping_add(self.carry(other.stats)),
             checksum: self.checksum.wrapping_add(other.checksum),
             newest: newest_of(self.newest, other.newest),
         }
     }
 
-    /// Applies the delta to one directory's record.
-    pub fn add_to(&self, record: &mut DirRecord) {
+    /// Returns what the delta adds to the upper 64 bits of the bytes of `stats`.
+    fn carry(&self, stats: RecursiveStats) -> i64 {
+        let overflows = stats.bytes.checked_add(self.stats.bytes).is_none();
+        self.bytes_high.wrapping_add(overflows.into())
+    }
+
+    /// Applies the delta to one directory's record. Without `keeps_carry`, its bytes wrap.
+    pub fn add_to(&self, record: &mut DirRecord, keeps_carry: bool) {
+        let carry = self.carry(record.stats);
+        if keeps_carry && carry != 0 {
+            record.edit_subtree_fields(|it| it.bytes_high = it.bytes_high.wrapping_add(carry));
+        }
         record.stats = record.stats.zip(self.stats, u64::wrapping_add);
         record.checksum = record.checksum.wrapping_add(self.checksum);
         record.newest = newest_of(record.newest, self.newest);
@@ -99,9 +114,13 @@ pub(crate) fn attrs_hash(inode: Inode, record: &mut DirRecord) -> u64 {
     let newest = std::mem::take(&mut record.newest);
     let reach = std::mem::take(&mut record.reach);
     let checksum = std::mem::take(&mut record.checksum);
+    let fields = record.attrs.extensions.take::<SubtreeFields>();
     let key = keys::dir(inode);
     let hash = codec::with_encoded(record, |bytes| record_hash(&key, bytes));
     (record.stats, record.newest) = (stats, newest);
     (record.reach, record.checksum) = (reach, checksum);
+    if let Some(fields) = fields {
+        record.attrs.extensions.set(&fields);
+    }
     hash
 }

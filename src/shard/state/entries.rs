@@ -2,7 +2,7 @@
 //! recursive stats and checksums correct, so an operation is just a sequence of these calls.
 
 use crate::schema::keys;
-use crate::schema::records::{DirRecord, Entry, Newest, Reach, encode};
+use crate::schema::records::{DirRecord, Entry, Newest, Reach, SubtreeFields, encode};
 use crate::state::caller::Caller;
 use crate::state::changelog::Stamp;
 use crate::state::dir_delta::{DirDelta, newest_of};
@@ -79,6 +79,7 @@ pub(crate) fn create_dir(
 ) -> Result<()> {
     record.newest = newest(stamp, record.attrs.mtime);
     record.reach = Reach::default();
+    record.attrs.extensions.take::<SubtreeFields>();
     (record.stats, record.checksum) = (RecursiveStats::default(), 0);
     let hash = batch.set_dir(inode, Some(record))?;
     batch.apply_delta(inode, DirDelta::checksum(hash))

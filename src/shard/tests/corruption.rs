@@ -121,7 +121,7 @@ fn recompute(shard: &mut TestShard, inode: Inode) -> DirDelta {
             DirRow::Upload(_) => delta.stats.uploads += 1,
         }
     }
-    delta.add_to(&mut record);
+    delta.add_to(&mut record, true);
     shard.keyspace.0.insert(keys::dir(inode), encode(&record));
     DirDelta::of_dir(&record)
 }

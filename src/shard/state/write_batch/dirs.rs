@@ -145,18 +145,20 @@ impl WriteBatch<'_> {
         mut delta: DirDelta,
         mut visit: impl FnMut(Inode, &mut DirRecord),
     ) -> Result<()> {
+        let keeps_carry = self.header.has_isolation();
         let mut at = walk.from;
         for _ in 0..WALK_MAX {
             let dir = self.cached(at)?;
             let record = dir.record.as_mut().ok_or_else(|| missing_dir(at))?;
             visit(at, record);
-            delta.add_to(record);
+            delta.add_to(record, keeps_carry);
             dir.dirty = true;
             if at == walk.to {
                 return Ok(());
             }
             if walk.stats_until == Some(at) {
                 delta.stats = RecursiveStats::default();
+                delta.bytes_high = 0;
             }
             at = record.parent;
         }
