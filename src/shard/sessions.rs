@@ -156,7 +156,7 @@ fn execute(
     // Other shards have prepared for all of a request's operations.
     let may_pause = !atomic && request.cross_shard == CrossShard::default();
     let run = |batch: &mut WriteBatch<'_>| {
-        move_across::begin(batch, &request.cross_shard);
+        move_across::begin(batch, request);
         let mut results = Vec::with_capacity(ops.len());
         for at in 0..ops.len() {
             if may_pause && batch.is_slice_used() {

@@ -4,12 +4,14 @@
 //! - `coordinator`: the component's state.
 //! - `request`: the entry point, which prepares all other shards that a request involves.
 //! - `plan`: which shard executes which operation.
-//! - `transfer`, `participants`, `freeze`, `child_roots`, `finish`: the phases, in their order.
+//! - `transfer`, `participants`, `freeze`, `child_roots`, `child_trash`, `finish`: the phases, in
+//!   their order.
 //! - `step`: sends a step or a query to a shard's leader; `recovery`: resolves in-doubt
 //!   transactions.
 //! - `split`, `merge`, `reconcile`, `destroy`: the life cycle of a shard.
 
 mod child_roots;
+mod child_trash;
 pub(crate) mod coordinator;
 mod destroy;
 mod finish;

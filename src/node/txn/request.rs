@@ -121,6 +121,7 @@ impl Coordinator {
         }
         self.freeze_and_check(shard, request, (remounts, denials), prepared)
             .await?;
+        self.note_child_trash(shard, request, prepared).await?;
         request.cross_shard.participants = prepared.participants();
         let is_local = plan.is_local() && request.cross_shard == CrossShard::default();
         Ok((is_committed || !is_local).then_some(since))

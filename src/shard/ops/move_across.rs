@@ -6,7 +6,7 @@ use crate::ops::rename::{
 };
 use crate::ops::{access, dispatch, leases, path_limits, posix};
 use crate::schema::command::Request;
-use crate::schema::cross_shard::{CrossShard, Incoming, Move, Remount, Role};
+use crate::schema::cross_shard::{Incoming, Move, Remount, Role};
 use crate::schema::history::{Moved, OtherEnd};
 use crate::schema::keys;
 use crate::schema::records::{Change, ChildShard, Deleted, Entry, encode};
@@ -29,8 +29,11 @@ use dfs_store::record::record_hash;
 const OUTDATED: Reason = Reason::PreparationOutdated;
 
 /// Starts a request.
-pub(crate) fn begin(batch: &mut WriteBatch<'_>, cross_shard: &CrossShard) {
-    batch.remount_log = RemountLog::new(cross_shard.not_empty.clone());
+pub(crate) fn begin(batch: &mut WriteBatch<'_>, request: &Request) {
+    batch.remount_log = RemountLog::new(request.cross_shard.not_empty.clone());
+    if batch.header().has_isolation() {
+        batch.remount_log.child_trash = request.mutation.extensions.get().unwrap_or_default();
+    }
     batch.remount_log.revision = batch.header().revision;
 }
 
@@ -217,7 +220,7 @@ fn apply_half(
             retain(batch, &location.name, left.entry)?;
         }
         Some(replaced) => {
-            let trash_ms = location.settings().trash_ms;
+            let trash_ms = trash::keep_ms(batch, &location, &replaced.entry)?;
             trash::discard(batch, &location, replaced.entry, caller.user.uid, trash_ms)?;
         }
     }

@@ -14,9 +14,6 @@ use dfs_core::types::{DfsPath, Kind, Precondition};
 use dfs_proto::{Effect, OpOutput, Removal};
 
 /// Applies `Op::Remove`.
-///
-/// The trash time is that of the containing directory, also for a directory with a policy of its
-/// own: that policy may be stored in another shard.
 pub(crate) fn remove(
     batch: &mut WriteBatch<'_>,
     caller: &Caller<'_>,
@@ -46,7 +43,7 @@ pub(crate) fn remove(
     }
     let trash_ms = match purge {
         true => 0,
-        false => location.settings().trash_ms,
+        false => trash::keep_ms(batch, &location, &found.entry)?,
     };
     discard(batch, caller, &location, found, trash_ms)
 }

@@ -89,7 +89,7 @@ pub(crate) fn rename(
             link(batch, stamp, &source, None, &other.entry)?;
         }
         Some(replaced) => {
-            let trash_ms = target.settings().trash_ms;
+            let trash_ms = trash::keep_ms(batch, &target, &replaced.entry)?;
             trash::discard(batch, &target, replaced.entry, caller.user.uid, trash_ms)?;
         }
     }

@@ -5,7 +5,7 @@
 use crate::schema::records::ParentLink;
 use dfs_core::codec;
 use dfs_core::limits::PARTICIPANTS_MAX;
-use dfs_core::types::{FileId, GroupId, Inode, TxnId};
+use dfs_core::types::{Extension, FileId, GroupId, Inode, TxnId};
 use dfs_proto::{OpResult, Rejection};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -38,6 +38,15 @@ impl CrossShard {
     pub fn txn(&self) -> Option<TxnId> {
         self.participants.first().map(|first| first.txn)
     }
+}
+
+/// The extension field that the leader sets in a request that removes child shards: for each, the
+/// milliseconds until all deletions in it and in its descendants are due.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ChildTrash(pub BTreeMap<GroupId, u64>);
+
+impl Extension for ChildTrash {
+    const TAG: u16 = 84;
 }
 
 /// This shard's part in an operation that involves another shard.

@@ -40,6 +40,10 @@ pub(crate) fn set(
     if let Some(new) = new {
         reparent(batch, new, dir, name)?;
         note_reach(batch, dir, name, new)?;
+        if let Entry::Dir { inode, .. } = new {
+            let due = batch.dir(*inode)?.subtree_fields().trash_due;
+            batch.raise_trash_due(dir, due)?;
+        }
         delta = delta.plus(subtree(batch, new)?);
     }
     let is_same = old.map(|old| old.entry.id()) == new.map(Entry::id);

@@ -6,7 +6,7 @@ use crate::schema::records::{Deleted, Entry, decode, encode};
 use crate::state::dir_delta::DirDelta;
 use crate::state::resolve::EntryLocation;
 use crate::state::write_batch::WriteBatch;
-use crate::state::{checksum, entries};
+use crate::state::{checksum, entries, mounts};
 use bytes::Bytes;
 use dfs_core::error::Result;
 use dfs_core::types::{Inode, Name, Uid};
@@ -18,6 +18,32 @@ pub(crate) struct StoredDeletion {
     pub key: Bytes,
     pub raw: Bytes,
     pub row: Deleted,
+}
+
+/// Returns how long an entry that is removed from a location stays in the trash. A directory stays
+/// until all deletions below it are due, because they are purged with it.
+pub(crate) fn keep_ms(
+    batch: &mut WriteBatch<'_>,
+    location: &EntryLocation,
+    entry: &Entry,
+) -> Result<u64> {
+    let mut keep_ms = location.settings().trash_ms;
+    let mut shards = Vec::new();
+    match *entry {
+        Entry::File { .. } => {}
+        Entry::Mount { shard, .. } => shards.push(shard),
+        Entry::Dir { inode, .. } => {
+            let due = batch.dir(inode)?.subtree_fields().trash_due;
+            keep_ms = keep_ms.max(due.since(batch.header().time));
+            if !batch.remount_log.child_trash.0.is_empty() {
+                let children = mounts::children_under(batch, inode)?;
+                shards.extend(children.iter().map(|child| child.shard));
+            }
+        }
+    }
+    let known = &batch.remount_log.child_trash.0;
+    let in_shards = shards.iter().filter_map(|shard| known.get(shard).copied());
+    Ok(in_shards.fold(keep_ms, u64::max))
 }
 
 /// Puts an entry that a user has just removed from a location in the trash, for `keep_ms`.
@@ -35,6 +61,7 @@ pub(crate) fn discard(
         due: at.plus_ms(keep_ms),
         user: Some(user),
     };
+    batch.raise_trash_due(location.parent, row.due)?;
     insert(batch, location.parent, &location.name, &row).map(drop)
 }
 

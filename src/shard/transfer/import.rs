@@ -252,10 +252,12 @@ impl Importer<'_> {
                 // Later deletions of the name must be newer.
                 header.next_deletion = header.next_deletion.max(deletion.sequence + 1);
                 delta = DirDelta::checksum(delta.checksum);
+                let due = self.local_time(batch, deletion.due);
+                batch.raise_trash_due(slot.dir, due)?;
                 encode(&Deleted {
                     entry,
                     at: self.local_time(batch, deletion.at),
-                    due: self.local_time(batch, deletion.due),
+                    due,
                     user: Some(deletion.user),
                 })
             }

@@ -83,6 +83,9 @@ pub enum Query {
     Root,
     /// One step of the search for an entry that a mount knows by its id.
     Locate { user: Principal, probe: Probe },
+    /// The milliseconds until all of the shard's deletions are due. This query and all later ones
+    /// need state machine version 6.
+    TrashLeft,
 }
 
 /// The response to the [`Query`] of the same name.
@@ -110,6 +113,7 @@ pub enum Response {
     MayFindDir(bool),
     Root(DirOrigin, RecursiveStats),
     Locate(Probed),
+    TrashLeft(u64),
 }
 
 /// An entry that is about to leave its shard, as read from one state.
@@ -193,6 +197,10 @@ pub fn respond(
         Query::Root => {
             let root = batch.dir(batch.header().root)?;
             Ok(Response::Root(root.origin, root.stats))
+        }
+        Query::TrashLeft => {
+            let due = batch.dir(batch.header().root)?.subtree_fields().trash_due;
+            Ok(Response::TrashLeft(due.since(now)))
         }
         Query::HasPins => Ok(Response::HasPins(read::has_live_pins(view, now)?)),
         // No other shard could tell which slots this one has evicted.

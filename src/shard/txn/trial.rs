@@ -113,7 +113,7 @@ pub fn forbidden_ops(
     batch.advance_time(now);
     let tokens = tokens_of(batch.header(), &request.mutation).unwrap_or_default();
     let (caller, mut forbidden) = (caller_of(&batch, request, &tokens), BTreeSet::new());
-    move_across::begin(&mut batch, &request.cross_shard);
+    move_across::begin(&mut batch, request);
     batch.attempt_all(|batch| {
         for (at, op) in request.mutation.ops.iter().enumerate() {
             let result =

@@ -11,7 +11,7 @@ use crate::state::dir_delta::DirDelta;
 use crate::state::permission::READ;
 use crate::state::resolve::{self, EntryLocation, StoredEntry};
 use crate::state::write_batch::WriteBatch;
-use crate::state::{changelog, checksum, entries, mounts, precondition, versions};
+use crate::state::{changelog, checksum, entries, mounts, precondition, trash, versions};
 use dfs_core::error::Reason;
 use dfs_core::types::{
     DfsPath, ETag, Extensions, FileInfo, Kind, Precondition, SET_ID_BITS, Xattrs,
@@ -197,6 +197,6 @@ fn delete_bucket(
         return reject(Reason::NotEmpty { entries });
     }
     mounts::before_change(batch, &found.entry)?;
-    let trash_ms = location.settings().trash_ms;
+    let trash_ms = trash::keep_ms(batch, &location, &found.entry)?;
     remove::discard(batch, caller, &location, found, trash_ms)
 }

@@ -9,9 +9,9 @@ use crate::ops::{access, dirs, remove};
 use crate::schema::records::Entry;
 use crate::schema::reject::{OpError, StepResult, reject};
 use crate::state::caller::Caller;
-use crate::state::mounts;
 use crate::state::resolve::{self, EntryLocation};
 use crate::state::write_batch::WriteBatch;
+use crate::state::{mounts, trash};
 use dfs_core::error::{Invalid, Reason};
 use dfs_core::types::{DfsPath, DirOrigin};
 use dfs_proto::AttrChanges;
@@ -110,7 +110,7 @@ pub(crate) fn clear_hidden(
     }
     access::unlink(batch, caller, location, &found.entry)?;
     mounts::before_change(batch, &found.entry)?;
-    let trash_ms = location.settings().trash_ms;
+    let trash_ms = trash::keep_ms(batch, location, &found.entry)?;
     remove::discard(batch, caller, location, found, trash_ms).map(drop)
 }
 

@@ -3,7 +3,7 @@
 use crate::schema::records::{DirRecord, Newest, Reach};
 use crate::state::dir_delta::{DirDelta, attrs_hash};
 use crate::state::permission::Permissions;
-use dfs_core::types::{DirVersion, Inode, Policy, Timestamp};
+use dfs_core::types::{DirVersion, Inode, Policy, ShardTime, Timestamp};
 use std::collections::HashMap;
 use std::hash::{BuildHasherDefault, Hasher};
 
@@ -93,6 +93,8 @@ pub(super) enum DirUndo {
     },
     /// The earlier reach of a directory and of its nearest ancestors.
     Reached(Inode, Vec<Reach>),
+    /// The same for `SubtreeFields::trash_due`.
+    TrashDue(Inode, Vec<ShardTime>),
 }
 
 /// The directories that a delta is added to: `from` and its ancestors up to `to`.

@@ -8,7 +8,7 @@ use crate::state::write_batch::cached::{CachedDir, DirUndo, Walk};
 use crate::state::write_batch::meter::ITEM_COST;
 use crate::state::write_batch::{Undo, WriteBatch};
 use dfs_core::error::{Error, Result};
-use dfs_core::types::{Inode, RecursiveStats, Timestamp};
+use dfs_core::types::{Inode, RecursiveStats, ShardTime, Timestamp};
 use std::collections::hash_map::Entry::{Occupied, Vacant};
 
 impl WriteBatch<'_> {
@@ -122,6 +122,32 @@ impl WriteBatch<'_> {
         Ok(())
     }
 
+    /// Like [`raise_reach`](Self::raise_reach), for the latest time at which a deletion is due.
+    pub(crate) fn raise_trash_due(&mut self, from: Inode, due: ShardTime) -> Result<()> {
+        if !self.header.has_isolation() || due <= self.header.time {
+            return Ok(());
+        }
+        let mut at = from;
+        let mut before = Vec::new();
+        // The root is its own parent, so the loop ends there at the latest.
+        loop {
+            let dir = self.cached(at)?;
+            let record = dir.record.as_mut().ok_or_else(|| missing_dir(at))?;
+            let known = record.subtree_fields().trash_due;
+            if known >= due {
+                break;
+            }
+            before.push(known);
+            record.edit_subtree_fields(|fields| fields.trash_due = due);
+            dir.dirty = true;
+            at = record.parent;
+        }
+        if !before.is_empty() {
+            self.push_undo(Undo::Dir(DirUndo::TrashDue(from, before)));
+        }
+        Ok(())
+    }
+
     fn add(&mut self, walk: Walk, delta: DirDelta) -> Result<()> {
         let mut newest: Vec<(Inode, Newest)> = Vec::new();
         self.walk(walk, delta, |inode, record| {
@@ -195,6 +221,14 @@ impl WriteBatch<'_> {
                         .map_or(before, |run| run.1);
                     record.newest = before;
                 })?;
+            }
+            DirUndo::TrashDue(mut at, before) => {
+                for due in before {
+                    let record = self.cached(at)?.record.as_mut();
+                    let record = record.ok_or_else(|| missing_dir(at))?;
+                    record.edit_subtree_fields(|fields| fields.trash_due = due);
+                    at = record.parent;
+                }
             }
             DirUndo::Reached(mut at, before) => {
                 for reach in before {

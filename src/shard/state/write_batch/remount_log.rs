@@ -1,5 +1,6 @@
 //! Pure: what one request has done to the child shards, as noted by `state::mounts`.
 
+use crate::schema::cross_shard::ChildTrash;
 use crate::schema::records::ParentLink;
 use dfs_core::types::GroupId;
 use dfs_core::types::Revision;
@@ -17,6 +18,8 @@ pub(crate) struct RemountLog {
     pub(crate) assumed_empty: BTreeSet<GroupId>,
     /// The shards for which the leader has found that assumption wrong, with their entries.
     pub(crate) not_empty: BTreeMap<GroupId, u64>,
+    /// What the leader has found in the trash of the shards that are removed.
+    pub(crate) child_trash: ChildTrash,
 }
 
 impl RemountLog {
