@@ -18,7 +18,7 @@ use dfs_proto::{
     is_deferred, redirect_deferred,
 };
 use dfs_shard::schema::command::{CHUNK_PIN_MS, Request};
-use dfs_shard::schema::cross_shard::CrossShard;
+use dfs_shard::schema::cross_shard::{ChildTrash, CrossShard};
 use dfs_shard::schema::records::Header;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -65,6 +65,8 @@ impl Meta {
         ensure_supported(&shard, &mutation).await?;
         ensure_marker_metadata_supported(&shard, &mutation).await?;
         mutation.session = user_scoped_session(caller, mutation.session);
+        // Only the leader may set this field.
+        mutation.extensions.take::<ChildTrash>();
         let request = Request {
             mutation,
             user: caller.principal(),
@@ -145,6 +147,10 @@ impl Meta {
         caller
             .check_session_slot_limit(&self.env, shard, &request.mutation)
             .await?;
+        if self.coordinator.is_behind_barrier(&request.mutation.ops) {
+            return Box::pin(cached_reply_or(shard, request, Reason::NameLocked.into())).await;
+        }
+        let mut barriers = Vec::new();
         let mut tries = 0;
         loop {
             if caller.cancellation.is_cancelled() {
@@ -178,7 +184,11 @@ impl Meta {
                 Err(error) if tries == BUSY_RETRIES_MAX => return Err(error),
                 // The other shard will decide soon. Jitter spreads out requests that compete for
                 // one name.
-                Err(_) => {
+                Err(error) => {
+                    if barriers.is_empty() && error.is(Reason::PreparationOutdated) {
+                        barriers =
+                            Box::pin(self.coordinator.set_write_barriers(shard, request)).await?;
+                    }
                     tries += 1;
                     let pause = BUSY_RETRY_DELAY_MS * 1_000 * u64::from(tries);
                     let pause = pause / 2 + self.env.rng.u64() % pause;

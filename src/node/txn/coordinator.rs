@@ -4,6 +4,7 @@ use crate::chunk::component::Chunks;
 use crate::cluster::component::Cluster;
 use crate::replica::handle::Group;
 use crate::replica::manager::Replicas;
+use crate::txn::barrier_table::BarrierTable;
 use crate::work_limits::WorkLimits;
 use dfs_core::error::Result;
 use dfs_core::types::{GroupId, TxnId};
@@ -33,6 +34,8 @@ pub(crate) struct Coordinator {
     /// Notified when a shard is split off one that this node leads: other operations wait until the
     /// split is reconciled.
     pub(super) split_notify: Notify,
+    /// The paths at which this node delays writes, as a leader.
+    pub(super) barrier_table: Mutex<BarrierTable>,
 }
 
 impl Coordinator {
@@ -52,6 +55,7 @@ impl Coordinator {
             coordinating: ActiveTxns::default(),
             in_doubt: Mutex::default(),
             split_notify: Notify::new(),
+            barrier_table: Mutex::default(),
         })
     }
 }

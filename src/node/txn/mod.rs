@@ -6,10 +6,12 @@
 //! - `plan`: which shard executes which operation.
 //! - `transfer`, `participants`, `freeze`, `child_roots`, `child_trash`, `finish`: the phases, in
 //!   their order.
+//! - `write_barrier`, `barrier_table`: delay the writers of an entry that is being copied.
 //! - `step`: sends a step or a query to a shard's leader; `recovery`: resolves in-doubt
 //!   transactions.
 //! - `split`, `merge`, `reconcile`, `destroy`: the life cycle of a shard.
 
+mod barrier_table;
 mod child_roots;
 mod child_trash;
 pub(crate) mod coordinator;
@@ -25,3 +27,4 @@ mod request;
 pub(crate) mod split;
 mod step;
 mod transfer;
+mod write_barrier;

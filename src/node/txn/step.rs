@@ -104,7 +104,13 @@ impl Coordinator {
         };
         let (now, piece_bytes) = (shard.proposer.time(), self.limits.piece_bytes);
         let read = move |view: &ReadView| respond(view, query, now, piece_bytes);
-        shard.read(level, read).await
+        let response = shard.read(level, read).await?;
+        if let Ok(Response::WriteBarrier { id, paths }) = &response {
+            self.barrier_table
+                .lock()
+                .set(*id, paths, self.env.clock.now());
+        }
+        Ok(response)
     }
 
     /// Executes a transaction step in a group that this node leads.

@@ -86,6 +86,13 @@ pub enum Query {
     /// The milliseconds until all of the shard's deletions are due. This query and all later ones
     /// need state machine version 6.
     TrashLeft,
+    /// Which of these entries a user may move. The leader delays writes to them until the next such
+    /// query with this id.
+    WriteBarrier {
+        id: u64,
+        user: Principal,
+        paths: Vec<DfsPath>,
+    },
 }
 
 /// The response to the [`Query`] of the same name.
@@ -114,6 +121,10 @@ pub enum Response {
     Root(DirOrigin, RecursiveStats),
     Locate(Probed),
     TrashLeft(u64),
+    WriteBarrier {
+        id: u64,
+        paths: Vec<DfsPath>,
+    },
 }
 
 /// An entry that is about to leave its shard, as read from one state.
@@ -168,12 +179,14 @@ pub fn respond(
             ensure_mounted(batch)?;
             validate_target(batch, &caller, kind, &to, replace).map(|_| Response::Accepts)
         }
-        Query::MayMove { user, from } => {
-            let caller = Caller::new(&user, Timestamp::default()).checked_in(batch.header());
-            ensure_mounted(batch)?;
-            let (location, found) = find_source(batch, &caller, &from)?;
-            authorize_source(batch, &caller, (&location, &found.entry), true)?;
-            Ok(Response::Accepts)
+        Query::MayMove { user, from } => may_move(batch, &user, &from).map(|()| Response::Accepts),
+        Query::WriteBarrier {
+            id,
+            user,
+            mut paths,
+        } => {
+            paths.retain(|path| may_move(batch, &user, path).is_ok());
+            Ok(Response::WriteBarrier { id, paths })
         }
         Query::MayRemount {
             user,
@@ -218,6 +231,13 @@ pub fn respond(
         }
         Query::Lookup(wanted) => Ok(Response::Lookup(lookup::look_up(batch, &wanted, now)?)),
     })
+}
+
+fn may_move(batch: &mut WriteBatch<'_>, user: &Principal, from: &DfsPath) -> StepResult<()> {
+    let caller = Caller::new(user, Timestamp::default()).checked_in(batch.header());
+    ensure_mounted(batch)?;
+    let (location, found) = find_source(batch, &caller, from)?;
+    authorize_source(batch, &caller, (&location, &found.entry), true)
 }
 
 fn export(
