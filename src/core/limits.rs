@@ -220,6 +220,8 @@ pub const SPLIT_RATE_DEFAULT: u64 = 10_000;
 /// A shard with at most this many entries is merged automatically after being idle for
 /// `MERGE_AFTER`.
 pub const MERGE_ENTRIES_DEFAULT: u64 = 1_000;
+/// Shards that the renames of one ordinary user may create: a hundredth of a cluster's limit.
+pub const USER_SHARDS_DEFAULT: u64 = 100;
 /// Idle time after which a small shard is merged.
 pub const MERGE_AFTER: Duration = Duration::from_secs(3_600);
 

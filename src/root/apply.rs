@@ -90,6 +90,9 @@ impl RootBatch<'_> {
             RootCommand::CloseBefore(epoch) => self.close_before(epoch),
             RootCommand::AllocateIds => Ok(self.allocate_ids().map(RootOutput::Ids)),
             RootCommand::AllocateShard { nodes } => self.allocate_shard(&nodes),
+            RootCommand::AllocateUserShard { nodes, user, max } => {
+                self.allocate_user_shard(&nodes, user, max)
+            }
             RootCommand::RegisterShard(shard) => self.register_shard(&shard),
             RootCommand::UnmountShard(group) => self.unmount_shard(group),
             RootCommand::DestroyShards(groups) => self.destroy_shards(&groups),

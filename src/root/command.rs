@@ -3,7 +3,7 @@
 use crate::records::{CaRecord, Role, ShardRecord, TicketKey};
 use dfs_core::error::Error;
 use dfs_core::types::{
-    ClusterId, ClusterIncarnation, Epoch, Gid, GroupId, NodeId, ReplicaId, ShardTime, WallTime,
+    ClusterId, ClusterIncarnation, Epoch, Gid, GroupId, NodeId, ReplicaId, ShardTime, Uid, WallTime,
 };
 use dfs_proto::{
     AccessKey, ClusterView, Incarnation, NewUser, NodeInfo, NodeState, RingMember, StoredSettings,
@@ -130,6 +130,13 @@ pub enum RootCommand {
         /// against them.
         old: StoredSettings,
         new: StoredSettings,
+    },
+    /// Like `AllocateShard`, unless `max` shards of this user exist. Proposed only once every node
+    /// runs dfs 0.22 or newer.
+    AllocateUserShard {
+        nodes: Vec<NodeId>,
+        user: Uid,
+        max: u64,
     },
 }
 

@@ -18,6 +18,7 @@
 //! | 0c | events | event id u64 | [`ClusterEvent`](dfs_proto::ClusterEvent) |
 //! | 0d | the id of the newest event | | u64 |
 //! | 0e | reported facts | hash of its key | [`FactKey`](dfs_proto::FactKey), [`Fact`](dfs_proto::Fact) |
+//! | 0f | shards that users have created | group u64 | `UserShard` |
 //!
 //! # Files
 //! `records`, `command` and `limits` define the stored types, the log entries and their bounds.

@@ -35,6 +35,10 @@ pub const KEY_PREFIX_BYTES_MAX: usize = 256;
 /// Maximum number of child shards. The heartbeats report all of them to all nodes.
 pub const SHARDS_MAX: usize = 10_000;
 
+/// A shard that is not registered this long after its allocation no longer counts for its user: the
+/// split has failed. A split takes a few seconds.
+pub(crate) const SHARD_REGISTRATION_MS_MAX: u64 = 60_000;
+
 /// Number of ids in a range that a shard gets. The shard asks for the next range when half of one
 /// is left, which at 60,000 ids a second outlasts ten hours without the root group. Two million
 /// ranges lie below 2^53, up to which JSON readers keep numbers exact.

@@ -24,6 +24,7 @@ pub(crate) const DESTROYED_SHARDS: u8 = 11;
 pub(crate) const EVENTS: u8 = 12;
 pub(crate) const LAST_EVENT_ID: u8 = 13;
 pub(crate) const FACTS: u8 = 14;
+pub(crate) const USER_SHARDS: u8 = 15;
 
 /// The singleton record with the cluster's identity and counters.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -61,6 +62,15 @@ pub struct ShardRecord {
     /// The shard that holds its mount point.
     pub parent: GroupId,
     pub prefix: DfsPath,
+}
+
+/// A shard that counts against the limit of the user whose rename has created it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct UserShard {
+    pub group: GroupId,
+    pub user: Uid,
+    /// The root group's time when its id was allocated.
+    pub allocated: ShardTime,
 }
 
 /// The CA's public certificate and its encrypted private key.

@@ -3,11 +3,13 @@
 
 use crate::batch::{CommandResult, RootBatch, reject};
 use crate::command::RootOutput;
-use crate::limits::{ID_RANGE_LEN, SHARDS_MAX};
+use crate::limits::{ID_RANGE_LEN, SHARD_REGISTRATION_MS_MAX, SHARDS_MAX};
 use crate::read;
-use crate::records::{DESTROYED_SHARDS, REMOVED_SHARDS, SHARDS, ShardRecord, encoded, key};
-use dfs_core::error::{Code, Error, Result};
-use dfs_core::types::{GroupId, NodeId, ReplicaId};
+use crate::records::{
+    DESTROYED_SHARDS, REMOVED_SHARDS, SHARDS, ShardRecord, USER_SHARDS, UserShard, encoded, key,
+};
+use dfs_core::error::{Code, Error, Reason, Result};
+use dfs_core::types::{GroupId, NodeId, ReplicaId, Uid};
 use std::ops::Range;
 
 impl RootBatch<'_> {
@@ -29,6 +31,35 @@ impl RootBatch<'_> {
         self.cluster.next_group = group.next();
         let ids = self.allocate_ids();
         Ok(ids.map(|ids| RootOutput::Shard { group, voters, ids }))
+    }
+
+    /// Like [`Self::allocate_shard`], within the limit of a user. A shard counts until it is
+    /// destroyed, because a removed one still has its replicas.
+    pub fn allocate_user_shard(&mut self, nodes: &[NodeId], user: Uid, max: u64) -> CommandResult {
+        let now = self.cluster.time;
+        let rows: Vec<UserShard> = read::scan_table(self.view, USER_SHARDS)?;
+        let mut count = 0;
+        for row in rows.iter().filter(|row| row.user == user) {
+            if now.since(row.allocated) < SHARD_REGISTRATION_MS_MAX
+                || self.view.get(&key(SHARDS, row.group.0))?.is_some()
+                || self.view.get(&key(REMOVED_SHARDS, row.group.0))?.is_some()
+            {
+                count += 1;
+            } else {
+                self.put(key(USER_SHARDS, row.group.0), None);
+            }
+        }
+        if count >= max {
+            return Ok(Err(Reason::TooManyUserShards { max }.into()));
+        }
+        let group = self.cluster.next_group;
+        let row = UserShard {
+            group,
+            user,
+            allocated: now,
+        };
+        self.put(key(USER_SHARDS, group.0), encoded(&row));
+        self.allocate_shard(nodes)
     }
 
     /// Allocates a range of ids (rule 5). The error is a rejection.
@@ -64,6 +95,7 @@ impl RootBatch<'_> {
         for group in groups {
             self.put(key(SHARDS, group.0), None);
             self.put(key(REMOVED_SHARDS, group.0), None);
+            self.put(key(USER_SHARDS, group.0), None);
             self.put(key(DESTROYED_SHARDS, group.0), encoded(group));
         }
         Ok(Ok(RootOutput::Nothing))

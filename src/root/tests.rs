@@ -3,6 +3,7 @@
 mod accounts;
 mod events;
 mod settings;
+mod user_shards;
 
 use super::*;
 use crate::records::{Spent, TOKENS, encoded, key};

@@ -30,6 +30,7 @@ pub enum Setting {
     SplitEntries,
     SplitRate,
     MergeEntries,
+    UserShards,
     FlushSize,
     FlushAfter,
     InlineSize,
@@ -51,12 +52,13 @@ pub enum Unit {
 
 impl Setting {
     /// All settings, in the order in which they are shown.
-    pub const ALL: [Setting; 13] = [
+    pub const ALL: [Setting; 14] = [
         Setting::OfflineAfter,
         Setting::MaxFailures,
         Setting::SplitEntries,
         Setting::SplitRate,
         Setting::MergeEntries,
+        Setting::UserShards,
         Setting::FlushSize,
         Setting::FlushAfter,
         Setting::InlineSize,
@@ -102,6 +104,7 @@ impl Setting {
             Setting::SplitEntries => "split_entries",
             Setting::SplitRate => "split_rate",
             Setting::MergeEntries => "merge_entries",
+            Setting::UserShards => "user_shards",
             Setting::FlushSize => "flush_size",
             Setting::FlushAfter => "flush_after",
             Setting::InlineSize => "inline_size",
@@ -118,7 +121,7 @@ impl Setting {
         use Setting as S;
         match self {
             S::MaxFailures | S::SplitEntries | S::SplitRate | S::MergeEntries => Unit::Count,
-            S::KeepVersions => Unit::Count,
+            S::UserShards | S::KeepVersions => Unit::Count,
             S::FlushSize | S::InlineSize | S::ChunkSize => Unit::Bytes,
             S::OfflineAfter | S::FlushAfter | S::Grace | S::KeepFor | S::UploadTtl => {
                 Unit::Milliseconds
@@ -134,6 +137,7 @@ impl Setting {
             Setting::SplitEntries => l::SPLIT_ENTRIES_DEFAULT,
             Setting::SplitRate => l::SPLIT_RATE_DEFAULT,
             Setting::MergeEntries => l::MERGE_ENTRIES_DEFAULT,
+            Setting::UserShards => l::USER_SHARDS_DEFAULT,
             Setting::FlushSize => l::FLUSH_BYTES_DEFAULT as u64,
             Setting::FlushAfter => millis(l::FLUSH_AFTER),
             Setting::InlineSize => l::INLINE_BYTES_DEFAULT,
@@ -157,6 +161,7 @@ impl Setting {
             Setting::MaxFailures => (1..=l::FAILURES_MAX.into(), LIMIT),
             Setting::SplitEntries | Setting::SplitRate => (100..=COUNT_MAX, TINY_SHARDS),
             Setting::MergeEntries => (0..=l::MERGED_ENTRIES_MAX, "no larger shard can be merged"),
+            Setting::UserShards => (0..=COUNT_MAX, LIMIT),
             Setting::FlushSize => (l::MIB..=l::GIB, LIMIT),
             Setting::FlushAfter => (
                 100..=10 * MINUTE,
@@ -281,6 +286,7 @@ impl Values {
             (Setting::SplitEntries, settings.split_entries),
             (Setting::SplitRate, settings.split_rate),
             (Setting::MergeEntries, settings.merge_entries),
+            (Setting::UserShards, settings.user_shards),
             (Setting::FlushSize, settings.flush_bytes),
             (Setting::FlushAfter, millis(settings.flush_after)),
         ] {

@@ -107,6 +107,8 @@ pub struct ServerConfig {
     pub split_rate: Option<u32>,
     /// `merge_entries`: entry count up to which an idle shard is merged automatically.
     pub merge_entries: Option<u32>,
+    /// `user_shards`: shards that the renames of one ordinary user may create.
+    pub user_shards: Option<u32>,
     /// `log_format`: how the node writes its log.
     pub log_format: Option<LogFormat>,
     /// `http`, `s3` and the other settings of the gateways.
@@ -167,6 +169,8 @@ pub struct ServerSettings {
     /// A shard that this node leads is merged into its parent when it has at most this many entries
     /// and has been idle for an hour. 0 disables this.
     pub merge_entries: u64,
+    /// Shards that the renames of one ordinary user may create.
+    pub user_shards: u64,
     /// Nodes (`HOST:PORT`) of the cluster to join. If empty, a new cluster is created.
     pub join: Vec<String>,
     /// The join token; required to join.
@@ -184,7 +188,7 @@ type Key = (
 );
 
 /// All settings. Names are unique across both tables, so environment variables need no table name.
-const KEYS: [Key; 35] = [
+const KEYS: [Key; 36] = [
     ("client", "cluster", |c, text| {
         c.client.cluster = addresses(text)?;
         Ok(())
@@ -287,6 +291,9 @@ const KEYS: [Key; 35] = [
     }),
     ("server", "merge_entries", |c, text| {
         set(&mut c.server.merge_entries, count(text))
+    }),
+    ("server", "user_shards", |c, text| {
+        set(&mut c.server.user_shards, count(text))
     }),
     ("server", "log_format", |c, text| {
         set(&mut c.server.log_format, log_format(text))
@@ -447,6 +454,7 @@ impl ServerConfig {
             merge_entries: self
                 .merge_entries
                 .map_or(l::MERGE_ENTRIES_DEFAULT, u64::from),
+            user_shards: self.user_shards.map_or(l::USER_SHARDS_DEFAULT, u64::from),
             join: self.join,
             token: self.token,
             accept_lost_tail: self.accept_lost_tail,

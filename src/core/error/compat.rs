@@ -56,7 +56,13 @@ pub(super) fn optional_reason<S: Serializer>(
     reason: &Option<Reason>,
     to: S,
 ) -> Result<S::Ok, S::Error> {
-    reason.filter(|reason| !hide(*reason)).serialize(to)
+    let shown = match *reason {
+        Some(reason) if !hide(reason) => Some(reason),
+        // A mount answers both with `EXDEV`.
+        Some(Reason::TooManyUserShards { .. }) => Some(Reason::DepthUnknown),
+        _ => None,
+    };
+    shown.serialize(to)
 }
 
 /// Returns whether a reason must be hidden now, and notes that.

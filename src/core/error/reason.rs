@@ -273,6 +273,10 @@ pub enum Reason {
     OverBudget,
     /// The operation is left for a later part of its request. Only the shard's leader sees this.
     Deferred,
+    /// A directory can move only as a shard, and the user has created `max` shards already.
+    TooManyUserShards {
+        max: u64,
+    },
 }
 
 /// How a request is malformed.
@@ -363,7 +367,7 @@ impl Reason {
             | R::LeaseLost => Code::Locked,
             R::NoSuchLease => Code::NotFound,
             R::InvalidTtl => Code::Usage,
-            R::TooManyLeases { .. } => Code::NoSpace,
+            R::TooManyLeases { .. } | R::TooManyUserShards { .. } => Code::NoSpace,
             R::OnlyAdminForcesUnlock => Code::Denied,
             R::LeasesUnsupported | R::ObjectsUnsupported | R::PosixUnsupported => Code::Failed,
             R::StalePath => Code::Conflict,

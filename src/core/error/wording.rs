@@ -205,6 +205,12 @@ fn message(reason: Reason, path: Option<&str>) -> String {
             return format!("the TTL of a lock must be between {seconds}s and {hours}h");
         }
         R::TooManyLeases { max } => return format!("too many locks (the limit is {max})"),
+        R::TooManyUserShards { max } => {
+            return format!(
+                "moving it there needs a new shard, and your moves have created too many (the \
+                 limit `user_shards` is {max})"
+            );
+        }
         R::OnlyAdminForcesUnlock => "only an administrator may release a lock without its token",
         R::LeasesUnsupported => "locks are not available until all nodes run version 0.16 or later",
         R::ObjectsUnsupported => {
@@ -354,6 +360,9 @@ fn hint(reason: Reason) -> Option<String> {
         R::NoSuchLease => "`dfs stat` shows whether it is locked",
         R::InvalidTtl => "choose a TTL in that range; a lock can be renewed",
         R::TooManyLeases { .. } => "release some, or lock a directory's entries as a whole",
+        R::TooManyUserShards { .. } => {
+            "copy it with `dfs cp -r`, or ask an administrator to merge shards or raise the limit"
+        }
         R::OnlyAdminForcesUnlock => "pass the token, or wait until the lease ends",
         R::LeasesUnsupported | R::ObjectsUnsupported | R::PosixUnsupported => {
             "upgrade the remaining nodes; `dfs status` shows their versions"

@@ -70,6 +70,7 @@ fn needs_log(error: &Error, errno: Errno) -> bool {
                     | Reason::PathTooLong
                     | Reason::TooDeep
                     | Reason::DepthUnknown
+                    | Reason::TooManyUserShards { .. }
             )
         )
 }
@@ -84,7 +85,7 @@ fn of_reason(reason: Reason) -> Option<Errno> {
         R::IsRoot | R::Locked { .. } | R::LockedBelow | R::TokenBelow => Errno::EBUSY,
         R::PathTooLong | R::TooDeep => Errno::ENAMETOOLONG,
         // `mv` then copies the tree.
-        R::DepthUnknown => Errno::EXDEV,
+        R::DepthUnknown | R::TooManyUserShards { .. } => Errno::EXDEV,
         R::StalePath
         | R::Replaced { .. }
         | R::DirReplaced

@@ -33,7 +33,7 @@ pub(crate) mod reachability;
 mod reports;
 pub(crate) mod root_leader;
 pub(crate) mod routing;
-mod settings;
+pub(crate) mod settings;
 pub(crate) mod tickets;
 pub(crate) mod tolerance;
 pub(crate) mod view;

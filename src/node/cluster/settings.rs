@@ -10,8 +10,16 @@ use std::time::Duration;
 
 /// The first release that knows `RootCommand::SetSettings`.
 const SETTINGS_SINCE: [u64; 3] = [0, 19, 0];
+/// The first release that knows `RootCommand::AllocateUserShard`.
+pub(crate) const USER_SHARDS_SINCE: [u64; 3] = [0, 22, 0];
 
 impl Cluster {
+    /// Returns the value of a setting that applies on this node.
+    pub(crate) fn setting(&self, setting: Setting) -> u64 {
+        let own = &self.local.description.settings;
+        self.view().settings.effective(own, setting)
+    }
+
     /// Returns the cluster's values and those of each member, as of the root leader's view.
     pub(crate) async fn settings_info(&self) -> Result<SettingsInfo> {
         self.catch_up_with_root().await?;
@@ -44,6 +52,9 @@ impl Cluster {
         let value = value.map(|text| setting.parse(text)).transpose()?;
         let before = self.settings_info().await?;
         self.ensure_all_run(SETTINGS_SINCE, "change a setting")?;
+        if setting == Setting::UserShards {
+            self.ensure_all_run(USER_SHARDS_SINCE, "limit the shards of users")?;
+        }
         let mut new = before.cluster.clone();
         new.set(setting, value);
         for own in before.nodes.iter().filter_map(|(_, own)| own.as_ref()) {

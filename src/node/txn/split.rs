@@ -5,6 +5,8 @@
 //! of the new shard, flushes its metadata and starts the replica. A separate task reconciles the
 //! counters afterwards.
 
+use crate::caller::ADMIN_UID;
+use crate::cluster::settings::USER_SHARDS_SINCE;
 use crate::replica::clock::Leadership;
 use crate::replica::handle::Group;
 use crate::txn::coordinator::Coordinator;
@@ -12,6 +14,7 @@ use crate::txn::finish::PreparedTxns;
 use crate::txn::plan::Obstacle;
 use crate::txn::reconcile::RECONCILE_INTERVAL;
 use dfs_core::codec;
+use dfs_core::config::cluster::Setting;
 use dfs_core::error::{Code, Error, Reason, Result};
 use dfs_core::limits::REQUEST_TIMEOUT;
 use dfs_core::types::{DfsPath, GroupId, NodeId, ReadLevel, Uid};
@@ -132,7 +135,7 @@ impl Coordinator {
         let target = path.clone();
         let query = move |view: &ReadView| split::ensure_splittable(view, &target);
         shard.read(ReadLevel::Linearizable, query).await?;
-        let new = self.allocate_shard_ids(&shard.raft).await?;
+        let new = self.allocate_shard_ids(&shard.raft, user).await?;
         let nodes: Vec<NodeId> = new.voters.iter().map(|(_, node)| *node).collect();
         let (new_group, target) = (new.group, path.clone());
         let query = move |view: &ReadView| split::plan(view, &target, new_group);
@@ -198,15 +201,15 @@ impl Coordinator {
     /// group's voter nodes.
     ///
     /// # Errors
-    /// `busy` during a change of the voters. Nothing was split.
-    async fn allocate_shard_ids(&self, raft: &RaftGroup) -> Result<NewShard> {
+    /// `busy` during a change of the voters; `no_space` at the user's limit. Nothing was split.
+    async fn allocate_shard_ids(&self, raft: &RaftGroup, user: Uid) -> Result<NewShard> {
         let members = raft.members();
         let nodes: Vec<NodeId> = members.voters.iter().map(|(_, node)| *node).collect();
         // Fail early during a membership change, so that no ids are wasted.
         drop(raft.pin_voters(&nodes)?);
         let allocated = self
             .cluster
-            .root_command(RootCommand::AllocateShard { nodes })
+            .root_command(self.allocation(nodes, user))
             .await;
         let allocated = allocated.map_err(|error| Error {
             may_have_happened: false,
@@ -223,6 +226,21 @@ impl Coordinator {
             }),
             _ => Err(Error::failed("unexpected reply to a shard id allocation")),
         }
+    }
+
+    /// Returns the command that allocates a shard. Only those of administrators are not counted.
+    fn allocation(&self, nodes: Vec<NodeId>, user: Uid) -> RootCommand {
+        let view = self.cluster.view();
+        let mut accounts = view.cluster.accounts.users.iter();
+        let is_admin = user == ADMIN_UID || accounts.any(|it| it.uid == user && it.admin);
+        let upgraded = self
+            .cluster
+            .ensure_all_run(USER_SHARDS_SINCE, "count shards");
+        if is_admin || upgraded.is_err() {
+            return RootCommand::AllocateShard { nodes };
+        }
+        let max = self.cluster.setting(Setting::UserShards);
+        RootCommand::AllocateUserShard { nodes, user, max }
     }
 
     /// Waits a bounded time for a new shard to have a leader, because the caller is about to use

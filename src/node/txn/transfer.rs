@@ -327,6 +327,10 @@ impl Transfers<'_> {
                 tracing::info!(%path, %new, "split off a directory for a cross-shard rename");
                 Ok(())
             }
+            Err(Error {
+                reason: Some(reason @ Reason::TooManyUserShards { .. }),
+                ..
+            }) => Err(reason.at(path)),
             // The directory has changed, or is a shard already.
             Err(error) if error.reason.is_some() && error.code != Code::Unavailable => {
                 Err(Reason::PreparationOutdated.at(path))
