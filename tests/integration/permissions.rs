@@ -144,3 +144,60 @@ fn a_user_copies_read_only_trees_and_shares_a_directory() {
     dfs.denied("bob", "chmod 666 /team/sub/f", "only its owner");
     dfs.denied("bob", "rm --purge /team/sub/f", "may purge");
 }
+
+#[test]
+fn a_link_of_another_user_in_a_sticky_directory_is_not_followed() {
+    let dfs = Shared::start();
+    dfs.0.write("f", b"secret");
+    dfs.admin("mkdir --mode 1777 /tmp");
+    dfs.admin("ln -s /home/ann/f /tmp/admin");
+    dfs.ok(
+        "bob",
+        &[
+            "ln -s /home/ann/f /tmp/bob",
+            "ln -s /home/ann/f /home/bob/l",
+        ],
+    );
+    dfs.ok("ann", &["put f /home/ann/f", "ln -s /home/ann/f /tmp/ann"]);
+    dfs.ok(
+        "ann",
+        &[
+            "get -L /tmp/ann 1",
+            "get -L /tmp/admin 2",
+            "get -L /home/bob/l 3",
+        ],
+    );
+    dfs.denied("ann", "get -L /tmp/bob 4", "the link is not followed");
+}
+
+#[test]
+fn the_shards_of_a_user_are_limited_and_their_paths_are_escaped() {
+    let dfs = Shared::start();
+    let as_ann = |args: &[&str]| dfs.0.dfs(&[&["--identity", "ann"], args].concat());
+    let hostile = "/home/ann/\x1b[2J\u{9b}\nforged";
+    dfs.admin("config set user_shards 1");
+    dfs.ok("ann", &["mkdir /home/ann/to"]);
+    dfs.admin("shard split /home/ann/to");
+    // A directory with a shard below it moves only as a shard.
+    for dir in [hostile, "/home/ann/second"] {
+        let below = format!("{dir}/s");
+        as_ann(&["mkdir", "-p", &below]).ok();
+        dfs.0.dfs(&["shard", "split", &below]).ok();
+    }
+    as_ann(&["mv", hostile, "/home/ann/to/"]).ok();
+    let second = "mv /home/ann/second /home/ann/to/";
+    let refused = dfs.run("ann", second).stderr;
+    assert!(
+        refused.contains("the limit `user_shards` is 1"),
+        "{refused}"
+    );
+    dfs.admin(second);
+
+    let moved = hostile.replace("/ann/", "/ann/to/");
+    let explained = dfs.0.dfs(&["explain", &moved]).ok();
+    assert!(!explained.contains("\nforged"), "{explained}");
+    for text in [dfs.admin("shard ls"), dfs.0.log()] {
+        assert!(text.contains(r"\u{1b}[2J\u{9b}\nforged"), "{text}");
+        assert!(!text.contains(['\x1b', '\u{9b}']), "{text}");
+    }
+}

@@ -7,10 +7,10 @@ use crate::support::log_writer::LogWriter;
 use dfs_core::config::LogFormat;
 use dfs_core::text::Escaped;
 use tracing_subscriber::EnvFilter;
-use tracing_subscriber::fmt::writer::BoxMakeWriter;
 use tracing_subscriber::field::RecordFields;
 use tracing_subscriber::fmt::FormatFields;
 use tracing_subscriber::fmt::format::{DefaultFields, Writer};
+use tracing_subscriber::fmt::writer::BoxMakeWriter;
 
 /// Returns the log filter: `info` for a server and warnings for a client, unless `-q` or `-v` select
 /// another level. With `--json` a client logs nothing by default, so that scripts find only error

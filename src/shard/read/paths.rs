@@ -3,7 +3,7 @@
 
 use crate::read::records::{dir_record, header, parent_link};
 use crate::schema::keys;
-use crate::schema::records::{DirRecord, Entry, ParentLink, SubtreeFields, decode};
+use crate::schema::records::{DirRecord, Entry, ParentLink, decode};
 use crate::schema::reject::corrupt_record;
 use crate::schema::steps::Principal;
 use crate::state::intents::has_path;
@@ -232,10 +232,9 @@ pub fn dir_path(view: &dyn KeyspaceRead, dir: Inode) -> Result<Option<DfsPath>> 
 pub(super) fn dir_info(user: &Principal, record: DirRecord) -> EntryInfo {
     let mut dir = DirInfo {
         stats: record.shown_stats(),
-        attrs: record.attrs,
         version: record.version,
+        attrs: record.into_shown_attrs(),
     };
-    dir.attrs.extensions.take::<SubtreeFields>();
     if !user.may(&dir.attrs, READ | SEARCH) {
         dir.withhold_stats();
     }

@@ -227,6 +227,12 @@ impl DirRecord {
         stats
     }
 
+    /// Returns the attributes that users are shown.
+    pub(crate) fn into_shown_attrs(mut self) -> Attrs {
+        self.attrs.extensions.take::<SubtreeFields>();
+        self.attrs
+    }
+
     pub(crate) fn subtree_fields(&self) -> SubtreeFields {
         self.attrs.extensions.get().unwrap_or_default()
     }

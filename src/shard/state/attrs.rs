@@ -17,6 +17,8 @@ use dfs_proto::{AttrChanges, ModeChange, XattrChange};
 const SET_UID: u16 = 0o4000;
 /// The extended attribute that grants privileges to a program; see capabilities(7).
 const CAPABILITIES: &str = "security.capability";
+/// The extended attributes that publish an S3 bucket, and tell its clients which region to sign for.
+const BUCKET_SETTINGS: [&str; 2] = ["user.s3.acl", "user.s3.location"];
 
 /// Units of the work budget for decoding, copying and comparing one extended attribute.
 const XATTR_COST: u64 = 32;
@@ -250,7 +252,7 @@ fn keep_owner_xattrs(
     new: &mut Xattrs,
 ) -> StepResult<()> {
     let needs_owner = |name: &str| {
-        name.starts_with("system.") || kind == Kind::Dir && name.starts_with("user.s3.")
+        name.starts_with("system.") || kind == Kind::Dir && BUCKET_SETTINGS.contains(&name)
     };
     if let XattrChange::Set { name, .. } | XattrChange::Remove(name) = change
         && needs_owner(name)

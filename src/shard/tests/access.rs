@@ -1,5 +1,7 @@
 //! Tests the permission checks of changes within one shard. Ann and Bob share the group 50.
 
+mod shared_dirs;
+
 use super::attrs::{chown, set_xattr};
 use super::content_support::{append, chunks, data, reserve, stage};
 use super::namespace::{check, remove_if, shard_with};

@@ -1,6 +1,7 @@
 //! A node with several shards.
 
 mod access;
+mod busy;
 mod cross_shard;
 mod depth_limit;
 mod division;
@@ -9,3 +10,4 @@ mod leases;
 mod objects;
 mod posix;
 mod split;
+mod trash;

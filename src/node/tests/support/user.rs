@@ -30,7 +30,12 @@ pub struct User {
 impl User {
     /// Starts a new node for ann.
     pub async fn start(seed: u64) -> User {
-        let process = TestProcess::start(&SimDisk::new(seed)).await.unwrap();
+        User::start_on(&SimDisk::new(seed)).await
+    }
+
+    /// Like [`User::start`], on this disk.
+    pub async fn start_on(disk: &SimDisk) -> User {
+        let process = TestProcess::start(disk).await.unwrap();
         tasks::start(&process.node);
         User {
             process,

@@ -191,7 +191,7 @@ impl Walk<'_> {
             return Err(Reason::NoReadPermission.at(self.path()));
         }
         if record.is_key() && !self.key.is_empty() && self.key.as_bytes() >= &self.position[..] {
-            self.emit(ScanEntry::Marker(record.attrs));
+            self.emit(ScanEntry::Marker(record.into_shown_attrs()));
         }
         if is_empty {
             return Ok(None);
