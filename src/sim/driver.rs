@@ -6,6 +6,7 @@ use crate::harness::config::SimConfig;
 use crate::harness::host::CrashKind;
 use crate::harness::world::NORMAL_RATE;
 use crate::invariants;
+use crate::invariants::liveness::Liveness;
 use crate::nemesis::fault::clocks_agree;
 use crate::nemesis::kind::FaultKind;
 use crate::nemesis::operator::Operator;
@@ -217,6 +218,7 @@ impl Run {
     fn run_fault_phase(&mut self, schedule: &Schedule) {
         let begin = self.cluster.world.now();
         let mut actions = schedule.actions.iter().peekable();
+        let mut liveness = Liveness::start(self);
         while self.cluster.world.now() < begin + self.hosts.size.duration {
             let passed = self.cluster.world.now() - begin;
             while let Some((_, action)) = actions.next_if(|(at, _)| *at <= passed) {
@@ -224,7 +226,9 @@ impl Run {
             }
             self.cluster.step();
             self.check_step_invariants();
+            liveness.check(self);
         }
+        liveness.finish(self);
     }
 
     /// Runs the workloads slowly and without faults.

@@ -2,7 +2,7 @@
 
 use crate::harness::config::DIR;
 use crate::harness::host::CrashKind;
-use crate::harness::network::HostId;
+use crate::harness::network::{HostId, Link, LinkLimit};
 use crate::nemesis::fault::FaultAction;
 use crate::nemesis::garbage;
 use crate::nemesis::operator::Job;
@@ -45,6 +45,12 @@ impl Run {
                 faults.blocked_links.extend(pairs);
             }),
             FaultAction::PartitionLeader { clients } => self.partition_leader(clients),
+            FaultAction::CutLeader(cut) => {
+                if let Some(leader) = self.leader() {
+                    let links = cut.links(leader, self.hosts.size.nodes, self.hosts.count());
+                    network.update_faults(|faults| faults.blocked_links.extend(links));
+                }
+            }
             FaultAction::EndPartitions => {
                 network.update_faults(|faults| faults.blocked_links.clear())
             }
@@ -66,7 +72,8 @@ impl Run {
                 host,
                 bits_per_second,
             } => network.update_faults(|faults| {
-                faults.uplinks.insert(*host, *bits_per_second);
+                let limit = LinkLimit::router(*bits_per_second);
+                faults.limits.insert(Link::Up(*host), limit);
             }),
             FaultAction::PullChunkDisk { node, dir } => {
                 self.pulled_disks.insert((*node, dir));
@@ -156,7 +163,10 @@ impl Run {
             FaultAction::SyncLatency { node, latency } => {
                 self.cluster.node(*node).set_sync_latency(*latency);
             }
-            FaultAction::HangDisk { node } => self.cluster.node(*node).disk.hang("/"),
+            FaultAction::HangDisk { node } => {
+                self.faulty_disks.insert(*node);
+                self.cluster.node(*node).disk.hang("/");
+            }
             FaultAction::FillDisk { node, left } => {
                 self.faulty_disks.insert(*node);
                 self.cluster.node(*node).fill_up(*left);

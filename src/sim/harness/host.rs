@@ -168,6 +168,11 @@ impl SimHost {
         (self.disk.is_crashed()).then(|| (CrashKind::PowerCut, "power cut".to_owned()))
     }
 
+    /// Returns whether the wall clock is wrong or the disk is slow.
+    pub fn is_degraded(&self) -> bool {
+        self.wall_skew_ms != 0 || self.sync_latency > self.normal_sync_latency
+    }
+
     /// Sets the wall clock skew, for later incarnations too.
     pub fn set_wall_skew(&mut self, skew_ms: i64) {
         self.wall_skew_ms = skew_ms;

@@ -16,11 +16,33 @@ use std::time::Duration;
 /// Datagrams that a socket buffers. Further ones are dropped, as with a full socket buffer.
 const INBOX_MAX: usize = 2_048;
 
-/// A limited uplink drops the datagrams that would wait longer than this, like a router.
-const QUEUE_DELAY_MAX: Duration = Duration::from_millis(200);
-
 /// A host's number, from which its address is derived.
 pub type HostId = usize;
+
+/// One direction of a host's link to the switch.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Link {
+    Up(HostId),
+    Down(HostId),
+}
+
+/// The rate of a link, and its tail-drop queue.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub struct LinkLimit {
+    pub bits_per_second: u32,
+    /// Datagrams that would wait longer are dropped.
+    pub queue: Duration,
+}
+
+impl LinkLimit {
+    /// Returns a limit with the queue of a typical router.
+    pub fn router(bits_per_second: u32) -> LinkLimit {
+        LinkLimit {
+            bits_per_second,
+            queue: Duration::from_millis(200),
+        }
+    }
+}
 
 /// The active network faults. The default is none.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -39,8 +61,8 @@ pub struct NetworkFaults {
     pub blocked_links: BTreeSet<(HostId, HostId)>,
     /// Additional one-way latency of the links of a host. A link has the higher value of its ends.
     pub distances: BTreeMap<HostId, Duration>,
-    /// The rate at which a host can send, in bits per second. Other hosts have no limit.
-    pub uplinks: BTreeMap<HostId, u32>,
+    /// The links that have a rate. All others are infinitely fast.
+    pub limits: BTreeMap<Link, LinkLimit>,
 }
 
 /// A datagram in flight.
@@ -48,6 +70,8 @@ struct Datagram {
     from: SocketAddr,
     to: SocketAddr,
     bytes: Vec<u8>,
+    /// It has entered the queue of the receiver's link.
+    is_on_downlink: bool,
 }
 
 #[derive(Default)]
@@ -65,8 +89,8 @@ struct State {
     /// Ordered by arrival time, then by send order.
     in_flight: BTreeMap<(Duration, u64), Datagram>,
     sent: u64,
-    /// When each limited uplink will have sent its queue, and the bytes that it has accepted.
-    queues: BTreeMap<HostId, (Duration, u64)>,
+    /// When each limited link will have sent its queue, and the bytes that it has accepted.
+    queues: BTreeMap<Link, (Duration, u64)>,
     inboxes: BTreeMap<SocketAddr, Inbox>,
     trace: Trace,
 }
@@ -103,7 +127,28 @@ impl Network {
 
     /// Returns the bytes that a host has sent while its uplink was limited.
     pub fn carried_bytes(&self, host: HostId) -> u64 {
-        self.0.lock().queues.get(&host).map_or(0, |queue| queue.1)
+        let state = self.0.lock();
+        state.queues.get(&Link::Up(host)).map_or(0, |queue| queue.1)
+    }
+
+    /// Returns the active faults.
+    pub fn faults(&self) -> NetworkFaults {
+        self.0.lock().faults.clone()
+    }
+
+    /// Returns how long a datagram would wait for a link now.
+    pub fn queue_delay(&self, link: Link) -> Duration {
+        let state = self.0.lock();
+        let idle_at = state.queues.get(&link).map_or(state.now, |queue| queue.0);
+        idle_at.saturating_sub(state.now)
+    }
+
+    /// Fills the queue of a limited link up to `delay` with the traffic of another program.
+    pub fn fill_queue(&self, link: Link, delay: Duration) {
+        let mut state = self.0.lock();
+        let until = state.now + delay;
+        let (idle_at, _) = state.queues.entry(link).or_default();
+        *idle_at = until.max(*idle_at);
     }
 
     /// Creates a socket. An existing socket at that address is discarded with its buffered
@@ -165,7 +210,7 @@ impl State {
         if cut || large || lost {
             return;
         }
-        let Some(departure) = self.enqueue(link.0, bytes.len()) else {
+        let Some(departure) = self.enqueue(Link::Up(link.0), bytes.len()) else {
             return;
         };
         let distance = |host| self.faults.distances.get(host).copied().unwrap_or_default();
@@ -179,28 +224,47 @@ impl State {
             }
             let jitter = self.faults.jitter.as_micros() as u64;
             let late = Duration::from_micros(self.rng.random_range(0..=jitter));
-            self.sent += 1;
-            let key = (arrival + late, self.sent);
-            self.in_flight.insert(key, Datagram { from, to, bytes });
+            let datagram = Datagram {
+                from,
+                to,
+                bytes,
+                is_on_downlink: false,
+            };
+            self.schedule(arrival + late, datagram);
         }
     }
 
-    /// Returns when a datagram has left its host; `None` if the uplink's queue is full.
-    fn enqueue(&mut self, host: HostId, bytes: usize) -> Option<Duration> {
-        let Some(rate) = self.faults.uplinks.get(&host) else {
+    fn schedule(&mut self, arrival: Duration, datagram: Datagram) {
+        self.sent += 1;
+        self.in_flight.insert((arrival, self.sent), datagram);
+    }
+
+    /// Returns when a datagram has crossed a link; `None` if the link's queue is full.
+    fn enqueue(&mut self, link: Link, bytes: usize) -> Option<Duration> {
+        let Some(limit) = self.faults.limits.get(&link) else {
             return Some(self.now);
         };
-        let (idle_at, carried) = self.queues.entry(host).or_default();
-        if *idle_at > self.now + QUEUE_DELAY_MAX {
+        let (idle_at, carried) = self.queues.entry(link).or_default();
+        if *idle_at > self.now + limit.queue {
             return None;
         }
-        *idle_at = self.now.max(*idle_at) + Duration::from_secs(8 * bytes as u64) / *rate;
+        *idle_at =
+            self.now.max(*idle_at) + Duration::from_secs(8 * bytes as u64) / limit.bits_per_second;
         *carried += bytes as u64;
         Some(*idle_at)
     }
 
-    fn arrive(&mut self, datagram: Datagram) -> Option<Waker> {
-        let Datagram { from, to, bytes } = datagram;
+    fn arrive(&mut self, mut datagram: Datagram) -> Option<Waker> {
+        let downlink = Link::Down(host_of(&datagram.to));
+        if !datagram.is_on_downlink && self.faults.limits.contains_key(&downlink) {
+            let arrival = self.enqueue(downlink, datagram.bytes.len())?;
+            datagram.is_on_downlink = true;
+            self.schedule(arrival, datagram);
+            return None;
+        }
+        let Datagram {
+            from, to, bytes, ..
+        } = datagram;
         // A partition also drops datagrams that are in flight.
         let link = (host_of(&from), host_of(&to));
         if self.faults.blocked_links.contains(&link) {

@@ -95,6 +95,10 @@ impl World {
         self.hosts[host].runtime.is_some()
     }
 
+    pub fn is_paused(&self, host: HostId) -> bool {
+        self.hosts[host].paused
+    }
+
     /// Pauses a process like SIGSTOP, or resumes it. Time passes while it is paused.
     pub fn pause(&mut self, host: HostId, paused: bool) {
         self.hosts[host].paused = paused && self.is_running(host);

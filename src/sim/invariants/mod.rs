@@ -6,6 +6,7 @@
 //! | `starts` | no node fails to start | always |
 //! | `owners` | a replica id belongs to one node forever | always |
 //! | `votes` | a majority of the voters remembers the term of the last election | always |
+//! | `liveness` | while a healthy, connected majority exists, requests succeed within a bound | during faults |
 //! | `served` | a new client is served within 10 s | after faults |
 //! | `members` | decommissioned nodes are removed, and all others serve | after faults |
 //! | `contents` | every file version is readable and is what was written | at the end |
@@ -30,6 +31,7 @@ pub mod exclusion;
 pub mod health;
 pub mod histories;
 pub mod links;
+pub mod liveness;
 pub mod members;
 pub mod mirrors;
 pub mod objects;

@@ -2,6 +2,7 @@
 //! them, and the run executes them.
 
 use crate::harness::network::HostId;
+use crate::nemesis::cut::Cut;
 use std::time::Duration;
 
 /// Returns whether none of these actions makes a clock more than a fifth slower than another. The
@@ -46,6 +47,8 @@ pub enum FaultAction {
     PartitionLeader {
         clients: Vec<HostId>,
     },
+    /// Cuts some links of the leader of the shard of `/`.
+    CutLeader(Cut),
     /// Ends all partitions.
     EndPartitions,
     Loss(u32),

@@ -54,6 +54,8 @@ pub enum FaultKind {
     Distance,
     /// A host's uplink is limited to a few Mbit/s.
     SlowLine,
+    /// The leader turns deaf or mute, or loses some of its links.
+    LeaderCut,
     /// Two of five nodes lose their disks at the same moment.
     DoubleLoss,
     /// Nodes have two chunk directories, and one node loses one of them.

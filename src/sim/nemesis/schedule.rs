@@ -311,6 +311,7 @@ impl ScheduleBuilder {
             }
             FaultKind::Distance
             | FaultKind::SlowLine
+            | FaultKind::LeaderCut
             | FaultKind::DoubleLoss
             | FaultKind::HungDisk
             | FaultKind::ChunkDiskLoss => {

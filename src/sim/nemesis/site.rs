@@ -1,8 +1,9 @@
-//! Faults of the site rather than of a process: distance, slow lines, and the loss of machines and
+//! Faults of the site rather than of a process: distance, slow or cut lines, and the loss of machines and
 //! disks. Each lasts until the end of the fault phase. Used by the schedule.
 
 use crate::harness::config::CHUNK_DIRS;
 use crate::harness::network::HostId;
+use crate::nemesis::cut::Cut;
 use crate::nemesis::fault::FaultAction;
 use crate::nemesis::kind::FaultKind;
 use rand::Rng;
@@ -16,7 +17,7 @@ const KINDS: [FaultKind; 3] = [
     FaultKind::ChunkDiskLoss,
 ];
 
-/// One in this many seeds gets one of these kinds.
+/// One in this many seeds gets one of these kinds, and one in this many of the others a cut leader.
 const ONE_IN: u32 = 3;
 /// One in this many of the other seeds gets a hung disk.
 const HUNG_ONE_IN: u32 = 5;
@@ -32,8 +33,10 @@ pub fn choose(kinds: &[FaultKind], nodes: usize, rng: &mut StdRng) -> Option<Fau
     if rng.random_ratio(1, ONE_IN) && is_survivable {
         return Some(kind);
     }
-    rng.random_ratio(1, HUNG_ONE_IN)
-        .then_some(FaultKind::HungDisk)
+    if rng.random_ratio(1, HUNG_ONE_IN) {
+        return Some(FaultKind::HungDisk);
+    }
+    rng.random_ratio(1, ONE_IN).then_some(FaultKind::LeaderCut)
 }
 
 /// Returns whether a fault destroys data or changes the members. A cluster need not survive it
@@ -71,6 +74,10 @@ pub fn actions(
             host,
             bits_per_second: rng.random_range(1_000_000..8_000_000),
         }],
+        FaultKind::LeaderCut => {
+            let cut = Cut::ALL[rng.random_range(0..Cut::ALL.len())];
+            vec![FaultAction::CutLeader(cut)]
+        }
         FaultKind::DoubleLoss => {
             let other = (node + rng.random_range(1..nodes)) % nodes;
             let wipe = |node| FaultAction::Wipe {

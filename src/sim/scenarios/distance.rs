@@ -1,10 +1,12 @@
-//! Scenarios with long round trips and slow lines, under which a cluster must keep working. Seeded
-//! runs have these faults too, but require progress only after the faults have ended.
+//! Scenarios with long round trips and slow lines, under which a cluster must keep working.
 
 use crate::harness::cluster::SimCluster;
 use crate::harness::config::SimConfig;
 use crate::harness::host::CrashKind;
-use crate::scenarios::fixture::{NODES, form, noise, pass, read_file, run_client, write_file};
+use crate::harness::network::{Link, LinkLimit};
+use crate::scenarios::fixture::{
+    NODES, form, leader, noise, pass, read_file, run_client, write_file,
+};
 use dfs_client::OpIds;
 use dfs_core::types::{DfsPath, Policy};
 use std::time::Duration;
@@ -24,10 +26,6 @@ fn write_and_read(cluster: &mut SimCluster, round: usize) {
             assert_eq!(read_file(&client, &path).await.unwrap(), content);
         }
     });
-}
-
-fn leader(cluster: &SimCluster) -> Option<usize> {
-    (0..NODES).find(|node| cluster.is_leader(*node))
 }
 
 #[test]
@@ -77,7 +75,9 @@ fn a_put_over_one_megabit_sends_its_payload_once() {
     form(&mut cluster);
     let (host, network) = (cluster.client(0).id, cluster.world.network.clone());
     network.update_faults(|faults| {
-        faults.uplinks.insert(host, 1_000_000);
+        faults
+            .limits
+            .insert(Link::Up(host), LinkLimit::router(1_000_000));
     });
     run_client(&mut cluster, |connector| async move {
         let client = connector.connect().await;

@@ -49,6 +49,22 @@ pub(crate) fn replicas(cluster: &SimCluster) -> ReplicasByNode {
     (0..NODES).filter_map(of).collect()
 }
 
+/// Returns the first node that believes that it leads the shard of `/`.
+pub(crate) fn leader(cluster: &SimCluster) -> Option<usize> {
+    let mut nodes = cluster.nodes_in_use().into_iter();
+    nodes.find(|node| cluster.is_leader(*node))
+}
+
+/// Returns a number that grows with every election: the sum of the groups' highest terms.
+pub(crate) fn elections(cluster: &SimCluster) -> u64 {
+    let states = cluster.replica_statuses();
+    let term = |group: &GroupId| {
+        let replicas = states.iter().filter(|it| it.status.group == *group);
+        replicas.map(|it| it.status.term).max()
+    };
+    GroupId::BUILTIN.iter().filter_map(term).sum()
+}
+
 /// Runs a client task to completion.
 pub(crate) fn run_client<F>(cluster: &mut SimCluster, work: impl FnOnce(Connector) -> F)
 where

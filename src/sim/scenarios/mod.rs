@@ -3,12 +3,14 @@
 
 mod corrupt_logs;
 mod corrupt_records;
+mod cut_links;
 mod dead_node;
 mod distance;
 mod double_loss;
 mod faulty_nodes;
 mod fixture;
 mod full_disks;
+mod full_links;
 mod lost_chunks;
 mod lost_quorum;
 mod wrong_clocks;

@@ -1,0 +1,121 @@
+//! Scenarios in which a running node loses part of its network. A leader is replaced if, and only
+//! if, it has lost its quorum.
+
+use crate::harness::cluster::SimCluster;
+use crate::harness::config::SimConfig;
+use crate::harness::host::CrashKind;
+use crate::nemesis::cut::Cut;
+use crate::scenarios::fixture::{
+    NODES, elections, form, leader, noise, pass, run_client, write_file,
+};
+use parking_lot::Mutex;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::{Instant, sleep};
+
+const SECOND: Duration = Duration::from_secs(1);
+
+/// Returns a cluster and its leader.
+fn formed(nodes: usize) -> (SimCluster, usize) {
+    let mut cluster = SimCluster::new(&SimConfig::lan(31, nodes));
+    form(&mut cluster);
+    let leader = leader(&cluster).expect("the shard has a leader");
+    (cluster, leader)
+}
+
+fn cut_node(cluster: &SimCluster, node: usize, cut: Cut) {
+    let nodes = cluster.nodes_in_use().len();
+    let links = cut.links(node, nodes, nodes + 1);
+    let network = &cluster.world.network;
+    network.update_faults(|faults| faults.blocked_links.extend(links));
+}
+
+/// Injects a fault while a client writes. Returns the longest pause within `time` after it.
+fn longest_pause(
+    cluster: &mut SimCluster,
+    time: Duration,
+    fault: impl FnOnce(&mut SimCluster),
+) -> Duration {
+    let network = cluster.world.network.clone();
+    let successes = Arc::new(Mutex::new(Vec::new()));
+    let times = successes.clone();
+    cluster.start_client(0, 30 * SECOND, |connector| async move {
+        let client = connector.connect().await;
+        loop {
+            let path = format!("/{}", network.now().as_millis());
+            write_file(&client, &path, noise(0, 10)).await;
+            times.lock().push(network.now());
+            sleep(Duration::from_millis(40)).await;
+        }
+    });
+    pass(cluster, SECOND);
+    fault(cluster);
+    pass(cluster, time);
+    cluster.stop_client(0);
+    assert_eq!(cluster.take_panics(), Vec::<String>::new());
+    let mut times = successes.lock();
+    times.push(cluster.world.now());
+    let pauses = times.windows(2).map(|pair| pair[1] - pair[0]);
+    let longest = pauses.max().expect("a write succeeded before the fault");
+    println!("longest pause: {longest:?}");
+    longest
+}
+
+#[test]
+fn a_killed_leader_is_replaced_at_once() {
+    let (mut cluster, old) = formed(NODES);
+    let kill = |it: &mut SimCluster| it.stop_node(old, CrashKind::Killed, None);
+    assert!(longest_pause(&mut cluster, SECOND, kill) < Duration::from_millis(300));
+}
+
+#[test]
+fn a_deaf_or_mute_leader_is_replaced_by_one_election() {
+    for cut in [Cut::Deaf, Cut::Mute] {
+        let (mut cluster, old) = formed(NODES);
+        let before = elections(&cluster);
+        let pause = longest_pause(&mut cluster, 4 * SECOND, |it| cut_node(it, old, cut));
+        assert!(pause < Duration::from_millis(550), "{cut:?}");
+        assert_eq!(elections(&cluster), before + 2, "one for each group");
+    }
+}
+
+#[test]
+fn a_new_client_finds_the_successor_of_a_deaf_quiesced_leader() {
+    let (mut cluster, old) = formed(NODES);
+    pass(&mut cluster, 6 * SECOND);
+    cut_node(&cluster, old, Cut::Deaf);
+    run_client(&mut cluster, |connector| async move {
+        let started = Instant::now();
+        write_file(&connector.connect().await, "/file", noise(0, 10)).await;
+        let took = started.elapsed();
+        assert!(took < Duration::from_millis(1_200), "{took:?}");
+    });
+}
+
+/// The election needs the vote of the follower that still hears the leader.
+#[test]
+fn a_leader_with_a_minority_releases_its_last_follower() {
+    let (mut cluster, old) = formed(5);
+    let pause = longest_pause(&mut cluster, 3 * SECOND, |cluster| {
+        cluster.stop_node((old + 2) % 5, CrashKind::Killed, None);
+        cut_node(cluster, old, Cut::AllButOneLink);
+    });
+    assert!(pause < 2 * SECOND);
+}
+
+/// Each cut outlasts the idle timeout of a connection.
+#[test]
+fn a_deaf_follower_or_one_cut_link_changes_no_leader() {
+    for (offset, cut) in [(1, Cut::Deaf), (0, Cut::OneWay), (0, Cut::OneLink)] {
+        let (mut cluster, leader) = formed(NODES);
+        let before = elections(&cluster);
+        let node = (leader + offset) % NODES;
+        let pause = longest_pause(&mut cluster, 2 * SECOND, |it| cut_node(it, node, cut));
+        assert!(pause < Duration::from_millis(100), "{cut:?}");
+        pass(&mut cluster, 15 * SECOND);
+        let network = cluster.world.network.clone();
+        network.update_faults(|faults| faults.blocked_links.clear());
+        pass(&mut cluster, 3 * SECOND);
+        assert_eq!(elections(&cluster), before, "{cut:?}");
+    }
+}
