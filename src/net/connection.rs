@@ -4,7 +4,7 @@
 use crate::congestion::{delivered, round_trip};
 use crate::error::{self, close};
 use crate::peer::Peer;
-use crate::stall::{Awaited, StallDetector};
+use crate::stall::{ActivityMeter, Awaited, StallDetector};
 use crate::stream::Stream;
 use bytes::Bytes;
 use dfs_core::error::{Error, Result};
@@ -121,6 +121,11 @@ impl Connection {
     /// acknowledgements.
     pub fn datagrams_received(&self) -> u64 {
         self.inner.stats().udp_rx.datagrams
+    }
+
+    /// Returns a meter of all that arrives on this connection.
+    pub fn activity(&self) -> ActivityMeter {
+        ActivityMeter(Arc::downgrade(&self.detector))
     }
 
     /// Waits for the end of MTU discovery, and returns the largest UDP payload that the path carries;

@@ -8,7 +8,7 @@
 //! | `server/` | accepts and admits peers, and passes their streams to a [`Service`] |
 //! | `tls/`, `peer`, `greeting` | authentication, and the start of a connection |
 //! | `options`, `settings` | the limits that a caller can change, and the fixed parameters |
-//! | `stall`, `line`, `congestion` | timeouts that count progress, and congestion control |
+//! | `stall`, `line`, `congestion/` | timeouts that count progress, and congestion control |
 //! | `budget`, `rate` | hierarchical budgets and a rate limiter |
 //! | `socket`, `udp`, `batch`, `runtime` | the UDP socket, its segmented sends, and the tasks that QUIC runs on |
 //! | `path` | the MTU of a path, and why a node does not respond |
@@ -113,6 +113,7 @@ pub use server::admission::{AdmissionCheck, AdmissionError};
 pub use server::service::{Incoming, ServerParts, Service};
 pub use settings::SOCKET_BUFFER_BYTES;
 pub use socket::ListenSocket;
+pub use stall::{Activity, ActivityMeter};
 pub use stream::Stream;
 pub use stream::recv::RecvHalf;
 pub use stream::send::SendHalf;

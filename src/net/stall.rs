@@ -9,14 +9,14 @@
 //! connections share one line: a packet may be queued there behind those of other connections, which
 //! an idle connection's round trip does not show.
 
-use crate::congestion::{Progress, delivered};
+use crate::congestion::{Progress, acknowledged_packets, delivered};
 use crate::line::{BACKLOG_BYTES_MAX, Line};
 use dfs_core::error::Error;
 use dfs_core::limits::{MIB, with_round_trips};
 use parking_lot::Mutex;
 use std::net::SocketAddr;
 use std::pin::pin;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 use tokio::time::{Instant, timeout_at};
 
@@ -103,6 +103,40 @@ impl StallDetector {
     pub(crate) fn stalled(&self, limit: Duration) -> Error {
         let remote = self.remote;
         Error::unavailable(format!("{remote} stalled (no progress for {limit:.1?})"))
+    }
+}
+
+/// What has arrived on a connection so far.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Activity {
+    /// Packets that the peer has acknowledged, which shows that it both receives and sends.
+    pub acknowledged_packets: u64,
+    pub received_bytes: u64,
+}
+
+/// Reads the [`Activity`] of a connection without keeping it open. Meters of one connection are equal.
+#[derive(Clone, Debug)]
+pub struct ActivityMeter(pub(crate) Weak<StallDetector>);
+
+impl ActivityMeter {
+    /// Returns `None` once the connection is gone. Locks the connection.
+    pub fn read(&self) -> Option<Activity> {
+        let connection = &self.0.upgrade()?.connection;
+        Some(Activity {
+            acknowledged_packets: acknowledged_packets(connection),
+            received_bytes: connection.stats().udp_rx.bytes,
+        })
+    }
+
+    /// Returns whether the connection and all its streams have been dropped.
+    pub fn is_gone(&self) -> bool {
+        self.0.strong_count() == 0
+    }
+}
+
+impl PartialEq for ActivityMeter {
+    fn eq(&self, other: &ActivityMeter) -> bool {
+        self.0.ptr_eq(&other.0)
     }
 }
 

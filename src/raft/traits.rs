@@ -138,8 +138,14 @@ pub trait PeerTransport: Send + Sync + 'static {
     /// Returns the measured round-trip time to a node; zero if it is unknown. Must be cheap.
     fn round_trip(&self, node: NodeId) -> Duration;
 
-    /// Probes a node. Returns false as soon as anything arrives from it, and true if nothing does
-    /// for at least `wait`. Time in which this process could not receive must not count.
+    /// Returns the least round-trip time that timeouts must assume for a node, because the queue of
+    /// a slow link can fill at any moment; zero for a fast link. Must be cheap.
+    fn queue_allowance(&self, _node: NodeId) -> Duration {
+        Duration::ZERO
+    }
+
+    /// Probes a node. Returns false as soon as it is seen to receive and to send, and true if it is
+    /// not for at least `wait`. Time in which this process could not receive must not count.
     fn is_silent(&self, node: NodeId, wait: Duration) -> BoxFuture<'_, bool>;
 
     /// Sends a snapshot header and file, and returns the response from

@@ -6,7 +6,7 @@ pub(crate) mod send;
 
 use crate::error::{abort, malformed};
 use crate::line::Line;
-use crate::stall::{Awaited, StallDetector};
+use crate::stall::{ActivityMeter, Awaited, StallDetector};
 use crate::stream::recv::{FrameLimits, PROGRESS_REPORT, RecvHalf};
 use crate::stream::send::SendHalf;
 use bytes::{Bytes, BytesMut};
@@ -124,6 +124,11 @@ impl Stream {
     pub async fn send_progress_report(&mut self) -> Result<()> {
         let report = Bytes::from_static(&PROGRESS_REPORT);
         self.send.send_bytes(report).await
+    }
+
+    /// Returns a meter of all that arrives on this stream's connection.
+    pub fn activity(&self) -> ActivityMeter {
+        ActivityMeter(Arc::downgrade(&self.detector))
     }
 
     /// Returns the total time allowed for `bytes` bytes to arrive on this stream.

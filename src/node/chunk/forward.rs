@@ -4,6 +4,7 @@ use crate::peers::Peers;
 use bytes::Bytes;
 use dfs_core::codec;
 use dfs_core::error::{Error, Result};
+use dfs_core::limits::with_round_trips;
 use dfs_core::types::NodeId;
 use dfs_proto::PeerResponse;
 use dfs_proto::call::{self, PeerCall};
@@ -28,7 +29,8 @@ pub(super) async fn forward_chunk(
     // permit from then on.
     let mut next = Some(pieces.recv().await.ok_or_else(ended)?);
     let mut stream = with_timeout(peers.with_round_trips(STALL_TIMEOUT), peers.open(node)).await?;
-    stream.set_stall_timeout(STALL_TIMEOUT);
+    // The round trip of an idle bulk connection does not show a queue.
+    stream.set_stall_timeout(with_round_trips(STALL_TIMEOUT, peers.delay(node)));
     stream.send_frame(&request.encode()).await?;
     while let Some(bytes) = next {
         left = left.saturating_sub(bytes.len());

@@ -17,7 +17,7 @@ use dfs_core::limits::CHUNK_BYTES_MAX;
 use dfs_core::types::{Ack, ChunkHash, ChunkRange, Epoch, NodeId, Redundancy};
 use dfs_env::WRITE_ALIGN;
 use dfs_net::Stream;
-use dfs_proto::{WriteTicket, call};
+use dfs_proto::{ChunkCheck, WriteTicket, call};
 use dfs_store::chunks::DiskWriter;
 use std::sync::Arc;
 use std::time::Duration;
@@ -134,7 +134,8 @@ impl Chunks {
     }
 
     /// Stores in-memory content as a chunk on as many nodes of its acting set, or handoff nodes, as
-    /// `ack` requires. This node need not be one of them.
+    /// `ack` requires. This node need not be one of them. With `asks_first`, a node that has an intact
+    /// copy is not sent another.
     ///
     /// # Errors
     /// `unavailable` or `no_space` if too few nodes stored it.
@@ -143,6 +144,7 @@ impl Chunks {
         hash: ChunkHash,
         bytes: Bytes,
         ack: Ack,
+        asks_first: bool,
     ) -> Result<()> {
         let len = u32::try_from(bytes.len())
             .map_err(|_| Error::usage("the chunk is larger than 4 GiB"))?;
@@ -154,6 +156,13 @@ impl Chunks {
         }
         let mut writes = Copies::default();
         for node in targets.iter().filter(|node| **node != self.local.id) {
+            if asks_first {
+                let write = self
+                    .clone()
+                    .store_unless_present(*node, hash, bytes.clone());
+                writes.add_write(*node, Box::pin(write));
+                continue;
+            }
             let mut forward = self.start_forward(*node, hash, len, epoch);
             send_piece(&mut forward, bytes.clone()).await;
             forward.pieces = None;
@@ -171,6 +180,27 @@ impl Chunks {
         }
         let stored = self.await_quorum(&quorum, writes, Some(&bytes));
         stored.await.map(drop)
+    }
+
+    /// Stores a chunk on a node, unless the node confirms a copy. Either counts as an arrival for GC.
+    async fn store_unless_present(
+        self: Arc<Self>,
+        node: NodeId,
+        hash: ChunkHash,
+        bytes: Bytes,
+    ) -> (NodeId, Result<()>) {
+        let stored = match self.confirm_on(node, vec![hash], ChunkCheck::Read).await {
+            Ok(lengths) if lengths == [Some(bytes.len() as u64)] => Ok(()),
+            _ => self.store_on(node, hash, &bytes).await,
+        };
+        (node, stored)
+    }
+
+    /// Returns whether this node stores any of these chunks; false if its index does not tell soon.
+    pub(crate) async fn has_any(&self, hashes: Vec<ChunkHash>) -> bool {
+        let lookup = self.storage.chunk_store().have_many(hashes);
+        let lengths = with_timeout(STALL_TIMEOUT, lookup).await;
+        lengths.is_ok_and(|lengths| lengths.iter().any(Option::is_some))
     }
 
     /// Receives a chunk that another node forwards or copies.

@@ -62,7 +62,8 @@ impl Cluster {
         }
         let (now, reported) = (self.env.clock.now(), heartbeat.location_cursor);
         let mut liveness = self.liveness(root);
-        liveness.record(from, heartbeat, now);
+        // A heartbeat starts to age only after the round trips that the next one may need.
+        liveness.record(from, heartbeat, self.peers.with_round_trips(now));
         let known = self.view();
         let members = known.members().map(|node| node.node);
         let offline = liveness.offline(members, now, self.offline_after());

@@ -27,6 +27,9 @@ const STORE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Records that are read for one request: enough for 10,000 writes in different shallow
 /// directories. Further writes get the settings of the last directory, and count as new files.
 const READS_MAX: usize = 1 << 17;
+/// For this long after a failover, a request may be the retry of one to the previous leader. The
+/// largest request takes about half of it at 1 Mbit/s.
+const RETRIES_EXPECTED_FOR: Duration = Duration::from_secs(120);
 
 /// The chunks that were cut from a request's embedded content.
 pub(super) type EmbeddedChunks = BTreeMap<ChunkHash, Bytes>;
@@ -36,9 +39,17 @@ impl Meta {
     ///
     /// # Errors
     /// `unavailable` if too few nodes store one of them in time; `no_space`.
-    pub(super) async fn store_embedded(&self, chunks: EmbeddedChunks, ack: Ack) -> Result<()> {
+    pub(super) async fn store_embedded(
+        &self,
+        shard: &Group,
+        chunks: EmbeddedChunks,
+        ack: Ack,
+    ) -> Result<()> {
+        // Asking costs a round trip, so it takes a sign that the previous leader has stored them.
+        let asks_first = shard.raft.since_following() < RETRIES_EXPECTED_FOR
+            && self.chunks.has_any(chunks.keys().copied().collect()).await;
         let stored = stream::iter(chunks)
-            .map(|(hash, data)| self.chunks.replicate(hash, data, ack))
+            .map(|(hash, data)| self.chunks.replicate(hash, data, ack, asks_first))
             .buffer_unordered(WRITE_CONCURRENCY)
             .try_collect::<()>();
         let peers = self.cluster.peers();

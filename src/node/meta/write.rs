@@ -217,7 +217,7 @@ impl Meta {
             let (time, started) = (shard.proposer.time(), self.env.clock.now());
             let lengths = (embedded.iter()).map(|(hash, data)| (*hash, data.len() as u64));
             let lengths = Vec::from_iter(lengths);
-            self.store_embedded(embedded, ack).await?;
+            self.store_embedded(shard, embedded, ack).await?;
             match self.env.clock.now().saturating_sub(started) < CONFIRM_EMBEDDED_AFTER {
                 true => request.pinned_at = Some(time),
                 false => to_confirm.extend(lengths),

@@ -124,18 +124,22 @@ impl Peers {
         Err(error)
     }
 
-    pub(super) async fn send_handshake(
-        &self,
-        node: NodeId,
-        connection: &Connection,
-    ) -> Result<Incarnation> {
-        let request = HandshakeRequest {
+    pub(super) fn handshake_request(&self) -> HandshakeRequest {
+        HandshakeRequest {
             incarnation: self.incarnation,
             cluster_incarnation: self.cluster_incarnation.lock().unwrap_or_default(),
             address: self.address.read().clone(),
             time: self.clock.now(),
             extensions: Extensions::default(),
-        };
+        }
+    }
+
+    pub(super) async fn send_handshake(
+        &self,
+        node: NodeId,
+        connection: &Connection,
+    ) -> Result<Incarnation> {
+        let request = self.handshake_request();
         let handshake = call::Handshake { request };
         let sent_ms = self.wall_clock.uptime_ms();
         let frame = connection.call(&handshake.encode(), DIAL_TIMEOUT).await?;

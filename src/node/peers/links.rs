@@ -1,10 +1,11 @@
-//! What this node measures about the path to each peer: its round-trip time, and whether the peer
+//! What this node measures about the path to each peer: its delay, and whether the peer
 //! has gone silent. Timeouts and Raft's failure detection follow from both.
 
-use crate::peers::{Peers, TrafficClass};
+use crate::peers::Peers;
+use crate::peers::link_state::Link;
 use dfs_core::limits::{ROUND_TRIP_MAX, with_round_trips};
 use dfs_core::types::NodeId;
-use dfs_net::Connection;
+use dfs_net::{Activity, ActivityMeter, Connection, Stream};
 use dfs_proto::call;
 use futures::FutureExt;
 use futures::channel::oneshot;
@@ -18,6 +19,12 @@ use tokio::time::{Instant, MissedTickBehavior, interval_at};
 const PROBE_STEP: Duration = Duration::from_millis(10);
 /// A probe waits for this multiple of the slowest recent response in addition.
 const SLOW_RESPONSE_FACTOR: u32 = 3;
+/// A response is slow if it takes at most this much longer than the link's history allows for. A
+/// later one ends an outage, which says nothing about the next response.
+const SLOW_RESPONSE_MAX: Duration = Duration::from_millis(100);
+/// A peer that sends this much during a probe is not silent: its acknowledgement is queued behind
+/// its own data. A peer that cannot receive sends less, once its congestion window is full.
+const BULK_BYTES_MIN: u64 = 5_000;
 
 impl Peers {
     /// Returns the smoothed round-trip time to a node; zero if it was never connected.
@@ -26,32 +33,52 @@ impl Peers {
         links.get(&node).map_or(Duration::ZERO, |it| it.round_trip)
     }
 
-    /// Extends a time that suits a rack by the round trips to the farthest peer. For waits that
+    /// Returns the round-trip time that timeouts assume for a node: the measured one, but at least the
+    /// [queue allowance](Self::queue_allowance).
+    pub fn delay(&self, node: NodeId) -> Duration {
+        self.links
+            .lock()
+            .get(&node)
+            .map_or(Duration::ZERO, Link::delay)
+    }
+
+    /// Extends a time that suits a rack by the delay of the slowest peer. For waits that
     /// depend on several nodes; [`Peers::call`] extends its timeout by itself.
     pub fn with_round_trips(&self, time: Duration) -> Duration {
-        let farthest = self.links.lock().values().map(|it| it.round_trip).max();
+        let farthest = self.links.lock().values().map(Link::delay).max();
         with_round_trips(time, farthest.unwrap_or_default())
     }
 
     pub(super) fn record_round_trip(&self, node: NodeId, connection: &Connection) {
         let round_trip = connection.rtt().min(ROUND_TRIP_MAX);
-        self.links.lock().entry(node).or_default().round_trip = round_trip;
+        let mut links = self.links.lock();
+        let link = links.entry(node).or_default();
+        link.round_trip = round_trip;
+        link.add_connection(connection.activity());
     }
 
-    /// Records a request from a node, which shows that it is alive.
-    pub fn record_request_from(&self, node: NodeId) {
-        self.links.lock().entry(node).or_default().requests += 1;
+    /// Records the connection of a request from a node. The link to a node that sends requests is
+    /// measured from time to time.
+    pub fn record_request_from(self: &Arc<Self>, node: NodeId, stream: &Stream) {
+        let mut links = self.links.lock();
+        let peers = links.len();
+        let link = links.entry(node).or_default();
+        link.add_connection(stream.activity());
+        self.measure_rate_if_due(node, link, peers);
     }
 
-    /// Probes a node. Returns false as soon as a packet arrives from it, and true if none does for
-    /// at least `wait`. Concurrent callers share one probe.
+    /// Probes a node. Returns false as soon as it acknowledges a packet or sends bulk data, on any
+    /// connection, and true if it does neither for at least `wait`. So a node that only sends or only
+    /// receives is silent. Concurrent callers with the same wait share one probe.
     pub async fn is_silent(self: &Arc<Self>, node: NodeId, wait: Duration) -> bool {
         let result = {
             let mut links = self.links.lock();
             let link = links.entry(node).or_default();
             let wait = wait + SLOW_RESPONSE_FACTOR * link.slowest_response();
-            let probe = (link.probe).get_or_insert_with(|| self.start_probe(node, wait));
-            probe.clone()
+            let probe = link.probes.entry(steps_in(wait));
+            probe
+                .or_insert_with(|| self.start_probe(node, wait))
+                .clone()
         };
         result.await.unwrap_or(false)
     }
@@ -65,15 +92,24 @@ impl Peers {
         let (done, result) = oneshot::channel();
         let this = self.clone();
         let probe = async move {
-            let before = this.received_from(node);
+            let mut before = this.activity_of(node);
+            let mut received_bytes = 0;
+            let is_heard = || {
+                let now = this.activity_of(node);
+                // The sums fall when a connection ends.
+                let before = std::mem::replace(&mut before, now);
+                received_bytes += now.received_bytes.saturating_sub(before.received_bytes);
+                now.acknowledged_packets > before.acknowledged_packets
+                    || received_bytes >= BULK_BYTES_MIN
+            };
             let ping = async {
-                // Any packet will do, so the response does not matter.
+                // Any acknowledgement will do, so the response does not matter.
                 let messages = Vec::new();
                 let _ = this.call(node, call::Raft { messages }, wait).await;
             };
             let watch = async {
-                let took = wait_for_change(|| this.received_from(node) != before, wait).await;
-                this.finish_probe(node, took);
+                let took = wait_for_change(is_heard, wait).await;
+                this.finish_probe(node, wait, took);
                 // The callers may be gone.
                 let _ = done.send(took.is_none());
             };
@@ -83,29 +119,40 @@ impl Peers {
         result.shared()
     }
 
-    fn finish_probe(&self, node: NodeId, took: Option<Duration>) {
+    fn finish_probe(&self, node: NodeId, wait: Duration, took: Option<Duration>) {
         let mut links = self.links.lock();
         let link = links.entry(node).or_default();
-        link.probe = None;
-        if let Some(took) = took.filter(|took| *took > link.slowest_response()) {
+        link.probes.remove(&steps_in(wait));
+        let slowest = link.slowest_response();
+        let limit =
+            with_round_trips(SLOW_RESPONSE_MAX, link.delay()) + SLOW_RESPONSE_FACTOR * slowest;
+        if let Some(took) = took.filter(|took| *took > slowest && *took <= limit) {
             tracing::debug!(%node, ?took, "a node was slow to respond to a probe");
             link.slow_response = Some((took, Instant::now()));
         }
     }
 
-    /// Returns a counter that changes whenever something arrives from a node.
-    fn received_from(&self, node: NodeId) -> u64 {
-        let datagrams = [TrafficClass::Requests, TrafficClass::Bulk].map(|class| {
-            let connection = self.peer_connection(node, class).connection.lock().clone();
-            connection.map_or(0, |connection| connection.datagrams_received())
-        });
-        let requests = self.links.lock().get(&node).map_or(0, |it| it.requests);
-        requests + datagrams.iter().sum::<u64>()
+    /// Returns the sums over all connections to and from a node.
+    fn activity_of(&self, node: NodeId) -> Activity {
+        let meters = (self.links.lock().get(&node)).map(|link| link.connections.clone());
+        let mut sum = Activity::default();
+        for one in meters.iter().flatten().filter_map(ActivityMeter::read) {
+            sum.acknowledged_packets += one.acknowledged_packets;
+            sum.received_bytes += one.received_bytes;
+        }
+        sum
     }
 }
 
+fn steps_in(wait: Duration) -> u128 {
+    wait.as_nanos().div_ceil(PROBE_STEP.as_nanos())
+}
+
 /// Returns for how long `has_changed` stayed false, in whole steps; `None` if it did for `limit`.
-async fn wait_for_change(has_changed: impl Fn() -> bool, limit: Duration) -> Option<Duration> {
+async fn wait_for_change(
+    mut has_changed: impl FnMut() -> bool,
+    limit: Duration,
+) -> Option<Duration> {
     let mut steps = interval_at(Instant::now() + PROBE_STEP, PROBE_STEP);
     steps.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut waited = Duration::ZERO;

@@ -20,6 +20,7 @@
 
 mod clock;
 mod handshake;
+mod link_rate;
 mod link_state;
 mod links;
 pub(crate) mod unanswered;
@@ -31,7 +32,7 @@ use crate::peers::unanswered::Unanswered;
 use crate::peers::wall_clock::WallClock;
 use dfs_core::codec;
 use dfs_core::error::{Code, Error, Reason, Result};
-use dfs_core::limits::FRAME_BYTES_MAX;
+use dfs_core::limits::{FRAME_BYTES_MAX, with_round_trips};
 use dfs_core::types::{ClusterIncarnation, NodeId};
 use dfs_env::Env;
 use dfs_net::{ALPN_NODE, ClientTls, Connection, Endpoint, Line, Peer, Stream};
@@ -276,9 +277,11 @@ impl Peers {
     ) -> Result<PeerResponse> {
         let now = self.env.clock.now();
         self.unanswered.lock().record_request(node, now);
+        let timeout = with_round_trips(timeout, self.queue_allowance(node));
         // A dial that ended with a short call would never reach a distant node.
         let connecting = self.connection(node, TrafficClass::Requests);
-        let connection = tokio::time::timeout(timeout.max(2 * DIAL_TIMEOUT), connecting).await;
+        let limit = timeout.max(with_round_trips(2 * DIAL_TIMEOUT, self.delay(node)));
+        let connection = tokio::time::timeout(limit, connecting).await;
         let connection = connection
             .map_err(|_| Error::unavailable(format!("cannot connect to node {node}")))??;
         let response = connection.call(&codec::encode(request), timeout).await;
@@ -415,7 +418,8 @@ impl Peers {
         if !self.wall_clock.is_known() {
             tls = tls.ignoring_dates();
         }
-        let connected = endpoint.connect(to, ALPN_NODE, &tls, DIAL_TIMEOUT).await;
+        let limit = self.with_round_trips(DIAL_TIMEOUT);
+        let connected = endpoint.connect(to, ALPN_NODE, &tls, limit).await;
         // At once: nodes that were lost together could otherwise elect a leader.
         if let Err(error) = &connected
             && error.is(Reason::NodeLost)

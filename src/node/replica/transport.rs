@@ -130,6 +130,10 @@ impl PeerTransport for Transport {
         self.peers.round_trip(node)
     }
 
+    fn queue_allowance(&self, node: NodeId) -> Duration {
+        self.peers.queue_allowance(node)
+    }
+
     fn is_silent(&self, node: NodeId, wait: Duration) -> BoxFuture<'_, bool> {
         Box::pin(self.peers.is_silent(node, wait))
     }

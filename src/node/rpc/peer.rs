@@ -15,7 +15,7 @@ use std::sync::Arc;
 
 /// Serves one stream from another node. Returns an error only if the stream itself fails.
 pub(crate) async fn serve(node: Arc<Node>, from: NodeId, stream: &mut Stream) -> Result<()> {
-    node.cluster.peers().record_request_from(from);
+    node.cluster.peers().record_request_from(from, stream);
     let Some(frame) = stream.recv_frame().await? else {
         return Ok(());
     };

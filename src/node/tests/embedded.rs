@@ -275,7 +275,7 @@ async fn a_slow_or_full_leader_disk_does_not_block_embedded_writes() {
         let placed = process
             .node
             .chunks
-            .replicate(ChunkHash::of(&data), data, Ack::Quorum);
+            .replicate(ChunkHash::of(&data), data, Ack::Quorum, false);
         let placed = tokio::time::timeout(Duration::from_secs(5), placed).await;
         assert_eq!(placed, Ok(Ok(())), "full: {is_full}");
     }

@@ -180,9 +180,11 @@ impl BarrierWorker {
         // Take the smaller of two readings: preemption during one inflates it, which would hide a
         // later suspend.
         let suspended = self.clock.suspended().min(self.clock.suspended());
-        let round_trip = self.farthest_voter();
+        let members = (self.raft.metrics().borrow_watched().membership_config).clone();
+        let round_trip = self.network.farthest_voter(&members);
+        let delay = self.network.quorum_delay(&members);
         let round = LinearizerOption::new(Some(Duration::ZERO), true)
-            .with_wait_timeout(limits::with_round_trips(self.round_timeout, round_trip));
+            .with_wait_timeout(limits::with_round_trips(self.round_timeout, delay));
         self.read_pending.set(true);
         if round_trip > FAR_BEYOND {
             self.read_pending.interrupt_heartbeats();

@@ -7,7 +7,7 @@
 //!    leader up if the node is silent, or much later if the node responds but the group's heartbeats
 //!    stay away. Both waits grow with the round-trip time between the two.
 //! 2. Until then it rejects votes and pre-votes (leader stickiness), so an election takes a majority
-//!    that has given the leader up.
+//!    that has given the leader up. `check_quorum` frees the followers of a leader without a quorum.
 //! 3. A replica without a leader asks for pre-votes, and starts an election once a quorum has
 //!    granted them. A voter supports one candidate at a time, so elections rarely collide and the
 //!    first round needs no random delay.
@@ -37,9 +37,9 @@ use tokio::time::{Instant, sleep, sleep_until, timeout};
 /// A heartbeat is overdue this long after it was expected, plus two round trips: the leader sends
 /// the next one only after the response to the last.
 const OVERDUE_AFTER: Duration = Duration::from_millis(10);
-/// A leader's node that sends nothing for this long after a probe has failed. A live node
+/// A node that acknowledges nothing for this long after a probe has failed. A live node
 /// acknowledges the probe's packet even if its disk or its Raft thread is busy.
-const SILENT_AFTER: Duration = Duration::from_millis(100);
+pub(super) const SILENT_AFTER: Duration = Duration::from_millis(100);
 /// A leader whose node responds is given up once its heartbeat is this much overdue.
 const ABSENT_AFTER: Duration = Duration::from_millis(600);
 /// That time is counted in steps of this length. A step counts the same however late it ends, so
@@ -113,8 +113,11 @@ impl RaftGroup {
             let members = &metrics.borrow_watched().membership_config;
             members.get_node(&last.leader.0).copied()
         };
+        // Each side measures the rate of its own direction only.
+        let allowance = host.map(|host| self.network.queue_allowance(host.0));
+        let delay = last.round_trip.max(allowance.unwrap_or_default());
         let silent = async {
-            let wait = with_round_trips(SILENT_AFTER, last.round_trip);
+            let wait = with_round_trips(SILENT_AFTER, delay);
             // An empty replica does not know its leader's node.
             while !match host {
                 Some(Host(node)) => self.network.is_silent(node, wait).await,
@@ -124,7 +127,7 @@ impl RaftGroup {
             }
         };
         let absent = async {
-            let mut left = with_round_trips(ABSENT_AFTER, last.round_trip);
+            let mut left = with_round_trips(ABSENT_AFTER, delay);
             while !left.is_zero() && is_overdue() {
                 sleep(WAIT_STEP).await;
                 left = left.saturating_sub(WAIT_STEP);
@@ -148,7 +151,7 @@ impl RaftGroup {
         if !self.election.lock().start_pre_vote(Instant::now()) {
             return Ok(());
         }
-        let round_trip = self.network.farthest_voter(&core.members);
+        let round_trip = self.network.quorum_delay(&core.members);
         let limit = with_round_trips(self.election_timeout(), round_trip);
         if core.is_voter && timeout(limit, self.collect_pre_votes(&core)).await == Ok(true) {
             self.start_election().await?;

@@ -67,7 +67,7 @@ impl RaftGroup {
                 return Err(declined("the leader gave no read index"));
             }
         };
-        let limit = with_round_trips(STEP_TIMEOUT, self.network.round_trip(host.0));
+        let limit = with_round_trips(STEP_TIMEOUT, self.network.delay(host.0));
         let applied = timeout(limit, self.apply_up_to(index)).await;
         applied.map_err(|_| declined("it is behind the leader"))?
     }

@@ -38,12 +38,13 @@ pub(super) async fn run_timers(
         if leads != std::mem::replace(&mut led, leads) {
             if leads {
                 replica.election.lock().forget_leader();
+                heartbeats.active_since = Instant::now();
             }
             replica.postpone_campaign(Duration::ZERO);
         }
         tokio::select! {
             biased;
-            () = replica.wait_role_change(leads) => {}
+            () = replica.wait_role_change(leads) => replica.network.withhold_appends(false),
             () = heartbeats.tick(&replica), if leads => {}
             () = replica.run_election_timer(), if !leads => {}
         }
@@ -60,6 +61,8 @@ pub(super) struct Heartbeats {
     last_quiesce_attempt: u128,
     /// The group was quiesced, so the next heartbeat is due at once.
     was_quiesced: bool,
+    /// When the leader was elected or last woken.
+    active_since: Instant,
     /// Ticks since this leader's removal was committed.
     removed_for: u32,
 }
@@ -73,6 +76,7 @@ impl Heartbeats {
             last_sent: 0,
             last_quiesce_attempt: 0,
             was_quiesced: false,
+            active_since: here,
             removed_for: 0,
         }
     }
@@ -89,7 +93,9 @@ impl Heartbeats {
     async fn tick(&mut self, replica: &RaftGroup) {
         let (wait, number) = self.next_tick(replica.timers.heartbeat);
         let was_quiesced = std::mem::take(&mut self.was_quiesced);
-        if !was_quiesced {
+        if was_quiesced {
+            self.active_since = Instant::now();
+        } else {
             sleep(wait).await;
         }
         if replica.is_suspended() {
@@ -98,6 +104,10 @@ impl Heartbeats {
         let idle = !was_quiesced && replica.idle_ms() > IDLE_MS;
         // A task that wakes late could otherwise keep missing the even ticks.
         if !idle || number % 2 == 0 || number >= self.last_sent + 2 {
+            // A removed leader must step down even if it reaches no voter.
+            if self.removed_for == 0 {
+                replica.check_quorum(self.active_since).await;
+            }
             self.last_sent = number;
             // An error means that the replica has stopped, which ends the task.
             let _ = replica.raft.trigger().heartbeat().await;

@@ -74,7 +74,7 @@ impl RaftGroup {
 
     /// Extends a time limit for hearing from a quorum by the distance to the voters.
     pub(super) fn quorum_timeout(&self, limit: Duration, metrics: &RaftMetrics<Types>) -> Duration {
-        let round_trip = self.network.farthest_voter(&metrics.membership_config);
+        let round_trip = self.network.quorum_delay(&metrics.membership_config);
         limits::with_round_trips(limit, round_trip)
     }
 
@@ -158,7 +158,7 @@ impl RaftGroup {
         let mut responsive = BTreeSet::from([self.replica]);
         for (id, acked) in current.heartbeat.iter().flatten() {
             let host = current.membership_config.get_node(id);
-            let round_trip = host.map_or(Duration::ZERO, |host| self.network.round_trip(host.0));
+            let round_trip = host.map_or(Duration::ZERO, |host| self.network.delay(host.0));
             let within = limits::with_round_trips(RESPONSIVE_WITHIN, round_trip);
             if quiesced || acked.is_some_and(|at| at.elapsed() < within) {
                 responsive.insert(ReplicaId(*id));
@@ -251,7 +251,7 @@ impl RaftGroup {
 
 /// Returns the age of the latest message of a leader that a quorum acknowledged; zero if the leader
 /// is the only voter.
-fn quorum_ack_age(metrics: &RaftMetrics<Types>) -> Option<Duration> {
+pub(super) fn quorum_ack_age(metrics: &RaftMetrics<Types>) -> Option<Duration> {
     if metrics.membership_config.voter_ids().eq([metrics.id]) {
         return Some(Duration::ZERO);
     }

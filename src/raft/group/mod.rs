@@ -12,6 +12,7 @@
 //! | `snapshot` | receives snapshots, and reports on those being sent |
 //! | `heartbeat` | the timer task, which sends a leader's heartbeats |
 //! | `election`, `election_state` | detects a failed leader, campaigns and votes; the state that this keeps |
+//! | `check_quorum` | stops the heartbeats of a leader that reaches no quorum |
 //! | `leadership` | checks, awaits and transfers leadership |
 //! | `eligibility` | keeps a replica on a faulty node from leading |
 //! | `members` | membership queries and changes |
@@ -19,6 +20,7 @@
 //! | `quiesce`, `quiesce_state` | quiesces idle groups; the state that this keeps |
 
 pub(crate) mod barrier;
+mod check_quorum;
 pub(crate) mod compaction;
 mod election;
 pub(crate) mod election_state;

@@ -161,11 +161,15 @@ impl RaftGroup {
     pub fn since_leader_contact(&self) -> Duration {
         match self.is_leader() {
             true => Duration::ZERO,
-            false => self
-                .clock
-                .now()
-                .saturating_sub(*self.last_leader_contact.lock()),
+            false => self.since_following(),
         }
+    }
+
+    /// Returns the time since another replica last contacted this one as its leader, or since the
+    /// start if none has.
+    pub fn since_following(&self) -> Duration {
+        let last = *self.last_leader_contact.lock();
+        self.clock.now().saturating_sub(last)
     }
 
     /// Returns whether this replica has stopped.

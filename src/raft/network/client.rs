@@ -28,6 +28,7 @@ use openraft::type_config::alias::SnapshotOf;
 use std::future::Future;
 use std::pin::pin;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -55,6 +56,7 @@ pub(crate) struct NetworkFactory {
     read_pending: ReadIndexPending,
     pub(super) progress_tracker: Arc<ProgressTracker>,
     votes: Arc<PendingVotes>,
+    withholds_appends: Arc<AtomicBool>,
 }
 
 impl NetworkFactory {
@@ -73,6 +75,7 @@ impl NetworkFactory {
             read_pending,
             progress_tracker,
             votes: Arc::default(),
+            withholds_appends: Arc::default(),
         }
     }
 
@@ -86,17 +89,42 @@ impl NetworkFactory {
         self.client(to.0, &host, ClientKind::Entries)
     }
 
-    /// See [`PeerTransport::round_trip`].
-    pub(crate) fn round_trip(&self, node: NodeId) -> Duration {
-        self.transport.round_trip(node)
+    /// See [`PeerTransport::queue_allowance`].
+    pub(crate) fn queue_allowance(&self, node: NodeId) -> Duration {
+        self.transport.queue_allowance(node)
     }
 
-    /// Returns the longest round-trip time to another voter. Any voter may be needed for a quorum.
+    /// Returns the round-trip time that timeouts assume for a node.
+    pub(crate) fn delay(&self, node: NodeId) -> Duration {
+        (self.transport.round_trip(node)).max(self.queue_allowance(node))
+    }
+
+    /// Returns the longest [`delay`](Self::delay) of another voter. Any voter may be needed for a
+    /// quorum.
+    pub(crate) fn quorum_delay(&self, members: &StoredMembership) -> Duration {
+        let delays = self.other_voters(members).map(|(_, node)| self.delay(node));
+        delays.max().unwrap_or_default()
+    }
+
+    /// Returns the longest measured round-trip time to another voter.
     pub(crate) fn farthest_voter(&self, members: &StoredMembership) -> Duration {
-        let others = members.voter_ids().filter(|id| *id != self.from.0);
-        let hosts = others.filter_map(|id| members.get_node(&id));
-        let round_trips = hosts.map(|host| self.round_trip(host.0));
+        let voters = self.other_voters(members);
+        let round_trips = voters.map(|(_, node)| self.transport.round_trip(node));
         round_trips.max().unwrap_or_default()
+    }
+
+    /// Returns the ids and nodes of all voters but this replica.
+    pub(crate) fn other_voters(
+        &self,
+        members: &StoredMembership,
+    ) -> impl Iterator<Item = (u64, NodeId)> {
+        let others = members.voter_ids().filter(|id| *id != self.from.0);
+        others.filter_map(|id| Some((id, members.get_node(&id)?.0)))
+    }
+
+    /// Sets whether heartbeats and entries fail without being sent. `check_quorum` has the reason.
+    pub(crate) fn withhold_appends(&self, withhold: bool) {
+        self.withholds_appends.store(withhold, Ordering::Relaxed);
     }
 
     /// See [`PeerTransport::is_silent`].
@@ -178,7 +206,7 @@ impl ReplicaClient {
         let Route {
             group, from, to, ..
         } = self.route;
-        let round_trip = self.factory.round_trip(self.route.node);
+        let round_trip = self.factory.delay(self.route.node);
         let envelope = Envelope {
             group,
             from,
@@ -204,7 +232,7 @@ impl ReplicaClient {
         let has_entries = matches!(&request, Request::Append(append) if !append.is_empty());
         let message = self.envelope(request);
         let call = (self.factory.transport).call(self.route, mode, message, timeout);
-        let timeout = with_round_trips(timeout, self.factory.round_trip(self.route.node));
+        let timeout = with_round_trips(timeout, self.factory.delay(self.route.node));
         let reply = match has_entries {
             true => Ok(call.await),
             false => tokio::time::timeout(timeout, call).await,
@@ -311,6 +339,9 @@ impl RaftNetworkV2<Types> for ReplicaClient {
         request: AppendEntriesRequest<Types>,
         _option: RPCOption,
     ) -> RpcResult<AppendEntriesResponse<Types>> {
+        if self.factory.withholds_appends.load(Ordering::Relaxed) {
+            return Err(Unreachable::from_string("this leader reaches no quorum").into());
+        }
         let previous = request.prev_log_id;
         let last = request.entries.last().map(|e| e.log_id).or(previous);
         let durable = self.known_durable(previous);

@@ -1,5 +1,5 @@
-//! Scenarios in which a running node loses part of its network. A leader is replaced if, and only
-//! if, it has lost its quorum.
+//! Scenarios in which a running node loses part of its network. Only a leader that has lost its
+//! quorum is voted out.
 
 use crate::harness::cluster::SimCluster;
 use crate::harness::config::SimConfig;
@@ -103,19 +103,22 @@ fn a_leader_with_a_minority_releases_its_last_follower() {
     assert!(pause < 2 * SECOND);
 }
 
-/// Each cut outlasts the idle timeout of a connection.
+/// After some seconds, the leaders at a cut link move to the node that reaches both ends. Each cut
+/// outlasts that, and the idle timeout of a connection.
 #[test]
-fn a_deaf_follower_or_one_cut_link_changes_no_leader() {
-    for (offset, cut) in [(1, Cut::Deaf), (0, Cut::OneWay), (0, Cut::OneLink)] {
-        let (mut cluster, leader) = formed(NODES);
+fn a_deaf_follower_or_one_cut_link_causes_no_failover_and_no_flapping() {
+    for (offset, cut, transfers) in [(1, Cut::Deaf, 0), (0, Cut::OneWay, 2), (0, Cut::OneLink, 2)] {
+        let (mut cluster, old) = formed(NODES);
         let before = elections(&cluster);
-        let node = (leader + offset) % NODES;
+        let node = (old + offset) % NODES;
         let pause = longest_pause(&mut cluster, 2 * SECOND, |it| cut_node(it, node, cut));
         assert!(pause < Duration::from_millis(100), "{cut:?}");
-        pass(&mut cluster, 15 * SECOND);
+        assert_eq!(elections(&cluster), before, "{cut:?}");
+        pass(&mut cluster, 20 * SECOND);
+        assert_eq!(leader(&cluster), Some((node + 2) % NODES), "{cut:?}");
         let network = cluster.world.network.clone();
         network.update_faults(|faults| faults.blocked_links.clear());
         pass(&mut cluster, 3 * SECOND);
-        assert_eq!(elections(&cluster), before, "{cut:?}");
+        assert_eq!(elections(&cluster), before + transfers, "{cut:?}");
     }
 }

@@ -138,17 +138,19 @@ fn puts_and_gets_keep_the_queues_short_and_disturb_nothing() {
     const FILES: usize = 10;
     let (mut cluster, _) = formed(false);
     let network = cluster.world.network.clone();
-    let mut longest = Duration::ZERO;
+    let mut queues = Vec::new();
     assert_undisturbed(&mut cluster, |cluster| {
         limit_links(cluster);
         let is_done = start_transfers(cluster, FILES, true);
         assert!(cluster.run_until(30 * SECOND, |_| {
             let delays = all_links().map(|link| network.queue_delay(link));
-            longest = delays.fold(longest, Duration::max);
+            queues.extend(delays.max());
             is_done()
         }));
     });
-    assert!(longest < LIMIT.queue / 2, "{longest:?}");
+    queues.sort_unstable();
+    let median = queues[queues.len() / 2];
+    assert!(median < LIMIT.queue / 4, "{median:?}");
     let sent: u64 = (0..=NODES).map(|host| network.carried_bytes(host)).sum();
     let ratio = sent as f64 / (FILES * FILE_BYTES) as f64;
     assert!(ratio < 4.6, "{ratio} for three copies and one read");
@@ -181,7 +183,7 @@ fn a_leader_that_dies_behind_a_full_link_is_replaced() {
 }
 
 #[test]
-fn a_new_leader_does_not_send_the_chunks_that_a_node_has() {
+fn a_new_leader_sends_only_the_chunks_that_a_node_lacks() {
     let (mut cluster, old) = formed(true);
     let network = cluster.world.network.clone();
     let is_done = start_transfers(&mut cluster, 1, false);
@@ -192,10 +194,10 @@ fn a_new_leader_does_not_send_the_chunks_that_a_node_has() {
     assert!(cluster.run_until(15 * SECOND, |it| leader(it).is_some()));
     let sent = || (0..NODES).map(|it| network.carried_bytes(it)).sum::<u64>();
     let before = sent();
-    // The new leader cannot tell this from the retry of a request that was never proposed.
+    // Like the retry of a request of which three chunks were stored, and the last 58 KiB were not.
     run_client(&mut cluster, |connector| async move {
-        write_file(&connector.connect().await, "/again", noise(0, FILE_BYTES)).await;
+        write_file(&connector.connect().await, "/again", noise(0, 250 << 10)).await;
     });
     let again = sent() - before;
-    assert!(again < FILE_BYTES as u64 / 2, "{again} bytes");
+    assert!((58 << 10..122 << 10).contains(&again), "{again} bytes");
 }

@@ -1,5 +1,6 @@
-//! Congestion control: quinn's Cubic, except that random loss does not shrink the window. The
-//! controller sees every acknowledgement, so it also records the progress that `stall` counts.
+//! Congestion control: quinn's Cubic, except that random loss does not shrink the window, and that
+//! `queue_limit` caps it. The controller sees every acknowledgement, so it also records the progress
+//! that `stall` counts.
 //!
 //! Cubic takes every loss for congestion. At 2 % loss its window stays near ten packets, which at
 //! 200 ms is about 60 KB/s on any line. Like TCP Veno, this controller ignores a loss while the round
@@ -7,6 +8,9 @@
 //! limits the share of packets that may be lost. quinn's own BBR is experimental, and draws random
 //! numbers that a simulation cannot control.
 
+mod queue_limit;
+
+use crate::congestion::queue_limit::{Ack, QueueLimit};
 use crate::line::Line;
 use quinn::congestion::{Controller, ControllerFactory, ControllerMetrics, CubicConfig};
 use quinn_proto::RttEstimator;
@@ -28,6 +32,10 @@ const RECENT_PACKETS_MAX: u64 = 512;
 /// A packet of this size carries bulk data, not only a keep-alive or a small request.
 const BULK_PACKET_BYTES_MIN: u64 = 1_000;
 
+/// The queue limit allows this many packets of any size, so that delayed acknowledgements cannot
+/// stall a sender.
+const LIMIT_PACKETS_MIN: u64 = 4;
+
 /// The bulk data that a connection has moved in one direction.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Progress {
@@ -41,6 +49,12 @@ pub(crate) fn delivered(connection: &quinn::Connection) -> Progress {
     let controller = connection.congestion_state().into_any();
     (controller.downcast_ref::<LossTolerantCubic>())
         .map_or_else(Progress::default, |it| it.delivered)
+}
+
+/// Returns the number of packets that the peer has acknowledged.
+pub(crate) fn acknowledged_packets(connection: &quinn::Connection) -> u64 {
+    let controller = connection.congestion_state().into_any();
+    (controller.downcast_ref::<LossTolerantCubic>()).map_or(0, |it| it.acknowledged_packets)
 }
 
 /// Returns the smoothed round-trip time, without what a past pause has added to it.
@@ -61,7 +75,10 @@ impl ControllerFactory for Factory {
         Box::new(LossTolerantCubic {
             cubic: Arc::new(cubic).build(now, mtu),
             signals: Signals::new(),
+            limit: QueueLimit::new(now),
             mtu,
+            acknowledged_packets: 0,
+            ack_bytes: 0,
             delivered: Progress::default(),
             unmetered_bytes: 0,
             line: self.0.clone(),
@@ -125,7 +142,11 @@ impl Signals {
 struct LossTolerantCubic {
     cubic: Box<dyn Controller>,
     signals: Signals,
+    limit: QueueLimit,
     mtu: u16,
+    acknowledged_packets: u64,
+    /// All bytes of the acknowledgement that is being processed.
+    ack_bytes: u64,
     delivered: Progress,
     /// Bulk bytes of the acknowledgement that is being processed.
     unmetered_bytes: u64,
@@ -134,6 +155,7 @@ struct LossTolerantCubic {
 
 impl Controller for LossTolerantCubic {
     fn on_sent(&mut self, now: Instant, bytes: u64, last_packet: u64) {
+        self.limit.record_send(now);
         self.cubic.on_sent(now, bytes, last_packet);
     }
 
@@ -150,10 +172,25 @@ impl Controller for LossTolerantCubic {
         if bytes >= BULK_PACKET_BYTES_MIN {
             self.unmetered_bytes += bytes;
         }
-        self.cubic.on_ack(now, sent, bytes, app_limited, rtt);
+        self.acknowledged_packets += 1;
+        self.ack_bytes += bytes;
+        // A window that is not used up must not grow.
+        let is_unused =
+            app_limited || self.limit.bytes().saturating_add(self.ack_bytes) < self.cubic.window();
+        self.cubic.on_ack(now, sent, bytes, is_unused, rtt);
     }
 
     fn on_end_acks(&mut self, now: Instant, in_flight: u64, app_limited: bool, last: Option<u64>) {
+        if self.ack_bytes > 0 {
+            let ack = Ack {
+                bytes: std::mem::take(&mut self.ack_bytes),
+                in_flight,
+                round_trip: self.signals.latest,
+                smoothed: self.signals.smoothed,
+                is_app_limited: app_limited,
+            };
+            self.limit.record_ack(now, &ack);
+        }
         let bytes = std::mem::take(&mut self.unmetered_bytes);
         if bytes > 0 {
             self.delivered.bytes += bytes;
@@ -182,7 +219,8 @@ impl Controller for LossTolerantCubic {
     }
 
     fn window(&self) -> u64 {
-        self.cubic.window()
+        let floor = LIMIT_PACKETS_MIN * u64::from(self.mtu);
+        self.cubic.window().min(self.limit.bytes().max(floor))
     }
 
     fn metrics(&self) -> ControllerMetrics {

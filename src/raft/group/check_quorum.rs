@@ -1,0 +1,69 @@
+//! CheckQuorum: a leader that reaches no quorum stops sending heartbeats and entries. Called by the
+//! timer task.
+//!
+//! Followers reject votes while they hear their leader. A leader that sends but cannot receive, or
+//! that reaches only a minority, would thus prevent the election of a successor.
+//!
+//! Unlike in etcd, the leader keeps its role and its term. If the fault ends before a majority has
+//! given it up, it continues without an election. Safety does not depend on any of this: reads and
+//! writes need a quorum's acknowledgement anyway.
+
+use crate::group::election::{SILENT_AFTER, is_quorum};
+use crate::group::leadership::quorum_ack_age;
+use crate::group::replica::RaftGroup;
+use dfs_core::limits::with_round_trips;
+use futures::StreamExt;
+use futures::stream::FuturesUnordered;
+use openraft::async_runtime::WatchReceiver;
+use std::collections::BTreeSet;
+use std::time::Duration;
+use tokio::time::Instant;
+
+/// The voters are probed once no quorum has acknowledged the leader for this long, plus some round
+/// trips. It exceeds the heartbeat interval of an idle group.
+const UNCONFIRMED_AFTER: Duration = Duration::from_millis(200);
+/// A leader without a quorum still sends a heartbeat after each pause of this length, from whose
+/// response it can learn of a successor. An election fits into the pause.
+const PAUSE_MAX: Duration = Duration::from_secs(2);
+
+impl RaftGroup {
+    /// Waits until this leader may send its next heartbeat. `active_since` is when it was elected or
+    /// woken. If this is cancelled, the caller must stop withholding appends.
+    pub(super) async fn check_quorum(&self, active_since: Instant) {
+        let pause = {
+            let metrics = self.raft.metrics();
+            let current = metrics.borrow_watched();
+            let age = quorum_ack_age(&current).unwrap_or(Duration::MAX);
+            let age = age.min(active_since.elapsed());
+            if age < UNCONFIRMED_AFTER || age < self.quorum_timeout(UNCONFIRMED_AFTER, &current) {
+                return;
+            }
+            // Both the followers' wait and the election grow with the round trip.
+            self.quorum_timeout(self.quorum_timeout(PAUSE_MAX, &current), &current)
+        };
+        let until = Instant::now() + pause;
+        while Instant::now() < until && !self.reaches_quorum().await {
+            self.network.withhold_appends(true);
+        }
+        self.network.withhold_appends(false);
+    }
+
+    /// Probes the nodes of the voters, not their replicas: a replica with a slow disk acknowledges
+    /// nothing for seconds, and another leader would have to wait for it too.
+    async fn reaches_quorum(&self) -> bool {
+        let members = (self.raft.metrics().borrow_watched().membership_config).clone();
+        let mut probes = FuturesUnordered::new();
+        for (voter, node) in self.network.other_voters(&members) {
+            let wait = with_round_trips(SILENT_AFTER, self.network.delay(node));
+            probes.push(async move { (voter, self.network.is_silent(node, wait).await) });
+        }
+        let mut reached = BTreeSet::from([self.replica.0]);
+        while !is_quorum(&members, &reached) {
+            match probes.next().await {
+                Some((voter, is_silent)) => reached.extend((!is_silent).then_some(voter)),
+                None => return false,
+            }
+        }
+        true
+    }
+}
