@@ -5,9 +5,10 @@
 # Usage: scripts/cluster_figures.sh [--rounds N] [--tries N] [--binary PATH] [--baseline PATH] [PART...]
 #
 #   --rounds N      runs of each measurement (default: 3)
-#   --tries N       runs of each fault in `gaps` and `failover` (default: 10)
+#   --tries N       runs of each fault in `gaps`, `failover` and `deaf` (default: 10)
 #   --binary PATH   the dfs binary (default: $DFS, else a build with the `dist` profile)
-#   --baseline PATH an older binary to measure too: in `creates` from 0.13.1, in `deep` from 0.15
+#   --baseline PATH an older binary to measure too: in `creates` from 0.13.1, in `deep` and `deaf`
+#                   from 0.15
 #
 # Parts (default: all):
 #   rates     request rates and throughput, of `dfs bench` and of whole client processes
@@ -15,6 +16,8 @@
 #   idle      CPU time and memory of idle nodes
 #   gaps      the longest pause in one client's creates when a node is killed or suspended
 #   failover  only the leader's part of `gaps` (not run by default)
+#   deaf      that pause when the leader stops receiving. Needs ip, nft and user namespaces, and
+#             filters only in a network namespace of its own (not run by default)
 #   repair    time to restore all replicas after the loss of a node with 5 GiB of chunks
 #   shards    splitting off a directory of a million files; nodes with many idle groups
 #   across    cross-shard renames, atomic batches and creates in many shards (`dfs bench shards`)
@@ -26,6 +29,10 @@
 #
 # Needs jq, 25 GB in $TMPDIR and 4 GB in /dev/shm.
 
+if [ -z "${IN_NAMESPACE:-}" ] && [[ " $* " == *' deaf '* ]]; then
+    IN_NAMESPACE=1 exec unshare --map-root-user --net sh -c 'ip link set lo up && exec "$@"' sh "$0" "$@"
+fi
+
 . "$(dirname "$0")/lib.sh"
 
 rounds=3 tries=10 binary='' baseline='' parts=()
@@ -35,7 +42,7 @@ while [ $# -gt 0 ]; do
         --tries) tries=${2:?--tries N}; shift 2 ;;
         --binary) binary=${2:?--binary PATH}; shift 2 ;;
         --baseline) baseline=$(realpath -e "${2:?--baseline PATH}"); shift 2 ;;
-        rates | listing | idle | gaps | failover | repair | shards | across | creates | five | million | deep | sharing)
+        rates | listing | idle | gaps | failover | deaf | repair | shards | across | creates | five | million | deep | sharing)
             parts+=("$1"); shift ;;
         *) usage_error ;;
     esac
@@ -173,9 +180,7 @@ record_gaps() {
         for signal in KILL STOP; do
             new_cluster
             for _ in $(seq "$tries"); do
-                leader=$("$dfs" --json status | jq -e '.shards[] | select(.shard == 0).leader')
-                # One node must lead both groups, but the last election may have separated them.
-                "$dfs" shard transfer 1 --to "$leader" >/dev/null
+                leader=$(unite_leaders)
                 case $role in
                     leader) record_gap "$signal" "$leader" "the leader of all groups" ;;
                     follower) record_gap "$signal" $((leader % 3 + 1)) "a follower" ;;
@@ -185,25 +190,50 @@ record_gaps() {
     done
 }
 
-# record_gap SIGNAL NODE DESCRIPTION: signals a node while one client creates files, records the
-# highest latency, and brings the node back.
+measure_deaf() {
+    [ -z "$baseline" ] || dfs=$baseline record_deaf_gaps " (baseline)"
+    record_deaf_gaps ""
+}
+
+# record_deaf_gaps SUFFIX
+record_deaf_gaps() {
+    local leader
+    new_cluster
+    for _ in $(seq "$tries"); do
+        leader=$(unite_leaders)
+        record_gap deafness "$leader" "the leader of all groups$1"
+    done
+}
+
+# Makes one node lead both groups, which the last election may have separated, and prints it.
+unite_leaders() {
+    local leader
+    leader=$("$dfs" --json status | jq -e '.shards[] | select(.shard == 0).leader') &&
+        "$dfs" shard transfer 1 --to "$leader" >/dev/null && echo "$leader"
+}
+
+# record_gap FAULT NODE DESCRIPTION: signals a node or makes it deaf while one client creates files,
+# records the highest latency, and brings the node back.
 record_gap() {
-    local signal=$1 name=$2 bench_pid
+    local fault=$1 name=$2 bench_pid
     "$dfs" --timeout 20s bench meta --clients 1 --files 1500 --json >"$work/bench.json" 2>"$work/bench.err" &
     bench_pid=$!
     poll 60 0.02 bench_has_started || fail "dfs bench did not start: $(<"$work/bench.err")"
     # Short enough for a host that creates all files in half a second.
     sleep 0.15
-    case $signal in
+    case $fault in
         KILL) kill_node "$name" ;;
         STOP) kill -STOP "${node_pid[$name]}" ;;
+        deafness) nft "add table ip deaf; add chain ip deaf input { type filter hook input priority 0; };
+            add rule ip deaf input udp dport ${node_address[$name]##*:} drop" ;;
     esac
     wait "$bench_pid" || fail "dfs bench failed: $(<"$work/bench.err")"
-    record "longest pause, $signal of $3, ms" \
+    record "longest pause, $fault of $3, ms" \
         "$(jq '[.[] | select(.phase | startswith("create")).latency.max_ms] | max' "$work/bench.json")"
-    case $signal in
+    case $fault in
         KILL) start_node "$name" ;;
         STOP) kill -CONT "${node_pid[$name]}" ;;
+        deafness) nft delete table ip deaf ;;
     esac
     wait_until_healthy 60
 }
