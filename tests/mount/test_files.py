@@ -58,6 +58,15 @@ def test_fsyncs_do_not_push_out_the_history(a, cluster, remote):
     assert sorted(version["size"] for version in versions(cluster, f"{remote}/f")) == [8, 115]
 
 
+def test_each_writer_leaves_a_version_while_a_reader_has_the_file_open(a, cluster, remote):
+    (a / "f").write_text("1")
+    with opened(a / "f", os.O_RDONLY):
+        for _ in range(3):
+            with opened(a / "f", os.O_WRONLY | os.O_APPEND) as fd:
+                os.write(fd, b"x")
+    assert sorted(version["size"] for version in versions(cluster, f"{remote}/f")) == [1, 2, 3, 4]
+
+
 def test_attributes_that_the_creator_sets_are_kept_by_its_close(a, b):
     with opened(a / "f", CREATE, 0o600) as fd:
         os.write(fd, b"x")
@@ -96,6 +105,15 @@ def test_attributes_hold_at_once_while_another_thread_writes(a, b, change, read,
         change(b / "f", 0o600)
     with opened(b / "f", os.O_RDONLY) as fd:
         assert read(fd) == 0o600 and os.read(fd, 9) == b"x"
+
+
+def test_a_wider_mode_does_not_expose_the_content_that_was_overwritten(a, b):
+    with opened(a / "f", CREATE, 0o600) as fd:
+        os.write(fd, b"secret")
+    with opened(a / "f", os.O_WRONLY | os.O_TRUNC) as fd:
+        os.write(fd, b"public")
+        os.fchmod(fd, 0o644)
+        assert (b / "f").read_bytes() == b"public"
 
 
 def test_the_time_of_a_write_is_kept_by_its_commit(a):

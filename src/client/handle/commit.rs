@@ -94,6 +94,12 @@ impl FileHandle {
         Ok(self.etag().expect("the copy exists"))
     }
 
+    /// Keeps the version that the handle has last committed in the file's history. With
+    /// [`HandleOptions::posix`](crate::HandleOptions::posix), the next commit would discard it.
+    pub fn keep_last_commit(&mut self) {
+        self.own = None;
+    }
+
     async fn commit_copy(&mut self, path: &DfsPath) -> Result<()> {
         self.finish_spills().await?;
         let place = self.place.at(path);

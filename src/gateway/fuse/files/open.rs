@@ -229,6 +229,10 @@ impl Files {
         let epoch = {
             let mut view = file.view.lock();
             let is_fresh = view.is_new && view.descriptors == 0;
+            if can_write && !is_fresh {
+                // The handle outlives a writer while any other process has the file open.
+                content.handle.keep_last_commit();
+            }
             // An open drops the kernel's pages, but not the size that it has cached.
             if std::mem::take(&mut view.is_kernel_behind) && !is_fresh {
                 self.nodes.notifier.invalidate_attrs(file.node);
