@@ -35,15 +35,15 @@ pub(crate) fn before_change(batch: &mut WriteBatch<'_>, entry: &Entry) -> StepRe
 /// Like `before_change` for a directory, also if only its inherited attributes change.
 pub(crate) fn before_dir_change(batch: &mut WriteBatch<'_>, dir: Inode) -> StepResult<()> {
     ensure_no_intent_below(batch, dir)?;
-    for child in children_under(batch, dir)? {
-        if batch.remount_log.before.contains_key(&child.shard) {
-            note_link(batch, child.shard)?;
-        } else {
-            // A directory can be changed however many shards are below it.
-            batch.uncharged(|batch| note_link(batch, child.shard))?;
-        }
+    if batch.dir(dir)?.stats.mounts == 0 {
+        return Ok(());
     }
-    Ok(())
+    batch.exempt(|batch| {
+        for child in children_under(batch, dir)? {
+            note_link(batch, child.shard)?;
+        }
+        Ok(())
+    })
 }
 
 /// Announces that a mount point is removed as an empty directory. The child verifies that when it
@@ -144,10 +144,13 @@ pub(crate) fn children_under(batch: &mut WriteBatch<'_>, dir: Inode) -> Result<V
     if mounts == 0 {
         return Ok(found);
     }
-    for (shard, child) in child_rows(batch)? {
-        let steps = steps_to_child(batch, dir, shard, &child)?;
-        found.extend(steps.map(|steps| ChildMount { shard, steps }));
-    }
+    batch.exempt(|batch| -> Result<()> {
+        for (shard, child) in child_rows(batch)? {
+            let steps = steps_to_child(batch, dir, shard, &child)?;
+            found.extend(steps.map(|steps| ChildMount { shard, steps }));
+        }
+        Ok(())
+    })?;
     match found.len() as u64 == mounts {
         true => Ok(found),
         false => Err(corrupt_record(format!(

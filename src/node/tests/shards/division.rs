@@ -71,7 +71,9 @@ async fn abandoned_request(user: &mut User) -> (Mutation, usize) {
     };
     let shard = user.process.node.replicas.shard(GroupId::FIRST).unwrap();
     let leadership = shard.proposer.leadership();
-    let proposed = shard.proposer.propose(leadership, logged, 0, 0);
+    let proposed = shard
+        .proposer
+        .propose(leadership, logged, 0, 0, Default::default());
     let (results, _) = proposed.await.unwrap();
     (request, results.iter().position(is_deferred).unwrap())
 }

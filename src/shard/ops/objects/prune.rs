@@ -50,12 +50,12 @@ pub(super) fn prune_upward(
     wall: Timestamp,
     from: Inode,
 ) -> Result<u64> {
-    if !is_empty(batch, from)? {
+    if !is_empty(batch, from, 0)? {
         return Ok(0);
     }
-    let mut pruned = 0;
+    let mut unused = Vec::new();
     for (location, at) in locations_down_to(batch, from)?.into_iter().rev() {
-        let is_used = !is_empty(batch, at)?
+        let is_used = !is_empty(batch, at, unused.len() as u64)?
             || locks::covering(batch, location.parent, &location.name)?.is_some()
             // This covers all ancestors.
             || at == from && transactions::is_held(batch, location.parent, &location.name)?
@@ -67,6 +67,10 @@ pub(super) fn prune_upward(
         let Some(found) = resolve::find(batch, location.parent, &location.name)? else {
             break;
         };
+        unused.push((location, at, found));
+    }
+    let count = unused.len();
+    for (index, (location, at, found)) in unused.into_iter().enumerate() {
         let attrs = batch.dir(at)?.attrs.clone();
         let owner = Principal {
             uid: attrs.uid,
@@ -74,20 +78,24 @@ pub(super) fn prune_upward(
         };
         let caller = Caller::new(&owner, wall);
         let stamp = changelog::record(batch, &caller, attrs.id, &location, Change::Removed);
-        entries::set(batch, stamp, &location, Some(&found), None)?;
+        if index + 1 == count {
+            // The record of the highest one still counts all others, so one walk subtracts them.
+            entries::set(batch, stamp, &location, Some(&found), None)?;
+        } else {
+            batch.delete(keys::entry(location.parent, &location.name));
+        }
         if let Some(xattrs) = attrs.xattrs {
             blobs::remove(batch, xattrs)?;
         }
         batch.set_dir(at, None)?;
-        pruned += 1;
     }
-    Ok(pruned)
+    Ok(count as u64)
 }
 
-/// Returns whether a directory is implicit, and has no entry, upload or trash.
-fn is_empty(batch: &mut WriteBatch<'_>, inode: Inode) -> Result<bool> {
+/// Returns whether a directory is implicit, and holds nothing but `pruned` directories that go too.
+fn is_empty(batch: &mut WriteBatch<'_>, inode: Inode, pruned: u64) -> Result<bool> {
     let record = batch.dir(inode)?;
-    Ok(record.stats.entries == 0
+    Ok(record.stats.entries == pruned
         && record.stats.is_replaceable(record.origin)
         && !trash::has_rows(batch, inode)?)
 }

@@ -3,14 +3,14 @@
 
 use crate::schema::keys;
 use crate::schema::leases::{LockedFile, Place, RangeHolder};
-use crate::schema::records::{Entry, decode, encode};
+use crate::schema::records::{Deleted, Entry, decode, encode};
 use crate::state::leases::table;
 use crate::state::resolve::EntryLocation;
 use crate::state::write_batch::WriteBatch;
 use bytes::Bytes;
 use dfs_core::error::Result;
-use dfs_core::limits::FILE_RANGES_MAX;
-use dfs_core::types::{DfsPath, LeaseId, ShardTime, Uid};
+use dfs_core::limits::{FILE_RANGES_MAX, MOVED_NAMES_MAX};
+use dfs_core::types::{DfsPath, Inode, LeaseId, ShardTime, Uid};
 use dfs_proto::{ByteRange, Held, LeaseInfo, RangeMode};
 use dfs_store::KeyspaceRead;
 use dfs_store::record::record_hash;
@@ -93,7 +93,10 @@ pub(crate) fn has_moved_out(view: &dyn KeyspaceRead, now: ShardTime) -> Result<b
 /// Returns a hash of the advisory locks at and below an entry; 0 if there are none.
 pub(crate) fn hash_below(batch: &mut WriteBatch<'_>, entry: &Entry) -> Result<u64> {
     let rows = match *entry {
-        Entry::Dir { inode, .. } => table::rows_below(batch, keys::RANGE_LOCKS, inode)?,
+        Entry::Dir { inode, .. } => match rows_of_small_tree(batch, inode)? {
+            Some(rows) => rows,
+            None => table::rows_below(batch, keys::RANGE_LOCKS, inode)?,
+        },
         Entry::File { .. } | Entry::Mount { .. } => {
             let key = key_of(entry);
             Vec::from_iter(batch.get(&key)?.map(|row| (key, row)))
@@ -101,6 +104,39 @@ pub(crate) fn hash_below(batch: &mut WriteBatch<'_>, entry: &Entry) -> Result<u6
     };
     let hashes = rows.iter().map(|(key, row)| record_hash(key, row));
     Ok(hashes.fold(0, u64::wrapping_add))
+}
+
+/// Returns the records of the files below a directory, also of those in the trash. Unlike a search
+/// of the table, its cost does not depend on the locks of other files. `None`: the tree is too large
+/// to be copied in one piece, or the shard is below state machine version 6.
+fn rows_of_small_tree(batch: &WriteBatch<'_>, top: Inode) -> Result<Option<Vec<(Bytes, Bytes)>>> {
+    if !batch.header().has_isolation() {
+        return Ok(None);
+    }
+    let mut rows = Vec::new();
+    let mut dirs = vec![top];
+    let mut names_left = MOVED_NAMES_MAX;
+    while let Some(dir) = dirs.pop() {
+        for table in [keys::ENTRIES, keys::DELETED] {
+            let prefix = keys::rows_of(table, dir);
+            for (_, raw) in batch.collect(&prefix, &prefix, names_left + 1)? {
+                if names_left == 0 {
+                    return Ok(None);
+                }
+                names_left -= 1;
+                let entry: Entry = match table {
+                    keys::DELETED => decode::<Deleted>(&raw)?.entry,
+                    _ => decode(&raw)?,
+                };
+                if let Entry::Dir { inode, .. } = entry {
+                    dirs.push(inode);
+                } else if let Some(file) = find(batch, &entry)? {
+                    rows.push((key_of(&entry), encode(&file)));
+                }
+            }
+        }
+    }
+    Ok(Some(rows))
 }
 
 /// Returns the first range of another lease that is in the way of a request, as `F_GETLK` does.

@@ -15,8 +15,13 @@ use dfs_core::error::{Reason, Result};
 use dfs_core::limits::REQUEST_WORK_MAX;
 use dfs_proto::Rejection;
 
-/// Work that can be resumed pauses after this much. A batch of 4 MiB of small files needs no pause.
-const SLICE: u64 = 1_250_000;
+/// Work that can be resumed pauses after this much.
+const SLICE: u64 = 400_000;
+/// Staged bytes cost memory but little time, so this many of their units do not count against a
+/// slice. A batch of 4 MiB of small files then needs no pause.
+const SLICE_BYTE_UNITS: u64 = 1_100_000;
+/// Searches for child shards that are exempt from one budget: as many as a single rename makes.
+const EXEMPTIONS_MAX: u32 = 4;
 /// A user's further requests in a log entry are postponed after this much. A full entry of small
 /// files costs less.
 pub(crate) const USER_ENTRY_WORK_MAX: u64 = 3_000_000;
@@ -35,6 +40,8 @@ impl WriteBatch<'_> {
         self.meter.start = self.work();
         self.meter.budget += 1;
         self.meter.extra = 0;
+        self.meter.for_bytes = 0;
+        self.meter.exemptions = 0;
         self.prefix = None;
         self.clear_path_cache();
     }
@@ -52,7 +59,7 @@ impl WriteBatch<'_> {
         self.meter.check()
     }
 
-    /// Runs work for free, such as reads that differ between replicas. The caller must bound it.
+    /// Runs reads whose number differs between replicas. The caller must bound them.
     pub(crate) fn uncharged<T>(&mut self, run: impl FnOnce(&mut Self) -> T) -> T {
         let was_paused = std::mem::replace(&mut self.meter.is_paused, true);
         let result = run(self);
@@ -60,9 +67,31 @@ impl WriteBatch<'_> {
         result
     }
 
+    /// Runs a search for child shards, and enlarges the budget by its cost. That cost depends on the
+    /// shards of other users, so it must not get an operation rejected. It still counts against the
+    /// slice and the user's share of the entry.
+    pub(crate) fn exempt<T>(&mut self, run: impl FnOnce(&mut Self) -> T) -> T {
+        let has_exemption = self.meter.exemptions < EXEMPTIONS_MAX;
+        let Some(limit) = self.meter.interrupt_above.take_if(|_| has_exemption) else {
+            return run(self);
+        };
+        let before = self.work();
+        let result = run(self);
+        let cost = self.work() - before;
+        self.meter.exemptions += 1;
+        self.meter.extra += cost;
+        self.meter.interrupt_above = Some(limit + cost);
+        result
+    }
+
+    fn limit(&self) -> u64 {
+        self.meter.start + REQUEST_WORK_MAX + self.meter.extra
+    }
+
     /// Returns whether work that a later log entry can resume should pause.
     pub(crate) fn is_slice_used(&self) -> bool {
-        self.header.has_isolation() && self.work() - self.meter.start >= SLICE
+        let slice = SLICE + self.meter.for_bytes.min(SLICE_BYTE_UNITS);
+        self.header.has_isolation() && self.work() - self.meter.start >= slice
     }
 
     /// Runs an operation, and rejects it with `Reason::OverBudget` if the budget does not suffice.
@@ -75,13 +104,12 @@ impl WriteBatch<'_> {
         if !self.header.has_isolation() {
             return run(self);
         }
-        let limit = self.meter.start + REQUEST_WORK_MAX + self.meter.extra;
-        self.meter.interrupt_above = Some(limit + OVERDRAFT);
+        self.meter.interrupt_above = Some(self.limit() + OVERDRAFT);
         let result = run(self);
         self.meter.interrupt_above = None;
         let is_over = match &result {
-            Ok(Ok(_)) => self.work() > limit,
-            Ok(Err(_)) => self.work() > limit + OVERDRAFT,
+            Ok(Ok(_)) => self.work() > self.limit(),
+            Ok(Err(_)) => self.work() > self.limit() + OVERDRAFT,
             Err(error) => error.is(Reason::OverBudget),
         };
         if is_over {

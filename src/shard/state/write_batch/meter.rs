@@ -25,6 +25,10 @@ pub(super) struct Meter {
     pub budget: u64,
     /// Units that the current budget has beyond `REQUEST_WORK_MAX`.
     pub extra: u64,
+    /// Units of the current budget that were charged for staged bytes.
+    pub for_bytes: u64,
+    /// Calls of `WriteBatch::exempt` under the current budget.
+    pub exemptions: u32,
     /// The total above which reads fail.
     pub interrupt_above: Option<u64>,
     pub is_paused: bool,
@@ -42,8 +46,11 @@ impl Meter {
         self.check()
     }
 
-    pub fn charge_staged(&self, bytes: usize) {
-        self.charge(STAGE_COST + (bytes / STAGED_BYTES_PER_UNIT) as u64);
+    pub fn charge_staged(&mut self, bytes: usize) {
+        debug_assert!(!self.is_paused, "all replicas stage the same records");
+        let units = (bytes / STAGED_BYTES_PER_UNIT) as u64;
+        self.for_bytes += units;
+        self.charge(STAGE_COST + units);
     }
 
     /// Charges an access to a directory. `charged_to` is the last budget that has paid for it.

@@ -4,17 +4,21 @@ use super::{edited, row_of};
 use crate::apply;
 use crate::schema::command::{MaintenanceTask, Request};
 use crate::schema::keys;
-use crate::schema::records::encode;
+use crate::schema::records::{Entry, encode};
 use crate::sessions::merge_replies;
+use crate::state::leases::ranges;
 use crate::state::write_batch::WriteBatch;
 use crate::testing::{TestShard, bob, mkdir, mkdir_all, put, remove, set_attrs};
 use crate::tests::content_support::{append, chunks, costly_ops, data, replace};
+use crate::tests::lease_support::set_range;
 use crate::tests::objects::on_key;
 use dfs_core::error::Reason;
 use dfs_core::limits::{ATOMIC_BATCH_OPS_MAX, REQUEST_EXTENTS_MAX, REQUEST_WORK_MAX};
 use dfs_core::types::Precondition::{Absent, Supersede};
 use dfs_core::types::{Inode, Name, SessionSlot, TxnId};
-use dfs_proto::{AttrChanges, ObjectStep, Op, OpResult, Removal, is_deferred, is_rejected};
+use dfs_proto::{
+    AttrChanges, ObjectStep, Op, OpResult, RangeMode, Removal, is_deferred, is_rejected,
+};
 
 /// Applies a request without the slow check of all records. Returns its results and its cost.
 fn measure(shard: &mut TestShard, request: Request) -> (Vec<OpResult>, u64) {
@@ -203,4 +207,36 @@ fn a_purge_pauses_between_the_versions_of_a_file() {
         assert!((1..399).contains(&shard.keys(keys::VERSIONS).len()));
         shard.purge_all();
     }
+}
+
+#[test]
+fn a_search_for_child_shards_is_counted_but_gets_no_single_operation_rejected() {
+    let shard = TestShard::default();
+    let mut batch = WriteBatch::new(&shard.keyspace).unwrap();
+    for (searches, expected) in [(1, Ok(())), (5, Err(Reason::OverBudget.into()))] {
+        batch.start_budget();
+        let search = |batch: &mut WriteBatch<'_>| batch.charge(2 * REQUEST_WORK_MAX);
+        let op = |batch: &mut WriteBatch<'_>| {
+            (0..searches).try_for_each(|_| batch.exempt(search)).map(Ok)
+        };
+        let result = batch.keep_if(|batch| batch.within_budget(op), |_| false);
+        assert_eq!(result, Ok(expected));
+        assert!(batch.is_slice_used());
+    }
+}
+
+#[test]
+fn locks_elsewhere_add_no_cost_to_the_rename_of_a_directory_to_another_shard() {
+    let mut shard = TestShard::default();
+    let id = shard.mkdir("/d").etag.id;
+    let inode = shard.inode("/d");
+    let [own, both] = ["/d/own", "/other"].map(|at| {
+        let file = shard.put(at, "text", Absent).etag.id;
+        shard.hold(set_range((at, file), 1, 0..1, Some(RangeMode::Shared)));
+        let mut batch = WriteBatch::new(&shard.keyspace).unwrap();
+        let hash = ranges::hash_below(&mut batch, &Entry::Dir { inode, id }).unwrap();
+        (hash, batch.work())
+    });
+    assert_ne!(own.0, 0);
+    assert_eq!(own, both);
 }
