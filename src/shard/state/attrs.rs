@@ -18,7 +18,7 @@ const SET_UID: u16 = 0o4000;
 /// The extended attribute that grants privileges to a program; see capabilities(7).
 const CAPABILITIES: &str = "security.capability";
 /// The extended attributes that publish an S3 bucket, and tell its clients which region to sign for.
-const BUCKET_SETTINGS: [&str; 2] = ["user.s3.acl", "user.s3.location"];
+pub(crate) const BUCKET_SETTINGS: [&str; 2] = ["user.s3.acl", "user.s3.location"];
 
 /// Units of the work budget for decoding, copying and comparing one extended attribute.
 const XATTR_COST: u64 = 32;

@@ -5,7 +5,7 @@ use crate::ops::objects::{paths, prune};
 use crate::ops::{access, attrs};
 use crate::schema::records::{DirRecord, Entry};
 use crate::schema::reject::{StepResult, reject};
-use crate::state::attrs::{apply, authorize, is_hidden_xattr};
+use crate::state::attrs::{BUCKET_SETTINGS, apply, authorize, is_hidden_xattr};
 use crate::state::blobs;
 use crate::state::caller::Caller;
 use crate::state::permission::WRITE;
@@ -155,6 +155,9 @@ fn replace_metadata(
     if new == old {
         return Ok(());
     }
+    let needs_owner = BUCKET_SETTINGS
+        .iter()
+        .any(|name| old.0.get(*name) != new.0.get(*name));
     let changes = AttrChanges {
         xattrs: Some(Box::new(XattrChange::Replace(new))),
         ..AttrChanges::default()
@@ -167,6 +170,10 @@ fn replace_metadata(
         // metadata. Clients add a content type by themselves.
         let is_bare = metadata.0.keys().all(|name| name == TYPE_XATTR);
         return if is_bare { Ok(()) } else { Err(denied) };
+    }
+    // `apply` would keep the owner's ACL, which would then publish the caller's metadata.
+    if metadata.is_some() && needs_owner && !caller.user.owns(&*attrs) {
+        return reject(Reason::NotOwner);
     }
     apply(batch, caller, attrs, Kind::Dir, &changes).map(drop)
 }

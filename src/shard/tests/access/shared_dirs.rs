@@ -68,6 +68,25 @@ fn only_the_owner_changes_an_acl_or_the_settings_of_a_bucket() {
 }
 
 #[test]
+fn only_the_owner_changes_the_acl_of_a_marker() {
+    let marker = |at, name: &str| {
+        let step = ObjectStep::PutDirMarkerWith {
+            precondition: Supersede,
+            xattrs: Xattrs([(name.into(), "1".into())].into()),
+        };
+        on_key(at, step)
+    };
+    let mut shard = shard_with(&["/b/"]);
+    shard.op(chmod("/b", 0o777));
+    shard.op(marker("/b/public", "user.s3.acl"));
+    shard.op(marker("/b/private", "user.s3.meta.a"));
+    shard.user = bob();
+    shard.rejected_with(marker("/b/public", "user.s3.meta.b"), Reason::NotOwner);
+    shard.rejected_with(marker("/b/private", "user.s3.acl"), Reason::NotOwner);
+    shard.op(marker("/b/private", "user.s3.meta.b"));
+}
+
+#[test]
 fn a_sticky_directory_protects_a_subdirectory_from_locks() {
     let mut shard = shard_with(&["/tmp/ann/"]);
     shard.op(chmod("/tmp", 0o1777));
