@@ -108,6 +108,8 @@ pub struct ClockReport {
     pub host: WallTime,
     /// The time of the majority of the nodes; `None`: the sender has not learned it yet.
     pub majority: Option<WallTime>,
+    /// Several clocks have agreed on `majority`. Otherwise it comes from one clock.
+    pub is_agreed: bool,
 }
 
 impl Extension for ClockReport {

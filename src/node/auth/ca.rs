@@ -92,12 +92,6 @@ impl Worker for IdentityWorker {
         };
         if is_due {
             self.checked_at = Some(now);
-            if let Some(ahead_ms) = auth.cluster.peers().clock_error_ms() {
-                tracing::warn!(
-                    ahead_ms,
-                    "this machine's clock is wrong; using the other nodes' time"
-                );
-            }
             if let Err(error) = auth.renew_node_certificate().await {
                 tracing::warn!(%error, "cannot renew the node's certificate; will retry");
                 errors.record(&error);

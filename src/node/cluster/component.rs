@@ -137,6 +137,7 @@ impl Cluster {
     /// Continues from the times that an earlier incarnation saved.
     pub(crate) fn restore_times(&self, saved: SavedTimes) {
         self.peers.clock().advance_to(saved.cluster);
+        self.peers.wall_clock.restore(saved.confirmed);
         self.views.restore(&self.env, saved);
     }
 

@@ -57,7 +57,7 @@ impl Cluster {
         let wall_clock = &self.peers.wall_clock;
         wall_clock.record(from, &heartbeat.extensions);
         // An update sorts the clocks of all nodes, so it does not run for every heartbeat.
-        if from == self.local.id || !wall_clock.is_known() {
+        if from == self.local.id || !wall_clock.read().is_agreed {
             wall_clock.update();
         }
         let (now, reported) = (self.env.clock.now(), heartbeat.location_cursor);

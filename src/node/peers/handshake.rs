@@ -154,6 +154,7 @@ impl Peers {
                 ..error
             })?;
         if !self.wall_clock.is_known() {
+            self.wall_clock.record(node, &response.extensions);
             self.wall_clock.adopt(&response.extensions, sent_ms);
         }
         Ok(response.incarnation)

@@ -160,9 +160,10 @@ impl Peers {
         &self.clock
     }
 
-    /// Returns this machine's wall clock minus the majority's, while it is wrong.
+    /// Returns this machine's wall clock minus the majority's, while it is known to be wrong.
     pub fn clock_error_ms(&self) -> Option<i64> {
-        self.wall_clock.error_ms()
+        let is_agreed = self.wall_clock.read().is_agreed;
+        self.wall_clock.error_ms().filter(|_| is_agreed)
     }
 
     /// Replaces the addresses, and closes the connections to nodes that are gone or have moved.

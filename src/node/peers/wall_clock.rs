@@ -3,7 +3,9 @@
 //! Each heartbeat carries the sender's host clock. Whenever the clocks of more than half of the
 //! members agree, the root leader takes their time, and its responses pass it on. In between, each
 //! node counts on by its monotonic clock. So a jump on a minority has no effect, not even before the
-//! next heartbeat. Nothing is stored, so a wrong time ends when a majority is corrected.
+//! next heartbeat. The time may go back, so a wrong one ends when a majority is corrected.
+//!
+//! If all nodes have restarted and no majority agrees, the time saved before breaks the tie.
 //!
 //! A node and its gateways get this time from `env.clock.wall()`; see [`WallClock::wrap`].
 
@@ -38,7 +40,11 @@ struct State {
     is_alone: bool,
     /// `None` until this process has learned majority time.
     majority_offset_ms: Option<i64>,
-    /// The host clocks in the heartbeats that this node has received as root leader.
+    /// See [`ClockReport::is_agreed`].
+    is_agreed: bool,
+    /// The last time that the previous incarnation saved.
+    saved: Option<WallTime>,
+    /// The host clocks of the members, from their heartbeats and handshakes.
     samples: BTreeMap<NodeId, Sample>,
     /// The last result of [`WallClock::error_ms`] was an error.
     is_wrong: bool,
@@ -79,6 +85,11 @@ impl WallClock {
         state.members = members;
     }
 
+    /// Sets the time that the previous incarnation saved.
+    pub(crate) fn restore(&self, saved: Option<WallTime>) {
+        self.state.lock().saved = saved;
+    }
+
     /// Returns monotonic time, including the time for which the machine was suspended.
     pub(crate) fn uptime_ms(&self) -> i64 {
         let uptime = self.host.now() + self.host.suspended();
@@ -96,7 +107,11 @@ impl WallClock {
             let offset_ms = state.majority_offset_ms;
             offset_ms.map(|offset_ms| WallTime(now_ms.saturating_add(offset_ms)))
         };
-        ClockReport { host, majority }
+        ClockReport {
+            host,
+            majority,
+            is_agreed: state.is_agreed,
+        }
     }
 
     /// Returns extensions that hold this node's report.
@@ -114,7 +129,7 @@ impl WallClock {
     /// Returns the host's clock minus majority time, if the two do not agree. They agree again at
     /// half of the allowed skew, so that the result does not flap.
     pub(crate) fn error_ms(&self) -> Option<i64> {
-        let ClockReport { host, majority } = self.read();
+        let ClockReport { host, majority, .. } = self.read();
         let error_ms = host.0.saturating_sub(majority?.0);
         let mut state = self.state.lock();
         let limit_ms = if state.is_wrong {
@@ -129,19 +144,21 @@ impl WallClock {
     /// Takes majority time from the response to a request that was sent at the uptime `sent_ms`.
     pub(crate) fn adopt(&self, response: &Extensions, sent_ms: i64) {
         let now_ms = self.uptime_ms();
-        let report = response.get::<ClockReport>();
-        if let Some(majority) = report.and_then(|report| report.majority)
+        if let Some(report) = response.get::<ClockReport>()
+            && let Some(majority) = report.majority
             && now_ms - sent_ms <= REPORT_AGE_MS_MAX
         {
-            self.state.lock().majority_offset_ms = Some(majority.0.saturating_sub(now_ms));
+            let mut state = self.state.lock();
+            state.majority_offset_ms = Some(majority.0.saturating_sub(now_ms));
+            state.is_agreed = report.is_agreed;
         }
     }
 
-    /// Records the host clock in a node's heartbeat.
-    pub(crate) fn record(&self, node: NodeId, heartbeat: &Extensions) {
+    /// Records the host clock in a node's heartbeat or handshake response.
+    pub(crate) fn record(&self, node: NodeId, message: &Extensions) {
         let received_ms = self.uptime_ms();
         let mut state = self.state.lock();
-        if let Some(report) = heartbeat.get::<ClockReport>()
+        if let Some(report) = message.get::<ClockReport>()
             && state.members.contains(&node)
         {
             let offset_ms = report.host.0.saturating_sub(received_ms);
@@ -155,14 +172,26 @@ impl WallClock {
         }
     }
 
-    /// Sets majority time from the recorded clocks, if those of a majority agree.
+    /// Sets majority time from the recorded clocks. Called on the root leader.
     pub(crate) fn update(&self) {
-        let oldest_ms = self.uptime_ms() - REPORT_AGE_MS_MAX;
+        let now_ms = self.uptime_ms();
         let mut state = self.state.lock();
-        state.samples.retain(|_, it| it.received_ms >= oldest_ms);
-        let offsets = state.samples.values().map(|it| it.offset_ms).collect();
-        if let Some(offset_ms) = majority_offset(offsets, state.members.len()) {
+        let members = state.members.len();
+        state
+            .samples
+            .retain(|_, it| now_ms - it.received_ms <= REPORT_AGE_MS_MAX);
+        let offsets: Vec<i64> = state.samples.values().map(|it| it.offset_ms).collect();
+        if let Some(offset_ms) = majority_offset(offsets.clone(), members) {
             state.majority_offset_ms = Some(offset_ms);
+            state.is_agreed = members > 1;
+        } else if let Some(saved) = state.saved
+            && state.majority_offset_ms.is_none()
+            && offsets.len() > members / 2
+        {
+            // The first clock after the saved time, or else the last one before it.
+            let saved_ms = saved.0.saturating_sub(now_ms);
+            let distance = |offset_ms: &i64| (*offset_ms < saved_ms, offset_ms.abs_diff(saved_ms));
+            state.majority_offset_ms = offsets.into_iter().min_by_key(distance);
         }
     }
 }
@@ -191,7 +220,7 @@ impl Clock for CorrectedClock {
     }
 
     fn wall(&self) -> WallTime {
-        let ClockReport { host, majority } = self.wall.read();
+        let ClockReport { host, majority, .. } = self.wall.read();
         let differs = |majority: &WallTime| majority.0.abs_diff(host.0) > TOLERANCE_MS;
         majority.filter(differs).unwrap_or(host)
     }

@@ -117,11 +117,22 @@ impl Status {
                 checks.push(warning("disk_hung", &subject, what, hint));
             }
         }
-        if let Some(ahead_ms) = self.cluster.peers().clock_error_ms() {
+        let wall_clock = &self.cluster.peers().wall_clock;
+        if let Some(ahead_ms) = wall_clock.error_ms() {
             let amount = human_duration(Duration::from_millis(ahead_ms.unsigned_abs()));
             let side = if ahead_ms < 0 { "behind" } else { "ahead of" };
-            let what = format!("{subject}: its clock is {amount} {side} that of most nodes");
-            let hint = "turn on NTP on its machine (`timedatectl set-ntp true`)";
+            let (others, hint) = if wall_clock.read().is_agreed {
+                (
+                    "most nodes",
+                    "turn on NTP on its machine (`timedatectl set-ntp true`)",
+                )
+            } else {
+                (
+                    "another node, and either may be wrong",
+                    "turn on NTP on all machines; `dfs doctor` compares their clocks",
+                )
+            };
+            let what = format!("{subject}: its clock is {amount} {side} that of {others}");
             checks.push(warning("clock_wrong", &subject, what, hint));
         }
         checks

@@ -75,3 +75,22 @@ fn a_certificate_is_expired_exactly_while_the_majority_says_so() {
     run_client(&mut cluster, |connector| read(connector, 0..1));
     run_client(&mut cluster, until_green);
 }
+
+#[test]
+fn the_saved_time_breaks_a_tie_after_a_restart_of_all_nodes() {
+    for wrong in [0, 1] {
+        let mut cluster = SimCluster::new(&SimConfig::lan(3, NODES));
+        form(&mut cluster);
+        (0..NODES).for_each(|node| cluster.stop_node(node, CrashKind::Killed, None));
+        cluster.node(wrong).set_wall_skew(2 * YEAR_MS);
+        (0..2).for_each(|node| cluster.start_node(node));
+        assert!(cluster.run_until(START_TIMEOUT, |it| it.is_serving(0) && it.is_serving(1)));
+        pass(&mut cluster, SPREAD_WITHIN);
+        assert_admission(&mut cluster, &[0, 1], Ok(()));
+        run_client(&mut cluster, |connector| async move {
+            let status = connector.connect().await.cluster_status().await.unwrap();
+            let check = status.checks.iter().find(|it| it.code == "clock_wrong");
+            assert!(check.unwrap().message.contains("either may be wrong"));
+        });
+    }
+}
