@@ -10,6 +10,7 @@ use dfs_core::types::{Credentials, Subject};
 use dfs_identity::{ADMIN_DAYS, Identity, IdentityRenewal, Installed};
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 const NAME: &str = "admin.dfs";
 
@@ -48,33 +49,40 @@ impl Auth {
     ///
     /// # Errors
     /// Those of [`Auth::refresh_admin_file`], or the reason why the renewal failed.
-    pub(super) async fn maintain_admin_file(&self) -> Result<()> {
+    pub(super) async fn maintain_admin_file(self: &Arc<Self>) -> Result<()> {
         let signed = self.renew_admin_via_leader().await;
-        self.refresh_admin_file(matches!(signed, Ok(true)))?;
+        let is_renewed = matches!(signed, Ok(true));
+        self.with_files(move |auth| auth.refresh_admin_file(is_renewed))
+            .await?;
         signed?;
         Ok(())
     }
 
     /// Has the root leader renew the certificate if it is due and this node cannot sign. Returns
     /// true if the file has a new certificate.
-    async fn renew_admin_via_leader(&self) -> Result<bool> {
-        let Some(path) = self.admin_file().filter(|_| self.authority().is_err()) else {
-            return Ok(false);
-        };
-        let stored = Identity::load(&path)?;
-        let subject = stored.credentials.certificate_info()?.subject;
-        if self.is_user_revoked(&subject) {
-            return Ok(false);
-        }
-        let now = self.env.clock.wall();
-        let Some(renewal) = IdentityRenewal::prepare(stored, &path, now)? else {
+    async fn renew_admin_via_leader(self: &Arc<Self>) -> Result<bool> {
+        let Some((subject, renewal)) = self.with_files(Auth::prepare_admin_renewal).await? else {
             return Ok(false);
         };
         let request = Bytes::copy_from_slice(renewal.request_der());
         let certificate = self.renew_user_certificate(&subject, request).await?;
-        renewal.commit(&certificate)?;
+        self.with_files(move |_| renewal.commit(&certificate))
+            .await?;
         tracing::info!("the administrator's certificate was renewed");
         Ok(true)
+    }
+
+    fn prepare_admin_renewal(&self) -> Result<Option<(Subject, IdentityRenewal)>> {
+        let Some(path) = self.admin_file().filter(|_| self.authority().is_err()) else {
+            return Ok(None);
+        };
+        let stored = Identity::load(&path)?;
+        let subject = stored.credentials.certificate_info()?.subject;
+        if self.is_user_revoked(&subject) {
+            return Ok(None);
+        }
+        let renewal = IdentityRenewal::prepare(stored, &path, self.env.clock.wall())?;
+        Ok(renewal.map(|renewal| (subject, renewal)))
     }
 
     fn admin_file(&self) -> Option<PathBuf> {

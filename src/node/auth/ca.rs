@@ -111,14 +111,15 @@ impl Auth {
         self.replicas.root().is_some() && !self.can_sign()
     }
 
-    async fn fetch_ca_kek(&self) -> Result<()> {
+    async fn fetch_ca_kek(self: &Arc<Self>) -> Result<()> {
         let key = self
             .cluster
             .call_leader(GroupId::ROOT, call::CaKek, REQUEST_TIMEOUT)
             .await?;
         let kek = KeyEncryptionKey::from_key(&key);
         self.open_authority(&kek)?;
-        self.identity.store_kek(kek)
+        self.with_files(move |auth| auth.identity.store_kek(kek))
+            .await
     }
 
     /// Returns the KEK for another member of the root group.
@@ -215,7 +216,7 @@ impl Auth {
 
     /// Renews this node's certificate once a year, and also if it is not valid yet. Such a
     /// certificate was issued while the clock was ahead, and peers reject it.
-    pub(crate) async fn renew_node_certificate(&self) -> Result<()> {
+    pub(crate) async fn renew_node_certificate(self: &Arc<Self>) -> Result<()> {
         let current = self.identity.credentials().certificate_info()?;
         let now = self.env.clock.wall();
         let left = current.not_after.0.saturating_sub(now.0);
@@ -242,7 +243,8 @@ impl Auth {
         if let Some(endpoint) = self.cluster.endpoint() {
             endpoint.renew(&ServerTls::new(&credentials)?)?;
         }
-        self.identity.replace(credentials)?;
+        self.with_files(move |auth| auth.identity.replace(credentials))
+            .await?;
         tracing::info!("the node's certificate was renewed");
         Ok(())
     }

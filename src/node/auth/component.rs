@@ -42,6 +42,15 @@ impl Auth {
         })
     }
 
+    /// Runs work on the identity files in the blocking pool, so that a hung disk stops no other task.
+    pub(super) async fn with_files<T: Send + 'static>(
+        self: &Arc<Self>,
+        work: impl FnOnce(&Auth) -> T + Send + 'static,
+    ) -> T {
+        let auth = self.clone();
+        self.env.run_blocking(move || work(&auth)).await
+    }
+
     /// Returns this node's audit log.
     pub(crate) fn audit(&self) -> &Arc<AuditLog> {
         &self.audit
