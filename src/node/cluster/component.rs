@@ -20,7 +20,7 @@ use dfs_proto::{ClusterView, FaultReport, GroupLocation, NodeAddress, NodeInfo};
 use dfs_shard::schema::command::Command;
 use dfs_shard::{STATE_MACHINE_VERSION, read};
 use parking_lot::Mutex;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -51,6 +51,8 @@ pub(crate) struct Cluster {
     pub(super) tickets: Tickets,
     /// What this node has found out about itself and its links.
     pub(super) faults: Mutex<FaultReport>,
+    /// When each node last told a probe that its data disk hangs. It responds, but cannot vote.
+    pub(super) hung_peers: Mutex<BTreeMap<NodeId, Duration>>,
     /// Start time, on the monotonic clock.
     started: Duration,
     /// What the nodes have reported since the root group became unreachable.
@@ -86,6 +88,7 @@ impl Cluster {
             endpoint: OnceLock::new(),
             root_hint: Mutex::default(),
             faults: Mutex::default(),
+            hung_peers: Mutex::default(),
             liveness: Mutex::default(),
             location_log: Mutex::default(),
             tickets: Tickets::default(),

@@ -3,7 +3,7 @@
 //! no probes.
 
 use crate::cluster::component::{Cluster, HEARTBEAT_TIMEOUT};
-use crate::cluster::liveness::{REMOVED_PREFIX, unknown_location};
+use crate::cluster::liveness::{REMOVED_PREFIX, has_hung_disk, unknown_location};
 use crate::cluster::quorum::count_voters;
 use crate::cluster::reports::Reports;
 use crate::worker::{Errors, Worker};
@@ -112,6 +112,9 @@ impl Cluster {
             && self.is_cut_off()
         {
             self.reports.lock().record(node, &report.groups);
+        }
+        if report.as_ref().is_ok_and(|it| has_hung_disk(&it.heartbeat)) {
+            self.hung_peers.lock().insert(node, self.env.clock.now());
         }
         (node, report)
     }

@@ -3,6 +3,7 @@
 
 use crate::harness::cluster::SimCluster;
 use crate::harness::config::{CHUNK_DIRS, DIR, SimConfig};
+use crate::harness::host::CrashKind;
 use crate::scenarios::fixture::{
     NODES, form, noise, pass, read_file, run_client, until_green, write_file,
 };
@@ -72,6 +73,9 @@ fn assert_named(cluster: &mut SimCluster, code: &str, message: &str) {
     let checks = seen.clone();
     run_client(cluster, |connector| async move {
         let status = connector.connect().await.cluster_status().await.unwrap();
+        if status.checks.iter().any(|check| check.code == "link_down") {
+            assert_eq!(status.failures_tolerated, 0);
+        }
         let shown = status
             .roles()
             .filter(|(role, _)| *role != CheckRole::Consequence);
@@ -132,6 +136,29 @@ fn a_leader_whose_disk_hangs_is_avoided_and_named() {
         cluster.node(0).restore_disk();
         assert_recovers(&mut cluster);
     }
+}
+
+#[test]
+fn a_node_whose_disk_hangs_counts_for_no_quorum_until_it_responds() {
+    let mut cluster = formed(&SimConfig::lan(9, NODES));
+    cluster.node(0).disk.hang(DIR);
+    assert_serves(&mut cluster, 0..1);
+    pass(&mut cluster, PAUSE_MAX);
+    cluster.stop_node(2, CrashKind::Killed, None);
+    pass(&mut cluster, NAMED_WITHIN / 2);
+    let why = cluster.why_not_ready(1).unwrap();
+    assert!(why.contains("no quorum"), "{why}");
+    run_client(&mut cluster, |connector| async move {
+        let status = connector.connect().await.cluster_status().await.unwrap();
+        for code in ["disk_hung", "node_down", "no_quorum"] {
+            assert!(status.checks.iter().any(|it| it.code == code), "{status:?}");
+        }
+    });
+    cluster.node(0).restore_disk();
+    assert!(cluster.run_until(NAMED_WITHIN, |cluster| unready(cluster).len() == 1));
+    run_client(&mut cluster, |connector| async move {
+        write_file(&connector.connect().await, "/after", noise(1, 20_000)).await;
+    });
 }
 
 #[test]

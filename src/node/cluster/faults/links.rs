@@ -94,9 +94,15 @@ impl LinkWorker {
     async fn examine(&mut self, down: &[NodeId]) {
         let cluster = &self.cluster;
         let witnesses = cluster.ask_faults(cluster.witnesses(), down).await;
+        let responded = witnesses.len();
+        let witnesses = Vec::from_iter(witnesses.into_values().filter_map(|it| it.reached));
+        if witnesses.is_empty() && responded > 0 {
+            // All run version 0.21, so a link that is down looks like a deaf node.
+            return;
+        }
         let dialling = join_all(down.iter().map(|node| cluster.is_dialled_by(*node))).await;
         for (node, dials) in down.iter().zip(dialling) {
-            let reached = witnesses.values().filter(|it| it.reached.contains(node));
+            let reached = witnesses.iter().filter(|reached| reached.contains(node));
             let suspect = self.suspects.entry(*node).or_default();
             suspect
                 .reached_by_others

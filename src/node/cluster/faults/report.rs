@@ -3,6 +3,7 @@
 
 use crate::cluster::accounts::parse_version;
 use crate::cluster::component::Cluster;
+use crate::peers::unanswered::DOWN_AFTER;
 use dfs_core::error::{Error, Result};
 use dfs_core::types::{GroupId, NodeId};
 use dfs_proto::{Fault, FaultReport, call};
@@ -23,8 +24,8 @@ pub(crate) const WITNESSES_MAX: usize = 4;
 /// Another node's response to [`Cluster::ask_faults`].
 pub(crate) struct PeerFaults {
     pub report: FaultReport,
-    /// The pinged nodes that responded to it.
-    pub reached: Vec<NodeId>,
+    /// The pinged nodes that responded to it; `None`: it is too old to ping.
+    pub reached: Option<Vec<NodeId>>,
 }
 
 /// Describes a fault of a node that the caller has named. Any user may see the text.
@@ -70,16 +71,33 @@ impl Cluster {
                 return not_ready(describe(fault));
             }
         }
-        for node in report.cut_off {
-            let mut groups = self.located_groups().into_iter();
-            if let Some(group) = groups.find(|group| self.leader_of(*group) == Some(node)) {
+        let down = self.peers.down();
+        let mut failed = down.clone();
+        let now = self.env.clock.now();
+        for (node, at) in self.hung_peers.lock().iter() {
+            if now < *at + DOWN_AFTER {
+                failed.insert(*node);
+            }
+        }
+        for group in GroupId::BUILTIN {
+            if let Some(lost) = self.lost_quorum(group, &failed) {
+                return Err(Error::no_quorum(group, &lost.down));
+            }
+        }
+        if down.is_empty() {
+            return Ok(());
+        }
+        for group in self.located_groups() {
+            // Any other shard counts only if other nodes can serve it.
+            if let Some(node) = self.leader_of(group).filter(|node| down.contains(node))
+                && (GroupId::BUILTIN.contains(&group) || report.cut_off.contains(&node))
+            {
                 return not_ready(&format!(
                     "it cannot reach node {node}, which leads group {group}"
                 ));
             }
         }
-        self.ensure_quorum(GroupId::ROOT)?;
-        self.ensure_quorum(GroupId::FIRST)
+        Ok(())
     }
 
     /// Returns the nodes with which this one compares itself: the next members that are not down.
@@ -119,6 +137,7 @@ impl Cluster {
         if version >= Some(FAULTS_SINCE) {
             let request = call::Faults { ping };
             let (report, reached) = self.peers.call(node, request, REPORT_TIMEOUT).await?;
+            let reached = Some(reached);
             return Ok(PeerFaults { report, reached });
         }
         let mut report = FaultReport::default();
@@ -129,7 +148,7 @@ impl Cluster {
         {
             report.faults.push(Fault::DiskFull);
         }
-        let reached = Vec::new();
+        let reached = None;
         Ok(PeerFaults { report, reached })
     }
 

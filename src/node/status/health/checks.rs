@@ -1,12 +1,13 @@
 //! Pure: the list of health checks that is being built, and the facts that they are raised from.
 
+use crate::cluster::liveness::has_hung_disk;
 use crate::cluster::root_leader::LastHeartbeat;
 use crate::cluster::view::ClusterState;
 use crate::status::observe::Observed;
 use dfs_core::types::{ClusterId, NodeId};
 use dfs_proto::{HealthCheck, Severity};
 use std::cmp::Reverse;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 /// A check spells out this many of its findings, and counts the rest.
@@ -28,6 +29,16 @@ impl Facts<'_> {
     /// Returns whether a node is offline or does not respond.
     pub fn is_down(&self, node: NodeId) -> bool {
         self.observed.down.contains(&node) || self.observed.offline.contains(&node)
+    }
+
+    /// Returns the nodes that cannot vote: those that are down, and those whose data disk hangs.
+    pub fn failed(&self) -> BTreeSet<NodeId> {
+        let mut failed = &self.observed.down | &self.observed.offline;
+        let hung = self
+            .current_heartbeats()
+            .filter(|(.., it)| has_hung_disk(it));
+        failed.extend(hung.map(|(node, ..)| *node));
+        failed
     }
 
     /// Returns the heartbeats of the nodes that are up. The others say nothing about the present.

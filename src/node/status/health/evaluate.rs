@@ -1,7 +1,7 @@
 //! Pure: computes the status of the cluster from what one node has observed.
 
-use crate::cluster::liveness::has_hung_disk;
 use crate::status::health::checks::{Facts, critical, merge, warning};
+use crate::status::health::links::Links;
 use crate::status::health::{copies, groups, nodes};
 use crate::status::redundancy::Redundancy;
 use dfs_core::types::Extensions;
@@ -28,12 +28,8 @@ pub(super) fn evaluate(facts: &Facts<'_>) -> ClusterStatus {
     let (ring, lost_files) = copies::summarize(facts, &mut checks);
     // A node that has just gone silent, or whose disk hangs, has a recent heartbeat, which must not
     // count.
-    let hung = observed
-        .heartbeats
-        .iter()
-        .filter(|(.., it)| has_hung_disk(it));
-    let mut failed = observed.down.clone();
-    failed.extend(hung.map(|(node, ..)| *node));
+    let mut failed = facts.failed();
+    Links::of(facts).add_one_end_of_each(&mut failed);
     let mut heartbeats = Cow::Borrowed(&observed.heartbeats[..]);
     if !failed.is_empty() {
         let counts = |node| !failed.contains(node) || observed.offline.contains(node);

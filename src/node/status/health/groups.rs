@@ -10,7 +10,7 @@ use std::collections::BTreeSet;
 
 /// Returns the status of each group, and adds the checks about them.
 pub(super) fn summarize(facts: &Facts<'_>, checks: &mut Vec<HealthCheck>) -> Vec<GroupInfo> {
-    let down = &facts.observed.down | &facts.observed.offline;
+    let down = facts.failed();
     let members: BTreeSet<NodeId> = facts.view.members().map(|info| info.node).collect();
     let summarize = |location: &GroupLocation| {
         check_service(location, &down, checks);

@@ -37,6 +37,15 @@ impl Links {
         self.deaf.contains(&node)
     }
 
+    /// Counts each link that is down as one failed node, because its two ends form no quorum.
+    pub fn add_one_end_of_each(&self, failed: &mut BTreeSet<NodeId>) {
+        for (one, other) in &self.down {
+            if !failed.contains(one) {
+                failed.insert(*other);
+            }
+        }
+    }
+
     pub fn checks(&self) -> impl Iterator<Item = HealthCheck> {
         self.down.iter().map(|(one, other)| {
             let what = format!("nodes {one} and {other} are running, but cannot reach each other");
