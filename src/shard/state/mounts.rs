@@ -168,6 +168,11 @@ fn steps_to_child(
     shard: GroupId,
     child: &ChildShard,
 ) -> Result<Option<Vec<PathStep>>> {
+    // The row of a merged or purged shard stays here even if its directory is split off. Only some
+    // replicas have the records of that directory, so reading them would make their charges differ.
+    if batch.header().has_isolation() && batch.get(&keys::to_destroy(shard))?.is_some() {
+        return Ok(None);
+    }
     let (mut dir, mut name, mut inode) = (child.dir, child.name.clone(), child.root);
     let mut steps = Vec::new();
     while steps.len() < WALK_MAX {

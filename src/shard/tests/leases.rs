@@ -291,10 +291,12 @@ fn a_user_holds_a_bounded_number_of_leases() {
     let requests = ops
         .chunks(BATCH_ITEMS_MAX)
         .map(|ops| shard.request(ops.to_vec()));
-    let requests = requests.collect();
-    let command = shard.proposal(requests, Vec::new());
-    let results = shard.command(&command).requests.concat();
-    assert!(results.iter().all(Result::is_ok));
+    // More would exceed the user's share of a log entry.
+    for requests in Vec::from_iter(requests).chunks(13) {
+        let command = shard.proposal(requests.to_vec(), Vec::new());
+        let results = shard.command(&command).requests.concat();
+        assert!(results.iter().all(Result::is_ok));
+    }
     let max = USER_LEASES_MAX;
     let more = shard.try_op(lease(acquire("/more", NAME, 1)));
     assert_eq!(more, Err(Reason::TooManyLeases { max }.into()));

@@ -242,8 +242,14 @@ fn reason_encoding_is_stable() {
         Reason::InvalidPart { number: 1 },
     ];
     let third = [&second[..], &added].concat();
-    let all = [&third[..], &[Reason::PosixUnsupported, Reason::StalePath]].concat();
-    golden_by_version("reasons", [first.len(), second.len(), third.len()], all);
+    let fourth = [&third[..], &[Reason::PosixUnsupported, Reason::StalePath]].concat();
+    let added = [
+        Reason::OverBudget,
+        Reason::Deferred,
+        Reason::TooManyUserShards { max: 1 },
+    ];
+    let counts = [&first, &second, &third, &fourth, &fourth].map(Vec::len);
+    golden_by_version("reasons", counts, [&fourth[..], &added].concat());
 }
 
 fn reasons_of_version_2() -> Vec<Reason> {

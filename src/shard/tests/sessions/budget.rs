@@ -59,7 +59,10 @@ fn the_largest_ordinary_requests_fit_and_their_costs_are_fixed() {
         vec![replace("/large", extents, Absent)],
     ]
     .map(|ops| cost(&mut shard, ops));
-    assert_eq!(costs, [0; 5]);
+    assert_eq!(
+        costs,
+        [1_615_112, 3_932_336, 1_821_215, 3_124_355, 1_844_582]
+    );
 }
 
 #[test]

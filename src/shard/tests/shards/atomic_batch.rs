@@ -275,7 +275,7 @@ fn batch_renames_between_any_shards_into_directories_that_it_creates() {
 #[test]
 fn a_participant_checks_the_work_budget_when_it_prepares() {
     let mut set = ShardSet::with(&[], &["/s"]);
-    for (count, fits) in [(500, false), (240, true)] {
+    for (count, fits) in [(500, false), (190, true)] {
         let ops = [vec![mkdir("/d")], costly_ops("/s/f", count)].concat();
         let pending = set.prepare(ops, true).unwrap();
         let results = set.complete(&pending);

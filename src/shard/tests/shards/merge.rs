@@ -162,3 +162,13 @@ fn redirected_request_is_executed_on_retry_after_a_merge() {
         );
     }
 }
+
+/// `ShardSet::apply` compares the work of replicas with and without the records of `/p/w`.
+#[test]
+fn the_row_of_a_merged_shard_costs_the_same_on_all_replicas_after_a_split() {
+    let mut set = ShardSet::with(&[], &["/p/w/a"]);
+    set.merge("/p/w/a").unwrap();
+    set.split("/p/w").unwrap();
+    set.split("/p").unwrap();
+    set.check();
+}
