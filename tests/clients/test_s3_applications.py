@@ -157,7 +157,7 @@ def test_another_user_puts_the_key_of_a_sticky_directory_but_not_its_metadata(cl
     where = {"Bucket": bucket, "Key": "tmp/"}
     s3.put_object(**where, Metadata={"mode": "1"})
     cluster.dfs("chmod", "-R", "1777", f"/s3/{bucket}")
-    guest = cluster.s3(key=cluster.key(user="s3-guest"))
-    guest.put_object(**where, ContentType="application/octet-stream")
-    assert error_of(guest.put_object, **where, Metadata={"mode": "2"})[0] == 403
+    writer = cluster.s3(key=cluster.key(user="s3-writer"))
+    writer.put_object(**where, ContentType="application/octet-stream")
+    assert error_of(writer.put_object, **where, Metadata={"mode": "2"})[0] == 403
     assert s3.head_object(**where)["Metadata"] == {"mode": "1"}

@@ -122,8 +122,8 @@ def test_only_its_owner_creates_a_bucket_again(cluster, s3):
     owner_key = cluster.key(user="s3-owner")
     name = cluster.bucket(owner_key)
     cluster.dfs("chmod", "777", f"/s3/{name}")
-    limited = cluster.s3(key=cluster.key("--prefix", f"/s3/{name}/in", user="s3-guest"))
-    for other in [s3, cluster.s3(key=cluster.key(user="s3-guest")), limited]:
+    limited = cluster.s3(key=cluster.key("--prefix", f"/s3/{name}/in", user="s3-writer"))
+    for other in [s3, cluster.s3(key=cluster.key(user="s3-writer")), limited]:
         assert error_of(other.create_bucket, Bucket=name, ACL="public-read") == (409, "BucketAlreadyExists")
     assert cluster.raw("GET", f"/{name}", signed=False).error == DENIED
     cluster.s3(key=owner_key).create_bucket(Bucket=name)

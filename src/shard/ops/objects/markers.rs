@@ -166,7 +166,7 @@ fn replace_metadata(
     if let Some(metadata) = metadata
         && let Err(denied) = authorize(caller, attrs, Kind::Dir, &changes)
     {
-        // Whoever may write in a sticky directory may put its key again, which leaves its owner's
+        // A user who may write in a sticky directory may put its key again, which leaves its owner's
         // metadata. Clients add a content type by themselves.
         let is_bare = metadata.0.keys().all(|name| name == TYPE_XATTR);
         return if is_bare { Ok(()) } else { Err(denied) };
