@@ -5,10 +5,11 @@
 //! A target accepts any bytes. It must not panic, hang, or use memory out of proportion to its
 //! input. A target that promises more asserts it.
 //!
-//! The targets are in `wire` (network messages), `state` and `root` (replicated commands and
-//! records), `watch`, `disk` (files of a node) and `text` (identities, certificates, access keys,
+//! The targets are in `wire` and `chunk` (network messages), `state` and `root` (replicated commands
+//! and records), `watch`, `disk` (files of a node) and `text` (identities, certificates, access keys,
 //! settings and names). `samples`, `scan`, `sharing` and `keyspace` support them.
 
+mod chunk;
 mod disk;
 mod keyspace;
 mod multipart;
@@ -68,7 +69,7 @@ pub const TARGETS: &[Target] = &[
         wire::peer_messages,
         2_000,
     ),
-    target("chunk_range", wire::chunk_range, wire::chunk_ranges, 400),
+    target("chunk_range", chunk::chunk_range, chunk::chunk_ranges, 400),
     target("commands", state::commands, state::command_lists, 1_000),
     target("records", state::records, state::record_samples, 2_000),
     target("shard_state", state::shard_state, state::state_changes, 600),

@@ -1,5 +1,4 @@
-//! Fuzz targets for the wire protocol: the messages of clients, joiners and peers, and the ranges of
-//! chunks that nodes send.
+//! Fuzz targets for the wire protocol: the messages of clients, joiners and peers.
 
 use crate::multipart;
 use crate::root::sample_view;
@@ -10,12 +9,11 @@ use crate::{scan, sharing};
 use bytes::Bytes;
 use dfs_core::codec;
 use dfs_core::error::{Error, Reason};
-use dfs_core::limits::{ATOMIC_BATCH_OPS_MAX, GROUP_BYTES, REQUEST_EXTENTS_MAX, STAT_PATHS_MAX};
-use dfs_core::outboard::{self, RangeVerifier};
+use dfs_core::limits::{ATOMIC_BATCH_OPS_MAX, REQUEST_EXTENTS_MAX, STAT_PATHS_MAX};
 use dfs_core::types::{
-    Ack, ChunkHash, ChunkRange, ClusterId, ClusterIncarnation, DirTag, DirVersion, FileId,
-    FileVersion, Gid, GroupId, Inode, Kind, LogIndex, Mac, NodeId, OpSeq, PinId, Policy, ReadLevel,
-    Revision, SessionSlot, ShardIndex, ShardTime, WallTime,
+    Ack, ChunkHash, ClusterId, ClusterIncarnation, DirTag, DirVersion, FileId, FileVersion, Gid,
+    GroupId, Inode, Kind, LogIndex, Mac, NodeId, OpSeq, PinId, Policy, ReadLevel, Revision,
+    SessionSlot, ShardIndex, ShardTime, WallTime,
 };
 use dfs_proto::{
     Accounts, AdminRequest, ClientRequest, ClientResponse, Effect, EntryInfo, ExtentPage,
@@ -107,48 +105,6 @@ pub(crate) fn peer_message(bytes: &[u8]) {
         round_trip::<JoinRequest>(bytes),
         round_trip::<JoinResponse>(bytes),
     );
-}
-
-/// Returns a chunk of a few verification groups, of which the last is short.
-fn sample_chunk() -> Vec<u8> {
-    (0..2 * GROUP_BYTES + 100)
-        .map(|at| (at % 251) as u8)
-        .collect()
-}
-
-/// Verifies the bytes of a range against an arbitrary outboard. Only the right one may pass, for
-/// whatever range a node names.
-pub(crate) fn chunk_range(bytes: &[u8]) {
-    let Ok((range, given)) = codec::decode::<(ChunkRange, Bytes)>(bytes) else {
-        return;
-    };
-    let chunk = sample_chunk();
-    let Some(part) = chunk.get(range.offset as usize..range.end() as usize) else {
-        return;
-    };
-    if !range.is_valid() {
-        return;
-    }
-    let mut verifier = RangeVerifier::new(range);
-    verifier.update(part);
-    if verifier.matches(&given) && range.chunk_len as usize == chunk.len() {
-        assert_eq!(range.chunk.hash, ChunkHash::of(&chunk));
-        assert_eq!(given, outboard::from_chunk(&range, &chunk));
-    }
-}
-
-pub(crate) fn chunk_ranges() -> Vec<Vec<u8>> {
-    let chunk = sample_chunk();
-    let entire = ChunkRange::entire(ChunkHash::of(&chunk), chunk.len() as u32);
-    let group = GROUP_BYTES as u32;
-    let ranges = [(0, entire.len), (group, group), (2 * group, 100)];
-    let ranges = ranges.map(|(offset, len)| ChunkRange {
-        offset,
-        len,
-        ..entire
-    });
-    let encode = |range| codec::encode(&(range, outboard::from_chunk(&range, &chunk)));
-    ranges.map(encode).into()
 }
 
 fn address() -> NodeAddress {
