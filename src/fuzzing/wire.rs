@@ -50,7 +50,12 @@ where
 }
 
 pub(crate) fn client_request(bytes: &[u8]) {
-    match round_trip::<ClientRequest>(bytes) {
+    let request = round_trip::<ClientRequest>(bytes);
+    // A node's decoder has further bounds, so it may reject more.
+    if let Ok(bounded) = ClientRequest::decode(bytes) {
+        assert_eq!(Some(bounded), request);
+    }
+    match request {
         Some(ClientRequest::Mutate {
             mutation, proofs, ..
         }) => {
