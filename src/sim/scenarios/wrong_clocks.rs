@@ -1,4 +1,4 @@
-//! Scenarios in which wall clocks jump. Every node must judge certificates by the majority's time.
+//! Scenarios in which wall clocks jump. Every node must check certificates by the majority's time.
 
 use crate::harness::cluster::SimCluster;
 use crate::harness::config::SimConfig;

@@ -17,7 +17,7 @@ from .interfaces import S3, Cli, Fuse, Http
 from .tree import ADMIN, READ, WRITE, Directory, File, Rejected, Tree, User
 from .workload import CHUNK_BYTES, DIRECTORY_NAMES, SHARED_CHUNKS, WEIGHTS, NoCandidate, Workload
 
-ANN, BOB, EVE = User("ann", "staff"), User("bob", "staff"), User("eve", "guests")
+ANN, BOB, EVE = User("ann", "staff"), User("bob", "staff"), User("eve", "others")
 
 # Steps that consist of several operations, or that the model does not see.
 SCENARIO_WEIGHTS = {
@@ -151,8 +151,8 @@ class Runner:
         def is_final():
             nonlocal actual
             actual = _outcome(interface.call, operation, *args)
-            # The guide allows these two errors for a second after a name has changed elsewhere.
-            may_lag = interface is self.mounts[0] and _agrees(actual, Rejected("exists", "ESTALE"))
+            # Without --strict, the guide allows EEXIST for a second after a removal elsewhere.
+            may_lag = interface is self.mounts[0] and _agrees(actual, Rejected("exists"))
             return _agrees(actual, expected) or not may_lag
 
         until(is_final, "the mount's cached names expire", seconds=10)

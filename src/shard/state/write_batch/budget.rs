@@ -95,7 +95,7 @@ impl WriteBatch<'_> {
     }
 
     /// Runs an operation, and rejects it with `Reason::OverBudget` if the budget does not suffice.
-    /// It may then be half done, so the caller must roll back the enclosing attempt.
+    /// It may then be incomplete, so the caller must roll back the enclosing attempt.
     pub(crate) fn within_budget<T>(
         &mut self,
         run: impl FnOnce(&mut Self) -> Result<Result<T, Rejection>>,
