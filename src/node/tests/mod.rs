@@ -298,6 +298,14 @@ impl TestProcess {
     /// Waits for `work`, or until the disk loses power or a fatal error occurs.
     async fn while_alive<T>(&self, work: impl Future<Output = Result<T>>) -> Result<T> {
         let ended = || self.handles.disk.is_crashed() || !self.fatal.lock().is_empty();
+        let mut work = std::pin::pin!(work);
+        // A fatal error stops all tasks of the node, and `work` runs the node's code too.
+        let work = std::future::poll_fn(|cx| {
+            if ended() && !self.handles.disk.is_crashed() {
+                return std::task::Poll::Pending;
+            }
+            work.as_mut().poll(cx)
+        });
         until(ended, work).await
     }
 
