@@ -138,21 +138,21 @@ impl Placement {
             "removed" => return Ok(Attempt::Done(format!("node {node} is already removed"))),
             "drained" | "joining" => {}
             _ if force => {
-                let view = self.cluster.view();
-                if !all_locations_known(view.groups.iter()) {
+                let locations = self.status.current_locations().await?;
+                if !all_locations_known(locations.iter()) {
                     let why = format!("cannot tell yet which groups need node {node}");
                     let error = Error::new(Code::Conflict, why);
                     return Ok(Attempt::Rejected(error.hint(
                         "try again; `dfs status` shows which group has no leader, and why",
                     )));
                 }
-                let alive = self.responsive_covoters(&view, node).await;
+                let alive = self.responsive_covoters(&locations, node).await;
                 let heartbeats = self.status.last_heartbeats().await?;
                 let waiting = heartbeats.iter().flat_map(|(voter, _, heartbeat)| {
                     let groups = heartbeat.awaiting_repair.iter();
                     groups.map(move |group| (*group, *voter))
                 });
-                ensure_quorum_kept(view.groups.iter(), node, &alive, &waiting.collect())?;
+                ensure_quorum_kept(locations.iter(), node, &alive, &waiting.collect())?;
             }
             state => {
                 let why = format!("node {node} is {state}: it still has replicas or chunks");
@@ -208,8 +208,13 @@ impl Placement {
 
     /// Probes the other voters of a node's groups and returns those that respond. The cluster view
     /// would not show a node that has just died.
-    async fn responsive_covoters(&self, view: &ClusterState, node: NodeId) -> BTreeSet<NodeId> {
-        let locations = view.groups.iter();
+    async fn responsive_covoters(
+        &self,
+        locations: &[GroupLocation],
+        node: NodeId,
+    ) -> BTreeSet<NodeId> {
+        let view = self.cluster.view();
+        let locations = locations.iter();
         let locations =
             locations.filter(|place| place.voters.iter().any(|(_, voter)| *voter == node));
         let voters = locations.flat_map(|place| &place.voters);
