@@ -142,7 +142,7 @@ fn a_single_node_keeps_its_chunks_when_disks_are_added_moved_and_removed() {
     restart(&mut cluster, &flags(&["moved"]));
     std::fs::remove_dir_all(b).unwrap();
     restart(&mut cluster, &[]);
-    assert_eq!(cluster.members[0].files("disk-index").len(), 2);
+    assert_eq!(cluster.members[0].files("disk-index").len(), 1);
     cluster.dfs(&["fsck"]).ok();
 }
 
