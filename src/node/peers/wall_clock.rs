@@ -81,6 +81,10 @@ impl WallClock {
     pub(crate) fn set_members(&self, me: NodeId, members: BTreeSet<NodeId>) {
         let mut state = self.state.lock();
         state.samples.retain(|node, _| members.contains(node));
+        if state.is_alone {
+            // Continue from the host clock, which may have been set since the last heartbeat.
+            state.majority_offset_ms = Some(self.host.wall().0.saturating_sub(self.uptime_ms()));
+        }
         state.is_alone = members.len() == 1 && members.contains(&me);
         state.members = members;
     }
