@@ -58,7 +58,8 @@ dfs batch --op-id release-42 - < release.jsonl";
 ///
 /// Limits: 10,000 operations and sources of copies, 64 shards, and 8 MiB in total,
 /// including all files of up to 256 KiB. Larger files do not count towards the
-/// total, but need a directory that exists before the batch.
+/// total, but need a directory that exists before the batch. A batch that exceeds
+/// a shard's work budget, such as one with many deep paths, exits with 2; split it.
 #[derive(clap::Args)]
 #[command(verbatim_doc_comment, after_help = EXAMPLES)]
 pub struct Args {
