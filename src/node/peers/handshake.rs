@@ -164,7 +164,7 @@ impl Peers {
 fn superseded_error(node: NodeId, incarnation: Incarnation, newest: Incarnation) -> Error {
     let why = match incarnation.start == newest.start {
         true => format!(
-            "node {node} is also running from another copy of its data directory (both were \
+            "node {node} was also started from another copy of its data directory (both were \
              started {} times)",
             incarnation.start
         ),
