@@ -4,6 +4,7 @@ use crate::error::{Error, Result};
 use crate::limits::{DEPTH_MAX, NAME_BYTES_MAX, PATH_BYTES_MAX};
 use serde::{Deserialize, Serialize};
 use std::fmt;
+use std::sync::Arc;
 
 /// One component of a path: 1 to 255 bytes of UTF-8 without `/` and NUL, not `.` or `..`.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -54,10 +55,10 @@ impl fmt::Display for Name {
 }
 
 /// A normalised absolute path: `/` alone, or names each preceded by a single `/`. At most 4,096
-/// bytes and 255 names. Ordered as text.
+/// bytes and 255 names. Ordered as text. Clones share the text.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(try_from = "String")]
-pub struct DfsPath(Box<str>);
+pub struct DfsPath(Arc<str>);
 
 impl DfsPath {
     /// Returns `/`.
@@ -186,7 +187,7 @@ fn components(path: &str) -> impl DoubleEndedIterator<Item = &str> {
 
 impl From<DfsPath> for String {
     fn from(path: DfsPath) -> String {
-        path.0.into()
+        path.as_str().to_owned()
     }
 }
 
