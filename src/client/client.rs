@@ -81,6 +81,17 @@ impl std::fmt::Debug for Client {
     }
 }
 
+/// An encoded request that names the client's access key, if it has one. Only
+/// [`Client::encode_request`] makes one: without the key, a gateway's request would be executed with
+/// the rights of the node's certificate.
+pub(crate) struct RequestFrame(Bytes);
+
+impl RequestFrame {
+    pub(crate) fn bytes(&self) -> &Bytes {
+        &self.0
+    }
+}
+
 impl Client {
     /// Connects to the first endpoint that responds, retrying until the timeout in `options`.
     ///
@@ -199,18 +210,13 @@ impl Client {
     }
 
     /// Encodes a request for a connection or a bulk stream.
-    pub(crate) fn encode_request(&self, request: &ClientRequest) -> Vec<u8> {
-        let frame = codec::encode(request);
-        self.wrap_for_key(&frame).unwrap_or(frame)
-    }
-
-    /// Returns the frame to send instead of this one, if the client acts for an access key. The plain
-    /// frame would be executed with the rights of the node's certificate.
-    pub(crate) fn wrap_for_key(&self, frame: &[u8]) -> Option<Vec<u8>> {
-        Some(codec::encode(&ClientRequest::ForKey {
-            id: self.core.key.as_ref()?.id.clone(),
-            request: Bytes::copy_from_slice(frame),
-        }))
+    pub(crate) fn encode_request(&self, request: &ClientRequest) -> RequestFrame {
+        let request = codec::encode_exact(request);
+        let Some(key) = &self.core.key else {
+            return RequestFrame(request);
+        };
+        let id = key.id.clone();
+        RequestFrame(codec::encode_exact(&ClientRequest::ForKey { id, request }))
     }
 
     /// Reads from the cached hello response without cloning it.

@@ -48,8 +48,14 @@ impl Connection {
     /// otherwise `unavailable`. `may_have_happened` is set if QUIC had accepted the complete
     /// request.
     pub async fn call(&self, request: &[u8], limit: Duration) -> Result<Bytes> {
+        self.call_vectored(&[Bytes::copy_from_slice(request)], limit)
+            .await
+    }
+
+    /// Like [`Connection::call`], for a request in one or more buffers. A large one is not copied.
+    pub async fn call_vectored(&self, request: &[Bytes], limit: Duration) -> Result<Bytes> {
         let mut stream = self.open_with_stall_timeout(limit).await?;
-        stream.send_frame(request).await?;
+        stream.send_frame_vectored(request).await?;
         let result = stream.recv_response().await;
         result.map_err(|e| match e.code.is_retryable() {
             true => e,

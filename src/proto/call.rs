@@ -116,12 +116,6 @@ peer_calls! {
         PeerResponse::Raft(replies) => replies,
     }
 
-    /// Delivers Raft heartbeats. Returns the replies that are ready immediately.
-    RaftHeartbeats { messages: Vec<RaftMessage> } -> Vec<Option<Bytes>> {
-        PeerRequest::RaftHeartbeats(messages),
-        PeerResponse::Raft(replies) => replies,
-    }
-
     /// Returns, for each quiesced group, whether the receiver's follower is quiesced too.
     CoalescedHeartbeat { groups: Vec<GroupId> } -> Vec<bool> {
         PeerRequest::CoalescedHeartbeat(groups),

@@ -263,7 +263,9 @@ pub enum ClientRequest {
 
 /// The positions of the requests that may exceed `SMALL_REQUEST_BYTES_MAX`: `Mutate`, `StatMany`,
 /// `Resolve`, `Confirm`, `OpStatus`, `Locks` and `ForKey`. All their lists use [`codec::at_most`].
-const LARGE_REQUESTS: [u32; 7] = [1, 3, 5, 17, 21, 35, 40];
+const LARGE_REQUESTS: [u32; 7] = [1, 3, 5, 17, 21, 35, FOR_KEY];
+/// The position of `ForKey`.
+const FOR_KEY: u32 = 40;
 
 impl ClientRequest {
     /// Decodes a request from the network, in bounded memory.
@@ -283,6 +285,15 @@ impl ClientRequest {
             hint: error.hint,
             ..Error::usage(format!("cannot decode the request ({})", error.message))
         })
+    }
+
+    /// Returns the fields of an encoded `ForKey`, without copying the request. `None` for other frames.
+    pub fn decode_for_key(frame: &Bytes) -> Option<(String, Bytes)> {
+        if codec::decode_start::<u32>(frame).ok()?.0 != FOR_KEY {
+            return None;
+        }
+        let (_, id, request): (u32, String, &[u8]) = codec::decode(frame).ok()?;
+        Some((id, frame.slice_ref(request)))
     }
 
     /// Returns this read with another consistency level. Other requests are returned unchanged.

@@ -102,8 +102,8 @@ pub use op::{
     Mutation, Op, PosixOptions, Removal, Target, UploadRef, Write, XattrChange,
 };
 pub use peer::{
-    CheckedChunks, CheckedRecords, ChunkCheck, LogEnd, PeerRequest, PeerResponse, RaftMessage,
-    SearchStep,
+    CheckedChunks, CheckedRecords, ChunkCheck, LogEnd, OutgoingRaftMessage, PeerRequest,
+    PeerResponse, RaftMessage, SearchStep,
 };
 pub use recovery::{RecoveredGroup, RecoveryInfo, RecoveryOutcome, RecoveryRequest};
 pub use reply::{

@@ -106,7 +106,7 @@ pub async fn force_sole_voter(
     let alone = Membership::new(vec![BTreeSet::from([id])], nodes).expect("it has a voter");
     let payloads = [
         EntryPayload::Membership(alone),
-        EntryPayload::Normal(Command(voter.command)),
+        EntryPayload::Normal(Command::from(voter.command)),
     ];
     let entries = payloads.into_iter().zip(1..).map(|(payload, nth)| {
         let log_id = log_id(LogPosition {

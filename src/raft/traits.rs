@@ -2,6 +2,7 @@
 //! `node` implements them on `shard`, `store` and `net`.
 
 use bytes::Bytes;
+use dfs_core::codec::Segments;
 use dfs_core::error::Result;
 use dfs_core::types::{GroupId, NodeId, ReplicaId};
 use dfs_store::wal::LogPosition;
@@ -131,7 +132,7 @@ pub trait PeerTransport: Send + Sync + 'static {
         &self,
         route: Route,
         mode: SendMode,
-        message: Bytes,
+        message: Segments,
         timeout: Duration,
     ) -> BoxFuture<'_, Result<Bytes>>;
 

@@ -35,13 +35,26 @@ pub(crate) type StoredMembership = alias::StoredMembershipOf<Types>;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Host(pub(crate) NodeId);
 
-/// A state machine command, opaque to this crate.
+/// A state machine command, opaque to this crate. It is kept as the payload of its log entry, so
+/// that the log, replication and the state machine share one buffer.
 #[derive(Clone, PartialEq, Eq)]
-pub(crate) struct Command(pub(crate) Bytes);
+pub(crate) struct Command {
+    /// The encoded `Payload::Command`, which ends with the command.
+    pub(crate) payload: Bytes,
+    /// Length of the command in bytes.
+    pub(crate) len: usize,
+}
+
+impl Command {
+    /// Returns the command as it was proposed.
+    pub(crate) fn bytes(&self) -> Bytes {
+        self.payload.slice(self.payload.len() - self.len..)
+    }
+}
 
 impl fmt::Display for Command {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} bytes", self.0.len())
+        write!(f, "{} bytes", self.len)
     }
 }
 

@@ -63,7 +63,7 @@ impl NodeConnection {
     }
 
     /// Sends one request frame and returns the response frame.
-    pub(crate) async fn call(&self, frame: &[u8], timeout: Duration) -> Result<Bytes> {
+    pub(crate) async fn call(&self, frame: &Bytes, timeout: Duration) -> Result<Bytes> {
         self.call_unless_sent(None, frame, timeout).await
     }
 
@@ -72,7 +72,7 @@ impl NodeConnection {
     pub(crate) async fn call_unless_sent(
         &self,
         sent: Option<SentRead>,
-        frame: &[u8],
+        frame: &Bytes,
         timeout: Duration,
     ) -> Result<Bytes> {
         self.record_request();
@@ -91,7 +91,7 @@ impl NodeConnection {
     pub(crate) async fn poll(
         &self,
         dialer: &dyn Dialer,
-        frame: &[u8],
+        frame: &Bytes,
         timeout: Duration,
     ) -> Result<Bytes> {
         *self.last_used.lock() = self.clock.now();

@@ -5,6 +5,7 @@ use crate::conn::connection::NodeConnection;
 use crate::conn::endpoints::HostPort;
 use crate::conn::pool::ConnectionPool;
 use crate::conn::transport::{Dialled, Transport};
+use bytes::Bytes;
 use dfs_core::codec;
 use dfs_core::error::{Code, Error, Reason, Result};
 use dfs_core::types::{GroupId, NodeId};
@@ -369,16 +370,16 @@ impl DialCandidate {
     }
 }
 
-pub(crate) fn hello_frame() -> Vec<u8> {
+pub(crate) fn hello_frame() -> Bytes {
     let version = env!("CARGO_PKG_VERSION").to_owned();
-    codec::encode(&ClientRequest::Hello { version })
+    codec::encode_exact(&ClientRequest::Hello { version })
 }
 
 /// Encodes a hello that requests the route of one shard only.
-pub(crate) fn shard_hello_frame(shard: GroupId) -> Vec<u8> {
-    codec::encode(&ClientRequest::ForShard {
+pub(crate) fn shard_hello_frame(shard: GroupId) -> Bytes {
+    codec::encode_exact(&ClientRequest::ForShard {
         shard,
-        request: hello_frame().into(),
+        request: hello_frame(),
     })
 }
 

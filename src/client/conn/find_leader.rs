@@ -308,7 +308,7 @@ impl ConnectionPool {
 }
 
 /// Sends a hello frame and returns the response frame.
-async fn call_hello(conn: &NodeConnection, frame: &[u8], limit: Duration) -> Result<Bytes> {
+async fn call_hello(conn: &NodeConnection, frame: &Bytes, limit: Duration) -> Result<Bytes> {
     let query = tokio::time::timeout(limit, conn.call(frame, limit)).await;
     query.map_err(|_| conn.no_response_error())?
 }

@@ -23,7 +23,7 @@ use tokio::sync::oneshot;
 /// The reads that were announced for a new client.
 #[derive(Default)]
 pub(crate) struct FirstReads {
-    unsent: Mutex<Vec<Vec<u8>>>,
+    unsent: Mutex<Vec<Bytes>>,
     sent: Mutex<Vec<SentRead>>,
     /// The time that a node has for each.
     timeout: Duration,
@@ -31,14 +31,14 @@ pub(crate) struct FirstReads {
 
 /// A read that is in flight, or whose response has arrived.
 pub(crate) struct SentRead {
-    frame: Vec<u8>,
+    frame: Bytes,
     transport: Arc<dyn Transport>,
     response: oneshot::Receiver<Result<Bytes>>,
 }
 
 impl FirstReads {
     pub(crate) fn new(reads: Vec<FirstRead>, client_timeout: Duration) -> FirstReads {
-        let encode = |read: FirstRead| codec::encode(&read.into_request());
+        let encode = |read: FirstRead| codec::encode_exact(&read.into_request());
         FirstReads {
             unsent: Mutex::new(reads.into_iter().map(encode).collect()),
             sent: Mutex::default(),

@@ -36,7 +36,7 @@ pub(crate) struct Dialled {
 pub(crate) trait Transport: Send + Sync {
     /// Sends one request frame and returns the response frame. The timeout is a stall timeout: the
     /// transmission does not count.
-    fn call<'a>(&'a self, request: &'a [u8], timeout: Duration) -> BoxFuture<'a, Result<Bytes>>;
+    fn call<'a>(&'a self, request: &'a Bytes, timeout: Duration) -> BoxFuture<'a, Result<Bytes>>;
     /// Opens a stream for bulk data. Its operations fail once they have stalled for the timeout.
     fn open(&self, stall_timeout: Duration) -> BoxFuture<'_, Result<Box<dyn BulkStream>>>;
     /// Returns true if the connection is permanently closed.
@@ -129,8 +129,9 @@ impl Dialer for QuicDialer {
 }
 
 impl Transport for Connection {
-    fn call<'a>(&'a self, request: &'a [u8], timeout: Duration) -> BoxFuture<'a, Result<Bytes>> {
-        Connection::call(self, request, timeout).boxed()
+    fn call<'a>(&'a self, request: &'a Bytes, timeout: Duration) -> BoxFuture<'a, Result<Bytes>> {
+        self.call_vectored(std::slice::from_ref(request), timeout)
+            .boxed()
     }
 
     fn open(&self, stall_timeout: Duration) -> BoxFuture<'_, Result<Box<dyn BulkStream>>> {

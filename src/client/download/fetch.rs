@@ -345,7 +345,7 @@ impl<S: Sink> ChunkFetch<'_, S> {
         let wanted = u64::from(part.len);
         let mut transfer = conn.track_transfer(wanted);
         let mut stream = conn.open(stall_timeout).await?;
-        stream.send_frame(&frame).await?;
+        stream.send_frame(frame.bytes()).await?;
         let reply = stream.recv_response().await?;
         conn.record_response();
         let outboard = match codec::decode(&reply)? {

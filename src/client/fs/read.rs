@@ -6,7 +6,6 @@ use crate::error::{is_transient, unexpected_response};
 use crate::options::{FirstRead, ListOptions};
 use crate::report::Page;
 use crate::rpc::call::Destination;
-use dfs_core::codec;
 use dfs_core::error::Result;
 use dfs_core::limits::BATCH_ITEMS_MAX;
 use dfs_core::types::{DfsPath, DirTag, FileInfo, GroupId, Kind, Name, Policy, ReadLevel, Xattrs};
@@ -36,7 +35,7 @@ impl Client {
     /// # Errors
     /// As for [`Client::stat`], and any transient one: the request is not retried.
     pub async fn guess_kind(&self, path: &DfsPath) -> Result<Kind> {
-        let frame = codec::encode(&FirstRead::Guess(path.clone()).into_request());
+        let frame = self.encode_request(&FirstRead::Guess(path.clone()).into_request());
         let timeout = READ_ATTEMPT_TIMEOUT.min(self.core.timeout);
         match self.attempt(Destination::Any, &frame, timeout).await.1? {
             ClientResponse::Stat(info) => Ok(info.kind()),

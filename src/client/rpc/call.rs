@@ -1,11 +1,12 @@
 //! Sends a request to a node that can serve it, and chooses the next node after a failure. Used by
 //! all reads and, through `Client::attempt`, by changes.
 
-use crate::client::Client;
+use crate::client::{Client, RequestFrame};
 use crate::conn::connection::NodeConnection;
 use crate::conn::first_reads::SentRead;
 use crate::conn::retry::{Backoff, READ_ATTEMPT_TIMEOUT, Retry};
 use crate::error::{is_transient, user_error};
+use bytes::Bytes;
 use dfs_core::codec;
 use dfs_core::error::{Code, Error, Reason, Result};
 use dfs_core::types::{DfsPath, GroupId, NodeId, ReadLevel};
@@ -124,7 +125,7 @@ impl Client {
     ) -> Result<ClientResponse> {
         let has_watermark = request.since().is_some();
         let mut request = Cow::Borrowed(request);
-        let mut frame = codec::encode(&*request);
+        let mut frame = self.encode_request(&request);
         let timeout = self.core.timeout;
         // Errors of a request for any node name no shard, even after a redirect to the first
         // shard's leader.
@@ -137,7 +138,7 @@ impl Client {
                 false => retry.attempt_timeout(attempt_timeout),
             };
             if let Some(moved) = self.retarget_read(to, &request) {
-                frame = codec::encode(&moved);
+                frame = self.encode_request(&moved);
                 request = Cow::Owned(moved);
             }
             let survivor = self.survivor_for(first_to, &request, &tried);
@@ -146,7 +147,7 @@ impl Client {
             if matches!(&result, Ok(ClientResponse::Failed(error)) if error.code == Code::Usage)
                 && let Some(older) = request.for_older_node()
             {
-                frame = codec::encode(&older);
+                frame = self.encode_request(&older);
                 request = Cow::Owned(older);
                 continue;
             }
@@ -270,11 +271,10 @@ impl Client {
     pub(crate) async fn attempt(
         &self,
         to: Destination<'_>,
-        frame: &[u8],
+        frame: &RequestFrame,
         attempt_timeout: Duration,
     ) -> (Recipient, Result<ClientResponse>) {
-        let wrapped = self.wrap_for_key(frame);
-        let frame = wrapped.as_deref().unwrap_or(frame);
+        let frame = frame.bytes();
         let shard = match to {
             Destination::Shard(shard) => Some(shard),
             Destination::Path(path) => Some(self.shard_of(path)),
@@ -330,7 +330,7 @@ impl Client {
         &self,
         leader: NodeId,
         shard: GroupId,
-        (frame, first_read): (&[u8], Option<SentRead>),
+        (frame, first_read): (&Bytes, Option<SentRead>),
         attempt_timeout: Duration,
     ) -> Result<ClientResponse> {
         let pool = &self.core.pool;
@@ -360,7 +360,7 @@ impl Client {
     async fn call_any(
         &self,
         conn: &Arc<NodeConnection>,
-        (frame, first_read): (&[u8], Option<SentRead>),
+        (frame, first_read): (&Bytes, Option<SentRead>),
         attempt_timeout: Duration,
     ) -> Result<ClientResponse> {
         tokio::select! {
@@ -423,7 +423,7 @@ pub(super) fn fail_if_first_is_transient(response: ClientResponse) -> ClientResp
     }
 }
 
-fn decode_response(reply: Result<bytes::Bytes>) -> Result<ClientResponse> {
+fn decode_response(reply: Result<Bytes>) -> Result<ClientResponse> {
     codec::decode(&reply?).map_err(Error::unknown_outcome)
 }
 

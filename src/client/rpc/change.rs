@@ -117,7 +117,7 @@ impl Change {
 
 /// Returns the hash by which a shard tells a retry from another request under the same id.
 pub(crate) fn digest_of<T: Serialize + ?Sized>(request: &T) -> u64 {
-    codec::with_encoded(request, xxh3_64)
+    xxh3_64(&codec::encode_exact(request))
 }
 
 /// The response to a [`Change`].

@@ -9,7 +9,6 @@ use crate::client::Client;
 use crate::conn::retry::Retry;
 use crate::error::is_transient;
 use crate::rpc::call::{Destination, fail_if_first_is_transient};
-use dfs_core::codec;
 use dfs_core::error::{Code, Result};
 use dfs_core::types::{GroupId, NodeId, ReadLevel};
 use dfs_proto::{ClientRequest, ClientResponse};
@@ -36,7 +35,7 @@ impl Client {
         if request.level() == Some(ReadLevel::Follower) {
             self.rotate_randomly(&mut followers);
         }
-        let frame = codec::encode(request);
+        let frame = self.encode_request(request);
         while let Some(node) = self.nearest_follower(&followers, leader).await {
             let (_, result) = self.attempt(Destination::Node(node), &frame, limit()).await;
             let result = result.and_then(|response| self.core.watermarks.accept(request, response));
@@ -77,7 +76,7 @@ impl Client {
         if !pool.state.lock().replicas.begin_refresh(shard, now) {
             return;
         }
-        let frame = codec::encode(&ClientRequest::Replicas { shard });
+        let frame = self.encode_request(&ClientRequest::Replicas { shard });
         for _ in 0..LIST_ATTEMPTS_MAX {
             let (recipient, result) = self.attempt(Destination::Any, &frame, limit()).await;
             match result {

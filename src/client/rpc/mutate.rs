@@ -11,7 +11,6 @@ use crate::rpc::call::{Destination, with_previous_error};
 use crate::rpc::change::{Change, ChangeResponse};
 use crate::state::opid::OpId;
 use crate::state::sessions::SlotLease;
-use dfs_core::codec;
 use dfs_core::error::{Code, Error, Reason, Result};
 use dfs_core::types::{Extensions, Extent, GroupId, OpSeq, SessionId, SessionSlot, ShardTime};
 use dfs_proto::{
@@ -170,8 +169,8 @@ impl Client {
 
     async fn send_with_retries(&self, request: Request<'_>) -> Result<Option<Reply>> {
         let Request { shard, change, .. } = request;
-        let frame = encode(request, self.lock_tokens());
-        let transfer_time = Duration::from_secs(frame.len() as u64 / RATE_BYTES_MIN);
+        let frame = self.encode_request(&to_wire(request, self.lock_tokens()));
+        let transfer_time = Duration::from_secs(frame.bytes().len() as u64 / RATE_BYTES_MIN);
         let mut retry = Retry::within(self.core.timeout).with_warning();
         let (has_files, mut busy_wait) = (has_embedded_files(change), BusyWait::begin(&self.core));
         let (mut attempts, mut late_attempts, mut maybe_executed) = (0u32, 0, false);
@@ -316,7 +315,7 @@ impl Client {
     }
 }
 
-fn encode(request: Request<'_>, tokens: &[LockToken]) -> Vec<u8> {
+fn to_wire(request: Request<'_>, tokens: &[LockToken]) -> ClientRequest {
     let Request { change, id, .. } = request;
     let mut extensions = Extensions::default();
     if !tokens.is_empty() {
@@ -332,12 +331,12 @@ fn encode(request: Request<'_>, tokens: &[LockToken]) -> Vec<u8> {
         ops: change.ops.clone(),
         extensions,
     };
-    codec::encode(&ClientRequest::Mutate {
+    ClientRequest::Mutate {
         shard: request.shard,
         mutation,
         proofs: change.proofs.clone(),
         ack: change.ack,
-    })
+    }
 }
 
 /// Returns a redirect for each operation, for a shard that was removed and executed nothing.

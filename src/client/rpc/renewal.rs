@@ -5,7 +5,6 @@ use crate::client::Client;
 use crate::error::unexpected_response;
 use crate::rpc::call::Destination;
 use bytes::Bytes;
-use dfs_core::codec;
 use dfs_core::error::Result;
 use dfs_identity::{Identity, IdentityRenewal};
 use dfs_net::ClientTls;
@@ -71,7 +70,11 @@ impl Client {
             request: Bytes::copy_from_slice(renewal.request_der()),
         };
         let (_, response) = self
-            .attempt(Destination::Any, &codec::encode(&request), RENEWAL_TIMEOUT)
+            .attempt(
+                Destination::Any,
+                &self.encode_request(&request),
+                RENEWAL_TIMEOUT,
+            )
             .await;
         let certificate = match response? {
             ClientResponse::Renewed(certificate) => certificate,

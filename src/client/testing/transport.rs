@@ -128,7 +128,7 @@ impl TestTransport {
 }
 
 impl Transport for TestTransport {
-    fn call<'a>(&'a self, request: &'a [u8], timeout: Duration) -> BoxFuture<'a, Result<Bytes>> {
+    fn call<'a>(&'a self, request: &'a Bytes, timeout: Duration) -> BoxFuture<'a, Result<Bytes>> {
         async move {
             let (request_bytes, moving) = (request.len(), Arc::new(Mutex::new(Duration::ZERO)));
             let served =

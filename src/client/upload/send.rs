@@ -7,6 +7,7 @@
 //! exceed the timeout, which is meant to detect stalls, so it does not count as long as nodes
 //! occasionally accept a chunk from this client.
 
+use crate::client::RequestFrame;
 use crate::conn::connection::NodeConnection;
 use crate::conn::retry::{Backoff, Retry};
 use crate::conn::transport::BulkStream;
@@ -93,7 +94,7 @@ impl Writer<'_> {
 /// The state of one chunk upload, over all owners and rounds.
 struct ChunkSend<'a> {
     writer: &'a Writer<'a>,
-    frame: Vec<u8>,
+    frame: RequestFrame,
     bytes: Bytes,
     on_progress: &'a (dyn Fn(u64) + Sync),
     /// The most bytes that a responsive node accepted in one attempt. Sending the same bytes again,
@@ -160,7 +161,7 @@ impl ChunkSend<'_> {
                 (self.on_progress)(now);
             };
             let attempt = Attempt {
-                frame: &self.frame,
+                frame: self.frame.bytes(),
                 bytes: &self.bytes,
                 window: &self.writer.window,
                 data_delay,

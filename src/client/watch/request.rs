@@ -1,7 +1,7 @@
 //! Brings a watcher's request to a replica of its shard. The cached routes are only a first guess:
 //! they lack the shards that are new, merged or removed, so the nodes name each other instead.
 
-use crate::client::Client;
+use crate::client::{Client, RequestFrame};
 use crate::conn::retry::{Backoff, Retry};
 use crate::error::{is_transient, unexpected_response, user_error};
 use dfs_core::codec;
@@ -98,7 +98,7 @@ impl Client {
         &self,
         target: &mut Option<NodeId>,
         except: Option<NodeId>,
-        frame: &[u8],
+        frame: &RequestFrame,
         limit: Duration,
     ) -> Result<WatchResponse> {
         let pool = &self.core.pool;
@@ -108,7 +108,7 @@ impl Client {
             None => pool.connect_any(except, dial_timeout).await?,
         };
         *target = Some(conn.node);
-        match codec::decode(&conn.poll(&*pool.dialer, frame, limit).await?)? {
+        match codec::decode(&conn.poll(&*pool.dialer, frame.bytes(), limit).await?)? {
             ClientResponse::Watch(response) => Ok(response),
             // A node of version 0.15 cannot decode the request.
             ClientResponse::Failed(error) if error.code == Code::Usage && error.path.is_none() => {

@@ -9,9 +9,13 @@
 
 #[cfg(any(test, feature = "testing"))]
 pub mod golden;
+mod segments;
+
+pub use segments::Segments;
 
 use crate::allowance::{ALLOWANCE, Allowance, charge, exceeded};
 use crate::error::{Code, Error, Result};
+use bytes::Bytes;
 use serde::{Serialize, de::DeserializeOwned};
 use std::cell::RefCell;
 
@@ -29,6 +33,12 @@ thread_local! {
 /// Encodes a value, prefixed with the version byte.
 pub fn encode<T: Serialize + ?Sized>(value: &T) -> Vec<u8> {
     encode_to(value, Vec::new())
+}
+
+/// Like [`encode`], for a value that may take megabytes. Measures it first, because a buffer that
+/// grows leaves up to its own size in freed pages behind.
+pub fn encode_exact<T: Serialize + ?Sized>(value: &T) -> Bytes {
+    encode_to(value, Vec::with_capacity(encoded_len(value))).into()
 }
 
 /// Passes the bytes that [`encode`] would return to a callback, in a reused buffer. This avoids an
@@ -56,7 +66,7 @@ fn encode_to<T: Serialize + ?Sized>(value: &T, mut out: Vec<u8>) -> Vec<u8> {
 }
 
 /// Decodes the output of [`encode`]. Trailing bytes are an error.
-pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T> {
+pub fn decode<'a, T: serde::Deserialize<'a>>(bytes: &'a [u8]) -> Result<T> {
     let (value, rest) = decode_start(bytes)?;
     if !rest.is_empty() {
         return Err(malformed(&format!("{} trailing bytes", rest.len())));

@@ -151,9 +151,9 @@ impl Stream {
         frame
     }
 
-    /// See [`SendHalf::send_owned_frame`].
-    pub async fn send_owned_frame(&mut self, frame: Vec<u8>) -> Result<()> {
-        self.send.send_owned_frame(frame).await
+    /// See [`SendHalf::send_frame_vectored`].
+    pub async fn send_frame_vectored(&mut self, frame: &[Bytes]) -> Result<()> {
+        self.send.send_frame_vectored(frame).await
     }
 
     /// See [`SendHalf::send_bytes`].

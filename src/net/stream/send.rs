@@ -59,7 +59,7 @@ impl SendHalf {
     /// is gone, reads nothing for the stall timeout or reads too slowly; `busy` if the peer did not
     /// accept the request.
     pub async fn send_frame(&mut self, frame: &[u8]) -> Result<()> {
-        let head = length_prefix(frame)?;
+        let head = length_prefix(frame.len())?;
         // Use one buffer, so that the length and the body share a packet if they fit.
         let mut framed = BytesMut::with_capacity(head.len() + frame.len());
         framed.extend_from_slice(&head);
@@ -67,16 +67,19 @@ impl SendHalf {
         self.send_bytes(framed.freeze()).await
     }
 
-    /// Like [`SendHalf::send_frame`], but takes ownership so that a large frame is not copied.
+    /// Like [`SendHalf::send_frame`], for a frame in one or more buffers. A large one is not copied.
     ///
     /// # Errors
     /// As [`SendHalf::send_frame`].
-    pub async fn send_owned_frame(&mut self, frame: Vec<u8>) -> Result<()> {
-        if frame.len() < ZERO_COPY_BYTES_MIN {
-            return self.send_frame(&frame).await;
+    pub async fn send_frame_vectored(&mut self, frame: &[Bytes]) -> Result<()> {
+        if let [only] = frame
+            && only.len() < ZERO_COPY_BYTES_MIN
+        {
+            return self.send_frame(only).await;
         }
-        let head = Bytes::copy_from_slice(&length_prefix(&frame)?);
-        self.send_parts(&mut [head, frame.into()], || false).await
+        let head = length_prefix(frame.iter().map(Bytes::len).sum())?;
+        let mut parts = [&[Bytes::copy_from_slice(&head)], frame].concat();
+        self.send_parts(&mut parts, || false).await
     }
 
     /// Sends raw bytes without copying them.
@@ -176,8 +179,7 @@ impl SendHalf {
 ///
 /// # Errors
 /// `usage` if the frame is too long.
-fn length_prefix(frame: &[u8]) -> Result<[u8; 4]> {
-    let bytes = frame.len();
+fn length_prefix(bytes: usize) -> Result<[u8; 4]> {
     if bytes > FRAME_BYTES_MAX {
         return Err(Error::usage(format!(
             "the request is too large ({bytes} bytes, at most {FRAME_BYTES_MAX})"

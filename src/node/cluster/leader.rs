@@ -53,7 +53,8 @@ impl Cluster {
     ) -> Result<C::Response> {
         let request = call.into_request();
         let no_leader = Error::unavailable(format!("group {group} has no known leader"));
-        let send = |node| self.peers.call_untyped(node, &request, timeout);
+        let frame = [codec::encode_exact(&request)];
+        let send = |node| self.peers.call_encoded(node, &frame, timeout);
         let sent = call_in_order(self.leader_candidates(group), send, no_leader);
         C::response(self.while_quorum(group, sent).await?)
     }
@@ -104,7 +105,8 @@ impl Cluster {
             request,
             PeerRequest::NodeHeartbeat(_) | PeerRequest::Root(_)
         );
-        let send = |node| self.peers.call_untyped(node, &request, timeout);
+        let frame = [codec::encode_exact(&request)];
+        let send = |node| self.peers.call_encoded(node, &frame, timeout);
         let none = Error::unavailable("this node knows of no leader of the root group");
         let hedge_after = hedge.then(|| self.peers.with_round_trips(HEDGE_AFTER));
         let sent = first_response(self.root_candidates(), hedge_after, send, none);

@@ -30,6 +30,7 @@ use crate::peers::clock::ClusterClock;
 use crate::peers::link_state::Link;
 use crate::peers::unanswered::Unanswered;
 use crate::peers::wall_clock::WallClock;
+use bytes::Bytes;
 use dfs_core::codec;
 use dfs_core::error::{Code, Error, Reason, Result};
 use dfs_core::limits::{FRAME_BYTES_MAX, with_round_trips};
@@ -37,7 +38,7 @@ use dfs_core::types::{ClusterIncarnation, NodeId};
 use dfs_env::Env;
 use dfs_net::{ALPN_NODE, ClientTls, Connection, Endpoint, Line, Peer, Stream};
 use dfs_proto::call::PeerCall;
-use dfs_proto::{Incarnation, NodeAddress, PeerRequest, PeerResponse};
+use dfs_proto::{Incarnation, NodeAddress, PeerResponse};
 use futures::future::select_ok;
 use parking_lot::{Mutex, RwLock};
 use std::collections::{BTreeMap, BTreeSet};
@@ -263,17 +264,15 @@ impl Peers {
         call: C,
         timeout: Duration,
     ) -> Result<C::Response> {
-        C::response(
-            self.call_untyped(node, &call.into_request(), timeout)
-                .await?,
-        )
+        let frame = codec::encode_exact(&call.into_request());
+        C::response(self.call_encoded(node, &[frame], timeout).await?)
     }
 
-    /// Like [`Peers::call`], with the wire types, for sending one request to several nodes.
-    pub async fn call_untyped(
+    /// Like [`Peers::call`], for a request that is already encoded.
+    pub async fn call_encoded(
         &self,
         node: NodeId,
-        request: &PeerRequest,
+        frame: &[Bytes],
         timeout: Duration,
     ) -> Result<PeerResponse> {
         let now = self.env.clock.now();
@@ -285,7 +284,7 @@ impl Peers {
         let connection = tokio::time::timeout(limit, connecting).await;
         let connection = connection
             .map_err(|_| Error::unavailable(format!("cannot connect to node {node}")))??;
-        let response = connection.call(&codec::encode(request), timeout).await;
+        let response = connection.call_vectored(frame, timeout).await;
         self.record_round_trip(node, &connection);
         if response
             .as_ref()
@@ -477,6 +476,6 @@ pub(crate) async fn reply_frame(
         }
         false => frame,
     };
-    stream.send_owned_frame(frame).await?;
+    stream.send_frame_vectored(&[frame.into()]).await?;
     stream.finish()
 }

@@ -5,11 +5,13 @@
 use crate::peers::{Peers, ensure_result_count};
 use crate::replica::snapshot_transfer;
 use bytes::Bytes;
+use dfs_core::codec::Segments;
 use dfs_core::error::{Error, Result};
 use dfs_core::limits::{MIB, RAFT_MESSAGES_MAX};
 use dfs_core::types::NodeId;
 use dfs_env::Env;
-use dfs_proto::{RaftMessage, call};
+use dfs_proto::call::{self, PeerCall};
+use dfs_proto::{OutgoingRaftMessage, PeerRequest};
 use dfs_raft::{BuiltRaftSnapshot, PeerTransport, Route, SendMode};
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
@@ -33,7 +35,7 @@ const IN_FLIGHT_MAX: usize = 64;
 type ResponseSender = oneshot::Sender<Result<Bytes>>;
 
 struct QueuedMessage {
-    message: RaftMessage,
+    message: OutgoingRaftMessage,
     timeout: Duration,
     response_tx: ResponseSender,
 }
@@ -92,7 +94,7 @@ impl PeerTransport for Transport {
         &self,
         route: Route,
         mode: SendMode,
-        message: Bytes,
+        message: Segments,
         timeout: Duration,
     ) -> BoxFuture<'_, Result<Bytes>> {
         Box::pin(async move {
@@ -100,10 +102,10 @@ impl PeerTransport for Transport {
                 node, group, to, ..
             } = route;
             let (response_tx, response_rx) = oneshot::channel();
-            let message = RaftMessage {
+            let message = OutgoingRaftMessage {
                 group,
                 to,
-                bytes: message,
+                encoded: message,
             };
             let queued = QueuedMessage {
                 message,
@@ -183,12 +185,12 @@ async fn batch_loop(
         }
         let permit = in_flight.clone().acquire_owned().await;
         let permit = permit.expect("never closed");
-        let mut bytes = first.message.bytes.len();
+        let mut bytes = first.message.encoded.bytes();
         let mut batch = vec![first];
         while batch.len() < RAFT_MESSAGES_MAX
             && let Ok(more) = queue.try_recv()
         {
-            bytes += more.message.bytes.len();
+            bytes += more.message.encoded.bytes();
             if bytes > BATCH_BYTES_MAX {
                 carried_over = Some(more);
                 break;
@@ -223,24 +225,27 @@ async fn send(
     }
     let responded = match kind {
         SendMode::Immediate | SendMode::Unbatched => {
-            peers.call(node, call::Raft { messages }, timeout).await
+            let frame = OutgoingRaftMessage::encode_all(PeerRequest::Raft, messages);
+            peers.call_encoded(node, &frame, timeout).await
         }
         SendMode::Heartbeat => {
-            let request = call::RaftHeartbeats { messages };
+            let frame = OutgoingRaftMessage::encode_all(PeerRequest::RaftHeartbeats, messages);
             let (responded, channel) = oneshot::channel();
             let task = async move {
                 // The receiver is dropped only when its runtime shuts down.
-                let _ = responded.send(peers.call(node, request, timeout).await);
+                let _ = responded.send(peers.call_encoded(node, &frame, timeout).await);
             };
             env.spawn.spawn("heartbeats", Box::pin(task));
             let stopping = |_| Err(Error::unavailable("the node is stopping"));
             channel.await.unwrap_or_else(stopping)
         }
     };
-    let replies = responded.and_then(|replies| {
-        ensure_result_count(&replies, senders.len())?;
-        Ok(replies)
-    });
+    let replies = responded
+        .and_then(call::Raft::response)
+        .and_then(|replies| {
+            ensure_result_count(&replies, senders.len())?;
+            Ok(replies)
+        });
     match replies {
         Ok(replies) => {
             for (channel, reply) in senders.into_iter().zip(replies) {

@@ -101,13 +101,11 @@ pub(super) async fn serve(node: Arc<Node>, mut incoming: Incoming) -> Result<()>
 /// Decodes a request. If a node has sent it for an access key, returns the request inside and the
 /// key's id. Any other `ForKey` stays as it is, and is denied.
 fn decode(frame: Bytes, peer: &Peer) -> Result<(ClientRequest, Audited, Option<String>)> {
-    let (call, frame, key) = match (ClientRequest::decode(&frame)?, peer) {
-        (ClientRequest::ForKey { id, request }, Peer::Node { .. }) => {
-            drop(frame);
-            (ClientRequest::decode(&request)?, request, Some(id))
-        }
-        (call, _) => (call, frame, None),
+    let (key, frame) = match (ClientRequest::decode_for_key(&frame), peer) {
+        (Some((id, request)), Peer::Node { .. }) => (Some(id), request),
+        _ => (None, frame),
     };
+    let call = ClientRequest::decode(&frame)?;
     let audited = Audited::new(frame, &call);
     Ok((call, audited, key))
 }

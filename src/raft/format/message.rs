@@ -8,6 +8,7 @@ use crate::format::stored::{self, StoredVote};
 use crate::types::{LogId, Types, Vote, log_id, position};
 use bytes::Bytes;
 use dfs_core::codec;
+use dfs_core::codec::Segments;
 use dfs_core::error::{Error, Result};
 use dfs_core::types::{GroupId, ReplicaId};
 use dfs_store::wal::{LogEntry, LogPosition};
@@ -27,6 +28,17 @@ pub(crate) struct Envelope {
     pub(crate) request: Request,
     /// The round-trip time to the receiver's node, as the sender measured it; 0 within a rack.
     pub(crate) round_trip_ms: u16,
+}
+
+impl Envelope {
+    /// Encodes the message. It shares large entries with the log, and so with the other followers.
+    pub(crate) fn encode(self) -> Segments {
+        let mut payloads = Vec::new();
+        if let Request::Append(append) = &self.request {
+            payloads.extend(append.entries.iter().map(|(_, payload)| payload.clone()));
+        }
+        Segments::encode(&self, &payloads)
+    }
 }
 
 #[derive(Debug, PartialEq, Serialize, Deserialize)]
@@ -399,7 +411,7 @@ mod tests {
     fn entry(index: u64) -> Entry {
         Entry {
             log_id: at(index),
-            payload: EntryPayload::Normal(Command(Bytes::from_static(b"x"))),
+            payload: EntryPayload::Normal(Command::from(Bytes::from_static(b"x"))),
         }
     }
 

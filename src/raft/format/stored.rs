@@ -17,18 +17,32 @@ use dfs_core::error::{Error, Result};
 use dfs_core::types::{NodeId, ReplicaId};
 use dfs_store::wal::{LogEntry, LogPosition};
 use openraft::EntryPayload;
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Serialize, Serializer};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The payload of a log entry.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) enum Payload {
+pub(crate) enum Payload<'a> {
     /// A new leader's no-op entry.
     Blank,
     /// A command of the state machine.
-    Command(Bytes),
+    Command(#[serde(serialize_with = "as_bytes")] &'a [u8]),
     /// A new membership.
     Members(MembersRecord),
+}
+
+/// serde would write a slice byte by byte. The encoding is the same.
+fn as_bytes<S: Serializer>(bytes: &[u8], to: S) -> std::result::Result<S::Ok, S::Error> {
+    to.serialize_bytes(bytes)
+}
+
+impl From<Bytes> for Command {
+    fn from(command: Bytes) -> Command {
+        Command {
+            payload: codec::encode_exact(&Payload::Command(&command)),
+            len: command.len(),
+        }
+    }
 }
 
 /// Members of a group.
@@ -106,14 +120,13 @@ impl TryFrom<MembersRecord> for Membership {
 pub(crate) fn entry_to_log(entry: Entry) -> LogEntry {
     let position = types::position(&entry.log_id);
     let payload = match entry.payload {
-        EntryPayload::Blank => Payload::Blank,
-        EntryPayload::Normal(command) => Payload::Command(command.0),
-        EntryPayload::Membership(membership) => Payload::Members(MembersRecord::from(&membership)),
+        EntryPayload::Blank => codec::encode_exact(&Payload::Blank),
+        EntryPayload::Normal(command) => command.payload,
+        EntryPayload::Membership(membership) => {
+            codec::encode_exact(&Payload::Members(MembersRecord::from(&membership)))
+        }
     };
-    LogEntry {
-        position,
-        payload: codec::encode(&payload).into(),
-    }
+    LogEntry { position, payload }
 }
 
 /// Decodes an entry from the log.
@@ -128,7 +141,10 @@ pub(crate) fn entry_from_log(entry: LogEntry) -> Result<Entry> {
     };
     let payload = match codec::decode(&payload).map_err(named)? {
         Payload::Blank => EntryPayload::Blank,
-        Payload::Command(command) => EntryPayload::Normal(Command(command)),
+        Payload::Command(command) => EntryPayload::Normal(Command {
+            payload: payload.clone(),
+            len: command.len(),
+        }),
         Payload::Members(members) => EntryPayload::Membership(members.try_into().map_err(named)?),
     };
     Ok(Entry {
@@ -200,7 +216,7 @@ mod tests {
 
     #[test]
     fn golden_bytes_of_every_stored_form() {
-        let command = Payload::Command(Bytes::from_static(b"ab"));
+        let command = Payload::Command(b"ab");
         assert_eq!(codec::encode(&Payload::Blank), [2, 0]);
         assert_eq!(codec::encode(&command), [2, 1, 2, b'a', b'b']);
         let members = [2, 2, 1, 2, 2, 1, 3, 3, 1, 11, 2, 12, 3, 13];
@@ -210,6 +226,20 @@ mod tests {
         assert_eq!(with_position, [&[2, 0, 1, 3, 2, 7], &members[..]].concat());
         assert_eq!(&encode_vote(&types::vote(3, 2, true))[..], [2, 3, 2, 1]);
         assert_eq!(codec::encode(&at(7)), [2, 3, 2, 7]);
+    }
+
+    #[test]
+    fn a_command_is_not_copied_between_the_log_and_its_readers() {
+        let payload = codec::encode_exact(&Payload::Command(b"ab"));
+        let stored = payload.as_ptr_range();
+        let position = at(1);
+        let entry = entry_from_log(LogEntry { position, payload }).unwrap();
+        let EntryPayload::Normal(command) = &entry.payload else {
+            panic!("{entry:?} is not a command");
+        };
+        assert_eq!(command.bytes(), "ab");
+        assert!(stored.contains(&command.bytes().as_ptr()));
+        assert_eq!(entry_to_log(entry).payload.as_ptr_range(), stored);
     }
 
     #[test]
@@ -250,7 +280,7 @@ mod tests {
         fn commands_round_trip(bytes: Vec<u8>, index in 1u64..) {
             let entry = Entry {
                 log_id: types::log_id(at(index)),
-                payload: EntryPayload::Normal(Command(bytes.into())),
+                payload: EntryPayload::Normal(Bytes::from(bytes).into()),
             };
             prop_assert_eq!(entry_from_log(entry_to_log(entry.clone())).unwrap(), entry);
         }

@@ -71,8 +71,8 @@ impl RaftGroup {
     }
 
     async fn write(&self, term: Option<u64>, command: Bytes) -> Result<Reply> {
-        let written =
-            self.write_with_lease_retry(|| self.write_once(term, Command(command.clone())));
+        let command = Command::from(command);
+        let written = self.write_with_lease_retry(|| self.write_once(term, command.clone()));
         match written.await {
             Ok(written) => Ok(written.data.0),
             Err(e) if error::leader_hint(&e) == Some(self.replica.0) => {

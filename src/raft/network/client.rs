@@ -10,7 +10,6 @@ use crate::network::votes::PendingVotes;
 use crate::storage::state_machine::SnapshotHandle;
 use crate::traits::{PeerTransport, Route, SendMode, StateMachine};
 use crate::types::{Host, LogId, StoredMembership, Types, Vote, display_log_id};
-use bytes::Bytes;
 use dfs_core::codec;
 use dfs_core::error::Result;
 use dfs_core::limits::with_round_trips;
@@ -202,19 +201,18 @@ pub(crate) struct ReplicaClient {
 }
 
 impl ReplicaClient {
-    pub(super) fn envelope(&self, request: Request) -> Bytes {
+    pub(super) fn envelope(&self, request: Request) -> Envelope {
         let Route {
             group, from, to, ..
         } = self.route;
         let round_trip = self.factory.delay(self.route.node);
-        let envelope = Envelope {
+        Envelope {
             group,
             from,
             to,
             request,
             round_trip_ms: u16::try_from(round_trip.as_millis()).unwrap_or(u16::MAX),
-        };
-        codec::encode(&envelope).into()
+        }
     }
 
     /// Sends a request. `timeout` is the time that the receiver may take.
@@ -230,7 +228,7 @@ impl ReplicaClient {
         };
         // Entries take as long as the line needs, and only the transport sees whether they move.
         let has_entries = matches!(&request, Request::Append(append) if !append.is_empty());
-        let message = self.envelope(request);
+        let message = self.envelope(request).encode();
         let call = (self.factory.transport).call(self.route, mode, message, timeout);
         let timeout = with_round_trips(timeout, self.factory.delay(self.route.node));
         let reply = match has_entries {
@@ -449,6 +447,7 @@ mod tests {
     use crate::traits::BuiltRaftSnapshot;
     use crate::types::{log_id, vote};
     use AppendEntriesResponse as R;
+    use bytes::Bytes;
     use dfs_core::error::{Code, Error};
     use dfs_core::types::LogIndex;
     use dfs_store::wal::LogPosition;
@@ -498,7 +497,7 @@ mod tests {
             &self,
             _: Route,
             _: SendMode,
-            _: Bytes,
+            _: codec::Segments,
             _: Duration,
         ) -> BoxFuture<'_, Result<Bytes>> {
             let offered = Response::SnapshotOffer(OfferResponse {

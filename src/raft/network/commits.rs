@@ -100,7 +100,7 @@ mod tests {
                 index: LogIndex(index),
             })
         };
-        let entry = |index| Entry::new_normal(id(index), Command(Bytes::new()));
+        let entry = |index| Entry::new_normal(id(index), Command::from(Bytes::new()));
         Append {
             vote: vote(1, 1, true),
             prev_log_id: Some(id(upto - count)),

@@ -119,6 +119,7 @@ impl ReplicaClient {
             position: snapshot.mark.position,
             members: snapshot.mark.members.clone(),
         }));
+        let header = codec::encode(&header).into();
         let sent = (self.factory.transport).send_raft_snapshot(self.route, header, snapshot);
         match codec::decode(&sent.await?)? {
             Response::Snapshot(peer_vote) => Ok(peer_vote.into()),

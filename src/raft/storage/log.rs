@@ -474,7 +474,7 @@ mod tests {
         handles.disk.set_sync_latency(Duration::from_millis(100));
         let mut log = GroupLog::new(wal.clone(), GROUP, Installing::default());
         for index in 1..=40 {
-            let payload = stored::Payload::Command(Bytes::from(vec![7; 1_000]));
+            let payload = stored::Payload::Command(&[7; 1_000]);
             let entry = LogEntry {
                 position: at(1, index),
                 payload: codec::encode(&payload).into(),

@@ -114,7 +114,7 @@ fn committed(entry: Entry) -> Committed {
     let position = position(&entry.log_id);
     let payload = match entry.payload {
         EntryPayload::Blank => CommittedPayload::Blank,
-        EntryPayload::Normal(command) => CommittedPayload::Command(command.0),
+        EntryPayload::Normal(command) => CommittedPayload::Command(command.bytes()),
         EntryPayload::Membership(members) => {
             CommittedPayload::Members(stored::encode_members(Some(position), &members))
         }

@@ -482,10 +482,11 @@ impl PeerTransport for ModelTransport {
         &self,
         route: Route,
         mode: SendMode,
-        message: Bytes,
+        message: codec::Segments,
         timeout: Duration,
     ) -> BoxFuture<'_, Result<Bytes>> {
         self.network.calls.fetch_add(1, Ordering::Relaxed);
+        let message = Bytes::from(message.finish().concat());
         let envelope: Envelope = codec::decode(&message).unwrap();
         let may_wait = matches!(envelope.request, Request::Transfer(_) | Request::ReadIndex);
         assert_eq!(may_wait, mode == SendMode::Unbatched);

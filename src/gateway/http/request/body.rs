@@ -119,6 +119,7 @@ impl<T: DeserializeOwned> JsonBody<T> {
                 return Err(too_large());
             } else if length > SMALL_JSON_BYTES_MAX && share.is_none() {
                 share = Some(key.reserve(limit).await?);
+                text.reserve_exact(limit as usize - text.len());
             }
             text.extend_from_slice(&bytes);
         }
