@@ -9,6 +9,7 @@ memory added to a node in MiB, the seconds of the request, and its outcome.
 
 import base64
 import email.utils
+import hashlib
 import hmac
 import http.client
 import itertools
@@ -16,6 +17,7 @@ import json
 import multiprocessing
 import os
 import re
+import subprocess
 import sys
 import time
 from concurrent.futures import ThreadPoolExecutor
@@ -27,6 +29,7 @@ SAMPLE_SECONDS = 0.002
 TOP = "/s3/ann"
 DEEP = "/d" * 248
 LONG = f"/{'n' * 250}" * 15
+PART = b"x" * (5 << 20)  # The smallest part that S3 allows.
 
 KINDS = {}
 
@@ -53,12 +56,14 @@ def api(method, target, body="", user="ANN"):
     return send("http", method, target, body, {"authorization": f"Bearer {os.environ[user]}"})
 
 
-def s3(method, target, body=""):
+def s3(method, target, body="", copy_of=None):
     """Signs with version 2, so the query must consist of sorted subresources."""
     key, secret = os.environ["ANN"].split(":")
     date = email.utils.formatdate(usegmt=True)
-    digest = hmac.digest(secret.encode(), f"{method}\n\n\n{date}\n{target}".encode(), "sha1")
-    headers = {"date": date, "authorization": f"AWS {key}:{base64.b64encode(digest).decode()}"}
+    headers = {"x-amz-copy-source": copy_of} if copy_of else {}
+    lines = [method, "", "", date, *map(":".join, headers.items()), target]
+    digest = hmac.digest(secret.encode(), "\n".join(lines).encode(), "sha1")
+    headers |= {"date": date, "authorization": f"AWS {key}:{base64.b64encode(digest).decode()}"}
     return send("s3", method, target, body, headers)
 
 
@@ -185,6 +190,29 @@ def upload_parts():
 @kind(upload_parts)
 def abort_parts():
     return outcome(s3("DELETE", f"/ann{DEEP}?uploadId={upload_id(s3('GET', '/ann?uploads'))}"))
+
+
+def copy_parts():
+    checked(s3("PUT", "/ann/part", PART))
+    upload = upload_id(s3("POST", f"/ann{DEEP}?uploads"))
+    target = f"/ann{DEEP}?partNumber={{}}&uploadId={upload}"
+    in_parallel(10_000, lambda n: s3("PUT", target.format(n + 1), copy_of="/ann/part"))
+
+
+@kind(copy_parts)
+def complete_parts():
+    part = f"<Part><PartNumber>{{}}</PartNumber><ETag>{hashlib.md5(PART).hexdigest()}</ETag></Part>"
+    parts = "".join(part.format(n + 1) for n in range(scaled(10_000)))
+    body = f"<CompleteMultipartUpload>{parts}</CompleteMultipartUpload>"
+    return outcome(s3("POST", f"/ann{DEEP}?uploadId={upload_id(s3('GET', '/ann?uploads'))}", body))
+
+
+@kind(lambda: fill(10_000, lambda n: put(f"/source{n}", f"{n:16}" * 256)))
+def concat():
+    """Only the command line has this request, so the administrator sends it."""
+    command = [os.environ["DFS"], "concat", f"{TOP}/source*", f"{TOP}/joined"]
+    subprocess.run(command, check=True, stdout=subprocess.DEVNULL)
+    return f"{scaled(10_000)} sources"
 
 
 @kind(lambda: in_parallel(1_000, lambda n: s3("POST", f"/ann{DEEP}/{n}?uploads")))

@@ -45,7 +45,7 @@ add_user() {
 # drive PHASE KIND
 drive() {
     ANN=$ann BOB=$bob PERCENT=$percent PIDS="${node_pid[*]}" READY=$(<"$work/nodes/1.out") \
-        python3 scripts/costly_requests.py "$@" || fail "cannot $1 $2"
+        DFS=$dfs python3 scripts/costly_requests.py "$@" || fail "cannot $1 $2"
 }
 
 # run KIND: prints the line of scripts/costly_requests.py.
