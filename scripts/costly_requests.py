@@ -30,6 +30,7 @@ TOP = "/s3/ann"
 DEEP = "/d" * 248
 LONG = f"/{'n' * 250}" * 15
 PART = b"x" * (5 << 20)  # The smallest part that S3 allows.
+PARTS = 1_000  # A tenth of the limit, at which the gateway would first hash 50 GB.
 
 KINDS = {}
 
@@ -196,13 +197,13 @@ def copy_parts():
     checked(s3("PUT", "/ann/part", PART))
     upload = upload_id(s3("POST", f"/ann{DEEP}?uploads"))
     target = f"/ann{DEEP}?partNumber={{}}&uploadId={upload}"
-    in_parallel(10_000, lambda n: s3("PUT", target.format(n + 1), copy_of="/ann/part"))
+    in_parallel(PARTS, lambda n: s3("PUT", target.format(n + 1), copy_of="/ann/part"))
 
 
 @kind(copy_parts)
 def complete_parts():
     part = f"<Part><PartNumber>{{}}</PartNumber><ETag>{hashlib.md5(PART).hexdigest()}</ETag></Part>"
-    parts = "".join(part.format(n + 1) for n in range(scaled(10_000)))
+    parts = "".join(part.format(n + 1) for n in range(scaled(PARTS)))
     body = f"<CompleteMultipartUpload>{parts}</CompleteMultipartUpload>"
     return outcome(s3("POST", f"/ann{DEEP}?uploadId={upload_id(s3('GET', '/ann?uploads'))}", body))
 
