@@ -4,7 +4,7 @@ Usage: costly_requests.py [prepare KIND | measure KIND]
 
 Without arguments, prints the kinds. `prepare` prints a line if the kind needs data. `measure` sends
 the request as ann while bob creates files, and prints bob's slowest create in milliseconds, the
-memory added to a node in MiB, the seconds of the request, and its outcome.
+memory added to a node in MiB, and the outcome.
 """
 
 import base64
@@ -33,6 +33,7 @@ PART = b"x" * (5 << 20)  # The smallest part that S3 allows.
 PARTS = 1_000  # A tenth of the limit, at which the gateway would first hash 50 GB.
 
 KINDS = {}
+memory_before = multiprocessing.Array("d", 3)  # MiB of each node, shared with the samplers.
 
 
 def scaled(count):
@@ -97,13 +98,14 @@ def in_parallel(count, request):
 
 
 def largest_batch(count, operation):
-    """Halves a batch until it is within the limits. The rejected ones are measured too."""
+    """Halves a batch until it is within the limits. Each rejected one is measured too."""
     count = scaled(count)
     while True:
         response = batch([operation(number) for number in range(count)])
         if response[0] not in (400, 413) or count == 1:
             return f"{outcome(response)}, {count} operations"
         count //= 2
+        settle()
 
 
 def outcome(response):
@@ -231,6 +233,13 @@ def memory_mib():
     return [int(re.search(r"RssAnon:\s*(\d+)", text)[1]) / 1024 for text in texts]
 
 
+def settle():
+    """Waits until the nodes have returned their free pages, and measures from there."""
+    time.sleep(2 * SETTLE_SECONDS)
+    with memory_before.get_lock():
+        memory_before[:] = memory_mib()
+
+
 def measure(request):
     names = itertools.count()
 
@@ -240,7 +249,8 @@ def measure(request):
         return (time.monotonic() - start) * 1000
 
     def added_mib():
-        return max(now - earlier for now, earlier in zip(memory_mib(), before))
+        with memory_before.get_lock():
+            return max(now - earlier for now, earlier in zip(memory_mib(), memory_before))
 
     def keep_largest(sample, largest):
         while not done.wait(SAMPLE_SECONDS):
@@ -249,8 +259,7 @@ def measure(request):
     # The first requests look up the keys and the leader.
     create_ms()
     checked(batch([put("/first")]))
-    time.sleep(SETTLE_SECONDS)
-    before = memory_mib()
+    settle()
     # Threads would wait for the interpreter while it builds the request.
     processes = multiprocessing.get_context("fork")
     done = processes.Event()
@@ -258,15 +267,13 @@ def measure(request):
     samplers = [processes.Process(target=keep_largest, args=it, daemon=True) for it in figures.items()]
     for sampler in samplers:
         sampler.start()
-    start = time.monotonic()
     result = request()
-    seconds = time.monotonic() - start
     time.sleep(SETTLE_SECONDS)
     done.set()
     for sampler in samplers:
         sampler.join()
         assert sampler.exitcode == 0
-    print(figures[create_ms].value, figures[added_mib].value, seconds, result)
+    print(figures[create_ms].value, figures[added_mib].value, result)
 
 
 def main():

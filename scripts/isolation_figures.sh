@@ -67,10 +67,10 @@ run() {
 
 # print_row KIND: formats $work/result.
 print_row() {
-    local ms mib seconds outcome
-    read -r ms mib seconds outcome <"$work/result"
-    printf '| %s | %s | %s | %.2f | %.0f | %.2f | %.0f |\n' "$("$dfs" --version)" "$1" "$outcome" \
-        "$seconds" "$ms" "$(calculate "$ms / $plain_ms")" "$mib"
+    local ms mib outcome
+    read -r ms mib outcome <"$work/result"
+    printf '| %s | %s | %s | %.0f | %.2f | %.0f |\n' "$("$dfs" --version)" "$1" "$outcome" \
+        "$ms" "$(calculate "$ms / $plain_ms")" "$mib"
 }
 
 measure() {
@@ -85,8 +85,8 @@ measure() {
     done
 }
 
-echo '| binary | request | outcome | seconds | slowest create, ms | against plain | added memory, MiB |'
-echo '|---|---|---|---|---|---|---|'
+echo '| binary | request | outcome | slowest create, ms | against plain | added memory, MiB |'
+echo '|---|---|---|---|---|---|'
 measure
 if [ -n "$baseline" ]; then
     dfs=$baseline
