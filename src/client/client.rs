@@ -211,12 +211,10 @@ impl Client {
 
     /// Encodes a request for a connection or a bulk stream.
     pub(crate) fn encode_request(&self, request: &ClientRequest) -> RequestFrame {
-        let request = codec::encode_exact(request);
-        let Some(key) = &self.core.key else {
-            return RequestFrame(request);
-        };
-        let id = key.id.clone();
-        RequestFrame(codec::encode_exact(&ClientRequest::ForKey { id, request }))
+        RequestFrame(match &self.core.key {
+            Some(key) => request.encode_for_key(&key.id),
+            None => codec::encode_exact(request),
+        })
     }
 
     /// Reads from the cached hello response without cloning it.

@@ -287,6 +287,11 @@ impl ClientRequest {
         })
     }
 
+    /// Encodes a `ForKey` that contains this request.
+    pub fn encode_for_key(&self, id: &str) -> Bytes {
+        codec::encode_nested(&(FOR_KEY, id), self)
+    }
+
     /// Returns the fields of an encoded `ForKey`, without copying the request. `None` for other frames.
     pub fn decode_for_key(frame: &Bytes) -> Option<(String, Bytes)> {
         if codec::decode_start::<u32>(frame).ok()?.0 != FOR_KEY {

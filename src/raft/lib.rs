@@ -140,6 +140,7 @@ pub use traits::{
     AppliedMark, BuiltRaftSnapshot, Committed, CommittedPayload, PeerTransport,
     ReceivedRaftSnapshot, Reply, Route, SendMode, StagedRaftSnapshot, StateMachine,
 };
+pub use types::Command;
 
 #[cfg(test)]
 mod tests;

@@ -38,7 +38,7 @@ pub(crate) struct Host(pub(crate) NodeId);
 /// A state machine command, opaque to this crate. It is kept as the payload of its log entry, so
 /// that the log, replication and the state machine share one buffer.
 #[derive(Clone, PartialEq, Eq)]
-pub(crate) struct Command {
+pub struct Command {
     /// The encoded `Payload::Command`, which ends with the command.
     pub(crate) payload: Bytes,
     /// Length of the command in bytes.

@@ -9,7 +9,7 @@ use dfs_core::types::{Ack, DfsPath};
 use dfs_proto::{Mutation, Op, OpOutput, OpResult, Proof, WriteTicket};
 use serde::Serialize;
 use std::time::Duration;
-use xxhash_rust::xxh3::xxh3_64;
+use xxhash_rust::xxh3::Xxh3Default;
 
 /// The operations of one request, and how to send them. Set what differs from the default:
 /// `Change { proofs, ack, ..Change::new(ops).under(ids, step) }`.
@@ -117,7 +117,9 @@ impl Change {
 
 /// Returns the hash by which a shard tells a retry from another request under the same id.
 pub(crate) fn digest_of<T: Serialize + ?Sized>(request: &T) -> u64 {
-    xxh3_64(&codec::encode_exact(request))
+    let mut hasher = Xxh3Default::new();
+    codec::stream(request, &mut |piece| hasher.update(piece));
+    hasher.digest()
 }
 
 /// The response to a [`Change`].
@@ -190,6 +192,16 @@ mod tests {
         };
         assert_eq!(change.select(&[1, 2]).proofs, [2, 3].map(proof));
         assert_eq!(change.select(&[0, 3]).proofs, [1, 4].map(proof));
+    }
+
+    /// Shards store digests, so a retry by a newer client must compute the same one.
+    #[test]
+    fn a_digest_is_the_hash_of_the_encoding() {
+        for len in [0, 100, 5_000] {
+            let request = (stage(&[1]), "x".repeat(len));
+            let expected = xxhash_rust::xxh3::xxh3_64(&codec::encode(&request));
+            assert_eq!(digest_of(&request), expected);
+        }
     }
 
     #[test]

@@ -41,6 +41,40 @@ pub fn encode_exact<T: Serialize + ?Sized>(value: &T) -> Bytes {
     encode_to(value, Vec::with_capacity(encoded_len(value))).into()
 }
 
+/// Encodes the fields `head`, followed by a byte string that contains the encoding of `inner`, in
+/// one buffer.
+pub fn encode_nested<H: Serialize, T: Serialize>(head: &H, inner: &T) -> Bytes {
+    let len = encoded_len(inner);
+    let mut out = encode(&(head, len));
+    out.reserve_exact(len);
+    encode_to(inner, out).into()
+}
+
+/// Passes the bytes that [`encode`] would return to `sink`, piece by piece and without a buffer.
+pub fn stream<T: Serialize + ?Sized>(value: &T, sink: &mut dyn FnMut(&[u8])) {
+    struct Sink<'a>(&'a mut dyn FnMut(&[u8]));
+
+    impl postcard::ser_flavors::Flavor for Sink<'_> {
+        type Output = ();
+
+        fn try_extend(&mut self, data: &[u8]) -> postcard::Result<()> {
+            (self.0)(data);
+            Ok(())
+        }
+
+        fn try_push(&mut self, byte: u8) -> postcard::Result<()> {
+            self.try_extend(&[byte])
+        }
+
+        fn finalize(self) -> postcard::Result<()> {
+            Ok(())
+        }
+    }
+
+    sink(&[FORMAT]);
+    postcard::serialize_with_flavor(value, Sink(sink)).expect("encoding our own types cannot fail");
+}
+
 /// Passes the bytes that [`encode`] would return to a callback, in a reused buffer. This avoids an
 /// allocation per value when encoding many small values.
 pub fn with_encoded<T: Serialize + ?Sized, R>(value: &T, callback: impl FnOnce(&[u8]) -> R) -> R {

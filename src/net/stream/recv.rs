@@ -173,8 +173,15 @@ impl RecvHalf {
             if frame.len() == reserved {
                 let more = reserved.min(length - reserved);
                 self.charge(more.div_ceil(1_024), 0, 0).await?;
-                frame.reserve(more);
                 reserved += more;
+                // Each doubling leaves a freed buffer behind, so skip the last and largest ones.
+                // Pages take no memory before they are written.
+                let capacity = if reserved < length / 8 {
+                    reserved
+                } else {
+                    length
+                };
+                frame.reserve(capacity - frame.len());
             }
             match self.recv_bytes(reserved - frame.len()).await? {
                 Some(part) => frame.extend_from_slice(&part),

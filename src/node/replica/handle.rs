@@ -11,7 +11,6 @@ use crate::replica::proposer::Proposer;
 use crate::replica::reader::{CachedView, Reader};
 use crate::replica::state_machine::{GroupStateMachine, Notifiers};
 use crate::replica::suspects::SuspectGroups;
-use dfs_core::codec;
 use dfs_core::error::{Code, Error, Result};
 use dfs_core::types::{GroupId, LogIndex, NodeId, ReadLevel, ReplicaId, ShardTime};
 use dfs_env::Env;
@@ -484,9 +483,9 @@ impl RootGroup {
     pub async fn propose(&self, command: RootCommand) -> Result<RootOutput> {
         let term = self.raft.term();
         let time = self.clock.now(Leadership { term }).unwrap_or(ShardTime(0));
-        let entry = codec::encode(&RootEntry { time, command });
+        let entry = dfs_raft::Command::encode(&RootEntry { time, command });
         let began = tokio::time::Instant::now();
-        let reply = self.raft.propose_in_term(term, entry.into()).await;
+        let reply = self.raft.propose_in_term(term, entry).await;
         (self.machine.metrics()).record_proposal(began.elapsed(), reply.is_ok());
         *reply?
             .downcast::<RootReply>()

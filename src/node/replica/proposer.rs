@@ -306,7 +306,7 @@ async fn batch_loop(
             steps: batch.steps,
         };
         let stamped = proposal.time;
-        let command = codec::encode_exact(&Command::Propose(proposal));
+        let command = dfs_raft::Command::encode(&Command::Propose(proposal));
         let (machine, began) = (machine.clone(), tokio::time::Instant::now());
         let mut proposing =
             Box::pin(async move { raft.propose_in_term(leadership.term, command).await });

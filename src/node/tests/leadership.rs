@@ -37,7 +37,7 @@ fn work_prepared_in_an_earlier_leadership_is_not_proposed() {
         // be decoded.
         let rejected = shard
             .raft
-            .propose_in_term(earlier.term, "no command".into());
+            .propose_in_term(earlier.term, dfs_raft::Command::encode(&"no command"));
         assert_eq!(rejected.await.err().unwrap().code, Code::Busy);
         process.assert_no_failures();
         process.stop();

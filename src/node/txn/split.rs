@@ -13,7 +13,6 @@ use crate::txn::coordinator::Coordinator;
 use crate::txn::finish::PreparedTxns;
 use crate::txn::plan::Obstacle;
 use crate::txn::reconcile::RECONCILE_INTERVAL;
-use dfs_core::codec;
 use dfs_core::config::cluster::Setting;
 use dfs_core::error::{Code, Error, Reason, Result};
 use dfs_core::limits::REQUEST_TIMEOUT;
@@ -188,7 +187,7 @@ impl Coordinator {
         leadership: Leadership,
         command: &Command,
     ) -> Result<OpResult> {
-        let command = codec::encode(command).into();
+        let command = dfs_raft::Command::encode(command);
         let reply = shard.raft.propose_in_term(leadership.term, command).await?;
         let applied = reply
             .downcast::<ApplyOutput>()

@@ -36,6 +36,18 @@ fn as_bytes<S: Serializer>(bytes: &[u8], to: S) -> std::result::Result<S::Ok, S:
     to.serialize_bytes(bytes)
 }
 
+impl Command {
+    /// Returns the command `codec::encode(value)`, without a buffer in between.
+    pub fn encode<T: Serialize>(value: &T) -> Command {
+        /// The position of [`Payload::Command`].
+        const VARIANT: u32 = 1;
+        Command {
+            payload: codec::encode_nested(&VARIANT, value),
+            len: codec::encoded_len(value),
+        }
+    }
+}
+
 impl From<Bytes> for Command {
     fn from(command: Bytes) -> Command {
         Command {
@@ -219,6 +231,7 @@ mod tests {
         let command = Payload::Command(b"ab");
         assert_eq!(codec::encode(&Payload::Blank), [2, 0]);
         assert_eq!(codec::encode(&command), [2, 1, 2, b'a', b'b']);
+        assert_eq!(Command::encode(&7u8).payload[..], [2, 1, 2, 2, 7]);
         let members = [2, 2, 1, 2, 2, 1, 3, 3, 1, 11, 2, 12, 3, 13];
         let entry = codec::encode(&Payload::Members((&three()).into()));
         assert_eq!(entry, [&[2, 2], &members[..]].concat());

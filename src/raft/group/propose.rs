@@ -31,7 +31,7 @@ impl RaftGroup {
     /// `may_have_happened` if the result is unknown. A partitioned leader fails within two seconds
     /// in a rack.
     pub async fn propose(&self, command: Bytes) -> Result<Reply> {
-        self.propose_if(None, command).await
+        self.propose_if(None, command.into()).await
     }
 
     /// Like [`propose`](Self::propose), for a command that was prepared while this replica led in
@@ -39,17 +39,17 @@ impl RaftGroup {
     ///
     /// # Errors
     /// `busy` if this replica leads in another term; otherwise as `propose`.
-    pub async fn propose_in_term(&self, term: u64, command: Bytes) -> Result<Reply> {
+    pub async fn propose_in_term(&self, term: u64, command: Command) -> Result<Reply> {
         self.propose_if(Some(term), command).await
     }
 
-    async fn propose_if(&self, term: Option<u64>, command: Bytes) -> Result<Reply> {
+    async fn propose_if(&self, term: Option<u64>, command: Command) -> Result<Reply> {
         self.ensure_not_suspended()?;
         self.record_activity();
-        if command.len() > limits::ENTRY_BYTES_MAX {
+        if command.len > limits::ENTRY_BYTES_MAX {
             return Err(Error::failed(format!(
                 "a command of {} bytes does not fit into a log entry of {}",
-                command.len(),
+                command.len,
                 limits::ENTRY_BYTES_MAX
             )));
         }
@@ -70,8 +70,7 @@ impl RaftGroup {
         }
     }
 
-    async fn write(&self, term: Option<u64>, command: Bytes) -> Result<Reply> {
-        let command = Command::from(command);
+    async fn write(&self, term: Option<u64>, command: Command) -> Result<Reply> {
         let written = self.write_with_lease_retry(|| self.write_once(term, command.clone()));
         match written.await {
             Ok(written) => Ok(written.data.0),

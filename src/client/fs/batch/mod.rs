@@ -52,8 +52,8 @@ struct Batch<'a> {
     writer: &'a Writer<'a>,
     ops: &'a [BatchOp],
     digest: u64,
-    /// By the index of their operation.
-    writes: BTreeMap<usize, PendingWrite<'a>>,
+    /// By the index of their operation. Boxed, because half of the map's slots stay empty.
+    writes: BTreeMap<usize, Box<PendingWrite<'a>>>,
     /// The check of each source, with the index of an operation that copies it.
     guards: Vec<(usize, Op)>,
 }
@@ -137,17 +137,17 @@ async fn open_regular(writer: &Writer<'_>, local: &Path) -> Result<(Source<'stat
 
 impl<'a> Batch<'a> {
     async fn run(&mut self) -> Result<Applied, BatchError> {
-        let is_copy = |write: &FileWrite| source_of(write.op).is_some();
-        let (copies, others): (Vec<_>, Vec<_>) =
-            self.file_writes().await?.into_iter().partition(is_copy);
+        let is_copy = |write: &mut FileWrite| source_of(write.op).is_some();
+        let mut others = self.file_writes().await?;
+        let copies = Vec::from_iter(others.extract_if(.., is_copy));
         let mut size = Size::default();
         for op in self.ops {
             if let BatchOp::Plain(op) = op {
                 size.add(op)?;
             }
         }
-        for write in &others {
-            let prepared = self.prepare(write, None).await?;
+        for write in others {
+            let prepared = self.prepare(&write, None).await?;
             self.add(write.index, prepared, &mut size).await?;
         }
         // The rejection of a supplied id is final, so only an automatic one can try again.
@@ -186,21 +186,26 @@ impl<'a> Batch<'a> {
             };
             Some(WriteTarget::new(path, placement))
         };
-        let ops = self.ops.iter().enumerate();
-        let (indices, targets): (Vec<usize>, Vec<WriteTarget>) = ops
-            .filter_map(|(index, op)| Some((index, target_of(op)?)))
-            .unzip();
+        let mut indices = Vec::new();
+        let mut targets = Vec::with_capacity(self.ops.len());
+        for (index, op) in self.ops.iter().enumerate() {
+            if let Some(target) = target_of(op) {
+                indices.push(index);
+                targets.push(target);
+            }
+        }
         let preconditions = self.writer.client.preconditions(&targets).await?;
         let all = indices.into_iter().zip(targets).zip(preconditions);
-        let writes = all.map(|((index, target), precondition)| {
-            Ok(FileWrite {
+        let mut writes = Vec::with_capacity(all.len());
+        for ((index, target), precondition) in all {
+            writes.push(FileWrite {
                 index,
                 op: &self.ops[index],
                 target,
                 precondition: precondition.map_err(|error| BatchError::at(index, error))?,
-            })
-        });
-        writes.collect()
+            });
+        }
+        Ok(writes)
     }
 
     /// Reads the sources of the copies, and replaces the guards and any earlier writes of them.
@@ -244,7 +249,7 @@ impl<'a> Batch<'a> {
     async fn add(&mut self, index: usize, write: PendingWrite<'a>, size: &mut Size) -> Result<()> {
         let fits = size.add(&write.op_by_path());
         // It is kept in any case, so that its upload is aborted with the others.
-        if let Some(outdated) = self.writes.insert(index, write) {
+        if let Some(outdated) = self.writes.insert(index, Box::new(write)) {
             outdated.abort().await;
         }
         fits

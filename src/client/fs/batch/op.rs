@@ -6,6 +6,7 @@ use dfs_core::error::{Error, Reason};
 use dfs_core::types::{DfsPath, FileVersion, Replacement};
 use dfs_proto::Op;
 use serde::Serialize;
+use std::cmp::Ordering;
 use std::collections::BTreeMap;
 use std::ffi::OsString;
 
@@ -264,8 +265,7 @@ fn changed_ancestors<'a>(
         .iter()
         .flat_map(|op| op.path().into_iter().chain(op.from()));
     let mut paths = Vec::from_iter(paths);
-    // In this order a directory is followed directly by all that is below it.
-    paths.sort_by_cached_key(|path| path.as_str().replace('/', "\0"));
+    paths.sort_by(|one, other| tree_order(one, other));
     paths.dedup();
     let mut nearest = BTreeMap::new();
     let mut ancestors: Vec<&DfsPath> = Vec::new();
@@ -279,6 +279,18 @@ fn changed_ancestors<'a>(
     nearest
 }
 
+/// Orders paths so that a directory is followed directly by all that is below it.
+fn tree_order(one: &DfsPath, other: &DfsPath) -> Ordering {
+    /// Paths often share a long prefix, which is skipped in blocks of this many bytes.
+    const BLOCK: usize = 32;
+    let one = one.as_str().as_bytes();
+    let other = other.as_str().as_bytes();
+    let blocks = one.chunks_exact(BLOCK).zip(other.chunks_exact(BLOCK));
+    let same = blocks.take_while(|(one, other)| one == other).count() * BLOCK;
+    let rank = |byte: &u8| if *byte == b'/' { 0 } else { *byte };
+    Iterator::cmp(one[same..].iter().map(rank), other[same..].iter().map(rank))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -288,6 +300,15 @@ mod tests {
 
     fn path(text: &str) -> DfsPath {
         DfsPath::parse(text).unwrap()
+    }
+
+    #[test]
+    fn a_directory_sorts_directly_before_its_entries() {
+        for len in [1, 30, 31, 32, 70] {
+            let sorted = ["", "/x", "/x/y", "/x-", "-", "0"]
+                .map(|end| path(&format!("/{}{end}", "d".repeat(len))));
+            assert!(sorted.is_sorted_by(|one, other| tree_order(one, other).is_lt()));
+        }
     }
 
     fn put(to: &str, content: BatchContent) -> BatchOp {

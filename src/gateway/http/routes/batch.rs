@@ -5,13 +5,16 @@ use crate::request::body::{Content, JsonBody};
 use crate::request::caller::{Caller, Change};
 use crate::request::conditions::NoConditions;
 use crate::request::url::{NoQuery, Params};
-use axum::Json;
+use axum::http::header::CONTENT_TYPE;
 use axum::response::IntoResponse;
 use dfs_client::{AccountNames, BatchOp, NoProgress, PutOptions};
 use dfs_json::ChangedJson;
 use dfs_json::batch::{LocalFiles, Operation};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
+
+/// The usual length of a result without its paths, rounded up.
+const RESULT_BYTES: usize = 256;
 
 /// Operations that all commit or none.
 #[derive(Deserialize, ToSchema)]
@@ -65,7 +68,12 @@ pub(super) async fn run_batch(
         .zip(&outputs)
         .filter_map(|(op, done)| Some(ChangedJson::new(op.path()?, done, &op_id).from(op.from())));
     let results = results.collect();
-    Ok(Json(Applied { results }).into_response())
+    // The paths may take megabytes, and a buffer that grows would take twice as much.
+    let paths = (ops.iter()).flat_map(|op| op.path().into_iter().chain(op.from()));
+    let bytes = paths.map(|path| path.as_str().len() + RESULT_BYTES).sum();
+    let mut text = Vec::with_capacity(bytes);
+    serde_json::to_writer(&mut text, &Applied { results }).expect("all keys are strings");
+    Ok(([(CONTENT_TYPE, "application/json")], text).into_response())
 }
 
 fn validate(operations: Vec<Operation>, names: &AccountNames) -> Reply<Vec<BatchOp>> {

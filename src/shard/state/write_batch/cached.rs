@@ -84,17 +84,20 @@ pub(super) enum DirUndo {
         attrs_hash: u64,
     },
     /// One record for an entire walk, because a request may have thousands of deep ones.
-    Walked {
-        walk: Walk,
-        delta: DirDelta,
-        /// The earlier bounds, which cannot be computed from the delta. Each holds from its
-        /// directory up to the next one listed.
-        newest: Vec<(Inode, Newest)>,
-    },
+    Walked(Box<WalkUndo>),
     /// The earlier reach of a directory and of its nearest ancestors.
     Reached(Inode, Vec<Reach>),
     /// The same for `SubtreeFields::trash_due`.
     TrashDue(Inode, Vec<ShardTime>),
+}
+
+/// Undoes a walk. It is boxed, because it is much larger than the other undo records.
+pub(super) struct WalkUndo {
+    pub walk: Walk,
+    pub delta: DirDelta,
+    /// The earlier bounds, which cannot be computed from the delta. Each holds from its directory up
+    /// to the next one listed.
+    pub newest: Vec<(Inode, Newest)>,
 }
 
 /// The directories that a delta is added to: `from` and its ancestors up to `to`.

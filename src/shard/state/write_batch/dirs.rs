@@ -4,7 +4,7 @@ use crate::schema::keys;
 use crate::schema::records::{DirRecord, Newest, Reach, decode};
 use crate::schema::reject::{WALK_MAX, corrupt_record, unreachable_dir};
 use crate::state::dir_delta::{DirDelta, attrs_hash};
-use crate::state::write_batch::cached::{CachedDir, DirUndo, Walk};
+use crate::state::write_batch::cached::{CachedDir, DirUndo, Walk, WalkUndo};
 use crate::state::write_batch::meter::ITEM_COST;
 use crate::state::write_batch::{Undo, WriteBatch};
 use dfs_core::error::{Error, Result};
@@ -149,18 +149,19 @@ impl WriteBatch<'_> {
     }
 
     fn add(&mut self, walk: Walk, delta: DirDelta) -> Result<()> {
-        let mut newest: Vec<(Inode, Newest)> = Vec::new();
+        let mut newest: Vec<(Inode, Newest)> = Vec::with_capacity(1);
         self.walk(walk, delta, |inode, record| {
             if newest.last().is_none_or(|last| last.1 != record.newest) {
                 newest.push((inode, record.newest));
             }
         })?;
         self.meter.charge(ITEM_COST * newest.len() as u64);
-        self.push_undo(Undo::Dir(DirUndo::Walked {
+        let undo = WalkUndo {
             walk,
             delta,
             newest,
-        }));
+        };
+        self.push_undo(Undo::Dir(DirUndo::Walked(Box::new(undo))));
         Ok(())
     }
 
@@ -208,11 +209,12 @@ impl WriteBatch<'_> {
                 (record.attrs.mtime, record.attrs.ctime) = (mtime, ctime);
                 (record.version, dir.attrs_hash) = (version, attrs_hash);
             }
-            DirUndo::Walked {
-                walk,
-                delta,
-                newest,
-            } => {
+            DirUndo::Walked(undo) => {
+                let WalkUndo {
+                    walk,
+                    delta,
+                    newest,
+                } = *undo;
                 let mut runs = newest.into_iter().peekable();
                 let mut before = Newest::default();
                 self.walk(walk, delta.negated(), |inode, record| {
