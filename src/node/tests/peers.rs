@@ -78,7 +78,11 @@ async fn respond(peers: &Peers, incoming: Incoming) -> Result<()> {
         PeerRequest::Handshake(request) => {
             PeerResponse::Handshake(peers.handle_handshake(from, &request))
         }
-        PeerRequest::Raft(messages) if messages.iter().any(|one| one.bytes == NO_RESPONSE) => {
+        PeerRequest::Raft(messages)
+            if messages
+                .iter()
+                .any(|one| one.bytes == codec::encode(NO_RESPONSE)) =>
+        {
             std::future::pending().await
         }
         PeerRequest::Raft(messages) => {
@@ -291,11 +295,12 @@ async fn appends_are_not_blocked_by_a_pending_unbatched_message() {
         from: ReplicaId(1),
         to: ReplicaId(2),
     };
+    let message = |text: &str| codec::Segments::encode(&text, &[]);
     tokio::select! {
         biased;
-        ended = transport.call(route, SendMode::Unbatched, NO_RESPONSE.into(), WAIT) => panic!("{ended:?}"),
-        response = transport.call(route, SendMode::Immediate, "entries".into(), WAIT) => {
-            assert_eq!(response.unwrap(), "entries");
+        ended = transport.call(route, SendMode::Unbatched, message(NO_RESPONSE), WAIT) => panic!("{ended:?}"),
+        response = transport.call(route, SendMode::Immediate, message("entries"), WAIT) => {
+            assert_eq!(response.unwrap(), codec::encode("entries"));
         }
     }
 }
