@@ -39,7 +39,6 @@ impl WriteBatch<'_> {
     pub(crate) fn start_budget(&mut self) {
         self.meter.start = self.work();
         self.meter.budget += 1;
-        self.meter.dirs = 0;
         self.meter.extra = 0;
         self.meter.for_bytes = 0;
         self.meter.exemptions = 0;

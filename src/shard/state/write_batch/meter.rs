@@ -12,10 +12,6 @@ const STAGED_BYTES_PER_UNIT: usize = 4;
 /// The first access to a directory under a budget, or replacing its record. The record is decoded,
 /// kept in memory, and usually written back.
 pub(crate) const DIR_COST: u64 = 96;
-/// The decoded directories that fit in a processor's cache: about 2 MiB.
-const HOT_DIRS_MAX: u64 = 4_096;
-/// A further access to a directory once a budget has paid for more than that. It is a cache miss.
-const COLD_DIR_COST: u64 = 6;
 /// Decoding and copying one item of a list inside a record, such as an extent.
 pub(crate) const ITEM_COST: u64 = 4;
 
@@ -31,8 +27,6 @@ pub(super) struct Meter {
     pub extra: u64,
     /// Units of the current budget that were charged for staged bytes.
     pub for_bytes: u64,
-    /// Directories that the current budget has paid for.
-    pub dirs: u64,
     /// Calls of `WriteBatch::exempt` under the current budget.
     pub exemptions: u32,
     /// The total above which reads fail.
@@ -60,13 +54,11 @@ impl Meter {
     }
 
     /// Charges an access to a directory. `charged_to` is the last budget that has paid for it.
-    pub fn charge_dir(&mut self, charged_to: &mut u64) {
+    pub fn charge_dir(&self, charged_to: &mut u64) {
         if *charged_to == self.budget {
-            let is_cold = self.dirs > HOT_DIRS_MAX;
-            self.charge(if is_cold { COLD_DIR_COST } else { 1 });
+            self.charge(1);
         } else if !self.is_paused {
             *charged_to = self.budget;
-            self.dirs += 1;
             self.charge(DIR_COST);
         }
     }
