@@ -172,13 +172,26 @@ impl DfsPath {
 impl TryFrom<String> for DfsPath {
     type Error = Error;
     fn try_from(text: String) -> Result<DfsPath> {
-        DfsPath::validate(&text)?;
-        if !text.ends_with('/') && !text.contains("//") {
+        if is_normalised(&text) {
             return Ok(DfsPath(text.into()));
         }
+        DfsPath::validate(&text)?;
         let names: Vec<&str> = components(&text).collect();
         Ok(DfsPath(format!("/{}", names.join("/")).into()))
     }
+}
+
+/// Returns whether the text is a valid path other than `/`, without redundant slashes. Every replica
+/// checks every path of a log entry, and `str::split` is slow for short names.
+fn is_normalised(text: &str) -> bool {
+    let [b'/', rest @ ..] = text.as_bytes() else {
+        return false;
+    };
+    let is_name = |name: &[u8]| !matches!(name, b"" | b"." | b"..") && name.len() <= NAME_BYTES_MAX;
+    let mut names = rest.split(|byte| *byte == b'/').enumerate();
+    text.len() <= PATH_BYTES_MAX
+        && !rest.contains(&0)
+        && names.all(|(depth, name)| depth < DEPTH_MAX && is_name(name))
 }
 
 fn components(path: &str) -> impl DoubleEndedIterator<Item = &str> {
@@ -241,6 +254,12 @@ mod tests {
     }
 
     proptest! {
+        #[test]
+        fn the_fast_check_accepts_only_valid_paths(text in r"[/.a\x00]{0,6}|(/a){254,257}|/a{254,257}|(/a{250}){16}/a{78,81}") {
+            let is_plain = !text.ends_with('/') && !text.contains("//");
+            prop_assert_eq!(is_normalised(&text), is_plain && DfsPath::validate(&text).is_ok());
+        }
+
         #[test]
         fn parent_and_name_join_to_the_path(text in "(/[a-z]{1,3}){1,6}") {
             let path = DfsPath::parse(&text).unwrap();
