@@ -15,8 +15,8 @@ impl Placement {
     /// Transfers leadership of a group that this node leads to another node.
     ///
     /// # Errors
-    /// `not_found` if that node has no voter of the group; `no_space` if it is full; `failed` if it
-    /// has another fault; `unavailable` if it does not become leader.
+    /// `not_found` if that node has no voter of the group; `no_space` if it is full;
+    /// `unavailable` if it has another fault, or does not become leader.
     pub(crate) async fn transfer_leadership_as_leader(
         &self,
         group: GroupId,
@@ -41,7 +41,7 @@ impl Placement {
             return Err(if fault == Fault::DiskFull {
                 Error::new(Code::NoSpace, why).hint("name another node, or free space on that one")
             } else {
-                Error::failed(why).hint("name another node; `dfs status` has the details")
+                Error::unavailable(why).hint("name another node; `dfs status` has the details")
             });
         }
         raft.step_down_to(|replica| replica == target, LEADER_TRANSFER_TIMEOUT)
