@@ -25,6 +25,7 @@ use crate::reply::Origin;
 use crate::view::ClusterView;
 use bytes::Bytes;
 use dfs_core::codec;
+use dfs_core::codec::segments::Segments;
 use dfs_core::error::Error;
 use dfs_core::limits::{HAVE_HASHES_MAX, RAFT_MESSAGES_MAX};
 use dfs_core::types::{
@@ -465,7 +466,7 @@ pub struct RaftMessage {
 pub struct OutgoingRaftMessage {
     pub group: GroupId,
     pub to: ReplicaId,
-    pub encoded: codec::Segments,
+    pub encoded: Segments,
 }
 
 impl OutgoingRaftMessage {
@@ -474,7 +475,7 @@ impl OutgoingRaftMessage {
         let (variant, _): (u32, usize) =
             codec::with_encoded(&kind(Vec::new()), |it| codec::decode(it))
                 .expect("an empty batch is a variant number and a length");
-        let mut frame = codec::Segments::encode(&(variant, batch.len()), &[]);
+        let mut frame = Segments::encode(&(variant, batch.len()), &[]);
         for message in batch {
             frame.push(&(message.group, message.to));
             frame.push_nested(&message.encoded);

@@ -2,7 +2,7 @@
 //! `node` implements them on `shard`, `store` and `net`.
 
 use bytes::Bytes;
-use dfs_core::codec::Segments;
+use dfs_core::codec::segments::Segments;
 use dfs_core::error::Result;
 use dfs_core::types::{GroupId, NodeId, ReplicaId};
 use dfs_store::wal::LogPosition;

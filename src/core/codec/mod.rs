@@ -9,9 +9,7 @@
 
 #[cfg(any(test, feature = "testing"))]
 pub mod golden;
-mod segments;
-
-pub use segments::Segments;
+pub mod segments;
 
 use crate::allowance::{ALLOWANCE, Allowance, charge, exceeded};
 use crate::error::{Code, Error, Result};

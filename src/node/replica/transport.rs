@@ -5,7 +5,7 @@
 use crate::peers::{Peers, ensure_result_count};
 use crate::replica::snapshot_transfer;
 use bytes::Bytes;
-use dfs_core::codec::Segments;
+use dfs_core::codec::segments::Segments;
 use dfs_core::error::{Error, Result};
 use dfs_core::limits::{MIB, RAFT_MESSAGES_MAX};
 use dfs_core::types::NodeId;

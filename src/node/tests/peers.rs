@@ -295,7 +295,7 @@ async fn appends_are_not_blocked_by_a_pending_unbatched_message() {
         from: ReplicaId(1),
         to: ReplicaId(2),
     };
-    let message = |text: &str| codec::Segments::encode(&text, &[]);
+    let message = |text: &str| codec::segments::Segments::encode(&text, &[]);
     tokio::select! {
         biased;
         ended = transport.call(route, SendMode::Unbatched, message(NO_RESPONSE), WAIT) => panic!("{ended:?}"),

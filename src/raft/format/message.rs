@@ -8,7 +8,7 @@ use crate::format::stored::{self, StoredVote};
 use crate::types::{LogId, Types, Vote, log_id, position};
 use bytes::Bytes;
 use dfs_core::codec;
-use dfs_core::codec::Segments;
+use dfs_core::codec::segments::Segments;
 use dfs_core::error::{Error, Result};
 use dfs_core::types::{GroupId, ReplicaId};
 use dfs_store::wal::{LogEntry, LogPosition};

@@ -497,7 +497,7 @@ mod tests {
             &self,
             _: Route,
             _: SendMode,
-            _: codec::Segments,
+            _: codec::segments::Segments,
             _: Duration,
         ) -> BoxFuture<'_, Result<Bytes>> {
             let offered = Response::SnapshotOffer(OfferResponse {

@@ -482,7 +482,7 @@ impl PeerTransport for ModelTransport {
         &self,
         route: Route,
         mode: SendMode,
-        message: codec::Segments,
+        message: codec::segments::Segments,
         timeout: Duration,
     ) -> BoxFuture<'_, Result<Bytes>> {
         self.network.calls.fetch_add(1, Ordering::Relaxed);
