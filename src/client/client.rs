@@ -13,6 +13,7 @@ use crate::options::ConnectOptions;
 use crate::state::batcher::Batcher;
 use crate::state::budget::{Allowance, StreamBudget};
 use crate::state::locations::OwnersBatcher;
+use crate::state::memory::MemoryPool;
 use crate::state::sessions::Sessions;
 use crate::state::watermarks::ReadWatermarks;
 use bytes::Bytes;
@@ -59,6 +60,7 @@ pub(crate) struct Core {
     pub(crate) stats: Batcher<Vec<DfsPath>, Vec<Result<EntryInfo>>>,
     pub(crate) opens: Batcher<(DfsPath, Option<FileVersion>), Resolved>,
     /// Shared with the cores of all access keys.
+    pub(crate) memory: MemoryPool,
     pub(crate) budget: Arc<StreamBudget>,
     /// `None`: no limit but the budget.
     pub(crate) allowance: Option<Allowance>,
@@ -136,6 +138,7 @@ impl Client {
         pool.waits_for_quorum = options.wait_for_quorum;
         let core = Core {
             in_flight: options.in_flight,
+            memory: options.memory,
             ..Core::new(env, Arc::new(pool), options.timeout)
         };
         core.connect().await
@@ -167,6 +170,11 @@ impl Client {
         }
     }
 
+    /// Returns the memory pool of this client's transfers.
+    pub fn memory(&self) -> &MemoryPool {
+        &self.core.memory
+    }
+
     /// Returns the tokens that this client's changes carry.
     pub fn lock_tokens(&self) -> &[LockToken] {
         self.lock_tokens.as_deref().unwrap_or_default()
@@ -189,6 +197,7 @@ impl Client {
         let id = id.to_owned();
         let prefix = caller.key.as_ref().map(|key| key.scope.prefix.clone());
         let mut core = self.core.for_key(ActingKey { id, prefix, hello });
+        core.memory = core.memory.for_rate(caller.limits.bytes_per_second);
         core.allowance = Allowance::for_rate(caller.limits.bytes_per_second);
         Client {
             core: Arc::new(core),
@@ -243,6 +252,7 @@ impl Core {
             commits: Batcher::default(),
             stats: Batcher::default(),
             opens: Batcher::default(),
+            memory: MemoryPool::default(),
             budget: Arc::default(),
             allowance: None,
             last_transfer: Mutex::default(),
@@ -255,6 +265,7 @@ impl Core {
         Core {
             key: Some(key),
             embedded_bytes_max: self.embedded_bytes_max,
+            memory: self.memory.clone(),
             budget: self.budget.clone(),
             ..Core::new(self.env.clone(), self.pool.clone(), self.timeout)
         }

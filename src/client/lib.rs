@@ -47,11 +47,11 @@
 //! | `watch/` | [`Client::watch`]: the changes of a tree, in order, from a cursor |
 //! | `fs/`, `admin` | namespace reads and changes; cluster status and administration |
 //! | `version/`, `local/` | an open, pinned file version; safe writes below a local directory |
-//! | `transfer/` | what uploads and downloads share: reports, hashing, the memory window |
+//! | `transfer/` | what uploads and downloads share: reports, hashing, pacing |
 //! | `rpc/` | sends a request to the right shard or node, and retries it safely |
 //! | `client` | the `Client` type and the state that its clones share |
 //! | `conn/` | the connection pool: dialling, leader lookup, liveness |
-//! | `state/` | routes, sessions, chunk locations, read watermarks, batches and the shared budget |
+//! | `state/` | routes, sessions, chunk locations, read watermarks, batches and the memory pool |
 //! | `options`, `report`, `in_flight`, `error` | arguments, results and error classes |
 //!
 //! # Exactly once
@@ -69,11 +69,11 @@
 //! requests sent to it as possibly executed.
 //!
 //! # Memory
-//! Memory is bounded by the window of each transfer (128 MiB by default) plus one page of
+//! All transfers of a client share its [`MemoryPool`]. Each also holds one page of
 //! extents per file, regardless of file size. A tree download holds one listing page per open
 //! directory level, regardless of directory size, and its [`TreeLister`] at most 128 more.
-//! [`Client::put_object`], [`Client::put_stream`] and [`Object::read`] share a budget of 64 MiB in
-//! each direction, plus 256 KiB for each call.
+//! [`Client::put_object`], [`Client::put_stream`] and [`Object::read`] hold up to 256 KiB for each
+//! call outside the pool.
 //!
 //! The client may access local files directly (`std::fs` on the blocking pool); everything else
 //! goes through [`dfs_env::Env`].
@@ -125,6 +125,7 @@ pub use object::{Object, ObjectAttrs, ObjectStream, ObjectTarget};
 pub use options::{ConnectOptions, FirstRead, ListOptions, OpIds};
 pub use report::{ChangeReport, Listing, OpState, Page};
 pub use rpc::mutate::op_status_hint;
+pub use state::memory::{MemoryPermit, MemoryPool, MemoryShare, ShareStats};
 pub use sync::{Direction, SyncChange, SyncOptions, SyncProgress, SyncReport};
 pub use transfer::exclude::Excludes;
 pub use transfer::progress::{NoProgress, Progress};

@@ -1,6 +1,7 @@
 //! The options that callers pass to the client: endpoints, timeouts and operation ids.
 
 use crate::in_flight::InFlightChanges;
+use crate::state::memory::MemoryPool;
 use dfs_core::limits::{PAGE_ENTRIES_MAX, REQUEST_TIMEOUT};
 use dfs_core::types::{ClusterId, DfsPath, FileVersion, Name, ReadLevel};
 use dfs_net::ClientTls;
@@ -40,6 +41,8 @@ pub struct ConnectOptions {
     /// The calls with which the caller will start at once. They are sent while the client connects,
     /// which saves a round trip, and so show the state at some time after `connect` was called.
     pub first_reads: Vec<FirstRead>,
+    /// The memory for all transfers of the client. Default: 128 MiB in each direction.
+    pub memory: MemoryPool,
 }
 
 /// A call that is announced in [`ConnectOptions::first_reads`]. All but `Guess` are linearizable.
@@ -116,6 +119,7 @@ impl ConnectOptions {
             state_dir: None,
             in_flight: InFlightChanges::default(),
             first_reads: Vec::new(),
+            memory: MemoryPool::default(),
         }
     }
 }

@@ -1,5 +1,5 @@
 //! Limits the bytes that a transfer has on the network to what its line carries in about half a
-//! minute. Part of the window.
+//! minute. Part of the pacer.
 //!
 //! Concurrent chunks share the line and finish together. At 1 Mbit/s a full window would take 18
 //! minutes, which is longer than a proof lasts. It would also fill the connection's send buffer, and

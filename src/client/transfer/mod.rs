@@ -1,7 +1,8 @@
 //! Building blocks that uploads and downloads share.
 //!
 //! - `tree_hash`: a file's hash from those of its chunks
-//! - `window`, `buffers`, `rate`: the memory and the bandwidth of a transfer
+//! - `memory`: the pool from which all transfers take their memory
+//! - `pacer`, with `gate` and `rate`: the chunks in flight and the bandwidth of a transfer
 //! - `local`, `sparse`: reads of local files
 //! - `exclude`: the entries that a tree transfer leaves out
 //! - `small_files`: groups small files into requests
@@ -11,6 +12,8 @@ pub(crate) mod buffers;
 pub(crate) mod exclude;
 pub(crate) mod gate;
 pub(crate) mod local;
+pub(crate) mod memory;
+pub(crate) mod pacer;
 pub(crate) mod progress;
 mod rate;
 pub(crate) mod report;

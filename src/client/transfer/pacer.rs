@@ -1,0 +1,90 @@
+//! Paces a transfer on the network: its bandwidth limit, and how many chunks it has in flight. All
+//! files of the transfer share one pacer.
+
+use crate::transfer::gate::Gate;
+use crate::transfer::rate::RateLimit;
+use dfs_core::limits::{KIB, MIB};
+
+/// Bytes of one file in flight that saturate any network: as much as one connection accepts at a
+/// time.
+const SATURATION_BYTES: u64 = 48 << 20;
+/// One chunk being transmitted, one being synced and one being read.
+const CONCURRENT_CHUNKS_MIN: usize = 3;
+
+/// Under a bandwidth limit, pieces are so small that this many streams each move one per second.
+/// A stream that pauses for long would be taken for stalled.
+const PIECES_PER_SECOND: u64 = 64;
+/// Under a bandwidth limit, a download sends this many requests per second, each after a round trip.
+const BURSTS_PER_SECOND: u64 = 4;
+
+/// Maximum chunks of one file in flight, however small, because each uses a stream.
+const CONCURRENT_CHUNKS_MAX: usize = 64;
+
+/// The network limits of one transfer. Its memory comes from the client's pool.
+pub(crate) struct Pacer {
+    window_bytes: u64,
+    rate: Option<RateLimit>,
+    /// Admits the bytes that are on the network.
+    pub(crate) gate: Gate,
+}
+
+impl Pacer {
+    /// Creates a pacer for at most `window_bytes` in flight. `None`: the bandwidth is unlimited.
+    pub(crate) fn new(window_bytes: u64, bytes_per_second: Option<u64>) -> Pacer {
+        Pacer {
+            window_bytes,
+            rate: bytes_per_second.map(RateLimit::new),
+            gate: Gate::new(window_bytes),
+        }
+    }
+
+    /// Waits until the bandwidth limit allows `bytes` more. A stream calls this for each piece.
+    pub(crate) async fn throttle(&self, bytes: u64) {
+        if let Some(rate) = &self.rate {
+            rate.acquire(bytes).await;
+        }
+    }
+
+    /// Returns how many bytes a stream moves at a time: the granularity of progress, throttling and
+    /// stall detection.
+    pub(crate) fn piece_bytes(&self) -> usize {
+        let rate = self.rate.as_ref();
+        let bytes = rate.map_or(MIB, |rate| rate.bytes_per_second / PIECES_PER_SECOND);
+        bytes.clamp(KIB, MIB) as usize
+    }
+
+    /// Returns how many bytes a download may request at once; `None`: the bandwidth is unlimited.
+    pub(crate) fn burst_bytes(&self) -> Option<u64> {
+        let rate = self.rate.as_ref()?;
+        Some(rate.bytes_per_second.div_ceil(BURSTS_PER_SECOND))
+    }
+
+    /// Returns how many chunks of size `bytes` of one file to transfer concurrently: as many as
+    /// fit, at least one, and no more than saturate the network. Concurrent chunks share the
+    /// bandwidth and finish together, so each extra one must be sent again after an interruption.
+    pub(crate) fn chunk_concurrency(&self, bytes: u64) -> usize {
+        let fit = usize::try_from(self.window_bytes / bytes.max(1)).unwrap_or(usize::MAX);
+        let saturation_bytes = match &self.rate {
+            Some(rate) => rate.bytes_per_second.min(SATURATION_BYTES),
+            None => SATURATION_BYTES,
+        };
+        let useful = usize::try_from(saturation_bytes / bytes.max(1)).unwrap_or(usize::MAX);
+        fit.min(useful.max(CONCURRENT_CHUNKS_MIN))
+            .clamp(1, CONCURRENT_CHUNKS_MAX)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn concurrency_follows_the_window_and_the_chunk_size() {
+        assert_eq!(Pacer::new(KIB, None).chunk_concurrency(MIB), 1);
+        let pacer = Pacer::new(128 * MIB, None);
+        assert_eq!(pacer.chunk_concurrency(16 * MIB), 3);
+        assert_eq!(pacer.chunk_concurrency(64 * MIB), 2);
+        assert_eq!(pacer.chunk_concurrency(4 * MIB), 12);
+        assert_eq!(pacer.chunk_concurrency(1), CONCURRENT_CHUNKS_MAX);
+    }
+}
