@@ -5,6 +5,7 @@
 //! - [`limits`]: every limit and default.
 //! - [`outboard`]: the verification of part of a chunk.
 //! - [`text`]: the escaping of untrusted text.
+//! - [`token_bucket`]: the one rate limiter.
 //! - [`codec`]: the binary encoding on the wire and on disk.
 //! - [`config`]: the settings, and the syntax of sizes and durations.
 
@@ -15,5 +16,6 @@ pub mod error;
 pub mod limits;
 pub mod outboard;
 pub mod text;
+pub mod token_bucket;
 pub mod types;
 mod values;
