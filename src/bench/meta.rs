@@ -216,7 +216,7 @@ async fn remove_tree(env: &Env, client: &Client, top: &DfsPath) -> Result<Vec<Me
         return Ok(measured);
     }
     loop {
-        let status = client.status().await?;
+        let status = client.cluster_status().await?;
         // Only administrators see the shards.
         if status.groups.is_empty() {
             return Ok(measured);

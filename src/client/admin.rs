@@ -10,8 +10,7 @@ use dfs_core::error::{Code, Error, Result};
 use dfs_core::types::{DfsPath, GroupId};
 use dfs_proto::{
     AccountRequest, AccountResponse, AdminRequest, AdminResponse, ClientRequest, ClientResponse,
-    ClusterStatus, FsckCursor, FsckPart, FsckReport, Overview, RecoveryOutcome, RecoveryRequest,
-    StatusInfo,
+    ClusterStatus, FsckPart, FsckReport, RecoveryOutcome, RecoveryRequest,
 };
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -29,21 +28,13 @@ const SHARD_LOOKUPS_MAX: u32 = 10;
 const SHARD_LOOKUP_INTERVAL: Duration = Duration::from_secs(1);
 
 impl Client {
-    /// Returns the cluster's health and the state of its nodes and groups.
-    ///
-    /// # Errors
-    /// `unavailable` if no node responds within the client's timeout.
-    pub async fn status(&self) -> Result<StatusInfo> {
-        Ok(self.overview().await?.status)
-    }
-
     /// Returns the state of all groups.
     ///
     /// # Errors
-    /// As [`Client::status`], whose list of groups is empty for an ordinary user; here that is
+    /// As [`Client::cluster_status`], whose list of groups is empty for an ordinary user; here that is
     /// `denied`.
     pub async fn shards(&self) -> Result<Vec<dfs_proto::GroupInfo>> {
-        let groups = self.status().await?.groups;
+        let groups = self.cluster_status().await?.groups;
         if self.with_hello(|hello| hello.admin) {
             return Ok(groups);
         }
@@ -51,13 +42,10 @@ impl Client {
         Err(error.hint("use an administrator's identity"))
     }
 
-    /// Like [`Client::status`], with the state of the ring. Fails in the same way.
-    pub async fn overview(&self) -> Result<Overview> {
-        Ok(self.cluster_status().await?.into_overview())
-    }
-
-    /// Like [`Client::overview`], with a code for each reason, the lost files, and the disks and
-    /// traffic of each node. It also tells an unknown figure from zero. Fails in the same way.
+    /// Returns the cluster's health and the state of its nodes and groups.
+    ///
+    /// # Errors
+    /// `unavailable` if no node responds within the client's timeout.
     pub async fn cluster_status(&self) -> Result<ClusterStatus> {
         // Prefer a node that has the root group. Without one, any node reports what it sees.
         if let Some(node) = self.with_hello(|it| (!it.down.is_empty()).then_some(it.node)) {
@@ -68,11 +56,6 @@ impl Client {
             .await?
         {
             ClientResponse::ClusterStatus(status) => Ok(*status),
-            // A node of version 0.18 does not say who it is, but is usually the one first reached.
-            ClientResponse::Overview(overview) => {
-                let node = self.with_hello(|hello| hello.node);
-                Ok(ClusterStatus::from_overview(node, overview))
-            }
             _ => Err(unexpected_response("a status")),
         }
     }
@@ -163,10 +146,7 @@ impl Client {
     /// Checks the shard that owns `path`, in several requests.
     async fn fsck_shard(&self, path: &DfsPath, chunks: bool) -> Result<FsckPart> {
         let (mut all, mut from) = (FsckPart::default(), None);
-        let (mut has_references, mut has_bytes) = (false, false);
         loop {
-            has_references |= matches!(from, Some(FsckCursor::References(_)));
-            has_bytes |= matches!(from, Some(FsckCursor::Chunks(_)));
             let request = ClientRequest::FsckPart {
                 path: path.clone(),
                 chunks,
@@ -185,12 +165,7 @@ impl Client {
             };
             all.append(found);
             if next.is_none() {
-                if has_references && has_bytes == chunks {
-                    return Ok(all);
-                }
-                // Version 0.18 runs the phases in the other order, so a change of the leader during
-                // an upgrade can skip one.
-                (all, has_references, has_bytes) = Default::default();
+                return Ok(all);
             }
             from = next;
         }
@@ -293,7 +268,7 @@ impl Client {
     /// Sends an administrative request about node names, dry runs, drains or settings.
     ///
     /// # Errors
-    /// As [`Client::admin`]; `usage` from a node older than 0.19.
+    /// As [`Client::admin`].
     pub async fn control(
         &self,
         request: dfs_proto::ControlRequest,
@@ -370,13 +345,12 @@ impl Client {
         if let Some(change) = change {
             self.core.in_flight.unregister(change);
         }
-        // A node cannot decode a request that is newer than the node.
-        let version = self.with_hello(|hello| hello.version.clone());
-        result.map_err(|error| match (error.code, &error.hint) {
-            (Code::Usage, None) if version != env!("CARGO_PKG_VERSION") => error.hint(format!(
-                "the node runs dfs {version}, and may need an upgrade"
-            )),
-            _ => error,
+        result.map_err(|error| {
+            if !error.is_unknown_request() {
+                return error;
+            }
+            let level = self.with_hello(dfs_proto::HelloResponse::feature_level);
+            error.hint(format!("a node runs dfs {level}, and may need an upgrade"))
         })
     }
 }

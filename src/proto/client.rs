@@ -7,7 +7,7 @@ use crate::admin::status::ClusterStatus;
 use crate::admin::{AdminRequest, AdminResponse};
 use crate::info::{
     Accounts, DeletedInfo, EntryInfo, ExtentPage, FsckCursor, FsckPart, HelloResponse, Located,
-    NodeAddress, Overview, Resolved,
+    NodeAddress, Resolved,
 };
 use crate::lease::LockScope;
 use crate::lock_query::{LockInfo, LockQuery, LockResponse};
@@ -168,8 +168,8 @@ pub enum ClientRequest {
     },
     /// A request that only administrators may send.
     Admin(AdminRequest),
-    /// Like `ClusterStatus`, in the form of version 0.18.
-    Overview,
+    /// No supported client sends it. It keeps the positions of later variants.
+    Retired,
     /// Addresses an encoded request that contains no path to a specific shard. Without this
     /// wrapper, such a request goes to the shard of `/`.
     ForShard {
@@ -281,10 +281,7 @@ impl ClientRequest {
                 "a request of this kind may have at most {SMALL_REQUEST_BYTES_MAX} bytes, not {bytes}"
             )));
         }
-        codec::decode_within(frame, REQUEST_LIST_BYTES_MAX).map_err(|error| Error {
-            hint: error.hint,
-            ..Error::usage(format!("cannot decode the request ({})", error.message))
-        })
+        codec::decode_within(frame, REQUEST_LIST_BYTES_MAX).map_err(Error::undecodable_request)
     }
 
     /// Encodes a `ForKey` that contains this request.
@@ -326,43 +323,6 @@ impl ClientRequest {
     /// consistency level.
     pub fn since(&self) -> Option<ShardIndex> {
         self.level()?.since()
-    }
-
-    /// Returns a request that a node of version 0.15 understands and that serves the same purpose,
-    /// if this one is newer and has such a form. That node rejects a newer one with `usage`.
-    pub fn for_older_node(&self) -> Option<ClientRequest> {
-        match self {
-            _ if matches!(self.level(), Some(ReadLevel::BoundedSince { .. })) => {
-                Some(self.clone().at_level(ReadLevel::Linearizable))
-            }
-            ClientRequest::ListWithPosition {
-                path,
-                after,
-                limit,
-                attrs,
-                level,
-            } => Some(ClientRequest::List {
-                path: path.clone(),
-                after: after.clone(),
-                limit: *limit,
-                attrs: *attrs,
-                known: None,
-                level: *level,
-            }),
-            ClientRequest::Staged { shard, chunks, .. } => {
-                let known = ClientRequest::Known(chunks.iter().map(|(_, chunk)| *chunk).collect());
-                Some(ClientRequest::ForShard {
-                    shard: *shard,
-                    request: codec::encode(&known).into(),
-                })
-            }
-            ClientRequest::ClusterStatus => Some(ClientRequest::Overview),
-            ClientRequest::StatUnless { path, level, .. } => Some(ClientRequest::Stat {
-                path: path.clone(),
-                level: *level,
-            }),
-            _ => None,
-        }
     }
 
     /// Returns the consistency level of a read; `None` for other requests.
@@ -454,7 +414,8 @@ pub enum ClientResponse {
         nodes: Vec<NodeAddress>,
     },
     Admin(AdminResponse),
-    Overview(Overview),
+    /// No supported node sends it. It keeps the positions of later variants.
+    Retired,
     /// Response to a read with [`ReadLevel::Since`] or [`ReadLevel::BoundedSince`]. A node without
     /// a replica of the shard sends a plain `Failed` instead.
     AsOf {
@@ -484,7 +445,7 @@ pub enum ClientResponse {
         more: bool,
         time: WallTime,
         /// The shard and its position for a recursive watch, in the state that was listed. `None`:
-        /// the user may not watch the directory, or the shard is not upgraded yet.
+        /// the user may not watch the directory.
         position: Option<(GroupId, Position)>,
         /// The `known` of a later `List`. Unlike `dir`, it may cover the subdirectories.
         validator: DirTag,

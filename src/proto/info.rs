@@ -5,8 +5,8 @@ use crate::ticket::{Proof, ReadTicket};
 use bytes::Bytes;
 use dfs_core::types::{
     Attrs, ChunkHash, ClusterId, ClusterIncarnation, DfsPath, DirTag, DirVersion, Extension,
-    Extent, FileId, FileInfo, Gid, GroupId, Kind, Name, NameRange, NodeId, RecursiveStats,
-    ShardTime, Uid, Xattrs,
+    Extent, FeatureLevel, FileId, FileInfo, Gid, GroupId, Kind, Name, NameRange, NodeId,
+    RecursiveStats, ShardTime, Uid, Xattrs,
 };
 use serde::{Deserialize, Serialize};
 
@@ -189,7 +189,8 @@ pub struct HelloResponse {
     pub group: (Gid, String),
     /// Whether the caller is an administrator.
     pub admin: bool,
-    /// The dfs version that the node runs.
+    /// The dfs version that the node runs. While another node is older, the cluster's feature level
+    /// follows as build metadata, which every client can decode: `0.23.0+0.21`.
     pub version: String,
     pub routes: Vec<RouteInfo>,
     /// Addresses of the nodes in the routes, and of other nodes up to
@@ -197,6 +198,27 @@ pub struct HelloResponse {
     pub nodes: Vec<NodeAddress>,
     /// The nodes that have not responded to this one for some seconds.
     pub down: Vec<NodeId>,
+}
+
+impl HelloResponse {
+    /// Returns the `version` of this build in a cluster of this level.
+    pub fn version_at(level: FeatureLevel) -> String {
+        let own = env!("CARGO_PKG_VERSION");
+        if level < FeatureLevel::current() {
+            return format!("{own}+{level}");
+        }
+        own.to_owned()
+    }
+
+    /// Returns the dfs version that the node runs.
+    pub fn node_version(&self) -> &str {
+        self.version.split('+').next().unwrap_or_default()
+    }
+
+    /// Returns the cluster's feature level. A node before 0.23 reports its own instead.
+    pub fn feature_level(&self) -> FeatureLevel {
+        FeatureLevel::of(self.version.rsplit('+').next().unwrap_or_default())
+    }
 }
 
 /// The shard that owns a prefix, and its current time, for sessions that start using it.
@@ -222,29 +244,6 @@ pub struct LostQuorum {
     pub survivors: Vec<NodeId>,
 }
 
-/// The health of the cluster, its nodes and its groups.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct StatusInfo {
-    pub cluster: ClusterId,
-    /// `green`, `yellow` or `red`.
-    pub health: String,
-    /// Why the health is not green.
-    pub reasons: Vec<String>,
-    /// What an operator should know, although it does not affect the health.
-    pub notes: Vec<String>,
-    /// Any this many more nodes can fail now, without a loss of data or of a quorum.
-    pub failures_tolerated: u32,
-    pub nodes: Vec<NodeStatusInfo>,
-    pub groups: Vec<GroupInfo>,
-}
-
-/// The cluster status plus the health of the ring.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Overview {
-    pub status: StatusInfo,
-    pub ring: RingHealth,
-}
-
 /// Counts of missing and misplaced chunk copies, summed over the latest scans of the reporting
 /// nodes. A chunk that belongs on three nodes and is on none counts three times.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -260,25 +259,6 @@ pub struct RingHealth {
     /// Age of the oldest node's scan, in milliseconds; `None`: some node has not finished a scan
     /// yet.
     pub counted_ms_ago: Option<u64>,
-}
-
-/// The status of one node.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct NodeStatusInfo {
-    pub node: NodeId,
-    pub address: String,
-    pub state: String,
-    pub zone: String,
-    pub rack: String,
-    pub version: String,
-    /// Size in bytes of the file systems that hold the node's chunks.
-    pub disk_total: u64,
-    pub disk_available: u64,
-    pub chunks: u64,
-    pub chunk_bytes: u64,
-    /// Number of groups that this node leads.
-    pub leaders: u64,
-    pub uptime_ms: u64,
 }
 
 /// The status of one Raft group.

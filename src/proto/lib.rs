@@ -83,8 +83,8 @@ pub use heartbeat::{
 };
 pub use info::{
     Accounts, DeletedInfo, DirInfo, EntryInfo, ExtentPage, FsckCursor, FsckPart, FsckReport,
-    GroupInfo, HelloResponse, Located, LocatedExtent, LostQuorum, NodeAddress, NodeStatusInfo,
-    Overview, Resolved, RingHealth, RouteInfo, StatusInfo,
+    GroupInfo, HelloResponse, Located, LocatedExtent, LostQuorum, NodeAddress, Resolved,
+    RingHealth, RouteInfo,
 };
 pub use join::{JoinKind, JoinRequest, JoinResponse, Joined, REQUEST_BYTES_MAX};
 pub use lease::{

@@ -78,7 +78,10 @@ async fn only_a_node_acts_for_a_key_and_then_has_no_more_than_the_keys_rights() 
     let dir = path("/home/d");
     let made = reader.mkdir(&dir, 0o755, false, &OpIds::Automatic).await;
     assert_eq!(made.unwrap_err().code, Code::Denied);
-    assert_eq!(reader.status().await.unwrap_err().code, Code::Denied);
+    assert_eq!(
+        reader.cluster_status().await.unwrap_err().code,
+        Code::Denied
+    );
 
     // Not even an administrator's certificate replaces the secret.
     let admin = Identity::load(&node.path("data/admin.dfs")).unwrap();

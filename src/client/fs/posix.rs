@@ -1,15 +1,14 @@
-//! What a mount needs to ask besides the ordinary reads: whether the cluster supports it, where an
-//! entry has gone, and how much the cluster holds.
+//! What a mount needs to ask besides the ordinary reads: where an entry has gone, and how much the
+//! cluster holds.
 
 use crate::client::Client;
 use crate::error::unexpected_response;
-use crate::options::OpIds;
 use crate::rpc::call::Destination;
-use dfs_core::error::{Code, Reason, Result};
+use dfs_core::error::Result;
 use dfs_core::limits::COPIES;
-use dfs_core::types::{DfsPath, FileId, Precondition};
+use dfs_core::types::{DfsPath, FileId};
 use dfs_proto::space::Detail;
-use dfs_proto::{ClientRequest, ClientResponse, Located, Op, PosixOptions};
+use dfs_proto::{ClientRequest, ClientResponse, Located};
 
 /// The space of a cluster in bytes of file content, with the default number of copies.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -21,25 +20,6 @@ pub struct Capacity {
 }
 
 impl Client {
-    /// Checks that the shard of an existing path accepts [`Op::Posix`]. Changes nothing.
-    ///
-    /// # Errors
-    /// [`Reason::PosixUnsupported`] until all nodes are upgraded; otherwise those of a stat.
-    pub async fn ensure_posix(&self, path: &DfsPath) -> Result<()> {
-        let check = Op::Check {
-            path: path.clone(),
-            precondition: Precondition::Any,
-        };
-        let check = check.posix(PosixOptions::default());
-        match self.change(check, &OpIds::Automatic).await {
-            // An older node cannot decode the request.
-            Err(error) if error.code == Code::Usage && error.reason.is_none() => {
-                Err(Reason::PosixUnsupported.at(path))
-            }
-            checked => checked.map(drop),
-        }
-    }
-
     /// Finds a file or directory that had the path `last_known`. Follows its renames and those of
     /// its ancestors, also across shards, for as long as the changelog has them.
     ///
@@ -58,22 +38,17 @@ impl Client {
     /// Returns the usable space, as `dfs df` shows it. Any user may ask.
     ///
     /// # Errors
-    /// As [`Client::status`].
+    /// As [`Client::cluster_status`].
     pub async fn capacity(&self) -> Result<Capacity> {
-        let usable = match self.space(Detail::Capacity).await {
-            Ok(report) => report.usable,
-            // An older node cannot decode the request.
-            Err(error) if error.code == Code::Usage => None,
-            Err(error) => return Err(error),
-        };
-        if let Some(usable) = usable {
+        if let Some(usable) = self.space(Detail::Capacity).await?.usable {
             return Ok(Capacity {
                 total_bytes: usable.total,
                 available_bytes: usable.available,
             });
         }
         // A mount cannot report an unknown size, so estimate it from the nodes that have reported.
-        let mut nodes = self.status().await?.nodes;
+        let status = self.cluster_status().await?;
+        let mut nodes: Vec<_> = status.nodes.iter().filter_map(|node| node.usage).collect();
         nodes.retain(|node| node.disk_total > 0);
         Ok(Capacity {
             total_bytes: usable_bytes(nodes.iter().map(|node| node.disk_total).collect()),

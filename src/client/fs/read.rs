@@ -55,8 +55,7 @@ impl Client {
         let request = |path, level| ClientRequest::StatUnless { path, known, level };
         match self.read_path(path, level, request).await? {
             ClientResponse::NotModified => Ok(None),
-            // An older node does not compare.
-            ClientResponse::Stat(info) => Ok(Some(info).filter(|info| StatTag::of(info) != known)),
+            ClientResponse::Stat(info) => Ok(Some(info)),
             _ => Err(unexpected_response("attributes").at(path)),
         }
     }

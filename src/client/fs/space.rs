@@ -15,8 +15,8 @@ impl Client {
     /// only the usable space.
     ///
     /// # Errors
-    /// `unavailable` if no node responds; `usage` if the node is older than dfs 0.19. A node or shard
-    /// that does not respond only makes figures unknown.
+    /// `unavailable` if no node responds. A node or shard that does not respond only makes figures
+    /// unknown.
     pub async fn space(&self, detail: Detail) -> Result<SpaceReport> {
         let request = SpaceRequest::Report(detail);
         match self.call_space(Destination::Any, request).await? {

@@ -3,7 +3,7 @@
 use crate::client::Client;
 use crate::error::unexpected_response;
 use crate::lock::lease::{Lease, Renewer};
-use crate::lock::send::{Grant, is_from_older_node, millis};
+use crate::lock::send::{Grant, millis};
 use crate::rpc::call::Destination;
 use dfs_core::error::{Code, Error, Reason, Result};
 use dfs_core::limits::BATCH_ITEMS_MAX;
@@ -191,8 +191,6 @@ impl Client {
                         found
                     }
                     Ok(_) => return Err(unexpected_response("locks")),
-                    // A shard has no locks before all nodes are upgraded.
-                    Err(error) if is_from_older_node(&error) => break,
                     Err(error) => return Err(error.at(path)),
                 };
                 for (index, lock) in left.drain(..found.len()).zip(found) {

@@ -51,7 +51,7 @@ impl Client {
         let client = self.with_lock_tokens([]);
         let sent = Box::pin(client.send(&change)).await;
         let sent = sent.and_then(|sent| sent.into_single());
-        let (_, output) = sent.map_err(|error| for_older_node(error).at(op.path()))?;
+        let (_, output) = sent.map_err(|error| error.at(op.path()))?;
         let (Some(token), Effect::Leased { shard, .. }) = (op.token(&output), output.effect) else {
             return Ok(None);
         };
@@ -125,7 +125,7 @@ impl Client {
     ) -> Result<LockResponse> {
         let request = ClientRequest::Lock(query);
         let response = Box::pin(self.call_with_timeout(to, &request, QUERY_ATTEMPT_TIMEOUT));
-        match response.await.map_err(for_older_node)? {
+        match response.await? {
             ClientResponse::Lock(response) => Ok(response),
             _ => Err(unexpected_response("the state of a lock")),
         }
@@ -135,17 +135,4 @@ impl Client {
 /// Returns whether a rejection may only mean that the path leads to another file, or to none.
 fn may_have_moved(error: &Error) -> bool {
     matches!(error.code, Code::NotFound | Code::Conflict) || error.is(Reason::LeaseLost)
-}
-
-/// Returns whether a node could not decode a request about locks, as one of version 0.15 cannot.
-/// Every other `usage` error of such a request has a reason.
-pub(super) fn is_from_older_node(error: &Error) -> bool {
-    error.code == Code::Usage && error.reason.is_none()
-}
-
-fn for_older_node(error: Error) -> Error {
-    match is_from_older_node(&error) {
-        true => Reason::LeasesUnsupported.into(),
-        false => error,
-    }
 }

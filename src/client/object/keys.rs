@@ -4,7 +4,7 @@
 use crate::client::Client;
 use crate::options::OpIds;
 use crate::rpc::change::Change;
-use dfs_core::error::{Code, Reason, Result};
+use dfs_core::error::{Reason, Result};
 use dfs_core::types::{DfsPath, ETag, Precondition, Replacement, Xattrs};
 use dfs_proto::{AttrChanges, Effect, ObjectOp, ObjectStep, Op, XattrChange};
 
@@ -100,9 +100,7 @@ impl Client {
             };
             let op = ObjectOp::new(bucket, path, step);
             match self.change_shared(op.into()).await {
-                // The leader or the shard is too old. Other faults of the metadata have a reason,
-                // and those of the key recur below.
-                Err(error) if error.code == Code::Usage && error.reason.is_none() => {}
+                Err(error) if error.is_unknown_request() => {}
                 result => return result.map(drop),
             }
         }

@@ -123,7 +123,6 @@ impl Client {
         mut retry: Retry,
         attempt_timeout: Duration,
     ) -> Result<ClientResponse> {
-        let has_watermark = request.since().is_some();
         let mut request = Cow::Borrowed(request);
         let mut frame = self.encode_request(&request);
         let timeout = self.core.timeout;
@@ -144,16 +143,6 @@ impl Client {
             let survivor = self.survivor_for(first_to, &request, &tried);
             let next = survivor.map_or(to, Destination::Node);
             let (recipient, result) = self.attempt(next, &frame, limit).await;
-            if matches!(&result, Ok(ClientResponse::Failed(error)) if error.code == Code::Usage)
-                && let Some(older) = request.for_older_node()
-            {
-                frame = self.encode_request(&older);
-                request = Cow::Owned(older);
-                continue;
-            }
-            if has_watermark && request.since().is_none() {
-                self.core.watermarks.record_read_without_index();
-            }
             let accepted =
                 result.and_then(|response| self.core.watermarks.accept(&request, response));
             let cause = match accepted.map(fail_if_first_is_transient) {

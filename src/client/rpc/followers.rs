@@ -9,7 +9,7 @@ use crate::client::Client;
 use crate::conn::retry::Retry;
 use crate::error::is_transient;
 use crate::rpc::call::{Destination, fail_if_first_is_transient};
-use dfs_core::error::{Code, Result};
+use dfs_core::error::Result;
 use dfs_core::types::{GroupId, NodeId, ReadLevel};
 use dfs_proto::{ClientRequest, ClientResponse};
 use std::time::Duration;
@@ -43,8 +43,7 @@ impl Client {
                 Ok(ClientResponse::Failed(error)) | Err(error) => error,
                 Ok(response) => return Some(Ok(response)),
             };
-            // An older node rejects a request that it does not know with `usage`.
-            if !is_transient(&error) && error.code != Code::Usage {
+            if !is_transient(&error) && !error.is_unknown_request() {
                 return Some(Err(error));
             }
             tracing::debug!(%error, %node, %shard, "a follower did not serve a read");

@@ -9,7 +9,6 @@ use dfs_core::types::{ClusterIncarnation, GroupId, LogIndex, ReadLevel, ShardInd
 use dfs_proto::{ClientRequest, ClientResponse};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
-use tokio::time::Instant;
 
 /// The highest log index seen for each shard. Shared by all clones of a client.
 #[derive(Debug, Default)]
@@ -17,8 +16,6 @@ pub(crate) struct ReadWatermarks {
     shards: Mutex<BTreeMap<GroupId, LogIndex>>,
     /// The cluster's incarnation in which they were seen.
     incarnation: Mutex<ClusterIncarnation>,
-    /// When a node of version 0.15 last served a bounded read, without reporting an index.
-    read_without_index: Mutex<Option<Instant>>,
 }
 
 impl ReadWatermarks {
@@ -42,19 +39,10 @@ impl ReadWatermarks {
         match level {
             ReadLevel::Stale | ReadLevel::Since(_) => ReadLevel::Since(since()),
             ReadLevel::Bounded(ms) | ReadLevel::BoundedSince { ms, .. } => {
-                let elapsed = self.read_without_index.lock().map(|at| at.elapsed());
-                let elapsed = elapsed.and_then(|time| u64::try_from(time.as_millis()).ok());
-                let (ms, since) = (ms.min(elapsed.unwrap_or(u64::MAX)), since());
-                ReadLevel::BoundedSince { ms, since }
+                ReadLevel::BoundedSince { ms, since: since() }
             }
             ReadLevel::Linearizable | ReadLevel::Follower => level,
         }
-    }
-
-    /// Makes later bounded reads at least as recent as this moment, at which one ended that cannot
-    /// advance a watermark.
-    pub(crate) fn record_read_without_index(&self) {
-        *self.read_without_index.lock() = Some(Instant::now());
     }
 
     /// Unwraps the response to a stale or bounded read, which may be a failure, and advances the
@@ -136,22 +124,6 @@ mod tests {
         assert_eq!(elsewhere, ReadLevel::Since(nothing));
         let fresh = ReadLevel::Linearizable;
         assert_eq!(watermark.level(SHARD, fresh), fresh);
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn bounded_read_is_no_older_than_one_without_an_index() {
-        let watermark = ReadWatermarks::default();
-        let begin = || watermark.level(SHARD, ReadLevel::Bounded(5_000));
-        let bounded = |ms, index| ReadLevel::BoundedSince {
-            ms,
-            since: at(index),
-        };
-        assert_eq!(begin(), bounded(5_000, 0));
-        let response = watermark.accept(&stat_request(begin()), as_of(at(4)));
-        response.unwrap();
-        watermark.record_read_without_index();
-        tokio::time::sleep(std::time::Duration::from_millis(70)).await;
-        assert_eq!(begin(), bounded(70, 4));
     }
 
     #[test]

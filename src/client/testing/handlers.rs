@@ -24,10 +24,8 @@ use dfs_shard::{WriteBatch, apply};
 impl State {
     /// Handles a request. A lagging node still serves stale reads and reports its log index.
     pub(super) fn handle(&mut self, node: NodeId, call: ClientRequest) -> Result<ClientResponse> {
-        let is_new =
-            call.for_older_node().is_some() || matches!(call, ClientRequest::Replicas { .. });
-        if self.nodes[&node].is_old && is_new {
-            return Err(Error::usage("cannot decode the request"));
+        if self.nodes[&node].is_old && matches!(call, ClientRequest::Staged { .. }) {
+            return Err(Error::usage("cannot decode the request (malformed bytes)"));
         }
         let since = call.since();
         let response = self.dispatch(node, call);
@@ -75,7 +73,7 @@ impl State {
                 }
                 ClientResponse::FsckPart {
                     found: FsckPart::default(),
-                    next: next_fsck_phase(from, chunks, self.nodes[&node].is_old),
+                    next: next_fsck_phase(from, chunks),
                 }
             }
             ClientRequest::Pin {
@@ -475,14 +473,13 @@ impl State {
     }
 }
 
-/// Returns the phase of a check that follows `from`. An old node checks the references first.
-fn next_fsck_phase(from: Option<FsckCursor>, chunks: bool, is_old: bool) -> Option<FsckCursor> {
+/// Returns the phase of a check that follows `from`.
+fn next_fsck_phase(from: Option<FsckCursor>, chunks: bool) -> Option<FsckCursor> {
     let references = Some(FsckCursor::References(ChunkHash([0; 32])));
     let bytes = chunks.then(|| FsckCursor::Chunks(Vec::new()));
-    match (from, is_old) {
-        (None, false) => bytes.or(references),
-        (None, true) | (Some(FsckCursor::Chunks(_)), false) => references,
-        (Some(FsckCursor::References(_)), true) => bytes,
-        (Some(_), _) => None,
+    match from {
+        None => bytes.or(references),
+        Some(FsckCursor::Chunks(_)) => references,
+        Some(_) => None,
     }
 }

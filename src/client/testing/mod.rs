@@ -100,7 +100,7 @@ pub(crate) struct NodeState {
     pub(crate) chunks: HashMap<ChunkHash, Bytes>,
     /// Chunks that the node knows to be corrupt.
     pub(crate) corrupt: HashSet<ChunkHash>,
-    /// The node rejects the requests that version 0.15 does not know.
+    /// The node rejects the requests that version 0.21 does not know.
     pub(crate) is_old: bool,
     /// The node's disk is full.
     pub(crate) full: bool,

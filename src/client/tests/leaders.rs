@@ -384,24 +384,6 @@ async fn long_request_restarts_on_the_next_leader() {
     cleaned.unwrap();
 }
 
-#[tokio::test(start_paused = true)]
-async fn fsck_starts_over_if_an_upgrade_would_skip_a_phase() {
-    let cluster = TestCluster::new(3);
-    cluster.state().node(1).is_old = true;
-    let client = cluster.client(None).await;
-    cluster.set_processing_time(ms(60_000));
-    let upgrade = async {
-        // The old leader has checked the tree, and is at the references.
-        sleep(ms(90_000)).await;
-        cluster.elect(Some(2));
-    };
-    let started = Instant::now();
-    let (checked, ()) = tokio::join!(client.fsck(path("/d"), true), upgrade);
-    checked.unwrap();
-    // Two phases, then all three.
-    assert!(started.elapsed() >= ms(5 * 60_000));
-}
-
 /// Returns a second shard rooted at `below`; `None`: it no longer exists, or does not exist yet.
 fn second(below: Option<&str>) -> SecondShard {
     SecondShard {

@@ -1,11 +1,9 @@
-//! Tests of where follower and bounded reads go, and of validators.
+//! Tests of where follower and bounded reads go.
 
-use crate::StatTag;
 use crate::client::Client;
 use crate::testing::TestCluster;
 use crate::tests::leaders::{mkdir, ms};
 use crate::tests::path;
-use dfs_core::error::Code;
 use dfs_core::types::{NodeId, ReadLevel};
 use tokio::time::sleep;
 
@@ -63,23 +61,4 @@ async fn bounded_reads_are_monotonic() {
     client.stat(path("/d/a"), BOUNDED).await.unwrap();
     let asked: Vec<_> = cluster.counts().reads.into_keys().collect();
     assert_eq!(asked, [NodeId(1), NodeId(3)]);
-}
-
-#[tokio::test(start_paused = true)]
-async fn old_nodes_serve_bounded_and_validated_reads() {
-    let cluster = TestCluster::new(3);
-    for node in 1..=3 {
-        cluster.state().node(node).is_old = true;
-    }
-    let client = cluster.client(None).await;
-    assert_eq!(servers(&cluster, &client, BOUNDED).await, [1]);
-    for level in [ReadLevel::Linearizable, BOUNDED, ReadLevel::Stale] {
-        let known = StatTag::of(&client.stat(path("/d"), level).await.unwrap());
-        let same = client.stat_unless(path("/d"), known, level).await;
-        assert_eq!(same.unwrap(), None);
-        let other = client.stat_unless(path("/"), known, level).await;
-        assert!(other.unwrap().is_some());
-        let missing = client.stat_unless(path("/none"), known, level).await;
-        assert_eq!(missing.unwrap_err().code, Code::NotFound);
-    }
 }

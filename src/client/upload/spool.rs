@@ -236,7 +236,14 @@ async fn staged(upload: &Upload<'_>, chunks: &[(u64, ChunkId)]) -> Result<Option
         chunks: chunks.to_vec(),
     };
     let client = upload.writer.client;
-    match client.call(Destination::Shard(shard), &request).await {
+    let mut response = client.call(Destination::Shard(shard), &request).await;
+    if matches!(&response, Err(error) if error.is_unknown_request()) {
+        // A leader of version 0.21 misses no chunk in this lookup.
+        let known = ClientRequest::Known(chunks.iter().map(|(_, chunk)| *chunk).collect());
+        let known = crate::rpc::route::for_shard(shard, known);
+        response = client.call(Destination::Shard(shard), &known).await;
+    }
+    match response {
         Ok(ClientResponse::Proofs(proofs)) if proofs.len() == chunks.len() => {
             Ok(proofs.into_iter().collect())
         }

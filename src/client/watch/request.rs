@@ -5,7 +5,7 @@ use crate::client::{Client, RequestFrame};
 use crate::conn::retry::{Backoff, Retry};
 use crate::error::{is_transient, unexpected_response, user_error};
 use dfs_core::codec;
-use dfs_core::error::{Code, Error, Reason, Result, WatchEnd};
+use dfs_core::error::{Error, Result};
 use dfs_core::types::{GroupId, NodeId};
 use dfs_proto::watch::{
     Answer, Point, Position, WatchQuery, WatchRequest, WatchResponse, WatchScope,
@@ -110,10 +110,6 @@ impl Client {
         *target = Some(conn.node);
         match codec::decode(&conn.poll(&*pool.dialer, frame.bytes(), limit).await?)? {
             ClientResponse::Watch(response) => Ok(response),
-            // A node of version 0.15 cannot decode the request.
-            ClientResponse::Failed(error) if error.code == Code::Usage && error.path.is_none() => {
-                Err(Reason::Watch(WatchEnd::Unsupported).into())
-            }
             ClientResponse::Failed(error) => Err(error),
             _ => Err(unexpected_response("changes")),
         }

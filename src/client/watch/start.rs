@@ -198,23 +198,16 @@ impl Client {
             level,
         };
         let response = self.call(to, &request).await.map_err(|it| it.at(path))?;
-        let (dir, entries, more, time, position, validator) = match response {
-            ClientResponse::ListWithPosition {
-                dir,
-                entries,
-                more,
-                time,
-                position,
-                validator,
-            } => (dir, entries, more, time, position, validator),
-            // From a node of version 0.15.
-            ClientResponse::List {
-                dir,
-                entries,
-                more,
-                time,
-            } => (dir, entries, more, time, None, dir),
-            _ => return Err(unexpected_response("a listing").at(path)),
+        let ClientResponse::ListWithPosition {
+            dir,
+            entries,
+            more,
+            time,
+            position,
+            validator,
+        } = response
+        else {
+            return Err(unexpected_response("a listing").at(path));
         };
         let page = Page {
             dir,

@@ -211,8 +211,6 @@ async fn list(client: &Client, cx: &Context) -> Outcome {
     let limits: BTreeMap<Uid, RateLimits> = match client.admin(AdminRequest::RateLimits).await {
         Ok(AdminResponse::RateLimits(limits)) => limits.into_iter().collect(),
         Ok(_) => return Err(Failure::unexpected_response("user")),
-        // The node is older than 0.16, so no limits can be set yet.
-        Err(error) if error.code == Code::Usage => BTreeMap::new(),
         Err(error) => return Err(error.into()),
     };
     let rows = users.into_iter().map(|user| ListedJson {

@@ -2,7 +2,7 @@
 
 use crate::admin::node::show_done;
 use crate::output::config::{SettingRow, render_settings};
-use crate::output::error::{Failure, Outcome, print_note};
+use crate::output::error::{Failure, Outcome};
 use crate::support::confirm::ConfirmFlags;
 use crate::support::context::Context;
 use dfs_client::{Client, OpIds};
@@ -99,9 +99,6 @@ async fn show(only: Option<Setting>, cx: &Context) -> Outcome {
         .collect();
     if cx.json() {
         return cx.out.json(&SettingsJson { settings: &rows });
-    }
-    if info.nodes.iter().any(|(_, own)| own.is_none()) {
-        print_note("nodes that run a version before 0.19 do not report their own values");
     }
     cx.out
         .write(|out| write!(out, "{}", render_settings(&rows)))

@@ -208,8 +208,6 @@ async fn allow(
         Ok(impact) => Some(impact),
         // The node is removed already.
         Err(Failure::Error(e)) if e.code == Code::NotFound && is_checked => None,
-        // A node before 0.19 cannot tell the impact, but can do the action.
-        Err(Failure::Error(e)) if e.code == Code::Usage && (is_checked || !confirm.dry_run) => None,
         Err(failure) => return Err(failure),
     };
     confirm.allow_with(cx, &action, impact.as_ref()).await
@@ -235,11 +233,7 @@ async fn list(client: &Client, cx: &Context) -> Outcome {
     let AdminResponse::Nodes(nodes) = client.admin(AdminRequest::Nodes).await? else {
         return Err(Failure::unexpected_response("node"));
     };
-    let names = match names(client).await {
-        // A node before 0.19 knows no names.
-        Err(Failure::Error(e)) if e.code == Code::Usage => Vec::new(),
-        names => names?,
-    };
+    let names = names(client).await?;
     let name_of = |node: NodeId| {
         let at = names.binary_search_by_key(&node, |(id, ..)| *id).ok()?;
         Some(names[at].1.as_str())

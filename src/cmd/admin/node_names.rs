@@ -10,9 +10,6 @@ use dfs_proto::{ControlRequest, ControlResponse};
 pub type Names = Vec<(NodeId, String, bool)>;
 
 /// Returns the names of all nodes.
-///
-/// # Errors
-/// `usage` if the node that responds is older than 0.19.
 pub async fn names(client: &Client) -> Outcome<Names> {
     match client.control(ControlRequest::Names).await? {
         ControlResponse::Names(names) => Ok(names),

@@ -100,15 +100,10 @@ fn render_in_full(status: &ClusterStatus, role: CheckRole) -> String {
     let mut text = String::new();
     for all in by_code(status, role) {
         let (code, hint) = (safe(&all[0].code), safe(&all[0].hint));
-        // Version 0.18 reports different problems under this one code.
-        let shown = match code == "unclassified" {
-            true => 4 * CHECKS_PER_CODE_MAX,
-            false => CHECKS_PER_CODE_MAX,
-        };
-        for check in all.iter().take(shown) {
+        for check in all.iter().take(CHECKS_PER_CODE_MAX) {
             text += &format!("  [{code}] {}\n", safe(&check.message));
         }
-        if let more @ 1.. = all.len().saturating_sub(shown) {
+        if let more @ 1.. = all.len().saturating_sub(CHECKS_PER_CODE_MAX) {
             text += &format!("  [{code}] and {more} more; `dfs status --json` lists them\n");
         }
         if code == "data_lost" {

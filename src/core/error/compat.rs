@@ -1,5 +1,5 @@
-//! Hides the reasons that were added after dfs 0.21 from older clients and nodes, which would fail
-//! to decode the entire response. Nodes encode their responses through [`encode_for`].
+//! Keeps errors compatible with older feature levels. Nodes encode their responses through
+//! [`encode_for`], which hides the reasons that would make the receiver fail to decode all of it.
 //!
 //! An error loses such a reason, and keeps its code, message and hint. The rejection of an
 //! operation has no text, so it gets an older reason with the same exit status. Errors are nested
@@ -7,37 +7,77 @@
 
 use crate::error::code::Code;
 use crate::error::reason::{Invalid, Reason};
-use crate::values::GroupId;
+use crate::error::report::Error;
+use crate::values::{FeatureLevel, GroupId};
 use serde::{Serialize, Serializer};
 use std::cell::Cell;
 
-/// The first version that can decode all reasons.
-pub const ALL_REASONS_SINCE: [u64; 3] = [0, 22, 0];
+/// The last variants of `Reason` and `Invalid` that each level can decode.
+const LAST_REASONS: [(FeatureLevel, Reason, Invalid); 3] = [
+    (FeatureLevel::OLDEST, Reason::StalePath, Invalid::Part),
+    (
+        FeatureLevel::V0_22,
+        Reason::TooManyUserShards { max: 0 },
+        Invalid::Part,
+    ),
+    (FeatureLevel::V0_23, Reason::UnknownRequest, Invalid::Part),
+];
+
+/// How the messages start that nodes before 0.23 send instead of [`Reason::UnknownRequest`].
+const UNKNOWN_REQUEST_MESSAGES: [&str; 2] = [
+    "cannot decode the request (malformed",
+    "a directory keeps no S3 metadata",
+];
 
 thread_local! {
-    /// Whether a reason has been hidden; `None` unless this thread encodes for an older build.
-    static HAS_HIDDEN: Cell<Option<bool>> = const { Cell::new(None) };
+    /// The level for which this thread encodes a response; `None`: it encodes none.
+    static RECEIVER: Cell<Option<FeatureLevel>> = const { Cell::new(None) };
+    /// Whether a reason of that response has been hidden.
+    static HAS_HIDDEN: Cell<bool> = const { Cell::new(false) };
 }
 
-/// Returns the result of `encode`, with only reasons that its receiver can decode. `is_current`
-/// says whether the receiver runs [`ALL_REASONS_SINCE`] or newer, and is called only if that
-/// matters.
-pub fn encode_for(is_current: impl FnOnce() -> bool, encode: impl Fn() -> Vec<u8>) -> Vec<u8> {
+impl Error {
+    /// Converts the failure to decode a request into the `usage` error for its sender. Unless the
+    /// request has exceeded a limit, the reason is [`Reason::UnknownRequest`].
+    pub fn undecodable_request(cause: Error) -> Error {
+        Error {
+            reason: (cause.code != Code::Usage).then_some(Reason::UnknownRequest),
+            hint: cause.hint,
+            ..Error::usage(format!("cannot decode the request ({})", cause.message))
+        }
+    }
+
+    /// Returns whether a node of any level has rejected a request as too new, without executing it.
+    pub fn is_unknown_request(&self) -> bool {
+        let starts_with = |start: &str| self.message.starts_with(start);
+        self.is(Reason::UnknownRequest)
+            || (self.code == Code::Usage && UNKNOWN_REQUEST_MESSAGES.into_iter().any(starts_with))
+    }
+}
+
+/// Returns the result of `encode`, with only reasons that its receiver can decode. `receiver`
+/// returns the receiver's level, and is called only if that matters.
+pub fn encode_for(
+    receiver: impl FnOnce() -> FeatureLevel,
+    encode: impl Fn() -> Vec<u8>,
+) -> Vec<u8> {
     /// Ends the hiding even if `encode` panics.
     struct Reset;
     impl Drop for Reset {
         fn drop(&mut self) {
-            HAS_HIDDEN.set(None);
+            RECEIVER.set(None);
+            HAS_HIDDEN.set(false);
         }
     }
 
     let _reset = Reset;
-    HAS_HIDDEN.set(Some(false));
+    RECEIVER.set(Some(FeatureLevel::OLDEST));
     let compatible = encode();
-    if HAS_HIDDEN.take() == Some(true) && is_current() {
-        return encode();
+    if !HAS_HIDDEN.get() {
+        return compatible;
     }
-    compatible
+    RECEIVER.set(Some(receiver().max(FeatureLevel::OLDEST)));
+    encode()
 }
 
 /// Serializes the reason of a rejection.
@@ -67,19 +107,23 @@ pub(super) fn optional_reason<S: Serializer>(
 
 /// Returns whether a reason must be hidden now, and notes that.
 fn hide(reason: Reason) -> bool {
-    let is_hidden = HAS_HIDDEN.get().is_some() && is_new(reason);
+    let is_hidden = RECEIVER
+        .get()
+        .is_some_and(|level| !can_decode(level, reason));
     if is_hidden {
-        HAS_HIDDEN.set(Some(true));
+        HAS_HIDDEN.set(true);
     }
     is_hidden
 }
 
-/// Compares positions with the last variants of 0.21, so that an appended one needs no entry here.
-fn is_new(reason: Reason) -> bool {
-    match reason {
-        Reason::Invalid(what) => what as u32 > Invalid::Part as u32,
-        _ => position(reason) > position(Reason::StalePath),
-    }
+fn can_decode(receiver: FeatureLevel, reason: Reason) -> bool {
+    let mut known = LAST_REASONS
+        .into_iter()
+        .filter(|(level, ..)| *level <= receiver);
+    known.any(|(_, last, last_invalid)| match reason {
+        Reason::Invalid(what) => what as u32 <= last_invalid as u32,
+        _ => position(reason) <= position(last),
+    })
 }
 
 fn position(reason: Reason) -> u32 {

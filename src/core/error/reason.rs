@@ -277,6 +277,10 @@ pub enum Reason {
     TooManyUserShards {
         max: u64,
     },
+
+    // --- since 0.23 ---
+    /// The node or its cluster is too old for the request. Test with `Error::is_unknown_request`.
+    UnknownRequest,
 }
 
 /// How a request is malformed.
@@ -372,7 +376,7 @@ impl Reason {
             R::LeasesUnsupported | R::ObjectsUnsupported | R::PosixUnsupported => Code::Failed,
             R::StalePath => Code::Conflict,
             R::NoSuchMultipartUpload => Code::NotFound,
-            R::InvalidPart { .. } => Code::Usage,
+            R::InvalidPart { .. } | R::UnknownRequest => Code::Usage,
             R::Watch(why) => why.code(),
             R::HashMismatch => Code::Corrupt,
             R::BadProof

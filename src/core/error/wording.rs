@@ -212,11 +212,9 @@ fn message(reason: Reason, path: Option<&str>) -> String {
             );
         }
         R::OnlyAdminForcesUnlock => "only an administrator may release a lock without its token",
-        R::LeasesUnsupported => "locks are not available until all nodes run version 0.16 or later",
-        R::ObjectsUnsupported => {
-            "objects cannot be changed until all nodes run version 0.17 or later"
+        R::UnknownRequest | R::LeasesUnsupported | R::ObjectsUnsupported | R::PosixUnsupported => {
+            "the cluster does not support the request yet"
         }
-        R::PosixUnsupported => "it cannot be mounted until all nodes run version 0.18 or later",
         R::StalePath => "it or one of its directories was renamed, replaced or removed",
         R::NoSuchMultipartUpload => {
             "no such multipart upload (it was completed or aborted, or it has expired)"
@@ -364,9 +362,7 @@ fn hint(reason: Reason) -> Option<String> {
             "copy it with `dfs cp -r`, or ask an administrator to merge shards or raise the limit"
         }
         R::OnlyAdminForcesUnlock => "pass the token, or wait until the lease ends",
-        R::LeasesUnsupported | R::ObjectsUnsupported | R::PosixUnsupported => {
-            "upgrade the remaining nodes; `dfs status` shows their versions"
-        }
+        R::UnknownRequest => "upgrade the remaining nodes; `dfs status` shows their versions",
         R::NoSuchMultipartUpload => "start a new upload",
         R::InvalidPart { .. } => "list the parts of the upload, and send that one again",
         R::ReadRevoked => "ask its owner for read permission",

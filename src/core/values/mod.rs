@@ -8,11 +8,13 @@
 //! | `file`, `extent`, `etag` | a file version, its content, and the conditions that name it |
 //! | `policy` | the settings that a directory passes down |
 //! | `levels` | durability of writes and freshness of reads |
+//! | `feature_level` | what a node, a client or a cluster understands |
 
 mod attrs;
 mod etag;
 mod extensions;
 mod extent;
+mod feature_level;
 mod file;
 mod ids;
 mod levels;
@@ -27,6 +29,7 @@ pub use extensions::{
     S3Checksum,
 };
 pub use extent::{ChunkId, ChunkRange, Extent, PageRef, Redundancy};
+pub use feature_level::FeatureLevel;
 pub use file::{Content, Device, FileInfo, Pages, Special};
 pub use ids::{
     BlobId, CaPin, ChunkHash, ClusterId, ClusterIncarnation, DirVersion, Epoch, FileId,

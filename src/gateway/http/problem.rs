@@ -124,9 +124,6 @@ fn status_of(error: &Error) -> StatusCode {
         (Some(R::OpIdReused), _) => StatusCode::UNPROCESSABLE_ENTITY,
         (Some(R::FileTooLarge), _) => StatusCode::PAYLOAD_TOO_LARGE,
         (Some(R::RateLimited | R::Watch(WatchEnd::TooMany)), _) => StatusCode::TOO_MANY_REQUESTS,
-        (Some(R::LeasesUnsupported | R::Watch(WatchEnd::Unsupported)), _) => {
-            StatusCode::NOT_IMPLEMENTED
-        }
         (_, Code::Usage) => StatusCode::BAD_REQUEST,
         (_, Code::Denied) => StatusCode::FORBIDDEN,
         (_, Code::NotFound) => StatusCode::NOT_FOUND,

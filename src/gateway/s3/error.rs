@@ -68,7 +68,6 @@ pub(crate) fn to_s3(error: Error, bucket: &DfsPath) -> S3Error {
             );
         }
         R::RateLimited => return slow_down(&error),
-        R::ObjectsUnsupported => return retry_later(S::ServiceUnavailable, error.to_string()),
         // The request met a concurrent change, and succeeds or fails for good if it is repeated.
         R::DirRemoved | R::NoSuchUpload | R::VersionExpired | R::OpenFileLost => {
             return retry_later(S::ServiceUnavailable, at(&error, &error.message));

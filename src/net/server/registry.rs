@@ -3,6 +3,7 @@
 
 use crate::peer::Peer;
 use crate::server::account::Account;
+use dfs_core::types::FeatureLevel;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -18,7 +19,7 @@ pub(crate) struct AdmittedPeer {
     /// Set for ordinary users only.
     pub(super) account: Option<Arc<Account>>,
     /// See `Incoming::version`.
-    pub(super) version: Arc<OnceLock<[u64; 3]>>,
+    pub(super) version: Arc<OnceLock<FeatureLevel>>,
 }
 
 /// Open connections in order of arrival. Each is registered from before its admission check until

@@ -6,6 +6,7 @@ use crate::server::account::Account;
 use crate::server::admission::{AdmissionCheck, AdmitAll};
 use crate::stream::Stream;
 use crate::tls::config::ServerTls;
+use dfs_core::types::FeatureLevel;
 use futures::future::BoxFuture;
 use std::net::SocketAddr;
 use std::sync::{Arc, OnceLock};
@@ -21,9 +22,9 @@ pub struct Incoming {
     /// The per-user limits across all of the user's connections; `None` unless the peer is an
     /// ordinary user.
     pub account: Option<Arc<Account>>,
-    /// The peer's version of dfs, once the service has learned it. Shared by all streams of the
+    /// The peer's feature level, once the service has learned it. Shared by all streams of the
     /// connection.
-    pub version: Arc<OnceLock<[u64; 3]>>,
+    pub version: Arc<OnceLock<FeatureLevel>>,
 }
 
 /// Serves inbound streams. Each call handles one stream from start to finish.

@@ -14,6 +14,7 @@
 //!   `reports`; `quorum`: tells which groups have no majority.
 //! - `ban`: the nodes that recoveries have declared lost, and whether a recovery is open.
 //! - `settings`: shows, changes and applies the cluster's settings.
+//! - `feature_level`: what all nodes understand, and which versions are refused.
 //! - `tickets`: issues and verifies the tickets that give access to chunks.
 
 pub(crate) mod accounts;
@@ -23,6 +24,7 @@ pub(crate) mod component;
 pub(crate) mod discovery;
 pub(crate) mod domains;
 pub(crate) mod faults;
+pub(crate) mod feature_level;
 mod hedge;
 mod leader;
 pub(crate) mod liveness;

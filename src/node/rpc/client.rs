@@ -6,7 +6,7 @@ use crate::caller::Caller;
 use crate::node::Node;
 use crate::rpc::key_scope::ensure_in_scope;
 use crate::rpc::{exchange, peer};
-use dfs_core::error::{Code, Error, Result};
+use dfs_core::error::{Code, Error, Reason, Result};
 use dfs_core::types::{DfsPath, GroupId, ReadLevel};
 use dfs_net::{ALPN_JOIN, ALPN_NODE, Incoming, Peer, Service};
 use dfs_proto::{ClientRequest, ClientResponse, StatTag};
@@ -159,10 +159,7 @@ impl Node {
             ClientRequest::Confirm { proofs, ack } => {
                 Box::pin(self.chunks.confirm_proofs(caller, proofs, ack)).await
             }
-            ClientRequest::Overview => {
-                let status = Box::pin(self.status.cluster_status_for(caller)).await?;
-                Ok(ClientResponse::Overview(status.into_overview()))
-            }
+            ClientRequest::Retired => Err(Reason::UnknownRequest.into()),
             ClientRequest::ClusterStatus => {
                 let status = Box::pin(self.status.cluster_status_for(caller)).await?;
                 Ok(ClientResponse::ClusterStatus(Box::new(status)))

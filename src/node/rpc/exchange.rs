@@ -4,7 +4,6 @@
 use crate::auth::audit::event::{Actor, Event};
 use crate::auth::audit::request::Audited;
 use crate::caller::{Caller, Cancellation, local_failure_as_unavailable};
-use crate::cluster::accounts::parse_version;
 use crate::node::Node;
 use crate::peers::reply_frame;
 use crate::replica::handle::Group;
@@ -13,17 +12,17 @@ use crate::status::metrics::Sample;
 use crate::user_limits::rates::Bill;
 use bytes::Bytes;
 use dfs_core::codec;
-use dfs_core::error::compat::{self, ALL_REASONS_SINCE};
+use dfs_core::error::compat;
 use dfs_core::error::{Code, Error, Result};
 use dfs_core::limits::PACK_CHUNK_BYTES_MAX;
-use dfs_core::types::{Ack, ChunkRange};
+use dfs_core::types::{Ack, ChunkRange, FeatureLevel};
 use dfs_net::{Incoming, Peer, Stream};
 use dfs_proto::{ClientRequest, ClientResponse, WriteTicket};
 use std::net::SocketAddr;
 use std::sync::{Arc, OnceLock};
 
 /// The version that a client has named in the hello of its connection.
-type ClientVersion = OnceLock<[u64; 3]>;
+type ClientVersion = OnceLock<FeatureLevel>;
 
 /// Serves one client stream. Returns an error only if the stream itself fails: a failed request is
 /// sent as a response.
@@ -115,10 +114,10 @@ fn note_version(call: &ClientRequest, known: &ClientVersion) {
     /// A longer request is not a hello, and is not decoded here.
     const HELLO_BYTES_MAX: usize = 128;
     let version = match call {
-        ClientRequest::Hello { version } => parse_version(version),
+        ClientRequest::Hello { version } => Some(FeatureLevel::of(version)),
         ClientRequest::ForShard { request, .. } if request.len() <= HELLO_BYTES_MAX => {
             match codec::decode(request) {
-                Ok(ClientRequest::Hello { version }) => parse_version(&version),
+                Ok(ClientRequest::Hello { version }) => Some(FeatureLevel::of(&version)),
                 _ => None,
             }
         }
@@ -152,8 +151,8 @@ fn encoded(
     version: &ClientVersion,
 ) -> Vec<u8> {
     // A read may overtake the hello, so an unknown version counts as an old one.
-    let is_current = || version.get() >= Some(&ALL_REASONS_SINCE);
-    compat::encode_for(is_current, || match &replica {
+    let level = || version.get().copied().unwrap_or(FeatureLevel::OLDEST);
+    compat::encode_for(level, || match &replica {
         Some(replica) => codec::encode(&with_applied_index(replica.clone(), &response)),
         None => codec::encode(&response),
     })

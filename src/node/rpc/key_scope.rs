@@ -71,7 +71,7 @@ pub(super) fn ensure_in_scope(scope: &KeyScope, request: &ClientRequest) -> Resu
         // The root group rejects a wider key.
         ClientRequest::Account(AccountRequest::CreateKey(_)) => ensure_writable(scope),
         // It names the paths of all shards.
-        ClientRequest::Overview | ClientRequest::ClusterStatus => ensure_no_prefix(scope),
+        ClientRequest::Retired | ClientRequest::ClusterStatus => ensure_no_prefix(scope),
         ClientRequest::Admin(AdminRequest::Events(_)) => ensure_no_prefix(scope),
         // A certificate would outlive the key.
         ClientRequest::Renew { .. } | ClientRequest::Admin(AdminRequest::CreateToken { .. }) => {

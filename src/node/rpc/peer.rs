@@ -5,7 +5,7 @@ use crate::node::Node;
 use crate::peers::reply_frame;
 use crate::rpc::accounts::list_tokens_as_leader;
 use dfs_core::codec;
-use dfs_core::error::compat::{self, ALL_REASONS_SINCE};
+use dfs_core::error::compat;
 use dfs_core::error::{Error, Result};
 use dfs_core::types::{NodeId, ReadLevel, Subject};
 use dfs_net::Stream;
@@ -22,7 +22,7 @@ pub(crate) async fn serve(node: Arc<Node>, from: NodeId, stream: &mut Stream) ->
     let call = match codec::decode::<PeerRequest>(&frame) {
         Ok(call) => call,
         Err(error) => {
-            let error = Error::usage(format!("cannot decode the request ({})", error.message));
+            let error = Error::undecodable_request(error);
             return send_response(&node, stream, &PeerResponse::Failed(error)).await;
         }
     };
@@ -62,12 +62,7 @@ pub(crate) async fn serve(node: Arc<Node>, from: NodeId, stream: &mut Stream) ->
 
 async fn send_response(node: &Node, stream: &mut Stream, response: &PeerResponse) -> Result<()> {
     let too_long = |error| codec::encode(&PeerResponse::Failed(error));
-    let is_current = || {
-        node.cluster
-            .ensure_all_run(ALL_REASONS_SINCE, "respond")
-            .is_ok()
-    };
-    let frame = compat::encode_for(is_current, || codec::encode(response));
+    let frame = compat::encode_for(|| node.cluster.feature_level(), || codec::encode(response));
     reply_frame(stream, frame, too_long).await
 }
 

@@ -59,7 +59,7 @@ impl Call {
             R::Watch(_) => Call::Watch,
             R::Lock(LockQuery::Wait { .. }) => Call::LockWait,
             R::Admin(_) | R::Account(_) | R::Gc { .. } | R::FsckPart { .. } => Call::Admin,
-            R::Metrics | R::Overview | R::ClusterStatus | R::Space(_) => Call::Admin,
+            R::Metrics | R::Retired | R::ClusterStatus | R::Space(_) => Call::Admin,
             _ => Call::Other,
         }
     }

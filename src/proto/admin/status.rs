@@ -1,7 +1,7 @@
 //! The status of the cluster: its health checks, nodes and groups. Also the parts of it that each
-//! node adds to its heartbeat, and the conversions to and from the [`Overview`] of version 0.18.
+//! node adds to its heartbeat.
 
-use crate::info::{GroupInfo, NodeStatusInfo, Overview, RingHealth, StatusInfo};
+use crate::info::{GroupInfo, RingHealth};
 use dfs_core::types::{ClusterId, Extension, Extensions, FileVersion, NodeId};
 use serde::{Deserialize, Serialize};
 use std::fmt;
@@ -80,54 +80,6 @@ impl ClusterStatus {
     pub fn reasons(&self) -> Vec<String> {
         let checks = self.checks.iter();
         checks.map(|check| check.message.clone()).collect()
-    }
-
-    /// Converts the response of a node of version 0.18. That says only how bad the worst reason is,
-    /// so every check gets that severity, and the code `unclassified`.
-    pub fn from_overview(node: NodeId, Overview { status, ring }: Overview) -> ClusterStatus {
-        let severity = match status.health == Health::Red.as_str() {
-            true => Severity::Critical,
-            false => Severity::Warning,
-        };
-        let check = |message| HealthCheck {
-            code: "unclassified".into(),
-            subject: String::new(),
-            severity,
-            message,
-            hint: String::new(),
-        };
-        ClusterStatus {
-            cluster: status.cluster,
-            node,
-            checks: status.reasons.into_iter().map(check).collect(),
-            notes: status.notes,
-            failures_tolerated: status.failures_tolerated,
-            nodes: status.nodes.into_iter().map(NodeStatus::from).collect(),
-            groups: status.groups,
-            ring,
-            lost_files: Vec::new(),
-            extensions: Extensions::default(),
-        }
-    }
-
-    /// Converts the status to the form of version 0.18, which has 0 for every unknown figure.
-    pub fn into_overview(self) -> Overview {
-        let reason = |check: &HealthCheck| match check.hint.is_empty() {
-            true => check.message.clone(),
-            false => format!("{}; {}", check.message, check.hint),
-        };
-        let lost = self.lost_files.iter().map(|file| format!("lost: {file}"));
-        let status = StatusInfo {
-            cluster: self.cluster,
-            health: self.health().as_str().into(),
-            reasons: self.checks.iter().map(reason).collect(),
-            notes: lost.chain(self.notes).collect(),
-            failures_tolerated: self.failures_tolerated,
-            nodes: self.nodes.into_iter().map(NodeStatusInfo::from).collect(),
-            groups: self.groups,
-        };
-        let ring = self.ring;
-        Overview { status, ring }
     }
 }
 
@@ -224,9 +176,9 @@ pub struct NodeStatus {
     pub reported_ms_ago: Option<u64>,
     /// From that report; `None`: there is none.
     pub usage: Option<NodeUsage>,
-    /// Empty if the node is down or runs version 0.18.
+    /// Empty if the node is down.
     pub disks: Vec<DiskStatus>,
-    /// `None` if the node is down, has just started or runs version 0.18.
+    /// `None` if the node is down or has just started.
     pub traffic: Option<Traffic>,
     pub extensions: Extensions,
 }
@@ -235,54 +187,6 @@ impl NodeStatus {
     /// Returns the node's figures, unless they are old or unknown.
     pub fn current_usage(&self) -> Option<NodeUsage> {
         self.usage.filter(|_| !self.is_down)
-    }
-}
-
-impl From<NodeStatusInfo> for NodeStatus {
-    fn from(old: NodeStatusInfo) -> NodeStatus {
-        let usage = NodeUsage {
-            disk_total: old.disk_total,
-            disk_available: old.disk_available,
-            chunks: old.chunks,
-            chunk_bytes: old.chunk_bytes,
-            uptime_ms: old.uptime_ms,
-        };
-        NodeStatus {
-            node: old.node,
-            name: None,
-            address: old.address,
-            is_down: matches!(old.state.as_str(), "silent" | "offline"),
-            state: old.state,
-            zone: old.zone,
-            rack: old.rack,
-            version: old.version,
-            leaders: old.leaders,
-            reported_ms_ago: None,
-            usage: (usage != NodeUsage::default()).then_some(usage),
-            disks: Vec::new(),
-            traffic: None,
-            extensions: Extensions::default(),
-        }
-    }
-}
-
-impl From<NodeStatus> for NodeStatusInfo {
-    fn from(new: NodeStatus) -> NodeStatusInfo {
-        let usage = new.usage.unwrap_or_default();
-        NodeStatusInfo {
-            node: new.node,
-            address: new.address,
-            state: new.state,
-            zone: new.zone,
-            rack: new.rack,
-            version: new.version,
-            disk_total: usage.disk_total,
-            disk_available: usage.disk_available,
-            chunks: usage.chunks,
-            chunk_bytes: usage.chunk_bytes,
-            leaders: new.leaders,
-            uptime_ms: usage.uptime_ms,
-        }
     }
 }
 
@@ -376,8 +280,7 @@ impl Extension for ReportedDisks {
     const TAG: u16 = 141;
 }
 
-/// In a heartbeat: the checks that the node has raised about itself. They take the place of the
-/// heartbeat's `reasons`, which remain for nodes of version 0.18.
+/// In a heartbeat: the checks that the node has raised about itself.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReportedChecks(pub Vec<HealthCheck>);
 

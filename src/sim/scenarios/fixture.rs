@@ -162,9 +162,9 @@ pub(crate) fn form(cluster: &mut SimCluster) {
 pub(crate) async fn until_green(connector: Connector) {
     let client = connector.connect().await;
     while !client
-        .status()
+        .cluster_status()
         .await
-        .is_ok_and(|status| status.health == "green")
+        .is_ok_and(|status| status.checks.is_empty())
     {
         tokio::time::sleep(Duration::from_millis(500)).await;
     }

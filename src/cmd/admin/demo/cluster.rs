@@ -10,7 +10,7 @@ use dfs_env::Env;
 use dfs_identity::Identity;
 use dfs_net::ClientTls;
 use dfs_proto::{
-    AccountRequest, AccountResponse, AdminRequest, AdminResponse, NewKey, StatusInfo, TokenRole,
+    AccountRequest, AccountResponse, AdminRequest, AdminResponse, ClusterStatus, NewKey, TokenRole,
 };
 use futures::future::try_join_all;
 use std::path::PathBuf;
@@ -77,7 +77,7 @@ pub async fn start(env: &Env, directory: &Directory, nodes: &mut [Node]) -> Outc
     };
     tokio::try_join!(try_join_all(joins), samples)?;
     while !client
-        .status()
+        .cluster_status()
         .await
         .is_ok_and(|it| is_redundant(&it, count))
     {
@@ -92,7 +92,7 @@ pub async fn start(env: &Env, directory: &Directory, nodes: &mut [Node]) -> Outc
 
 /// Returns whether the cluster survives a failure, if it has enough nodes for that. The health may
 /// stay yellow, for example on a disk that is nearly full.
-fn is_redundant(status: &StatusInfo, nodes: usize) -> bool {
+fn is_redundant(status: &ClusterStatus, nodes: usize) -> bool {
     status.nodes.len() >= nodes && (nodes < 3 || status.failures_tolerated > 0)
 }
 

@@ -47,7 +47,7 @@ impl Visit {
     }
 
     fn version(&self) -> Option<&str> {
-        let greeted = self.hello.as_ref().map(|hello| hello.version.as_str());
+        let greeted = self.hello.as_ref().map(HelloResponse::node_version);
         greeted.or(self.facts().map(|facts| facts.version.as_str()))
     }
 }

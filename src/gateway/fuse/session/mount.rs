@@ -38,10 +38,9 @@ impl Mount {
     /// Checks that the cluster can serve `options.root`. The client should wait for a lost quorum.
     ///
     /// # Errors
-    /// The root is missing, no directory or not accessible, or the cluster must be upgraded first.
+    /// The root is missing, no directory or not accessible.
     pub async fn new(client: Client, env: Env, options: MountOptions) -> Result<Mount> {
         let (options, notifier) = (Arc::new(options), Notifier::default());
-        client.ensure_posix(&options.root).await?;
         let client = client.with_owner_override();
         let nodes = Nodes::new(client, env.clone(), options.clone(), notifier.clone()).await?;
         let files = Files::new(nodes.clone());

@@ -194,7 +194,7 @@ fn actions(request: &ClientRequest) -> Vec<Action> {
         R::Lock(LockQuery::Locate { .. }) | R::Locks { .. } => named("lock"),
         R::Accounts => named("user ls"),
         R::OpStatus { .. } => named("op status"),
-        R::Metrics | R::Overview | R::ClusterStatus => named("status"),
+        R::Metrics | R::Retired | R::ClusterStatus => named("status"),
         R::Renew { .. } => named("certificate renew"),
     };
     vec![action]

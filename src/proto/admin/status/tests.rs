@@ -1,4 +1,4 @@
-//! Tests of the encoding of the status, and of its conversions for version 0.18.
+//! Tests of the encoding of the status.
 
 use super::*;
 use dfs_core::codec;
@@ -81,18 +81,6 @@ fn golden_bytes_of_a_status() {
         codec::encode(&status()),
         [start, expected.concat()].concat()
     );
-}
-
-#[test]
-fn the_old_form_keeps_the_colour_the_advice_and_the_lost_files() {
-    let overview = status().into_overview();
-    assert_eq!(overview.status.health, "red");
-    assert_eq!(overview.status.reasons, ["m; h"]);
-    assert_eq!(overview.status.notes, ["lost: / (version 3, in the trash)"]);
-    let back = ClusterStatus::from_overview(NodeId(1), overview);
-    assert_eq!(back.health(), Health::Red);
-    assert_eq!(back.nodes[0].usage, status().nodes[0].usage);
-    assert_eq!(back.nodes[0].current_usage(), None);
 }
 
 #[test]

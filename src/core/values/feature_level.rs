@@ -1,0 +1,59 @@
+//! Pure: the feature level, which says what a node, a client or a whole cluster understands.
+
+use std::fmt;
+
+/// The messages, log entries and error reasons of one minor release and all earlier ones. A patch
+/// release adds none. A cluster has the level of its oldest node.
+///
+/// A release that adds any of them adds one constant here, and uses them only at that level.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct FeatureLevel {
+    major: u32,
+    minor: u32,
+}
+
+impl FeatureLevel {
+    /// The oldest release whose nodes, clients and data this build accepts.
+    pub const OLDEST: Self = Self::new(0, 21);
+    /// State machine version 6, fault reports, and the limit `user_shards`.
+    pub const V0_22: Self = Self::new(0, 22);
+    /// `Reason::UnknownRequest`.
+    pub const V0_23: Self = Self::new(0, 23);
+
+    const fn new(major: u32, minor: u32) -> Self {
+        FeatureLevel { major, minor }
+    }
+
+    /// Returns the level of this build.
+    pub fn current() -> Self {
+        Self::of(env!("CARGO_PKG_VERSION"))
+    }
+
+    /// Returns the level of a version such as `1.12.3`. Any other text counts as [`Self::OLDEST`].
+    pub fn of(version: &str) -> Self {
+        let mut numbers = version.split('.').map(str::parse::<u32>);
+        match (numbers.next(), numbers.next()) {
+            (Some(Ok(major)), Some(Ok(minor))) => Self::new(major, minor),
+            _ => Self::OLDEST,
+        }
+    }
+}
+
+impl fmt::Display for FeatureLevel {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}.{}", self.major, self.minor)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn levels_compare_by_number_and_ignore_the_patch_release() {
+        assert_eq!(FeatureLevel::of("0.22.7-rc1"), FeatureLevel::V0_22);
+        assert_eq!(FeatureLevel::of("unknown"), FeatureLevel::OLDEST);
+        assert!(FeatureLevel::of("0.9.0") < FeatureLevel::OLDEST);
+        assert!(FeatureLevel::of("1.0.0") > FeatureLevel::of("0.100.0"));
+    }
+}
