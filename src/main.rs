@@ -1,5 +1,7 @@
 //! The `dfs` binary: passes its arguments to `cmd` and exits with the returned status.
 
+#![allow(unsafe_code, reason = "exports a symbol for jemalloc")]
+
 use std::process::ExitCode;
 
 #[cfg(feature = "jemalloc")]

@@ -1,5 +1,7 @@
 //! Tests that run the real `dfs` binary. They are one program, so that they are linked once.
 
+#![allow(unsafe_code, reason = "system calls and a counting allocator")]
+
 #[path = "../support/mod.rs"]
 mod support;
 

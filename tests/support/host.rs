@@ -2,6 +2,8 @@
 //! and processes whose syncs do nothing. `scripts/torture.sh` sets up and removes the namespaces
 //! and mounts.
 
+#![allow(unsafe_code, reason = "system calls")]
+
 use std::fs::File;
 use std::os::fd::AsRawFd;
 use std::os::unix::process::CommandExt;

@@ -4,6 +4,8 @@
 //! descendants when that deadline comes, or when the socket closes. So COMMAND does not outlive the
 //! lease even if `dfs lock` is killed or stopped.
 
+#![allow(unsafe_code, reason = "passes a descriptor to a child process")]
+
 use crate::lock::descendants::{self, boot_time};
 use crate::output::error::print_note;
 use crate::support::signals::Signals;

@@ -1,6 +1,8 @@
 //! `dfs mount --daemon`. A process with threads cannot fork, so the command runs itself again, and
 //! exits when that child is ready or has failed. Until then the child shares its terminal.
 
+#![allow(unsafe_code, reason = "replaces standard error")]
+
 use crate::output::error::{Failure, Outcome};
 use crate::support::context::env_var;
 use dfs_core::config::state_dir;

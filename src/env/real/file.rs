@@ -1,6 +1,8 @@
 //! System calls on one open file, for `RealDisk`. They block, so only the disk threads call them.
 //! The client also uses the page cache hints for its local files.
 
+#![allow(unsafe_code, reason = "calls sync_file_range")]
+
 use crate::disk::WRITE_ALIGN;
 use bytes::Bytes;
 use rustix::buffer::spare_capacity;

@@ -1,6 +1,8 @@
 //! The operating system's limits on this process. `cmd` checks them before it starts a runtime, so
 //! that a limit is reported with its remedy, and not as a panic or a signal in the middle of work.
 
+#![allow(unsafe_code, reason = "ignores a signal")]
+
 use dfs_core::config::units::exact_size;
 use dfs_core::error::{Error, Result};
 use dfs_core::limits::MIB;

@@ -6,6 +6,8 @@
 //!
 //! A thread that was not [seeded](seed) gets the system's randomness.
 
+#![allow(unsafe_code, reason = "replaces getrandom")]
+
 use std::cell::Cell;
 
 thread_local! {

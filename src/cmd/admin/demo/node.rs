@@ -1,5 +1,7 @@
 //! One node of a demo: a child process that runs `dfs serve`, apart from the user's own settings.
 
+#![allow(unsafe_code, reason = "runs code between fork and exec")]
+
 use dfs_core::error::{Error, Result};
 use dfs_core::types::NodeId;
 use dfs_identity::NodeMeta;

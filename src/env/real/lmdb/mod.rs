@@ -11,6 +11,8 @@
 //!    cache (`resync_meta_pages`).
 //! 4. Only one process uses the environment: the caller holds the data directory's lock.
 
+#![allow(unsafe_code, reason = "maps a file and handles faults in it")]
+
 mod fault;
 mod lock_file;
 mod pages;

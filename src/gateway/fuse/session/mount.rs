@@ -1,5 +1,7 @@
 //! Attaches the file system to its mount point, serves it, and ends it without losing a write.
 
+#![allow(unsafe_code, reason = "calls poll")]
+
 use super::mount_point::MountPoint;
 use super::mount_table::Mounted;
 use crate::files::Files;
