@@ -12,7 +12,7 @@ use crate::in_flight::InFlightChanges;
 use crate::options::ConnectOptions;
 use crate::state::batcher::Batcher;
 use crate::state::budget::{Allowance, StreamBudget};
-use crate::state::locations::OwnersBatcher;
+use crate::state::locations::ChunkLocations;
 use crate::state::memory::MemoryPool;
 use crate::state::sessions::Sessions;
 use crate::state::watermarks::ReadWatermarks;
@@ -52,7 +52,7 @@ pub(crate) struct Core {
     pub(crate) embedded_bytes_max: u64,
     pub(crate) sessions: Sessions,
     pub(crate) in_flight: InFlightChanges,
-    pub(crate) owners: OwnersBatcher,
+    pub(crate) owners: ChunkLocations,
     pub(crate) watermarks: ReadWatermarks,
     /// Small changes, commits of file handles, stats and opens that wait for a shared request.
     pub(crate) changes: Batcher<Op, OpOutput>,
@@ -246,7 +246,7 @@ impl Core {
             embedded_bytes_max: EMBEDDED_BYTES_MAX,
             sessions: Sessions::default(),
             in_flight: InFlightChanges::default(),
-            owners: OwnersBatcher::default(),
+            owners: ChunkLocations::default(),
             watermarks: ReadWatermarks::default(),
             changes: Batcher::default(),
             commits: Batcher::default(),

@@ -1,14 +1,13 @@
-//! Asks the cluster for the owners of chunks. `state::locations` batches the lookups and caches
-//! their results.
+//! Asks the cluster for the owners of chunks. Concurrent lookups share a request, and
+//! `state::locations` caches their results.
 
 use crate::client::Client;
 use crate::error::unexpected_response;
 use crate::rpc::call::Destination;
 use crate::state::locations::Owners;
 use dfs_core::error::Result;
-use dfs_core::types::ChunkHash;
+use dfs_core::types::{ChunkHash, GroupId};
 use dfs_proto::{ClientRequest, ClientResponse};
-use std::collections::HashMap;
 use std::sync::Arc;
 
 impl Client {
@@ -18,12 +17,19 @@ impl Client {
         if let Some(only) = self.core.pool.only_node() {
             return Ok(Arc::new(vec![only]));
         }
-        let now = self.core.env.clock.now();
-        let look_up = |hashes| self.look_up_owners(hashes);
-        self.core.owners.get(hash, refresh, now, look_up).await
+        let env = &self.core.env;
+        if !refresh && let Some(owners) = self.core.owners.cached(&hash, env.clock.now()) {
+            return Ok(owners);
+        }
+        let client = self.clone();
+        let send = move |hashes| client.clone().look_up_owners(hashes);
+        let lookups = &self.core.owners.lookups;
+        lookups
+            .call(env, GroupId::ROOT, size_of::<ChunkHash>(), hash, send)
+            .await
     }
 
-    async fn look_up_owners(&self, hashes: Vec<ChunkHash>) -> Result<HashMap<ChunkHash, Owners>> {
+    async fn look_up_owners(self, hashes: Vec<ChunkHash>) -> Result<Vec<Result<Owners>>> {
         let request = ClientRequest::Owners {
             hashes: hashes.clone(),
         };
@@ -35,6 +41,7 @@ impl Client {
         };
         self.core.pool.learn_nodes(&nodes);
         let now = self.core.env.clock.now();
-        Ok(self.core.owners.record(hashes.into_iter().zip(owners), now))
+        let record = |(hash, owners)| Ok(self.core.owners.record(hash, owners, now));
+        Ok(hashes.into_iter().zip(owners).map(record).collect())
     }
 }

@@ -57,7 +57,7 @@ impl Client {
         let cost = paths.len() * (BATCH_BYTES_MAX / BATCH_ITEMS_MAX);
         let cost = cost.max(names * (BATCH_BYTES_MAX / READ_NAMES_MAX));
         let (core, last) = (&self.core, paths[paths.len() - 1].clone());
-        let found = core.stats.call(&core.env, (shard, cost), paths, send).await;
+        let found = core.stats.call(&core.env, shard, cost, paths, send).await;
         found.map_err(|error| error.at(&last))
     }
 
@@ -93,7 +93,7 @@ impl Client {
                 }
             };
             let (core, op) = (&self.core, change.ops[0].clone());
-            let sent = batcher.call(&core.env, (shard, bytes), op, send).await;
+            let sent = batcher.call(&core.env, shard, bytes, op, send).await;
             if !is_redirect(&sent) {
                 return sent.map_err(at_path);
             }
@@ -132,8 +132,10 @@ impl Client {
                     let client = client.clone();
                     async move { client.resolve_all(&files, level).await }
                 };
-                let (core, place) = (&self.core, (self.shard_of(&path), path.as_str().len()));
-                core.opens.call(&core.env, place, file, send).await
+                let core = &self.core;
+                let shard = self.shard_of(&path);
+                let bytes = path.as_str().len();
+                core.opens.call(&core.env, shard, bytes, file, send).await
             }
             _ => {
                 let files = [file];

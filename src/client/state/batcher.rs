@@ -1,6 +1,7 @@
-//! Collects concurrent small calls to one shard into batches. One batch is in flight at a time, and
+//! Collects concurrent small calls to one group into batches. One batch is in flight at a time, and
 //! the next takes the calls that have arrived meanwhile. So a single caller waits for nothing, and
-//! many callers cost few requests. `rpc::shared` sends them.
+//! many callers cost few requests. It batches small changes, stats and opens (`rpc::shared`), owner
+//! lookups (`rpc::locate`), and the chunks that an upload stages.
 //!
 //! A call joins only a batch that has not been sent, so it takes effect between its start and its
 //! end, as if it were alone. A task of its own sends each batch, so callers may be dropped.
@@ -24,6 +25,8 @@ const TURN_WAIT_MAX: Duration = Duration::from_millis(25);
 /// The batches of calls of type `Q`, whose results have type `A`.
 pub(crate) struct Batcher<Q, A> {
     queues: Mutex<BTreeMap<GroupId, Queue<Q, A>>>,
+    /// How long a batch waits for its predecessor.
+    turn_wait: Duration,
 }
 
 struct Queue<Q, A> {
@@ -43,17 +46,28 @@ impl<Q, A> Default for Batcher<Q, A> {
     fn default() -> Self {
         Batcher {
             queues: Mutex::default(),
+            turn_wait: TURN_WAIT_MAX,
         }
     }
 }
 
 impl<Q: Clone + Send + Sync + 'static, A: Send + 'static> Batcher<Q, A> {
-    /// Adds a call of `bytes` to the shard's next batch, and returns its result. The `send` of the
+    /// Returns a batcher whose batches never overlap, so that a slow node gets larger requests
+    /// instead of more.
+    pub(crate) fn serial() -> Self {
+        Batcher {
+            turn_wait: Duration::MAX,
+            ..Batcher::default()
+        }
+    }
+
+    /// Adds a call of `bytes` to the group's next batch, and returns its result. The `send` of the
     /// batch's first call sends it, and returns one result for each call.
     pub(crate) async fn call<F>(
         &self,
         env: &Env,
-        (shard, bytes): (GroupId, usize),
+        group: GroupId,
+        bytes: usize,
         call: Q,
         send: impl Fn(Vec<Q>) -> F + Send + Sync + 'static,
     ) -> Result<A>
@@ -61,9 +75,10 @@ impl<Q: Clone + Send + Sync + 'static, A: Send + 'static> Batcher<Q, A> {
         F: Future<Output = Result<Vec<Result<A>>>> + Send + 'static,
     {
         let (reply, result) = oneshot::channel();
-        if let Some(Queue { newest, turn }) = self.add(shard, bytes, call, reply) {
+        if let Some(Queue { newest, turn }) = self.add(group, bytes, call, reply) {
+            let turn_wait = self.turn_wait;
             let task = async move {
-                let _turn = tokio::time::timeout(TURN_WAIT_MAX, turn.acquire()).await;
+                let _turn = tokio::time::timeout(turn_wait, turn.acquire()).await;
                 let batch = newest.lock().take();
                 batch.expect("only this task takes it").run(send).await;
             };
@@ -76,13 +91,13 @@ impl<Q: Clone + Send + Sync + 'static, A: Send + 'static> Batcher<Q, A> {
     /// Returns the queue if the call has started a new batch, which the caller must have sent.
     fn add(
         &self,
-        shard: GroupId,
+        group: GroupId,
         bytes: usize,
         call: Q,
         reply: oneshot::Sender<Result<A>>,
     ) -> Option<Queue<Q, A>> {
         let mut queues = self.queues.lock();
-        let queue = queues.entry(shard).or_insert_with(|| Queue {
+        let queue = queues.entry(group).or_insert_with(|| Queue {
             newest: Arc::default(),
             turn: Arc::new(Semaphore::new(1)),
         });
@@ -181,7 +196,7 @@ mod tests {
             };
             async move {
                 tokio::time::sleep(Duration::from_millis(*start)).await;
-                let result = batcher.call(env, (GroupId::FIRST, bytes), call, send).await;
+                let result = batcher.call(env, GroupId::FIRST, bytes, call, send).await;
                 result.map(|echo: usize| assert_eq!(echo, call)).is_ok()
             }
         });
