@@ -135,8 +135,11 @@ pub enum Op {
     },
 }
 
+/// The position of [`Op::Posix`], which must not nest: that could overflow the decoder's stack.
+const POSIX: u32 = 15;
+
 fn wrapped_op<'de, D: Deserializer<'de>>(input: D) -> Result<Box<Op>, D::Error> {
-    let op: Box<Op> = posix::not_nested(input)?;
+    let op: Box<Op> = posix::decode_except(input, POSIX)?;
     let invalid = || serde::de::Error::custom("no mount sends this operation");
     op.has_posix_form().then_some(op).ok_or_else(invalid)
 }

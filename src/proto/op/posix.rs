@@ -1,9 +1,10 @@
 //! What a mount adds to an operation. `docs/design/posix.md` has the rules.
 
 use dfs_core::types::{ETag, FileId};
-use serde::de::Error;
+use serde::de::value::{EnumAccessDeserializer, U32Deserializer};
+use serde::de::{DeserializeSeed, EnumAccess, Error, VariantAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize};
-use std::cell::Cell;
+use std::marker::PhantomData;
 
 /// The conditions and choices of an [`Op::Posix`](crate::Op::Posix). The default has none.
 ///
@@ -30,19 +31,45 @@ pub struct PosixOptions {
     pub touch: bool,
 }
 
-thread_local! {
-    static IS_NESTED: Cell<bool> = const { Cell::new(false) };
+/// Decodes an enum, but rejects the variant at position `excluded` before it decodes its fields.
+pub(super) fn decode_except<'de, D: Deserializer<'de>, T: Deserialize<'de>>(
+    input: D,
+    excluded: u32,
+) -> Result<T, D::Error> {
+    input.deserialize_enum("Op", &[], Except(excluded, PhantomData))
 }
 
-/// Decodes a value that must not contain another call of this function. Otherwise a request could
-/// nest operations until the decoder's stack overflows.
-pub(super) fn not_nested<'de, D: Deserializer<'de>, T: Deserialize<'de>>(
-    input: D,
-) -> Result<T, D::Error> {
-    if IS_NESTED.replace(true) {
-        return Err(D::Error::custom("operations are nested"));
+/// The visitor of [`decode_except`].
+struct Except<T>(u32, PhantomData<T>);
+
+impl<'de, T: Deserialize<'de>> Visitor<'de> for Except<T> {
+    type Value = T;
+
+    fn expecting(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("an operation")
     }
-    let decoded = T::deserialize(input);
-    IS_NESTED.set(false);
-    decoded
+
+    fn visit_enum<A: EnumAccess<'de>>(self, input: A) -> Result<T, A::Error> {
+        let (position, fields) = input.variant::<u32>()?;
+        if position == self.0 {
+            return Err(Error::custom("operations are nested"));
+        }
+        T::deserialize(EnumAccessDeserializer::new(Peeked { position, fields }))
+    }
+}
+
+/// An encoded enum whose position has already been read.
+struct Peeked<V> {
+    position: u32,
+    fields: V,
+}
+
+impl<'de, V: VariantAccess<'de>> EnumAccess<'de> for Peeked<V> {
+    type Error = V::Error;
+    type Variant = V;
+
+    fn variant_seed<S: DeserializeSeed<'de>>(self, seed: S) -> Result<(S::Value, V), V::Error> {
+        let variant = seed.deserialize(U32Deserializer::<V::Error>::new(self.position))?;
+        Ok((variant, self.fields))
+    }
 }
