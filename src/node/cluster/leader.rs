@@ -11,6 +11,7 @@ use dfs_proto::{PeerRequest, PeerResponse};
 use dfs_raft::RaftGroup;
 use dfs_root::{RootCommand, RootOutput, RootReply};
 use dfs_shard::schema::records::IdRange;
+use futures::future::BoxFuture;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
@@ -51,12 +52,25 @@ impl Cluster {
         call: C,
         timeout: Duration,
     ) -> Result<C::Response> {
-        let request = call.into_request();
-        let no_leader = Error::unavailable(format!("group {group} has no known leader"));
-        let frame = [codec::encode_exact(&request)];
-        let send = |node| self.peers.call_encoded(node, &frame, timeout);
-        let sent = call_in_order(self.leader_candidates(group), send, no_leader);
-        C::response(self.while_quorum(group, sent).await?)
+        C::response(
+            self.send_to_leader(group, call.into_request(), timeout)
+                .await?,
+        )
+    }
+
+    fn send_to_leader(
+        &self,
+        group: GroupId,
+        request: PeerRequest,
+        timeout: Duration,
+    ) -> BoxFuture<'_, Result<PeerResponse>> {
+        Box::pin(async move {
+            let no_leader = Error::unavailable(format!("group {group} has no known leader"));
+            let frame = [codec::encode_exact(&request)];
+            let send = |node| self.peers.call_encoded(node, &frame, timeout);
+            let sent = call_in_order(self.leader_candidates(group), send, no_leader);
+            self.while_quorum(group, sent).await
+        })
     }
 
     /// Returns the other nodes that may lead a group, most likely first.
@@ -98,25 +112,37 @@ impl Cluster {
         call: C,
         timeout: Duration,
     ) -> Result<C::Response> {
-        let request = call.into_request();
-        // Only these two can be hedged: a non-leader rejects them, but might serve the other
-        // requests.
-        let hedge = matches!(
-            request,
-            PeerRequest::NodeHeartbeat(_) | PeerRequest::Root(_)
-        );
-        let frame = [codec::encode_exact(&request)];
-        let send = |node| self.peers.call_encoded(node, &frame, timeout);
-        let none = Error::unavailable("this node knows of no leader of the root group");
-        let hedge_after = hedge.then(|| self.peers.with_round_trips(HEDGE_AFTER));
-        let sent = first_response(self.root_candidates(), hedge_after, send, none);
-        let (node, result) = match request {
-            // Heartbeats go on, because they notice when the root group is back.
-            PeerRequest::NodeHeartbeat(_) => sent.await?,
-            _ => self.while_quorum(GroupId::ROOT, sent).await?,
-        };
-        *self.root_hint.lock() = Some(node);
-        C::response(result?)
+        C::response(
+            self.send_to_root_leader(call.into_request(), timeout)
+                .await?,
+        )
+    }
+
+    fn send_to_root_leader(
+        &self,
+        request: PeerRequest,
+        timeout: Duration,
+    ) -> BoxFuture<'_, Result<PeerResponse>> {
+        Box::pin(async move {
+            // Only these two can be hedged: a non-leader rejects them, but might serve the other
+            // requests.
+            let hedge = matches!(
+                request,
+                PeerRequest::NodeHeartbeat(_) | PeerRequest::Root(_)
+            );
+            let frame = [codec::encode_exact(&request)];
+            let send = |node| self.peers.call_encoded(node, &frame, timeout);
+            let none = Error::unavailable("this node knows of no leader of the root group");
+            let hedge_after = hedge.then(|| self.peers.with_round_trips(HEDGE_AFTER));
+            let sent = first_response(self.root_candidates(), hedge_after, send, none);
+            let (node, result) = match request {
+                // Heartbeats go on, because they notice when the root group is back.
+                PeerRequest::NodeHeartbeat(_) => sent.await?,
+                _ => self.while_quorum(GroupId::ROOT, sent).await?,
+            };
+            *self.root_hint.lock() = Some(node);
+            result
+        })
     }
 
     /// Returns the nodes that may lead the root group, most likely first.

@@ -39,6 +39,7 @@ use dfs_env::Env;
 use dfs_net::{ALPN_NODE, ClientTls, Connection, Endpoint, Line, Peer, Stream};
 use dfs_proto::call::PeerCall;
 use dfs_proto::{Incarnation, NodeAddress, PeerResponse};
+use futures::future::BoxFuture;
 use futures::future::select_ok;
 use parking_lot::{Mutex, RwLock};
 use std::collections::{BTreeMap, BTreeSet};
@@ -269,35 +270,37 @@ impl Peers {
     }
 
     /// Like [`Peers::call`], for a request that is already encoded.
-    pub async fn call_encoded(
-        &self,
+    pub fn call_encoded<'a>(
+        &'a self,
         node: NodeId,
-        frame: &[Bytes],
+        frame: &'a [Bytes],
         timeout: Duration,
-    ) -> Result<PeerResponse> {
-        let now = self.env.clock.now();
-        self.unanswered.lock().record_request(node, now);
-        let timeout = with_round_trips(timeout, self.queue_allowance(node));
-        // A dial that ended with a short call would never reach a distant node.
-        let connecting = self.connection(node, TrafficClass::Requests);
-        let limit = timeout.max(with_round_trips(2 * DIAL_TIMEOUT, self.delay(node)));
-        let connection = tokio::time::timeout(limit, connecting).await;
-        let connection = connection
-            .map_err(|_| Error::unavailable(format!("cannot connect to node {node}")))??;
-        let response = connection.call_vectored(frame, timeout).await;
-        self.record_round_trip(node, &connection);
-        if response
-            .as_ref()
-            .is_err_and(|error| error.code == Code::Unavailable && connection.is_closed())
-        {
-            self.discard_connection(node, &connection);
-        }
-        let response = response?;
-        self.unanswered.lock().record_response(node);
-        match codec::decode(&response).map_err(Error::unknown_outcome)? {
-            PeerResponse::Failed(error) => Err(error),
-            response => Ok(response),
-        }
+    ) -> BoxFuture<'a, Result<PeerResponse>> {
+        Box::pin(async move {
+            let now = self.env.clock.now();
+            self.unanswered.lock().record_request(node, now);
+            let timeout = with_round_trips(timeout, self.queue_allowance(node));
+            // A dial that ended with a short call would never reach a distant node.
+            let connecting = self.connection(node, TrafficClass::Requests);
+            let limit = timeout.max(with_round_trips(2 * DIAL_TIMEOUT, self.delay(node)));
+            let connection = tokio::time::timeout(limit, connecting).await;
+            let connection = connection
+                .map_err(|_| Error::unavailable(format!("cannot connect to node {node}")))??;
+            let response = connection.call_vectored(frame, timeout).await;
+            self.record_round_trip(node, &connection);
+            if response
+                .as_ref()
+                .is_err_and(|error| error.code == Code::Unavailable && connection.is_closed())
+            {
+                self.discard_connection(node, &connection);
+            }
+            let response = response?;
+            self.unanswered.lock().record_response(node);
+            match codec::decode(&response).map_err(Error::unknown_outcome)? {
+                PeerResponse::Failed(error) => Err(error),
+                response => Ok(response),
+            }
+        })
     }
 
     /// Returns the meter of the bulk data that this node sends to others.
