@@ -5,11 +5,10 @@ use crate::measure::{Measurement, PhaseLimits, run as measure};
 use crate::options::BenchOptions;
 use crate::work_dirs::subdirectory;
 use bytes::Bytes;
-use dfs_client::{BatchContent, BatchOp, Client, NoProgress, OpIds, Overwrite, PutOptions};
+use dfs_client::{BatchContent, BatchOp, Client, NoProgress, OpIds, Overwrite, PutOptions, admin};
 use dfs_core::error::{Error, Result};
 use dfs_core::types::{DfsPath, Name, Replacement};
 use dfs_env::Env;
-use dfs_proto::AdminRequest;
 use futures::future::BoxFuture;
 use std::sync::Arc;
 use std::time::Duration;
@@ -78,8 +77,8 @@ pub(crate) async fn run(
 
 impl Bench {
     async fn split(&self, path: &DfsPath) -> Result<()> {
-        let split = AdminRequest::SplitShard(path.clone());
-        self.client.admin(split).await.map(drop)
+        let split = admin::SplitShard(path.clone());
+        self.client.admin().call(split).await.map(drop)
     }
 
     /// Creates `count` directories and splits each off as a shard.

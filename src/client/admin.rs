@@ -2,19 +2,23 @@
 //! None of these has an operation id; each is safe to repeat if its response is lost.
 
 use crate::client::Client;
-use crate::error::{is_transient, unexpected_response};
+use crate::error::is_transient;
 use crate::in_flight::PendingChange;
 use crate::rpc::call::Destination;
-use crate::rpc::route::for_shard;
 use dfs_core::error::{Code, Error, Result};
 use dfs_core::types::{DfsPath, GroupId};
+use dfs_proto::call::{ClientCall, client as call};
+use dfs_proto::space::SpaceRequest;
 use dfs_proto::{
-    AccountRequest, AccountResponse, AdminRequest, AdminResponse, ClientRequest, ClientResponse,
-    ClusterStatus, FsckPart, FsckReport, RecoveryOutcome, RecoveryRequest,
+    AdminRequest, ClientRequest, ClientResponse, ClusterStatus, FsckPart, FsckReport,
+    RecoveryRequest,
 };
+use futures::future::BoxFuture;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use tokio::time::Instant;
+
+pub use dfs_proto::call::admin::*;
 
 /// Attempt timeout for long-running requests: effectively unlimited while the node is alive.
 const LONG_REQUEST_TIMEOUT: Duration = Duration::from_secs(365 * 24 * 3_600);
@@ -27,7 +31,46 @@ const NO_LEADER_MARGIN: Duration = Duration::from_secs(10);
 const SHARD_LOOKUPS_MAX: u32 = 10;
 const SHARD_LOOKUP_INTERVAL: Duration = Duration::from_secs(1);
 
+/// Cluster status and administration. Returned by [`Client::admin`].
+#[derive(Clone, Copy, Debug)]
+pub struct Admin<'a> {
+    client: &'a Client,
+}
+
+impl<'a> Admin<'a> {
+    /// Sends one of the calls of [this module](self). If the response is lost, the request is sent
+    /// again. Each is safe to repeat; a repeated token creation leaves one token unused.
+    ///
+    /// # Errors
+    /// `denied` if the call needs an administrator, or if a checked key is not valid; `unavailable`,
+    /// with `may_have_happened` set if a change may have been executed.
+    pub async fn call<C: ClientCall>(self, call: C) -> Result<C::Response> {
+        C::response(self.send(call.into_request()).await?)
+    }
+
+    fn send(self, request: ClientRequest) -> BoxFuture<'a, Result<ClientResponse>> {
+        Box::pin(async move {
+            let timeout = match request {
+                ClientRequest::FsckPart { .. } | ClientRequest::Admin(AdminRequest::Recover(_)) => {
+                    LONG_REQUEST_TIMEOUT
+                }
+                _ => self.client.core.timeout,
+            };
+            let to = destination(&request);
+            let changes = is_change(&request);
+            self.client
+                .call_management(to, &request, changes, timeout)
+                .await
+        })
+    }
+}
+
 impl Client {
+    /// Returns the API for cluster status and administration.
+    pub fn admin(&self) -> Admin<'_> {
+        Admin { client: self }
+    }
+
     /// Returns the state of all groups.
     ///
     /// # Errors
@@ -51,13 +94,7 @@ impl Client {
         if let Some(node) = self.with_hello(|it| (!it.down.is_empty()).then_some(it.node)) {
             let _ = self.core.pool.check_quorum(GroupId::ROOT, node).await;
         }
-        match self
-            .call(Destination::Any, &ClientRequest::ClusterStatus)
-            .await?
-        {
-            ClientResponse::ClusterStatus(status) => Ok(*status),
-            _ => Err(unexpected_response("a status")),
-        }
+        self.call(Destination::Any, call::ClusterStatus).await
     }
 
     /// Checks everything below `path`, including child shards, without changing anything. With
@@ -147,22 +184,13 @@ impl Client {
     async fn fsck_shard(&self, path: &DfsPath, chunks: bool) -> Result<FsckPart> {
         let (mut all, mut from) = (FsckPart::default(), None);
         loop {
-            let request = ClientRequest::FsckPart {
+            let request = call::FsckPart {
                 path: path.clone(),
                 chunks,
                 from,
             };
-            let response = self
-                .call_management(
-                    Destination::Path(path),
-                    &request,
-                    false,
-                    LONG_REQUEST_TIMEOUT,
-                )
-                .await;
-            let ClientResponse::FsckPart { found, next } = response.map_err(|e| e.at(path))? else {
-                return Err(unexpected_response("a partial fsck report").at(path));
-            };
+            let response = self.admin().call(request).await;
+            let (found, next) = response.map_err(|error| error.at(path))?;
             all.append(found);
             if next.is_none() {
                 return Ok(all);
@@ -204,19 +232,10 @@ impl Client {
     }
 
     async fn gc_shard(&self, shard: GroupId, now: bool) -> Result<u64> {
-        let request = for_shard(shard, ClientRequest::Gc { now });
-        match self
-            .call_management(
-                Destination::Shard(shard),
-                &request,
-                now,
-                LONG_REQUEST_TIMEOUT,
-            )
-            .await?
-        {
-            ClientResponse::Gc { left } => Ok(left),
-            _ => Err(unexpected_response("a count of deletions")),
-        }
+        let request = call::ForShard(shard, call::Gc { now }).into_request();
+        let to = Destination::Shard(shard);
+        let sent = self.call_management(to, &request, now, LONG_REQUEST_TIMEOUT);
+        call::Gc::response(sent.await?)
     }
 
     /// Returns the metrics of one node, chosen by the client, in the Prometheus text format.
@@ -224,99 +243,13 @@ impl Client {
     /// # Errors
     /// `unavailable` if no node responds within the client's timeout.
     pub async fn metrics(&self) -> Result<String> {
-        match self.call(Destination::Any, &ClientRequest::Metrics).await? {
-            ClientResponse::Metrics(text) => Ok(text),
-            _ => Err(unexpected_response("metrics")),
-        }
-    }
-
-    /// Returns a page of the cluster's event log. Without a quorum, one node returns what it knows.
-    ///
-    /// # Errors
-    /// As [`Client::admin`].
-    pub async fn events(&self, query: dfs_proto::EventQuery) -> Result<dfs_proto::EventPage> {
-        match self.admin(AdminRequest::Events(query)).await? {
-            AdminResponse::Events(page) => Ok(page),
-            _ => Err(unexpected_response("events")),
-        }
-    }
-
-    /// Sends an administrative request, which any node accepts. If the response is lost, the
-    /// request is sent again. Each of these requests is safe to repeat; a repeated token creation
-    /// leaves one token unused.
-    ///
-    /// # Errors
-    /// `denied` if the user is not an administrator; `unavailable`, with `may_have_happened` set if
-    /// a change may have been executed.
-    pub async fn admin(&self, request: AdminRequest) -> Result<AdminResponse> {
-        let changes = is_change(&request);
-        let (request, attempt_timeout) = (ClientRequest::Admin(request), self.core.timeout);
-        let to = match &request {
-            // Only the shard that owns the path can serve this request.
-            ClientRequest::Admin(AdminRequest::Locate(path)) => Destination::Path(path),
-            _ => Destination::Any,
-        };
-        match self
-            .call_management(to, &request, changes, attempt_timeout)
-            .await?
-        {
-            ClientResponse::Admin(response) => Ok(response),
-            _ => Err(unexpected_response("an admin response")),
-        }
-    }
-
-    /// Sends an administrative request about node names, dry runs, drains or settings.
-    ///
-    /// # Errors
-    /// As [`Client::admin`].
-    pub async fn control(
-        &self,
-        request: dfs_proto::ControlRequest,
-    ) -> Result<dfs_proto::ControlResponse> {
-        match self.admin(AdminRequest::Control(request)).await? {
-            AdminResponse::Control(response) => Ok(response),
-            _ => Err(unexpected_response("a control response")),
-        }
-    }
-
-    /// Sends a request about users, groups or access keys, which any node accepts. Each of these
-    /// requests is safe to repeat.
-    ///
-    /// # Errors
-    /// `denied` if an ordinary user names another user, or if a checked key is not valid;
-    /// `unavailable`, with `may_have_happened` set if a change may have been executed.
-    pub async fn account(&self, request: AccountRequest) -> Result<AccountResponse> {
-        let (changes, request) = (request.is_change(), ClientRequest::Account(request));
-        match self
-            .call_management(Destination::Any, &request, changes, self.core.timeout)
-            .await?
-        {
-            ClientResponse::Account(response) => Ok(response),
-            _ => Err(unexpected_response("an account response")),
-        }
-    }
-
-    /// Recovers the cluster from a lost quorum, or finishes that. Needs no quorum, and may run longer
-    /// than the client's timeout. It is safe to repeat, and then continues where it has stopped.
-    ///
-    /// # Errors
-    /// `conflict` if no recovery is called for, or if it is not safe yet; nothing was changed.
-    pub async fn recover(&self, request: RecoveryRequest) -> Result<RecoveryOutcome> {
-        let request = AdminRequest::Recover(request);
-        let (changes, request) = (is_change(&request), ClientRequest::Admin(request));
-        match self
-            .call_management(Destination::Any, &request, changes, LONG_REQUEST_TIMEOUT)
-            .await?
-        {
-            ClientResponse::Admin(AdminResponse::Recovery(outcome)) => Ok(outcome),
-            _ => Err(unexpected_response("the outcome of a recovery")),
-        }
+        self.call(Destination::Any, call::Metrics).await
     }
 
     /// Sends a request that has no operation id and is executed again if its response is lost.
     /// `changes` is true if the request is not read-only. If the leader changes during a
     /// long-running request, the next leader starts it over.
-    pub(crate) async fn call_management(
+    async fn call_management(
         &self,
         to: Destination<'_>,
         request: &ClientRequest,
@@ -355,7 +288,27 @@ impl Client {
     }
 }
 
-fn is_change(request: &AdminRequest) -> bool {
+fn destination(request: &ClientRequest) -> Destination<'_> {
+    match request {
+        ClientRequest::FsckPart { path, .. } | ClientRequest::Admin(AdminRequest::Locate(path)) => {
+            Destination::Path(path)
+        }
+        ClientRequest::Space(
+            SpaceRequest::Uploads { shard, .. } | SpaceRequest::Abort { shard, .. },
+        ) => Destination::Shard(*shard),
+        _ => Destination::Any,
+    }
+}
+
+fn is_change(request: &ClientRequest) -> bool {
+    match request {
+        ClientRequest::Admin(request) => is_admin_change(request),
+        ClientRequest::Account(request) => request.is_change(),
+        _ => matches!(request, ClientRequest::Space(SpaceRequest::Abort { .. })),
+    }
+}
+
+fn is_admin_change(request: &AdminRequest) -> bool {
     match request {
         AdminRequest::Recover(RecoveryRequest::Start { dry_run, .. }) => !dry_run,
         AdminRequest::Recover(RecoveryRequest::Finish) => true,

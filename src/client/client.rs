@@ -13,9 +13,9 @@ use crate::options::ConnectOptions;
 use crate::state::batcher::Batcher;
 use crate::state::budget::{Allowance, StreamBudget};
 use crate::state::locations::ChunkLocations;
-use crate::state::memory::MemoryPool;
 use crate::state::sessions::Sessions;
 use crate::state::watermarks::ReadWatermarks;
+use crate::transfer::memory::MemoryPool;
 use bytes::Bytes;
 use dfs_core::codec;
 use dfs_core::error::{Code, Result};
@@ -25,6 +25,7 @@ use dfs_env::Env;
 use dfs_net::ClientTls;
 use dfs_proto::EntryInfo;
 use dfs_proto::{CallerInfo, ClientRequest, HelloResponse, LockToken, Op, OpOutput, Resolved};
+use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use std::sync::Arc;
 use std::time::Duration;
@@ -122,26 +123,28 @@ impl Client {
         self
     }
 
-    async fn connect_over(
+    fn connect_over(
         env: Env,
         options: ConnectOptions,
         sockets: Box<dyn Bind>,
-    ) -> Result<Client> {
-        let targets = endpoints::parse_all(&options.endpoints)?;
-        let dialer = Box::new(QuicDialer::new(env.clone(), options.tls, sockets));
-        let cached = options.state_dir.as_deref().zip(options.cluster);
-        let cached = cached.map(|(dir, cluster)| AddressCache::new(dir, cluster));
-        let mut pool = ConnectionPool::new(env.clone(), dialer, targets, cached);
-        pool.last_leader = LastLeader::new(options.state_dir.as_deref());
-        pool.first_reads = FirstReads::new(options.first_reads, options.timeout);
-        pool.incarnation = KnownIncarnation::new(options.state_dir);
-        pool.waits_for_quorum = options.wait_for_quorum;
-        let core = Core {
-            in_flight: options.in_flight,
-            memory: options.memory,
-            ..Core::new(env, Arc::new(pool), options.timeout)
-        };
-        core.connect().await
+    ) -> BoxFuture<'static, Result<Client>> {
+        Box::pin(async move {
+            let targets = endpoints::parse_all(&options.endpoints)?;
+            let dialer = Box::new(QuicDialer::new(env.clone(), options.tls, sockets));
+            let cached = options.state_dir.as_deref().zip(options.cluster);
+            let cached = cached.map(|(dir, cluster)| AddressCache::new(dir, cluster));
+            let mut pool = ConnectionPool::new(env.clone(), dialer, targets, cached);
+            pool.last_leader = LastLeader::new(options.state_dir.as_deref());
+            pool.first_reads = FirstReads::new(options.first_reads, options.timeout);
+            pool.incarnation = KnownIncarnation::new(options.state_dir);
+            pool.waits_for_quorum = options.wait_for_quorum;
+            let core = Core {
+                in_flight: options.in_flight,
+                memory: options.memory,
+                ..Core::new(env, Arc::new(pool), options.timeout)
+            };
+            core.connect().await
+        })
     }
 
     /// Returns the cached hello response: cluster, node, user, group and routes. Sends no

@@ -1,6 +1,6 @@
 //! Pure: classifies errors for retries, and converts them into the errors that callers see.
 
-use dfs_core::error::{Code, Error, Reason};
+use dfs_core::error::{Code, Error, Reason, Result};
 
 /// Returns true for failures that a retry may resolve.
 pub(crate) fn is_transient(error: &Error) -> bool {
@@ -26,6 +26,14 @@ pub(crate) fn unexpected_response(what: &str) -> Error {
         "unexpected response from the node (expected {what})"
     ))
     .hint("the node may be running a different version of dfs")
+}
+
+/// Checks that a response has one result for each of the `count` items of its request.
+pub(crate) fn exactly<T>(count: usize, results: Vec<T>) -> Result<Vec<T>> {
+    if results.len() != count {
+        return Err(unexpected_response("one result per item"));
+    }
+    Ok(results)
 }
 
 /// Returns whether a read failed because of the mode of a file or directory, so that other paths may

@@ -80,7 +80,7 @@
 
 #![warn(missing_docs)]
 
-mod admin;
+pub mod admin;
 mod client;
 mod conn;
 mod download;
@@ -143,12 +143,12 @@ pub use dfs_identity::{Identity, default_identity_path};
 pub use dfs_net::ClientTls;
 pub use dfs_proto::space::{Detail, SpaceReport, UnfinishedUpload};
 pub use dfs_proto::watch::{Cursor, EventKind, WatchEvent};
-pub use dfs_proto::{AccountRequest, AccountResponse, CallerInfo, KeyInfo, KeyScope, NewKey};
 pub use dfs_proto::{
     Accounts, AttrChanges, Body, ByteRange, Data, DeletedInfo, DirInfo, Edit, Effect, EntryInfo,
     Held, HelloResponse, LockInfo, LockScope, LockToken, ModeChange, Op, OpOutput, OpResult,
     RangeMode, Rejection, Removal, StatTag, Target, Write, XattrChange,
 };
+pub use dfs_proto::{CallerInfo, KeyInfo, KeyScope, NewKey};
 pub use dfs_proto::{Completion, MultipartInfo, PartDigests, PartInfo, PartsPage};
 pub use dfs_proto::{EVENT_PAGE_MAX, EventPage, EventQuery};
 pub use dfs_proto::{Located, PosixAttrs, PosixOptions};

@@ -1,8 +1,10 @@
 //! The result types of client operations, other than those defined in `proto`.
 
-use dfs_core::types::{DirTag, Name, WallTime};
+use dfs_core::types::{DirTag, Name};
 use dfs_proto::watch::Cursor;
 use dfs_proto::{EntryInfo, OpOutput, OpResult};
+
+pub use dfs_proto::Page;
 
 /// The result of a successful change.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -11,26 +13,6 @@ pub struct ChangeReport {
     pub done: OpOutput,
     /// The id for `Client::op_status`: the supplied or generated id, or `SESSION-SLOT-SEQ`.
     pub op_id: String,
-}
-
-/// One page of a directory listing, with the directory's version at the time of the read.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Page {
-    /// The directory's identity and version when the page was read.
-    pub dir: DirTag,
-    /// The entries, sorted by name.
-    pub entries: Vec<(Name, EntryInfo)>,
-    /// True if more entries follow the last one, even if they are beyond the limit.
-    pub more: bool,
-    /// The clock of the node that read the page, right after it did.
-    pub time: WallTime,
-}
-
-impl Page {
-    /// Returns the name after which the next page starts.
-    pub fn last_name(&self) -> Option<&Name> {
-        self.entries.last().map(|(name, _)| name)
-    }
 }
 
 /// A complete directory listing in memory.

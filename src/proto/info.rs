@@ -6,9 +6,29 @@ use bytes::Bytes;
 use dfs_core::types::{
     Attrs, ChunkHash, ClusterId, ClusterIncarnation, DfsPath, DirTag, DirVersion, Extension,
     Extent, FeatureLevel, FileId, FileInfo, Gid, GroupId, Kind, Name, NameRange, NodeId,
-    RecursiveStats, ShardTime, Uid, Xattrs,
+    RecursiveStats, ShardTime, Uid, WallTime, Xattrs,
 };
 use serde::{Deserialize, Serialize};
+
+/// One page of a directory listing, with the directory's version at the time of the read.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Page {
+    /// The directory's identity and version when the page was read.
+    pub dir: DirTag,
+    /// The entries, sorted by name.
+    pub entries: Vec<(Name, EntryInfo)>,
+    /// True if more entries follow the last one, even if they are beyond the limit.
+    pub more: bool,
+    /// The clock of the node that read the page, right after it did.
+    pub time: WallTime,
+}
+
+impl Page {
+    /// Returns the name after which the next page starts.
+    pub fn last_name(&self) -> Option<&Name> {
+        self.entries.last().map(|(name, _)| name)
+    }
+}
 
 /// The attributes of a directory.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

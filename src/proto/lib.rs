@@ -24,7 +24,7 @@
 //! | [`watch`] | the requests of watchers, their cursors, and the order of their events |
 //! | `peer`, `heartbeat` | the messages between nodes |
 //! | `view` | the state of the cluster that every node caches |
-//! | [`call`] | a typed call for each request between nodes |
+//! | [`call`] | a typed call for each request |
 //! | `object` | the changes of the tree as an object store sees it |
 //! | `recovery` | the recovery from a lost quorum |
 //! | `join` | the request of a peer that has no certificate yet |
@@ -83,7 +83,7 @@ pub use heartbeat::{
 };
 pub use info::{
     Accounts, DeletedInfo, DirInfo, EntryInfo, ExtentPage, FsckCursor, FsckPart, FsckReport,
-    GroupInfo, HelloResponse, Located, LocatedExtent, LostQuorum, NodeAddress, Resolved,
+    GroupInfo, HelloResponse, Located, LocatedExtent, LostQuorum, NodeAddress, Page, Resolved,
     RingHealth, RouteInfo,
 };
 pub use join::{JoinKind, JoinRequest, JoinResponse, Joined, REQUEST_BYTES_MAX};

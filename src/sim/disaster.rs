@@ -9,11 +9,11 @@ use crate::invariants::{self, recovered};
 use crate::run::Run;
 use crate::task::TIMEOUT;
 use crate::workload::witnesses::{self, Issued};
-use dfs_client::Client;
+use dfs_client::{Client, admin};
 use dfs_core::error::{Error, Result};
 use dfs_core::limits::COPIES;
 use dfs_core::types::{GroupId, NodeId};
-use dfs_proto::{AdminRequest, RecoveryRequest};
+use dfs_proto::RecoveryRequest;
 use futures::future::join_all;
 use rand::rngs::StdRng;
 use rand::seq::SliceRandom;
@@ -91,12 +91,12 @@ impl Run {
             let (shard, voters) = (replica.status.group, replica.status.voters);
             if replica.is_leader && shard != GroupId::ROOT {
                 let to = voters[self.rng.random_range(0..voters.len())].1;
-                transfers.push(AdminRequest::TransferShard { shard, to });
+                transfers.push(admin::TransferShard { shard, to });
             }
         }
         self.task("spreading the leaders", |client| async move {
             // Ignore errors: any leader will do.
-            join_all(transfers.into_iter().map(|it| client.admin(it))).await;
+            join_all(transfers.into_iter().map(|it| client.admin().call(it))).await;
             Ok(())
         })
     }
@@ -170,7 +170,12 @@ impl Run {
             let request = request.clone();
             (self.cluster).start_client(0, TIMEOUT, |connector| async move {
                 // Ignore the result: the request is repeated below.
-                let _ = connector.connect().await.recover(request).await;
+                let _ = connector
+                    .connect()
+                    .await
+                    .admin()
+                    .call(admin::Recover(request))
+                    .await;
             });
             self.pass_up_to(5_000);
             let survivors = self.survivors(lost);
@@ -230,10 +235,15 @@ impl Run {
 /// Repeats a request until it succeeds, as the operator is told to.
 async fn repeat(client: &Client, request: RecoveryRequest) -> Result<()> {
     for _ in 1..ATTEMPTS_MAX {
-        if client.recover(request.clone()).await.is_ok() {
+        if client
+            .admin()
+            .call(admin::Recover(request.clone()))
+            .await
+            .is_ok()
+        {
             return Ok(());
         }
         tokio::time::sleep(RETRY_INTERVAL).await;
     }
-    client.recover(request).await.map(drop)
+    client.admin().call(admin::Recover(request)).await.map(drop)
 }

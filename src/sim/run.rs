@@ -15,9 +15,8 @@ use crate::workload::recorder::Recorder;
 use crate::workload::subtree_rename::{self, Subtrees};
 use crate::workload::watchers::Watcher;
 use crate::workload::{batch, edits, long_read, modes};
-use dfs_client::{Client, OpIds};
+use dfs_client::{Client, OpIds, admin};
 use dfs_core::types::{GroupId, NodeId, ReplicaId};
-use dfs_proto::AdminRequest;
 use futures::future::BoxFuture;
 use rand::rngs::StdRng;
 use std::collections::{BTreeMap, BTreeSet};
@@ -130,7 +129,7 @@ impl Run {
                 // Ignore errors: another client may have done it, or may still do it.
                 let far = cross_shard_rename::path(FAR);
                 let _ = shared.mkdir(&far, 0o755, true, &OpIds::Automatic).await;
-                let _ = shared.admin(AdminRequest::SplitShard(far)).await;
+                let _ = shared.admin().call(admin::SplitShard(far)).await;
             }
         };
         self.cluster.start_client(client, self.client_timeout, work);

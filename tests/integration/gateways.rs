@@ -3,11 +3,12 @@
 
 use crate::support::{Node, bytes, until};
 use dfs_client::types::{DfsPath, ReadLevel};
-use dfs_client::{CallerInfo, Client, ClientTls, Code, ConnectOptions, GetOptions, Identity};
+use dfs_client::{
+    CallerInfo, Client, ClientTls, Code, ConnectOptions, GetOptions, Identity, admin,
+};
 use dfs_client::{NoProgress, OpIds, PutOptions, real_env};
 use dfs_core::types::{Credentials, SecretKey};
 use dfs_identity::NodeFiles;
-use dfs_proto::{AccountRequest, AccountResponse};
 use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream};
 use std::time::Duration;
@@ -27,14 +28,11 @@ async fn new_key(node: &Node, client: &Client, args: &[&str]) -> (String, Caller
     let key = (node.dfs(&[&["--json", "key", "create"], args].concat())).json();
     let id = key["access_key"].as_str().unwrap();
     let secret = SecretKey::new(key["secret_key"].as_str().unwrap());
-    let check = AccountRequest::CheckKey {
+    let check = admin::CheckKey {
         id: id.into(),
         secret,
     };
-    match client.account(check).await.unwrap() {
-        AccountResponse::Caller(caller) => (id.into(), *caller),
-        other => panic!("{other:?}"),
-    }
+    (id.into(), client.admin().call(check).await.unwrap())
 }
 
 #[tokio::test]

@@ -1,11 +1,11 @@
 //! Translates between the names and the numeric ids of users and groups. Entries store only ids.
 
 use crate::client::Client;
-use crate::error::unexpected_response;
 use crate::rpc::call::Destination;
 use dfs_core::error::Result;
 use dfs_core::types::{Gid, Uid};
-use dfs_proto::{Accounts, ClientRequest, ClientResponse};
+use dfs_proto::Accounts;
+use dfs_proto::call::client as call;
 use std::borrow::Cow;
 
 /// A cache of the names of users and groups. It starts with the caller's own, which cost no
@@ -78,13 +78,7 @@ impl Client {
     /// # Errors
     /// `unavailable` if no node responds within the client's timeout.
     pub async fn all_account_names(&self) -> Result<AccountNames> {
-        match self
-            .call(Destination::Any, &ClientRequest::Accounts)
-            .await?
-        {
-            ClientResponse::Accounts(accounts) => Ok(accounts.into()),
-            _ => Err(unexpected_response("users and groups")),
-        }
+        Ok(self.call(Destination::Any, call::Accounts).await?.into())
     }
 }
 

@@ -2,13 +2,13 @@
 //! cluster holds.
 
 use crate::client::Client;
-use crate::error::unexpected_response;
 use crate::rpc::call::Destination;
 use dfs_core::error::Result;
 use dfs_core::limits::COPIES;
 use dfs_core::types::{DfsPath, FileId};
+use dfs_proto::Located;
+use dfs_proto::call::client as call;
 use dfs_proto::space::Detail;
-use dfs_proto::{ClientRequest, ClientResponse, Located};
 
 /// The space of a cluster in bytes of file content, with the default number of copies.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -27,12 +27,8 @@ impl Client {
     /// `unavailable` if a shard on the way does not respond.
     pub async fn locate(&self, id: FileId, last_known: &DfsPath) -> Result<Located> {
         let path = last_known.clone();
-        let request = ClientRequest::Locate { id, path };
-        let response = self.call(Destination::Any, &request).await;
-        match response.map_err(|error| error.at(last_known))? {
-            ClientResponse::Located(located) => Ok(located),
-            _ => Err(unexpected_response("the path of a file").at(last_known)),
-        }
+        let located = self.call(Destination::Any, call::Locate { id, path }).await;
+        located.map_err(|error| error.at(last_known))
     }
 
     /// Returns the usable space, as `dfs df` shows it. Any user may ask.

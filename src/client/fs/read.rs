@@ -2,14 +2,14 @@
 
 use crate::client::Client;
 use crate::conn::retry::READ_ATTEMPT_TIMEOUT;
-use crate::error::{is_transient, unexpected_response};
+use crate::error::{exactly, is_transient};
 use crate::options::{FirstRead, ListOptions};
 use crate::report::Page;
-use crate::rpc::call::Destination;
 use dfs_core::error::Result;
 use dfs_core::limits::BATCH_ITEMS_MAX;
 use dfs_core::types::{DfsPath, DirTag, FileInfo, GroupId, Kind, Name, Policy, ReadLevel, Xattrs};
-use dfs_proto::{ClientRequest, ClientResponse, DeletedInfo, EntryInfo, StatTag};
+use dfs_proto::call::{ClientCall, client as call};
+use dfs_proto::{DeletedInfo, EntryInfo, StatTag};
 use std::collections::BTreeMap;
 
 impl Client {
@@ -22,11 +22,8 @@ impl Client {
     /// `denied` if the user may not search an ancestor;
     /// `unavailable` if no suitable replica responds within the client's timeout.
     pub async fn stat(&self, path: &DfsPath, level: ReadLevel) -> Result<EntryInfo> {
-        let request = |path, level| ClientRequest::Stat { path, level };
-        match self.read_path(path, level, request).await? {
-            ClientResponse::Stat(info) => Ok(info),
-            _ => Err(unexpected_response("attributes").at(path)),
-        }
+        let request = |path, level| call::Stat { path, level };
+        self.read_path(path, level, request).await
     }
 
     /// Returns the kind of the entry at `path` as the connected node has it now. That takes no read
@@ -35,13 +32,9 @@ impl Client {
     /// # Errors
     /// As for [`Client::stat`], and any transient one: the request is not retried.
     pub async fn guess_kind(&self, path: &DfsPath) -> Result<Kind> {
-        let frame = self.encode_request(&FirstRead::Guess(path.clone()).into_request());
+        let request = FirstRead::Guess(path.clone()).into_request();
         let timeout = READ_ATTEMPT_TIMEOUT.min(self.core.timeout);
-        match self.attempt(Destination::Any, &frame, timeout).await.1? {
-            ClientResponse::Stat(info) => Ok(info.kind()),
-            ClientResponse::Failed(error) => Err(error),
-            _ => Err(unexpected_response("attributes").at(path)),
-        }
+        Ok(call::Stat::response(self.call_once(request, timeout).await?)?.kind())
     }
 
     /// Like [`Client::stat`], but returns `None` if the result still has the tag `known`, which
@@ -52,12 +45,8 @@ impl Client {
         known: StatTag,
         level: ReadLevel,
     ) -> Result<Option<EntryInfo>> {
-        let request = |path, level| ClientRequest::StatUnless { path, known, level };
-        match self.read_path(path, level, request).await? {
-            ClientResponse::NotModified => Ok(None),
-            ClientResponse::Stat(info) => Ok(Some(info)),
-            _ => Err(unexpected_response("attributes").at(path)),
-        }
+        let request = |path, level| call::StatUnless { path, known, level };
+        self.read_path(path, level, request).await
     }
 
     /// Like [`Client::stat`] for many paths. Returns one result per path, in order. Paths in
@@ -110,13 +99,9 @@ impl Client {
     ) -> Result<Vec<Result<EntryInfo>>> {
         let (first, count) = (paths[0].clone(), paths.len());
         let (to, level) = self.read_destination(&first, level);
-        let response = self
-            .call(to, &ClientRequest::StatMany { paths, level })
-            .await;
-        match response.map_err(|error| error.at_first_of(&first, count))? {
-            ClientResponse::StatMany(infos) if infos.len() == count => Ok(infos),
-            _ => Err(unexpected_response("one result per path").at(&first)),
-        }
+        let response = self.call(to, call::StatMany { paths, level }).await;
+        let infos = response.map_err(|error| error.at_first_of(&first, count))?;
+        exactly(count, infos).map_err(|error| error.at(&first))
     }
 
     /// Fetches one page of at most `limit` entries that follow the name `after`. Only the attribute
@@ -130,7 +115,7 @@ impl Client {
         known: Option<DirTag>,
         options: &ListOptions,
     ) -> Result<Option<Page>> {
-        let request = |path, level| ClientRequest::List {
+        let request = |path, level| call::List {
             path,
             after: after.cloned(),
             limit,
@@ -138,56 +123,34 @@ impl Client {
             known,
             level,
         };
-        match self.read_path(path, options.level, request).await? {
-            ClientResponse::NotModified if known.is_some() => Ok(None),
-            ClientResponse::List {
-                dir,
-                mut entries,
-                more,
-                time,
-            } => {
-                if options.attrs {
-                    self.fill_child_shard_attrs(path, &mut entries, options.level)
-                        .await?;
-                }
-                Ok(Some(Page {
-                    dir,
-                    entries,
-                    more,
-                    time,
-                }))
-            }
-            _ => Err(unexpected_response("a listing").at(path)),
+        let mut page = self.read_path(path, options.level, request).await?;
+        if let Some(page) = &mut page
+            && options.attrs
+        {
+            self.fill_child_shard_attrs(path, &mut page.entries, options.level)
+                .await?;
         }
+        Ok(page)
     }
 
     /// Returns the versions of a file, newest first, including the current one. Fails like
     /// [`Client::stat`], and with `conflict` for a directory.
     pub async fn versions(&self, path: &DfsPath, level: ReadLevel) -> Result<Vec<FileInfo>> {
-        let request = |path, level| ClientRequest::Versions { path, level };
-        match self.read_path(path, level, request).await? {
-            ClientResponse::Versions(versions) => Ok(versions),
-            _ => Err(unexpected_response("versions").at(path)),
-        }
+        let request = |path, level| call::Versions { path, level };
+        self.read_path(path, level, request).await
     }
 
     /// Returns the deleted entries of a directory that can still be restored. Fails like
     /// [`Client::stat`].
     pub async fn deleted(&self, path: &DfsPath, level: ReadLevel) -> Result<Vec<DeletedInfo>> {
-        let request = |path, level| ClientRequest::Deleted { path, level };
-        match self.read_path(path, level, request).await? {
-            ClientResponse::Deleted(infos) => Ok(infos),
-            _ => Err(unexpected_response("deleted names").at(path)),
-        }
+        let request = |path, level| call::Deleted { path, level };
+        self.read_path(path, level, request).await
     }
 
     /// Returns all extended attributes of an entry. Fails like [`Client::stat`].
     pub async fn xattrs(&self, path: &DfsPath, level: ReadLevel) -> Result<Xattrs> {
-        let request = |path, level| ClientRequest::Xattrs { path, level };
-        match self.read_path(path, level, request).await? {
-            ClientResponse::Xattrs(xattrs) => Ok(xattrs),
-            _ => Err(unexpected_response("extended attributes").at(path)),
-        }
+        let request = |path, level| call::Xattrs { path, level };
+        self.read_path(path, level, request).await
     }
 
     /// Returns the directories from `/` down to `path` that set a field of the policy, each with
@@ -198,22 +161,19 @@ impl Client {
         path: &DfsPath,
         level: ReadLevel,
     ) -> Result<Vec<(DfsPath, Policy)>> {
-        let request = |path, level| ClientRequest::Policy { path, level };
-        match self.read_path(path, level, request).await? {
-            ClientResponse::Policy(policies) => Ok(policies),
-            _ => Err(unexpected_response("policies").at(path)),
-        }
+        let request = |path, level| call::Policy { path, level };
+        self.read_path(path, level, request).await
     }
 
     /// Sends a read of one path to a replica that can serve it at this level.
-    pub(crate) async fn read_path(
+    pub(crate) async fn read_path<C: ClientCall>(
         &self,
         path: &DfsPath,
         level: ReadLevel,
-        request: impl FnOnce(DfsPath, ReadLevel) -> ClientRequest,
-    ) -> Result<ClientResponse> {
+        request: impl FnOnce(DfsPath, ReadLevel) -> C,
+    ) -> Result<C::Response> {
         let (to, level) = self.read_destination(path, level);
-        let response = self.call(to, &request(path.clone(), level)).await;
+        let response = self.call(to, request(path.clone(), level)).await;
         response.map_err(|error| error.at(path))
     }
 }

@@ -1,12 +1,10 @@
 //! Where the space of the cluster goes, and the unfinished uploads that hold some of it.
 
 use crate::client::Client;
-use crate::error::unexpected_response;
-use crate::rpc::call::Destination;
 use dfs_core::error::Result;
 use dfs_core::types::{DfsPath, GroupId};
-use dfs_proto::space::{Detail, SpaceReport, SpaceRequest, SpaceResponse, UnfinishedUpload};
-use dfs_proto::{ClientRequest, ClientResponse};
+use dfs_proto::call::client as call;
+use dfs_proto::space::{Detail, SpaceReport, UnfinishedUpload};
 use std::collections::BTreeSet;
 use std::time::Duration;
 
@@ -18,11 +16,7 @@ impl Client {
     /// `unavailable` if no node responds. A node or shard that does not respond only makes figures
     /// unknown.
     pub async fn space(&self, detail: Detail) -> Result<SpaceReport> {
-        let request = SpaceRequest::Report(detail);
-        match self.call_space(Destination::Any, request).await? {
-            SpaceResponse::Report(report) => Ok(*report),
-            _ => Err(unexpected_response("a report of space")),
-        }
+        self.admin().call(call::Space(detail)).await
     }
 
     /// Returns the bytes that the latest GC cycle of each node has freed, over all copies. `None`: a
@@ -31,11 +25,7 @@ impl Client {
     /// # Errors
     /// As [`Client::space`]; `denied` for an ordinary user.
     pub async fn freed_by_gc(&self) -> Result<Option<u64>> {
-        let request = SpaceRequest::Freed;
-        match self.call_space(Destination::Any, request).await? {
-            SpaceResponse::Freed(bytes) => Ok(bytes),
-            _ => Err(unexpected_response("a number of freed bytes")),
-        }
+        self.admin().call(call::Freed).await
     }
 
     /// Returns the unfinished uploads to paths at or below `under`, sorted by path. An ordinary user
@@ -48,11 +38,8 @@ impl Client {
         let mut all = Vec::new();
         while let Some((shard, from)) = pending.pop() {
             let under = under.clone();
-            let request = SpaceRequest::Uploads { shard, under, from };
-            let response = self.call_space(Destination::Shard(shard), request).await?;
-            let SpaceResponse::Uploads(page) = response else {
-                return Err(unexpected_response("a list of uploads"));
-            };
+            let request = call::Uploads { shard, under, from };
+            let page = self.admin().call(request).await?;
             all.extend(page.uploads);
             pending.extend(page.next.map(|next| (shard, Some(next))));
             if !page.child_shards.iter().all(|it| self.knows_shard(*it)) {
@@ -74,23 +61,12 @@ impl Client {
     /// `not_found` if the upload has ended or left its shard since it was listed; `conflict` if it
     /// was active within `idle_min`.
     pub async fn abort_upload(&self, listed: &UnfinishedUpload, idle_min: Duration) -> Result<()> {
-        let shard = listed.shard;
-        let request = SpaceRequest::Abort {
-            shard,
+        let request = call::Abort {
+            shard: listed.shard,
             upload: listed.upload.clone(),
             idle_ms_min: u64::try_from(idle_min.as_millis()).unwrap_or(u64::MAX),
         };
-        let response = self.call_space(Destination::Shard(shard), request).await;
-        response.map(drop).map_err(|error| error.at(&listed.path))
-    }
-
-    async fn call_space(&self, to: Destination<'_>, call: SpaceRequest) -> Result<SpaceResponse> {
-        let changes = matches!(call, SpaceRequest::Abort { .. });
-        let request = ClientRequest::Space(call);
-        let sent = self.call_management(to, &request, changes, self.core.timeout);
-        match sent.await? {
-            ClientResponse::Space(response) => Ok(response),
-            _ => Err(unexpected_response("a response about space")),
-        }
+        let response = self.admin().call(request).await;
+        response.map_err(|error| error.at(&listed.path))
     }
 }

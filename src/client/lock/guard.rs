@@ -8,9 +8,8 @@ use crate::rpc::call::Destination;
 use dfs_core::error::{Code, Error, Reason, Result};
 use dfs_core::limits::BATCH_ITEMS_MAX;
 use dfs_core::types::{DfsPath, GroupId, LeaseId, ReadLevel, WallTime};
-use dfs_proto::{
-    ClientRequest, ClientResponse, LeaseOp, LockInfo, LockQuery, LockResponse, LockScope, LockToken,
-};
+use dfs_proto::call::client as call;
+use dfs_proto::{LeaseOp, LockInfo, LockScope, LockToken};
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
@@ -186,13 +185,11 @@ impl Client {
                 let (to, level) = self.read_destination(&dir, level);
                 let part = left.iter().take(BATCH_ITEMS_MAX);
                 let paths = part.map(|index| paths[*index].clone()).collect();
-                let found = match self.call(to, &ClientRequest::Locks { paths, level }).await {
-                    Ok(ClientResponse::Locks(found)) if (1..=left.len()).contains(&found.len()) => {
-                        found
-                    }
-                    Ok(_) => return Err(unexpected_response("locks")),
-                    Err(error) => return Err(error.at(path)),
-                };
+                let found = self.call(to, call::Locks { paths, level }).await;
+                let found = found.map_err(|error| error.at(path))?;
+                if !(1..=left.len()).contains(&found.len()) {
+                    return Err(unexpected_response("locks"));
+                }
                 for (index, lock) in left.drain(..found.len()).zip(found) {
                     all[index] = lock;
                 }
@@ -213,15 +210,13 @@ impl Client {
         let below = below.filter(|root| root != top && root.is_at_or_below(top));
         let dirs = Vec::from_iter(std::iter::once(top.clone()).chain(below));
         for dir in &dirs {
-            let query = LockQuery::Below {
+            let query = call::LockBelow {
                 dir: dir.clone(),
                 top: top.clone(),
             };
-            match self.query_lock(Destination::Path(dir), query).await {
-                Ok(LockResponse::Below(None)) => {}
-                Ok(LockResponse::Below(found)) => return Ok(found),
-                Ok(_) => return Err(unexpected_response("a lock")),
-                Err(error) => return Err(error.at(top)),
+            let found = self.query_lock(Destination::Path(dir), query).await;
+            if let Some(lock) = found.map_err(|error| error.at(top))? {
+                return Ok(Some(lock));
             }
         }
         Ok(None)

@@ -1,13 +1,13 @@
 //! Advisory locks on byte ranges, as `fcntl` and `flock` need them.
 
 use crate::client::Client;
-use crate::error::unexpected_response;
 use crate::lock::lease::{Lease, Renewer};
 use crate::lock::send::millis;
 use crate::rpc::call::Destination;
 use dfs_core::error::{Code, Error, Reason, Result};
 use dfs_core::types::{DfsPath, FileId, LeaseId};
-use dfs_proto::{ByteRange, LeaseOp, LockInfo, LockQuery, LockResponse, LockToken, RangeMode};
+use dfs_proto::call::client as call;
+use dfs_proto::{ByteRange, LeaseOp, LockInfo, LockToken, RangeMode};
 use parking_lot::Mutex;
 use std::sync::Arc;
 use std::time::Duration;
@@ -120,12 +120,9 @@ impl RangeLocks {
     pub async fn query(&self, range: ByteRange, mode: RangeMode) -> Result<Option<LockInfo>> {
         let op = self.op(self.token(), range, Some(mode));
         let (dir, path) = (op.dir(), op.path().clone());
-        let query = LockQuery::Blocker(op);
-        match self.client.query_lock(Destination::Path(&dir), query).await {
-            Ok(LockResponse::Blocker(lock)) => Ok(lock),
-            Ok(_) => Err(unexpected_response("the holder of a lock")),
-            Err(error) => Err(error.at(&path)),
-        }
+        let query = call::BlockingLock(op);
+        let lock = self.client.query_lock(Destination::Path(&dir), query).await;
+        lock.map_err(|error| error.at(&path))
     }
 
     /// Tells the owner that its file has been renamed. An owner that holds a range also finds out by

@@ -1,15 +1,12 @@
 //! Sends one lease operation or query. Follows the file of an advisory lock through renames.
 
 use crate::client::Client;
-use crate::error::unexpected_response;
 use crate::rpc::call::Destination;
 use crate::rpc::change::Change;
 use dfs_core::error::{Code, Error, Reason, Result};
 use dfs_core::types::{DfsPath, FileId, GroupId, LeaseId, WallTime};
-use dfs_proto::{
-    ClientRequest, ClientResponse, Effect, FileLocation, LeaseOp, LeaseTarget, LockQuery,
-    LockResponse, LockToken, Op,
-};
+use dfs_proto::call::{ClientCall, client as call};
+use dfs_proto::{Effect, FileLocation, LeaseOp, LeaseTarget, LockToken, Op};
 use std::time::Duration;
 
 /// Timeout of one attempt of a query. The leader holds a poll for a second.
@@ -49,7 +46,7 @@ impl Client {
         let change = Change::new(vec![Op::Lease(Box::new(op.clone()))]);
         // The operation names its own lease, and must not fail because another one is lost.
         let client = self.with_lock_tokens([]);
-        let sent = Box::pin(client.send(&change)).await;
+        let sent = client.send(&change).await;
         let sent = sent.and_then(|sent| sent.into_single());
         let (_, output) = sent.map_err(|error| error.at(op.path()))?;
         let (Some(token), Effect::Leased { shard, .. }) = (op.token(&output), output.effect) else {
@@ -99,10 +96,9 @@ impl Client {
         path: &DfsPath,
         (file, id): (FileId, LeaseId),
     ) -> Result<Option<(DfsPath, GroupId)>> {
-        let query = LockQuery::Locate { shard, file, id };
+        let query = call::LocateLockedFile { shard, file, id };
         let found = match self.query_lock(Destination::Shard(shard), query).await {
-            Ok(LockResponse::Location(found)) => found,
-            Ok(_) => return Err(unexpected_response("the place of a file")),
+            Ok(found) => found,
             // The shard was merged into its parent.
             Err(error) if error.code == Code::Redirect => None,
             Err(error) => return Err(error),
@@ -118,17 +114,13 @@ impl Client {
     }
 
     /// Sends a query to a shard's leader.
-    pub(super) async fn query_lock(
+    pub(super) async fn query_lock<C: ClientCall>(
         &self,
         to: Destination<'_>,
-        query: LockQuery,
-    ) -> Result<LockResponse> {
-        let request = ClientRequest::Lock(query);
-        let response = Box::pin(self.call_with_timeout(to, &request, QUERY_ATTEMPT_TIMEOUT));
-        match response.await? {
-            ClientResponse::Lock(response) => Ok(response),
-            _ => Err(unexpected_response("the state of a lock")),
-        }
+        query: C,
+    ) -> Result<C::Response> {
+        let response = self.read(to, query.into_request(), QUERY_ATTEMPT_TIMEOUT);
+        C::response(response.await?)
     }
 }
 

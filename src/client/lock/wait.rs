@@ -1,11 +1,12 @@
 //! Waits for a lock in the queue of its shard's leader.
 
 use crate::client::Client;
-use crate::error::{is_transient, unexpected_response};
+use crate::error::is_transient;
 use crate::lock::send::millis;
 use crate::rpc::call::Destination;
 use dfs_core::error::{Code, Error, Reason, Result};
-use dfs_proto::{LeaseOp, LockQuery, LockResponse};
+use dfs_proto::LeaseOp;
+use dfs_proto::call::client as call;
 use futures::FutureExt;
 use std::pin::pin;
 use std::time::Duration;
@@ -63,8 +64,8 @@ impl Client {
                 }
             }
         }
-        let (dir, leave) = (op().dir(), LockQuery::Leave(op()));
-        let leaving = self.query_lock(Destination::Path(&dir), leave);
+        let dir = op().dir();
+        let leaving = self.query_lock(Destination::Path(&dir), call::LeaveLockQueue(op()));
         if !matches!(timeout(LEAVE_TIMEOUT, leaving).await, Ok(Ok(_))) {
             tracing::debug!("cannot leave the queue for a lock");
         }
@@ -82,14 +83,13 @@ impl Client {
             let op = op();
             let (dir, path) = (op.dir(), op.path().clone());
             let waited_ms = millis(self.core.env.clock.now().saturating_sub(arrived));
-            let poll = LockQuery::Wait { op, waited_ms };
+            let poll = call::WaitForLock { op, waited_ms };
             match self.query_lock(Destination::Path(&dir), poll).await {
-                Ok(LockResponse::Turn) => return Ok(()),
-                Ok(LockResponse::Blocked(reason)) => {
+                Ok(None) => return Ok(()),
+                Ok(Some(reason)) => {
                     tracing::debug!(%path, "waiting in the queue for a lock");
                     *last = reason.at(&path);
                 }
-                Ok(_) => return Err(unexpected_response("the state of a lock")),
                 Err(error) if is_transient(&error) => {
                     tracing::debug!(%path, %error, "cannot reach the queue for a lock");
                     *last = error.at(&path);

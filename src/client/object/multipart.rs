@@ -2,15 +2,15 @@
 //! one.
 
 use crate::client::Client;
-use crate::error::unexpected_response;
+use crate::rpc::call::Destination;
 use crate::rpc::change::Change;
 use crate::upload::body::BodyReader;
 use bytes::Bytes;
 use dfs_core::error::{Code, Result};
 use dfs_core::types::{DfsPath, ETag, ReadLevel, UploadId, Xattrs};
+use dfs_proto::call::client as call;
 use dfs_proto::{
-    ClientRequest, ClientResponse, Completion, MultipartInfo, MultipartOp, MultipartQuery,
-    MultipartResponse, MultipartStep, Op, OpOutput, PartDigests, PartsPage,
+    Completion, MultipartInfo, MultipartOp, MultipartStep, Op, OpOutput, PartDigests, PartsPage,
 };
 use futures::Stream;
 
@@ -123,16 +123,15 @@ impl Client {
         after: u16,
         limit: u16,
     ) -> Result<PartsPage> {
-        let query = MultipartQuery::Parts {
+        let query = call::Parts {
             path: upload.path.clone(),
             upload: upload.id,
             after,
             limit,
         };
-        match self.query_multipart(query).await? {
-            MultipartResponse::Parts(page) => Ok(page),
-            MultipartResponse::Uploads(_) => Err(unexpected_response("parts")),
-        }
+        let dir = upload.path.parent().unwrap_or_else(DfsPath::root);
+        let page = self.call(Destination::Path(&dir), query).await;
+        page.map_err(|error| error.at(&dir))
     }
 
     /// Passes each of the user's multipart uploads below a directory to `visit`, in no particular
@@ -148,13 +147,9 @@ impl Client {
     ) -> Result<()> {
         let mut pending = vec![(top.clone(), None)];
         while let Some((dir, from)) = pending.pop() {
-            let query = MultipartQuery::Uploads {
-                dir: dir.clone(),
-                from,
-            };
-            let page = match self.query_multipart(query).await {
-                Ok(MultipartResponse::Uploads(page)) => page,
-                Ok(MultipartResponse::Parts(_)) => return Err(unexpected_response("uploads")),
+            let query = |dir, _| call::MultipartUploads { dir, from };
+            let page = match self.read_path(&dir, ReadLevel::Linearizable, query).await {
+                Ok(page) => page,
                 // A child shard that was removed meanwhile, or that belongs to other users.
                 Err(error)
                     if dir != *top && matches!(error.code, Code::NotFound | Code::Denied) =>
@@ -168,18 +163,6 @@ impl Client {
             pending.extend(page.next.map(|next| (dir, Some(next))));
         }
         Ok(())
-    }
-
-    async fn query_multipart(&self, query: MultipartQuery) -> Result<MultipartResponse> {
-        let dir = query.dir();
-        let request = |_, _| ClientRequest::Multipart(query);
-        match self
-            .read_path(&dir, ReadLevel::Linearizable, request)
-            .await?
-        {
-            ClientResponse::Multipart(response) => Ok(response),
-            _ => Err(unexpected_response("multipart uploads").at(&dir)),
-        }
     }
 
     /// Sends an operation that may use up the work limit of a request, and so must not share one.

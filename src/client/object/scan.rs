@@ -4,7 +4,8 @@ use crate::client::Client;
 use crate::error::unexpected_response;
 use dfs_core::error::Result;
 use dfs_core::types::{Attrs, DfsPath, ReadLevel};
-use dfs_proto::{ClientRequest, ClientResponse, ScanEntry, ScanItem, ScanPage, ScanRequest};
+use dfs_proto::call::client as call;
+use dfs_proto::{ScanEntry, ScanItem, ScanPage, ScanRequest};
 
 /// The parameters of [`Client::scan`].
 #[derive(Clone, Debug, Default)]
@@ -84,12 +85,9 @@ impl Client {
     async fn scan_shard(&self, request: ScanRequest, level: ReadLevel) -> Result<ScanPage> {
         let (bucket, start) = (request.bucket.clone(), request.start_dir());
         let (to, level) = self.read_destination(&start, level);
-        let request = ClientRequest::Scan(Box::new(ScanRequest { level, ..request }));
-        let response = self.call(to, &request).await;
-        match response.map_err(|error| error.at(&bucket))? {
-            ClientResponse::Scan(page) => Ok(page),
-            _ => Err(unexpected_response("keys").at(&bucket)),
-        }
+        let request = call::Scan(Box::new(ScanRequest { level, ..request }));
+        let page = self.call(to, request).await;
+        page.map_err(|error| error.at(&bucket))
     }
 }
 

@@ -10,7 +10,9 @@ use bytes::Bytes;
 use dfs_core::codec;
 use dfs_core::error::{Code, Error, Reason, Result};
 use dfs_core::types::{DfsPath, GroupId, NodeId, ReadLevel};
+use dfs_proto::call::ClientCall;
 use dfs_proto::{ClientRequest, ClientResponse};
+use futures::future::BoxFuture;
 use std::borrow::Cow;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -66,29 +68,41 @@ impl Client {
     }
 
     /// Sends a read-only request, retrying until the client's timeout.
-    pub(crate) async fn call(
+    pub(crate) async fn call<C: ClientCall>(
         &self,
         to: Destination<'_>,
-        request: &ClientRequest,
-    ) -> Result<ClientResponse> {
+        call: C,
+    ) -> Result<C::Response> {
         let attempt_timeout = READ_ATTEMPT_TIMEOUT.min(self.core.timeout);
-        self.call_with_timeout(to, request, attempt_timeout).await
+        C::response(self.read(to, call.into_request(), attempt_timeout).await?)
     }
 
     /// Sends a read-only request with an explicit timeout for each attempt. See
     /// [`Client::call_idempotent`].
-    pub(crate) async fn call_with_timeout(
-        &self,
-        to: Destination<'_>,
-        request: &ClientRequest,
+    pub(crate) fn read<'a>(
+        &'a self,
+        to: Destination<'a>,
+        request: ClientRequest,
         attempt_timeout: Duration,
-    ) -> Result<ClientResponse> {
-        // A read has no effect, so its outcome is never unknown.
-        let result = self.call_idempotent(to, request, attempt_timeout).await;
-        result.map_err(|error| Error {
-            may_have_happened: false,
-            ..error
+    ) -> BoxFuture<'a, Result<ClientResponse>> {
+        Box::pin(async move {
+            // A read has no effect, so its outcome is never unknown.
+            let result = self.call_idempotent(to, &request, attempt_timeout).await;
+            result.map_err(|error| Error {
+                may_have_happened: false,
+                ..error
+            })
         })
+    }
+
+    /// Sends a request to any node, without a retry.
+    pub(crate) fn call_once(
+        &self,
+        request: ClientRequest,
+        timeout: Duration,
+    ) -> BoxFuture<'_, Result<ClientResponse>> {
+        let frame = self.encode_request(&request);
+        Box::pin(async move { self.attempt(Destination::Any, &frame, timeout).await.1 })
     }
 
     /// Sends a request that may have an effect but is safe to repeat. An error says whether the

@@ -31,6 +31,7 @@ use crate::state::opid::OpId;
 use dfs_core::error::{Code, Error, Result};
 use dfs_core::types::{DfsPath, GroupId, SessionId};
 use dfs_proto::{Op, OpOutput, WriteTicket};
+use futures::future::BoxFuture;
 use futures::stream::{self, StreamExt};
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
@@ -145,26 +146,28 @@ impl Client {
     /// # Errors
     /// A failure of the request as a whole; `unavailable` with `may_have_happened` if the outcome
     /// is unknown at the deadline. Rejections of single operations are in the results.
-    pub(crate) async fn send(&self, change: &Change) -> Result<ChangeResponse> {
-        change.ensure_op_count()?;
-        if change.atomic {
-            return Box::pin(self.send_atomic(change)).await;
-        }
-        let all: Vec<usize> = (0..change.ops.len()).collect();
-        let targets = self.route_ops(change, &all);
-        let (first, is_supplied) = (targets[0], matches!(change.ids, OpIds::Given(_)));
-        if is_supplied || targets.iter().any(|shard| *shard != first) {
-            return Box::pin(self.fan_out(FanOut::new(change), all)).await;
-        }
-        let sent = self.send_to_shard(first, change).await?;
-        if !sent.results.iter().any(is_redirect) {
-            return Ok(sent);
-        }
-        let mut fan_out = FanOut::new(change);
-        fan_out.record_response(&all, sent);
-        Box::pin(self.refresh_routes(first)).await;
-        let left = fan_out.take_pending();
-        Box::pin(self.fan_out(fan_out, left)).await
+    pub(crate) fn send<'a>(&'a self, change: &'a Change) -> BoxFuture<'a, Result<ChangeResponse>> {
+        Box::pin(async move {
+            change.ensure_op_count()?;
+            if change.atomic {
+                return Box::pin(self.send_atomic(change)).await;
+            }
+            let all: Vec<usize> = (0..change.ops.len()).collect();
+            let targets = self.route_ops(change, &all);
+            let (first, is_supplied) = (targets[0], matches!(change.ids, OpIds::Given(_)));
+            if is_supplied || targets.iter().any(|shard| *shard != first) {
+                return Box::pin(self.fan_out(FanOut::new(change), all)).await;
+            }
+            let sent = self.send_to_shard(first, change).await?;
+            if !sent.results.iter().any(is_redirect) {
+                return Ok(sent);
+            }
+            let mut fan_out = FanOut::new(change);
+            fan_out.record_response(&all, sent);
+            Box::pin(self.refresh_routes(first)).await;
+            let left = fan_out.take_pending();
+            Box::pin(self.fan_out(fan_out, left)).await
+        })
     }
 
     /// Generates one id for changes that span several shards. `None`: they already have an id, or a

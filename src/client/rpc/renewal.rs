@@ -2,13 +2,12 @@
 //! long-lived client runs [`Client::keep_renewed`].
 
 use crate::client::Client;
-use crate::error::unexpected_response;
-use crate::rpc::call::Destination;
 use bytes::Bytes;
 use dfs_core::error::Result;
 use dfs_identity::{Identity, IdentityRenewal};
 use dfs_net::ClientTls;
-use dfs_proto::{ClientRequest, ClientResponse};
+use dfs_proto::ClientRequest;
+use dfs_proto::call::{ClientCall, client as call};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -69,18 +68,8 @@ impl Client {
         let request = ClientRequest::Renew {
             request: Bytes::copy_from_slice(renewal.request_der()),
         };
-        let (_, response) = self
-            .attempt(
-                Destination::Any,
-                &self.encode_request(&request),
-                RENEWAL_TIMEOUT,
-            )
-            .await;
-        let certificate = match response? {
-            ClientResponse::Renewed(certificate) => certificate,
-            ClientResponse::Failed(error) => return Err(error),
-            _ => return Err(unexpected_response("a certificate")),
-        };
+        let response = self.call_once(request, RENEWAL_TIMEOUT).await?;
+        let certificate = call::Renew::response(response)?;
         let renewed = env
             .run_blocking(move || renewal.commit(&certificate))
             .await?;

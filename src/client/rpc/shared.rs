@@ -2,7 +2,7 @@
 //! gets one object per call, and a request of its own for each would cost more than the work itself.
 
 use crate::client::Client;
-use crate::error::{unexpected_response, user_error};
+use crate::error::{exactly, unexpected_response, user_error};
 use crate::rpc::call::Destination;
 use crate::rpc::change::{Change, is_redirect};
 use crate::state::batcher::Batcher;
@@ -10,7 +10,8 @@ use dfs_core::codec;
 use dfs_core::error::{Error, Reason, Result};
 use dfs_core::limits::{BATCH_BYTES_MAX, BATCH_ITEMS_MAX, READ_NAMES_MAX};
 use dfs_core::types::{DfsPath, FileVersion, ReadLevel};
-use dfs_proto::{ClientRequest, ClientResponse, EntryInfo, Op, OpOutput, Resolved};
+use dfs_proto::call::client as call;
+use dfs_proto::{EntryInfo, Op, OpOutput, Resolved};
 use std::time::Duration;
 
 /// A file and its version; `None`: the current one.
@@ -98,7 +99,7 @@ impl Client {
                 return sent.map_err(at_path);
             }
         }
-        let sent = Box::pin(self.send(&change)).await;
+        let sent = self.send(&change).await;
         sent.and_then(|sent| Ok(sent.into_single()?.1))
             .map_err(at_path)
     }
@@ -158,13 +159,9 @@ impl Client {
         version: Option<FileVersion>,
     ) -> Result<Resolved> {
         let path = at.clone();
-        let request = ClientRequest::ResolveAsOwner { path, version };
-        match self.call(Destination::Path(at), &request).await? {
-            ClientResponse::Resolved(mut one) if one.len() == 1 => {
-                one.remove(0).map_err(user_error)
-            }
-            _ => Err(unexpected_response("the content of a file")),
-        }
+        let request = call::ResolveAsOwner { path, version };
+        let results = self.call(Destination::Path(at), request).await?;
+        exactly(1, results)?.remove(0).map_err(user_error)
     }
 
     async fn resolve_all(
@@ -197,16 +194,14 @@ impl Client {
         let others = others.take_while(|(path, _)| self.shard_of(path) == shard);
         let files = &files[..=others.count()];
         let (to, level) = self.read_destination(first, level);
-        let request = ClientRequest::Resolve {
+        let request = call::Resolve {
             files: files.to_vec(),
             level,
         };
-        let mut results = match self.call(to, &request).await.map_err(|e| e.at(first))? {
-            ClientResponse::Resolved(results) if (1..=files.len()).contains(&results.len()) => {
-                results
-            }
-            _ => return Err(unexpected_response("the content of files").at(first)),
-        };
+        let mut results = self.call(to, request).await.map_err(|e| e.at(first))?;
+        if !(1..=files.len()).contains(&results.len()) {
+            return Err(unexpected_response("the content of files").at(first));
+        }
         // The routes were stale. The next request starts with that file, and is redirected.
         let is_elsewhere = |result: &Result<_>| matches!(result, Err(e) if e.code.is_retryable());
         if let Some(others) = results[1..].iter().position(is_elsewhere) {

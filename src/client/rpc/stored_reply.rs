@@ -8,14 +8,15 @@
 //! shard, which never moves.
 
 use crate::client::Client;
-use crate::error::unexpected_response;
+use crate::error::exactly;
 use crate::options::OpIds;
 use crate::rpc::call::Destination;
 use crate::rpc::change::{Change, ChangeResponse};
 use crate::state::opid::{MOVED_STEP, OpId};
 use dfs_core::error::{Reason, Result};
 use dfs_core::types::{DfsPath, GroupId, Precondition};
-use dfs_proto::{ClientRequest, ClientResponse, Op, Recollection, RequestId, Scope, is_rejected};
+use dfs_proto::call::client as call;
+use dfs_proto::{Op, Recollection, RequestId, Scope, is_rejected};
 
 impl Client {
     /// Returns what is known about each of fewer than `BATCH_ITEMS_MAX` requests of the command with
@@ -41,11 +42,8 @@ impl Client {
     async fn look_up_in(&self, ids: &[OpId], scope: Scope) -> Result<Vec<Recollection>> {
         let requests = ids.iter().map(|id| RequestId(id.session, id.slot, id.seq));
         let requests = requests.collect();
-        let request = ClientRequest::OpStatus { requests, scope };
-        match Box::pin(self.call(Destination::Any, &request)).await? {
-            ClientResponse::OpStatus(known) if known.len() == ids.len() => Ok(known),
-            _ => Err(unexpected_response("the state of each operation")),
-        }
+        let request = call::OpStatus { requests, scope };
+        exactly(ids.len(), self.call(Destination::Any, request).await?)
     }
 
     /// Like [`look_up`](Client::look_up), for one request.

@@ -1,5 +1,6 @@
 //! Tests against an in-memory cluster whose leaders change, freeze and crash.
 
+use crate::admin;
 use crate::client::Client;
 use crate::options::{ListOptions, OpIds};
 use crate::testing::{SECOND, SecondShard, TestCluster};
@@ -8,7 +9,7 @@ use crate::transfer::progress::NoProgress;
 use crate::{LocalWalk, Overwrite, PutOptions, Walked};
 use dfs_core::error::{Code, Result};
 use dfs_core::types::{GroupId, Kind, NodeId, Precondition, ReadLevel, Replacement};
-use dfs_proto::{AdminRequest, AdminResponse, Removal};
+use dfs_proto::Removal;
 use dfs_shard::testing;
 use futures::future::join_all;
 use parking_lot::Mutex;
@@ -628,17 +629,18 @@ async fn admin_requests_fail_over_to_a_live_node() {
     let client = cluster.client_at(&[2], None).await;
     cluster.freeze(2);
     let started = Instant::now();
-    let done = client.admin(AdminRequest::Drain(NodeId(2))).await.unwrap();
-    assert_eq!(done, AdminResponse::Done("it is done".into()));
+    let done = client.admin().call(admin::Drain(NodeId(2))).await.unwrap();
+    assert_eq!(done, "it is done");
     assert!(started.elapsed() < ms(2_000), "{:?}", started.elapsed());
     cluster.freeze(1);
     cluster.freeze(3);
     let error = client
-        .admin(AdminRequest::Drain(NodeId(2)))
+        .admin()
+        .call(admin::Drain(NodeId(2)))
         .await
         .unwrap_err();
     assert!(error.may_have_happened, "{error}");
-    let error = client.admin(AdminRequest::Nodes).await.unwrap_err();
+    let error = client.admin().call(admin::Nodes).await.unwrap_err();
     assert!(!error.may_have_happened, "{error}");
 }
 
@@ -648,8 +650,8 @@ async fn rejection_after_a_lost_response_may_have_happened() {
     let client = cluster.client(None).await;
     cluster.faults(|faults| faults.lost_replies = 1);
     for is_lost in [true, false] {
-        let split = AdminRequest::SplitShard(path("/d").clone());
-        let error = client.admin(split).await.unwrap_err();
+        let split = admin::SplitShard(path("/d").clone());
+        let error = client.admin().call(split).await.unwrap_err();
         assert_eq!(error.code, Code::Exists);
         assert_eq!(error.may_have_happened, is_lost);
     }

@@ -1,12 +1,12 @@
 //! Sends the requests that need a version's read ticket, and renews the ticket for them.
 
 use crate::client::Client;
-use crate::error::unexpected_response;
 use crate::rpc::call::Destination;
 use dfs_core::error::{Reason, Result};
 use dfs_core::limits::TICKET_TTL_MS;
 use dfs_core::types::PinId;
-use dfs_proto::{ClientRequest, ClientResponse, ExtentPage, ReadTicket, RenewalTicket};
+use dfs_proto::call::{ClientCall, client as call};
+use dfs_proto::{ExtentPage, ReadTicket, RenewalTicket};
 use std::time::Duration;
 use tokio::sync::Mutex;
 use tokio::time::Instant;
@@ -45,41 +45,31 @@ impl Ticket {
 
     /// Fetches the page that contains `offset`.
     pub(super) async fn page(&self, offset: u64) -> Result<ExtentPage> {
-        let request = |ticket| ClientRequest::Extents { ticket, offset };
-        match self.call(request).await? {
-            ClientResponse::Extents(page) => Ok(page),
-            _ => Err(unexpected_response("extents")),
-        }
+        self.call(|ticket| call::Extents { ticket, offset }).await
     }
 
     /// Places or extends a pin, or releases it.
     pub(super) async fn pin(&self, pin: PinId, release: bool) -> Result<()> {
-        let request = |ticket| ClientRequest::Pin {
+        let request = |ticket| call::Pin {
             ticket,
             pin,
             release,
         };
-        let response = match release {
-            // Needs no renewal, which may have been denied.
-            true => {
-                let ticket = self.current.lock().await.ticket;
-                self.client.call(Destination::Any, &request(ticket)).await
-            }
-            false => self.call(request).await,
-        };
-        match response? {
-            ClientResponse::Pinned => Ok(()),
-            _ => Err(unexpected_response("a pin")),
+        if !release {
+            return self.call(request).await;
         }
+        // A release needs no renewal, which may have been denied.
+        let ticket = self.current.lock().await.ticket;
+        self.client.call(Destination::Any, request(ticket)).await
     }
 
-    async fn call(&self, request: impl Fn(ReadTicket) -> ClientRequest) -> Result<ClientResponse> {
+    async fn call<C: ClientCall>(&self, request: impl Fn(ReadTicket) -> C) -> Result<C::Response> {
         let ticket = self.fresh(None).await?;
-        match self.client.call(Destination::Any, &request(ticket)).await {
+        match self.client.call(Destination::Any, request(ticket)).await {
             // The local clock stands still while this machine is suspended.
             Err(error) if error.is(Reason::TicketExpired) => {
                 let ticket = self.fresh(Some(ticket)).await?;
-                self.client.call(Destination::Any, &request(ticket)).await
+                self.client.call(Destination::Any, request(ticket)).await
             }
             response => response,
         }
@@ -89,16 +79,14 @@ impl Ticket {
     async fn fresh(&self, rejected: Option<ReadTicket>) -> Result<ReadTicket> {
         let mut current = self.current.lock().await;
         if current.received.elapsed() >= RENEW_AFTER || rejected == Some(current.ticket) {
-            let request = match &current.renewal {
-                Some(renewal) => ClientRequest::RenewRead(renewal.clone()),
-                None => ClientRequest::RenewTicket(current.ticket),
-            };
-            match self.client.call(Destination::Any, &request).await? {
-                ClientResponse::ReadTicket(renewed) => current.ticket = renewed,
-                ClientResponse::ReadRenewed(renewed, renewal) => {
-                    (current.ticket, current.renewal) = (renewed, Some(renewal));
-                }
-                _ => return Err(unexpected_response("a ticket")),
+            if let Some(renewal) = current.renewal.clone() {
+                let request = call::RenewRead(renewal);
+                let (ticket, renewal) = self.client.call(Destination::Any, request).await?;
+                current.ticket = ticket;
+                current.renewal = Some(renewal);
+            } else {
+                let request = call::RenewTicket(current.ticket);
+                current.ticket = self.client.call(Destination::Any, request).await?;
             }
             current.received = Instant::now();
         }

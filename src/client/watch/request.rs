@@ -4,13 +4,13 @@
 use crate::client::{Client, RequestFrame};
 use crate::conn::retry::{Backoff, Retry};
 use crate::error::{is_transient, unexpected_response, user_error};
-use dfs_core::codec;
 use dfs_core::error::{Error, Result};
 use dfs_core::types::{GroupId, NodeId};
+use dfs_proto::ClientRequest;
+use dfs_proto::call::{ClientCall, client as call};
 use dfs_proto::watch::{
     Answer, Point, Position, WatchQuery, WatchRequest, WatchResponse, WatchScope,
 };
-use dfs_proto::{ClientRequest, ClientResponse};
 use std::time::Duration;
 
 /// Time that a node has to respond, beyond the wait of a poll. It covers the wait for transactions
@@ -108,10 +108,6 @@ impl Client {
             None => pool.connect_any(except, dial_timeout).await?,
         };
         *target = Some(conn.node);
-        match codec::decode(&conn.poll(&*pool.dialer, frame.bytes(), limit).await?)? {
-            ClientResponse::Watch(response) => Ok(response),
-            ClientResponse::Failed(error) => Err(error),
-            _ => Err(unexpected_response("changes")),
-        }
+        call::Watch::decode_response(&conn.poll(&*pool.dialer, frame.bytes(), limit).await?)
     }
 }

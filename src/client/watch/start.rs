@@ -6,13 +6,12 @@
 
 use crate::client::Client;
 use crate::conn::retry::{Backoff, Retry};
-use crate::error::unexpected_response;
 use crate::options::ListOptions;
 use crate::report::Page;
 use dfs_core::error::{Code, Error, Result};
 use dfs_core::types::{DfsPath, DirTag, GroupId, Name, ReadLevel};
+use dfs_proto::call::client as call;
 use dfs_proto::watch::{Cursor, Point, Position, Role, WatchScope};
-use dfs_proto::{ClientRequest, ClientResponse};
 use futures::{StreamExt, stream};
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -189,33 +188,14 @@ impl Client {
         limit: u32,
         options: &ListOptions,
     ) -> Result<(Page, DirTag, Option<(GroupId, Position)>)> {
-        let (to, level) = self.read_destination(path, options.level);
-        let request = ClientRequest::ListWithPosition {
-            path: path.clone(),
+        let request = |path, level| call::ListWithPosition {
+            path,
             after: after.cloned(),
             limit,
             attrs: options.attrs,
             level,
         };
-        let response = self.call(to, &request).await.map_err(|it| it.at(path))?;
-        let ClientResponse::ListWithPosition {
-            dir,
-            entries,
-            more,
-            time,
-            position,
-            validator,
-        } = response
-        else {
-            return Err(unexpected_response("a listing").at(path));
-        };
-        let page = Page {
-            dir,
-            entries,
-            more,
-            time,
-        };
-        Ok((page, validator, position))
+        self.read_path(path, options.level, request).await
     }
 }
 

@@ -1,15 +1,15 @@
 //! `dfs group`: adds, lists and removes groups of users.
 
 use crate::admin::node::show_done;
-use crate::output::error::{Failure, Outcome};
+use crate::output::error::Outcome;
 use crate::output::table::Table;
 use crate::output::text::Count;
 use crate::support::confirm::ConfirmFlags;
 use crate::support::context::Context;
-use dfs_client::Client;
+use dfs_client::{Client, admin};
 use dfs_core::error::{Code, Error};
 use dfs_core::types::Gid;
-use dfs_proto::{AccountRequest, AccountResponse, AdminRequest, AdminResponse, GroupMembers};
+use dfs_proto::GroupMembers;
 use serde::Serialize;
 
 const ADD_EXAMPLES: &str = "\
@@ -73,26 +73,17 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
     let client = cx.connect().await?;
     match args.verb {
         Verb::Add { name, gid } => add(&client, name, gid.map(Gid), cx).await,
-        Verb::Ls => list(groups(&client).await?, cx),
+        Verb::Ls => list(client.admin().call(admin::Groups).await?, cx),
         Verb::Rm { name, confirm } => remove(&client, &name, &confirm, cx).await,
     }
 }
 
-async fn groups(client: &Client) -> Outcome<Vec<GroupMembers>> {
-    match client.account(AccountRequest::Groups).await? {
-        AccountResponse::Groups(groups) => Ok(groups),
-        _ => Err(Failure::unexpected_response("group")),
-    }
-}
-
 async fn add(client: &Client, name: String, gid: Option<Gid>, cx: &Context) -> Outcome {
-    let request = AdminRequest::AddGroup {
+    let request = admin::AddGroup {
         name: name.clone(),
         gid,
     };
-    let AdminResponse::GroupAdded(gid) = client.admin(request).await? else {
-        return Err(Failure::unexpected_response("group"));
-    };
+    let gid = client.admin().call(request).await?;
     let members = None;
     match cx.json() {
         true => cx.out.json(&GroupJson { name, gid, members }),
@@ -127,7 +118,8 @@ async fn remove(client: &Client, name: &str, confirm: &ConfirmFlags, cx: &Contex
         let error = Error::new(Code::Denied, "only an administrator may remove a group");
         return Err(error.hint("use an administrator's identity").into());
     }
-    let Some(group) = groups(client).await?.into_iter().find(|it| it.name == name) else {
+    let groups = client.admin().call(admin::Groups).await?;
+    let Some(group) = groups.into_iter().find(|it| it.name == name) else {
         let error = Error::not_found(format!("there is no group {name}"));
         return Err(error.hint("`dfs group ls` lists them").into());
     };
@@ -141,6 +133,6 @@ async fn remove(client: &Client, name: &str, confirm: &ConfirmFlags, cx: &Contex
     if !confirm.allow(cx, &action).await? {
         return Ok(());
     }
-    client.admin(AdminRequest::RemoveGroup(group.gid)).await?;
+    client.admin().call(admin::RemoveGroup(group.gid)).await?;
     show_done(cx, &format!("removed group {name}"))
 }

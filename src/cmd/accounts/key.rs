@@ -1,17 +1,17 @@
 //! `dfs key`: creates, lists, checks and removes access keys.
 
 use crate::admin::node::show_done;
-use crate::output::error::{Failure, Outcome, print_note};
+use crate::output::error::{Outcome, print_note};
 use crate::output::table::Table;
 use crate::support::confirm::ConfirmFlags;
 use crate::support::context::Context;
 use crate::support::secret::read_secret;
-use dfs_client::Client;
+use dfs_client::admin;
 use dfs_core::config::units::parse_duration;
 use dfs_core::error::Error;
 use dfs_core::types::{DfsPath, SecretKey, WallTime};
 use dfs_json::{KeyJson, Time};
-use dfs_proto::{AccountRequest, AccountResponse, KeyInfo, NewKey};
+use dfs_proto::{KeyInfo, NewKey};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -96,7 +96,9 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
     match args.verb {
         Verb::Create(args) => create(args, cx).await,
         Verb::Ls { user } => {
-            let (keys, now) = (keys(&cx.connect().await?, user).await?, cx.env.clock.wall());
+            let client = cx.connect().await?;
+            let keys = client.admin().call(admin::Keys { user }).await?;
+            let now = cx.env.clock.wall();
             let documents = keys.iter().map(|key| KeyJson::new(key, now));
             match cx.json() {
                 true => cx.out.json(&Vec::from_iter(documents)),
@@ -115,17 +117,14 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
 }
 
 async fn create(args: Create, cx: &Context) -> Outcome {
-    let request = AccountRequest::CreateKey(NewKey {
+    let request = admin::CreateKey(NewKey {
         nonce: cx.env.rng.bytes16(),
         user: args.user,
         prefix: DfsPath::parse(&args.prefix)?,
         read_only: args.read_only,
         ttl_ms: (args.ttl).map(|ttl| u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX)),
     });
-    let AccountResponse::KeyCreated(key, secret) = cx.connect().await?.account(request).await?
-    else {
-        return Err(Failure::unexpected_response("key"));
-    };
+    let (key, secret) = cx.connect().await?.admin().call(request).await?;
     if cx.json() {
         return cx.out.json(&KeyJson::with_secret(&key, &secret));
     }
@@ -138,21 +137,11 @@ async fn create(args: Create, cx: &Context) -> Outcome {
     Ok(())
 }
 
-async fn keys(client: &Client, user: Option<String>) -> Outcome<Vec<KeyInfo>> {
-    match client.account(AccountRequest::Keys { user }).await? {
-        AccountResponse::Keys(keys) => Ok(keys),
-        _ => Err(Failure::unexpected_response("key")),
-    }
-}
-
 async fn check(id: String, secret_file: &Path, cx: &Context) -> Outcome {
     let secret = SecretKey::new(read_secret(cx, secret_file).await?);
-    let request = AccountRequest::CheckKey { id, secret };
-    let key = match cx.connect().await?.account(request).await? {
-        AccountResponse::Caller(holder) => holder.key,
-        _ => None,
-    };
-    let key = key.ok_or_else(|| Failure::unexpected_response("key"))?;
+    let request = admin::CheckKey { id, secret };
+    let holder = cx.connect().await?.admin().call(request).await?;
+    let key = (holder.key).ok_or_else(|| Error::failed("the node did not describe the key"))?;
     // The node has just found that it has not expired.
     let now = key.created;
     match cx.json() {
@@ -163,11 +152,8 @@ async fn check(id: String, secret_file: &Path, cx: &Context) -> Outcome {
 
 async fn remove(id: &str, confirm: &ConfirmFlags, cx: &Context) -> Outcome {
     let client = cx.connect().await?;
-    let Some(key) = keys(&client, None)
-        .await?
-        .into_iter()
-        .find(|it| it.id == id)
-    else {
+    let keys = client.admin().call(admin::Keys { user: None }).await?;
+    let Some(key) = keys.into_iter().find(|it| it.id == id) else {
         let error = Error::not_found(format!("there is no access key {id} that you may remove"));
         return Err(error.hint("`dfs key ls` lists them").into());
     };
@@ -178,7 +164,7 @@ async fn remove(id: &str, confirm: &ConfirmFlags, cx: &Context) -> Outcome {
     if !confirm.allow(cx, &action).await? {
         return Ok(());
     }
-    client.account(AccountRequest::RemoveKey(key.id)).await?;
+    client.admin().call(admin::RemoveKey(key.id)).await?;
     show_done(cx, &format!("removed access key {id}"))
 }
 

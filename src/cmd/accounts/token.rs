@@ -1,17 +1,17 @@
 //! `dfs token`: creates, lists and removes the single-use tokens that enroll a node or a user.
 
 use crate::admin::node::show_done;
-use crate::output::error::{Failure, Outcome, print_note};
+use crate::output::error::{Outcome, print_note};
 use crate::output::table::Table;
 use crate::support::confirm::ConfirmFlags;
 use crate::support::context::Context;
-use dfs_client::Client;
+use dfs_client::admin;
 use dfs_core::config::units::{exact_duration, parse_duration};
 use dfs_core::error::{Error, Result};
 use dfs_core::types::{Subject, WallTime};
 use dfs_identity::JoinToken;
 use dfs_json::Time;
-use dfs_proto::{AdminRequest, AdminResponse, TokenInfo, TokenRole};
+use dfs_proto::{TokenInfo, TokenRole};
 use serde::Serialize;
 use std::time::Duration;
 
@@ -105,7 +105,7 @@ struct ListedJson<'a> {
 pub async fn run(args: Args, cx: &Context) -> Outcome {
     match args.verb {
         Verb::Create(args) => create(args, cx).await,
-        Verb::Ls => list(&tokens(&cx.connect().await?).await?, cx),
+        Verb::Ls => list(&cx.connect().await?.admin().call(admin::Tokens).await?, cx),
         Verb::Rm { id, confirm } => remove(parse_id(&id)?, &confirm, cx).await,
     }
 }
@@ -123,13 +123,6 @@ fn parse_id(text: &str) -> Result<u64> {
         Error::usage("bad token id (it is not 16 hexadecimal digits)")
             .hint("`dfs token ls` lists them")
     })
-}
-
-async fn tokens(client: &Client) -> Outcome<Vec<TokenInfo>> {
-    match client.admin(AdminRequest::Tokens).await? {
-        AdminResponse::Tokens(tokens) => Ok(tokens),
-        _ => Err(Failure::unexpected_response("token")),
-    }
 }
 
 fn list(tokens: &[TokenInfo], cx: &Context) -> Outcome {
@@ -173,14 +166,15 @@ fn list(tokens: &[TokenInfo], cx: &Context) -> Outcome {
 
 async fn remove(id: u64, confirm: &ConfirmFlags, cx: &Context) -> Outcome {
     let (client, shown) = (cx.connect().await?, id_text(id));
-    if !tokens(&client).await?.iter().any(|token| token.id == id) {
+    let tokens = client.admin().call(admin::Tokens).await?;
+    if !tokens.iter().any(|token| token.id == id) {
         let error = Error::not_found(format!("there is no token {shown}, or it has expired"));
         return Err(error.hint("`dfs token ls` lists them").into());
     }
     if !confirm.allow(cx, &format!("remove token {shown}")).await? {
         return Ok(());
     }
-    client.admin(AdminRequest::RemoveToken(id)).await?;
+    client.admin().call(admin::RemoveToken(id)).await?;
     show_done(cx, &format!("removed token {shown}"))
 }
 
@@ -196,11 +190,8 @@ async fn create(args: Create, cx: &Context) -> Outcome {
     };
     let for_node = role == TokenRole::Node;
     let ttl_ms = u64::try_from(args.ttl.as_millis()).unwrap_or(u64::MAX);
-    let request = AdminRequest::CreateToken { role, ttl_ms };
-    let AdminResponse::Token { token, addresses } = cx.connect().await?.admin(request).await?
-    else {
-        return Err(Failure::unexpected_response("token"));
-    };
+    let request = admin::CreateToken { role, ttl_ms };
+    let (token, addresses) = cx.connect().await?.admin().call(request).await?;
     let address_list = addresses.join(",");
     let command = match for_node {
         true => format!("dfs serve --data DIR --join {address_list} --token {token}"),

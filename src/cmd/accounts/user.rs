@@ -1,16 +1,16 @@
 //! `dfs user`: adds, changes, lists and revokes users.
 
 use crate::admin::node::show_done;
-use crate::output::error::{Failure, Outcome};
+use crate::output::error::Outcome;
 use crate::output::table::Table;
 use crate::support::confirm::ConfirmFlags;
 use crate::support::context::Context;
 use crate::support::home;
-use dfs_client::Client;
+use dfs_client::{Client, admin};
 use dfs_core::config::units::{exact_size, parse_size};
 use dfs_core::error::{Code, Error};
 use dfs_core::types::{DfsPath, Uid};
-use dfs_proto::{AdminRequest, AdminResponse, NewUser, RateLimits, UserChange, UserInfo};
+use dfs_proto::{NewUser, RateLimits, UserChange, UserInfo};
 use serde::Serialize;
 use std::collections::BTreeMap;
 
@@ -129,37 +129,30 @@ struct ListedJson {
 
 pub async fn run(args: Args, cx: &Context) -> Outcome {
     let client = cx.connect().await?;
-    let request = match args.verb {
+    let done = match args.verb {
         Verb::Add(args) => return add(args, &client, cx).await,
         Verb::Ls => return list(&client, cx).await,
-        Verb::Set(args) => AdminRequest::SetUser(UserChange {
-            name: args.name,
-            groups: args.groups,
-            add_groups: args.add_group,
-            remove_groups: args.remove_group,
-            requests_per_second: args.requests,
-            bytes_per_second: args.bytes,
-        }),
+        Verb::Set(args) => {
+            let change = UserChange {
+                name: args.name,
+                groups: args.groups,
+                add_groups: args.add_group,
+                remove_groups: args.remove_group,
+                requests_per_second: args.requests,
+                bytes_per_second: args.bytes,
+            };
+            client.admin().call(admin::SetUser(change)).await?
+        }
         Verb::Rm { name, confirm } => {
-            ensure_removable(&users(&client).await?, &name)?;
+            ensure_removable(&client.admin().call(admin::Users).await?, &name)?;
             let action = format!("remove user {name} for good, with all identities and keys");
             if !confirm.allow(cx, &action).await? {
                 return Ok(());
             }
-            AdminRequest::RemoveUser(name)
+            client.admin().call(admin::RemoveUser(name)).await?
         }
     };
-    match client.admin(request).await? {
-        AdminResponse::Done(text) => show_done(cx, &text),
-        _ => Err(Failure::unexpected_response("user")),
-    }
-}
-
-async fn users(client: &Client) -> Outcome<Vec<UserInfo>> {
-    match client.admin(AdminRequest::Users).await? {
-        AdminResponse::Users(users) => Ok(users),
-        _ => Err(Failure::unexpected_response("user")),
-    }
+    show_done(cx, &done)
 }
 
 /// Fails as the removal would, so that neither a question nor a dry run promises too much.
@@ -181,16 +174,13 @@ async fn add(args: Add, client: &Client, cx: &Context) -> Outcome {
     // An existing user gets a home whatever the user's groups are.
     let mut known = None;
     if args.home && uid.is_none() && groups.is_empty() {
-        let mut users = users(client).await?.into_iter();
+        let mut users = client.admin().call(admin::Users).await?.into_iter();
         known = users.find(|user| user.name == name && !user.revoked);
     }
-    let request = AdminRequest::AddUser(NewUser { name, uid, groups });
+    let request = admin::AddUser(NewUser { name, uid, groups });
     let user = match known {
         Some(user) => user,
-        None => match client.admin(request).await? {
-            AdminResponse::UserAdded(user) => user,
-            _ => return Err(Failure::unexpected_response("user")),
-        },
+        None => client.admin().call(request).await?,
     };
     let home = match args.home {
         true => Some(home::create(client, &user).await?),
@@ -207,12 +197,8 @@ async fn add(args: Add, client: &Client, cx: &Context) -> Outcome {
 }
 
 async fn list(client: &Client, cx: &Context) -> Outcome {
-    let users = users(client).await?;
-    let limits: BTreeMap<Uid, RateLimits> = match client.admin(AdminRequest::RateLimits).await {
-        Ok(AdminResponse::RateLimits(limits)) => limits.into_iter().collect(),
-        Ok(_) => return Err(Failure::unexpected_response("user")),
-        Err(error) => return Err(error.into()),
-    };
+    let users = client.admin().call(admin::Users).await?;
+    let limits = BTreeMap::from_iter(client.admin().call(admin::RateLimits).await?);
     let rows = users.into_iter().map(|user| ListedJson {
         limits: limits.get(&user.uid).copied().unwrap_or_default(),
         user,

@@ -1,11 +1,12 @@
 //! `dfs whoami`: shows the user that the cluster takes the caller for.
 
 use crate::accounts::user::limits_text;
-use crate::output::error::{Failure, Outcome, print_note};
+use crate::output::error::{Outcome, print_note};
 use crate::support::context::Context;
 use crate::support::home;
+use dfs_client::admin;
 use dfs_core::types::{DfsPath, Gid, Uid};
-use dfs_proto::{AccountRequest, AccountResponse, RateLimits};
+use dfs_proto::RateLimits;
 use serde::Serialize;
 
 const EXAMPLES: &str = "\
@@ -34,9 +35,7 @@ struct WhoAmIJson<'a> {
 
 pub async fn run(_: Args, cx: &Context) -> Outcome {
     let client = cx.connect().await?;
-    let AccountResponse::Caller(me) = client.account(AccountRequest::WhoAmI).await? else {
-        return Err(Failure::unexpected_response("whoami"));
-    };
+    let me = client.admin().call(admin::WhoAmI).await?;
     // The identity matters most when something is wrong, so an unavailable shard is no failure.
     let found = home::find(&client, &me.user, me.uid).await;
     if let Err(error) = &found {

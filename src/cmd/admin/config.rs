@@ -2,13 +2,13 @@
 
 use crate::admin::node::show_done;
 use crate::output::config::{SettingRow, render_settings};
-use crate::output::error::{Failure, Outcome};
+use crate::output::error::Outcome;
 use crate::support::confirm::ConfirmFlags;
 use crate::support::context::Context;
-use dfs_client::{Client, OpIds};
+use dfs_client::{Client, OpIds, admin};
 use dfs_core::config::cluster::Setting;
 use dfs_core::types::{DfsPath, Policy, ReadLevel};
-use dfs_proto::{ControlRequest, ControlResponse, SettingsInfo};
+use dfs_proto::SettingsInfo;
 use serde::Serialize;
 
 const SHOW_EXAMPLES: &str = "\
@@ -87,7 +87,7 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
 
 async fn show(only: Option<Setting>, cx: &Context) -> Outcome {
     let client = cx.connect().await?;
-    let info = settings(&client, ControlRequest::Settings).await?;
+    let info = client.admin().call(admin::Settings).await?;
     let chosen = Setting::ALL.into_iter();
     let chosen = chosen.filter(|setting| only.is_none_or(|only| only == *setting));
     let policy = match chosen.clone().any(Setting::is_policy) {
@@ -113,14 +113,14 @@ async fn change(
 ) -> Outcome {
     let (client, name) = (cx.connect().await?, setting.name());
     let text = value.map(|value| setting.format(value));
-    let request = |dry_run| ControlRequest::SetSetting {
+    let request = |dry_run| admin::SetSetting {
         name: name.into(),
         value: text.clone(),
         dry_run,
     };
     let (info, policy) = match setting.is_policy() {
         true => (SettingsInfo::default(), root_policy(&client).await?),
-        false => (settings(&client, request(true)).await?, Policy::default()),
+        false => (client.admin().call(request(true)).await?, Policy::default()),
     };
     let (action, has_consequence) = SettingRow::new(setting, &info, &policy).describe_change(value);
     if (confirm.dry_run || has_consequence) && !confirm.allow(cx, &action).await? {
@@ -133,20 +133,13 @@ async fn change(
         let (root, ids) = (DfsPath::root(), OpIds::from_flag(None));
         client.set_policy(&root, set, reset, &ids).await?;
     } else {
-        settings(&client, request(false)).await?;
+        client.admin().call(request(false)).await?;
     }
     let done = match &text {
         Some(text) => format!("{name} is now {text}"),
         None => format!("the cluster no longer sets {name}"),
     };
     show_done(cx, &done)
-}
-
-async fn settings(client: &Client, request: ControlRequest) -> Outcome<SettingsInfo> {
-    match client.control(request).await? {
-        ControlResponse::Settings(info) => Ok(info),
-        _ => Err(Failure::unexpected_response("config")),
-    }
 }
 
 async fn root_policy(client: &Client) -> Outcome<Policy> {

@@ -3,7 +3,7 @@
 use crate::output::error::{Outcome, print_note};
 use crate::output::text::Escaped;
 use crate::support::context::Context;
-use dfs_client::Client;
+use dfs_client::{Client, admin};
 use dfs_core::config::units::parse_duration;
 use dfs_core::error::{Code, Result};
 use dfs_json::{ClusterEventsJson, Time};
@@ -85,10 +85,12 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
 
 /// Returns the events from the start of a query to the end of the log.
 async fn fetch(client: &Client, after: Option<u64>, limit: u32) -> Result<EventPage> {
-    let mut all = client.events(EventQuery { after, limit }).await?;
+    let request = admin::Events(EventQuery { after, limit });
+    let mut all = client.admin().call(request).await?;
     while all.has_more {
         let (after, limit) = (Some(all.next), EVENT_PAGE_MAX);
-        let mut page = client.events(EventQuery { after, limit }).await?;
+        let request = admin::Events(EventQuery { after, limit });
+        let mut page = client.admin().call(request).await?;
         all.stored.append(&mut page.stored);
         all = EventPage {
             stored: all.stored,

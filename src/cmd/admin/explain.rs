@@ -1,12 +1,13 @@
 //! `dfs explain`: shows the shard, the leader and the chunk locations of a path.
 
 use crate::admin::ring::show_chunk_locations;
-use crate::output::error::{Failure, Outcome};
+use crate::output::error::Outcome;
 use crate::output::text::Escaped;
 use crate::support::context::Context;
+use dfs_client::admin;
 use dfs_core::error::Error;
 use dfs_core::types::{DfsPath, GroupId, NodeId, ReadLevel};
-use dfs_proto::{AdminRequest, AdminResponse, EntryInfo, GroupInfo, LocatedChunk};
+use dfs_proto::{EntryInfo, GroupInfo, LocatedChunk};
 use serde::Serialize;
 
 const EXAMPLES: &str = "\
@@ -50,16 +51,10 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
     })?;
     let (mut chunks, mut ring_epochs) = (Vec::new(), Vec::new());
     if matches!(info, EntryInfo::File(_)) {
-        chunks = match client.admin(AdminRequest::Locate(path.clone())).await? {
-            AdminResponse::Located(chunks) => chunks,
-            _ => return Err(Failure::unexpected_response("ring")),
-        };
+        chunks = client.admin().call(admin::Locate(path.clone())).await?;
     }
     if !chunks.is_empty() {
-        ring_epochs = match client.admin(AdminRequest::Ring).await? {
-            AdminResponse::Ring(ring) => ring.epochs,
-            _ => return Err(Failure::unexpected_response("ring")),
-        };
+        ring_epochs = client.admin().call(admin::Ring).await?.epochs;
     }
     show(cx, &path, shard, ring_epochs, &chunks)
 }

@@ -3,17 +3,17 @@
 mod impact;
 mod wait;
 
-use crate::admin::node_names::{names, resolve};
-use crate::output::error::{Failure, Outcome};
+use crate::admin::node_names::resolve;
+use crate::output::error::Outcome;
 use crate::output::table::Table;
 use crate::support::confirm::ConfirmFlags;
 use crate::support::context::Context;
-use dfs_client::Client;
+use dfs_client::{Client, admin};
 use dfs_core::config::units::human_size;
 use dfs_core::error::Code;
 use dfs_core::types::NodeId;
-use dfs_proto::{AdminRequest, AdminResponse, MemberInfo, NodeChange};
-use impact::{StopArgs, impact, ok_to_stop};
+use dfs_proto::{MemberInfo, NodeChange};
+use impact::{StopArgs, ok_to_stop};
 use serde::Serialize;
 
 const LS_EXAMPLES: &str = "\
@@ -124,12 +124,12 @@ struct NodeJson<'a> {
 
 pub async fn run(args: Args, cx: &Context) -> Outcome {
     let client = &cx.connect().await?;
-    let (request, action, confirm) = match args.verb {
+    let done = match args.verb {
         Verb::Ls => return list(client, cx).await,
         Verb::OkToStop(args) => return ok_to_stop(args, client, cx).await,
         Verb::Undrain { node } => {
-            let request = AdminRequest::Undrain(resolve(client, node).await?);
-            return show_done(cx, &send(client, request).await?);
+            let request = admin::Undrain(resolve(client, node).await?);
+            client.admin().call(request).await?
         }
         Verb::Drain {
             node,
@@ -144,11 +144,17 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
             let node = resolve(client, node).await?;
             let mut action = format!("remove node {node} for good");
             if confirm.shows_action() {
-                let checked = send(client, AdminRequest::CheckRemove { node, force }).await?;
+                let checked = client
+                    .admin()
+                    .call(admin::CheckRemove { node, force })
+                    .await?;
                 action += &format!(" ({checked})");
             }
             let action = (action, NodeChange::Remove(node));
-            (AdminRequest::Remove { node, force }, action, confirm)
+            if !allow(&confirm, action, client, cx).await? {
+                return Ok(());
+            }
+            client.admin().call(admin::Remove { node, force }).await?
         }
         Verb::Weight {
             node,
@@ -158,13 +164,13 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
             let node = resolve(client, node).await?;
             let action = format!("give node {node} weight {weight}");
             let action = (action, NodeChange::Weight { node, weight });
-            (AdminRequest::Weight { node, weight }, action, confirm)
+            if !allow(&confirm, action, client, cx).await? {
+                return Ok(());
+            }
+            client.admin().call(admin::Weight { node, weight }).await?
         }
     };
-    match allow(&confirm, action, client, cx).await? {
-        true => show_done(cx, &send(client, request).await?),
-        false => Ok(()),
-    }
+    show_done(cx, &done)
 }
 
 async fn drain(
@@ -175,7 +181,7 @@ async fn drain(
     cx: &Context,
 ) -> Outcome {
     let before = match wait {
-        true => Some(wait::progress(client, node).await?),
+        true => Some(client.admin().call(admin::DrainProgress(node)).await?),
         false => None,
     };
     // Waiting for a drain that runs already changes nothing.
@@ -184,7 +190,7 @@ async fn drain(
     if !is_running && !allow(confirm, action, client, cx).await? {
         return Ok(());
     }
-    let started = send(client, AdminRequest::Drain(node)).await?;
+    let started = client.admin().call(admin::Drain(node)).await?;
     let Some(before) = before else {
         return show_done(cx, &started);
     };
@@ -204,21 +210,13 @@ async fn allow(
         return Ok(true);
     }
     let is_checked = matches!(change, NodeChange::Remove(_));
-    let impact = match impact(client, change).await {
+    let impact = match client.admin().call(admin::Impact(change)).await {
         Ok(impact) => Some(impact),
         // The node is removed already.
-        Err(Failure::Error(e)) if e.code == Code::NotFound && is_checked => None,
-        Err(failure) => return Err(failure),
+        Err(e) if e.code == Code::NotFound && is_checked => None,
+        Err(error) => return Err(error.into()),
     };
     confirm.allow_with(cx, &action, impact.as_ref()).await
-}
-
-/// Sends a request whose response is a message for the operator.
-async fn send(client: &Client, request: AdminRequest) -> Outcome<String> {
-    match client.admin(request).await? {
-        AdminResponse::Done(text) => Ok(text),
-        _ => Err(Failure::unexpected_response("node")),
-    }
 }
 
 /// Prints the confirmation message of an administrative request.
@@ -230,10 +228,8 @@ pub(crate) fn show_done(cx: &Context, text: &str) -> Outcome {
 }
 
 async fn list(client: &Client, cx: &Context) -> Outcome {
-    let AdminResponse::Nodes(nodes) = client.admin(AdminRequest::Nodes).await? else {
-        return Err(Failure::unexpected_response("node"));
-    };
-    let names = names(client).await?;
+    let nodes = client.admin().call(admin::Nodes).await?;
+    let names = client.admin().call(admin::Names).await?;
     let name_of = |node: NodeId| {
         let at = names.binary_search_by_key(&node, |(id, ..)| *id).ok()?;
         Some(names[at].1.as_str())

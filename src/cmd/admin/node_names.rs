@@ -1,27 +1,18 @@
 //! Finds the nodes that an operator names by id or by name.
 
-use crate::output::error::{Failure, Outcome};
-use dfs_client::Client;
+use crate::output::error::Outcome;
+use dfs_client::{Client, admin};
 use dfs_core::error::{Error, Result};
 use dfs_core::types::NodeId;
-use dfs_proto::{ControlRequest, ControlResponse};
 
 /// Each node that has a name, and whether it was removed.
-pub type Names = Vec<(NodeId, String, bool)>;
-
-/// Returns the names of all nodes.
-pub async fn names(client: &Client) -> Outcome<Names> {
-    match client.control(ControlRequest::Names).await? {
-        ControlResponse::Names(names) => Ok(names),
-        _ => Err(Failure::unexpected_response("node")),
-    }
-}
+type Names = Vec<(NodeId, String, bool)>;
 
 /// Returns the ids of nodes. The cluster is asked only if one is given by name.
 pub async fn resolve_all(client: &Client, nodes: &[String]) -> Outcome<Vec<NodeId>> {
     let names = match nodes.iter().all(|node| node.parse::<u64>().is_ok()) {
         true => Names::new(),
-        false => names(client).await?,
+        false => client.admin().call(admin::Names).await?,
     };
     let found = nodes.iter().map(|node| find(&names, node));
     Ok(found.collect::<Result<_>>()?)

@@ -5,6 +5,7 @@ use crate::output::error::{Outcome, print_note};
 use crate::output::text::Escaped;
 use crate::support::confirm::ask;
 use crate::support::context::Context;
+use dfs_client::admin;
 use dfs_core::error::Error;
 use dfs_core::types::{GroupId, NodeId};
 use dfs_proto::{RecoveredGroup, RecoveryOutcome, RecoveryRequest};
@@ -83,7 +84,7 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
         dry_run,
     };
     if !args.finish && !args.dry_run && !args.yes {
-        let planned = client.recover(start(true)).await?;
+        let planned = client.admin().call(admin::Recover(start(true))).await?;
         if !planned.groups.is_empty() {
             confirm(cx, &planned).await?;
         }
@@ -92,7 +93,7 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
         true => RecoveryRequest::Finish,
         false => start(args.dry_run),
     };
-    let outcome = client.recover(request).await?;
+    let outcome = client.admin().call(admin::Recover(request)).await?;
     if cx.json() {
         return cx.out.json(&to_json(&outcome, args.dry_run));
     }

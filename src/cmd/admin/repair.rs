@@ -1,11 +1,12 @@
 //! `dfs repair`: prints the backfill state of every node.
 
-use crate::output::error::{Failure, Outcome};
+use crate::output::error::Outcome;
 use crate::output::table::Table;
 use crate::support::context::Context;
 use crate::support::items::report_unresponsive;
+use dfs_client::admin;
 use dfs_core::config::units::human_size;
-use dfs_proto::{AdminRequest, AdminResponse, RepairInfo};
+use dfs_proto::RepairInfo;
 
 const EXAMPLES: &str = "\
 # Follow the recovery after the loss of a node
@@ -26,10 +27,7 @@ pub struct Args {
 pub async fn run(args: Args, cx: &Context) -> Outcome {
     // The flag has no effect. It only makes scripts more readable.
     let Args { status: _ } = args;
-    let AdminResponse::Repair(nodes) = cx.connect().await?.admin(AdminRequest::Repair).await?
-    else {
-        return Err(Failure::unexpected_response("repair"));
-    };
+    let nodes = cx.connect().await?.admin().call(admin::Repair).await?;
     show(cx, nodes.responses)?;
     report_unresponsive(cx, nodes.unresponsive)
 }

@@ -1,11 +1,12 @@
 //! `dfs ring`: shows the consistent-hash ring, chunk locations and rebalancing estimates.
 
-use crate::output::error::{Failure, Outcome};
+use crate::output::error::Outcome;
 use crate::output::table::Table;
 use crate::support::context::Context;
+use dfs_client::admin;
 use dfs_core::config::units::parse_size;
 use dfs_core::types::DfsPath;
-use dfs_proto::{AdminRequest, AdminResponse, LocatedChunk, PlanInfo, RingInfo, ShareInfo};
+use dfs_proto::{LocatedChunk, PlanInfo, RingInfo, ShareInfo};
 use dfs_ring::weight_of;
 use serde::Serialize;
 
@@ -59,16 +60,16 @@ struct LocatedJson {
 }
 
 pub async fn run(args: Args, cx: &Context) -> Outcome {
-    let request = match args.verb {
-        Verb::Show => AdminRequest::Ring,
-        Verb::Locate { path } => AdminRequest::Locate(DfsPath::parse(&path)?),
-        Verb::Plan { add } => AdminRequest::Plan(add.into_iter().map(weight_of).collect()),
-    };
-    match cx.connect().await?.admin(request).await? {
-        AdminResponse::Ring(ring) => show(cx, &ring),
-        AdminResponse::Located(chunks) => show_chunk_locations(cx, &chunks),
-        AdminResponse::Plan(plan) => show_plan(cx, &plan),
-        _ => Err(Failure::unexpected_response("ring")),
+    match args.verb {
+        Verb::Show => show(cx, &cx.connect().await?.admin().call(admin::Ring).await?),
+        Verb::Locate { path } => {
+            let request = admin::Locate(DfsPath::parse(&path)?);
+            show_chunk_locations(cx, &cx.connect().await?.admin().call(request).await?)
+        }
+        Verb::Plan { add } => {
+            let request = admin::Plan(add.into_iter().map(weight_of).collect());
+            show_plan(cx, &cx.connect().await?.admin().call(request).await?)
+        }
     }
 }
 

@@ -1,10 +1,11 @@
 //! `dfs scrub`: shows the scrub progress of every node, or starts a scrub.
 
-use crate::output::error::{Failure, Outcome};
+use crate::output::error::Outcome;
 use crate::output::table::Table;
 use crate::support::context::Context;
 use crate::support::items::report_unresponsive;
-use dfs_proto::{AdminRequest, AdminResponse, ScrubInfo};
+use dfs_client::admin;
+use dfs_proto::ScrubInfo;
 
 const EXAMPLES: &str = "\
 # Show the progress on each node
@@ -26,10 +27,8 @@ pub struct Args {
 }
 
 pub async fn run(args: Args, cx: &Context) -> Outcome {
-    let request = AdminRequest::Scrub { now: args.now };
-    let AdminResponse::Scrub(nodes) = cx.connect().await?.admin(request).await? else {
-        return Err(Failure::unexpected_response("scrub"));
-    };
+    let request = admin::Scrub { now: args.now };
+    let nodes = cx.connect().await?.admin().call(request).await?;
     show(cx, nodes.responses)?;
     report_unresponsive(cx, nodes.unresponsive)
 }

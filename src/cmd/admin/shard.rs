@@ -2,17 +2,17 @@
 
 use crate::admin::node::show_done;
 use crate::admin::node_names::{resolve, resolve_all};
-use crate::output::error::{Failure, Outcome};
+use crate::output::error::Outcome;
 use crate::output::table::Table;
 use crate::output::text::Count;
 use crate::support::confirm::ConfirmFlags;
 use crate::support::context::Context;
-use dfs_client::Client;
+use dfs_client::{Client, admin};
 use dfs_core::config::units::human_size;
 use dfs_core::error::{Code, Error, Result};
 use dfs_core::limits::MERGED_ENTRIES_MAX;
 use dfs_core::types::{DfsPath, GroupId, NodeId};
-use dfs_proto::{AdminRequest, AdminResponse, GroupInfo};
+use dfs_proto::GroupInfo;
 use serde::Serialize;
 use std::time::Duration;
 
@@ -106,9 +106,16 @@ struct SplitJson<'a> {
 
 pub async fn run(args: Args, cx: &Context) -> Outcome {
     let client = cx.connect().await?;
-    let request = match args.verb {
+    let done = match args.verb {
         Verb::Ls => return show(cx, &client.shards().await?),
-        Verb::Split { path } => AdminRequest::SplitShard(DfsPath::parse(&path)?),
+        Verb::Split { path } => {
+            let path = DfsPath::parse(&path)?;
+            let shard = client.admin().call(admin::SplitShard(path.clone())).await?;
+            if cx.json() {
+                return cx.out.json(&SplitJson { path: &path, shard });
+            }
+            format!("{path} is now shard {shard}")
+        }
         Verb::Merge { path, confirm } => {
             let path = DfsPath::parse(&path)?;
             if confirm.shows_action() {
@@ -117,12 +124,15 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
                     return Ok(());
                 }
             }
-            AdminRequest::MergeShard(path)
+            client.admin().call(admin::MergeShard(path)).await?
         }
-        Verb::Transfer { shard, to } => AdminRequest::TransferShard {
-            shard: GroupId(shard),
-            to: resolve(&client, to).await?,
-        },
+        Verb::Transfer { shard, to } => {
+            let request = admin::TransferShard {
+                shard: GroupId(shard),
+                to: resolve(&client, to).await?,
+            };
+            client.admin().call(request).await?
+        }
         Verb::Move { shard, to, confirm } => {
             let (shard, to) = (GroupId(shard), resolve_all(&client, &to).await?);
             if confirm.shows_action() {
@@ -134,14 +144,7 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
             return move_replicas(cx, &client, shard, to).await;
         }
     };
-    match (client.admin(request.clone()).await?, request) {
-        (AdminResponse::SplitOff(shard), AdminRequest::SplitShard(path)) => match cx.json() {
-            true => cx.out.json(&SplitJson { path: &path, shard }),
-            false => cx.out.line(format_args!("{path} is now shard {shard}")),
-        },
-        (AdminResponse::Done(text), _) => show_done(cx, &text),
-        _ => Err(Failure::unexpected_response("shard")),
-    }
+    show_done(cx, &done)
 }
 
 /// Describes a merge. The checks repeat those of the cluster that need no change.
@@ -173,9 +176,7 @@ async fn describe_move(client: &Client, id: GroupId, to: &[NodeId]) -> Outcome<S
         let error = Error::not_found(format!("there is no shard {id}"));
         return Err(error.hint("`dfs shard ls` lists them").into());
     };
-    let AdminResponse::Nodes(members) = client.admin(AdminRequest::Nodes).await? else {
-        return Err(Failure::unexpected_response("shard"));
-    };
+    let members = client.admin().call(admin::Nodes).await?;
     for node in to {
         let member = members.iter().find(|member| member.node == *node);
         let (code, why) = match member.map(|member| member.state.as_str()) {
@@ -201,23 +202,17 @@ async fn describe_move(client: &Client, id: GroupId, to: &[NodeId]) -> Outcome<S
 
 /// Starts a replica move and polls until it completes.
 async fn move_replicas(cx: &Context, client: &Client, shard: GroupId, to: Vec<NodeId>) -> Outcome {
-    let mut request = AdminRequest::MoveShard {
+    let mut request = admin::MoveShard {
         shard,
-        to: to.clone(),
+        to,
         first: true,
     };
     loop {
-        match client.admin(request).await? {
-            AdminResponse::Moving => {}
-            AdminResponse::Done(text) => return show_done(cx, &text),
-            _ => return Err(Failure::unexpected_response("shard")),
+        if let Some(done) = client.admin().call(request.clone()).await? {
+            return show_done(cx, &done);
         }
         tokio::time::sleep(MOVE_POLL_INTERVAL).await;
-        request = AdminRequest::MoveShard {
-            shard,
-            to: to.clone(),
-            first: false,
-        };
+        request.first = false;
     }
 }
 

@@ -38,12 +38,6 @@ impl Failure {
         }
     }
 
-    /// Returns the failure for a response of the wrong type. `request` names the kind of request.
-    pub fn unexpected_response(request: &str) -> Failure {
-        let why = format!("unexpected response from the cluster to a {request} request");
-        Failure::Error(Error::failed(why))
-    }
-
     /// Converts the error of a write to standard output.
     pub fn output(error: io::Error) -> Failure {
         match error.kind() {

@@ -4,13 +4,13 @@
 use crate::harness::config::{CHUNK_BYTES, DIR, INLINE_BYTES, SimConfig};
 use crate::harness::host::ProcessContext;
 use crate::harness::socket::Sockets;
-use dfs_client::{Client, ConnectOptions};
+use dfs_client::{Client, ConnectOptions, admin};
 use dfs_core::error::{Error, Result};
 use dfs_core::types::{ClusterId, Policy};
 use dfs_env::OpenMode;
 use dfs_net::ClientTls;
 use dfs_node::testing::{self, NodeCredentials, SimNode, Sizes, StartParams};
-use dfs_proto::{AdminRequest, AdminResponse, TokenRole};
+use dfs_proto::TokenRole;
 use dfs_root::CaRecord;
 use dfs_store::chunks::{ChunkOptions, SimDisks};
 use dfs_store::meta::FlushOptions;
@@ -41,13 +41,11 @@ impl JoinConfig {
         let client =
             Client::connect_with_sockets(process.env.clone(), options, Box::new(at(20_001)))
                 .await?;
-        let request = AdminRequest::CreateToken {
+        let request = admin::CreateToken {
             role: TokenRole::Node,
             ttl_ms: 60_000,
         };
-        let AdminResponse::Token { token, .. } = client.admin(request).await? else {
-            return Err(Error::failed("no token"));
-        };
+        let (token, _) = client.admin().call(request).await?;
         let endpoint = at(20_002).endpoint(&process.env, None)?;
         testing::join(&process.env, &endpoint, &self.addresses, &token).await
     }

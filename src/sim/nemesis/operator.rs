@@ -3,10 +3,10 @@
 //! submit the jobs.
 
 use crate::harness::connector::Connector;
-use dfs_client::Client;
+use dfs_client::{Client, admin};
 use dfs_core::error::{Code, Result};
 use dfs_core::types::{DfsPath, NodeId};
-use dfs_proto::{AdminRequest, AdminResponse, MemberInfo};
+use dfs_proto::MemberInfo;
 use parking_lot::Mutex;
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -98,7 +98,7 @@ impl Operator {
                 Some("drained") => self.remove(client, *node, false).await,
                 Some("draining") => Ok(false),
                 Some(_) => {
-                    client.admin(AdminRequest::Drain(*node)).await?;
+                    client.admin().call(admin::Drain(*node)).await?;
                     Ok(false)
                 }
             },
@@ -115,7 +115,7 @@ impl Operator {
                     }
                 }
             }
-            Job::Split(path) => match client.admin(AdminRequest::SplitShard(path.clone())).await {
+            Job::Split(path) => match client.admin().call(admin::SplitShard(path.clone())).await {
                 Ok(_) => {
                     self.0.lock().split.push(path.clone());
                     Ok(true)
@@ -132,7 +132,7 @@ impl Operator {
                 let Some(path) = path else {
                     return Ok(true);
                 };
-                match client.admin(AdminRequest::MergeShard(path)).await {
+                match client.admin().call(admin::MergeShard(path)).await {
                     Ok(_) => Ok(true),
                     // The shard has moved, has child shards, or has an upload in flight.
                     Err(error) if matches!(error.code, Code::Conflict | Code::NotFound) => Ok(true),
@@ -140,14 +140,14 @@ impl Operator {
                 }
             }
             Job::Scrub => {
-                client.admin(AdminRequest::Scrub { now: true }).await?;
+                client.admin().call(admin::Scrub { now: true }).await?;
                 Ok(true)
             }
         }
     }
 
     async fn remove(&self, client: &Client, node: NodeId, force: bool) -> Result<bool> {
-        match client.admin(AdminRequest::Remove { node, force }).await {
+        match client.admin().call(admin::Remove { node, force }).await {
             Ok(_) => Ok(self.note_removed(node)),
             Err(error) if error.code == Code::NotFound => Ok(self.note_removed(node)),
             Err(error) => Err(error),
@@ -161,10 +161,7 @@ impl Operator {
 }
 
 async fn members(client: &Client) -> Result<Vec<MemberInfo>> {
-    match client.admin(AdminRequest::Nodes).await? {
-        AdminResponse::Nodes(members) => Ok(members),
-        other => unreachable!("unexpected response: {other:?}"),
-    }
+    client.admin().call(admin::Nodes).await
 }
 
 /// Returns a node's state, or `None` if it is no longer a member.

@@ -8,10 +8,9 @@ use crate::scenarios::fixture::{
     replicas, run_client, start, text,
 };
 use bytes::Bytes;
-use dfs_client::PutOptions;
+use dfs_client::{PutOptions, admin};
 use dfs_core::types::DfsPath;
 use dfs_env::kv::{KvEngine, KvOp, ModelEngine};
-use dfs_proto::AdminRequest;
 use dfs_store::reserve::SCARCE_SPACE_BYTES;
 use std::path::Path;
 use std::time::Duration;
@@ -113,8 +112,8 @@ fn corrupt_records_on_every_node_are_repaired_from_peers() {
         assert_eq!(replicas(&cluster), before, "no replica was replaced");
         run_client(&mut cluster, |connector| async move {
             let client = connector.connect().await;
-            let request = AdminRequest::Scrub { now: true };
-            client.admin(request).await.unwrap();
+            let request = admin::Scrub { now: true };
+            client.admin().call(request).await.unwrap();
         });
         run_for(&mut cluster, Duration::from_secs(5));
         let intact = (0..FILES).all(|file| is_intact(&mut cluster, file));
@@ -206,8 +205,8 @@ fn a_replica_that_lost_records_is_replaced() {
     lossy.commit(lost.collect()).unwrap();
     run_client(&mut cluster, |connector| async move {
         let client = connector.connect().await;
-        let request = AdminRequest::Scrub { now: true };
-        client.admin(request).await.unwrap();
+        let request = admin::Scrub { now: true };
+        client.admin().call(request).await.unwrap();
     });
     let replaced = |cluster: &SimCluster| all_open(cluster) && replicas(cluster) != before;
     assert!(

@@ -7,9 +7,9 @@ use crate::harness::host::CrashKind;
 use crate::scenarios::fixture::{
     NODES, form, noise, pass, read_file, run_client, until_green, write_file,
 };
-use dfs_client::PutOptions;
+use dfs_client::{PutOptions, admin};
 use dfs_core::types::{Ack, DfsPath, GroupId, NodeId};
-use dfs_proto::{AdminRequest, CheckRole, HealthCheck};
+use dfs_proto::{CheckRole, HealthCheck};
 use parking_lot::Mutex;
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -21,7 +21,7 @@ use tokio::time::Instant;
 const PAUSE_MAX: Duration = Duration::from_secs(3);
 /// Enough for a fault of the network to be named, and for a node to become offline.
 const NAMED_WITHIN: Duration = Duration::from_secs(20);
-const TRANSFER_BACK: AdminRequest = AdminRequest::TransferShard {
+const TRANSFER_BACK: admin::TransferShard = admin::TransferShard {
     shard: GroupId::FIRST,
     to: NodeId(1),
 };
@@ -97,7 +97,7 @@ fn assert_avoided(cluster: &mut SimCluster, why: &'static str) {
     assert_eq!(unready(cluster), [format!("node 1 is not ready ({why})")]);
     run_client(cluster, |connector| async move {
         let client = connector.connect().await;
-        let error = client.admin(TRANSFER_BACK).await.unwrap_err();
+        let error = client.admin().call(TRANSFER_BACK).await.unwrap_err();
         assert!(error.message.contains(why), "{error}");
     });
     assert!(!leaders(cluster).contains(&NodeId(1)));
@@ -108,7 +108,7 @@ fn assert_recovers(cluster: &mut SimCluster) {
     assert!(cluster.run_until(PAUSE_MAX, |cluster| unready(cluster).is_empty()));
     run_client(cluster, |connector| async move {
         let client = connector.connect().await;
-        client.admin(TRANSFER_BACK).await.unwrap();
+        client.admin().call(TRANSFER_BACK).await.unwrap();
     });
     pass(cluster, PAUSE_MAX);
     assert!(cluster.is_leader(0));

@@ -6,10 +6,9 @@ use crate::harness::config::{CHUNK_BYTES, SimConfig};
 use crate::harness::connector::Connector;
 use crate::scenarios::fixture::{NEVER, run_client};
 use bytes::Bytes;
-use dfs_client::{GetOptions, NoProgress, PutOptions};
+use dfs_client::{GetOptions, NoProgress, PutOptions, admin};
 use dfs_core::limits::EMBEDDED_BYTES_MAX;
 use dfs_core::types::{Ack, DfsPath};
-use dfs_proto::{AdminRequest, AdminResponse};
 use dfs_store::reserve::{LOW_SPACE_BYTES, SCARCE_SPACE_BYTES};
 use parking_lot::Mutex;
 use std::ops::Range;
@@ -46,7 +45,7 @@ fn content(file: usize) -> Bytes {
 async fn wait_for_full_ring(connector: Connector) {
     let client = connector.connect().await;
     loop {
-        if let Ok(AdminResponse::Ring(ring)) = client.admin(AdminRequest::Ring).await
+        if let Ok(ring) = client.admin().call(admin::Ring).await
             && ring.shares.len() == NODES
         {
             return;
@@ -70,8 +69,8 @@ async fn put_all(connector: Connector) {
         let path = path(file);
         let put = client.put_bytes(content(file), &path, &options);
         put.await.unwrap();
-        let located = client.admin(AdminRequest::Locate(path)).await;
-        let Ok(AdminResponse::Located(chunks)) = located else {
+        let located = client.admin().call(admin::Locate(path)).await;
+        let Ok(chunks) = located else {
             panic!("cannot locate file {file}");
         };
         single_copies += chunks.iter().filter(|one| one.present.len() == 1).count();

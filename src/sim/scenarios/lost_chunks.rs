@@ -7,10 +7,10 @@ use crate::harness::connector::Connector;
 use crate::harness::host::CrashKind;
 use crate::scenarios::fixture::{NODES, all_open, noise, run_client, start, write_file};
 use bytes::Bytes;
-use dfs_client::{Client, PutOptions};
+use dfs_client::{Client, PutOptions, admin};
 use dfs_core::types::{ChunkHash, DfsPath};
 use dfs_env::Disk;
-use dfs_proto::{AdminRequest, AdminResponse, Health, RepairInfo};
+use dfs_proto::{Health, RepairInfo};
 use parking_lot::Mutex;
 use std::path::Path;
 use std::sync::Arc;
@@ -73,12 +73,8 @@ fn with_a_lost_chunk() -> SimCluster {
 /// Returns the repair status of all nodes and the open epochs.
 async fn repair_status(connector: &Connector) -> Option<(Vec<RepairInfo>, Vec<u64>)> {
     let client = connector.connect().await;
-    let AdminResponse::Repair(infos) = client.admin(AdminRequest::Repair).await.ok()? else {
-        return None;
-    };
-    let AdminResponse::Ring(ring) = client.admin(AdminRequest::Ring).await.ok()? else {
-        return None;
-    };
+    let infos = client.admin().call(admin::Repair).await.ok()?;
+    let ring = client.admin().call(admin::Ring).await.ok()?;
     Some((infos.responses, ring.epochs))
 }
 

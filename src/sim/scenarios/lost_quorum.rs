@@ -8,10 +8,10 @@ use crate::harness::host::CrashKind;
 use crate::scenarios::fixture::{
     NODES, form, noise, pass, read_file, run_client, until_green, write_file,
 };
-use dfs_client::OpIds;
+use dfs_client::{OpIds, admin};
 use dfs_core::error::Code;
 use dfs_core::types::{DfsPath, ETag, NodeId};
-use dfs_proto::{AdminRequest, RecoveryRequest};
+use dfs_proto::RecoveryRequest;
 use parking_lot::Mutex;
 use std::sync::Arc;
 use std::time::Duration;
@@ -26,7 +26,7 @@ async fn write_files(connector: Connector) {
     let (client, shard) = (connector.connect().await, DfsPath::parse("/shard").unwrap());
     let made = client.mkdir(&shard, 0o755, false, &OpIds::Automatic);
     made.await.unwrap();
-    client.admin(AdminRequest::SplitShard(shard)).await.unwrap();
+    client.admin().call(admin::SplitShard(shard)).await.unwrap();
     for (path, len) in FILES {
         write_file(&client, path, noise(len, len)).await;
     }
@@ -56,7 +56,7 @@ fn create_new(cluster: &mut SimCluster) -> ETag {
 /// Repeats a request until it succeeds, as the operator is told to.
 async fn recover(connector: Connector, request: RecoveryRequest) {
     let client = connector.connect().await;
-    while let Err(error) = client.recover(request.clone()).await {
+    while let Err(error) = client.admin().call(admin::Recover(request.clone())).await {
         assert_ne!(error.code, Code::Conflict, "{error}");
         tokio::time::sleep(RETRY_INTERVAL).await;
     }

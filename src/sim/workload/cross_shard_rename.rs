@@ -6,10 +6,9 @@
 use crate::harness::config::{CHUNK_BYTES, INLINE_BYTES};
 use crate::workload::recorder::Recorder;
 use bytes::Bytes;
-use dfs_client::{Client, OpIds, PutOptions};
+use dfs_client::{Client, OpIds, PutOptions, admin};
 use dfs_core::error::{Code, Error};
 use dfs_core::types::{DfsPath, ReadLevel, Replacement};
-use dfs_proto::AdminRequest;
 use parking_lot::Mutex;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
@@ -185,7 +184,7 @@ async fn rename_loop(
             // Split the parent, and the item too if it is a directory. Ignore errors: they may
             // already be shards.
             for at in [dirs[at].clone(), path_in_dir(at)] {
-                let _ = client.admin(AdminRequest::SplitShard(at)).await;
+                let _ = client.admin().call(admin::SplitShard(at)).await;
             }
         }
         let next = (at + rng.random_range(1..PARENT_DIRS)) % PARENT_DIRS;

@@ -8,13 +8,13 @@ use crate::workload::recorder::Recorder;
 use bytes::Bytes;
 use dfs_client::{
     Client, DirtyBudget, GetOptions, HandleOptions, NoProgress, OpIds, Overwrite, PutOptions,
-    XattrChange,
+    XattrChange, admin,
 };
 use dfs_core::error::{Code, Error, Reason, Result};
 use dfs_core::types::{
     ChunkHash, Content, DfsPath, ETag, FileId, FileInfo, ReadLevel, Replacement, Special,
 };
-use dfs_proto::{AdminRequest, EntryInfo};
+use dfs_proto::EntryInfo;
 use rand::rngs::StdRng;
 use rand::{Rng, RngCore, SeedableRng};
 use tokio::io::AsyncWriteExt;
@@ -80,20 +80,20 @@ pub async fn move_randomly(client: &Client, rng: &mut StdRng, from: &DfsPath) ->
 
 /// Splits off a directory, or merges its shard. Ignores errors, since it may be in either state.
 pub async fn reshard(client: &Client, rng: &mut StdRng, dir: &DfsPath) {
-    let request = match rng.random() {
-        true => AdminRequest::SplitShard(dir.clone()),
-        false => AdminRequest::MergeShard(dir.clone()),
-    };
-    let _ = client.admin(request).await;
+    if rng.random() {
+        let _ = client.admin().call(admin::SplitShard(dir.clone())).await;
+    } else {
+        let _ = client.admin().call(admin::MergeShard(dir.clone())).await;
+    }
 }
 
 /// Splits off a directory, or merges it if it is a shard. Returns whether it is a shard now; `None`
 /// if neither succeeded.
 pub async fn toggle_shard(client: &Client, dir: &DfsPath) -> Option<bool> {
-    match client.admin(AdminRequest::SplitShard(dir.clone())).await {
+    match client.admin().call(admin::SplitShard(dir.clone())).await {
         Ok(_) => Some(true),
         Err(error) if error.code == Code::Exists => {
-            let merged = client.admin(AdminRequest::MergeShard(dir.clone())).await;
+            let merged = client.admin().call(admin::MergeShard(dir.clone())).await;
             merged.is_ok().then_some(false)
         }
         Err(_) => None,

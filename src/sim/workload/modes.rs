@@ -6,10 +6,10 @@ use crate::harness::config::USER;
 use crate::workload::cross_shard_rename::{path, pause};
 use crate::workload::edits::toggle_shard;
 use crate::workload::recorder::Recorder;
-use dfs_client::{AttrChanges, Client, OpIds};
+use dfs_client::{AttrChanges, Client, OpIds, admin};
 use dfs_core::error::{Reason, Result};
 use dfs_core::types::ReadLevel;
-use dfs_proto::{AdminRequest, NewUser};
+use dfs_proto::NewUser;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 
@@ -26,7 +26,7 @@ pub async fn prepare(admin: &Client) -> Result<()> {
         uid: None,
         groups: Vec::new(),
     };
-    admin.admin(AdminRequest::AddUser(user)).await.map(drop)
+    admin.admin().call(admin::AddUser(user)).await.map(drop)
 }
 
 /// Works on one tree after another until the run stops. Any failure ends the work on a tree,

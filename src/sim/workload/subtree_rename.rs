@@ -7,10 +7,10 @@ use crate::harness::config::{CHUNK_BYTES, INLINE_BYTES};
 use crate::workload::cross_shard_rename::{SLOW_PAUSE_MAX_MS, check_atomic_rename, path};
 use crate::workload::recorder::Recorder;
 use bytes::Bytes;
-use dfs_client::{Client, OpIds, PutOptions};
+use dfs_client::{Client, OpIds, PutOptions, admin};
 use dfs_core::error::{Code, Error};
 use dfs_core::types::{DfsPath, Policy, Precondition, ReadLevel, Replacement};
-use dfs_proto::{AdminRequest, AttrChanges, Removal};
+use dfs_proto::{AttrChanges, Removal};
 use parking_lot::Mutex;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
@@ -124,8 +124,8 @@ async fn rename_loop(
     while !recorder.is_stopping() {
         if let Some(dir) = SHARD_DIRS.get(rng.random_range(0..6)) {
             // Ignore errors: it may already be a shard.
-            let split = AdminRequest::SplitShard(path(&format!("{}{dir}", names[current])));
-            let _ = client.admin(split).await;
+            let split = admin::SplitShard(path(&format!("{}{dir}", names[current])));
+            let _ = client.admin().call(split).await;
         }
         if rng.random() {
             change_inherited(client, recorder, rng, &names[current]).await;

@@ -5,10 +5,9 @@
 use crate::harness::config::CHUNK_BYTES;
 use crate::workload::cross_shard_rename::path;
 use bytes::Bytes;
-use dfs_client::{Client, OpIds, Overwrite, PutOptions};
+use dfs_client::{Client, OpIds, Overwrite, PutOptions, admin};
 use dfs_core::error::Result;
 use dfs_core::types::{DfsPath, ETag, Replacement};
-use dfs_proto::AdminRequest;
 use parking_lot::Mutex;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
@@ -77,12 +76,12 @@ pub async fn prepare(client: &Client) -> Result<()> {
 }
 
 async fn toggle_shard(client: &Client, at: DfsPath, split: bool) {
-    let request = match split {
-        true => AdminRequest::SplitShard(at),
-        false => AdminRequest::MergeShard(at),
-    };
     // Ignore errors: it may be so already, or the shard may have child shards.
-    let _ = client.admin(request).await;
+    if split {
+        let _ = client.admin().call(admin::SplitShard(at)).await;
+    } else {
+        let _ = client.admin().call(admin::MergeShard(at)).await;
+    }
 }
 
 /// Moves one item and changes its surroundings, until a move has an unknown outcome.

@@ -13,8 +13,7 @@ mod remote;
 use crate::support::cluster::Cluster;
 use crate::support::host::without_syncs;
 use dfs_client::types::Replacement;
-use dfs_client::{Client, ClientTls, Code, ConnectOptions, Identity, real_env};
-use dfs_proto::AdminRequest;
+use dfs_client::{Client, ClientTls, Code, ConnectOptions, Identity, admin, real_env};
 use differences::INTENDED;
 use model::{Call, Case, Entry, Failure, Kind, Outcome, User};
 use rand::rngs::StdRng;
@@ -216,8 +215,8 @@ impl<'a> Tree<'a> {
 
     /// Makes a directory the root of a shard, and returns whether it was one already.
     async fn ensure_shard(&self, dir: &str) -> bool {
-        let split = AdminRequest::SplitShard(remote::absolute(dir));
-        let Err(error) = self.users[0].1.admin(split).await else {
+        let split = admin::SplitShard(remote::absolute(dir));
+        let Err(error) = self.users[0].1.admin().call(split).await else {
             return false;
         };
         assert!(error.code == Code::Exists || self.has_diverged, "{error}");

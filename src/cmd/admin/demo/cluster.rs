@@ -3,15 +3,13 @@
 
 use super::directory::Directory;
 use super::node::{Node, start_nodes};
-use crate::output::error::{Failure, Outcome};
-use dfs_client::{Client, ConnectOptions, OpIds, Overwrite, PutOptions};
+use crate::output::error::Outcome;
+use dfs_client::{Client, ConnectOptions, OpIds, Overwrite, PutOptions, admin};
 use dfs_core::types::DfsPath;
 use dfs_env::Env;
 use dfs_identity::Identity;
 use dfs_net::ClientTls;
-use dfs_proto::{
-    AccountRequest, AccountResponse, AdminRequest, AdminResponse, ClusterStatus, NewKey, TokenRole,
-};
+use dfs_proto::{ClusterStatus, NewKey, TokenRole};
 use futures::future::try_join_all;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -97,28 +95,24 @@ fn is_redundant(status: &ClusterStatus, nodes: usize) -> bool {
 }
 
 async fn create_token(client: &Client) -> Outcome<String> {
-    let (role, ttl_ms) = (TokenRole::Node, TOKEN_TTL_MS);
-    match client
-        .admin(AdminRequest::CreateToken { role, ttl_ms })
-        .await?
-    {
-        AdminResponse::Token { token, .. } => Ok(token),
-        _ => Err(Failure::unexpected_response("token")),
-    }
+    let request = admin::CreateToken {
+        role: TokenRole::Node,
+        ttl_ms: TOKEN_TTL_MS,
+    };
+    let (token, _) = client.admin().call(request).await?;
+    Ok(token)
 }
 
 async fn create_key(client: &Client, nonce: [u8; 16]) -> Outcome<(String, String)> {
-    let request = AccountRequest::CreateKey(NewKey {
+    let request = admin::CreateKey(NewKey {
         nonce,
         user: None,
         prefix: DfsPath::root(),
         read_only: false,
         ttl_ms: None,
     });
-    match client.account(request).await? {
-        AccountResponse::KeyCreated(key, secret) => Ok((key.id, secret.expose().to_owned())),
-        _ => Err(Failure::unexpected_response("key")),
-    }
+    let (key, secret) = client.admin().call(request).await?;
+    Ok((key.id, secret.expose().to_owned()))
 }
 
 async fn store_samples(client: &Client) -> Outcome {

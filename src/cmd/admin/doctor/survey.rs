@@ -3,13 +3,14 @@
 
 use super::cluster::{Measured, Visit, reached_by};
 use crate::support::context::Context;
-use dfs_client::{Client, ConnectOptions};
-use dfs_core::codec;
-use dfs_core::error::{Error, Result};
+use dfs_client::{Client, ConnectOptions, admin};
+use dfs_core::error::Result;
 use dfs_core::types::NodeId;
 use dfs_net::{ALPN_CLIENT, Connection, Endpoint};
 use dfs_node::Dialer;
-use dfs_proto::{AdminRequest, AdminResponse, ClientRequest, ClientResponse, Reach};
+use dfs_proto::Reach;
+use dfs_proto::call::ClientCall;
+use dfs_proto::call::client::Hello;
 use futures::stream::{self, StreamExt};
 use std::time::Duration;
 
@@ -79,14 +80,13 @@ async fn visit(
         return (visit, None);
     };
     let version = env!("CARGO_PKG_VERSION").to_owned();
-    match call(&connection, &ClientRequest::Hello { version }).await {
-        Ok(ClientResponse::Hello(hello)) => {
+    match call(&connection, Hello { version }).await {
+        Ok(hello) => {
             if hello.admin {
                 visit.measured = Some(measure(cx, &connection, hello.node).await);
             }
             (visit.node, visit.hello) = (Some(hello.node), Some(hello));
         }
-        Ok(_) => visit.reach = Reach::Failed(unexpected_response()),
         Err(error) => visit.reach = Reach::Failed(error),
     }
     (visit, Some(connection))
@@ -94,27 +94,14 @@ async fn visit(
 
 async fn measure(cx: &Context, connection: &Connection, node: NodeId) -> Result<Measured> {
     let asked = cx.env.clock.wall();
-    let request = ClientRequest::Admin(AdminRequest::Diagnose(node));
-    match call(connection, &request).await? {
-        ClientResponse::Admin(AdminResponse::Diagnosis(facts)) => Ok(Measured {
-            facts: *facts,
-            asked,
-            answered: cx.env.clock.wall(),
-        }),
-        _ => Err(unexpected_response()),
-    }
+    let facts = call(connection, admin::Diagnose(node)).await?;
+    Ok(Measured {
+        facts,
+        asked,
+        answered: cx.env.clock.wall(),
+    })
 }
 
-async fn call(connection: &Connection, request: &ClientRequest) -> Result<ClientResponse> {
-    let frame = connection
-        .call(&codec::encode(request), REQUEST_TIMEOUT)
-        .await?;
-    match codec::decode(&frame)? {
-        ClientResponse::Failed(error) => Err(error),
-        response => Ok(response),
-    }
-}
-
-fn unexpected_response() -> Error {
-    Error::failed("unexpected response from the node")
+async fn call<C: ClientCall>(connection: &Connection, call: C) -> Result<C::Response> {
+    C::decode_response(&connection.call(&call.encode(), REQUEST_TIMEOUT).await?)
 }

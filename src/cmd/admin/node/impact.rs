@@ -4,9 +4,9 @@ use crate::admin::node_names::resolve_all;
 use crate::output::error::{Failure, Outcome};
 use crate::output::impact::render_impact;
 use crate::support::context::Context;
-use dfs_client::Client;
+use dfs_client::{Client, admin};
 use dfs_core::error::Code;
-use dfs_proto::{ControlRequest, ControlResponse, Impact, NodeChange, NodeSelection};
+use dfs_proto::{Impact, NodeChange, NodeSelection};
 use serde::Serialize;
 
 #[derive(clap::Args)]
@@ -30,14 +30,6 @@ struct VerdictJson<'a> {
     impact: &'a Impact,
 }
 
-/// Asks the cluster for the impact of a change.
-pub async fn impact(client: &Client, change: NodeChange) -> Outcome<Impact> {
-    match client.control(ControlRequest::Impact(change)).await? {
-        ControlResponse::Impact(impact) => Ok(*impact),
-        _ => Err(Failure::unexpected_response("node")),
-    }
-}
-
 /// Prints whether nodes can stop, and fails with `unavailable` if not.
 pub async fn ok_to_stop(args: StopArgs, client: &Client, cx: &Context) -> Outcome {
     let selection = NodeSelection {
@@ -45,7 +37,8 @@ pub async fn ok_to_stop(args: StopArgs, client: &Client, cx: &Context) -> Outcom
         zone: args.zone,
         rack: args.rack,
     };
-    let impact = &impact(client, NodeChange::Stop(selection)).await?;
+    let change = NodeChange::Stop(selection);
+    let impact = &client.admin().call(admin::Impact(change)).await?;
     let ok_to_stop = impact.risk.reasons.is_empty();
     if cx.json() {
         cx.out.json(&VerdictJson { ok_to_stop, impact })?;

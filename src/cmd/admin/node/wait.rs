@@ -1,13 +1,13 @@
 //! `dfs node drain --wait`: follows a drain until it is complete.
 
-use crate::output::error::{Failure, Outcome, print_note};
+use crate::output::error::{Outcome, print_note};
 use crate::output::text::Count;
 use crate::support::context::Context;
-use dfs_client::Client;
+use dfs_client::{Client, admin};
 use dfs_core::config::units::human_size;
 use dfs_core::error::{Code, Error};
 use dfs_core::types::NodeId;
-use dfs_proto::{ControlRequest, ControlResponse, DrainProgress};
+use dfs_proto::DrainProgress;
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -17,14 +17,6 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 const LINE_INTERVAL: Duration = Duration::from_secs(30);
 /// Obstacles are shown once nothing has moved for this long. Most vanish sooner.
 const STUCK_AFTER: Duration = Duration::from_secs(8);
-
-/// Returns the progress of a node's drain, which need not have started.
-pub async fn progress(client: &Client, node: NodeId) -> Outcome<DrainProgress> {
-    match client.control(ControlRequest::DrainProgress(node)).await? {
-        ControlResponse::DrainProgress(progress) => Ok(progress),
-        _ => Err(Failure::unexpected_response("node")),
-    }
-}
 
 /// Waits until a node is drained. `before` is the progress from before the drain was requested.
 pub async fn until_drained(
@@ -43,7 +35,7 @@ pub async fn until_drained(
     let started = cx.env.clock.now();
     let (mut moved_at, mut line_at, mut shown) = (started, started, Vec::new());
     let outcome = loop {
-        let polled = progress(client, node).await;
+        let polled = client.admin().call(admin::DrainProgress(node)).await;
         let now = cx.env.clock.now();
         let obstacles = match polled {
             Ok(progress) if progress.is_drained => break Ok(()),
@@ -57,10 +49,10 @@ pub async fn until_drained(
                 }
                 progress.obstacles
             }
-            Err(Failure::Error(e)) if e.code == Code::Unavailable || e.code.is_retryable() => {
+            Err(e) if e.code == Code::Unavailable || e.code.is_retryable() => {
                 vec![e.to_string()]
             }
-            Err(failure) => break Err(failure),
+            Err(error) => break Err(error.into()),
         };
         let left = format!("{} left", Count(tracker.replicas, "replica", "replicas"));
         let copied = tracker.copied.min(before.stored_bytes);

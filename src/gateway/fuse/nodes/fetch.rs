@@ -10,7 +10,7 @@ use crate::kernel::{Caller, Notifier};
 use crate::options::MountOptions;
 use dfs_client::limits::PAGE_ENTRIES_MAX;
 use dfs_client::types::{DfsPath, FileId, Kind, Name, ReadLevel};
-use dfs_client::{AccountRequest, AccountResponse, AttrChanges, Client, EntryInfo, Env};
+use dfs_client::{AttrChanges, Client, EntryInfo, Env, admin};
 use dfs_client::{Error, ListOptions, Reason, Result};
 use fuser::Errno;
 use rustix::process::{getegid, geteuid};
@@ -306,11 +306,7 @@ impl Nodes {
 }
 
 async fn rights(client: &Client) -> Result<Rights> {
-    let AccountResponse::Caller(me) = client.account(AccountRequest::WhoAmI).await? else {
-        return Err(Error::failed(
-            "unexpected response from the node (expected a user)",
-        ));
-    };
+    let me = client.admin().call(admin::WhoAmI).await?;
     let (admin, mut groups) = (me.admin, vec![me.gid]);
     if !me.groups.is_empty() {
         let names = client.all_account_names().await?;

@@ -5,7 +5,7 @@ use crate::request::caller::Caller;
 use crate::request::url::Params;
 use axum::Json;
 use axum::response::IntoResponse;
-use dfs_client::{EVENT_PAGE_MAX, Error, EventQuery};
+use dfs_client::{EVENT_PAGE_MAX, Error, EventQuery, admin};
 use dfs_json::ClusterEventsJson;
 use serde::Deserialize;
 use utoipa::IntoParams;
@@ -38,6 +38,7 @@ pub(super) async fn list_events(caller: Caller, Params(query): Params<EventsQuer
         let error = Error::usage(format!("bad limit (1 to {EVENT_PAGE_MAX})"));
         return Err(error.hint("get more events with `after`").into());
     }
-    let page = caller.client().events(EventQuery { after, limit }).await?;
+    let request = admin::Events(EventQuery { after, limit });
+    let page = caller.client().admin().call(request).await?;
     Ok(Json(ClusterEventsJson::new(&page)).into_response())
 }

@@ -12,7 +12,7 @@ use axum::Json;
 use axum::extract::State;
 use axum::response::IntoResponse;
 use dfs_client::types::DfsPath;
-use dfs_client::{AccountRequest, AccountResponse, Error, KeyInfo, NewKey, Result};
+use dfs_client::{Error, NewKey, admin};
 use dfs_json::KeyJson;
 use dfs_json::values::parse_duration;
 use http::{HeaderMap, StatusCode, Uri};
@@ -92,7 +92,8 @@ pub(super) async fn list_keys(
     State(api): State<Api>,
     Params(query): Params<KeysQuery>,
 ) -> Reply {
-    let keys = visible_keys(&caller, query.user).await?;
+    let request = admin::Keys { user: query.user };
+    let keys = caller.client().admin().call(request).await?;
     let now = api.gateway.env().clock.wall();
     let keys = keys.iter().map(|key| KeyJson::new(key, now)).collect();
     Ok(Json(KeysJson { keys }).into_response())
@@ -131,16 +132,14 @@ pub(super) async fn create_key(
     headers::reject(&request_headers, &UNSUPPORTED_HEADERS)?;
     let body = JsonBody::<NewKeyJson>::read(content, &caller.0).await?;
     let ttl = body.value.ttl.as_deref().map(parse_duration).transpose()?;
-    let request = AccountRequest::CreateKey(NewKey {
+    let request = admin::CreateKey(NewKey {
         nonce: api.gateway.env().rng.bytes16(),
         user: None,
         prefix: DfsPath::parse(body.value.prefix.as_deref().unwrap_or("/"))?,
         read_only: body.value.read_only,
         ttl_ms: ttl.map(|ttl| u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX)),
     });
-    let AccountResponse::KeyCreated(key, secret) = caller.client().account(request).await? else {
-        return Err(unexpected_response().into());
-    };
+    let (key, secret) = caller.client().admin().call(request).await?;
     let document = KeyJson::with_secret(&key, &secret);
     Ok((StatusCode::CREATED, Json(document)).into_response())
 }
@@ -164,24 +163,13 @@ pub(super) async fn remove_key(
 ) -> Reply {
     headers::reject(&request_headers, &UNSUPPORTED_HEADERS)?;
     let id = url.path().rsplit('/').next().unwrap_or_default();
-    let keys = visible_keys(&caller, None).await?;
+    let request = admin::Keys { user: None };
+    let keys = caller.client().admin().call(request).await?;
     let Some(key) = keys.into_iter().find(|key| key.id == id) else {
         let error = Error::not_found("there is no such access key that you may remove");
         return Err(error.hint("GET /v1/keys lists them").into());
     };
-    let request = AccountRequest::RemoveKey(key.id);
-    caller.client().account(request).await?;
+    let request = admin::RemoveKey(key.id);
+    caller.client().admin().call(request).await?;
     Ok(StatusCode::NO_CONTENT.into_response())
-}
-
-async fn visible_keys(caller: &Caller, user: Option<String>) -> Result<Vec<KeyInfo>> {
-    let request = AccountRequest::Keys { user };
-    match caller.client().account(request).await? {
-        AccountResponse::Keys(keys) => Ok(keys),
-        _ => Err(unexpected_response()),
-    }
-}
-
-fn unexpected_response() -> Error {
-    Error::failed("unexpected response to a request about access keys")
 }

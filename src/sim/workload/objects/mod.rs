@@ -15,10 +15,10 @@ use crate::workload::batch;
 use crate::workload::cross_shard_rename::{path, pause};
 use crate::workload::edits::toggle_shard;
 use crate::workload::recorder::Recorder;
-use dfs_client::{Client, OpIds};
-use dfs_core::error::{Code, Error, Reason, Result};
+use dfs_client::{Client, OpIds, admin};
+use dfs_core::error::{Code, Reason, Result};
 use dfs_core::types::{Policy, Xattrs};
-use dfs_proto::{AccountRequest, AccountResponse, NewKey};
+use dfs_proto::NewKey;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use session::Session;
@@ -52,21 +52,17 @@ pub async fn prepare(admin: &Client, objects: &Objects) -> Result<()> {
         ..Policy::default()
     };
     (admin.set_policy(&dir, policy, false, &OpIds::Automatic)).await?;
-    let create = AccountRequest::CreateKey(NewKey {
+    let create = admin::CreateKey(NewKey {
         nonce: [1; 16],
         user: None,
         prefix: dir,
         read_only: false,
         ttl_ms: None,
     });
-    let AccountResponse::KeyCreated(key, secret) = admin.account(create).await? else {
-        return Err(Error::failed("no access key was created"));
-    };
-    let check = AccountRequest::CheckKey { id: key.id, secret };
-    let AccountResponse::Caller(caller) = admin.account(check).await? else {
-        return Err(Error::failed("the access key has no user"));
-    };
-    objects.lock().caller = Some(*caller);
+    let (key, secret) = admin.admin().call(create).await?;
+    let check = admin::CheckKey { id: key.id, secret };
+    let caller = admin.admin().call(check).await?;
+    objects.lock().caller = Some(caller);
     Ok(())
 }
 

@@ -1,0 +1,94 @@
+//! The typed calls that manage a cluster: nodes, shards, settings, users and access keys. A `String`
+//! result is a message for the operator.
+
+use crate::accounts::{
+    self, AccountRequest, AccountResponse, CallerInfo, GroupMembers, KeyInfo, NewKey, UserChange,
+};
+use crate::admin::control::{self, ControlRequest, ControlResponse, NodeChange, SettingsInfo};
+use crate::admin::doctor::NodeFacts;
+use crate::admin::events::{EventPage, EventQuery};
+use crate::admin::{
+    AdminRequest, AdminResponse, LocatedChunk, MemberInfo, MemberResponses, NewUser, PlanInfo,
+    RepairInfo, RingInfo, ScrubInfo, TokenInfo, TokenRole, UserInfo,
+};
+use crate::call::table::{ClientCall, calls};
+use crate::client::{ClientRequest, ClientResponse};
+use crate::recovery::{RecoveryOutcome, RecoveryRequest};
+use dfs_core::types::{DfsPath, Gid, GroupId, NodeId, SecretKey, Uid};
+
+calls! {
+    impl ClientCall;
+    AdminRequest in ClientRequest: inner => ClientRequest::Admin(inner);
+    AdminResponse in ClientResponse: ClientResponse::Admin(inner) => inner;
+
+    Nodes -> Vec<MemberInfo> { Nodes(members) => members }
+    Drain(node: NodeId) -> String { Done(text) => text }
+    Undrain(node: NodeId) -> String { Done(text) => text }
+    Remove { node: NodeId, force: bool } -> String { Done(text) => text }
+    CheckRemove { node: NodeId, force: bool } -> String { Done(text) => text }
+    Weight { node: NodeId, weight: u32 } -> String { Done(text) => text }
+    Diagnose(node: NodeId) -> NodeFacts { Diagnosis(facts) => *facts }
+    Events(query: EventQuery) -> EventPage { Events(page) => page }
+    /// May run longer than the client's timeout. A repeated call continues where the last one
+    /// stopped. Fails with `conflict` if a recovery is not needed, or not safe yet.
+    Recover(request: RecoveryRequest) -> RecoveryOutcome { Recovery(outcome) => outcome }
+
+    Ring -> RingInfo { Ring(ring) => ring }
+    Locate(path: DfsPath) -> Vec<LocatedChunk> { Located(chunks) => chunks }
+    Plan(weights: Vec<u32>) -> PlanInfo { Plan(plan) => plan }
+    Scrub { now: bool } -> MemberResponses<ScrubInfo> { Scrub(nodes) => nodes }
+    Repair -> MemberResponses<RepairInfo> { Repair(nodes) => nodes }
+
+    SplitShard(path: DfsPath) -> GroupId { SplitOff(shard) => shard }
+    MergeShard(path: DfsPath) -> String { Done(text) => text }
+    TransferShard { shard: GroupId, to: NodeId } -> String { Done(text) => text }
+    /// Returns `None` while the move is in progress.
+    MoveShard { shard: GroupId, to: Vec<NodeId>, first: bool } -> Option<String> {
+        Done(text) => Some(text),
+        Moving => None,
+    }
+
+    /// Returns the token, and addresses of nodes that accept it.
+    CreateToken { role: TokenRole, ttl_ms: u64 } -> (String, Vec<String>) {
+        Token { token, addresses } => (token, addresses),
+    }
+    Tokens -> Vec<TokenInfo> { Tokens(tokens) => tokens }
+    RemoveToken(id: u64) -> String { Done(text) => text }
+
+    Users -> Vec<UserInfo> { Users(users) => users }
+    AddUser(user: NewUser) -> UserInfo { UserAdded(user) => user }
+    SetUser(change: UserChange) -> String { Done(text) => text }
+    RemoveUser(name: String) -> String { Done(text) => text }
+    RateLimits -> Vec<(Uid, accounts::RateLimits)> { RateLimits(limits) => limits }
+    AddGroup { name: String, gid: Option<Gid> } -> Gid { GroupAdded(gid) => gid }
+    RemoveGroup(gid: Gid) -> String { Done(text) => text }
+}
+
+calls! {
+    impl ClientCall;
+    ControlRequest in ClientRequest: inner => ClientRequest::Admin(AdminRequest::Control(inner));
+    ControlResponse in ClientResponse:
+        ClientResponse::Admin(AdminResponse::Control(inner)) => inner;
+
+    /// Returns each node that has a name, and whether it was removed.
+    Names -> Vec<(NodeId, String, bool)> { Names(names) => names }
+    Impact(change: NodeChange) -> control::Impact { Impact(impact) => *impact }
+    DrainProgress(node: NodeId) -> control::DrainProgress { DrainProgress(progress) => progress }
+    Settings -> SettingsInfo { Settings(settings) => settings }
+    SetSetting { name: String, value: Option<String>, dry_run: bool } -> SettingsInfo {
+        Settings(before) => before,
+    }
+}
+
+calls! {
+    impl ClientCall;
+    AccountRequest in ClientRequest: inner => ClientRequest::Account(inner);
+    AccountResponse in ClientResponse: ClientResponse::Account(inner) => inner;
+
+    WhoAmI -> CallerInfo { Caller(caller) => *caller }
+    Groups -> Vec<GroupMembers> { Groups(groups) => groups }
+    Keys { user: Option<String> } -> Vec<KeyInfo> { Keys(keys) => keys }
+    CreateKey(key: NewKey) -> (KeyInfo, SecretKey) { KeyCreated(key, secret) => (*key, secret) }
+    RemoveKey(id: String) -> () { KeyRemoved => () }
+    CheckKey { id: String, secret: SecretKey } -> CallerInfo { Caller(caller) => *caller }
+}

@@ -1,0 +1,178 @@
+//! The typed calls on which the client library is built.
+
+use crate::admin::space::{Detail, SpaceReport, SpaceRequest, SpaceResponse, UploadPage};
+use crate::admin::status;
+use crate::call::table::{ClientCall, calls};
+use crate::client::{ClientRequest, ClientResponse};
+use crate::info::{
+    self, DeletedInfo, EntryInfo, ExtentPage, FsckCursor, HelloResponse, Located, NodeAddress,
+    Page, Resolved,
+};
+use crate::lease::{FileLocation, LeaseOp, LockScope};
+use crate::lock_query::{LockInfo, LockQuery, LockResponse};
+use crate::lookup::{Recollection, RequestId, Scope};
+use crate::multipart::{MultipartQuery, MultipartResponse, PartsPage, UploadsPage};
+use crate::op::UploadRef;
+use crate::reply::Origin;
+use crate::scan::{ScanPage, ScanRequest};
+use crate::ticket::{Proof, ReadTicket, RenewalTicket, WriteTicket};
+use crate::validator::StatTag;
+use crate::watch::{Position, WatchRequest, WatchResponse};
+use bytes::Bytes;
+use dfs_core::error::{Reason, Result};
+use dfs_core::types::{
+    self, Ack, ChunkHash, ChunkId, ChunkRange, DfsPath, DirTag, FileId, FileInfo, FileVersion,
+    GroupId, Inode, LeaseId, Name, NodeId, PinId, ReadLevel, UploadId,
+};
+
+calls! {
+    impl ClientCall;
+    ClientRequest in ClientRequest: request => request;
+    ClientResponse in ClientResponse: response => response;
+
+    // The connection and the cluster.
+    Hello { version: String } -> HelloResponse { Hello(hello) => hello }
+    Renew { request: Bytes } -> Bytes { Renewed(certificate) => certificate }
+    Accounts -> info::Accounts { Accounts(accounts) => accounts }
+    ClusterStatus -> status::ClusterStatus { ClusterStatus(status) => *status }
+    Metrics -> String { Metrics(text) => text }
+    Gc { now: bool } -> u64 { Gc { left } => left }
+    FsckPart { path: DfsPath, chunks: bool, from: Option<FsckCursor> }
+        -> (info::FsckPart, Option<FsckCursor>) { FsckPart { found, next } => (found, next) }
+    OpStatus { requests: Vec<RequestId>, scope: Scope }
+        -> Vec<Recollection> { OpStatus(known) => known }
+
+    // The namespace.
+    Stat { path: DfsPath, level: ReadLevel } -> EntryInfo { Stat(info) => info }
+    StatUnless { path: DfsPath, known: StatTag, level: ReadLevel } -> Option<EntryInfo> {
+        Stat(info) => Some(info),
+        NotModified => None,
+    }
+    StatMany { paths: Vec<DfsPath>, level: ReadLevel }
+        -> Vec<Result<EntryInfo>> { StatMany(results) => results }
+    List {
+        path: DfsPath, after: Option<Name>, limit: u32, attrs: bool, known: Option<DirTag>,
+        level: ReadLevel
+    } -> Option<Page> {
+        List { dir, entries, more, time } => Some(Page { dir, entries, more, time }),
+        NotModified => None,
+    }
+    ListWithPosition {
+        path: DfsPath, after: Option<Name>, limit: u32, attrs: bool, level: ReadLevel
+    } -> (Page, DirTag, Option<(GroupId, Position)>) {
+        ListWithPosition { dir, entries, more, time, position, validator } =>
+            (Page { dir, entries, more, time }, validator, position),
+    }
+    Scan(request: Box<ScanRequest>) -> ScanPage { Scan(page) => page }
+    Xattrs { path: DfsPath, level: ReadLevel } -> types::Xattrs { Xattrs(xattrs) => xattrs }
+    Policy { path: DfsPath, level: ReadLevel }
+        -> Vec<(DfsPath, types::Policy)> { Policy(policies) => policies }
+    Versions { path: DfsPath, level: ReadLevel } -> Vec<FileInfo> { Versions(infos) => infos }
+    Deleted { path: DfsPath, level: ReadLevel } -> Vec<DeletedInfo> { Deleted(infos) => infos }
+    Locate { id: FileId, path: DfsPath } -> Located { Located(located) => located }
+    Locks { paths: Vec<(DfsPath, LockScope)>, level: ReadLevel }
+        -> Vec<Option<LockInfo>> { Locks(locks) => locks }
+    Watch(request: WatchRequest) -> WatchResponse { Watch(response) => response }
+
+    // Reading content.
+    Resolve { files: Vec<(DfsPath, Option<FileVersion>)>, level: ReadLevel }
+        -> Vec<Result<Resolved>> { Resolved(results) => results }
+    ResolveAsOwner { path: DfsPath, version: Option<FileVersion> }
+        -> Vec<Result<Resolved>> { Resolved(results) => results }
+    Extents { ticket: ReadTicket, offset: u64 } -> ExtentPage { Extents(page) => page }
+    Pin { ticket: ReadTicket, pin: PinId, release: bool } -> () { Pinned => () }
+    RenewTicket(ticket: ReadTicket) -> ReadTicket { ReadTicket(ticket) => ticket }
+    RenewRead(renewal: Box<RenewalTicket>)
+        -> (ReadTicket, Box<RenewalTicket>) { ReadRenewed(ticket, renewal) => (ticket, renewal) }
+    Owners { hashes: Vec<ChunkHash> }
+        -> (Vec<Vec<NodeId>>, Vec<NodeAddress>) { Owners { owners, nodes } => (owners, nodes) }
+    ReadCandidates { hashes: Vec<ChunkHash> }
+        -> (Vec<Vec<NodeId>>, Vec<NodeAddress>) { Owners { owners, nodes } => (owners, nodes) }
+    GetChunk { proof: Proof, range: ChunkRange }
+        -> (u32, Bytes) { Chunk { len, outboard } => (len, outboard) }
+
+    // Writing content.
+    FindDir { origin: Origin, dir: Inode }
+        -> (GroupId, DfsPath) { Dir { shard, path } => (shard, path) }
+    UploadTicket(upload: UploadRef) -> WriteTicket { WriteTicket(ticket) => ticket }
+    Known(chunks: Vec<ChunkId>) -> Vec<Option<Proof>> { Proofs(proofs) => proofs }
+    Confirm { proofs: Vec<Proof>, ack: Ack } -> Vec<Option<Proof>> { Proofs(proofs) => proofs }
+    Staged { shard: GroupId, upload: UploadRef, chunks: Vec<(u64, ChunkId)> }
+        -> Vec<Option<Proof>> { Proofs(proofs) => proofs }
+    PutChunk { ticket: WriteTicket, chunk: ChunkId, len: u32, ack: Ack }
+        -> Proof { PutChunk { proof, .. } => proof }
+}
+
+calls! {
+    impl ClientCall;
+    LockQuery in ClientRequest: inner => ClientRequest::Lock(inner);
+    LockResponse in ClientResponse: ClientResponse::Lock(inner) => inner;
+
+    /// Returns why the caller must keep waiting; `None`: it is the caller's turn.
+    WaitForLock { op: LeaseOp, waited_ms: u64 } as Wait { op, waited_ms } -> Option<Reason> {
+        Blocked(reason) => Some(reason),
+        Turn => None,
+    }
+    LeaveLockQueue(op: LeaseOp) as Leave(op) -> () { Left => () }
+    BlockingLock(op: LeaseOp) as Blocker(op) -> Option<LockInfo> { Blocker(lock) => lock }
+    LocateLockedFile { shard: GroupId, file: FileId, id: LeaseId } as Locate { shard, file, id }
+        -> Option<FileLocation> { Location(location) => location }
+    LockBelow { dir: DfsPath, top: DfsPath } as Below { dir, top }
+        -> Option<(DfsPath, LockInfo)> { Below(lock) => lock }
+}
+
+calls! {
+    impl ClientCall;
+    MultipartQuery in ClientRequest: inner => ClientRequest::Multipart(inner);
+    MultipartResponse in ClientResponse: ClientResponse::Multipart(inner) => inner;
+
+    Parts { path: DfsPath, upload: UploadId, after: u16, limit: u16 }
+        -> PartsPage { Parts(page) => page }
+    MultipartUploads { dir: DfsPath, from: Option<Bytes> } as Uploads { dir, from }
+        -> UploadsPage { Uploads(page) => page }
+}
+
+calls! {
+    impl ClientCall;
+    SpaceRequest in ClientRequest: inner => ClientRequest::Space(inner);
+    SpaceResponse in ClientResponse: ClientResponse::Space(inner) => inner;
+
+    Space(detail: Detail) as Report(detail) -> SpaceReport { Report(report) => *report }
+    Freed -> Option<u64> { Freed(bytes) => bytes }
+    Uploads { shard: GroupId, under: DfsPath, from: Option<Bytes> }
+        -> UploadPage { Uploads(page) => page }
+    Abort { shard: GroupId, upload: UploadRef, idle_ms_min: u64 } -> () { Aborted => () }
+}
+
+/// Addresses a call that contains no path to a shard. See [`ClientRequest::ForShard`].
+#[derive(Clone, Debug)]
+pub struct ForShard<C>(pub GroupId, pub C);
+
+impl<C: ClientCall> ClientCall for ForShard<C> {
+    type Response = C::Response;
+
+    fn into_request(self) -> ClientRequest {
+        let ForShard(shard, call) = self;
+        if shard == GroupId::FIRST {
+            return call.into_request();
+        }
+        let request = call.encode().into();
+        ClientRequest::ForShard { shard, request }
+    }
+
+    fn response(response: ClientResponse) -> Result<C::Response> {
+        C::response(response)
+    }
+}
+
+impl ClientCall for &ClientRequest {
+    type Response = ClientResponse;
+
+    fn into_request(self) -> ClientRequest {
+        self.clone()
+    }
+
+    fn response(response: ClientResponse) -> Result<ClientResponse> {
+        Ok(response)
+    }
+}
