@@ -71,7 +71,7 @@
 //! # Memory
 //! All transfers of a client share its [`MemoryPool`]. Each also holds one page of
 //! extents per file, regardless of file size. A tree download holds one listing page per open
-//! directory level, regardless of directory size, and its [`TreeLister`] at most 128 more.
+//! directory level, regardless of directory size, and its [`TreeWalk`] at most 128 more.
 //! [`Client::put_object`], [`Client::put_stream`] and [`Object::read`] hold up to 256 KiB for each
 //! call outside the pool.
 //!
@@ -114,7 +114,7 @@ pub use fs::accounts::AccountNames;
 pub use fs::batch::{BatchContent, BatchError, BatchOp};
 pub use fs::list::Pages;
 pub use fs::posix::Capacity;
-pub use fs::tree_lister::{TreeLister, WalkOrder};
+pub use fs::walk::{SortEntries, TreeWalk, WalkEntry, WalkOptions, WalkStep};
 pub use handle::{CacheStats, ChunkCache, DirtyBudget, FileHandle, FileSlice, HandleOptions};
 pub use handle::{Follow, Refreshed};
 pub use in_flight::{InFlightChanges, PendingChange};

@@ -1,7 +1,7 @@
 //! The options that callers pass to the client: endpoints, timeouts and operation ids.
 
 use crate::in_flight::InFlightChanges;
-use crate::state::memory::MemoryPool;
+use crate::transfer::memory::MemoryPool;
 use dfs_core::limits::{PAGE_ENTRIES_MAX, REQUEST_TIMEOUT};
 use dfs_core::types::{ClusterId, DfsPath, FileVersion, Name, ReadLevel};
 use dfs_net::ClientTls;
@@ -56,7 +56,7 @@ pub enum FirstRead {
     /// version; `None`: the current one.
     Open(DfsPath, Option<FileVersion>),
     /// [`Client::list`](crate::Client::list) of a whole directory, or with `is_tree` the first page
-    /// of a [`TreeLister`](crate::TreeLister).
+    /// of a [`TreeWalk`](crate::TreeWalk).
     List {
         /// The directory.
         path: DfsPath,

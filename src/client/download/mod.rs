@@ -21,11 +21,12 @@
 //!
 //! # Files
 //! - `get`, `cat`, `tree`: the entry points; `options`: their arguments
-//! - `walk`: the entries of a remote tree; `links`: follows remote symbolic links
+//! - `batches`: the jobs of a tree; `links`: follows remote symbolic links
 //! - `place`: one version to one local name; `content`: its extents to a part file
 //! - `piece`: what to read of each extent; `fetch`: one range of a chunk, into a `sink`
 //! - `file_hash`: verification of an entire file
 
+mod batches;
 mod cat;
 mod content;
 pub(crate) mod fetch;
@@ -39,6 +40,5 @@ mod sink;
 #[cfg(test)]
 mod tests;
 pub(crate) mod tree;
-mod walk;
 
 pub use options::GetOptions;

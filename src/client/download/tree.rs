@@ -2,9 +2,9 @@
 //! its files.
 
 use crate::client::Client;
+use crate::download::batches::{GetBatches, TreeDir, TreeJob};
 use crate::download::options::GetOptions;
 use crate::download::place::{Download, PagedWrite, Plan};
-use crate::download::walk::{Step, TreeDir, Walk};
 use crate::error::is_transient;
 use crate::local::Entry;
 use crate::transfer::progress::Progress;
@@ -72,7 +72,8 @@ impl Client {
         let (local, jobs) = (local.to_owned(), options.jobs.max(1));
         let target = self.core.env.run_blocking(move || Entry::at(&local));
         let tree = TreeGet::new(Download::new(self, options, progress).keeping_copies());
-        let walk = Walk::start(&tree.download, root, target.await?).await?;
+        let (path, info) = root;
+        let walk = GetBatches::start(&tree.download, &path, info, target.await?).await?;
         let steps = stream::unfold(walk, |mut walk| async { Some((walk.next().await?, walk)) });
         let done = steps.map(|step| tree.process(step)).buffer_unordered(jobs);
         done.boxed().try_collect::<()>().await?;
@@ -96,12 +97,12 @@ impl<'a> TreeGet<'a> {
 
     /// An error aborts the whole tree. Boxed, because the compiler cannot otherwise prove that the
     /// stream is `Send`.
-    fn process(&self, step: Step) -> BoxFuture<'_, Result<()>> {
+    fn process(&self, step: TreeJob) -> BoxFuture<'_, Result<()>> {
         async move {
             match step {
-                Step::Failed(error) => self.fail(error),
-                Step::Listed(dir) => self.release(dir).await,
-                Step::Batch(dir, files) => {
+                TreeJob::Failed(error) => self.fail(error),
+                TreeJob::Listed(dir) => self.release(dir).await,
+                TreeJob::Batch(dir, files) => {
                     let place = |(path, name)| (path, dir.dir.entry(&name));
                     self.get_batch(files.into_iter().map(place).collect())
                         .await?;

@@ -1,11 +1,10 @@
-//! Copies a directory tree within the cluster, by reference. The listing proceeds in batches: the
+//! Copies a directory tree within the cluster, by reference. The walk proceeds in batches: the
 //! directories of a batch are created, and its files are then opened and written with one request
 //! each way, concurrently with other batches.
 
 use crate::client::Client;
 use crate::fs::copy::{CopySource, SourceOpener};
-use crate::fs::tree_lister::{TreeLister, WalkOrder};
-use crate::options::ListOptions;
+use crate::fs::walk::{TreeWalk, WalkOptions, WalkStep};
 use crate::transfer::progress::Progress;
 use crate::transfer::report::TreeReport;
 use crate::upload::attrs::CopiedAttrs;
@@ -15,10 +14,9 @@ use crate::upload::tree_writer::{NewDir, TreeWriter};
 use crate::upload::writer::Writer;
 use dfs_core::error::{Code, Error, Reason, Result};
 use dfs_core::limits::{BATCH_BYTES_MAX, BATCH_ITEMS_MAX};
-use dfs_core::types::{DfsPath, Kind, Name, ReadLevel, Xattrs};
+use dfs_core::types::{DfsPath, Kind, ReadLevel, Xattrs};
 use dfs_proto::EntryInfo;
 use futures::{FutureExt, StreamExt, TryStreamExt, stream};
-use std::collections::VecDeque;
 
 /// An entry of the source, and the path of its copy.
 struct Entry {
@@ -27,14 +25,13 @@ struct Entry {
     info: EntryInfo,
 }
 
-/// Lists a tree, each directory before its entries. Holds one page, those that are read ahead, and
-/// the paths of the directories that are still to be listed.
-struct Listing<'a> {
+/// Divides the walk of the source into batches.
+struct CopyBatches<'a> {
     tree: &'a TreeWriter<'a>,
-    lister: TreeLister,
-    listed: VecDeque<Entry>,
-    /// Each directory with the path of its copy and the last name listed. The last one is next.
-    dirs: Vec<(DfsPath, DfsPath, Option<Name>)>,
+    walk: TreeWalk,
+    /// The path of the copy of each directory on the walk's current path.
+    targets: Vec<DfsPath>,
+    batch: Vec<Entry>,
 }
 
 impl Client {
@@ -63,19 +60,18 @@ impl Client {
         }
         let writer = Writer::new(self, options, progress);
         let tree = &TreeWriter::begin(&writer, to).await?;
-        let list_options = ListOptions {
+        let walk_options = WalkOptions {
             attrs: true,
-            ..ListOptions::default()
+            ..WalkOptions::default()
         };
-        let mut listing = Listing {
+        let mut batches = CopyBatches {
             tree,
-            lister: self.tree_lister(list_options, WalkOrder::Reverse, |_| true),
-            listed: VecDeque::new(),
-            dirs: Vec::new(),
+            walk: self.walk(from, walk_options),
+            targets: Vec::new(),
+            batch: Vec::new(),
         };
-        let (from, to) = (from.clone(), to.clone());
-        listing.add(Entry { from, to, info });
-        let batches = stream::try_unfold(listing, |listing| listing.next_files().boxed()).boxed();
+        batches.add(from.clone(), to.clone(), info);
+        let batches = stream::try_unfold(batches, |batches| batches.next_files().boxed()).boxed();
         let copy = |files| copy_files(tree, files).boxed();
         let copied = batches.try_for_each_concurrent(options.jobs.max(1), copy);
         copied.boxed().await?;
@@ -83,16 +79,22 @@ impl Client {
     }
 }
 
-impl Listing<'_> {
+impl CopyBatches<'_> {
     /// Creates the directories of the next batch, and returns its files. `None` at the end.
     async fn next_files(mut self) -> Result<Option<(Vec<Entry>, Self)>> {
-        while self.listed.len() < BATCH_ITEMS_MAX && self.list_page().await? {}
-        if self.listed.is_empty() {
+        while self.batch.len() < BATCH_ITEMS_MAX
+            && let Some(step) = self.walk.next().await
+        {
+            if let Err(error) = self.visit(step) {
+                self.walk.prune();
+                self.tree.fail(error)?;
+            }
+        }
+        if self.batch.is_empty() {
             return Ok(None);
         }
-        let count = self.listed.len().min(BATCH_ITEMS_MAX);
         let is_dir = |entry: &Entry| entry.info.kind() == Kind::Dir;
-        let (dirs, files): (Vec<Entry>, Vec<Entry>) = self.listed.drain(..count).partition(is_dir);
+        let (dirs, files): (Vec<Entry>, Vec<Entry>) = self.batch.drain(..).partition(is_dir);
         let mut new_dirs = Vec::with_capacity(dirs.len());
         for dir in dirs {
             let attrs = self.attrs_of_dir(&dir).await?;
@@ -105,38 +107,26 @@ impl Listing<'_> {
         Ok(Some((files, self)))
     }
 
-    /// Returns false once all directories are listed.
-    async fn list_page(&mut self) -> Result<bool> {
-        let Some((from, to, after)) = self.dirs.pop() else {
-            return Ok(false);
-        };
-        let page = match self.lister.page(&from, after.as_ref()).await {
-            Ok(page) => page,
-            // A directory that was removed meanwhile counts as empty.
-            Err(error) if error.code == Code::NotFound => return Ok(true),
-            Err(error) => return self.tree.fail(error).map(|()| true),
-        };
-        if page.more {
-            let after = page.last_name().cloned();
-            self.dirs.push((from.clone(), to.clone(), after));
-        }
-        for (name, info) in page.entries {
-            match from
-                .join(&name)
-                .and_then(|from| Ok((from, to.join(&name)?)))
-            {
-                Ok((from, to)) => self.add(Entry { from, to, info }),
-                Err(error) => self.tree.fail(error)?,
+    fn visit(&mut self, step: WalkStep) -> Result<()> {
+        match step {
+            WalkStep::Page => {}
+            WalkStep::Entry(entry) => {
+                let to = self.targets[entry.depth - 1].join(&entry.name)?;
+                self.add(entry.path, to, entry.info);
             }
+            WalkStep::Leave(_) => drop(self.targets.pop()),
+            // A directory that was removed meanwhile counts as empty.
+            WalkStep::Failed(error) if error.code == Code::NotFound => {}
+            WalkStep::Failed(error) => return Err(*error),
         }
-        Ok(true)
+        Ok(())
     }
 
-    fn add(&mut self, entry: Entry) {
-        if entry.info.kind() == Kind::Dir {
-            self.dirs.push((entry.from.clone(), entry.to.clone(), None));
+    fn add(&mut self, from: DfsPath, to: DfsPath, info: EntryInfo) {
+        if info.kind() == Kind::Dir {
+            self.targets.push(to.clone());
         }
-        self.listed.push_back(entry);
+        self.batch.push(Entry { from, to, info });
     }
 
     async fn attrs_of_dir(&self, dir: &Entry) -> Result<CopiedAttrs> {

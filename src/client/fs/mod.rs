@@ -1,7 +1,7 @@
 //! The namespace operations of `Client`.
 //!
 //! - `read`, `list`: metadata reads; `boundaries`: reads that span shards
-//! - `tree_lister`: reads listings ahead of a walk
+//! - `walk`: walks a tree
 //! - `write`: single changes; `batch`: atomic batches
 //! - `remove_tree`, `undelete_tree`: remove and restore a tree entry by entry
 //! - `copy`, `copy_tree`: copies, concatenations and restores, all by reference
@@ -21,6 +21,6 @@ pub(crate) mod posix;
 pub(crate) mod read;
 mod remove_tree;
 mod space;
-pub(crate) mod tree_lister;
 mod undelete_tree;
+pub(crate) mod walk;
 pub(crate) mod write;

@@ -3,34 +3,25 @@
 
 use crate::client::Client;
 use crate::error::is_transient;
-use crate::fs::list::Pages;
-use crate::options::{ListOptions, OpIds};
+use crate::fs::walk::{TreeWalk, WalkOptions, WalkStep};
+use crate::options::OpIds;
 use crate::report::ChangeReport;
 use crate::rpc::change::digest_of;
 use dfs_core::error::{Code, Error, Reason, Result};
 use dfs_core::limits::BATCH_ITEMS_MAX;
-use dfs_core::types::{DfsPath, Precondition};
+use dfs_core::types::{DfsPath, Name, Precondition};
 use dfs_proto::{Op, Removal};
+use std::collections::BTreeSet;
 
 /// Receives the error of each entry that stays.
 type OnFailure<'a> = &'a (dyn Fn(&Error) + Sync);
 
-/// A depth-first walk, which holds one page for each level.
+/// Empties one directory.
 struct Remover<'a> {
     client: &'a Client,
     purge: bool,
     on_failure: OnFailure<'a>,
     failed: u64,
-}
-
-/// A directory that is being emptied.
-struct Level {
-    dir: DfsPath,
-    pages: Pages,
-    /// The directories of the last page that must be emptied too.
-    subdirs: Vec<DfsPath>,
-    /// The number of failures before the walk entered it.
-    failed_before: u64,
 }
 
 impl Client {
@@ -94,52 +85,60 @@ impl Client {
 
 impl Remover<'_> {
     async fn empty(&mut self, top: &DfsPath) -> Result<()> {
-        let mut levels = vec![self.enter(top.clone())];
-        while let Some(mut level) = levels.pop() {
-            if let Some(subdir) = level.subdirs.pop() {
-                levels.extend([level, self.enter(subdir)]);
-                continue;
-            }
-            match level.pages.next_page().await {
-                Ok(Some(page)) => {
-                    let mut paths = Vec::new();
-                    for (name, _) in &page.entries {
-                        match level.dir.join(name) {
-                            Ok(path) => paths.push(path),
-                            Err(error) => self.fail(error)?,
-                        }
-                    }
-                    level.subdirs = self.remove_all(&paths, Removal::Tree).await?;
-                    levels.push(level);
+        let options = WalkOptions {
+            on_demand: true,
+            ..WalkOptions::default()
+        };
+        let mut walk = self.client.walk(top, options);
+        // For each open subdirectory, the number of failures before the walk entered it.
+        let mut failed_before = Vec::new();
+        while let Some(step) = walk.next().await {
+            match step {
+                WalkStep::Page => self.remove_page(&mut walk).await?,
+                WalkStep::Entry(entry) => {
+                    // It is a directory now, even if it was listed as a file.
+                    walk.enter(&entry.name, entry.path);
+                    failed_before.push(self.failed);
                 }
-                Ok(None) if levels.is_empty() || self.failed > level.failed_before => {}
-                Ok(None) => drop(self.remove_all(&[level.dir], Removal::EmptyDir).await?),
-                Err(error) if levels.is_empty() => return Err(error),
-                Err(error) => self.fail(error)?,
+                WalkStep::Leave(dir) => {
+                    let is_empty = failed_before.pop() == Some(self.failed);
+                    if is_empty {
+                        self.remove_all(&[dir], Removal::EmptyDir).await?;
+                    }
+                }
+                WalkStep::Failed(error) if walk.dir() == top => return Err(*error),
+                WalkStep::Failed(error) => self.fail(*error)?,
             }
         }
         Ok(())
     }
 
-    fn enter(&self, dir: DfsPath) -> Level {
-        Level {
-            pages: self.client.list(&dir, ListOptions::default()),
-            dir,
-            subdirs: Vec::new(),
-            failed_before: self.failed,
+    /// Removes the entries of the current page, and keeps in it only the directories to empty.
+    async fn remove_page(&mut self, walk: &mut TreeWalk) -> Result<()> {
+        let dir = walk.dir().clone();
+        let mut paths = Vec::new();
+        for (name, _) in walk.page() {
+            match dir.join(name) {
+                Ok(path) => paths.push(path),
+                Err(error) => self.fail(error)?,
+            }
         }
+        let subdirs = self.remove_all(&paths, Removal::Tree).await?;
+        walk.page().retain(|(name, _)| subdirs.contains(name));
+        Ok(())
     }
 
-    /// Removes entries, and returns the directories that must be emptied first.
-    async fn remove_all(&mut self, paths: &[DfsPath], what: Removal) -> Result<Vec<DfsPath>> {
-        let (mut subdirs, purge) = (Vec::new(), self.purge);
+    /// Removes entries, and returns the names of the directories that must be emptied first.
+    async fn remove_all(&mut self, paths: &[DfsPath], what: Removal) -> Result<BTreeSet<Name>> {
+        let mut subdirs = BTreeSet::new();
+        let purge = self.purge;
         for paths in paths.chunks(BATCH_ITEMS_MAX) {
             let ops = paths.iter().map(|path| remove(path, what, purge)).collect();
             let results = self.client.change_many(ops, &OpIds::Automatic).await?;
             for (path, result) in paths.iter().zip(results) {
                 match result {
                     Ok(_) => {}
-                    Err(error) if error.is(Reason::NotOwnerOfTree) => subdirs.push(path.clone()),
+                    Err(error) if error.is(Reason::NotOwnerOfTree) => subdirs.extend(path.name()),
                     Err(error) => self.fail(error)?,
                 }
             }

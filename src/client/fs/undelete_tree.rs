@@ -1,7 +1,8 @@
 //! Restores a tree that was removed entry by entry, as `rm -r` does on a mount.
 
 use crate::client::Client;
-use crate::options::{ListOptions, OpIds};
+use crate::fs::walk::{WalkOptions, WalkStep};
+use crate::options::OpIds;
 use crate::report::ChangeReport;
 use dfs_core::error::{Code, Error, Result};
 use dfs_core::limits::PAGE_ENTRIES_MAX;
@@ -31,15 +32,24 @@ impl Client {
             }
             found = self.stat(path, ReadLevel::Linearizable).await;
         }
-        let mut dirs = match found {
-            Ok(info) => Vec::from_iter((info.kind() == Kind::Dir).then(|| path.clone())),
+        match found {
+            Ok(info) if info.kind() == Kind::Dir => {
+                self.undelete_entries(path, &mut record).await?
+            }
+            Ok(_) => return Ok(()),
             Err(error) => return record(path, Err(error)),
+        }
+        let options = WalkOptions {
+            on_demand: true,
+            ..WalkOptions::default()
         };
-        while let Some(dir) = dirs.pop() {
-            self.undelete_entries(&dir, &mut record).await?;
-            match self.subdirectories(&dir).await {
-                Ok(below) => dirs.extend(below.into_iter().rev()),
-                Err(error) => record(&dir, Err(error))?,
+        let mut walk = self.walk(path, options);
+        while let Some(step) = walk.next().await {
+            match step {
+                WalkStep::Page => walk.page().retain(|(_, info)| info.kind() == Kind::Dir),
+                WalkStep::Entry(dir) => self.undelete_entries(&dir.path, &mut record).await?,
+                WalkStep::Leave(_) => {}
+                WalkStep::Failed(error) => record(walk.dir(), Err(*error))?,
             }
         }
         Ok(())
@@ -81,18 +91,6 @@ impl Client {
                 return Ok(());
             }
         }
-    }
-
-    async fn subdirectories(&self, dir: &DfsPath) -> Result<Vec<DfsPath>> {
-        let (mut pages, mut below) = (self.list(dir, ListOptions::default()), Vec::new());
-        while let Some(page) = pages.next_page().await? {
-            for (name, info) in page.entries {
-                if info.kind() == Kind::Dir {
-                    below.push(dir.join(&name)?);
-                }
-            }
-        }
-        Ok(below)
     }
 }
 

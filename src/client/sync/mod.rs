@@ -18,12 +18,12 @@
 //!
 //! # Memory
 //! Each directory in progress holds one page of its remote listing, and the names of its local
-//! listing, which must be sorted. The walk is depth first, so these are at most the directories on
+//! listing, which must be sorted. Tasks run depth first, so these are at most the directories on
 //! `jobs` paths.
 //!
 //! # Files
 //! - `root`: the entry point; `options`, `report`: its arguments and results
-//! - `run`: what all tasks share; `walk`: schedules them
+//! - `run`: what all tasks share; `schedule`: runs them
 //! - `directory`: the start and the end of one directory; `files`: the entries in it
 //! - `listing`: the names of both sides; `item`: what both sides have under one name
 //! - `compare`: what to do about it
@@ -40,8 +40,8 @@ mod push;
 mod report;
 mod root;
 mod run;
+mod schedule;
 mod target;
-mod walk;
 
 pub use options::{Direction, SyncOptions};
 pub use report::{SyncChange, SyncProgress, SyncReport};

@@ -79,7 +79,7 @@ impl Client {
             true => run.enter(&None, item).await?,
             false => run.decide(&None, vec![item]).await?,
         };
-        run.walk(tasks).await?;
+        run.run_tasks(tasks).await?;
         let failure = tally.sole_failure.as_ref().and_then(|f| f.lock().take());
         failure.map_or_else(|| Ok(tally.report.lock().clone()), Err)
     }

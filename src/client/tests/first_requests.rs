@@ -6,7 +6,7 @@ use crate::testing::TestCluster;
 use crate::tests::leaders::{mkdir, ms};
 use crate::tests::path;
 use crate::transfer::progress::NoProgress;
-use crate::{GetOptions, ListOptions, PutOptions, WalkOrder};
+use crate::{GetOptions, ListOptions, PutOptions, WalkOptions};
 use bytes::Bytes;
 use dfs_core::error::Code;
 use dfs_core::limits::MIB;
@@ -60,8 +60,11 @@ async fn an_announced_listing_takes_no_round_trip_of_its_own() {
             },
         );
         if is_tree {
-            let mut lister = client.tree_lister(options, WalkOrder::Name, |_| true);
-            lister.page(dir, None).await.unwrap();
+            let options = WalkOptions {
+                attrs,
+                ..WalkOptions::default()
+            };
+            client.walk(dir, options).try_next().await.unwrap();
         } else {
             client.list_all(dir, options).await.unwrap();
         }

@@ -34,6 +34,10 @@ impl Excludes {
         rules.collect::<Result<_>>().map(Excludes)
     }
 
+    pub(crate) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
     /// Returns whether an entry is excluded. `relative` is its path below the root, such as `a/b`.
     /// The caller must not descend into an excluded directory.
     pub fn matches(&self, relative: &str, is_dir: bool) -> bool {

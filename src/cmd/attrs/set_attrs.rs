@@ -2,15 +2,10 @@
 
 use crate::output::error::Outcome;
 use crate::support::changes::{Change, Sender};
-use crate::support::walk::{Lister, Step, Walk};
-use dfs_client::{Client, ListOptions, Page, lacks_permission};
+use dfs_client::{Client, WalkOptions, WalkStep, lacks_permission};
 use dfs_core::error::{Code, Result};
-use dfs_core::types::{DfsPath, Kind, Name, Precondition, ReadLevel};
+use dfs_core::types::{DfsPath, Kind, Precondition, ReadLevel};
 use dfs_proto::{AttrChanges, EntryInfo, Op};
-use futures::future::BoxFuture;
-
-/// Entries per page. The walk holds one page for each level.
-const PAGE_ENTRIES: u32 = 1_024;
 
 /// Makes the same change to each path, without reading anything.
 pub async fn set_all(sender: Sender<'_>, paths: Vec<DfsPath>, attrs: &AttrChanges) -> Outcome {
@@ -54,24 +49,29 @@ pub async fn set_each(
         if !recursive || info.kind() != Kind::Dir {
             continue;
         }
-        let mut walk = Walk::new(OnDemand(client), path, None);
+        let options = WalkOptions {
+            attrs: true,
+            on_demand: true,
+            ..WalkOptions::default()
+        };
+        let mut walk = client.walk(&path, options);
         let mut is_closed = is_unreadable_dir(&info);
         loop {
             // The change of a directory may be what lets the user list it.
             if std::mem::take(&mut is_closed) {
                 sender.flush().await?;
             }
-            match walk.next().await {
+            match walk.try_next().await {
                 Ok(None) => break,
-                Ok(Some(Step::Leave)) => {}
-                Ok(Some(Step::Entry(visit))) => {
+                Ok(Some(WalkStep::Page | WalkStep::Leave(_))) => {}
+                Ok(Some(WalkStep::Entry(visit))) => {
                     is_closed = is_unreadable_dir(&visit.info);
                     if let Some(change) = change(visit.path, &visit.info) {
                         sender.expect(1);
                         sender.push(change).await?;
                     }
                 }
-                Ok(Some(Step::Denied(error))) => {
+                Ok(Some(WalkStep::Failed(error))) => {
                     sender.expect(1);
                     sender.fail(*error)?;
                 }
@@ -89,27 +89,6 @@ pub async fn set_each(
 
 fn is_unreadable_dir(info: &EntryInfo) -> bool {
     matches!(info, EntryInfo::Dir(dir) if !dir.is_readable())
-}
-
-/// Reads a page only when the walk reaches it, because the changes before it decide what the user
-/// may list.
-struct OnDemand<'c>(&'c Client);
-
-impl Lister for OnDemand<'_> {
-    fn page<'a>(
-        &'a mut self,
-        path: &'a DfsPath,
-        after: Option<&'a Name>,
-    ) -> BoxFuture<'a, Result<Page>> {
-        let options = ListOptions {
-            attrs: true,
-            ..ListOptions::default()
-        };
-        Box::pin(async move {
-            let page = self.0.list_page(path, after, PAGE_ENTRIES, None, &options);
-            Ok((page.await?).expect("only a request with a known version can return no page"))
-        })
-    }
 }
 
 fn set_attrs(path: DfsPath, precondition: Precondition, attrs: AttrChanges) -> Change {

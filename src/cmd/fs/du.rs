@@ -1,12 +1,11 @@
 //! `dfs du`: prints the recursive stats of directories and the sizes of files.
 
 use crate::args::globals::ReadFlag;
-use crate::output::error::{Failure, Outcome};
+use crate::output::error::{Denials, Failure, Outcome};
 use crate::output::text::Escaped;
 use crate::support::context::Context;
 use crate::support::expand::expand_all;
 use crate::support::items::{Items, parse_paths};
-use crate::support::walk::Denials;
 use clap::ArgAction;
 use dfs_core::config::units::human_size;
 use dfs_core::error::Reason;

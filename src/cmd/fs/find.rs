@@ -4,12 +4,11 @@ use crate::args::filter::{Filter, SizeTest};
 use crate::args::glob::Glob;
 use crate::args::globals::ReadFlag;
 use crate::output::entry::LineStyle;
-use crate::output::error::Outcome;
+use crate::output::error::{Denials, Outcome};
 use crate::support::context::Context;
 use crate::support::listing::{Listing, ListingFormat};
-use crate::support::walk::{Denials, Step, Walk};
 use clap::ValueEnum;
-use dfs_client::{ListOptions, WalkOrder};
+use dfs_client::{WalkOptions, WalkStep};
 use dfs_core::config::units::parse_duration;
 use dfs_core::types::{DfsPath, Kind, Uid};
 use dfs_json::base_name;
@@ -106,24 +105,23 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
         return listing.close(&EmptyTrailer {});
     }
     let attrs = cx.json() || filter.needs_attributes();
-    let options = ListOptions {
+    let options = WalkOptions {
         attrs,
         level,
-        ..ListOptions::default()
+        ..WalkOptions::default()
     };
-    let lister = client.tree_lister(options, WalkOrder::Name, |_| true);
-    let mut walk = Walk::new(lister, path.clone(), None);
+    let mut walk = client.walk(&path, options);
     let mut denials = Denials::new(cx.json());
-    while let Some(step) = walk.next().await.map_err(|e| e.at(&path))? {
+    while let Some(step) = walk.try_next().await.map_err(|e| e.at(&path))? {
         listing.open(&path)?;
         match step {
-            Step::Entry(visit) if filter.matches(visit.name.as_str(), &visit.info, now) => {
+            WalkStep::Entry(visit) if filter.matches(visit.name.as_str(), &visit.info, now) => {
                 listing
                     .entry(visit.path.as_str(), &visit.path, &visit.info)
                     .await?;
             }
-            Step::Denied(error) => denials.report(&error),
-            Step::Entry(_) | Step::Leave => {}
+            WalkStep::Failed(error) => denials.report(&error),
+            WalkStep::Entry(_) | WalkStep::Page | WalkStep::Leave(_) => {}
         }
     }
     listing.open(&path)?;

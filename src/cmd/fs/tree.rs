@@ -1,11 +1,10 @@
 //! `dfs tree`: walks a directory tree and renders it.
 
 use crate::args::globals::ReadFlag;
-use crate::output::error::Outcome;
+use crate::output::error::{Denials, Outcome};
 use crate::support::context::Context;
 use crate::support::draw_tree::TreeRenderer;
-use crate::support::walk::{Denials, Step, Walk};
-use dfs_client::{ListOptions, WalkOrder};
+use dfs_client::{WalkOptions, WalkStep};
 use dfs_core::types::DfsPath;
 use dfs_json::learn_names;
 
@@ -34,17 +33,15 @@ pub struct Args {
 pub async fn run(args: Args, cx: &Context) -> Outcome {
     let path = DfsPath::parse(&args.path)?;
     let (client, level) = (cx.connect().await?, args.read.level());
-    let options = ListOptions {
+    let options = WalkOptions {
         attrs: true,
         level,
-        ..ListOptions::default()
+        depth_max: args.levels.map(usize::from),
+        ..WalkOptions::default()
     };
-    let (levels, root_depth) = (args.levels.map(usize::from), path.depth());
-    let enters = move |dir: &DfsPath| levels.is_none_or(|levels| dir.depth() < root_depth + levels);
-    let lister = client.tree_lister(options, WalkOrder::Name, enters);
-    let mut walk = Walk::new(lister, path.clone(), levels);
+    let mut walk = client.walk(&path, options);
     let mut renderer = TreeRenderer::new(client.account_names(), cx.json(), cx.out.terminal);
-    let mut step = walk.next().await?;
+    let mut step = walk.try_next().await?;
     let mut root = client.stat(&path, level).await?;
     if cx.json() {
         root = client.with_child_shards(&path, root, level).await?;
@@ -54,14 +51,15 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
     let mut denials = Denials::new(cx.json());
     while let Some(current) = step {
         match &current {
-            Step::Entry(visit) => {
+            WalkStep::Entry(visit) => {
                 learn_names(&mut renderer.names, &client, &visit.info).await?;
                 cx.out.write(|out| renderer.entry(out, visit))?;
             }
-            Step::Leave => cx.out.write(|out| renderer.leave(out))?,
-            Step::Denied(error) => denials.report(error),
+            WalkStep::Page => {}
+            WalkStep::Leave(_) => cx.out.write(|out| renderer.leave(out))?,
+            WalkStep::Failed(error) => denials.report(error),
         }
-        step = walk.next().await?;
+        step = walk.try_next().await?;
     }
     cx.out.write(|out| renderer.end(out))?;
     denials.finish()

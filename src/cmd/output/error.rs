@@ -113,6 +113,32 @@ pub fn print_note(text: impl std::fmt::Display) {
     let _ = io::stderr().write_all(line.as_bytes());
 }
 
+/// Reports the directories of a tree that a command skips because it cannot read them.
+pub struct Denials {
+    json: bool,
+    has_any: bool,
+}
+
+impl Denials {
+    pub fn new(json: bool) -> Denials {
+        let has_any = false;
+        Denials { json, has_any }
+    }
+
+    pub fn report(&mut self, error: &Error) {
+        self.has_any = true;
+        report(error, self.json);
+    }
+
+    /// Returns the result of the command: `partial` if anything was reported.
+    pub fn finish(self) -> Outcome {
+        if self.has_any {
+            return Err(Failure::Reported(Code::Partial));
+        }
+        Ok(())
+    }
+}
+
 /// Replaces the hint of an error, such as the shard's, with one that fits the command.
 pub fn replace_hint(mut error: Error, hint: &str) -> Error {
     error.hint = Some(hint.into());

@@ -2,8 +2,7 @@
 
 use crate::output::entry::Entry;
 use crate::output::text::Escaped;
-use crate::support::walk::Visit;
-use dfs_client::AccountNames;
+use dfs_client::{AccountNames, WalkEntry};
 use dfs_core::types::{DfsPath, Kind};
 use dfs_proto::EntryInfo;
 use std::io::{self, Write};
@@ -46,7 +45,7 @@ impl TreeRenderer {
     }
 
     /// Writes an entry. The children of a directory must follow it.
-    pub fn entry(&mut self, out: &mut dyn Write, visit: &Visit) -> io::Result<()> {
+    pub fn entry(&mut self, out: &mut dyn Write, visit: &WalkEntry) -> io::Result<()> {
         if self.json {
             return self.json_entry(out, visit);
         }
@@ -55,21 +54,21 @@ impl TreeRenderer {
             out.write_all(if *last { "    " } else { "│   " }.as_bytes())?;
         }
         out.write_all(
-            if visit.last {
+            if visit.is_last {
                 "└── "
             } else {
                 "├── "
             }
             .as_bytes(),
         )?;
-        self.is_last.push(visit.last);
+        self.is_last.push(visit.is_last);
         let entry = self.named(&visit.info);
         entry.write_name(out, visit.name.as_str(), self.terminal)?;
         entry.write_link_target(out, self.terminal)?;
         writeln!(out)
     }
 
-    fn json_entry(&mut self, out: &mut dyn Write, visit: &Visit) -> io::Result<()> {
+    fn json_entry(&mut self, out: &mut dyn Write, visit: &WalkEntry) -> io::Result<()> {
         if self.needs_comma {
             out.write_all(b",")?;
         }
@@ -112,33 +111,34 @@ fn open_directory(out: &mut dyn Write, path: &DfsPath, entry: Entry<'_>) -> io::
 mod tests {
     use super::*;
     use crate::output::entry::tests::names;
-    use crate::support::walk::Step;
+    use dfs_client::WalkStep;
     use dfs_core::types::{FileId, Name};
 
     fn rendered_tree(json: bool) -> String {
         let mut renderer = TreeRenderer::new(names(), json, false);
-        let visit = |path: &str, kind, last| {
+        let visit = |path: &str, kind, is_last| {
             let path = DfsPath::parse(path).unwrap();
-            Step::Entry(Box::new(Visit {
+            WalkStep::Entry(Box::new(WalkEntry {
                 name: path.name().unwrap_or(Name::parse("x").unwrap()),
                 depth: path.depth(),
                 info: EntryInfo::Bare {
                     id: FileId(7),
                     kind,
                 },
-                last,
+                is_last,
                 path,
             }))
         };
+        let leave = || WalkStep::Leave(DfsPath::root());
         let steps = [
             visit("/a", Kind::Dir, false),
             visit("/a/b", Kind::Symlink, false),
             visit("/a/c", Kind::Dir, true),
-            Step::Leave,
-            Step::Leave,
+            leave(),
+            leave(),
             visit("/d", Kind::Dir, true),
             visit("/d/e", Kind::File, true),
-            Step::Leave,
+            leave(),
         ];
         let root = EntryInfo::Bare {
             id: FileId(2),
@@ -148,9 +148,9 @@ mod tests {
         renderer.begin(&mut out, &DfsPath::root(), &root).unwrap();
         for step in steps {
             match step {
-                Step::Entry(visit) => renderer.entry(&mut out, &visit).unwrap(),
-                Step::Leave => renderer.leave(&mut out).unwrap(),
-                Step::Denied(error) => panic!("{error}"),
+                WalkStep::Entry(visit) => renderer.entry(&mut out, &visit).unwrap(),
+                WalkStep::Leave(_) => renderer.leave(&mut out).unwrap(),
+                other => panic!("{other:?}"),
             }
         }
         renderer.end(&mut out).unwrap();

@@ -1,12 +1,11 @@
 //! The sort orders of `dfs ls`. Nothing is written before the first page arrives, so that a
 //! rejected listing leaves standard output empty.
 
-use crate::output::error::Outcome;
+use crate::output::error::{Denials, Outcome};
 use crate::support::listing::Listing;
-use crate::support::walk::{Denials, Step, Walk};
 use clap::ValueEnum;
-use dfs_client::{Client, ListOptions, WalkOrder};
-use dfs_core::types::{DfsPath, Name};
+use dfs_client::{Client, ListOptions, SortEntries, WalkOptions, WalkStep};
+use dfs_core::types::DfsPath;
 use dfs_json::{Revision, Trailer};
 use dfs_proto::EntryInfo;
 use std::cmp::Reverse;
@@ -17,6 +16,20 @@ pub enum Sort {
     Name,
     Size,
     Time,
+}
+
+impl Sort {
+    /// Returns the function that puts the largest or newest entry first; `None` for name order.
+    /// Ties stay in name order.
+    fn function(self) -> Option<SortEntries> {
+        match self {
+            Sort::Name => None,
+            Sort::Size => Some(|entries| entries.sort_by_key(|(_, info)| Reverse(size(info)))),
+            Sort::Time => Some(|entries| {
+                entries.sort_by_key(|(_, info)| Reverse(info.attrs().map(|attrs| attrs.mtime)));
+            }),
+        }
+    }
 }
 
 /// Lists a directory in name order, page by page.
@@ -57,7 +70,9 @@ pub async fn sorted(
         .all()
         .await
         .map_err(|e| e.at(path))?;
-    sort_entries(&mut all.entries, sort);
+    if let Some(sort) = sort.function() {
+        sort(&mut all.entries);
+    }
     let truncated = all.entries.len() > limit;
     all.entries.truncate(limit);
     listing.open(path)?;
@@ -92,22 +107,23 @@ pub async fn recursive(
     if listing.has_trailer() {
         start.next_page().await.map_err(|e| e.at(path))?;
     }
-    let order = match sort {
-        Sort::Name => WalkOrder::Name,
-        sort => WalkOrder::Sorted(Box::new(move |entries| sort_entries(entries, sort))),
+    let options = WalkOptions {
+        attrs: options.attrs,
+        level: options.level,
+        sort: sort.function(),
+        ..WalkOptions::default()
     };
-    let lister = client.tree_lister(options, order, |_| true);
-    let mut walk = Walk::new(lister, path.clone(), None);
+    let mut walk = client.walk(path, options);
     let mut denials = Denials::new(listing.is_json());
     let truncated = loop {
-        let step = walk.next().await.map_err(|e| e.at(path))?;
+        let step = walk.try_next().await.map_err(|e| e.at(path))?;
         listing.open(path)?;
         match step {
             None => break false,
-            Some(Step::Leave) => {}
-            Some(Step::Denied(error)) => denials.report(&error),
-            Some(Step::Entry(_)) if remaining == 0 => break true,
-            Some(Step::Entry(visit)) => {
+            Some(WalkStep::Page | WalkStep::Leave(_)) => {}
+            Some(WalkStep::Failed(error)) => denials.report(&error),
+            Some(WalkStep::Entry(_)) if remaining == 0 => break true,
+            Some(WalkStep::Entry(visit)) => {
                 listing
                     .entry(relative(path, &visit.path), &visit.path, &visit.info)
                     .await?;
@@ -124,15 +140,6 @@ pub async fn recursive(
         next: None,
     })?;
     denials.finish()
-}
-
-/// Sorts with the largest or newest entry first. Ties stay in name order.
-fn sort_entries(entries: &mut [(Name, EntryInfo)], sort: Sort) {
-    let modified = |info: &EntryInfo| info.attrs().map(|attrs| attrs.mtime);
-    match sort {
-        Sort::Time => entries.sort_by_key(|(_, info)| Reverse(modified(info))),
-        Sort::Size | Sort::Name => entries.sort_by_key(|(_, info)| Reverse(size(info))),
-    }
 }
 
 /// Returns `path` relative to `root`.

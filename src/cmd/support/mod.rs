@@ -3,7 +3,7 @@
 //! - commands with several paths: `expand`, `items`, `changes`, `remote`;
 //! - administration: `confirm`, `home`, `secret`;
 //! - transfers: `progress`, `transfer`;
-//! - trees and listings: `walk`, `listing`, `ls_order`, `draw_tree`.
+//! - trees and listings: `listing`, `ls_order`, `draw_tree`.
 
 pub(crate) mod changes;
 pub(crate) mod confirm;
@@ -25,4 +25,3 @@ pub(crate) mod secret;
 pub(crate) mod shutdown;
 pub(crate) mod signals;
 pub(crate) mod transfer;
-pub(crate) mod walk;

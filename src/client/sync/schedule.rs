@@ -1,6 +1,6 @@
 //! Runs the tasks of a sync, `jobs` at a time.
 //!
-//! Waiting tasks form a stack. So the walk is depth first, and a listing is read further only when
+//! Waiting tasks form a stack. So they run depth first, and a listing is read further only when
 //! nothing that came of its earlier names is waiting, which bounds the memory.
 
 use crate::sync::run::{Run, Scope, Task, Work};
@@ -12,7 +12,7 @@ use std::sync::Arc;
 
 impl Run<'_> {
     /// Runs these tasks, and all that they lead to. An error has ended the whole sync.
-    pub(super) async fn walk(&self, mut waiting: Vec<Task>) -> Result<()> {
+    pub(super) async fn run_tasks(&self, mut waiting: Vec<Task>) -> Result<()> {
         let mut running = FuturesUnordered::new();
         loop {
             while running.len() < self.options.jobs.max(1)
