@@ -125,13 +125,12 @@ pub use object::{Object, ObjectAttrs, ObjectStream, ObjectTarget};
 pub use options::{ConnectOptions, FirstRead, ListOptions, OpIds};
 pub use report::{ChangeReport, Listing, OpState, Page};
 pub use rpc::mutate::op_status_hint;
-pub use state::memory::{MemoryPermit, MemoryPool, MemoryShare, ShareStats};
 pub use sync::{Direction, SyncChange, SyncOptions, SyncProgress, SyncReport};
 pub use transfer::exclude::Excludes;
+pub use transfer::memory::{MemoryPermit, MemoryPool, MemoryShare, ShareStats};
 pub use transfer::progress::{NoProgress, Progress};
 pub use transfer::report::{GetReport, NotKept, PutReport, TreeReport};
 pub use upload::options::{Overwrite, PutOptions};
-pub use upload::walk::{LocalEntry, LocalWalk, Walked};
 pub use watch::stream::{Watch, WatchOptions};
 
 // What the signatures above mention, so that a program needs no other crate of the workspace.

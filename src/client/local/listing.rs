@@ -15,6 +15,7 @@ use rustix::fs::{self, AtFlags, FileType, Mode, OFlags, Stat};
 use rustix::io::Errno;
 use std::ffi::{OsStr, OsString};
 use std::fs::Metadata;
+use std::os::fd::{AsFd, BorrowedFd};
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::MetadataExt;
 use std::sync::Arc;
@@ -30,10 +31,15 @@ const TIME_STEPS: [(u32, u32); 6] = [
     (0xfe53_4d42, 100),
 ];
 
-/// What [`Entry::inspect`] has found.
-pub(crate) struct Found {
+/// The metadata of a local entry.
+#[derive(Clone, Debug)]
+pub(crate) struct LocalStat {
+    /// Device and inode.
+    pub(crate) identity: (u64, u64),
     pub(crate) kind: Kind,
+    /// What a link or a special file holds.
     pub(crate) special: Option<Special>,
+    /// Bytes of a regular file; 0 for other kinds.
     pub(crate) size: u64,
     pub(crate) mtime: Timestamp,
     pub(crate) mode: u16,
@@ -42,19 +48,77 @@ pub(crate) struct Found {
     pub(crate) has_other_names: bool,
 }
 
-impl Dir {
-    /// Returns all names in byte order, which is the order of a listing in the cluster.
-    pub(crate) fn names(&self) -> Result<Vec<OsString>> {
-        let failed = |e| local_io_error("list it", &self.path, e);
-        let mut names = Vec::new();
-        for entry in fs::Dir::read_from(&self.file).map_err(failed)? {
-            match entry.map_err(failed)?.file_name().to_bytes() {
-                b"." | b".." => {}
-                name => names.push(OsStr::from_bytes(name).to_owned()),
+impl LocalStat {
+    /// Converts the `stat` of the entry `name` in `dir`, and reads its target if it is a link.
+    pub(super) fn new(stat: &Stat, dir: BorrowedFd<'_>, name: &OsStr) -> Result<LocalStat, Errno> {
+        let device = Device {
+            major: fs::major(stat.st_rdev),
+            minor: fs::minor(stat.st_rdev),
+        };
+        let special = match file_type(stat) {
+            FileType::RegularFile | FileType::Directory => None,
+            FileType::Symlink => {
+                let target = fs::readlinkat(dir, name, [])?;
+                Some(Special::Symlink(target.into_bytes().into()))
             }
+            FileType::Fifo => Some(Special::Fifo),
+            FileType::CharacterDevice => Some(Special::CharDevice(device)),
+            FileType::BlockDevice => Some(Special::BlockDevice(device)),
+            FileType::Socket | FileType::Unknown => Some(Special::Socket),
+        };
+        let is_dir = file_type(stat) == FileType::Directory;
+        let is_file = file_type(stat) == FileType::RegularFile;
+        let plain_kind = if is_dir { Kind::Dir } else { Kind::File };
+        Ok(LocalStat {
+            identity: (stat.st_dev, stat.st_ino),
+            kind: special.as_ref().map_or(plain_kind, Special::kind),
+            special,
+            size: if is_file { stat.st_size as u64 } else { 0 },
+            mtime: Timestamp::new(stat.st_mtime, stat.st_mtime_nsec as u32).unwrap_or_default(),
+            mode: stat.st_mode as u16 & MODE_BITS,
+            owner: (Uid(stat.st_uid), Gid(stat.st_gid)),
+            has_other_names: !is_dir && stat.st_nlink > 1,
+        })
+    }
+
+    /// Converts the metadata of an open regular file.
+    pub(crate) fn of_file(meta: &Metadata) -> LocalStat {
+        LocalStat {
+            identity: (meta.dev(), meta.ino()),
+            kind: Kind::File,
+            special: None,
+            size: meta.len(),
+            mtime: Timestamp::new(meta.mtime(), meta.mtime_nsec() as u32).unwrap_or_default(),
+            mode: meta.mode() as u16 & MODE_BITS,
+            owner: (Uid(meta.uid()), Gid(meta.gid())),
+            has_other_names: meta.nlink() > 1,
         }
-        names.sort_unstable();
-        Ok(names)
+    }
+
+    /// Returns whether `meta` describes the same inode.
+    pub(crate) fn is_same_file(&self, meta: &Metadata) -> bool {
+        self.identity == (meta.dev(), meta.ino())
+    }
+}
+
+/// Returns all names of a directory in byte order, which is the order of a listing in the cluster.
+pub(super) fn sorted_names(dir: &mut fs::Dir) -> Result<Vec<OsString>, Errno> {
+    let mut names = Vec::new();
+    for entry in dir {
+        match entry?.file_name().to_bytes() {
+            b"." | b".." => {}
+            name => names.push(OsStr::from_bytes(name).to_owned()),
+        }
+    }
+    names.sort_unstable();
+    Ok(names)
+}
+
+impl Dir {
+    /// Returns its [`sorted_names`].
+    pub(crate) fn names(&self) -> Result<Vec<OsString>> {
+        let names = fs::Dir::read_from(&self.file).and_then(|mut dir| sorted_names(&mut dir));
+        names.map_err(|e| local_io_error("list it", &self.path, e))
     }
 
     /// Returns the entry for one of its [`names`](Dir::names), or for a `Name`.
@@ -76,29 +140,14 @@ impl Dir {
 impl Entry {
     /// Returns what is here; `None` if the name is free. Unless that is a directory, this entry may
     /// from now on replace, change or remove it for as long as it stays the same.
-    pub(crate) fn inspect(&mut self) -> Result<Option<Found>> {
+    pub(crate) fn inspect(&mut self) -> Result<Option<LocalStat>> {
         let Some(stat) = self.stat()? else {
             return Ok(None);
         };
-        let special = self.special(&stat)?;
-        let is_dir = file_type(&stat) == FileType::Directory;
-        let plain_kind = if is_dir { Kind::Dir } else { Kind::File };
-        self.expected = (!is_dir).then(|| Fingerprint::of(&stat));
-        Ok(Some(Found {
-            kind: special.as_ref().map_or(plain_kind, Special::kind),
-            special,
-            size: stat.st_size as u64,
-            mtime: Timestamp::new(stat.st_mtime, stat.st_mtime_nsec as u32).unwrap_or_default(),
-            mode: stat.st_mode as u16 & MODE_BITS,
-            owner: (Uid(stat.st_uid), Gid(stat.st_gid)),
-            has_other_names: !is_dir && stat.st_nlink > 1,
-        }))
-    }
-
-    /// Returns whether the name refers to the file with this metadata.
-    pub(crate) fn holds(&self, meta: &Metadata) -> Result<bool> {
-        let is_same = |stat: Stat| (stat.st_dev, stat.st_ino) == (meta.dev(), meta.ino());
-        Ok(self.stat()?.is_some_and(is_same))
+        let found = LocalStat::new(&stat, self.dir.file.as_fd(), &self.name);
+        let found = found.map_err(|e| self.error("read the link", e))?;
+        self.expected = (found.kind != Kind::Dir).then(|| Fingerprint::of(&stat));
+        Ok(Some(found))
     }
 
     /// Opens a directory whose owner may not list it, and lets the owner in until it is finished or
@@ -117,25 +166,6 @@ impl Entry {
         let dir = self.open_dir().ok()?;
         *dir.read_only.lock() = Some(restore);
         Some(dir)
-    }
-
-    fn special(&self, stat: &Stat) -> Result<Option<Special>> {
-        let device = Device {
-            major: fs::major(stat.st_rdev),
-            minor: fs::minor(stat.st_rdev),
-        };
-        Ok(Some(match file_type(stat) {
-            FileType::RegularFile | FileType::Directory => return Ok(None),
-            FileType::Symlink => {
-                let target = fs::readlinkat(&self.dir.file, &self.name, []);
-                let target = target.map_err(|e| self.error("read the link", e))?;
-                Special::Symlink(target.into_bytes().into())
-            }
-            FileType::Fifo => Special::Fifo,
-            FileType::CharacterDevice => Special::CharDevice(device),
-            FileType::BlockDevice => Special::BlockDevice(device),
-            FileType::Socket | FileType::Unknown => Special::Socket,
-        }))
     }
 
     /// Returns the precision of times in this entry's directory, in nanoseconds. 1 unless its file

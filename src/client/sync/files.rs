@@ -1,6 +1,6 @@
 //! Inspects a batch of names in one directory, decides about each, and acts.
 
-use crate::local::is_part_file;
+use crate::local::{is_part_file, remote_path};
 use crate::sync::compare::{Action, Paired, Period, Rules};
 use crate::sync::item::{Item, is_dir};
 use crate::sync::options::{Direction, SyncOptions};
@@ -8,12 +8,10 @@ use crate::sync::report::{SyncChange, left_alone};
 use crate::sync::run::{Directory, Run, Scope, Task, Work, occupy};
 use crate::transfer::progress::NoProgress;
 use crate::transfer::small_files::in_batches;
-use dfs_core::error::{Error, Reason, Result};
-use dfs_core::limits::SNAPSHOTS_NAME;
-use dfs_core::types::{ChunkHash, DfsPath, Kind, Name};
+use dfs_core::error::{Error, Result};
+use dfs_core::types::{ChunkHash, Kind};
 use dfs_proto::EntryInfo;
 use futures::future::join_all;
-use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
 use std::pin::Pin;
 use std::task::{Context, Poll};
@@ -198,17 +196,6 @@ fn item_in(dir: &Directory, Paired { name, remote, .. }: Paired<EntryInfo>) -> I
     let path = path.and_then(|dir| remote_path(dir, &name));
     let entry = dir.local.as_ref().map(|local| local.child(name));
     Item::new(relative, entry, path, remote)
-}
-
-/// Returns the path that a local name gets in the remote directory `dir`.
-pub(super) fn remote_path(dir: &DfsPath, name: &OsStr) -> Result<DfsPath> {
-    let name = name.to_str().ok_or_else(|| {
-        Error::usage("the name is not UTF-8").hint("rename it, or leave it out with --exclude")
-    })?;
-    match name {
-        SNAPSHOTS_NAME => Err(Reason::ReservedName.into()),
-        name => dir.join(&Name::parse(name)?),
-    }
 }
 
 /// Inspects the local side, if the listing had it. Returns false for what must be neither copied

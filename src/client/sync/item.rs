@@ -1,7 +1,7 @@
 //! One name, and what both sides have under it.
 
 use crate::client::Client;
-use crate::local::{Entry, Found};
+use crate::local::{Entry, LocalStat};
 use crate::sync::compare::State;
 use crate::sync::options::Direction;
 use crate::upload::attrs::local_xattrs;
@@ -134,14 +134,10 @@ pub(super) fn is_dir(state: Option<&State>) -> bool {
     state.is_some_and(|state| state.kind == Kind::Dir)
 }
 
-fn local_state(found: Found) -> State {
+fn local_state(found: LocalStat) -> State {
     State {
         kind: found.kind,
-        size: if found.kind == Kind::File {
-            found.size
-        } else {
-            0
-        },
+        size: found.size,
         special: found.special,
         mtime: found.mtime,
         mode: found.mode,

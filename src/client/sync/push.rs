@@ -1,19 +1,18 @@
 //! Changes the remote side, each entry under the condition that it is still as listed.
 
+use crate::local::LocalEntry;
 use crate::sync::item::{Item, is_dir};
 use crate::transfer::local::changed_error;
 use crate::transfer::report::{NotKept, TreeReport};
 use crate::upload::attrs::Fidelity;
 use crate::upload::options::Overwrite;
 use crate::upload::read_only::{OWNER_RIGHTS, chmod};
-use crate::upload::walk::LocalEntry;
 use crate::upload::writer::Writer;
 use dfs_core::error::{Code, Error, Reason, Result};
 use dfs_core::types::{Kind, Precondition, ReadLevel, SET_ID_BITS};
 use dfs_proto::{AttrChanges, EntryInfo, ModeChange, Op, OpOutput, Removal};
 use parking_lot::Mutex;
 use std::collections::HashSet;
-use std::os::unix::fs::MetadataExt;
 
 const OWNER_WRITE: u16 = 0o200;
 
@@ -36,8 +35,8 @@ impl<'a> Push<'a> {
         for upload in self.writer.client.core.env.run_blocking(read).await {
             match upload {
                 Ok((mut entry, overwrite)) => {
-                    let id = (entry.meta.dev(), entry.meta.ino());
-                    entry.is_hard_link = entry.meta.nlink() > 1 && !self.linked.lock().insert(id);
+                    entry.is_hard_link = entry.stat.has_other_names
+                        && !self.linked.lock().insert(entry.stat.identity);
                     uploads.push((entry, overwrite));
                 }
                 Err(error) => self.writer.progress.failed(&error),
@@ -142,13 +141,16 @@ fn local_entry(item: &Item) -> Result<LocalEntry> {
     let local = item.entry().path();
     let meta = std::fs::symlink_metadata(&local).map_err(|e| Error::io("stat it", &local, &e))?;
     // The path leads out of the source if a directory on it has been replaced by a link.
-    if meta.is_dir() != is_dir(item.local.as_ref()) || !item.entry().holds(&meta)? {
-        return Err(changed_error(&local));
-    }
+    let stat = item
+        .entry()
+        .clone()
+        .inspect()?
+        .filter(|stat| stat.is_same_file(&meta) && meta.is_dir() == is_dir(item.local.as_ref()))
+        .ok_or_else(|| changed_error(&local))?;
     Ok(LocalEntry {
         local,
         remote: item.path.clone()?,
-        meta,
+        stat,
         is_hard_link: false,
         requires_identity: true,
     })
@@ -165,8 +167,8 @@ fn upload_of(item: &Item) -> Result<(LocalEntry, Overwrite)> {
 /// Returns the operation that gives the remote side the attributes of the local side. Blocking.
 fn set_attrs(item: &Item, fidelity: Fidelity, archive: bool) -> Result<(Op, NotKept)> {
     let entry = local_entry(item)?;
-    let mut copied = fidelity.of_local(&entry.local, &entry.meta)?;
-    if !entry.meta.is_dir() {
+    let mut copied = fidelity.of_local(&entry.local, &entry.stat)?;
+    if entry.stat.kind != Kind::Dir {
         // The time of newer content would hide that content from the next sync.
         item.entry().ensure_unchanged()?;
     } else if !archive {

@@ -3,10 +3,9 @@
 use crate::client::Client;
 use crate::download::place::Download;
 use crate::download::tree::TreeGet;
-use crate::local::Entry;
+use crate::local::{Entry, remote_path};
 use crate::options::OpIds;
 use crate::sync::compare::Rules;
-use crate::sync::files::remote_path;
 use crate::sync::item::{Item, is_dir};
 use crate::sync::options::{Direction, SyncOptions};
 use crate::sync::pull::Pull;

@@ -438,7 +438,6 @@ fn client_futures_are_send(
     assert_send(client.put_file(local, path, &put, &NoProgress));
     assert_send(client.put_reader(reader, path, &put, &NoProgress));
     assert_send(client.put_tree(local, path, &put, &NoProgress));
-    assert_send(client.put_entries(Vec::new(), &put, &NoProgress));
     let (direction, sync) = (crate::Direction::Push, crate::SyncOptions::default());
     assert_send(client.sync((local, path), direction, &sync, &NoProgress));
     assert_send(client.copy(path, None, path, &put));

@@ -2,11 +2,13 @@
 
 use crate::admin;
 use crate::client::Client;
+use crate::local::{LocalWalk, Walked};
 use crate::options::{ListOptions, OpIds};
 use crate::testing::{SECOND, SecondShard, TestCluster};
 use crate::tests::path;
 use crate::transfer::progress::NoProgress;
-use crate::{LocalWalk, Overwrite, PutOptions, Walked};
+use crate::upload::writer::Writer;
+use crate::{Overwrite, PutOptions};
 use dfs_core::error::{Code, Result};
 use dfs_core::types::{GroupId, Kind, NodeId, Precondition, ReadLevel, Replacement};
 use dfs_proto::Removal;
@@ -330,11 +332,13 @@ async fn failed_request_with_many_paths_names_the_first() {
     cluster.elect(Some(1));
     cluster.faults(|faults| faults.lost_replies = u32::MAX);
     let put = PutOptions::default();
-    let files = LocalWalk::new(local.path(), path("/d"), &put).filter_map(|walked| match walked {
-        Walked::Entry(entry) if entry.kind() == Kind::File => Some((entry, Overwrite::IfAbsent)),
+    let walk = LocalWalk::new(local.path(), path("/d"), &put.excludes, false);
+    let files = walk.filter_map(|walked| match walked {
+        Walked::Entry(entry) if entry.stat.kind == Kind::File => Some((entry, Overwrite::IfAbsent)),
         _ => None,
     });
-    let error = client.put_entries(files.collect(), &put, &NoProgress);
+    let writer = Writer::new(&client, &put, &NoProgress);
+    let error = writer.put_entries(files.collect());
     let error = error.await.unwrap_err();
     assert!(error.may_have_happened);
     assert!(error.path.is_some_and(|at| at.starts_with("/d/")));

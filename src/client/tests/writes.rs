@@ -1,11 +1,10 @@
 //! Tests of the requests that uploads, appends, copies and batches take, and of their retries.
 
 use super::{bytes, cat, path, put};
+use crate::local::{LocalWalk, Walked};
 use crate::testing::{CHUNK, INLINE, TestCluster};
-use crate::{
-    BatchContent, BatchOp, Client, GetOptions, LocalWalk, NoProgress, OpIds, Overwrite, PutOptions,
-    Walked,
-};
+use crate::upload::writer::Writer;
+use crate::{BatchContent, BatchOp, Client, GetOptions, NoProgress, OpIds, Overwrite, PutOptions};
 use dfs_core::error::{Code, Reason};
 use dfs_core::limits::EMBEDDED_BYTES_MAX;
 use dfs_core::types::{DfsPath, FileVersion, Precondition};
@@ -274,7 +273,7 @@ async fn entries_that_changed_since_the_walk_fail_alone() {
         Walked::Entry(entry) => (entry, Overwrite::IfAbsent),
         other => panic!("{other:?}"),
     };
-    let mut entries: Vec<_> = LocalWalk::new(dir.path(), path("/d"), &options)
+    let mut entries: Vec<_> = LocalWalk::new(dir.path(), path("/d"), &options.excludes, false)
         .map(entry)
         .collect();
     let seen = put(&client, b"seen", "/d/stale", &options).await.unwrap();
@@ -286,8 +285,8 @@ async fn entries_that_changed_since_the_walk_fail_alone() {
     std::os::unix::fs::symlink("kept", dir.path().join("link")).unwrap();
     std::fs::write(dir.path().join("grown"), bytes(LARGE, 1)).unwrap();
 
-    let report = client
-        .put_entries(entries, &options, &NoProgress)
+    let report = Writer::new(&client, &options, &NoProgress)
+        .put_entries(entries)
         .await
         .unwrap();
     assert_eq!((report.files, report.failed), (2, 3));

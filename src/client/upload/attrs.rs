@@ -2,16 +2,15 @@
 //! attributes of local entries, which blocks.
 
 use crate::client::Client;
+use crate::local::LocalStat;
 use crate::transfer::local::LocalFile;
 use crate::transfer::report::NotKept;
 use crate::upload::options::PutOptions;
 use dfs_core::error::{Error, Reason, Result};
 use dfs_core::limits::XATTRS_BYTES_MAX;
-use dfs_core::types::{Attrs, Gid, Kind, MODE_BITS, SET_ID_BITS, Timestamp, Uid, Xattrs};
+use dfs_core::types::{Attrs, Gid, Kind, SET_ID_BITS, Uid, Xattrs};
 use dfs_proto::{AttrChanges, ModeChange, XattrChange};
 use rustix::io::Errno;
-use std::fs::Metadata;
-use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
 /// The attributes of a copy, and what its source had beyond them.
@@ -56,16 +55,16 @@ impl Fidelity {
         }
     }
 
-    /// Returns the attributes for the copy of a local entry. `meta` tells whether a link at `path`
+    /// Returns the attributes for the copy of a local entry. `stat` tells whether a link at `path`
     /// is followed.
     ///
     /// # Errors
     /// With `archive`, if its extended attributes cannot be read or are too large.
-    pub(crate) fn of_local(&self, path: &Path, meta: &Metadata) -> Result<CopiedAttrs> {
-        let mut copied = self.of_metadata(meta);
+    pub(crate) fn of_local(&self, path: &Path, stat: &LocalStat) -> Result<CopiedAttrs> {
+        let mut copied = self.of_metadata(stat);
         let local = LocalXattrs {
             path,
-            is_link: meta.is_symlink(),
+            is_link: stat.kind == Kind::Symlink,
         };
         match self.archive {
             true => self.add_xattrs(&mut copied, local.read()?),
@@ -76,7 +75,7 @@ impl Fidelity {
 
     /// Like [`of_local`](Self::of_local), for a regular file that is open.
     pub(crate) fn of_open_file(&self, file: &LocalFile) -> Result<CopiedAttrs> {
-        let mut copied = self.of_local(&file.path, &file.meta)?;
+        let mut copied = self.of_local(&file.path, &LocalStat::of_file(&file.meta))?;
         copied.not_kept.holes = u64::from(file.data.has_filled_holes);
         Ok(copied)
     }
@@ -89,11 +88,10 @@ impl Fidelity {
     }
 
     /// Like [`of_local`](Self::of_local), without the extended attributes.
-    pub(crate) fn of_metadata(&self, meta: &Metadata) -> CopiedAttrs {
-        let (owner, mode) = ((Uid(meta.uid()), Gid(meta.gid())), meta.mode() as u16);
-        let mut copied = self.of_owner_and_mode(owner, mode & MODE_BITS, meta.is_file());
-        copied.changes.mtime = Some(mtime_of(meta));
-        if !self.archive && owner == self.local_user {
+    pub(crate) fn of_metadata(&self, stat: &LocalStat) -> CopiedAttrs {
+        let mut copied = self.of_owner_and_mode(stat.owner, stat.mode, stat.kind == Kind::File);
+        copied.changes.mtime = Some(stat.mtime);
+        if !self.archive && stat.owner == self.local_user {
             // A download gives the file back to the same local user.
             copied.not_kept.owners = 0;
         }
@@ -132,11 +130,6 @@ impl Fidelity {
         copied.not_kept.xattrs = u64::from(xattrs.0.len() < count);
         copied.changes.xattrs = Some(Box::new(XattrChange::Replace(xattrs)));
     }
-}
-
-/// Returns the modification time of a local entry.
-pub(crate) fn mtime_of(meta: &Metadata) -> Timestamp {
-    Timestamp::new(meta.mtime(), meta.mtime_nsec() as u32).unwrap_or_default()
 }
 
 /// Returns the extended attributes of a local entry, without following a link.

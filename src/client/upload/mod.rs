@@ -24,7 +24,7 @@
 //! - `target`: where a write goes; `commit`: sends it; `replay`: finds its earlier result
 //! - `reservation`: one upload; `stage`: adds extents to it; `spool`: one for a file handle
 //! - `stream`: all chunks of a source; `chunk`: deduplication of one; `send`: its transmission
-//! - `tree`: a local tree, which `walk` lists; `tree_writer`: what it shares with a tree copy
+//! - `tree`: a local tree; `tree_writer`: what it shares with a tree copy
 //! - `attrs`: the attributes that a copy keeps; `read_only`: the modes of directories
 
 pub(crate) mod attrs;
@@ -46,5 +46,4 @@ pub(crate) mod stream;
 pub(crate) mod target;
 mod tree;
 pub(crate) mod tree_writer;
-pub(crate) mod walk;
 pub(crate) mod writer;

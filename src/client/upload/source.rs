@@ -1,5 +1,6 @@
 //! The bytes to be uploaded: in memory, in a local file or in a pipe. Cuts them into chunks.
 
+use crate::local::LocalStat;
 use crate::transfer::buffers::BufferPool;
 use crate::transfer::local::{LocalFile, LocalSource};
 use crate::transfer::tree_hash::{PIECE_BYTES, PartHash, PartHasher};
@@ -51,7 +52,10 @@ impl<'a> Source<'a> {
                 let attrs = fidelity.of_open_file(&file)?;
                 (Source::File(Arc::new(file)), attrs)
             }
-            LocalSource::Unsized(file, meta) => (pipe(file), fidelity.of_local(path, &meta)?),
+            LocalSource::Unsized(file, meta) => (
+                pipe(file),
+                fidelity.of_local(path, &LocalStat::of_file(&meta))?,
+            ),
             LocalSource::Stream(file) => (pipe(file), fidelity.of_stream()),
         })
     }

@@ -2,6 +2,7 @@
 //! its files then join those that are being uploaded concurrently.
 
 use crate::client::Client;
+use crate::local::{LocalEntry, LocalWalk, Walked};
 use crate::transfer::local::LocalSource;
 use crate::transfer::progress::Progress;
 use crate::transfer::report::TreeReport;
@@ -12,7 +13,6 @@ use crate::upload::options::{Overwrite, PutOptions};
 use crate::upload::source::Source;
 use crate::upload::target::{Placement, WriteTarget};
 use crate::upload::tree_writer::{NewDir, TreeWriter};
-use crate::upload::walk::{LocalEntry, LocalWalk, Walked};
 use crate::upload::writer::Writer;
 use dfs_core::error::{Error, Result};
 use dfs_core::limits::BATCH_ITEMS_MAX;
@@ -59,13 +59,14 @@ impl Client {
         options: &PutOptions,
         progress: &dyn Progress,
     ) -> Result<TreeReport> {
-        let (env, walk) = (&self.core.env, || LocalWalk::new(local, to, options));
+        let env = &self.core.env;
+        let walk = || LocalWalk::new(local, to, &options.excludes, options.follow_links);
         let mut batches = walk_in_batches(env, walk());
         let first = batches.next().await.unwrap_or_default();
         // An unreadable tree creates nothing.
         for walked in &first {
-            if let Walked::Failed { remote, error } = walked
-                && remote.as_ref() == Some(to)
+            if let Walked::Failed { is_root, error } = walked
+                && *is_root
             {
                 return Err(error.clone());
             }
@@ -83,26 +84,11 @@ impl Client {
         let (report, ()) = tokio::try_join!(put.run(items.boxed()), announce)?;
         Ok(report)
     }
-
-    /// Uploads entries of a [`LocalWalk`], each under its own condition. Otherwise like
-    /// [`put_tree`](Self::put_tree). A directory that may be missing must precede its entries.
-    ///
-    /// With `Overwrite::Current` in `options`, directories that exist get the attributes of their
-    /// sources, and a file that already has its content gets no new version.
-    pub async fn put_entries(
-        &self,
-        entries: Vec<(LocalEntry, Overwrite)>,
-        options: &PutOptions,
-        progress: &dyn Progress,
-    ) -> Result<TreeReport> {
-        let writer = Writer::new(self, options, progress);
-        expect(entries.iter().map(|(entry, _)| entry), &writer);
-        writer.put_entries(entries).await
-    }
 }
 
 impl Writer<'_> {
-    /// Like [`Client::put_entries`], within this writer's window and bandwidth limit.
+    /// Uploads local entries, each under its own condition. Otherwise like [`Client::put_tree`]. A
+    /// directory that may be missing must precede its entries.
     pub(crate) async fn put_entries(&self, entries: Vec<Item>) -> Result<TreeReport> {
         let put = TreePut::new(TreeWriter::new(self));
         let batches = in_batches(entries, |_| 0).into_iter().map(Ok);
@@ -156,23 +142,23 @@ impl<'a> TreePut<'a> {
 
     /// Creates the directories of a batch, and divides its files into units.
     async fn plan(&self, batch: Vec<Item>) -> Result<Vec<Unit>> {
-        let is_dir = |(entry, _): &Item| entry.kind() == Kind::Dir;
+        let is_dir = |(entry, _): &Item| entry.stat.kind == Kind::Dir;
         let (dirs, files): (Vec<Item>, Vec<Item>) = batch.into_iter().partition(is_dir);
         self.make_dirs(dirs).await?;
         let (mut units, mut small) = (Vec::new(), Vec::new());
         for item in files {
             let entry = &item.0;
-            if !self.tree.admits(&entry.remote, entry.kind())? {
+            if !self.tree.admits(&entry.remote, entry.stat.kind)? {
                 continue;
             }
-            let is_large = file_bytes(entry) > self.tree.writer.client.core.embedded_bytes_max;
+            let is_large = entry.stat.size > self.tree.writer.client.core.embedded_bytes_max;
             match (is_large, entry.is_hard_link) {
                 (false, _) => small.push(item),
                 (true, false) => units.push(Unit::Large(item.into())),
                 (true, true) => self.hard_links.lock().push(Unit::Large(item.into())),
             }
         }
-        let cost = |(entry, _): &Item| file_bytes(entry) + entry.remote.as_str().len() as u64;
+        let cost = |(entry, _): &Item| entry.stat.size + entry.remote.as_str().len() as u64;
         units.extend(in_batches(small, cost).into_iter().map(Unit::Small));
         Ok(units)
     }
@@ -187,10 +173,10 @@ impl<'a> TreePut<'a> {
             let new_dir = |(dir, _): Item| NewDir {
                 // Without its extended attributes, the directory can still hold its entries.
                 attrs: fidelity
-                    .of_local(&dir.local, &dir.meta)
+                    .of_local(&dir.local, &dir.stat)
                     .unwrap_or_else(|error| {
                         errors.push(error);
-                        fidelity.of_metadata(&dir.meta)
+                        fidelity.of_metadata(&dir.stat)
                     }),
                 path: dir.remote,
             };
@@ -205,7 +191,7 @@ impl<'a> TreePut<'a> {
 
     async fn put_small(&self, items: Vec<Item>) -> Result<()> {
         let writer = self.tree.writer;
-        let bytes = items.iter().map(|(entry, _)| file_bytes(entry)).sum();
+        let bytes = items.iter().map(|(entry, _)| entry.stat.size).sum();
         let memory = writer.window.acquire(bytes).await;
         let targets: Vec<WriteTarget> = items.iter().map(|item| self.target_of(item)).collect();
         let preconditions = writer.client.preconditions(&targets).await?;
@@ -309,13 +295,13 @@ fn read_small(
     fidelity: &Fidelity,
     follow: bool,
 ) -> Result<Option<PendingWrite<'static>>> {
-    let mut write = match entry.special()? {
+    let mut write = match entry.stat.special.clone() {
         Some(special) => {
-            target.attrs = fidelity.of_local(&entry.local, &entry.meta)?;
+            target.attrs = fidelity.of_local(&entry.local, &entry.stat)?;
             PendingWrite::special(target, precondition, special)
         }
         None => match entry.open(follow)? {
-            LocalSource::Regular(file) if file.size() == entry.meta.len() && !file.has_holes() => {
+            LocalSource::Regular(file) if file.size() == entry.stat.size && !file.has_holes() => {
                 target.attrs = fidelity.of_open_file(&file)?;
                 PendingWrite::embedded(target, precondition, file.read_all()?)
             }
@@ -324,15 +310,6 @@ fn read_small(
     };
     write.target.attrs.not_kept.hard_links = u64::from(entry.is_hard_link);
     Ok(Some(write))
-}
-
-/// Returns the size of a regular file, and 0 for other kinds.
-fn file_bytes(entry: &LocalEntry) -> u64 {
-    if entry.meta.is_file() {
-        entry.meta.len()
-    } else {
-        0
-    }
 }
 
 fn walk_in_batches(env: &Env, walk: LocalWalk) -> BoxStream<'_, Vec<Walked>> {
@@ -348,19 +325,17 @@ fn walk_in_batches(env: &Env, walk: LocalWalk) -> BoxStream<'_, Vec<Walked>> {
 /// Announces the totals of a tree, from a walk that runs ahead of the upload.
 async fn announce(mut batches: BoxStream<'_, Vec<Walked>>, writer: &Writer<'_>) {
     while let Some(batch) = batches.next().await {
-        let entries = batch.iter().filter_map(|walked| match walked {
-            Walked::Entry(entry) => Some(entry),
-            Walked::PartFile(_) | Walked::Failed { .. } => None,
-        });
-        expect(entries, writer);
+        let mut files = 0;
+        let mut bytes = 0;
+        for walked in batch {
+            if let Walked::Entry(LocalEntry { stat, .. }) = walked
+                && stat.kind != Kind::Dir
+                && writer.fidelity.keeps(stat.kind)
+            {
+                files += 1;
+                bytes = stat.size.saturating_add(bytes);
+            }
+        }
+        writer.progress.expect(files, bytes);
     }
-}
-
-fn expect<'e>(entries: impl Iterator<Item = &'e LocalEntry>, writer: &Writer<'_>) {
-    let is_file = |kind| kind != Kind::Dir && writer.fidelity.keeps(kind);
-    let files = entries.filter(|entry| is_file(entry.kind()));
-    let (count, bytes) = files.fold((0, 0), |(count, bytes), entry| {
-        (count + 1, u64::saturating_add(bytes, file_bytes(entry)))
-    });
-    writer.progress.expect(count, bytes);
 }
