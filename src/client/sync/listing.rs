@@ -1,8 +1,7 @@
-//! Reads the two listings of a directory side by side.
+//! Pairs the local names of one directory with the pages of its remote walk.
 
 use crate::client::Client;
-use crate::fs::list::Pages;
-use crate::options::ListOptions;
+use crate::fs::walk::{TreeWalk, WalkOptions};
 use crate::sync::compare::{Paired, Period, merge};
 use dfs_core::error::{Reason, Result};
 use dfs_core::limits::BATCH_ITEMS_MAX;
@@ -25,9 +24,8 @@ pub(super) struct Listings {
 }
 
 struct RemoteDir {
-    path: DfsPath,
+    walk: TreeWalk,
     id: FileId,
-    pages: Pages,
     /// When the sync began.
     started: Instant,
 }
@@ -40,18 +38,14 @@ impl Listings {
         id: FileId,
         started: Instant,
     ) -> Result<Listings> {
-        let options = ListOptions {
+        let options = WalkOptions {
             attrs: true,
-            ..ListOptions::default()
+            on_demand: true,
+            ..WalkOptions::default()
         };
-        let pages = client.list(&path, options);
+        let walk = client.walk(&path, options);
         let mut listings = Listings {
-            remote: Some(RemoteDir {
-                path,
-                id,
-                pages,
-                started,
-            }),
+            remote: Some(RemoteDir { walk, id, started }),
             ..Listings::default()
         };
         listings.fill().await?;
@@ -78,16 +72,15 @@ impl Listings {
             return Ok(());
         };
         let elapsed = remote.started.elapsed();
-        if let Some(page) = remote.pages.next_page().await? {
-            if page.dir.id != remote.id {
-                return Err(Reason::DirReplaced.at(&remote.path));
-            }
-            self.period = Period::until(page.time, elapsed);
-            let entries = page.entries.into_iter();
-            let entries = entries.filter(|(_, info)| info.kind() != Kind::DeleteMarker);
-            self.page = (entries.map(|(name, info)| (name.as_str().into(), info))).collect();
-            self.remote = page.more.then_some(remote);
+        let page = remote.walk.read_page().await?;
+        if page.dir.id != remote.id {
+            return Err(Reason::DirReplaced.at(remote.walk.dir()));
         }
+        self.period = Period::until(page.time, elapsed);
+        let entries = page.entries.into_iter();
+        let entries = entries.filter(|(_, info)| info.kind() != Kind::DeleteMarker);
+        self.page = (entries.map(|(name, info)| (name.as_str().into(), info))).collect();
+        self.remote = page.more.then_some(remote);
         Ok(())
     }
 }

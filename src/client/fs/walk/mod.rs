@@ -12,6 +12,7 @@ pub use options::{SortEntries, WalkOptions};
 
 use crate::client::Client;
 use crate::error::lacks_permission;
+use crate::report::Page;
 use dfs_core::error::{Code, Error, Reason, Result};
 use dfs_core::types::{DfsPath, Kind, Name};
 use dfs_proto::EntryInfo;
@@ -146,15 +147,21 @@ impl TreeWalk {
         if !self.current.has_more || !self.options.lists_depth(self.ancestors.len()) {
             return Ok(self.leave());
         }
+        self.current.page = self.read_page().await?.entries.into();
+        Ok(Some(WalkStep::Page))
+    }
+
+    /// Reads the next page of the current directory, without its excluded entries. A caller that
+    /// schedules the subdirectories itself uses this instead of the steps.
+    pub(crate) async fn read_page(&mut self) -> Result<Page> {
         let dir = &mut self.current;
         let page = self.prefetcher.page(&dir.path, dir.after.as_ref()).await;
         dir.has_more = page.as_ref().is_ok_and(|page| page.more);
-        let page = page?;
+        let mut page = page?;
         dir.after = page.last_name().cloned();
-        let mut entries = page.entries;
-        entries.retain(|(name, info)| !self.is_excluded(name, info.kind()));
-        self.current.page = entries.into();
-        Ok(Some(WalkStep::Page))
+        page.entries
+            .retain(|(name, info)| !self.is_excluded(name, info.kind()));
+        Ok(page)
     }
 
     fn visit(&mut self, name: Name, info: EntryInfo) -> WalkStep {
