@@ -6,7 +6,7 @@
 //! process id), `DFS_TORTURE_NETWORK` (prefix of existing network namespaces), `DFS_TORTURE_DISKS`
 //! (a directory for loop-mounted disks), `DFS_TORTURE_CLIENTS` (default 4).
 
-#[path = "../support/mod.rs"]
+#[path = "../../support/mod.rs"]
 mod support;
 
 mod admin;
