@@ -14,7 +14,7 @@ use crate::upload::spool::SpoolOptions;
 use crate::version::OpenVersion;
 use bytes::Bytes;
 use dfs_core::error::Result;
-use dfs_core::types::{AccessTime, DfsPath, ETag, FileId, FileInfo, Generation, SET_ID_BITS};
+use dfs_core::types::{DfsPath, ETag, FileId, FileInfo, Generation};
 use dfs_proto::AttrChanges;
 use std::sync::Arc;
 use std::time::Duration;
@@ -162,24 +162,6 @@ impl FileHandle {
     /// location of the content.
     pub fn info(&self) -> Option<&FileInfo> {
         self.info.as_ref()
-    }
-
-    /// Returns [`info`](FileHandle::info) with the uncommitted size and attributes.
-    pub fn current_info(&self) -> Option<FileInfo> {
-        let (mut file, changes) = (self.info.clone()?, &self.attrs);
-        let attrs = &mut file.attrs;
-        if self.content.is_changed() || changes.uid.is_some() || changes.gid.is_some() {
-            attrs.mode &= !SET_ID_BITS;
-        }
-        attrs.mode = changes.mode.apply(attrs.mode);
-        attrs.uid = changes.uid.unwrap_or(attrs.uid);
-        attrs.gid = changes.gid.unwrap_or(attrs.gid);
-        attrs.mtime = changes.mtime.unwrap_or(attrs.mtime);
-        if let Some(atime) = changes.atime {
-            attrs.extensions.set(&AccessTime(atime));
-        }
-        file.size = self.size();
-        Some(file)
     }
 
     /// Returns the generation of the base, if the handle knows its attributes.

@@ -107,13 +107,6 @@ impl SubtreeIter {
         walk
     }
 
-    /// Starts at an entry. The walk excludes the entry's own row.
-    pub fn of_entry(entry: &Entry) -> SubtreeIter {
-        let mut walk = SubtreeIter(Vec::new());
-        walk.push_entry(entry.clone());
-        walk
-    }
-
     /// Returns the next record, or `None` at the end.
     ///
     /// # Errors
