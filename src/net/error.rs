@@ -166,7 +166,7 @@ fn from_alert(alert: u64, remote: SocketAddr, side: Side) -> Error {
             "cannot reach {remote} (the node uses another version of the protocol)"
         ))
         .because(Reason::OtherProtocol)
-        .hint("use the same version of dfs on both sides; 0.14 and older cannot talk to this one"),
+        .hint("use the same version of dfs on both sides"),
         (alert, Side::Remote) if alert::CERTIFICATE_ALERTS.contains(&alert) => denied(format!(
             "{remote} is not trusted (the node belongs to another cluster than this identity)"
         ))

@@ -29,7 +29,7 @@ use dfs_core::types::{
 };
 use table::calls;
 
-pub use crate::peer::{ReferencePage, References};
+pub use crate::peer::ReferencePage;
 pub use table::{ClientCall, PeerCall};
 
 calls! {
@@ -180,7 +180,7 @@ calls! {
 
     /// Returns which of these chunks a shard references.
     Referenced { group: GroupId, hashes: Vec<ChunkHash> }
-        -> References { Referenced { referenced, uploads } => References { referenced, uploads } }
+        -> Vec<bool> { Referenced { referenced, uploads: _ } => referenced }
 
     /// Lists the referenced chunks that belong on the sender, for a shard and its keyspace.
     ListAssigned { group: GroupId, from: ChunkHash, limit: u32, epoch: Epoch } -> ReferencePage {

@@ -136,7 +136,7 @@ pub struct NodeHeartbeat {
     pub has_ca_kek: bool,
     /// Descriptions of corruption found on the node.
     pub corruption: Vec<String>,
-    /// Descriptions of other health problems of the node.
+    /// Retired: `ReportedChecks` has the other problems of the node.
     pub reasons: Vec<String>,
     /// The root leader cannot connect to the node's address. Set by the root leader.
     pub is_unreachable: bool,

@@ -117,14 +117,14 @@ pub enum Op {
     /// Holds the place of an operation that is sent to another shard under the same id, or that has
     /// its result already. Always redirected.
     Skip,
-    /// Acquires, renews, releases or checks a lease. Needs state machine version 2.
+    /// Acquires, renews, releases or checks a lease.
     Lease(Box<LeaseOp>),
-    /// One step of a multipart upload. Needs state machine version 3.
+    /// One step of a multipart upload.
     Multipart(Box<MultipartOp>),
-    /// Changes a key of a bucket. Needs state machine version 3.
+    /// Changes a key of a bucket.
     Object(Box<ObjectOp>),
     /// Runs `op` as a system call on a mount: the owner of a file may write it whatever its mode,
-    /// and the result has the new attributes. Needs state machine version 4.
+    /// and the result has the new attributes.
     ///
     /// Code that looks at the kind of an operation must match on [`Op::plain`].
     Posix {
@@ -161,7 +161,7 @@ impl Op {
     pub fn has_posix_form(&self) -> bool {
         match self {
             Op::Mkdir { parents, .. } => !parents,
-            Op::Rename { .. } => !self.needs_objects(),
+            Op::Rename { .. } => !self.is_for_objects(),
             Op::Write(_) | Op::Reserve { .. } | Op::Remove { .. } => true,
             _ => matches!(self, Op::SetAttrs { .. } | Op::Check { .. }),
         }
@@ -246,18 +246,17 @@ impl Op {
         matches!(self, Op::Object(_) | Op::Multipart(_))
     }
 
-    /// Returns whether the operation needs state machine version 3. An older build cannot decode
-    /// it, so no leader may propose it earlier.
-    pub fn needs_objects(&self) -> bool {
+    /// Returns whether the operation or its precondition is one that only S3 uses.
+    pub fn is_for_objects(&self) -> bool {
         match self {
             Op::Object(_) | Op::Multipart(_) => true,
-            Op::Posix { op, .. } => op.needs_objects(),
+            Op::Posix { op, .. } => op.is_for_objects(),
             Op::Rename { replace, .. } => matches!(replace, Replacement::Object { .. }),
-            Op::Write(write) => write.precondition.needs_objects(),
+            Op::Write(write) => write.precondition.is_for_objects(),
             Op::Reserve { precondition, .. }
             | Op::Remove { precondition, .. }
             | Op::SetAttrs { precondition, .. }
-            | Op::Check { precondition, .. } => precondition.needs_objects(),
+            | Op::Check { precondition, .. } => precondition.is_for_objects(),
             Op::Mkdir { .. }
             | Op::Stage { .. }
             | Op::Abort(_)

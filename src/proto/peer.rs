@@ -307,7 +307,7 @@ pub enum PeerResponse {
     Pinned(Vec<Option<u64>>),
     Referenced {
         referenced: Vec<bool>,
-        /// The shard has unfinished uploads. Only nodes before version 0.19 use it.
+        /// Retired; always true.
         uploads: bool,
     },
     CaKek([u8; 32]),
@@ -368,15 +368,6 @@ pub enum PeerResponse {
         /// The pinged nodes that responded.
         reached: Vec<NodeId>,
     },
-}
-
-/// The result of [`PeerRequest::Referenced`].
-#[derive(Clone, Debug)]
-pub struct References {
-    /// For each chunk: whether the shard references it.
-    pub referenced: Vec<bool>,
-    /// The shard has unfinished uploads.
-    pub uploads: bool,
 }
 
 /// One page of the chunks that shards reference.

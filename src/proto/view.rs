@@ -155,7 +155,7 @@ impl NodeInfo {
     }
 }
 
-/// The `name` setting of a node, in its [`NodeInfo`]. Nodes before 0.19 have none.
+/// The `name` setting of a node, in its [`NodeInfo`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NodeName(pub String);
 
@@ -164,7 +164,7 @@ impl dfs_core::types::Extension for NodeName {
 }
 
 /// The settings of `dfs config`. In the cluster record they are the cluster's values; in a
-/// [`NodeInfo`] the node's own that differ from the defaults. Nodes before 0.19 have none.
+/// [`NodeInfo`] the node's own that differ from the defaults.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StoredSettings(pub dfs_core::config::cluster::Values);
 

@@ -97,8 +97,7 @@ pub enum RootCommand {
     },
     /// Ends the recovery that raised the cluster to this incarnation.
     FinishRecovery(ClusterIncarnation),
-    /// Changes a user's groups or rate limits. This command and all later ones are proposed only
-    /// once every node runs dfs 0.16 or newer.
+    /// Changes a user's groups or rate limits.
     SetUser(UserChange),
     /// Creates a group of users. Succeeds if just such a group exists.
     AddGroup {
@@ -119,12 +118,11 @@ pub enum RootCommand {
         owner: Option<String>,
     },
     /// Appends events to the event log, provided that its newest event still has the id `after`.
-    /// Proposed only once every node runs dfs 0.19 or newer.
     AppendEvents {
         after: u64,
         records: Vec<dfs_proto::EventRecord>,
     },
-    /// Replaces the cluster's settings. Proposed only once every node runs dfs 0.19 or newer.
+    /// Replaces the cluster's settings.
     SetSettings {
         /// Reject the command unless these are still the settings, because `new` was checked
         /// against them.

@@ -49,7 +49,7 @@ pub(crate) fn apply_request(
     if let Some(what) = malformed(mutation) {
         return rejected(Reason::Invalid(what));
     }
-    let tokens = match leases::tokens_of(batch.header(), mutation) {
+    let tokens = match leases::tokens_of(mutation) {
         Ok(tokens) => tokens,
         Err(reason) => return rejected(reason),
     };
@@ -150,7 +150,7 @@ fn execute(
     let caller = Caller {
         txn: request.cross_shard.txn(),
         tokens,
-        ..Caller::new(&request.user, wall).checked_in(batch.header())
+        ..Caller::new(&request.user, wall).checked()
     };
     let Mutation { ops, atomic, .. } = &request.mutation;
     // Other shards have prepared for all of a request's operations.

@@ -8,7 +8,7 @@ use crate::conn::transport::{Dialled, Transport};
 use bytes::Bytes;
 use dfs_core::codec;
 use dfs_core::error::{Code, Error, Reason, Result};
-use dfs_core::types::{GroupId, NodeId};
+use dfs_core::types::{FeatureLevel, GroupId, NodeId};
 use dfs_proto::{ClientRequest, ClientResponse, HelloResponse};
 use futures::StreamExt;
 use futures::future::{BoxFuture, try_join};
@@ -385,6 +385,12 @@ pub(crate) fn shard_hello_frame(shard: GroupId) -> Bytes {
 
 pub(crate) fn decode_hello(reply: &[u8]) -> Result<HelloResponse> {
     match codec::decode(reply)? {
+        ClientResponse::Hello(hello) if hello.feature_level() < FeatureLevel::OLDEST => {
+            Err(Error {
+                reason: Some(Reason::OtherProtocol),
+                ..Error::too_old(format!("a node runs dfs {}", hello.feature_level()))
+            })
+        }
         ClientResponse::Hello(hello) => Ok(hello),
         ClientResponse::Failed(error) => Err(error),
         _ => Err(Error::failed(

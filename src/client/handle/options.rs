@@ -22,7 +22,7 @@ pub struct HandleOptions {
     pub dirty: DirtyBudget,
     /// How many copies of each chunk must be durable before a commit. Default: a quorum.
     pub ack: Ack,
-    /// Behave like an open file of a POSIX file system. Needs state machine version 4. Default:
+    /// Behave like an open file of a POSIX file system. Default:
     /// false.
     ///
     /// - A commit succeeds although others have changed the file, unless they have changed the

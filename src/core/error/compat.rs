@@ -37,6 +37,15 @@ thread_local! {
 }
 
 impl Error {
+    /// Returns the error that refuses data or a node from before [`FeatureLevel::OLDEST`].
+    pub fn too_old(what: String) -> Error {
+        let oldest = FeatureLevel::OLDEST;
+        let why = format!("{what}, which is too old: upgrade through dfs {oldest}");
+        Error::failed(why).hint(format!(
+            "run {oldest} on all nodes until `dfs status` has been green for a minute"
+        ))
+    }
+
     /// Converts the failure to decode a request into the `usage` error for its sender. Unless the
     /// request has exceeded a limit, the reason is [`Reason::UnknownRequest`].
     pub fn undecodable_request(cause: Error) -> Error {

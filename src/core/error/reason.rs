@@ -233,7 +233,7 @@ pub enum Reason {
         max: u64,
     },
     OnlyAdminForcesUnlock,
-    /// The shard is still at state machine version 1.
+    /// Retired. It keeps the positions of later variants.
     LeasesUnsupported,
 
     // --- running reads ---
@@ -254,7 +254,7 @@ pub enum Reason {
     HasMovedLocks,
 
     // --- objects ---
-    /// The shard has not reached state machine version 3.
+    /// Retired. It keeps the positions of later variants.
     ObjectsUnsupported,
     NoSuchMultipartUpload,
     /// A multipart upload has no part with this number and the given MD5.
@@ -263,7 +263,7 @@ pub enum Reason {
     },
 
     // --- mounts ---
-    /// The shard has not reached state machine version 4.
+    /// Retired. It keeps the positions of later variants.
     PosixUnsupported,
     /// The path does not lead to the file or directory whose id the operation names.
     StalePath,

@@ -26,7 +26,7 @@ pub enum WatchEnd {
     Renamed,
     /// Another directory was moved to the watched path or to one of its ancestors.
     Replaced,
-    /// The shard is still at state machine version 1.
+    /// Retired. It keeps the positions of later variants.
     Unsupported,
     /// Too many polls of this user, or of all users, are waiting on this node.
     TooMany,
@@ -66,7 +66,7 @@ impl WatchEnd {
             Self::Replaced => {
                 "the watch has ended (another directory was moved to the path or above it)"
             }
-            Self::Unsupported => "watching needs version 0.16 on all nodes",
+            Self::Unsupported => "the cluster does not support the request yet",
             Self::TooMany => "too many watches on one node",
         }
     }

@@ -59,7 +59,7 @@ pub enum Precondition {
     /// The name is a file with this S3 ETag.
     MatchesS3(S3Checksum),
     /// The name is a file, at any version, as `If-Match: *` demands. A write treats the version that
-    /// it replaces as [`Supersede`](Self::Supersede) does. Needs state machine version 3.
+    /// it replaces as [`Supersede`](Self::Supersede) does.
     Exists,
     /// The name is free, or a file without this S3 ETag, as `If-None-Match` demands. Otherwise like
     /// [`Exists`](Self::Exists).
@@ -69,11 +69,11 @@ pub enum Precondition {
 impl Precondition {
     /// Returns whether a write with it replaces a version that its writer has not named.
     pub fn supersedes(self) -> bool {
-        self == Precondition::Supersede || self.needs_objects()
+        self == Precondition::Supersede || self.is_for_objects()
     }
 
-    /// Returns whether it needs state machine version 3.
-    pub fn needs_objects(self) -> bool {
+    /// Returns whether it is one that only S3 uses.
+    pub fn is_for_objects(self) -> bool {
         matches!(self, Precondition::Exists | Precondition::DiffersFromS3(_))
     }
 }
@@ -90,7 +90,7 @@ pub enum Replacement {
     /// The target must exist, and takes the name of the source, as with `RENAME_EXCHANGE`.
     Exchange,
     /// Both names are keys of a bucket: the source must be a regular file, missing directories of
-    /// the target are created, and a hidden directory is replaced. Needs state machine version 3.
+    /// the target are created, and a hidden directory is replaced.
     Object {
         /// The number of components of the paths that name the bucket.
         bucket_depth: u16,

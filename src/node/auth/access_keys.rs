@@ -86,7 +86,6 @@ impl Auth {
             return Err(error.hint("choose another --ttl"));
         }
         self.cluster.catch_up_with_root().await?;
-        self.cluster.ensure_all_upgraded("create an access key")?;
         let user = self.cluster.active_user(&name)?;
         let (id, created) = (access_key_id(&new.nonce), self.env.clock.wall());
         let cipher = self.access_key_cipher().await?;

@@ -4,12 +4,12 @@
 use crate::auth::audit::event::{Action, Actor, Event};
 use crate::auth::audit::request::token_id;
 use crate::auth::component::Auth;
-use crate::cluster::accounts::parse_version;
+use crate::cluster::feature_level::level_of;
 use crate::peers::reply_frame;
 use dfs_core::codec;
 use dfs_core::error::{Code, Error, Result};
 use dfs_core::limits::REQUEST_TIMEOUT;
-use dfs_core::types::{Extensions, NodeId, Subject};
+use dfs_core::types::{Extensions, FeatureLevel, NodeId, Subject};
 use dfs_identity::{ADMIN_DAYS, NODE_DAYS, join_secret_hash, request_key_hash};
 use dfs_net::{Peer, Stream};
 use dfs_proto::{
@@ -33,10 +33,7 @@ pub(crate) async fn serve(auth: Arc<Auth>, remote: SocketAddr, stream: &mut Stre
             auth.audit_join(remote, token, &response);
             response
         }
-        Err(error) => {
-            let why = format!("cannot decode the request ({})", error.message);
-            JoinResponse::Failed(Error::usage(why))
-        }
+        Err(error) => JoinResponse::Failed(Error::undecodable_request(error)),
     };
     let too_long = |error| codec::encode(&JoinResponse::Failed(error));
     reply_frame(stream, codec::encode(&response), too_long).await
@@ -173,19 +170,15 @@ impl Auth {
 /// support; an older node would crash repeatedly on their logs, and its votes would be missing.
 ///
 /// # Errors
-/// `failed` if the version is older than that of the oldest member.
+/// `failed` if the version is below the cluster's feature level.
 fn ensure_version_supported(version: &str, nodes: &[NodeInfo]) -> Result<()> {
-    let members = nodes.iter().filter(|info| info.state.is_in_cluster());
-    let known = members.filter_map(|info| Some((parse_version(&info.version)?, &info.version)));
-    match (known.min(), parse_version(version)) {
-        (Some((oldest, name)), Some(own)) if own < oldest => {
-            let why = format!("all nodes run dfs {name} or newer, but this node runs {version}");
-            let hint =
-                format!("install dfs {name} or newer on this machine; the token is still valid");
-            Err(Error::failed(why).hint(hint))
-        }
-        _ => Ok(()),
+    let level = level_of(nodes).max(FeatureLevel::OLDEST);
+    if FeatureLevel::of(version) >= level {
+        return Ok(());
     }
+    let why = format!("all nodes run dfs {level} or newer, but this node runs {version}");
+    let hint = format!("install dfs {level} or newer on this machine; the token is still valid");
+    Err(Error::failed(why).hint(hint))
 }
 
 /// Validates the role of a token and converts it to the root group's type.
@@ -225,18 +218,18 @@ mod tests {
     #[test]
     fn a_node_may_be_as_old_as_the_oldest_member() {
         use NodeState::{Draining, Member, Removed};
-        let all = [("0.9.1", Removed), ("0.10.2", Draining), ("1.0.0", Member)];
+        let all = [("0.21.0", Removed), ("0.22.2", Draining), ("1.0.0", Member)];
         for (version, good) in [
-            ("0.9.1", false),
-            ("0.10.1", false),
-            ("0.10.2", true),
-            ("0.10.2-rc1", true),
-            ("0.11.0", true),
+            ("0.21.0", false),
+            ("0.22.1", true),
+            ("0.22.2", true),
+            ("0.22.2-rc1", true),
+            ("0.23.0", true),
             ("1.2.0", true),
-            ("unknown", true),
+            ("unknown", false),
         ] {
             assert_eq!(is_admitted(version, &all), good, "{version}");
         }
-        assert!(is_admitted("0.1.0", &[("0", Member)]));
+        assert!(!is_admitted("0.20.0", &[("0.20.0", Member)]));
     }
 }

@@ -116,6 +116,10 @@ impl Core {
         options: CoreOptions,
         first: Option<&FirstNodeParams>,
     ) -> Result<Core> {
+        let store = MetaStore::open_with(engines.meta, options.flush, options.on_fatal);
+        if let Ok(store) = &store {
+            ensure_shards_supported(store).map_err(|error| error.at(dir.display()))?;
+        }
         let start = incarnation::begin(&*env.disk, dir, env.rng.u64()).await?;
         let incarnation = Incarnation {
             start: start.number,
@@ -124,7 +128,6 @@ impl Core {
         let log = dir.join("log");
         let monitor = Arc::<DiskMonitor>::default();
         let wal = Wal::open_with(monitor.watch(raft_env), &log, options.wal).await?;
-        let store = MetaStore::open_with(engines.meta, options.flush, options.on_fatal);
         let store = store.map_err(|error| lost_db::with_recovery_hint(dir, error))?;
         let recovered = store.recover_keyspaces(env).await;
         recovered.map_err(|error| lost_db::with_recovery_hint(dir, error))?;
@@ -364,6 +367,20 @@ async fn bootstrap(
         wal.purge(group, BOOTSTRAP_POSITION).await?;
     }
     store.flush(env, wal).await?;
+    Ok(())
+}
+
+/// Checks that this build can apply the log of each local shard. Skips a replica without a readable
+/// header, which gets its records from a Raft snapshot.
+fn ensure_shards_supported(store: &Arc<MetaStore>) -> Result<()> {
+    for record in store.replicas() {
+        if record.group != GroupId::ROOT
+            && let Ok(view) = store.view(record.keyspaces)
+            && let Ok(header) = dfs_shard::read::header(&view)
+        {
+            header.ensure_supported()?;
+        }
+    }
     Ok(())
 }
 

@@ -20,6 +20,7 @@ use crate::boot::assemble::{Core, CoreOptions, FirstNodeParams, KvEngines};
 use crate::boot::settings_check::{ensure_joined_cluster_is_own, update_failure_domains};
 use crate::boot::{chunk_disks, lost_db, preflight};
 use crate::caller::ADMIN;
+use crate::cluster::feature_level::ensure_nodes_supported;
 use crate::cluster::view;
 use bytes::Bytes;
 use dfs_core::config::ServerSettings;
@@ -96,6 +97,8 @@ pub(crate) async fn open(
         join_token(settings)?;
         preflight::check_mount(&chunk_disks::resolved(dir)?)?;
         dfs_identity::prepare_dir(dir).map_err(with_access_hint)?;
+    } else {
+        ensure_upgradable(env, dir).await?;
     }
     let open = || open_once(env, raft_env, settings, socket);
     match open().await {
@@ -110,6 +113,15 @@ pub(crate) async fn open(
         }
         opened => opened.map_err(with_access_hint),
     }
+}
+
+/// Checks the versions that this node and its peers ran last, as the saved view has them. Writes
+/// nothing. Without a view, only the check of the shards in [`Core::open`] remains.
+pub(crate) async fn ensure_upgradable(env: &Env, dir: &Path) -> Result<()> {
+    let Ok(Some(saved)) = view::load(env, dir).await else {
+        return Ok(());
+    };
+    ensure_nodes_supported(&saved.nodes).map_err(|error| error.at(dir.display()))
 }
 
 /// Adds the remedy to a denied access to a local file.

@@ -3,36 +3,25 @@
 use crate::auth::access_keys::invalid_key;
 use crate::auth::audit::event::{Action, Actor, Event};
 use crate::auth::audit::request::key_id;
-use crate::cluster::accounts::parse_version;
 use crate::node::Node;
-use dfs_core::error::{Error, Result};
+use dfs_core::error::Result;
 use dfs_core::types::{ClusterId, Credentials, NodeId, SecretKey};
 use dfs_env::Env;
-use dfs_proto::{CallerInfo, NodeState};
+use dfs_proto::CallerInfo;
 use prometheus_client::registry::Registry;
 use serde_json::json;
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
-
-/// The first release that can decode `ClientRequest::ForKey`.
-const GATEWAYS_SINCE: [u64; 3] = [0, 17, 0];
 
 /// A running node.
 pub struct NodeHandle {
     node: Arc<Node>,
     listen: SocketAddr,
-    /// All nodes have been seen to serve gateways. There are no downgrades.
-    is_cluster_upgraded: AtomicBool,
 }
 
 impl NodeHandle {
     pub(crate) fn new(node: Arc<Node>, listen: SocketAddr) -> NodeHandle {
-        NodeHandle {
-            node,
-            listen,
-            is_cluster_upgraded: false.into(),
-        }
+        NodeHandle { node, listen }
     }
 
     /// Returns this node's id.
@@ -63,10 +52,8 @@ impl NodeHandle {
     /// Returns the secret of an access key, and the caller that the key stands for.
     ///
     /// # Errors
-    /// `denied` if the key is unknown, removed or expired; `unavailable` if this node cannot tell, or
-    /// if some node is too old to serve a gateway.
+    /// `denied` if the key is unknown, removed or expired; `unavailable` if this node cannot tell.
     pub async fn open_key(&self, id: &str) -> Result<(SecretKey, CallerInfo)> {
-        self.ensure_upgraded()?;
         let (secret, caller) = self.node.auth.open_access_key(id).await?;
         Ok((secret, self.node.describe(&caller)))
     }
@@ -92,30 +79,12 @@ impl NodeHandle {
         self.node.status.metrics().add_source(Box::new(register));
     }
 
-    /// Checks that this node can serve a gateway: it has no fault that hinders one, the root group
-    /// and the shard of `/` have a quorum, and all nodes are upgraded.
+    /// Checks that this node can serve a gateway: it has no fault that hinders one, and the root
+    /// group and the shard of `/` have a quorum.
     ///
     /// # Errors
     /// `unavailable`, with the cause.
     pub fn ensure_ready(&self) -> Result<()> {
-        self.node.cluster.ensure_ready()?;
-        self.ensure_upgraded()
-    }
-
-    fn ensure_upgraded(&self) -> Result<()> {
-        if self.is_cluster_upgraded.load(Ordering::Relaxed) {
-            return Ok(());
-        }
-        let view = self.node.cluster.view();
-        let old = view.cluster.nodes.iter().find(|info| {
-            info.state != NodeState::Removed && parse_version(&info.version) < Some(GATEWAYS_SINCE)
-        });
-        if let Some(old) = old {
-            let (node, version) = (old.node, &old.version);
-            let why = format!("cannot serve S3 or HTTP while node {node} runs dfs {version}");
-            return Err(Error::unavailable(why).hint("upgrade all nodes to 0.17 or newer"));
-        }
-        self.is_cluster_upgraded.store(true, Ordering::Relaxed);
-        Ok(())
+        self.node.cluster.ensure_ready()
     }
 }

@@ -17,7 +17,7 @@ mod chunk_disks;
 pub(crate) mod clone_check;
 mod components;
 pub(crate) mod config;
-mod data_dir;
+pub(crate) mod data_dir;
 pub(crate) mod handle;
 mod lost_db;
 mod preflight;

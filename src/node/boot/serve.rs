@@ -9,6 +9,7 @@ use crate::boot::config::NodeConfig;
 use crate::boot::data_dir::{Opened, open};
 use crate::boot::handle::NodeHandle;
 use crate::boot::tasks;
+use crate::cluster::feature_level::ensure_nodes_supported;
 use crate::local::OnExit;
 use crate::node::Node;
 use crate::placement::component::SplitThresholds;
@@ -172,6 +173,7 @@ async fn start(
         address,
         peers_to_monitor,
     } = advertised_address(&env, settings, listen, files.meta.node, &nodes).await?;
+    let has_just_joined = !nodes.is_empty();
     let config = NodeConfig {
         id: files.meta.node,
         cluster: files.meta.cluster,
@@ -206,6 +208,10 @@ async fn start(
     if let Some(others) = peers_to_monitor {
         let monitor = monitor_address(node.clone(), listen, others, Endpoint::local_ip_for);
         env.spawn.spawn("address", Box::pin(monitor));
+    }
+    // An old cluster admits any newer node, and removes it again unless it registers.
+    if has_just_joined && node.cluster.catch_up_with_root().await.is_ok() {
+        ensure_nodes_supported(&node.cluster.view().cluster.nodes)?;
     }
     node.register_unless_cut_off().await?;
     let disks = node.storage.chunk_store();

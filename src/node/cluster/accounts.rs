@@ -13,9 +13,6 @@ use dfs_proto::{
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-/// The first release that knows the root commands from `SetUser` on.
-const ACCOUNT_COMMANDS_SINCE: [u64; 3] = [0, 16, 0];
-
 impl Cluster {
     /// Admits nodes and users that have not been removed. A starting node admits no users until it
     /// has the routes and revocations of the root leader or, failing that, of its peers.
@@ -159,33 +156,6 @@ impl Cluster {
         })
     }
 
-    /// Checks that every node runs dfs 0.16 or newer. An older one would stop at a log entry that it
-    /// cannot decode. `what` names the action for the error message.
-    ///
-    /// # Errors
-    /// `conflict`, naming a node that has to be upgraded.
-    pub(crate) fn ensure_all_upgraded(&self, what: &str) -> Result<()> {
-        self.ensure_all_run(ACCOUNT_COMMANDS_SINCE, what)
-    }
-
-    /// Like [`Self::ensure_all_upgraded`], for any release.
-    pub(crate) fn ensure_all_run(&self, since: [u64; 3], what: &str) -> Result<()> {
-        let view = self.view();
-        let mut nodes = view.cluster.nodes.iter();
-        let Some(old) = nodes.find(|info| {
-            info.state != NodeState::Removed && parse_version(&info.version) < Some(since)
-        }) else {
-            return Ok(());
-        };
-        let (node, version) = (old.node, &old.version);
-        let why = format!("cannot {what} while node {node} runs dfs {version}");
-        let hint = format!(
-            "upgrade all nodes to {}.{} or newer first",
-            since[0], since[1]
-        );
-        Err(Error::new(Code::Conflict, why).hint(hint))
-    }
-
     /// Returns the names of all users and groups. Those of removed users stay, as their files do.
     pub(crate) fn accounts(&self) -> Accounts {
         let table = &self.view().cluster.accounts;
@@ -217,20 +187,12 @@ impl Cluster {
             user: (caller.uid, caller.user.clone()),
             group: (caller.gid, view.accounts.group_name(caller.gid)),
             admin: caller.admin,
-            version: env!("CARGO_PKG_VERSION").into(),
+            version: HelloResponse::version_at(self.feature_level()),
             routes,
             nodes,
             down: self.peers.down().into_iter().collect(),
         }
     }
-}
-
-/// Parses a version such as `1.12.3`, ignoring any suffix. Returns `None` for other formats.
-pub(crate) fn parse_version(version: &str) -> Option<[u64; 3]> {
-    let plain = version.split(['-', '+']).next()?;
-    let numbers = plain.split('.').map(|part| part.parse().ok());
-    let numbers: Vec<u64> = numbers.collect::<Option<_>>()?;
-    numbers.try_into().ok()
 }
 
 fn user_removed(name: &str) -> String {

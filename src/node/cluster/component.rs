@@ -7,18 +7,14 @@ use crate::cluster::tickets::{Signer, Tickets};
 use crate::cluster::view::{ClusterState, SavedTimes, ViewCache, ticket_keys};
 use crate::local::Local;
 use crate::peers::Peers;
-use crate::replica::handle::Group;
 use crate::replica::manager::Replicas;
-use dfs_core::codec;
 use dfs_core::config::cluster::Setting;
 use dfs_core::error::Result;
 use dfs_core::limits::ADVERTISED_NODES_MAX;
-use dfs_core::types::{ClusterIncarnation, GroupId, NodeId, ReadLevel, ReplicaId, ShardTime, Uid};
+use dfs_core::types::{ClusterIncarnation, GroupId, NodeId, ReplicaId, ShardTime, Uid};
 use dfs_env::Env;
 use dfs_net::Endpoint;
-use dfs_proto::{ClusterView, FaultReport, GroupLocation, NodeAddress, NodeInfo};
-use dfs_shard::schema::command::Command;
-use dfs_shard::{STATE_MACHINE_VERSION, read};
+use dfs_proto::{ClusterView, FaultReport, GroupLocation, NodeAddress};
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::AtomicBool;
@@ -259,23 +255,5 @@ impl Cluster {
         location
             .map(|location| location.broken.iter().copied().collect())
             .unwrap_or_default()
-    }
-
-    /// Raises a shard's state machine version once all nodes are online and run this version. An
-    /// unresponsive node blocks the upgrade, because it may be rolling back to an older version.
-    pub(crate) async fn upgrade_state_machine(&self, shard: &Group) -> Result<()> {
-        let own = env!("CARGO_PKG_VERSION");
-        let view = self.view();
-        let online = self.online_nodes();
-        let is_upgraded = |info: &NodeInfo| info.version == own && online.contains(&info.node);
-        if view.members().count() == 0 || !view.members().all(is_upgraded) {
-            return Ok(());
-        }
-        let header = shard.read(ReadLevel::Linearizable, |view| read::header(view));
-        if header.await?.state_machine < STATE_MACHINE_VERSION {
-            let command = codec::encode(&Command::StateMachine(STATE_MACHINE_VERSION));
-            shard.raft.propose(command.into()).await?;
-        }
-        Ok(())
     }
 }

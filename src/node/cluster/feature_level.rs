@@ -1,17 +1,76 @@
-//! The cluster's feature level: the one place where a node compares versions.
+//! The cluster's feature level, which decides when new messages and log entries may be used, and
+//! the refusal of nodes that are too old.
 
 use crate::cluster::component::Cluster;
-use dfs_core::types::FeatureLevel;
-use dfs_proto::NodeState;
+use crate::replica::handle::Group;
+use dfs_core::codec;
+use dfs_core::error::{Code, Error, Result};
+use dfs_core::types::{FeatureLevel, ReadLevel};
+use dfs_proto::{NodeInfo, NodeState};
+use dfs_shard::schema::command::Command;
+use dfs_shard::{STATE_MACHINE_VERSION, read};
 
 impl Cluster {
     /// Returns the level of the oldest node that has not been removed. Nothing above it may enter a
     /// log: that node would stop at an entry that it cannot decode.
     pub(crate) fn feature_level(&self) -> FeatureLevel {
-        let view = self.view();
-        let nodes = view.cluster.nodes.iter();
-        let nodes = nodes.filter(|info| info.state != NodeState::Removed);
-        let levels = nodes.map(|info| FeatureLevel::of(&info.version));
-        levels.fold(FeatureLevel::current(), Ord::min)
+        level_of(&self.view().cluster.nodes)
     }
+
+    /// Checks that the cluster has reached a level. `what` names the action for the error message.
+    ///
+    /// # Errors
+    /// `conflict` if a node has to be upgraded first.
+    pub(crate) fn ensure_feature_level(&self, needed: FeatureLevel, what: &str) -> Result<()> {
+        let view = self.view();
+        let Some(old) = older_than(needed, &view.cluster.nodes) else {
+            return Ok(());
+        };
+        let why = format!("cannot {what} while {old}");
+        let hint = format!("upgrade all nodes to {needed} or newer first");
+        Err(Error::new(Code::Conflict, why).hint(hint))
+    }
+
+    /// Raises a shard's state machine version once all nodes are online and have this build's level.
+    /// An unresponsive node blocks the upgrade, because it may be rolling back to an older version.
+    pub(crate) async fn upgrade_state_machine(&self, shard: &Group) -> Result<()> {
+        let view = self.view();
+        let online = self.online_nodes();
+        if view.members().count() == 0
+            || !view.members().all(|info| online.contains(&info.node))
+            || level_of(&view.cluster.nodes) < FeatureLevel::current()
+        {
+            return Ok(());
+        }
+        let header = shard.read(ReadLevel::Linearizable, |view| read::header(view));
+        if header.await?.state_machine < STATE_MACHINE_VERSION {
+            let command = codec::encode(&Command::StateMachine(STATE_MACHINE_VERSION));
+            shard.raft.propose(command.into()).await?;
+        }
+        Ok(())
+    }
+}
+
+/// Checks that this build can run beside these nodes.
+///
+/// # Errors
+/// `failed`, naming a node from before [`FeatureLevel::OLDEST`].
+pub(crate) fn ensure_nodes_supported(nodes: &[NodeInfo]) -> Result<()> {
+    older_than(FeatureLevel::OLDEST, nodes).map_or(Ok(()), |old| Err(Error::too_old(old)))
+}
+
+/// Returns the level of a cluster of these nodes; at most that of this build.
+pub(crate) fn level_of(nodes: &[NodeInfo]) -> FeatureLevel {
+    let levels = not_removed(nodes).map(|info| FeatureLevel::of(&info.version));
+    levels.fold(FeatureLevel::current(), Ord::min)
+}
+
+/// Describes the first node that is below a level.
+fn older_than(level: FeatureLevel, nodes: &[NodeInfo]) -> Option<String> {
+    let old = not_removed(nodes).find(|info| FeatureLevel::of(&info.version) < level)?;
+    Some(format!("node {} runs dfs {}", old.node, old.version))
+}
+
+fn not_removed(nodes: &[NodeInfo]) -> impl Iterator<Item = &NodeInfo> {
+    nodes.iter().filter(|info| info.state != NodeState::Removed)
 }

@@ -1,6 +1,7 @@
 //! Finds the leader of a group and sends requests to it.
 
 use crate::cluster::component::Cluster;
+use crate::cluster::feature_level::ensure_nodes_supported;
 use crate::cluster::hedge::{HEDGE_AFTER, first_response};
 use dfs_core::codec;
 use dfs_core::error::{Code, Error, Result};
@@ -193,11 +194,12 @@ impl Cluster {
     ) -> Result<RootReply> {
         let command: RootCommand = codec::decode(command)?;
         let root = self.replicas.ensure_root_leader()?;
-        if let RootCommand::NodeStarted(info) = &command
-            && info.node != from
-        {
-            let error = format!("node {from} cannot act for node {}", info.node);
-            return Err(Error::new(Code::Denied, error));
+        if let RootCommand::NodeStarted(info) = &command {
+            if info.node != from {
+                let error = format!("node {from} cannot act for node {}", info.node);
+                return Err(Error::new(Code::Denied, error));
+            }
+            ensure_nodes_supported(std::slice::from_ref(info))?;
         }
         match root.propose(command).await {
             Err(error) if error.code.is_retryable() || error.may_have_happened => Err(error),

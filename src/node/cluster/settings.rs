@@ -4,14 +4,10 @@
 use crate::cluster::component::Cluster;
 use dfs_core::config::cluster::{Setting, Values};
 use dfs_core::error::{Error, Result};
+use dfs_core::types::FeatureLevel;
 use dfs_proto::{NodeInfo, SettingsInfo, StoredSettings};
 use dfs_root::RootCommand;
 use std::time::Duration;
-
-/// The first release that knows `RootCommand::SetSettings`.
-const SETTINGS_SINCE: [u64; 3] = [0, 19, 0];
-/// The first release that knows `RootCommand::AllocateUserShard`.
-pub(crate) const USER_SHARDS_SINCE: [u64; 3] = [0, 22, 0];
 
 impl Cluster {
     /// Returns the value of a setting that applies on this node.
@@ -51,9 +47,8 @@ impl Cluster {
         }
         let value = value.map(|text| setting.parse(text)).transpose()?;
         let before = self.settings_info().await?;
-        self.ensure_all_run(SETTINGS_SINCE, "change a setting")?;
         if setting == Setting::UserShards {
-            self.ensure_all_run(USER_SHARDS_SINCE, "limit the shards of users")?;
+            self.ensure_feature_level(FeatureLevel::V0_22, "limit the shards of users")?;
         }
         let mut new = before.cluster.clone();
         new.set(setting, value);

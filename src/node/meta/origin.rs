@@ -71,7 +71,7 @@ impl Meta {
         let local = |origin| self.read_dir_path(origin, dir);
         let ask = |origin| self.ask_leader(origin, local, call::FindDir { origin, dir });
         let (shard, path) = search(origin, ask).await?.ok_or(Reason::DirRemoved)?;
-        if !self.is_unchecked(caller) {
+        if !caller.admin {
             let user = caller.principal();
             let query = Query::MayFindDir { user, dir };
             if self.coordinator.send_query(shard, query).await? != Ok(Response::MayFindDir(true)) {
@@ -79,13 +79,6 @@ impl Meta {
             }
         }
         Ok(ClientResponse::Dir { shard, path })
-    }
-
-    /// Returns whether requests by id need no permission check: the caller is an administrator, or
-    /// some node could not check yet, so that no shard does.
-    pub(super) fn is_unchecked(&self, caller: &Caller) -> bool {
-        let upgraded = || self.cluster.ensure_all_upgraded("check permissions");
-        caller.admin || upgraded().is_err()
     }
 
     /// Applies a pin to every shard that may have pages of its version. Later splits copy it.

@@ -18,14 +18,14 @@ const TRACE_STEPS_MAX: u32 = 4_096;
 
 impl Meta {
     /// Exchanges a ticket, which may have expired, for a fresh one, if no check is needed for that.
-    /// Any other caller gets the same ticket back, so that an older client can use it up.
+    /// Any other caller gets the same ticket back.
     pub(crate) fn renew_ticket(
         &self,
         caller: &Caller,
         ticket: &ReadTicket,
     ) -> Result<ClientResponse> {
         let signer = self.cluster.signer(caller.uid);
-        let renewed = match self.is_unchecked(caller) {
+        let renewed = match caller.admin {
             true => (signer.authenticate(ticket)).and_then(|()| signer.sign(ticket.right)),
             false => signer.verify(ticket).map(|()| *ticket),
         };

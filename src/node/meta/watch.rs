@@ -193,9 +193,9 @@ impl Meta {
 }
 
 /// Returns whether a poll has failed because the replica lags. The leader has accepted the watch's
-/// start, so it has that revision and a state machine version that serves watchers.
+/// start, so it has that revision.
 fn is_behind(error: &Error) -> bool {
-    error.is(Reason::Watch(WatchEnd::Future)) || error.is(Reason::Watch(WatchEnd::Unsupported))
+    error.is(Reason::Watch(WatchEnd::Future))
 }
 
 /// Runs a linearizable read on a state that has the rows of every transaction committed before:

@@ -14,12 +14,11 @@ use dfs_core::codec;
 use dfs_core::error::{Code, Error, Reason, Result};
 use dfs_core::types::{Ack, ChunkHash, Epoch, GroupId, ReadLevel, SessionId, ShardTime, UploadId};
 use dfs_proto::{
-    ClientResponse, LockTokens, MultipartStep, Mutation, ObjectStep, Op, OpResult, Proof,
-    is_deferred, redirect_deferred,
+    ClientResponse, MultipartStep, Mutation, ObjectStep, Op, OpResult, Proof, is_deferred,
+    redirect_deferred,
 };
 use dfs_shard::schema::command::{CHUNK_PIN_MS, Request};
 use dfs_shard::schema::cross_shard::{ChildTrash, CrossShard};
-use dfs_shard::schema::records::Header;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -62,7 +61,6 @@ impl Meta {
         let shard = self.replicas.shard(shard)?;
         ensure_leader(&shard)?;
         validate_mutation(&mutation)?;
-        ensure_supported(&shard, &mutation).await?;
         ensure_marker_metadata_supported(&shard, &mutation).await?;
         mutation.session = user_scoped_session(caller, mutation.session);
         // Only the leader may set this field.
@@ -329,37 +327,8 @@ impl Meta {
     }
 }
 
-/// Rejects what the shard's state machine version lacks. The shard may have a replica that cannot
-/// decode such an operation, and would ignore lock tokens.
-async fn ensure_supported(shard: &Group, mutation: &Mutation) -> Result<()> {
-    let needs_leases = has_lease_ops(mutation) || mutation.extensions.contains::<LockTokens>();
-    let needs_objects = mutation.ops.iter().any(Op::needs_objects);
-    let needs_posix = (mutation.ops.iter()).any(|op| matches!(op, Op::Posix { .. }));
-    let missing = |header: &Header| {
-        if needs_posix && !header.has_posix() {
-            Some(Reason::PosixUnsupported)
-        } else if needs_objects && !header.has_objects() {
-            Some(Reason::ObjectsUnsupported)
-        } else if needs_leases && !header.checks_access() {
-            Some(Reason::LeasesUnsupported)
-        } else {
-            None
-        }
-    };
-    if !(needs_leases || needs_objects || needs_posix)
-        || missing(&shard.applied_header()?).is_none()
-    {
-        return Ok(());
-    }
-    // A new leader may not have applied the upgrade yet.
-    let header = shard.read(ReadLevel::Linearizable, |view| {
-        dfs_shard::read::header(view)
-    });
-    missing(&header.await?).map_or(Ok(()), |reason| Err(reason.into()))
-}
-
-/// Rejects the metadata of a key `d/` before state machine version 6. The error is `usage` without
-/// a reason, like that of an older leader that cannot decode the request.
+/// Rejects the metadata of a key `d/` before state machine version 6. The shard may have a
+/// replica that cannot decode it.
 async fn ensure_marker_metadata_supported(shard: &Group, mutation: &Mutation) -> Result<()> {
     let has_metadata = |op: &Op| match op.plain() {
         Op::Object(op) => matches!(op.step, ObjectStep::PutDirMarkerWith { .. }),
@@ -375,8 +344,7 @@ async fn ensure_marker_metadata_supported(shard: &Group, mutation: &Mutation) ->
     if header.await?.has_isolation() {
         return Ok(());
     }
-    let why = "a directory keeps no S3 metadata until all nodes run version 0.22 or later";
-    Err(Error::usage(why).hint("upgrade the remaining nodes"))
+    Err(Reason::UnknownRequest.into())
 }
 
 /// Returns the cached reply of a request that could not be proposed, or else the reason. A retry

@@ -222,8 +222,8 @@ impl Repair {
                     .await?
             }
         };
-        ensure_result_count(&response.referenced, asked)?;
-        Ok(response.referenced)
+        ensure_result_count(&response, asked)?;
+        Ok(response)
     }
 }
 

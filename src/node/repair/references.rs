@@ -5,9 +5,8 @@ use crate::repair::component::Repair;
 use crate::replica::handle::Group;
 use dfs_core::error::{Code, Error, Result};
 use dfs_core::types::{ChunkHash, Epoch, GroupId, NodeId, ReadLevel};
-use dfs_proto::call::{ReferencePage, References};
+use dfs_proto::call::ReferencePage;
 use dfs_shard::read;
-use dfs_shard::schema::keys;
 use dfs_shard::state::transactions::prepared_chunks;
 use dfs_store::meta::ReadView as StoreView;
 use futures::future::join_all;
@@ -31,20 +30,17 @@ impl Repair {
         &self,
         group: GroupId,
         hashes: Vec<ChunkHash>,
-    ) -> Result<References> {
+    ) -> Result<Vec<bool>> {
         let shard = self.replicas.shard(group)?;
         shard.proposer.barrier().await?;
         // A recovered group may have forgotten files, or a whole child shard. The operator may
         // still want their chunks.
         let is_held = self.cluster.is_recovering();
         let read = move |view: &StoreView| {
-            Ok(References {
-                referenced: match is_held {
-                    true => vec![true; hashes.len()],
-                    false => read::are_referenced(view, &hashes)?,
-                },
-                uploads: crate::storage::has_rows(view, keys::UPLOADS)?,
-            })
+            if is_held {
+                return Ok(vec![true; hashes.len()]);
+            }
+            read::are_referenced(view, &hashes)
         };
         shard.read(ReadLevel::Linearizable, read).await
     }

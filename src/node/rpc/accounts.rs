@@ -45,7 +45,7 @@ impl Node {
                 }
                 let owner = (!caller.admin).then(|| caller.user.clone());
                 let command = RootCommand::RemoveAccessKey { id, owner };
-                self.change_accounts("remove a key", command).await?;
+                self.change_accounts(command).await?;
                 Ok(AccountResponse::KeyRemoved)
             }
             AccountRequest::CheckKey { id, secret } => {
@@ -93,14 +93,9 @@ impl Node {
         Ok(keys)
     }
 
-    /// Proposes a command that needs all nodes to be upgraded. `what` names it for the error.
-    pub(super) async fn change_accounts(
-        &self,
-        what: &str,
-        command: RootCommand,
-    ) -> Result<RootOutput> {
+    /// Proposes a change of users, groups, keys or tokens.
+    pub(super) async fn change_accounts(&self, command: RootCommand) -> Result<RootOutput> {
         self.cluster.catch_up_with_root().await?;
-        self.cluster.ensure_all_upgraded(what)?;
         self.cluster.root_command(command).await
     }
 
@@ -108,7 +103,7 @@ impl Node {
         // A primary group becomes part of a certificate.
         Subject::user("user", &name, false)?;
         let command = RootCommand::AddGroup { name, gid };
-        match self.change_accounts("add a group", command).await? {
+        match self.change_accounts(command).await? {
             RootOutput::Group(gid) => Ok(AdminResponse::GroupAdded(gid)),
             _ => Err(Error::failed("unexpected reply to adding a group")),
         }
@@ -128,7 +123,6 @@ impl Node {
         if let Ok(root) = self.replicas.ensure_root_leader() {
             return list_tokens_as_leader(&root).await;
         }
-        self.cluster.ensure_all_upgraded("list the tokens")?;
         (self.cluster.call_root_leader(call::Tokens, REQUEST_TIMEOUT)).await
     }
 }

@@ -125,7 +125,7 @@ impl Node {
             AdminRequest::SetUser(change) => {
                 let done = format!("changed user {}", change.name);
                 let command = RootCommand::SetUser(change);
-                self.change_accounts("change a user", command).await?;
+                self.change_accounts(command).await?;
                 Ok(AdminResponse::Done(done))
             }
             AdminRequest::Diagnose(node) => {
@@ -136,13 +136,13 @@ impl Node {
             AdminRequest::AddGroup { name, gid } => self.add_group(name, gid).await,
             AdminRequest::RemoveGroup(gid) => {
                 let command = RootCommand::RemoveGroup(gid);
-                self.change_accounts("remove a group", command).await?;
+                self.change_accounts(command).await?;
                 Ok(AdminResponse::Done(format!("removed group {gid}")))
             }
             AdminRequest::Tokens => self.list_tokens().await.map(AdminResponse::Tokens),
             AdminRequest::RemoveToken(id) => {
                 let command = RootCommand::RemoveToken(id);
-                self.change_accounts("remove a token", command).await?;
+                self.change_accounts(command).await?;
                 Ok(AdminResponse::Done(format!("removed token {id:016x}")))
             }
             AdminRequest::RemoveUser(name) => {

@@ -13,7 +13,7 @@ use crate::user_limits::rates::Bill;
 use bytes::Bytes;
 use dfs_core::codec;
 use dfs_core::error::compat;
-use dfs_core::error::{Code, Error, Result};
+use dfs_core::error::{Code, Error, Reason, Result};
 use dfs_core::limits::PACK_CHUNK_BYTES_MAX;
 use dfs_core::types::{Ack, ChunkRange, FeatureLevel};
 use dfs_net::{Incoming, Peer, Stream};
@@ -36,12 +36,13 @@ pub(super) async fn serve(node: Arc<Node>, mut incoming: Incoming) -> Result<()>
         let Some(frame) = stream.recv_frame().await.inspect_err(count)? else {
             return Ok(());
         };
-        match decode(frame, from.0) {
+        let decoded = decode(frame, from.0)
+            .and_then(|decoded| check_version(&decoded.0, &incoming.version).map(|()| decoded));
+        match decoded {
             Ok(decoded) => decoded,
             Err(error) => return reject(stream, error, &incoming.version).await,
         }
     };
-    note_version(&call, &incoming.version);
     let (started, mut sample) = (node.env.clock.now(), Sample::of(&call));
     let record = |sample, failure| {
         let took = node.env.clock.now().saturating_sub(started);
@@ -110,7 +111,10 @@ fn decode(frame: Bytes, peer: &Peer) -> Result<(ClientRequest, Audited, Option<S
 }
 
 /// Notes the client's version if the request is a hello, for all shards or for one.
-fn note_version(call: &ClientRequest, known: &ClientVersion) {
+///
+/// # Errors
+/// `Reason::OtherProtocol`, which no client retries, if the client is too old.
+fn check_version(call: &ClientRequest, known: &ClientVersion) -> Result<()> {
     /// A longer request is not a hello, and is not decoded here.
     const HELLO_BYTES_MAX: usize = 128;
     let version = match call {
@@ -125,6 +129,16 @@ fn note_version(call: &ClientRequest, known: &ClientVersion) {
     };
     if let Some(version) = version {
         known.get_or_init(|| version);
+    }
+    let oldest = FeatureLevel::OLDEST;
+    match known.get() {
+        Some(level) if *level < oldest => Err(Error {
+            reason: Some(Reason::OtherProtocol),
+            ..Error::failed(format!(
+                "this client is dfs {level}; upgrade it to {oldest} or newer"
+            ))
+        }),
+        _ => Ok(()),
     }
 }
 
@@ -329,7 +343,7 @@ mod tests {
 
     #[test]
     fn an_old_client_gets_no_reason_that_it_cannot_decode() {
-        use dfs_core::error::Reason::{self, OverBudget, StalePath, TooManyExtents};
+        use dfs_core::error::Reason::{OverBudget, StalePath, TooManyExtents};
         let received = |version: &str, response| -> ClientResponse {
             let version = version.to_owned();
             let hello = ClientRequest::ForShard {
@@ -337,7 +351,7 @@ mod tests {
                 request: codec::encode(&ClientRequest::Hello { version }).into(),
             };
             let known = ClientVersion::new();
-            note_version(&hello, &known);
+            check_version(&hello, &known).unwrap();
             codec::decode(&encoded(response, None, &known)).unwrap()
         };
         let rejected = |reason: Reason| ClientResponse::Mutated {
@@ -358,6 +372,27 @@ mod tests {
         }
         for response in [rejected(OverBudget), failed(Some(OverBudget))] {
             assert_eq!(received("0.22.0", response.clone()), response);
+        }
+        let unknown = ClientRequest::decode(&[codec::FORMAT, 127]).unwrap_err();
+        for (version, reason) in [("0.22.0", None), ("0.23.0", Some(Reason::UnknownRequest))] {
+            let expected = Error {
+                reason,
+                ..unknown.clone()
+            };
+            assert!(expected.is_unknown_request() && expected.code == Code::Usage);
+            let response = received(version, ClientResponse::Failed(unknown.clone()));
+            assert_eq!(response, ClientResponse::Failed(expected));
+        }
+        assert!(!Error::usage("a bad path").is_unknown_request());
+    }
+
+    #[test]
+    fn a_client_before_0_21_is_refused_from_its_hello_on() {
+        let known = ClientVersion::new();
+        let version = "0.20.0".into();
+        for request in [ClientRequest::Hello { version }, ClientRequest::Accounts] {
+            let error = check_version(&request, &known).unwrap_err();
+            assert!(error.message.contains("upgrade it to 0.21"), "{error}");
         }
     }
 

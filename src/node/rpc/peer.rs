@@ -9,7 +9,7 @@ use dfs_core::error::compat;
 use dfs_core::error::{Error, Result};
 use dfs_core::types::{NodeId, ReadLevel, Subject};
 use dfs_net::Stream;
-use dfs_proto::call::{PinVersion, ReferencePage, References};
+use dfs_proto::call::{PinVersion, ReferencePage};
 use dfs_proto::{NodeHeartbeat, PeerRequest, PeerResponse};
 use std::sync::Arc;
 
@@ -124,13 +124,10 @@ impl Node {
                 Ok(PeerResponse::Done)
             }
             PeerRequest::Referenced { group, hashes } => {
-                let References {
-                    referenced,
-                    uploads,
-                } = self.repair.check_chunks_referenced(group, hashes).await?;
+                let referenced = self.repair.check_chunks_referenced(group, hashes).await?;
                 Ok(PeerResponse::Referenced {
                     referenced,
-                    uploads,
+                    uploads: true,
                 })
             }
             PeerRequest::ListAssigned {

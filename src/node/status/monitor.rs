@@ -3,7 +3,6 @@
 //!
 //! The root leader monitors the cluster. While the root group is unavailable, every node does.
 
-use crate::cluster::accounts::parse_version;
 use crate::replica::handle::RootGroup;
 use crate::status::component::Status;
 use crate::status::events::changes::{Facts, compare, is_without_root};
@@ -13,9 +12,7 @@ use crate::status::events::records::records;
 use crate::worker::{Errors, Worker};
 use dfs_core::error::{Code, Error, Result};
 use dfs_core::types::GroupId;
-use dfs_proto::{
-    ClusterEvent, ClusterStatus, EventPage, EventQuery, EventSeverity, NodeState, call,
-};
+use dfs_proto::{ClusterEvent, ClusterStatus, EventPage, EventQuery, EventSeverity, call};
 use dfs_root::RootCommand;
 use std::sync::Arc;
 use std::time::Duration;
@@ -37,8 +34,6 @@ const LATE_AFTER: Duration = Duration::from_secs(3);
 const HEALTH_AGE_MAX: Duration = Duration::from_secs(10);
 /// Timeout for storing events, and for reading them from the root leader.
 const ROOT_TIMEOUT: Duration = Duration::from_secs(2);
-/// The first version that applies [`RootCommand::AppendEvents`].
-const EVENTS_SINCE: [u64; 3] = [0, 19, 0];
 
 /// Logs and stores the changes of the cluster's health.
 pub(crate) struct MonitorWorker {
@@ -135,18 +130,10 @@ impl MonitorWorker {
         if self.pending.is_empty() || status.cluster.is_cut_off() {
             return Ok(());
         }
-        let is_upgraded = status.ensure_events_supported().is_ok();
         let Some(root) = status.replicas.initialized_root() else {
             self.pending.clear();
             return Ok(());
         };
-        if !is_upgraded {
-            if !root.raft.is_leader() {
-                // The next leader reports for itself.
-                self.pending.clear();
-            }
-            return Ok(());
-        }
         self.catch_up(&root)?;
         if self.pending.is_empty() {
             return Ok(());
@@ -241,10 +228,6 @@ impl Status {
         });
         let cause = match from_leader.await {
             Ok(page) => return Ok(page),
-            // A leader of version 0.18 cannot decode the call.
-            Err(error) if error.code == Code::Usage => {
-                self.ensure_events_supported().err().unwrap_or(error)
-            }
             Err(error) => error,
         };
         let (node, why) = (self.local.id, cause.message);
@@ -260,9 +243,7 @@ impl Status {
     pub(crate) async fn events_as_leader(&self, query: EventQuery) -> Result<EventPage> {
         let root = self.replicas.ensure_root_leader()?;
         root.raft.read_barrier().await?;
-        let mut page = self.local_events(query)?;
-        page.note = self.ensure_events_supported().err().map(|it| it.message);
-        Ok(page)
+        self.local_events(query)
     }
 
     fn local_events(&self, query: EventQuery) -> Result<EventPage> {
@@ -283,20 +264,6 @@ impl Status {
             page.pending = pending;
         }
         Ok(page)
-    }
-
-    /// Checks that all nodes can apply [`RootCommand::AppendEvents`].
-    fn ensure_events_supported(&self) -> Result<()> {
-        let view = self.cluster.view();
-        let nodes = view.cluster.nodes.iter();
-        let mut nodes = nodes.filter(|info| info.state != NodeState::Removed);
-        match nodes.find(|info| parse_version(&info.version) < Some(EVENTS_SINCE)) {
-            Some(old) => Err(Error::unavailable(format!(
-                "events are logged but not stored while node {} runs dfs {}",
-                old.node, old.version
-            ))),
-            None => Ok(()),
-        }
     }
 
     async fn within_timeout<T>(&self, call: impl Future<Output = Result<T>>) -> Result<T> {

@@ -52,7 +52,8 @@ impl Status {
         extensions
     }
 
-    /// Describes this node's problems as version 0.18 expects them, one message per problem.
+    /// Returns the message of each problem of this node.
+    #[cfg(test)]
     pub(crate) fn health_warnings(&self) -> Vec<String> {
         let problems = self.own_problems().into_iter();
         problems.map(|(_, what)| what).collect()

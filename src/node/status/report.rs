@@ -84,7 +84,7 @@ impl Status {
             clean_epoch: self.repair.clean_epoch(),
             has_ca_kek: self.auth.identity().has_ca_kek(),
             corruption: self.corruption_reports(),
-            reasons: self.health_warnings(),
+            reasons: Vec::new(),
             is_unreachable: false,
             awaiting_repair: (self.replicas.awaiting_repair().into_iter())
                 .map(|(group, ..)| group)

@@ -1,18 +1,17 @@
 //! Access keys as a gateway uses them: from the id to the secret and a restricted caller.
 
-use crate::boot::handle::NodeHandle;
 use crate::caller::Caller;
 use crate::node::Node;
 use crate::tests::support::ops::mutation;
 use crate::tests::{TestProcess, run};
 use dfs_core::codec;
 use dfs_core::error::{Code, Result};
-use dfs_core::types::{Ack, DfsPath, GroupId, NodeId, ReadLevel, Replacement, SecretKey};
+use dfs_core::types::{Ack, DfsPath, GroupId, ReadLevel, Replacement, SecretKey};
 use dfs_env::sim::SimDisk;
 use dfs_net::Peer;
 use dfs_proto::{
     AccountRequest, AccountResponse, AdminRequest, AttrChanges, ClientRequest, ClientResponse,
-    NewKey, NewUser, NodeInfo, Op, TokenRole, UserChange,
+    NewKey, NewUser, Op, TokenRole, UserChange,
 };
 use dfs_root::RootCommand;
 use std::time::Duration;
@@ -210,38 +209,6 @@ fn a_key_has_no_rights_that_its_creator_or_its_user_lacks() {
         let (id, _) = (create(node, &lesser_certificate, new_key(3, "/")).await).unwrap();
         let (_, caller) = node.auth.open_access_key(&id).await.unwrap();
         assert!(!caller.admin);
-        process.stop();
-    });
-}
-
-#[test]
-fn no_new_command_is_proposed_while_a_node_is_too_old_for_it() {
-    run(async {
-        let process = TestProcess::start(&SimDisk::new(3)).await.unwrap();
-        let (node, admin) = (&process.node, Caller::first_admin());
-        let mut view = node.cluster.view().cluster.clone();
-        view.nodes.push(NodeInfo {
-            node: NodeId(2),
-            version: "0.15.1".into(),
-            ..view.nodes[0].clone()
-        });
-        view.version += 100;
-        node.cluster.install_view(view).await.unwrap();
-        let handle = NodeHandle::new(node.clone(), "127.0.0.1:1".parse().unwrap());
-        assert_eq!(
-            handle.open_key("A").await.unwrap_err().code,
-            Code::Unavailable
-        );
-        for request in [
-            ClientRequest::Account(AccountRequest::CreateKey(new_key(1, "/"))),
-            ClientRequest::Account(AccountRequest::RemoveKey("A".into())),
-            ClientRequest::Admin(AdminRequest::RemoveToken(1)),
-            ClientRequest::Admin(AdminRequest::SetUser(UserChange::default())),
-        ] {
-            let refused = node.handle_client_request(&admin, request).await;
-            let error = refused.unwrap_err();
-            assert!(error.message.ends_with("node 2 runs dfs 0.15.1"), "{error}");
-        }
         process.stop();
     });
 }

@@ -11,6 +11,7 @@ mod join;
 mod leadership;
 mod maintenance;
 mod missing_chunks;
+mod old_versions;
 mod peers;
 mod proofs;
 mod raft_snapshot;

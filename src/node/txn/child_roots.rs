@@ -10,9 +10,8 @@ use crate::txn::finish::{PreparedTxns, join_bounded};
 use crate::txn::plan::{Denials, Obstacle};
 use crate::txn::step::{must_retry, unexpected_response};
 use dfs_core::error::{Reason, Result};
-use dfs_core::types::{DfsPath, DirOrigin, GroupId, ReadLevel};
+use dfs_core::types::{DfsPath, DirOrigin, GroupId};
 use dfs_proto::{ObjectStep, Op, Rejection};
-use dfs_shard::read;
 use dfs_shard::schema::command::Request;
 use dfs_shard::schema::cross_shard::Remount;
 use dfs_shard::txn::query::{Query, Response};
@@ -46,7 +45,7 @@ impl Coordinator {
         if frozen.is_ok() {
             keys = self.count_keys(request, &mut asked).await?;
         }
-        self.check_child_roots(shard, request, known, asked).await?;
+        self.check_child_roots(request, known, asked).await?;
         match keys.is_empty() {
             true => frozen,
             false => Err(Obstacle::NotEmpty(keys)),
@@ -100,13 +99,12 @@ impl Coordinator {
 
     async fn check_child_roots(
         &self,
-        shard: &Group,
         request: &Request,
         known: &Denials,
         mut unlinked: Vec<Remount>,
     ) -> Result<(), Obstacle> {
         unlinked.retain(Remount::unlinks_root);
-        if unlinked.is_empty() || !is_restricted(shard, request).await? {
+        if unlinked.is_empty() || request.user.admin {
             return Ok(());
         }
         let ops = &request.mutation.ops;
@@ -134,16 +132,6 @@ impl Coordinator {
             false => Err(Obstacle::Denied(found)),
         }
     }
-}
-
-/// Returns whether permissions restrict a request. Only then do all nodes know the queries about
-/// them.
-pub(super) async fn is_restricted(shard: &Group, request: &Request) -> Result<bool> {
-    if request.user.admin {
-        return Ok(false);
-    }
-    let header = shard.read(ReadLevel::Stale, |view| read::header(view));
-    Ok(header.await?.checks_access())
 }
 
 /// Returns the shards that are removed from `top` or below it, each with whether `top` is its root.

@@ -6,7 +6,6 @@
 //! counters afterwards.
 
 use crate::caller::ADMIN_UID;
-use crate::cluster::settings::USER_SHARDS_SINCE;
 use crate::replica::clock::Leadership;
 use crate::replica::handle::Group;
 use crate::txn::coordinator::Coordinator;
@@ -16,7 +15,7 @@ use crate::txn::reconcile::RECONCILE_INTERVAL;
 use dfs_core::config::cluster::Setting;
 use dfs_core::error::{Code, Error, Reason, Result};
 use dfs_core::limits::REQUEST_TIMEOUT;
-use dfs_core::types::{DfsPath, GroupId, NodeId, ReadLevel, Uid};
+use dfs_core::types::{DfsPath, FeatureLevel, GroupId, NodeId, ReadLevel, Uid};
 use dfs_proto::{OpResult, call};
 use dfs_raft::RaftGroup;
 use dfs_root::{RootCommand, RootOutput};
@@ -232,10 +231,7 @@ impl Coordinator {
         let view = self.cluster.view();
         let mut accounts = view.cluster.accounts.users.iter();
         let is_admin = user == ADMIN_UID || accounts.any(|it| it.uid == user && it.admin);
-        let upgraded = self
-            .cluster
-            .ensure_all_run(USER_SHARDS_SINCE, "count shards");
-        if is_admin || upgraded.is_err() {
+        if is_admin || self.cluster.feature_level() < FeatureLevel::V0_22 {
             return RootCommand::AllocateShard { nodes };
         }
         let max = self.cluster.setting(Setting::UserShards);

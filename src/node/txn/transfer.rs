@@ -4,7 +4,6 @@
 //! off first, so that only its mount point moves.
 
 use crate::replica::handle::Group;
-use crate::txn::child_roots::is_restricted;
 use crate::txn::coordinator::Coordinator;
 use crate::txn::finish::{PreparedTxns, StagedTree};
 use crate::txn::plan::{CrossRename, Plan};
@@ -78,7 +77,7 @@ impl Coordinator {
         for (index, shard) in &plan.remote {
             parts.entry(*shard).or_default().insert(*index, None);
         }
-        let is_restricted = !plan.renames.is_empty() && is_restricted(shard, request).await?;
+        let is_restricted = !plan.renames.is_empty() && !request.user.admin;
         let transfers = &Transfers {
             coordinator: self,
             shard: shard.id,

@@ -1,5 +1,5 @@
 //! The requests with which an operator plans and follows changes of the nodes, and changes the
-//! cluster's settings. Since 0.19. Append variants, never reorder. The CLI prints [`Impact`] as
+//! cluster's settings. Append variants, never reorder. The CLI prints [`Impact`] as
 //! JSON, so its field names must not change.
 
 use dfs_core::config::cluster::Values;

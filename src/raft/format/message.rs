@@ -53,7 +53,7 @@ pub(crate) enum Request {
     Snapshot(SnapshotHeader),
     /// Asks the replica to quiesce until there is activity.
     Quiesce(QuiesceRequest),
-    /// Asks the leader for a read index. Since version 0.16.
+    /// Asks the leader for a read index.
     ReadIndex,
 }
 

@@ -27,8 +27,8 @@ impl RaftGroup {
     /// linearizable. Concurrent calls share one request to the leader.
     ///
     /// # Errors
-    /// On a follower, `redirect` if the leader is unknown, gives no read index (as version 0.15
-    /// never does) or is too far ahead. On the leader, as [`read_barrier`](Self::read_barrier).
+    /// On a follower, `redirect` if the leader is unknown, gives no read index or is too far ahead.
+    /// On the leader, as [`read_barrier`](Self::read_barrier).
     pub async fn follower_read_barrier(&self, staleness: Duration) -> Result<()> {
         self.ensure_not_suspended()?;
         if self.is_fresh_within(staleness) {

@@ -96,7 +96,7 @@ pub(crate) fn create(
         origin,
         ..entries::new_dir(caller, inode)
     };
-    let is_shared = attrs::inherit_group(batch, location, &mut record.attrs);
+    let is_shared = attrs::inherit_group(location, &mut record.attrs);
     attrs::apply(batch, caller, &mut record.attrs, Kind::Dir, changes)?;
     if is_shared {
         record.attrs.mode |= SET_GID;

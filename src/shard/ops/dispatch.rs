@@ -18,9 +18,6 @@ pub(crate) fn run_op(batch: &mut WriteBatch<'_>, caller: &Caller<'_>, op: &Op) -
 
 fn dispatch(batch: &mut WriteBatch<'_>, caller: &Caller<'_>, op: &Op) -> StepResult<OpOutput> {
     ensure_mounted(batch)?;
-    if op.needs_objects() && !batch.header().has_objects() {
-        return reject(Reason::ObjectsUnsupported);
-    }
     match op {
         Op::Mkdir {
             path,

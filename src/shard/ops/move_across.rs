@@ -183,10 +183,9 @@ fn apply_half(
         (Some(arrived), None, false) if half.is_target => {
             (arrived, Change::Created(arrived.kind()))
         }
-        (None, Some(left), false) if !half.is_target => match batch.header().checks_access() {
-            true => (left, Change::MovedOut { to: to.to_string() }),
-            false => (left, Change::Removed),
-        },
+        (None, Some(left), false) if !half.is_target => {
+            (left, Change::MovedOut { to: to.to_string() })
+        }
         _ => return reject(OUTDATED),
     };
     // The target has both trees. The source, which usually coordinates, could not pass a rejection

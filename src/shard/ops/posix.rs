@@ -35,9 +35,6 @@ pub(crate) fn check(
     (op, options): (&Op, &PosixOptions),
     half: Option<&Move>,
 ) -> StepResult<()> {
-    if !batch.header().has_posix() {
-        return reject(Reason::PosixUnsupported);
-    }
     let address = address_of(op)?;
     if half.is_none_or(|half| !half.is_target) {
         let entry = options.entry.or(expected_id(op));

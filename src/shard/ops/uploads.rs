@@ -101,9 +101,7 @@ pub(crate) fn stage(
 /// Lets an upload expire `ttl_ms` from now.
 fn renewed(mut row: Upload, header: &Header, ttl_ms: u64) -> Upload {
     row.expires = header.time.plus_ms(ttl_ms);
-    if header.has_granted_ttl() {
-        row.extensions.set(&GrantedTtl(ttl_ms));
-    }
+    row.extensions.set(&GrantedTtl(ttl_ms));
     row
 }
 

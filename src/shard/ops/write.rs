@@ -46,8 +46,6 @@ struct Writer<'a> {
     found: Option<StoredEntry>,
     /// The kind of the new version.
     kind: Kind,
-    /// The shard's state machine version tells a file's owner from other users.
-    has_owners: bool,
     /// The write changes the content of a regular file, if there is one, rather than replacing it.
     keeps_generation: bool,
 }
@@ -72,7 +70,7 @@ pub(crate) fn write(
     };
     let keeps_generation = match &write.body {
         Body::Replace { .. } => caller.posix.is_some_and(|options| options.keeps_generation),
-        Body::Edit(_) => batch.header().has_posix(),
+        Body::Edit(_) => true,
         Body::Special(_) => false,
     };
     let writer = Writer {
@@ -82,7 +80,6 @@ pub(crate) fn write(
         object: None,
         found: uploads::find_writable(batch, caller, &location, (write.precondition, kind))?,
         kind,
-        has_owners: batch.header().checks_access(),
         keeps_generation,
         location,
     };
@@ -133,7 +130,6 @@ pub(crate) fn write_object(
         object: Some(object.fields),
         found: uploads::find_writable(batch, caller, &location, (precondition, Kind::File))?,
         kind: Kind::File,
-        has_owners: true,
         keeps_generation: false,
         location,
     };
@@ -188,7 +184,7 @@ impl Writer<'_> {
     /// Returns whether the caller writes to a file of another user.
     fn is_foreign(&self) -> bool {
         let is_own = |file: &FileInfo| self.caller.user.owns(&file.attrs);
-        self.has_owners && !self.current().is_none_or(is_own)
+        !self.current().is_none_or(is_own)
     }
 
     /// Returns whether the write replaces another user's entry by the right to remove its name. The
@@ -326,7 +322,7 @@ impl Writer<'_> {
                 (size, None, Content::Special(special))
             }
         };
-        let mut attrs = self.base_attrs(batch, inode);
+        let mut attrs = self.base_attrs(inode);
         attrs::apply_to_version(batch, self.caller, &mut attrs, self.kind, &self.changes())?;
         if let Some(fields) = &self.object {
             attrs.extensions.extend(fields);
@@ -351,7 +347,7 @@ impl Writer<'_> {
     }
 
     /// Returns the attributes of the new version before the write's own changes.
-    fn base_attrs(&self, batch: &WriteBatch<'_>, inode: Inode) -> Attrs {
+    fn base_attrs(&self, inode: Inode) -> Attrs {
         let (kind, parent) = (self.kind, self.location.parent_permissions().mode);
         let default_mode = match kind {
             Kind::Symlink => 0o777,
@@ -362,7 +358,7 @@ impl Writer<'_> {
         let Some(current) = self.current().filter(|_| !self.takes_over()) else {
             let id = self.current().map_or(FileId(inode.0), |old| old.attrs.id);
             let mut attrs = attrs::new(self.caller, id, default_mode);
-            attrs::inherit_group(batch, &self.location, &mut attrs);
+            attrs::inherit_group(&self.location, &mut attrs);
             return attrs;
         };
         let mut attrs = current.attrs.clone();

@@ -121,7 +121,7 @@ pub fn uploads_due(
 /// Returns the records of the implicit directories that hold nothing.
 pub fn dirs_due(view: &dyn KeyspaceRead, from: Option<Bytes>, scan_limit: usize) -> Result<Due> {
     let header = header(view)?;
-    if !header.has_objects() || dir_record(view, header.root)?.stats.implicit_dirs == 0 {
+    if dir_record(view, header.root)?.stats.implicit_dirs == 0 {
         return Ok(Due::default());
     }
     let (now, never) = (ShardTime(0), ShardTime(u64::MAX));

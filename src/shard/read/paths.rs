@@ -93,10 +93,7 @@ impl<'a> UserView<'a> {
             return Err(Reason::WrongShard.at(path));
         }
         let header = header(view)?;
-        let user = match header.checks_access() {
-            true => self.user,
-            false => &UNCHECKED,
-        };
+        let user = self.user;
         let denied = |reason: Reason| reason.at(path);
         user.search_above(link.as_ref()).map_err(denied)?;
         let mut at = header.root;

@@ -114,7 +114,7 @@ pub enum MaintenanceTask {
     /// Drops the records of locks and advisory locks with these keys if they have expired.
     DropLeases(Vec<Bytes>),
     /// Drops the directories whose records have these keys, and then their ancestors, if they are
-    /// implicit and hold nothing. Needs state machine version 3.
+    /// implicit and hold nothing.
     PruneDirs(Vec<Bytes>),
 }
 

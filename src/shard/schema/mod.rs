@@ -8,6 +8,7 @@
 //! - [`keys`]: the key layout of all tables.
 //! - [`records`], [`txn_record`], [`leases`]: the values in those tables.
 //! - [`history`]: the suffix of a change row, and the rows of the mount log.
+//! - `version`: the supported state machine versions.
 //! - `reject`: rejections, and errors for corrupt records.
 
 pub mod command;
@@ -21,3 +22,4 @@ pub mod records;
 pub(crate) mod reject;
 pub mod steps;
 pub mod txn_record;
+mod version;

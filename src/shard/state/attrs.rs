@@ -39,13 +39,9 @@ pub(crate) fn new(caller: &Caller<'_>, id: FileId, mode: u16) -> Attrs {
 }
 
 /// Gives a new entry the group of its directory if that is set-group-id, and returns whether it is.
-pub(crate) fn inherit_group(
-    batch: &WriteBatch<'_>,
-    location: &EntryLocation,
-    attrs: &mut Attrs,
-) -> bool {
+pub(crate) fn inherit_group(location: &EntryLocation, attrs: &mut Attrs) -> bool {
     let dir = location.parent_permissions();
-    let inherits = batch.header().checks_access() && dir.mode & SET_GID != 0;
+    let inherits = dir.mode & SET_GID != 0;
     if inherits {
         attrs.gid = dir.gid;
     }
@@ -122,17 +118,12 @@ pub(crate) fn apply(
         return reject(Reason::Invalid(Invalid::Mode));
     }
     let before = attrs.clone();
-    let follows_linux = batch.header().checks_access();
-    let has_new_owner = change_owner(caller.user, attrs, changes)?;
-    let clears_set_id = match follows_linux {
-        true => sets_owner(changes) && kind != Kind::Dir,
-        false => has_new_owner && kind == Kind::File,
-    };
-    if clears_set_id {
+    change_owner(caller.user, attrs, changes)?;
+    if sets_owner(changes) && kind != Kind::Dir {
         attrs.mode &= !SET_ID_BITS;
     }
     let mut mode = changes.mode.apply(attrs.mode);
-    if follows_linux && sets_mode(changes) {
+    if sets_mode(changes) {
         // As in chmod(2), a user who is not in the group drops this bit without an error.
         mode &= !(forbidden_bits(caller.user, attrs) & SET_GID);
     }
@@ -151,9 +142,10 @@ pub(crate) fn apply(
         let old = blobs::xattrs(batch, attrs.xattrs)?;
         batch.charge(XATTR_COST * old.0.len() as u64)?;
         batch.charge_extents(bytes_as_extents(old.bytes() as u64))?;
-        let mut new = match follows_linux && !caller.user.admin {
-            true => changed_visible_xattrs(&old, change)?,
-            false => changed_xattrs(&old, change)?,
+        let mut new = if caller.user.admin {
+            changed_xattrs(&old, change)?
+        } else {
+            changed_visible_xattrs(&old, change)?
         };
         if batch.header().has_isolation() && !caller.user.owns(&before) {
             keep_owner_xattrs(kind, &old, change, &mut new)?;
@@ -182,7 +174,7 @@ pub(crate) fn apply_to_version(
     changes: &AttrChanges,
 ) -> StepResult<()> {
     let mut stripped = None;
-    if attrs.xattrs.is_some() && batch.header().has_posix() {
+    if attrs.xattrs.is_some() {
         let mut xattrs = blobs::xattrs(batch, attrs.xattrs)?;
         batch.charge(XATTR_COST * xattrs.0.len() as u64)?;
         // `apply` charges for those that it changes.
@@ -201,9 +193,9 @@ pub(crate) fn apply_to_version(
     Ok(())
 }
 
-/// Sets the owner and the group. Returns whether either is different now. As in chown(2), a user
-/// who is no administrator may only choose among their own groups.
-fn change_owner(user: &Principal, attrs: &mut Attrs, changes: &AttrChanges) -> StepResult<bool> {
+/// Sets the owner and the group. As in chown(2), a user who is no administrator may only choose
+/// among their own groups.
+fn change_owner(user: &Principal, attrs: &mut Attrs, changes: &AttrChanges) -> StepResult<()> {
     let uid = changes.uid.filter(|uid| *uid != attrs.uid);
     let gid = changes.gid.filter(|gid| *gid != attrs.gid);
     let is_own_gid = gid.is_none_or(|gid| user.is_member(gid));
@@ -211,7 +203,7 @@ fn change_owner(user: &Principal, attrs: &mut Attrs, changes: &AttrChanges) -> S
         return reject(Reason::OnlyAdminGivesAway);
     }
     (attrs.uid, attrs.gid) = (uid.unwrap_or(attrs.uid), gid.unwrap_or(attrs.gid));
-    Ok(uid.is_some() || gid.is_some())
+    Ok(())
 }
 
 /// Returns the set-id bits that would make a file run as a user or group other than the caller's.

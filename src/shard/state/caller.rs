@@ -1,7 +1,6 @@
 //! Pure: the user on whose behalf an operation runs.
 
 use crate::schema::command::Principal;
-use crate::schema::records::Header;
 use dfs_core::types::{Timestamp, TxnId};
 use dfs_proto::{LockToken, PosixOptions};
 
@@ -35,10 +34,12 @@ impl<'a> Caller<'a> {
         }
     }
 
-    /// Returns the same caller, checked if the shard with this header checks access.
-    pub fn checked_in(&self, header: &Header) -> Caller<'a> {
-        let checked = header.checks_access();
-        Caller { checked, ..*self }
+    /// Returns the same caller, whose permissions and locks are checked.
+    pub fn checked(&self) -> Caller<'a> {
+        Caller {
+            checked: true,
+            ..*self
+        }
     }
 
     /// Returns the same caller, for a change that is part of a transaction.

@@ -94,10 +94,7 @@ fn write(
         change,
         txn: caller.txn,
     };
-    let row = match header.checks_access() {
-        true => encode(&(row, codec::FORMAT, details)),
-        false => encode(&row),
-    };
+    let row = encode(&(row, codec::FORMAT, details));
     let revision = header.revision.next();
     header.revision = revision;
     header.changes_bytes = header.changes_bytes.wrapping_add(row.len() as u64);

@@ -1,7 +1,7 @@
 //! Pure: the POSIX permission bits, as Linux evaluates them. Reads and changes share these
 //! predicates; `ops::access` applies them to the operations of the state machine.
 
-use crate::schema::records::{Header, Inherited, ParentLink};
+use crate::schema::records::{Inherited, ParentLink};
 use crate::schema::steps::Principal;
 use dfs_core::error::Reason;
 use dfs_core::types::{Attrs, Gid, Uid};
@@ -17,46 +17,6 @@ pub const SEARCH: u16 = 0o1;
 pub(crate) const STICKY: u16 = 0o1000;
 /// On a directory: new entries get its group, and new directories this bit too.
 pub(crate) const SET_GID: u16 = 0o2000;
-
-/// The first state machine version that checks permissions and locks.
-const SHARED_USE_VERSION: u32 = 2;
-/// The first state machine version that has the operations on objects.
-const OBJECTS_VERSION: u32 = 3;
-/// The first state machine version that has generations and the operations of mounts.
-const POSIX_VERSION: u32 = 4;
-/// The first state machine version that stores the time to live of an upload.
-const GRANTED_TTL_VERSION: u32 = 5;
-/// The first state machine version that isolates users from each other.
-const ISOLATION_VERSION: u32 = 6;
-
-impl Header {
-    /// Returns whether the shard applies the rules of dfs 0.22, which bound the work of a request
-    /// and isolate users from each other. `docs/design/replication.md` lists them.
-    pub fn has_isolation(&self) -> bool {
-        self.state_machine >= ISOLATION_VERSION
-    }
-
-    /// Returns whether the shard stores the time to live in the row of an upload.
-    pub fn has_granted_ttl(&self) -> bool {
-        self.state_machine >= GRANTED_TTL_VERSION
-    }
-
-    /// Returns whether the shard accepts `Op::Posix`, and stores generations.
-    pub fn has_posix(&self) -> bool {
-        self.state_machine >= POSIX_VERSION
-    }
-
-    /// Returns whether the shard accepts the operations of [`Op::needs_objects`](dfs_proto::Op).
-    pub fn has_objects(&self) -> bool {
-        self.state_machine >= OBJECTS_VERSION
-    }
-
-    /// Returns whether the shard checks permissions and has locks. It does not until all nodes of
-    /// the cluster run a build that can.
-    pub fn checks_access(&self) -> bool {
-        self.state_machine >= SHARED_USE_VERSION
-    }
-}
 
 /// The attributes that decide who may access a file or directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -370,17 +370,3 @@ fn owner_or_remover_undeletes_and_owner_of_entry_or_directory_purges() {
         shard.op_as(user, purge("/d/bob"));
     }
 }
-
-/// Replicas of the previous release apply these entries too.
-#[test]
-fn shard_at_version_1_applies_its_old_rules() {
-    let mut shard = of_ann(&[("/p/", 0o2700), ("/p/f", 0o600)]);
-    shard.edit_header(|header| header.state_machine = 1);
-    let attrs = AttrChanges::mode(0o640);
-    shard.op(edited(put("/p/f", "", Supersede), |it| it.attrs = attrs));
-    assert_eq!(shard.owner_and_mode("/p/f"), (1_000, 1_000, 0o640));
-    shard.rejected_with(chmod("/p/f", 0o2755), Reason::OnlyOwnerSetsSetId);
-    shard.op(mkdir("/p/d"));
-    assert_eq!(shard.owner_and_mode("/p/d"), (1_001, 1_001, 0o755));
-    shard.op(purge("/p"));
-}

@@ -276,11 +276,6 @@ fn bad_requests_are_rejected() {
     assert_eq!(shard.send(batch), [Err(in_batch.into())]);
     shard.tokens = vec![token; REQUEST_TOKENS_MAX + 1];
     shard.rejected_with(mkdir("/x"), Reason::Invalid(Invalid::Tokens));
-
-    // Version 1 ignores the extension, like the builds that do not know it.
-    shard.edit_header(|header| header.state_machine = 1);
-    shard.mkdir("/x");
-    shard.rejected_with(lease(acquire("/y", NAME, 1)), Reason::LeasesUnsupported);
 }
 
 #[test]

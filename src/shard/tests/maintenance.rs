@@ -287,3 +287,14 @@ fn rejected_operation_does_not_affect_the_others_in_its_request() {
     assert_eq!(shard.header().revision, Revision(3));
     assert_eq!(shard.names("/a"), ["f", "g"]);
 }
+
+#[test]
+fn nothing_is_applied_to_a_shard_below_the_version_of_0_21() {
+    let mut shard = TestShard::default();
+    shard.edit_header(|header| header.state_machine = 4);
+    let error = WriteBatch::new(&shard.keyspace).err().unwrap();
+    assert!(
+        error.message.contains("upgrade through dfs 0.21"),
+        "{error}"
+    );
+}

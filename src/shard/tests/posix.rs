@@ -237,16 +237,6 @@ fn a_writer_may_touch_a_file_but_not_choose_its_time() {
 }
 
 #[test]
-fn version_3_has_neither_these_operations_nor_generations() {
-    let mut shard = TestShard::default();
-    shard.edit_header(|header| header.state_machine = 3);
-    shard.rejected_with(posix(mkdir("/d")), Reason::PosixUnsupported);
-    shard.put("/f", "x", Absent);
-    shard.op(add_line("/f"));
-    assert!(shard.file("/f").attrs.extensions.is_empty());
-}
-
-#[test]
 fn the_links_of_a_directory_are_exact_or_unknown() {
     let mut shard = TestShard::default();
     let mut links = Vec::new();

@@ -48,8 +48,6 @@ fn every_read_needs_search_permission_and_does_not_tell_what_exists() {
     }
     let at = path("/d/e/f");
     UserView::new(&shard.keyspace, &admin()).stat(&at).unwrap();
-    shard.edit_header(|header| header.state_machine = 1);
-    as_bob(&shard, |view| view.resolve(&at, None)).unwrap();
 }
 
 #[test]

@@ -241,20 +241,17 @@ fn idle_upload_expires_even_in_the_trash() {
 }
 
 #[test]
-fn the_idle_time_survives_a_change_of_the_policy_from_version_5_on() {
-    for (version, idle_ms) in [(5, 7), (4, UPLOAD_TTL_MS_DEFAULT + 7)] {
-        let mut shard = TestShard::default();
-        shard.edit_header(|header| header.state_machine = version);
-        shard.mkdir("/d");
-        let upload = shard.start_upload("/d/f", 1);
-        let policy = Policy {
-            upload_ttl_ms: Some(2 * UPLOAD_TTL_MS_DEFAULT),
-            ..Policy::default()
-        };
-        shard.op(set_policy("/d", policy));
-        let found = read::unfinished_upload(&shard.keyspace, &upload, ShardTime(shard.time + 7));
-        assert_eq!(found.unwrap().unwrap().idle_ms, idle_ms);
-    }
+fn the_idle_time_survives_a_change_of_the_policy() {
+    let mut shard = TestShard::default();
+    shard.mkdir("/d");
+    let upload = shard.start_upload("/d/f", 1);
+    let policy = Policy {
+        upload_ttl_ms: Some(2 * UPLOAD_TTL_MS_DEFAULT),
+        ..Policy::default()
+    };
+    shard.op(set_policy("/d", policy));
+    let found = read::unfinished_upload(&shard.keyspace, &upload, ShardTime(shard.time + 7));
+    assert_eq!(found.unwrap().unwrap().idle_ms, 7);
 }
 
 #[test]

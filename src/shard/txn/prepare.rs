@@ -64,7 +64,7 @@ pub(super) fn prepare(
     let (ids, next_ids) = (batch.header().ids, batch.header().next_ids);
     let caller = Caller {
         tokens,
-        ..Caller::new(&request.user, wall).checked_in(batch.header())
+        ..Caller::new(&request.user, wall).checked()
     };
     let run_op = |batch: &mut WriteBatch<'_>, at: usize| {
         let (op, half) = &request.ops[at];

@@ -175,7 +175,7 @@ pub fn respond(
             to,
             replace,
         } => {
-            let caller = Caller::new(&user, Timestamp::default()).checked_in(batch.header());
+            let caller = Caller::new(&user, Timestamp::default()).checked();
             ensure_mounted(batch)?;
             validate_target(batch, &caller, kind, &to, replace).map(|_| Response::Accepts)
         }
@@ -234,7 +234,7 @@ pub fn respond(
 }
 
 fn may_move(batch: &mut WriteBatch<'_>, user: &Principal, from: &DfsPath) -> StepResult<()> {
-    let caller = Caller::new(user, Timestamp::default()).checked_in(batch.header());
+    let caller = Caller::new(user, Timestamp::default()).checked();
     ensure_mounted(batch)?;
     let (location, found) = find_source(batch, &caller, from)?;
     authorize_source(batch, &caller, (&location, &found.entry), true)

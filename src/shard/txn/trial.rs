@@ -87,8 +87,8 @@ pub fn of_request(view: &dyn KeyspaceRead, request: &Request) -> Result<Trial> {
     }
     let mut batch = WriteBatch::new(view)?;
     batch.start_trial_budget();
-    let tokens = tokens_of(batch.header(), &request.mutation).unwrap_or_default();
-    let caller = caller_of(&batch, request, &tokens);
+    let tokens = tokens_of(&request.mutation).unwrap_or_default();
+    let caller = caller_of(request, &tokens);
     let ops = (request.mutation.ops.len(), request.mutation.atomic);
     let run_op = |batch: &mut WriteBatch<'_>, at| move_across::run_op(batch, &caller, request, at);
     Ok(run(&mut batch, ops, &request.cross_shard.not_empty, run_op)?.0)
@@ -111,8 +111,8 @@ pub fn forbidden_ops(
     let mut batch = WriteBatch::new(view)?;
     batch.start_trial_budget();
     batch.advance_time(now);
-    let tokens = tokens_of(batch.header(), &request.mutation).unwrap_or_default();
-    let (caller, mut forbidden) = (caller_of(&batch, request, &tokens), BTreeSet::new());
+    let tokens = tokens_of(&request.mutation).unwrap_or_default();
+    let (caller, mut forbidden) = (caller_of(request, &tokens), BTreeSet::new());
     move_across::begin(&mut batch, request);
     batch.attempt_all(|batch| {
         for (at, op) in request.mutation.ops.iter().enumerate() {
@@ -125,7 +125,7 @@ pub fn forbidden_ops(
             let is_forbidden = |why: Rejection| match why.reason.code() {
                 Code::Locked | Code::Denied => true,
                 Code::Busy | Code::Redirect => false,
-                _ => op.needs_objects() || why.reason == Reason::StalePath,
+                _ => op.is_for_objects() || why.reason == Reason::StalePath,
             };
             if result.is_err_and(is_forbidden) {
                 forbidden.insert(at);
@@ -136,12 +136,8 @@ pub fn forbidden_ops(
     Ok(forbidden)
 }
 
-fn caller_of<'a>(
-    batch: &WriteBatch<'_>,
-    request: &'a Request,
-    tokens: &'a [LockToken],
-) -> Caller<'a> {
-    let caller = Caller::new(&request.user, Timestamp::default()).checked_in(batch.header());
+fn caller_of<'a>(request: &'a Request, tokens: &'a [LockToken]) -> Caller<'a> {
+    let caller = Caller::new(&request.user, Timestamp::default()).checked();
     Caller { tokens, ..caller }
 }
 

@@ -108,9 +108,6 @@ pub(super) fn authorize(
     scope: &WatchScope,
     mut visit: impl FnMut(FileId),
 ) -> Result<Found> {
-    if !header.checks_access() {
-        return Err(ended(WatchEnd::Unsupported));
-    }
     if read::is_removed(view)? {
         return Ok(Found::Elsewhere);
     }

@@ -10,7 +10,7 @@ use dfs_client::{
     Client, DirtyBudget, GetOptions, HandleOptions, NoProgress, OpIds, Overwrite, PutOptions,
     XattrChange, admin,
 };
-use dfs_core::error::{Code, Error, Reason, Result};
+use dfs_core::error::{Code, Error, Result};
 use dfs_core::types::{
     ChunkHash, Content, DfsPath, ETag, FileId, FileInfo, ReadLevel, Replacement, Special,
 };
@@ -225,9 +225,7 @@ impl Editor<'_> {
                 writes.push(async move { handle.commit().await.map(|etag| (etag, half, data)) });
             }
         }
-        let mut results = futures::future::join_all(writes).await;
-        // The shard may not be upgraded yet.
-        results.retain(|it| !it.as_ref().is_err_and(|e| e.is(Reason::PosixUnsupported)));
+        let results = futures::future::join_all(writes).await;
         let mut committed = results.into_iter().collect::<Result<Vec<_>>>()?;
         committed.sort_by_key(|(etag, ..)| etag.version);
         for (etag, half, data) in committed {

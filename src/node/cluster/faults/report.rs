@@ -1,19 +1,16 @@
 //! Publishes this node's faults, asks other nodes for theirs, and decides whether this node is ready
 //! for the clients of its gateways.
 
-use crate::cluster::accounts::parse_version;
 use crate::cluster::component::Cluster;
 use crate::peers::unanswered::DOWN_AFTER;
 use dfs_core::error::{Error, Result};
-use dfs_core::types::{GroupId, NodeId};
+use dfs_core::types::{FeatureLevel, GroupId, NodeId};
 use dfs_proto::{Fault, FaultReport, call};
 use futures::future::join_all;
 use std::collections::BTreeMap;
 use std::time::Duration;
 use tokio::time::timeout;
 
-/// The first version that decodes [`call::Faults`].
-const FAULTS_SINCE: [u64; 3] = [0, 22, 0];
 /// Time that a node has to report its faults, including the time to connect to it. It needs no disk.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(1);
 /// Time that it gives to the nodes that it pings meanwhile.
@@ -130,11 +127,11 @@ impl Cluster {
     }
 
     async fn ask_faults_of(&self, node: NodeId, ping: Vec<NodeId>) -> Result<PeerFaults> {
-        let version = self
+        let level = self
             .view()
             .node(node)
-            .and_then(|info| parse_version(&info.version));
-        if version >= Some(FAULTS_SINCE) {
+            .map(|info| FeatureLevel::of(&info.version));
+        if level >= Some(FeatureLevel::V0_22) {
             let request = call::Faults { ping };
             let (report, reached) = self.peers.call(node, request, REPORT_TIMEOUT).await?;
             let reached = Some(reached);

@@ -3,7 +3,7 @@
 use crate::repair::component::Repair;
 use crate::repair::space::answer::CYCLE_WAIT_MAX;
 use crate::repair::space::tally::Tally;
-use dfs_core::error::{Code, Error, Result};
+use dfs_core::error::{Error, Result};
 use dfs_core::types::{ChunkHash, GroupId, NodeId};
 use dfs_proto::call;
 use dfs_proto::space::{DiskUse, SpaceAnswer, SpaceCount, SpaceQuery, WalkCursor};
@@ -184,8 +184,8 @@ impl Repair {
                     self.cluster.call_leader(group, call, PAGE_TIMEOUT).await
                 }
             };
-            // A shard without a quorum, or a leader of an older version, stays so for long.
-            let may_pass = |error: &Error| error.code != Code::Usage && error.reason.is_none();
+            // A shard without a quorum stays so for long.
+            let may_pass = |error: &Error| error.reason.is_none();
             match (answer, delays.next()) {
                 (Err(error), Some(ms)) if may_pass(&error) => {
                     tokio::time::sleep(Duration::from_millis(ms)).await;
@@ -202,9 +202,5 @@ pub(super) fn unexpected_answer() -> Error {
 
 /// Says why a node, a shard or the cluster could not be counted.
 pub(super) fn not_counted(what: impl std::fmt::Display, error: &Error) -> String {
-    match error.code {
-        // A node cannot decode a request that is newer than the node.
-        Code::Usage => format!("{what} cannot be counted until all nodes run dfs 0.19 or newer"),
-        _ => format!("{what} cannot be counted ({})", error.message),
-    }
+    format!("{what} cannot be counted ({})", error.message)
 }

@@ -212,12 +212,7 @@ fn add_reported(subject: &str, heartbeat: &NodeHeartbeat, checks: &mut Vec<Healt
         let what = format!("{subject}: {reason}");
         checks.push(warning("corruption", subject, what, CORRUPTION_HINT));
     }
-    match heartbeat.extensions.get() {
-        Some(ReportedChecks(reported)) => checks.extend(reported),
-        // A node of version 0.18 has no codes.
-        None => checks.extend(heartbeat.reasons.iter().map(|reason| {
-            let what = format!("{subject}: {reason}");
-            warning("unclassified", subject, what, "")
-        })),
+    if let Some(ReportedChecks(reported)) = heartbeat.extensions.get() {
+        checks.extend(reported);
     }
 }

@@ -201,8 +201,7 @@ fn the_copies_of_an_offline_node_have_no_place_among_two_nodes() {
 fn findings_with_one_code_and_subject_are_one_check() {
     let mut world = World::new();
     world.heartbeat(2).corruption = (1..=6).map(|number| number.to_string()).collect();
-    world.heartbeat(3).reasons.push("an old problem".into());
-    assert_eq!(world.checks(), ["corruption node 2", "unclassified node 3"]);
+    assert_eq!(world.checks(), ["corruption node 2"]);
     let expected = "node 2: 1; node 2: 2; node 2: 3; node 2: 4; and 2 more";
     assert_eq!(world.status().checks[0].message, expected);
 }

@@ -77,7 +77,7 @@ fn a_node_without_a_working_disk_rejects_chunks_and_serves_metadata() {
         tokio::time::sleep(Duration::from_secs(2)).await;
         let heartbeat = node.status.build_heartbeat().await;
         assert!(rejects_chunks(&heartbeat) && !is_full(&heartbeat));
-        let reasons = heartbeat.reasons.join("; ");
+        let reasons = node.status.health_warnings().join("; ");
         assert!(reasons.contains("disk /one has failed"), "{reasons}");
         let error = put_chunk(&process, &data).await.unwrap_err();
         assert_eq!(error.code, Code::NoSpace, "{error}");

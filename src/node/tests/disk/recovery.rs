@@ -82,7 +82,7 @@ fn every_chunk_counts_as_referenced_until_the_recovery_is_finished() {
         let is_referenced = async || {
             let (repair, hashes) = (&process.node.repair, vec![ChunkHash::of(b"forgotten")]);
             let found = repair.check_chunks_referenced(GroupId::FIRST, hashes).await;
-            found.unwrap().referenced == [true]
+            found.unwrap() == [true]
         };
         recover(&process).await.unwrap();
         assert!(is_referenced().await);

@@ -27,9 +27,6 @@ pub(crate) fn apply(
     caller: &Caller<'_>,
     op: &LeaseOp,
 ) -> StepResult<OpOutput> {
-    if !batch.header().checks_access() {
-        return reject(Reason::LeasesUnsupported);
-    }
     let effect = match op {
         LeaseOp::Acquire {
             path,

@@ -9,7 +9,7 @@
 use crate::ops::leases::subject::{Subject, entry_at};
 use crate::schema::cross_shard::{CrossShard, Move};
 use crate::schema::leases::Lease;
-use crate::schema::records::{Entry, Header};
+use crate::schema::records::Entry;
 use crate::schema::reject::{OpError, StepResult, reject};
 use crate::state::caller::Caller;
 use crate::state::intents::ensure_mounted;
@@ -30,8 +30,8 @@ use dfs_proto::{
 /// # Errors
 /// The rejection for tokens that cannot be decoded or are too many. Ignoring them would let a
 /// former holder commit.
-pub(crate) fn tokens_of(header: &Header, mutation: &Mutation) -> Result<Vec<LockToken>, Reason> {
-    if !mutation.extensions.contains::<LockTokens>() || !header.checks_access() {
+pub(crate) fn tokens_of(mutation: &Mutation) -> Result<Vec<LockToken>, Reason> {
+    if !mutation.extensions.contains::<LockTokens>() {
         return Ok(Vec::new());
     }
     match mutation.extensions.get() {

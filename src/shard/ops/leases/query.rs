@@ -143,7 +143,7 @@ fn read_at<T>(
 ) -> Result<T> {
     let mut batch = WriteBatch::new(view)?;
     batch.advance_time(now);
-    let caller = Caller::new(user, Timestamp::default()).checked_in(batch.header());
+    let caller = Caller::new(user, Timestamp::default()).checked();
     let found = batch.attempt(|batch| {
         ensure_mounted(batch)?;
         read(batch, &caller)

@@ -13,9 +13,7 @@ use dfs_store::KeyspaceRead;
 
 /// Records, at the newest revision, what has happened to the shard itself.
 pub(crate) fn record_own(batch: &mut WriteBatch<'_>, row: &OwnMount) {
-    if batch.header().checks_access() {
-        batch.put(keys::own_mount(batch.header().revision), encode(row));
-    }
+    batch.put(keys::own_mount(batch.header().revision), encode(row));
 }
 
 /// Records what a revision has done to the mount point at an absolute path.
@@ -26,9 +24,6 @@ pub(crate) fn record_child(
     path: &str,
     change: MountChange,
 ) -> Result<()> {
-    if !batch.header().checks_access() {
-        return Ok(());
-    }
     let path = path.strip_prefix(&*batch.prefix()?).map(str::to_owned);
     let path = path.ok_or_else(|| corrupt_record("a mount point is outside its shard"))?;
     let key = keys::child_mount(revision, shard, change == MountChange::Mounted);

@@ -26,12 +26,12 @@ pub(crate) use cached::ResolvedDir;
 
 use crate::schema::keys;
 use crate::schema::payload::SplitOff;
-use crate::schema::records::{Header, STATE_MACHINE_VERSION, decode, encode};
+use crate::schema::records::{Header, decode, encode};
 use crate::schema::reject::{OpError, StepResult, corrupt_record};
 use crate::state::write_batch::remount_log::RemountLog;
 use bytes::Bytes;
 use cached::{DirCache, DirUndo};
-use dfs_core::error::{Error, Result};
+use dfs_core::error::Result;
 use dfs_core::types::{Inode, ShardTime};
 use dfs_proto::Rejection;
 use dfs_store::{Change, KeyspaceRead, VisitRecord};
@@ -93,14 +93,7 @@ impl<'v> WriteBatch<'v> {
             .get(&keys::header())?
             .ok_or_else(|| corrupt_record("the shard's header is missing"))?;
         let header: Header = decode(&bytes)?;
-        if header.state_machine > STATE_MACHINE_VERSION {
-            return Err(Error::failed(format!(
-                "the shard is at state machine version {}, but this build supports only up to \
-                 {STATE_MACHINE_VERSION}",
-                header.state_machine
-            ))
-            .hint("start a newer build on this node"));
-        }
+        header.ensure_supported()?;
         Ok(WriteBatch {
             intents: has_intents(view)?,
             intent_dirs: None,

@@ -248,8 +248,11 @@ fn reason_encoding_is_stable() {
         Reason::Deferred,
         Reason::TooManyUserShards { max: 1 },
     ];
-    let counts = [&first, &second, &third, &fourth, &fourth].map(Vec::len);
-    golden_by_version("reasons", counts, [&fourth[..], &added].concat());
+    let sixth = [&fourth[..], &added].concat();
+    // No shard stores this one, so it has needed no state machine version 7.
+    let added = [Reason::UnknownRequest];
+    let counts = [&first, &second, &third, &fourth, &fourth, &sixth].map(Vec::len);
+    golden_by_version("reasons", counts, [&sixth[..], &added].concat());
 }
 
 fn reasons_of_version_2() -> Vec<Reason> {

@@ -356,7 +356,7 @@ fn locks_stop_every_change_of_a_key() {
 }
 
 #[test]
-fn objects_need_version_3_and_are_not_part_of_a_batch() {
+fn objects_are_not_part_of_a_batch() {
     let mut shard = bucket();
     shard.put("/b/f", "x", Absent);
     let batch = shard.atomic(vec![
@@ -367,14 +367,6 @@ fn objects_need_version_3_and_are_not_part_of_a_batch() {
         shard.send(batch)[0],
         Err(Reason::Invalid(Invalid::ObjectInBatch).into())
     );
-    shard.edit_header(|header| header.state_machine = 2);
-    for op in [
-        put_object("/b/g", "x", Absent),
-        put("/b/f", "y", Exists),
-        rename_object("/b/f", "/b/g", Any, Absent),
-    ] {
-        shard.rejected_with(op, Reason::ObjectsUnsupported);
-    }
 }
 
 #[test]

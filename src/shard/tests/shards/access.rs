@@ -123,14 +123,13 @@ fn participant_checks_when_it_prepares_and_modes_wait_for_the_decision() {
 fn version_is_not_raised_between_prepare_and_commit() {
     let mut set = ShardSet::with(&[], &["/s"]);
     let shard = set.at("/s");
-    set.edit_header(shard, |header| header.state_machine = 1);
-    set.client.user = bob();
+    set.edit_header(shard, |header| header.state_machine = 5);
     let pending = set.prepare(vec![mkdir("/x"), mkdir("/s/x")], true).unwrap();
     let raise = |set: &mut ShardSet| {
-        set.apply(shard, &Command::StateMachine(2));
+        set.apply(shard, &Command::StateMachine(6));
         read::header(&set.state(shard)).unwrap().state_machine
     };
-    assert_eq!(raise(&mut set), 1);
+    assert_eq!(raise(&mut set), 5);
     assert!(set.complete(&pending).iter().all(Result::is_ok));
-    assert_eq!(raise(&mut set), 2);
+    assert_eq!(raise(&mut set), 6);
 }

@@ -3,7 +3,7 @@
 use crate::read;
 use crate::schema::command::{MaintenanceTask, Principal};
 use crate::schema::keys;
-use crate::schema::records::{ChangeRow, decode};
+use crate::schema::records::ChangeRow;
 use crate::schema::steps::{RecoveryStep, TxnStep};
 use crate::testing::{
     TestShard, admin, bob, mkdir, mkdir_all, path, put, remove, rename, set_attrs, undelete,
@@ -14,7 +14,7 @@ use dfs_core::error::{Code, Error, Reason, Result, WatchEnd};
 use dfs_core::types::Replacement::{Exchange, Never, Posix};
 use dfs_core::types::{ClusterId, FileId, GroupId, Kind, Precondition, Revision, Timestamp};
 use dfs_proto::watch::{
-    Answer, Cursor, EventKind, Point, Purpose, Question, Role, Sequencer, WatchEvent, WatchQuery,
+    Answer, Cursor, EventKind, Point, Purpose, Question, Sequencer, WatchEvent, WatchQuery,
     WatchScope,
 };
 use dfs_proto::{AttrChanges, EntryInfo, Op, Removal};
@@ -336,35 +336,20 @@ fn a_replica_that_is_behind_the_watcher_does_not_deny_it() {
 }
 
 #[test]
-fn version_1_writes_nothing_for_watchers_and_serves_none() {
-    let mut set = ShardSet::new();
-    set.edit_header(FIRST, |header| header.state_machine = 1);
-    set.op(mkdir("/w"));
-    set.split("/w").unwrap();
-    let (key, row) = set
-        .records(FIRST)
+fn a_change_row_of_version_1_is_history_that_is_gone() {
+    let mut shard = crate::testing::TestShard::default();
+    shard.mkdir("/w");
+    let row = shard
+        .keyspace
         .0
-        .into_iter()
-        .rfind(|(key, _)| key[0] == keys::CHANGES)
+        .get_mut(&keys::change(Revision(1)))
         .unwrap();
-    assert!(decode::<ChangeRow>(&row).is_ok(), "{key:?}");
-    assert!(
-        set.records(FIRST)
-            .0
-            .keys()
-            .all(|key| key[0] != keys::MOUNT_LOG)
-    );
+    *row = crate::schema::records::encode(&ChangeRow::decode(row).unwrap());
     let scope = WatchScope {
         path: path("/"),
         recursive: false,
     };
-    let found = position(&set.state(FIRST), &admin(), &scope, Point::Now);
-    assert!(found.unwrap_err().is(Reason::Watch(WatchEnd::Unsupported)));
-
-    set.edit_header(FIRST, |header| header.state_machine = 2);
-    let found = position(&set.state(FIRST), &admin(), &scope, Point::Now);
-    assert_eq!(found.unwrap().role, Role::Owner);
-    let older = changes(&set.state(FIRST), &admin(), &scope, Revision(0));
+    let older = changes(&shard.keyspace, &admin(), &scope, Revision(0));
     assert_eq!(older.unwrap_err().code, Code::HistoryGone);
 }
 

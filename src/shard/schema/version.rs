@@ -1,0 +1,38 @@
+//! Pure: the state machine versions that this build applies, and the rules that they enable.
+
+use crate::schema::records::{Header, STATE_MACHINE_VERSION};
+use dfs_core::error::{Error, Result};
+
+/// The version of dfs 0.21. Records that earlier versions wrote stay readable.
+const STATE_MACHINE_VERSION_MIN: u32 = 5;
+/// The first version that isolates users from each other.
+const ISOLATION_VERSION: u32 = 6;
+
+impl Header {
+    /// Returns whether the shard applies the rules of dfs 0.22, which bound the work of a request
+    /// and isolate users from each other. `docs/design/replication.md` lists them.
+    pub fn has_isolation(&self) -> bool {
+        self.state_machine >= ISOLATION_VERSION
+    }
+
+    /// Checks that this build has the rules of the shard's version. A replica that applied an entry
+    /// by other rules would diverge.
+    ///
+    /// # Errors
+    /// `failed` if the version is too old or too new.
+    pub fn ensure_supported(&self) -> Result<()> {
+        let version = self.state_machine;
+        let state = || format!("shard {} is at state machine version {version}", self.group);
+        if version < STATE_MACHINE_VERSION_MIN {
+            return Err(Error::too_old(state()));
+        }
+        if version > STATE_MACHINE_VERSION {
+            let why = format!(
+                "{}, but this build supports only up to {STATE_MACHINE_VERSION}",
+                state()
+            );
+            return Err(Error::failed(why).hint("start a newer build on this node"));
+        }
+        Ok(())
+    }
+}
