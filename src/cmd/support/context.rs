@@ -6,7 +6,7 @@ use crate::args::lock_token::{LockFlag, TOKEN_VARIABLE, parse_variable};
 use crate::output::error::{Outcome, print_note, replace_hint};
 use crate::output::stdout::Output;
 use crate::support::renewal::Renewal;
-use dfs_client::{Client, ConnectOptions, FirstRead, InFlightChanges, LockToken};
+use dfs_client::{Client, ConnectOptions, FirstRead, InFlightChanges, LockToken, MemoryPool};
 use dfs_core::config::{Config, state_dir};
 use dfs_core::error::{Code, Error, Result};
 use dfs_core::limits::{REQUEST_TIMEOUT, WINDOW_BYTES_DEFAULT};
@@ -185,6 +185,8 @@ impl Context {
         // Named nodes replace the cached ones too. Falling back to those would run the command on
         // the identity's cluster when the user has named another.
         options.cluster = named.is_empty().then_some(identity.cluster()?);
+        let share_bytes = self.window_bytes().max(WINDOW_BYTES_DEFAULT);
+        options.memory = MemoryPool::new(share_bytes, share_bytes);
         options.in_flight = self.in_flight.clone();
         Ok(options)
     }

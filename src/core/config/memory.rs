@@ -40,6 +40,17 @@ impl Memory {
     pub fn frame_bytes(self) -> u64 {
         self.0 / 4
     }
+
+    /// Returns the memory for the chunks that the gateways upload. Their reads get as much. The
+    /// default holds four chunks, which keeps a single upload at full speed.
+    pub fn gateway_transfer_bytes(self) -> u64 {
+        self.0 / 16
+    }
+
+    /// Returns the memory for the request bodies that the gateways hold as a whole.
+    pub fn gateway_request_bytes(self) -> u64 {
+        self.0 / 8
+    }
 }
 
 #[cfg(test)]

@@ -1,9 +1,10 @@
 //! What a gateway needs from its node: access keys, and a client that acts for each.
 
-use crate::budget::{Budget, Quota, Share};
 use crate::metrics::Metrics;
+use crate::request_memory::{self, RequestMemory};
 use dfs_client::types::SecretKey;
 use dfs_client::{CallerInfo, Client, Code, Env, Error, KeyInfo, KeyScope, Reason, Result};
+use dfs_client::{MemoryPermit, MemoryShare};
 use futures::future::BoxFuture;
 use quick_cache::sync::Cache;
 use std::net::SocketAddr;
@@ -44,7 +45,7 @@ struct Shared {
     node: Arc<dyn LocalNode>,
     client: Client,
     keys: Cache<String, Arc<Key>>,
-    budget: Budget,
+    request_memory: RequestMemory,
     metrics: Metrics,
     stopping: CancellationToken,
 }
@@ -55,18 +56,20 @@ pub struct Key {
     secret: SecretKey,
     info: KeyInfo,
     caller: CallerInfo,
-    quota: Quota,
+    request_memory: MemoryShare,
 }
 
 impl Gateway {
-    /// Creates a gateway. `client` must have connected with the certificate of `node`.
-    pub fn new(env: Env, node: Arc<dyn LocalNode>, client: Client) -> Gateway {
+    /// Creates a gateway. `client` must have connected with the certificate of `node`. Its memory
+    /// pool gets a share of `request_bytes` for [`Key::reserve`].
+    pub fn new(env: Env, node: Arc<dyn LocalNode>, client: Client, request_bytes: u64) -> Gateway {
+        let share = client.memory().add_share("request", request_bytes);
         Gateway(Arc::new(Shared {
             env,
             node,
             client,
             keys: Cache::new(CACHED_KEYS_MAX),
-            budget: Budget::new(),
+            request_memory: RequestMemory::new(share),
             metrics: Metrics::default(),
             stopping: CancellationToken::new(),
         }))
@@ -115,7 +118,7 @@ impl Gateway {
         let info = caller.key.clone().ok_or_else(invalid_key)?;
         let key = Arc::new(Key {
             client: self.0.client.with_access_key(&info.id, &caller),
-            quota: self.0.budget.quota(caller.uid.0),
+            request_memory: self.0.request_memory.of_user(caller.uid.0),
             secret,
             info,
             caller,
@@ -169,12 +172,12 @@ impl Key {
     }
 
     /// Reserves memory for bytes of a request that are held as a whole. Call it only after the
-    /// request has proved knowledge of the secret, and while it holds no other share.
+    /// request has proved knowledge of the secret, and while it holds no other permit.
     ///
     /// # Errors
-    /// `unavailable` if the user's quota or the node's budget stays exhausted for 10 s.
-    pub async fn reserve(&self, bytes: u64) -> Result<Share> {
-        self.quota.reserve(bytes).await
+    /// `unavailable` if the share, or the user's part of it, stays exhausted for 10 s.
+    pub async fn reserve(&self, bytes: u64) -> Result<MemoryPermit> {
+        request_memory::reserve(&self.request_memory, bytes).await
     }
 }
 

@@ -10,26 +10,25 @@
 //! | `handler` | [`Handler`], and CORS |
 //! | `body` | [`RequestBody`] |
 //! | `pace` | time-outs for clients that stall or trickle |
-//! | `budget` | [`Share`]: the memory for bodies that are held as a whole |
+//! | `request_memory` | each user's memory for bodies that are held as a whole |
 //! | `metrics` | [`Metrics`]: counts connections, requests and bytes |
 //! | `gateway` | [`Gateway`]: finds an access key, and the client that acts for it |
 
 #![warn(missing_docs)]
 
 mod body;
-mod budget;
 mod connection;
 mod gateway;
 mod handler;
 mod listener;
 mod metrics;
 mod pace;
+mod request_memory;
 #[cfg(test)]
 mod tests;
 mod tls;
 
 pub use body::RequestBody;
-pub use budget::Share;
 pub use gateway::{Gateway, Key, LocalNode, error_for_caller};
 pub use handler::{Handler, Peer};
 pub use listener::Listener;

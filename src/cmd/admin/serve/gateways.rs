@@ -1,7 +1,7 @@
 //! Runs the S3 gateway and the HTTP API inside `dfs serve`.
 
-use dfs_client::{CallerInfo, Client, ClientTls, ConnectOptions};
-use dfs_core::config::GatewayConfig;
+use dfs_client::{CallerInfo, Client, ClientTls, ConnectOptions, MemoryPool};
+use dfs_core::config::{GatewayConfig, Memory};
 use dfs_core::error::{Error, Result};
 use dfs_core::types::{DfsPath, SecretKey};
 use dfs_env::Env;
@@ -29,11 +29,12 @@ pub(super) struct Gateways {
     pub(super) s3: Option<Listener>,
     tls: Option<Arc<Tls>>,
     config: GatewayConfig,
+    memory: Memory,
 }
 
 impl Gateways {
     /// Loads the certificate and binds the ports, so that a mistake shows before the node starts.
-    pub(super) fn bind(config: GatewayConfig) -> Result<Gateways> {
+    pub(super) fn bind(config: GatewayConfig, memory: Memory) -> Result<Gateways> {
         let tls = match (&config.tls_cert, &config.tls_key) {
             (Some(_), Some(_)) if config.http.or(config.s3).is_none() => {
                 let error = Error::usage("a TLS certificate was given without a gateway to use it");
@@ -63,6 +64,7 @@ impl Gateways {
             s3: config.s3.map(|at| bind("--s3", at)).transpose()?,
             tls,
             config,
+            memory,
         })
     }
 
@@ -82,14 +84,22 @@ impl Gateways {
         }
         tokio::pin!(stop);
         let tls = ClientTls::new(&node.credentials())?;
-        let options = ConnectOptions::new(local_addresses(node.listen()), tls);
+        let transfer_bytes = self.memory.gateway_transfer_bytes();
+        let memory = MemoryPool::new(transfer_bytes, transfer_bytes);
+        let mut options = ConnectOptions::new(local_addresses(node.listen()), tls);
+        options.memory = memory.clone();
         let client = tokio::select! {
             connected = Client::connect(env.clone(), options) => connected?,
             () = &mut stop => return Ok(()),
         };
-        let gateway = Gateway::new(env.clone(), Arc::new(Local(node.clone())), client.clone());
+        let gateway = Gateway::new(
+            env.clone(),
+            Arc::new(Local(node.clone())),
+            client.clone(),
+            self.memory.gateway_request_bytes(),
+        );
         let metrics = gateway.metrics().clone();
-        node.add_metrics(move |registry| metrics.register(registry));
+        node.add_metrics(move |registry| metrics.register(registry, &memory));
         let mut servers = Vec::new();
         if let Some(listener) = self.http {
             servers.push(("http", listener, dfs_gateway_http::handler(gateway.clone())));

@@ -7,8 +7,8 @@ use axum::body::{Body, BodyDataStream, HttpBody};
 use axum::extract::{FromRequest, Request};
 use bytes::Bytes;
 use dfs_client::limits::{ATOMIC_BATCH_OPS_MAX, KIB, MIB};
-use dfs_client::{Error, Result};
-use dfs_gateway_server::{Key, Share};
+use dfs_client::{Error, MemoryPermit, Result};
+use dfs_gateway_server::Key;
 use futures::{Stream, StreamExt};
 use http::StatusCode;
 use serde::de::DeserializeOwned;
@@ -101,7 +101,7 @@ impl FromRequest<Api> for NoBody {
 pub(crate) struct JsonBody<T> {
     pub(crate) value: T,
     /// Must be kept for as long as the value, or what is made of it.
-    _share: Option<Share>,
+    _share: Option<MemoryPermit>,
 }
 
 impl<T: DeserializeOwned> JsonBody<T> {

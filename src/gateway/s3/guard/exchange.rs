@@ -3,7 +3,8 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 
-use dfs_gateway_server::{Key as AccessKey, Share};
+use dfs_client::MemoryPermit;
+use dfs_gateway_server::Key as AccessKey;
 use http::StatusCode;
 use parking_lot::Mutex;
 use s3s::{S3Error, S3Result, s3_error};
@@ -28,7 +29,7 @@ pub(crate) struct Exchange {
     /// The key that the request is served as, once it has passed the guard.
     key: OnceLock<Arc<AccessKey>>,
     /// Covers what s3s holds: the XML body, or the current signed chunk.
-    share: Mutex<Option<Share>>,
+    share: Mutex<Option<MemoryPermit>>,
     /// A copy of the body so far; `None`: no copy is needed.
     copy: Mutex<Option<Vec<u8>>>,
 }
