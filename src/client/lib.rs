@@ -109,13 +109,14 @@ pub use client::Client;
 #[cfg(any(test, feature = "testing"))]
 pub use conn::transport::Bind;
 pub use download::GetOptions;
+pub use download::cache::{CacheStats, ChunkCache};
 pub use error::lacks_permission;
 pub use fs::accounts::AccountNames;
 pub use fs::batch::{BatchContent, BatchError, BatchOp};
 pub use fs::list::Pages;
 pub use fs::posix::Capacity;
 pub use fs::walk::{SortEntries, TreeWalk, WalkEntry, WalkOptions, WalkStep};
-pub use handle::{CacheStats, ChunkCache, DirtyBudget, FileHandle, FileSlice, HandleOptions};
+pub use handle::{DirtyBuffers, FileHandle, FileSlice, HandleOptions};
 pub use handle::{Follow, Refreshed};
 pub use in_flight::{InFlightChanges, PendingChange};
 pub use local::remove_part_files;

@@ -2,7 +2,9 @@
 
 use crate::support::{Node, bytes};
 use dfs_client::types::DfsPath;
-use dfs_client::{Client, ClientTls, Code, ConnectOptions, DirtyBudget, HandleOptions};
+use dfs_client::{
+    Client, ClientTls, Code, ConnectOptions, DirtyBuffers, HandleOptions, MemoryPool,
+};
 use dfs_client::{Identity, real_env};
 
 pub async fn connect(node: &Node) -> Client {
@@ -27,7 +29,7 @@ async fn edits_of_packed_and_large_chunks_round_trip() {
     let node = Node::start();
     let client = connect(&node).await;
     let options = HandleOptions {
-        dirty: DirtyBudget::new(1 << 20),
+        dirty: DirtyBuffers::new(&MemoryPool::default(), 1 << 20),
         ..HandleOptions::default()
     };
     for size in [10, 500_000, 5_000_000] {
@@ -58,7 +60,7 @@ async fn a_handle_keeps_its_content_when_the_file_is_replaced_and_moved_away() {
     node.dfs(&["shard", "split", "/b"]).ok();
     node.dfs_with(&["put", "-", "/a/f"], &mine).ok();
     let options = HandleOptions {
-        dirty: DirtyBudget::new(100_000),
+        dirty: DirtyBuffers::new(&MemoryPool::default(), 100_000),
         ..HandleOptions::default()
     };
     let mut file = client.open(&path("/a/f"), &options).await.unwrap();

@@ -27,6 +27,7 @@
 //! - `file_hash`: verification of an entire file
 
 mod batches;
+pub(crate) mod cache;
 mod cat;
 mod content;
 pub(crate) mod fetch;
@@ -36,6 +37,8 @@ mod links;
 mod options;
 pub(crate) mod piece;
 pub(crate) mod place;
+pub(crate) mod read_ahead;
+pub(crate) mod reader;
 mod sink;
 #[cfg(test)]
 mod tests;

@@ -2,26 +2,14 @@
 //! spilled. Any task may do the last two, so an idle handle cannot keep memory from a busy one.
 
 use crate::handle::place::{Place, Spilled};
+use crate::transfer::memory::{MemoryPermit, MemoryShare, PooledBuffer};
 use bytes::Bytes;
 use dfs_core::error::{Error, Result};
 use futures::FutureExt;
 use futures::future::Shared;
 use parking_lot::Mutex;
 use std::sync::Arc;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
-
-/// Allocations of the largest size that are kept for reuse, because the kernel zeroes each new page.
-const IDLE_BLOCKS_MAX: usize = 2;
-
-/// The memory of all buffers of one budget.
-pub(super) struct Memory {
-    /// In bytes.
-    pub(super) free: Arc<Semaphore>,
-    pub(super) bytes: usize,
-    /// The capacity at which a buffer stops growing.
-    pub(super) buffer_bytes_max: usize,
-    pub(super) idle: Mutex<Vec<Vec<u8>>>,
-}
+use tokio::sync::oneshot;
 
 /// Written bytes. Once it is sealed, they never change.
 pub(super) struct Buffer {
@@ -31,8 +19,8 @@ pub(super) struct Buffer {
 
 /// The permit has the buffer's capacity in bytes.
 enum State {
-    Open(OwnedSemaphorePermit, Block),
-    Sealed(OwnedSemaphorePermit, Bytes, Option<Spilling>),
+    Open(MemoryPermit, PooledBuffer),
+    Sealed(MemoryPermit, Bytes, Option<Spilling>),
     Spilled(Arc<Spilled>),
     /// Only while the state is locked.
     Changing,
@@ -55,36 +43,23 @@ pub(super) enum Pushed {
     Sealed,
 }
 
-/// An allocation that returns to its pool.
-struct Block {
-    bytes: Vec<u8>,
-    memory: Arc<Memory>,
-}
-
 impl Buffer {
     /// Returns an open buffer with the capacity of `permit`.
-    pub(super) fn new(
-        place: Arc<Place>,
-        memory: Arc<Memory>,
-        permit: OwnedSemaphorePermit,
-    ) -> Buffer {
-        let capacity = permit.num_permits();
-        let is_largest = capacity == memory.buffer_bytes_max;
-        let idle = is_largest.then(|| memory.idle.lock().pop()).flatten();
-        let bytes = idle.unwrap_or_else(|| Vec::with_capacity(capacity));
-        let state = Mutex::new(State::Open(permit, Block { bytes, memory }));
+    pub(super) fn new(place: Arc<Place>, memory: &MemoryShare, permit: MemoryPermit) -> Buffer {
+        let block = memory.buffer(permit.bytes() as usize);
+        let state = Mutex::new(State::Open(permit, block));
         Buffer { place, state }
     }
 
-    /// Adds the first bytes of `data`.
-    pub(super) fn push(&self, data: &[u8]) -> Pushed {
+    /// Adds the first bytes of `data`. The buffer is full at `bytes_max`.
+    pub(super) fn push(&self, data: &[u8], bytes_max: usize) -> Pushed {
         let State::Open(permit, block) = &mut *self.state.lock() else {
             return Pushed::Sealed;
         };
-        let (at, bytes_max) = (block.bytes.len(), block.memory.buffer_bytes_max);
+        let at = block.bytes.len();
         let len = data.len().min(bytes_max - at);
-        if at + len > permit.num_permits() {
-            return Pushed::Needs((at + len).next_power_of_two() - permit.num_permits());
+        if at + len > permit.bytes() as usize {
+            return Pushed::Needs((at + len).next_power_of_two() - permit.bytes() as usize);
         }
         block.bytes.extend_from_slice(&data[..len]);
         let (at, is_full) = (at as u64, at + len == bytes_max);
@@ -92,10 +67,10 @@ impl Buffer {
     }
 
     /// Adds to the capacity, unless the buffer has been sealed meanwhile.
-    pub(super) fn grow(&self, more: OwnedSemaphorePermit) {
+    pub(super) fn grow(&self, more: MemoryPermit) {
         if let State::Open(permit, block) = &mut *self.state.lock() {
             permit.merge(more);
-            let spare = permit.num_permits() - block.bytes.len();
+            let spare = permit.bytes() as usize - block.bytes.len();
             block.bytes.reserve_exact(spare);
         }
     }
@@ -114,9 +89,9 @@ impl Buffer {
     }
 
     /// Returns the memory that it holds, in bytes.
-    pub(super) fn memory_bytes(&self) -> usize {
+    pub(super) fn memory_bytes(&self) -> u64 {
         match &*self.state.lock() {
-            State::Open(permit, _) | State::Sealed(permit, ..) => permit.num_permits(),
+            State::Open(permit, _) | State::Sealed(permit, ..) => permit.bytes(),
             State::Spilled(_) | State::Changing => 0,
         }
     }
@@ -187,7 +162,7 @@ impl Buffer {
 impl State {
     fn seal(&mut self) {
         *self = match std::mem::replace(self, State::Changing) {
-            State::Open(permit, block) => State::Sealed(permit, Bytes::from_owner(block), None),
+            State::Open(permit, block) => State::Sealed(permit, block.freeze(), None),
             other => other,
         };
     }
@@ -198,23 +173,5 @@ impl Spilling {
     pub(super) async fn wait(self) -> Result<()> {
         let stopped = |_| Error::unavailable("the client is stopping");
         self.0.await.map_err(stopped)?
-    }
-}
-
-impl AsRef<[u8]> for Block {
-    fn as_ref(&self) -> &[u8] {
-        &self.bytes
-    }
-}
-
-impl Drop for Block {
-    fn drop(&mut self) {
-        let (memory, mut idle) = (&self.memory, self.memory.idle.lock());
-        if memory.free.available_permits() == memory.bytes {
-            idle.clear();
-        } else if self.bytes.capacity() == memory.buffer_bytes_max && idle.len() < IDLE_BLOCKS_MAX {
-            self.bytes.clear();
-            idle.push(std::mem::take(&mut self.bytes));
-        }
     }
 }

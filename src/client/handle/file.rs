@@ -1,13 +1,13 @@
 //! The file handle: opening, its attributes, and reading.
 
 use crate::client::Client;
+use crate::download::reader::Reader;
 use crate::error::lacks_permission;
-use crate::handle::budget::Filling;
 use crate::handle::content::Content;
+use crate::handle::dirty::Filling;
 use crate::handle::in_flight::InFlight;
 use crate::handle::options::HandleOptions;
 use crate::handle::place::Place;
-use crate::handle::reader::Reader;
 use crate::handle::slice::FileSlice;
 use crate::handle::version::Version;
 use crate::upload::spool::SpoolOptions;

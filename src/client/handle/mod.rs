@@ -14,15 +14,13 @@
 //! - `commit`: how it becomes a version; `plan`: the body of that write; `in_flight`: its request
 //! - `outcome`: records the reply; `rebase`: moves the handle to a newer version
 //! - `content`: what it holds, as `pieces` of each `source`; `slice`: a snapshot of a range
-//! - `buffer`: written bytes, within a `budget`; `place`: where they are spilled
-//! - `version`: a committed version; `reader` reads it through the `cache`, and ahead as
-//!   `read_ahead` decides
+//! - `buffer`: written bytes; `dirty`: when they are spilled; `place`: where to
+//! - `version`: a committed version, which `download::reader` reads
 
-mod budget;
 mod buffer;
-mod cache;
 mod commit;
 mod content;
+mod dirty;
 mod file;
 mod in_flight;
 mod options;
@@ -30,8 +28,6 @@ mod outcome;
 mod pieces;
 mod place;
 mod plan;
-mod read_ahead;
-mod reader;
 mod rebase;
 mod slice;
 mod source;
@@ -40,8 +36,7 @@ mod tests;
 mod version;
 mod write;
 
-pub use budget::DirtyBudget;
-pub use cache::{CacheStats, ChunkCache};
+pub use dirty::DirtyBuffers;
 pub use file::FileHandle;
 pub use options::HandleOptions;
 pub use rebase::{Follow, Refreshed};

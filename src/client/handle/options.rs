@@ -1,7 +1,8 @@
 //! The settings of a file handle.
 
-use crate::handle::budget::DirtyBudget;
-use crate::handle::cache::ChunkCache;
+use crate::download::cache::ChunkCache;
+use crate::handle::dirty::DirtyBuffers;
+use crate::transfer::memory::MemoryPool;
 use dfs_core::limits::MIB;
 use dfs_core::types::{Ack, FileVersion, ReadLevel};
 
@@ -17,9 +18,9 @@ pub struct HandleOptions {
     /// How far to fetch ahead of sequential reads, at most; never more than a quarter of the cache.
     /// Default: 16 MiB. 0: not at all.
     pub read_ahead_bytes: u64,
-    /// The memory for written bytes, which clones of these options share. Default: a new budget of
-    /// 64 MiB.
-    pub dirty: DirtyBudget,
+    /// The memory for written bytes, which clones of these options share. Default: 64 MiB, in a
+    /// pool of their own.
+    pub dirty: DirtyBuffers,
     /// How many copies of each chunk must be durable before a commit. Default: a quorum.
     pub ack: Ack,
     /// Behave like an open file of a POSIX file system. Default:
@@ -39,7 +40,7 @@ impl Default for HandleOptions {
             level: ReadLevel::Linearizable,
             cache: ChunkCache::new(128 * MIB),
             read_ahead_bytes: 16 * MIB,
-            dirty: DirtyBudget::new(64 * MIB),
+            dirty: DirtyBuffers::new(&MemoryPool::default(), 64 * MIB),
             ack: Ack::default(),
             posix: false,
         }

@@ -4,8 +4,8 @@
 //! groups of the base that it touches. Whole groups of any chunk are then named, and all other bytes
 //! are gathered: into the request if they are few, or else into new chunks.
 
-use crate::handle::budget::DirtyBudget;
 use crate::handle::content::Content;
+use crate::handle::dirty::DirtyBuffers;
 use crate::handle::pieces::union;
 use crate::handle::place::Place;
 use crate::handle::slice;
@@ -45,7 +45,7 @@ pub(super) struct Plan {
 pub(super) struct Planner<'a> {
     pub(super) content: &'a Content,
     pub(super) place: &'a Place,
-    pub(super) budget: &'a DirtyBudget,
+    pub(super) budget: &'a DirtyBuffers,
     /// Bytes that are gathered in any case, because they are fragmented. Often empty.
     pub(super) compacted: Range<u64>,
 }

@@ -1,10 +1,10 @@
 //! Where the bytes of a piece come from, and how they are stored there.
 
+use crate::download::cache::Purpose;
+use crate::download::reader::Reader;
 use crate::error::unexpected_response;
 use crate::handle::buffer::Buffer;
-use crate::handle::cache::Purpose;
 use crate::handle::pieces::Piece;
-use crate::handle::reader::Reader;
 use crate::handle::version::Version;
 use crate::upload::spool::Spool;
 use bytes::Bytes;

@@ -1,8 +1,8 @@
 //! A committed version of a handle's file. It is resolved only when its extents are needed.
 
+use crate::download::reader::Reader;
 use crate::handle::options::HandleOptions;
 use crate::handle::place::Place;
-use crate::handle::reader::Reader;
 use crate::version::OpenVersion;
 use dfs_core::error::{Error, Reason, Result};
 use dfs_core::types::{DfsPath, ETag, ReadLevel};

@@ -7,8 +7,8 @@ use crate::workload::cross_shard_rename::{parent_dirs, path, pause};
 use crate::workload::recorder::Recorder;
 use bytes::Bytes;
 use dfs_client::{
-    Client, DirtyBudget, GetOptions, HandleOptions, NoProgress, OpIds, Overwrite, PutOptions,
-    XattrChange, admin,
+    Client, DirtyBuffers, GetOptions, HandleOptions, MemoryPool, NoProgress, OpIds, Overwrite,
+    PutOptions, XattrChange, admin,
 };
 use dfs_core::error::{Code, Error, Result};
 use dfs_core::types::{
@@ -175,7 +175,10 @@ impl Editor<'_> {
     async fn write_at(&mut self) -> Result<()> {
         let options = HandleOptions {
             // With the smallest budget, all but the shortest writes are spilled to an upload.
-            dirty: DirtyBudget::new([0, 1 << 20][self.rng.random_range(0..2)]),
+            dirty: DirtyBuffers::new(
+                &MemoryPool::default(),
+                [0, 1 << 20][self.rng.random_range(0..2)],
+            ),
             ..HandleOptions::default()
         };
         let mut handle = self.client.open(&self.file(), &options).await?;

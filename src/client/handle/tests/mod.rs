@@ -4,12 +4,13 @@ mod posix;
 
 use crate::client::Client;
 use crate::download::GetOptions;
-use crate::handle::budget::DirtyBudget;
-use crate::handle::cache::ChunkCache;
+use crate::download::cache::ChunkCache;
+use crate::handle::dirty::DirtyBuffers;
 use crate::handle::file::FileHandle;
 use crate::handle::options::HandleOptions;
 use crate::testing::TestCluster;
 use crate::tests::{bytes, cat, path, put};
+use crate::transfer::memory::MemoryPool;
 use crate::upload::options::PutOptions;
 use dfs_core::error::Code;
 use dfs_core::limits::{BATCH_ITEMS_MAX, FILE_BYTES_MAX, GIB, GROUP_BYTES, MIB};
@@ -34,7 +35,7 @@ async fn cluster_with(data: &[u8]) -> (TestCluster, Client) {
 fn options(posix: bool) -> HandleOptions {
     HandleOptions {
         cache: ChunkCache::new(MIB),
-        dirty: DirtyBudget::new(DIRTY_BYTES),
+        dirty: DirtyBuffers::new(&MemoryPool::default(), DIRTY_BYTES),
         posix,
         ..HandleOptions::default()
     }

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use dfs_client::types::{ETag, FileId};
-use dfs_client::{AttrChanges, ChunkCache, DirtyBudget, Error, FileHandle, HandleOptions};
+use dfs_client::{AttrChanges, ChunkCache, DirtyBuffers, Error, FileHandle, HandleOptions};
 use fuser::Errno;
 use parking_lot::Mutex;
 use tokio_util::sync::CancellationToken;
@@ -72,7 +72,7 @@ impl Files {
     pub(super) fn empty(nodes: Arc<Nodes>) -> Files {
         let handle_options = HandleOptions {
             cache: ChunkCache::new(nodes.options.cache_bytes),
-            dirty: DirtyBudget::new(nodes.options.dirty_bytes),
+            dirty: DirtyBuffers::new(nodes.client.memory(), nodes.options.dirty_bytes),
             posix: true,
             ..HandleOptions::default()
         };
@@ -86,6 +86,26 @@ impl Files {
             descriptors: Mutex::default(),
             last_descriptor: AtomicU64::new(0),
         }
+    }
+
+    /// Returns the gauges of the memory pool and the counters of the chunk cache, in the Prometheus
+    /// text format. Its length is constant, because `getfattr` first asks for the length.
+    pub fn metrics(&self) -> String {
+        let mut lines = Vec::new();
+        let mut add = |name: &str, value: u64| lines.push(format!("dfs_{name} {value:20}\n"));
+        for (share, stats) in self.nodes.client.memory().stats() {
+            let name = |gauge: &str| format!("transfer_memory_{gauge}{{share=\"{share}\"}}");
+            add(&name("limit_bytes"), stats.limit_bytes);
+            add(&name("used_bytes"), stats.used_bytes);
+            add(&name("waiting"), stats.waiting);
+        }
+        let cache = self.handle_options.cache.stats();
+        add("chunk_cache_lookups_total{result=\"hit\"}", cache.hits);
+        add("chunk_cache_lookups_total{result=\"miss\"}", cache.misses);
+        add("chunk_cache_fetched_bytes_total", cache.fetched_bytes);
+        add("chunk_cache_used_bytes", cache.used_bytes);
+        lines.sort();
+        lines.concat()
     }
 
     /// Returns the monotonic time.

@@ -1,43 +1,45 @@
-//! The memory for the written bytes of any number of handles. A buffer that is full is spilled while
+//! Decides when the written bytes of handles are spilled. A buffer that is full is spilled while
 //! its writer fills the next. A writer that finds no memory spills other buffers, and waits.
 
 use crate::error::is_transient;
-use crate::handle::buffer::{Buffer, Memory, Pushed, Spilling};
+use crate::handle::buffer::{Buffer, Pushed, Spilling};
 use crate::handle::pieces::Piece;
 use crate::handle::place::Place;
 use crate::transfer::gate::Gate;
+use crate::transfer::memory::{MemoryPermit, MemoryPool, MemoryShare};
 use dfs_core::error::{Error, Result};
 use dfs_core::limits::{CHUNK_BYTES_DEFAULT, KIB};
 use parking_lot::Mutex;
 use std::cmp::Reverse;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, SemaphorePermit};
 use tokio::time::Instant;
 
 /// The first capacity of a buffer.
 const BUFFER_BYTES_MIN: usize = 4 * KIB as usize;
-/// A budget has at least this many full buffers: one is filled while three are sent, as in a put.
-const BUFFERS_MIN: usize = 4;
+/// The share holds at least this many full buffers: one is filled while three are sent, as in a put.
+const BUFFERS_MIN: u64 = 4;
 /// Spills that one waiting writer starts at a time.
 const SPILLS_STARTED_MAX: usize = 16;
 /// How long a writer waits before it looks again, if the memory is just passing to another writer.
 const HANDOVER_PAUSE: Duration = Duration::from_millis(5);
 /// Bytes that all commits gather into new chunks at a time: two chunks of the default size.
-const GATHERED_BYTES_MAX: usize = 2 * CHUNK_BYTES_DEFAULT as usize;
+const GATHERED_BYTES_MAX: u64 = 2 * CHUNK_BYTES_DEFAULT;
 
-/// A bound on the memory of written bytes that are not committed yet, shared by its clones. Beyond
-/// it they are stored in the cluster, uncommitted, and writers wait for that.
+/// The written bytes that are not committed yet, of all handles that have a clone of this. Beyond
+/// a limit they are stored in the cluster, uncommitted, and writers wait for that.
 ///
-/// Commits take up to 32 MiB more, and as much again is kept for reuse while handles are written.
+/// Commits take up to 32 MiB more.
 #[derive(Clone)]
-pub struct DirtyBudget(Arc<Shared>);
+pub struct DirtyBuffers(Arc<Shared>);
 
 struct Shared {
-    memory: Arc<Memory>,
+    memory: MemoryShare,
+    /// The capacity at which a buffer stops growing.
+    buffer_bytes_max: usize,
     /// Oldest first. Dropped ones are removed now and then.
     buffers: Mutex<Vec<Weak<Buffer>>>,
-    gathering: Semaphore,
+    gathering: MemoryShare,
     gate: Arc<Gate>,
 }
 
@@ -49,29 +51,23 @@ pub(super) struct Filling {
     is_streaming: bool,
 }
 
-impl DirtyBudget {
-    /// Creates a budget of this many bytes, but at least 16 KiB.
-    pub fn new(bytes: u64) -> DirtyBudget {
-        let bytes = usize::try_from(bytes).unwrap_or(usize::MAX);
-        let bytes = bytes.clamp(BUFFERS_MIN * BUFFER_BYTES_MIN, Semaphore::MAX_PERMITS);
-        let share = 1_usize << (bytes / BUFFERS_MIN).ilog2();
-        DirtyBudget(Arc::new(Shared {
-            memory: Arc::new(Memory {
-                free: Arc::new(Semaphore::new(bytes)),
-                bytes,
-                buffer_bytes_max: share.min(CHUNK_BYTES_DEFAULT as usize),
-                idle: Mutex::default(),
-            }),
+impl DirtyBuffers {
+    /// Adds two shares to `pool`: `dirty` with this many bytes, but at least 16 KiB, and `commit`.
+    pub fn new(pool: &MemoryPool, bytes: u64) -> DirtyBuffers {
+        let bytes = bytes.max(BUFFERS_MIN * BUFFER_BYTES_MIN as u64);
+        let buffer_bytes = 1_u64 << (bytes / BUFFERS_MIN).ilog2();
+        DirtyBuffers(Arc::new(Shared {
+            memory: pool.add_share("dirty", bytes),
+            buffer_bytes_max: buffer_bytes.min(CHUNK_BYTES_DEFAULT) as usize,
             buffers: Mutex::default(),
-            gathering: Semaphore::new(GATHERED_BYTES_MAX),
-            gate: Arc::new(Gate::new(bytes as u64)),
+            gathering: pool.add_share("commit", GATHERED_BYTES_MAX),
+            gate: Arc::new(Gate::new(bytes)),
         }))
     }
 
     /// Returns the bytes of memory in use now.
     pub fn used_bytes(&self) -> u64 {
-        let memory = &self.0.memory;
-        (memory.bytes - memory.free.available_permits()) as u64
+        self.0.memory.stats().used_bytes
     }
 
     /// Returns the limit on the spills that are on the network.
@@ -80,9 +76,8 @@ impl DirtyBudget {
     }
 
     /// Waits until a commit may gather this many bytes, at most one chunk of the default size.
-    pub(super) async fn admit_gathering(&self, bytes: u64) -> SemaphorePermit<'_> {
-        let permit = self.0.gathering.acquire_many(bytes as u32).await;
-        permit.expect("the semaphore is never closed")
+    pub(super) async fn admit_gathering(&self, bytes: u64) -> MemoryPermit {
+        self.0.gathering.acquire(bytes).await
     }
 
     /// Copies at least one of the first bytes of `data` into a buffer, and returns where they are.
@@ -95,20 +90,23 @@ impl DirtyBudget {
         filling: &mut Filling,
         data: &[u8],
     ) -> Result<Piece<Arc<Buffer>>> {
-        let (memory, timeout) = (&self.0.memory, place.client.core.timeout);
+        let bytes_max = self.0.buffer_bytes_max;
+        let timeout = place.client.core.timeout;
         loop {
             let Some(source) = filling.buffer.clone() else {
-                let capacity = match filling.is_streaming {
-                    true => memory.buffer_bytes_max,
-                    false => data.len().next_power_of_two(),
+                let capacity = if filling.is_streaming {
+                    bytes_max
+                } else {
+                    data.len()
+                        .next_power_of_two()
+                        .clamp(BUFFER_BYTES_MIN, bytes_max)
                 };
-                let capacity = capacity.clamp(BUFFER_BYTES_MIN, memory.buffer_bytes_max);
                 let permit = self.acquire(capacity, timeout).await?;
-                let buffer = Buffer::new(place.clone(), memory.clone(), permit);
+                let buffer = Buffer::new(place.clone(), &self.0.memory, permit);
                 filling.buffer = Some(self.register(buffer));
                 continue;
             };
-            match source.push(data) {
+            match source.push(data, bytes_max) {
                 Pushed::Taken { at, len, is_full } => {
                     if is_full {
                         source.spill();
@@ -134,16 +132,10 @@ impl DirtyBudget {
         buffer
     }
 
-    async fn acquire(&self, bytes: usize, timeout: Duration) -> Result<OwnedSemaphorePermit> {
-        let free = self.0.memory.free.clone();
-        if let Ok(permit) = free.clone().try_acquire_many_owned(bytes as u32) {
-            return Ok(permit);
-        }
+    async fn acquire(&self, bytes: usize, timeout: Duration) -> Result<MemoryPermit> {
         tokio::select! {
             biased;
-            permit = free.acquire_many_owned(bytes as u32) => {
-                Ok(permit.expect("the semaphore is never closed"))
-            }
+            permit = self.0.memory.acquire(bytes as u64) => Ok(permit),
             error = self.free_memory(timeout) => Err(error),
         }
     }
@@ -193,7 +185,7 @@ impl DirtyBudget {
         }
         others.sort_by_key(|(bytes, _)| Reverse(*bytes));
         for (bytes, buffer) in others.into_iter().take(SPILLS_STARTED_MAX) {
-            if spilling_bytes >= self.0.memory.bytes / 2 {
+            if spilling_bytes >= self.0.memory.limit_bytes() / 2 {
                 break;
             }
             spilling_bytes += bytes;
@@ -214,11 +206,8 @@ impl Filling {
     }
 }
 
-impl std::fmt::Debug for DirtyBudget {
+impl std::fmt::Debug for DirtyBuffers {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("DirtyBudget")
-            .field("bytes", &self.0.memory.bytes)
-            .field("used_bytes", &self.used_bytes())
-            .finish()
+        f.debug_tuple("DirtyBuffers").field(&self.0.memory).finish()
     }
 }

@@ -52,7 +52,7 @@ pub struct CacheStats {
 
 /// Why groups are loaded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Purpose {
+pub(crate) enum Purpose {
     Read,
     ReadAhead,
 }
@@ -89,18 +89,18 @@ impl ChunkCache {
         }
     }
 
-    pub(super) fn capacity_bytes(&self) -> u64 {
+    pub(crate) fn capacity_bytes(&self) -> u64 {
         self.0.groups.capacity()
     }
 
     /// Returns the right to start a task that reads ahead, unless there are enough.
-    pub(super) fn admit_read_ahead(&self) -> Option<OwnedSemaphorePermit> {
+    pub(crate) fn admit_read_ahead(&self) -> Option<OwnedSemaphorePermit> {
         self.0.read_ahead_tasks.clone().try_acquire_owned().ok()
     }
 
     /// Like [`load`](Self::load), but returns only the `wanted` bytes of the range. They start in its
     /// first group and end in its last.
-    pub(super) async fn read<F: Future<Output = Result<Bytes>>>(
+    pub(crate) async fn read<F: Future<Output = Result<Bytes>>>(
         &self,
         range: ChunkRange,
         wanted: Range<usize>,

@@ -1,10 +1,10 @@
 //! Reads a version through the cache, and ahead of sequential reads.
 
+use crate::download::cache::{ChunkCache, Purpose};
 use crate::download::fetch::Fetcher;
 use crate::download::piece::{ChunkSource, Piece, Source};
-use crate::handle::cache::{ChunkCache, Purpose};
+use crate::download::read_ahead::ReadAhead;
 use crate::handle::options::HandleOptions;
-use crate::handle::read_ahead::ReadAhead;
 use crate::transfer::window::Window;
 use crate::version::OpenVersion;
 use bytes::Bytes;
@@ -23,8 +23,8 @@ const CONCURRENT_PIECES_MAX: usize = 16;
 const READ_AHEAD_TASK_BYTES: u64 = 2 * MIB;
 
 /// A resolved version.
-pub(super) struct Reader {
-    pub(super) version: OpenVersion,
+pub(crate) struct Reader {
+    pub(crate) version: OpenVersion,
     cache: ChunkCache,
     window: Window,
     ahead: Mutex<ReadAhead>,
@@ -34,7 +34,7 @@ impl Reader {
     /// # Errors
     /// `conflict` unless the version is a regular file; `corrupt` if it is inline and does not
     /// match its hash.
-    pub(super) async fn new(version: OpenVersion, options: &HandleOptions) -> Result<Arc<Reader>> {
+    pub(crate) async fn new(version: OpenVersion, options: &HandleOptions) -> Result<Arc<Reader>> {
         version.ensure_regular()?;
         version.inline_content().await?;
         let ahead_bytes = (options.read_ahead_bytes).min(options.cache.capacity_bytes() / 4);
@@ -47,7 +47,7 @@ impl Reader {
     }
 
     /// Returns these bytes of the version, in consecutive parts.
-    pub(super) async fn read(&self, bytes: Range<u64>, purpose: Purpose) -> Result<Vec<Bytes>> {
+    pub(crate) async fn read(&self, bytes: Range<u64>, purpose: Purpose) -> Result<Vec<Bytes>> {
         let pieces = self.version.pieces(bytes);
         let parts = pieces.map(|piece| self.read_piece(piece, purpose));
         let parts = parts.buffered(CONCURRENT_PIECES_MAX).boxed();
@@ -55,7 +55,7 @@ impl Reader {
     }
 
     /// Notes a read, and fetches what is likely to be read next, in the background.
-    pub(super) fn read_ahead_of(self: &Arc<Self>, read: &Range<u64>) {
+    pub(crate) fn read_ahead_of(self: &Arc<Self>, read: &Range<u64>) {
         let ahead = self.ahead.lock().after(read);
         let end = ahead.end.min(self.version.file.size);
         for start in (ahead.start..end).step_by(READ_AHEAD_TASK_BYTES as usize) {
