@@ -11,15 +11,12 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 /// The memory that an entry takes besides its data.
 const ENTRY_OVERHEAD_BYTES: u64 = 128;
 /// The share of a full cache for groups that have been read. The rest must hold what was read ahead
 /// until its reader arrives; the library's default of 0.97 leaves too little for that.
 const HOT_SHARE: f64 = 0.5;
-/// Tasks that read ahead, in all files. What they cannot take on is fetched when it is read.
-const READ_AHEAD_TASKS_MAX: usize = 32;
 
 /// A bounded cache of chunk data, shared by its clones. It prefers the data that is read repeatedly.
 ///
@@ -34,7 +31,6 @@ struct Shared {
     hits: AtomicU64,
     misses: AtomicU64,
     fetched_bytes: AtomicU64,
-    read_ahead_tasks: Arc<Semaphore>,
 }
 
 /// The counters of a [`ChunkCache`] since it was created.
@@ -75,7 +71,6 @@ impl ChunkCache {
             hits: AtomicU64::new(0),
             misses: AtomicU64::new(0),
             fetched_bytes: AtomicU64::new(0),
-            read_ahead_tasks: Arc::new(Semaphore::new(READ_AHEAD_TASKS_MAX)),
         }))
     }
 
@@ -91,11 +86,6 @@ impl ChunkCache {
 
     pub(crate) fn capacity_bytes(&self) -> u64 {
         self.0.groups.capacity()
-    }
-
-    /// Returns the right to start a task that reads ahead, unless there are enough.
-    pub(crate) fn admit_read_ahead(&self) -> Option<OwnedSemaphorePermit> {
-        self.0.read_ahead_tasks.clone().try_acquire_owned().ok()
     }
 
     /// Like [`load`](Self::load), but returns only the `wanted` bytes of the range. They start in its

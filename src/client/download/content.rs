@@ -9,9 +9,10 @@ use crate::download::file_hash::{UnorderedFileHasher, check_file_hash};
 use crate::download::piece::{ChunkSource, Piece, Source};
 use crate::download::sink::{FileSink, Region};
 use crate::local::PartFile;
+use crate::transfer::memory::MemoryShare;
+use crate::transfer::pacer::Pacer;
 use crate::transfer::progress::Progress;
 use crate::transfer::tree_hash::{is_subtree_size, subtree_hasher};
-use crate::transfer::window::Window;
 use crate::version::OpenVersion;
 use blake3::hazmat::{ChainingValue, HasherExt};
 use dfs_core::error::{Reason, Result};
@@ -28,7 +29,8 @@ pub(super) struct ContentDownload<'a> {
     pub(super) version: &'a OpenVersion,
     pub(super) bytes: Range<u64>,
     pub(super) part: &'a Arc<PartFile>,
-    pub(super) window: &'a Window,
+    pub(super) pacer: &'a Pacer,
+    pub(super) memory: &'a MemoryShare,
     pub(super) progress: &'a dyn Progress,
 }
 
@@ -116,7 +118,10 @@ impl ContentDownload<'_> {
         let (size, expected) = (self.version.file.size, self.expected_hash());
         let mut written = (self.version.pieces(self.bytes.clone()).enumerate())
             .map(|(index, piece)| self.write_piece(index as u64, piece, pass))
-            .buffer_unordered(self.version.concurrency(self.window))
+            .buffer_unordered(
+                self.pacer
+                    .chunk_concurrency(self.version.mean_chunk_bytes()),
+            )
             .boxed();
         let mut outcome = Outcome::default();
         // `None` once a piece is not a subtree.
@@ -179,7 +184,7 @@ impl ContentDownload<'_> {
         source: &ChunkSource,
         pass: Pass,
     ) -> Result<()> {
-        let _permit = self.window.acquire(source.range.len.into()).await;
+        let _permit = self.memory.acquire(source.range.len.into()).await;
         let subtree_offset = self.subtree_offset(&written.piece, pass);
         if self.keep(written, source, pass).await {
             self.advance(pass, written.piece.len());
@@ -191,16 +196,10 @@ impl ContentDownload<'_> {
             offset: self.local_offset(written),
         };
         let mut sink = FileSink::new(region, subtree_offset);
-        let fetcher = Fetcher {
-            client: &self.version.client,
-            version: Some(self.version),
-            window: self.window,
-        };
-        let mut unreported = written.piece.len();
-        let mut on_progress = |bytes: u64| {
-            self.advance(pass, bytes.min(unreported));
-            unreported = unreported.saturating_sub(bytes);
-        };
+        let fetcher = Fetcher::of(self.version, self.pacer);
+        let mut on_progress = written
+            .piece
+            .limit_progress(|bytes| self.advance(pass, bytes));
         fetcher.fetch(source, &mut sink, &mut on_progress).await?;
         written.subtree = sink.subtree();
         if self.part.is_resumable() {

@@ -1,6 +1,6 @@
 //! Fetches one range of a chunk from its owners and verifies it. Fails over to the next owner if
 //! one is slow, down or has a corrupt copy. An owner that is busy with the same user's other
-//! requests has not failed and is retried. Used by get, cat and file handles.
+//! requests has not failed and is retried. Every read of a chunk goes through this file.
 
 use crate::client::Client;
 use crate::conn::connection::NodeConnection;
@@ -10,7 +10,7 @@ use crate::download::sink::{MemorySink, Sink};
 use crate::error::{is_transient, unexpected_response, user_error};
 use crate::rpc::busy::BusyWait;
 use crate::rpc::call::Destination;
-use crate::transfer::window::Window;
+use crate::transfer::pacer::Pacer;
 use crate::version::OpenVersion;
 use bytes::Bytes;
 use dfs_core::codec;
@@ -18,6 +18,7 @@ use dfs_core::error::{Code, Error, Reason, Result, nodes_are_down};
 use dfs_core::limits::GROUP_BYTES;
 use dfs_core::types::{ChunkHash, ChunkRange, NodeId};
 use dfs_proto::{ClientRequest, ClientResponse, LocatedExtent};
+use futures::FutureExt;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -53,7 +54,7 @@ pub(crate) struct Fetcher<'a> {
     /// The version that has the ranges, and renews their proofs. `None`: they are uncommitted.
     pub(crate) version: Option<&'a OpenVersion>,
     /// Limits the bandwidth. The caller acquires the memory.
-    pub(crate) window: &'a Window,
+    pub(crate) pacer: &'a Pacer,
 }
 
 /// The state of one fetch, over all owners and rounds.
@@ -75,15 +76,25 @@ struct ChunkFetch<'a, S> {
     missed: bool,
 }
 
-impl Fetcher<'_> {
+impl<'a> Fetcher<'a> {
+    /// Returns a fetcher for the ranges of a version.
+    pub(super) fn of(version: &'a OpenVersion, pacer: &'a Pacer) -> Fetcher<'a> {
+        Fetcher {
+            client: &version.client,
+            version: Some(version),
+            pacer,
+        }
+    }
+
     /// Returns the verified bytes of a range. Fails like [`Fetcher::fetch`].
     pub(crate) async fn read(
         self,
         source: &ChunkSource,
         on_progress: &mut (dyn FnMut(u64) + Send),
     ) -> Result<Bytes> {
-        let mut sink = MemorySink::new(source.range);
-        self.fetch(source, &mut sink, on_progress).await?;
+        let mut sink = MemorySink::new(source.range, &self.client.core.memory.read);
+        // Boxed, so that a read from the cache does not pay for the size of this future.
+        self.fetch(source, &mut sink, on_progress).boxed().await?;
         Ok(sink.into_bytes())
     }
 
@@ -110,7 +121,7 @@ impl Fetcher<'_> {
             advanced: false,
             missed: false,
         };
-        let _transmission = self.window.gate.admit(source.range.len.into()).await;
+        let _transmission = self.pacer.gate.admit(source.range.len.into()).await;
         fetch.run().await
     }
 }
@@ -288,7 +299,7 @@ impl<S: Sink> ChunkFetch<'_, S> {
                 len: part_bytes.min(range.len - done),
                 ..range
             };
-            self.fetcher.window.throttle(part.len.into()).await;
+            self.fetcher.pacer.throttle(part.len.into()).await;
             self.sink.begin(part);
             let outboard = self.request(&conn, part, stall_timeout).await?;
             if !self.sink.verify(&core.env, outboard).await? {
@@ -308,7 +319,7 @@ impl<S: Sink> ChunkFetch<'_, S> {
         let verified = (self.failures >= PARTWISE_AFTER_FAILURES).then_some(VERIFIED_PART_BYTES);
         // A limit delays requests. Reading slowly would not limit the node, which fills the
         // stream's large buffer at full speed.
-        let limited = self.fetcher.window.burst_bytes();
+        let limited = self.fetcher.pacer.burst_bytes();
         let limits = [verified, limited].into_iter().flatten();
         let bytes = limits.fold(self.source.range.len.into(), u64::min);
         bytes.next_multiple_of(GROUP_BYTES) as u32

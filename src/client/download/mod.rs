@@ -3,7 +3,7 @@
 //!
 //! ```text
 //! get_file ── open the version ── fetch extents ── part file, renamed when complete
-//! cat      ── open the version ── fetch extents ── writer, in order
+//! cat      ── open the version ── ordered stream ── writer; gateways and handles read likewise
 //! get_tree ── list page by page, create directories ── open files in batches ── as get_file
 //! ```
 //! # Choice of owner
@@ -23,6 +23,8 @@
 //! - `get`, `cat`, `tree`: the entry points; `options`: their arguments
 //! - `batches`: the jobs of a tree; `links`: follows remote symbolic links
 //! - `place`: one version to one local name; `content`: its extents to a part file
+//! - `stream`: a range in order, as far ahead as `read_ahead` decides
+//! - `reader`: one piece into memory, optionally through the `cache`
 //! - `piece`: what to read of each extent; `fetch`: one range of a chunk, into a `sink`
 //! - `file_hash`: verification of an entire file
 
@@ -40,6 +42,7 @@ pub(crate) mod place;
 pub(crate) mod read_ahead;
 pub(crate) mod reader;
 mod sink;
+mod stream;
 #[cfg(test)]
 mod tests;
 pub(crate) mod tree;

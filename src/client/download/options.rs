@@ -1,7 +1,7 @@
 //! The options of downloads.
 
 use crate::transfer::exclude::Excludes;
-use crate::transfer::window::Window;
+use crate::transfer::pacer::Pacer;
 use dfs_core::error::{Error, Result};
 use dfs_core::limits::WINDOW_BYTES_DEFAULT;
 use dfs_core::types::{FileVersion, ReadLevel};
@@ -26,7 +26,8 @@ pub struct GetOptions {
     pub excludes: Excludes,
     /// How fresh the metadata must be. Default: linearizable.
     pub level: ReadLevel,
-    /// Maximum bytes in flight; one chunk is always allowed. Default: 128 MiB.
+    /// Maximum bytes in flight, within the client's memory pool; one chunk is always allowed.
+    /// Default: 128 MiB.
     pub window_bytes: u64,
     /// Maximum bytes of content per second. `None`: no limit.
     pub bytes_per_second: Option<u64>,
@@ -36,8 +37,8 @@ pub struct GetOptions {
 }
 
 impl GetOptions {
-    pub(super) fn window(&self) -> Window {
-        Window::new(self.window_bytes).with_rate(self.bytes_per_second)
+    pub(super) fn pacer(&self) -> Pacer {
+        Pacer::new(self.window_bytes, self.bytes_per_second)
     }
 
     /// Returns the bytes to read of a file of this size.

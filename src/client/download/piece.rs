@@ -1,7 +1,6 @@
 //! Cuts the extents of a version to the bytes that a read wants.
 
 use crate::download::file_hash::check_file_hash;
-use crate::transfer::window::Window;
 use crate::version::{OpenVersion, PlacedExtent};
 use bytes::Bytes;
 use dfs_core::error::Result;
@@ -73,6 +72,15 @@ impl Piece {
         }
     }
 
+    /// Wraps a progress callback, so that it counts only as many fetched bytes as are wanted.
+    pub(super) fn limit_progress<F: Fn(u64)>(&self, advance: F) -> impl FnMut(u64) + use<F> {
+        let mut unreported = self.len();
+        move |bytes: u64| {
+            advance(bytes.min(unreported));
+            unreported = unreported.saturating_sub(bytes);
+        }
+    }
+
     /// Returns whether the piece is the entire content of a file with this size and hash, so that
     /// verifying the piece verifies the file.
     pub(super) fn is_file(&self, size: u64, hash: ChunkHash) -> bool {
@@ -132,9 +140,9 @@ impl OpenVersion {
         Ok(Some(content.into()))
     }
 
-    /// Returns how many pieces to fetch concurrently, given their average size.
-    pub(super) fn concurrency(&self, window: &Window) -> usize {
+    /// Returns the mean size of the chunk extents.
+    pub(super) fn mean_chunk_bytes(&self) -> u64 {
         let stored_bytes = self.file.size.saturating_sub(self.file.hole_bytes());
-        window.chunk_concurrency(stored_bytes.div_ceil(self.file.chunks().max(1)))
+        stored_bytes.div_ceil(self.file.chunks().max(1))
     }
 }

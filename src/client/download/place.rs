@@ -4,9 +4,10 @@ use crate::client::Client;
 use crate::download::content::ContentDownload;
 use crate::download::options::GetOptions;
 use crate::local::{Attributes, ContentIdentity, Entry, PartFile};
+use crate::transfer::memory::MemoryShare;
+use crate::transfer::pacer::Pacer;
 use crate::transfer::progress::Progress;
 use crate::transfer::report::{GetReport, NotKept};
-use crate::transfer::window::Window;
 use crate::version::OpenVersion;
 use bytes::Bytes;
 use dfs_core::error::{Error, Result};
@@ -19,7 +20,9 @@ pub(crate) struct Download<'a> {
     pub(super) client: &'a Client,
     pub(super) options: &'a GetOptions,
     pub(super) progress: &'a dyn Progress,
-    window: Window,
+    pacer: Pacer,
+    /// The download's part of the `read` share.
+    memory: MemoryShare,
     /// Keep the copies that an earlier run has placed.
     keeps_copies: bool,
 }
@@ -74,7 +77,8 @@ impl<'a> Download<'a> {
             client,
             options,
             progress,
-            window: options.window(),
+            pacer: options.pacer(),
+            memory: client.core.memory.read.limited_to(options.window_bytes),
             keeps_copies: false,
         }
     }
@@ -112,7 +116,7 @@ impl<'a> Download<'a> {
                 let cut = |content: Bytes| content.slice(bytes.start as usize..bytes.end as usize);
                 let content = version.inline_content().await?.map(cut);
                 if let Some(content) = &content {
-                    self.window.throttle(content.len() as u64).await;
+                    self.pacer.throttle(content.len() as u64).await;
                 }
                 (content.map(Body::Bytes), bytes)
             }
@@ -186,7 +190,8 @@ impl<'a> Download<'a> {
             version,
             bytes,
             part: &part,
-            window: &self.window,
+            pacer: &self.pacer,
+            memory: &self.memory,
             progress: self.progress,
         };
         let transferred = content.run().await?;

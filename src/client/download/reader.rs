@@ -1,108 +1,100 @@
-//! Reads a version through the cache, and ahead of sequential reads.
+//! Reads the pieces of an open version into memory, through a cache if there is one. `cat`, the
+//! gateways and file handles all read this way, in the order that `stream` decides.
 
 use crate::download::cache::{ChunkCache, Purpose};
 use crate::download::fetch::Fetcher;
-use crate::download::piece::{ChunkSource, Piece, Source};
+use crate::download::piece::{Piece, Source};
 use crate::download::read_ahead::ReadAhead;
-use crate::handle::options::HandleOptions;
-use crate::transfer::window::Window;
+use crate::transfer::pacer::Pacer;
 use crate::version::OpenVersion;
 use bytes::Bytes;
 use dfs_core::error::Result;
-use dfs_core::limits::{MIB, WINDOW_BYTES_DEFAULT};
+use dfs_core::limits::WINDOW_BYTES_DEFAULT;
 use dfs_core::types::ChunkRange;
-use futures::future::BoxFuture;
-use futures::{FutureExt, StreamExt, TryStreamExt};
 use parking_lot::Mutex;
-use std::ops::Range;
 use std::sync::Arc;
+use tokio::sync::watch;
 
-/// Extents of one read that are fetched concurrently.
-const CONCURRENT_PIECES_MAX: usize = 16;
-/// Bytes that one task reads ahead. Its first bytes are usable only once its last have arrived.
-const READ_AHEAD_TASK_BYTES: u64 = 2 * MIB;
+/// The content of holes.
+static ZEROS: [u8; 256 << 10] = [0; 256 << 10];
 
-/// A resolved version.
+/// A version of a regular file, and the state that its reads share.
 pub(crate) struct Reader {
-    pub(crate) version: OpenVersion,
-    cache: ChunkCache,
-    window: Window,
-    ahead: Mutex<ReadAhead>,
+    pub(crate) version: Arc<OpenVersion>,
+    pub(super) pacer: Pacer,
+    cache: Option<ChunkCache>,
+    /// Follows the positional reads, to fill the cache ahead of them.
+    pub(super) read_ahead: Mutex<ReadAhead>,
+    /// Counts the wanted bytes as they arrive, except those of holes and of the cache.
+    pub(super) received_bytes: Option<watch::Sender<u64>>,
 }
 
 impl Reader {
+    /// Returns a reader without a cache or a bandwidth limit.
+    ///
     /// # Errors
     /// `conflict` unless the version is a regular file; `corrupt` if it is inline and does not
     /// match its hash.
-    pub(crate) async fn new(version: OpenVersion, options: &HandleOptions) -> Result<Arc<Reader>> {
+    pub(crate) async fn open(version: Arc<OpenVersion>) -> Result<Reader> {
         version.ensure_regular()?;
         version.inline_content().await?;
-        let ahead_bytes = (options.read_ahead_bytes).min(options.cache.capacity_bytes() / 4);
-        Ok(Arc::new(Reader {
+        Ok(Reader {
             version,
-            cache: options.cache.clone(),
-            window: Window::new(WINDOW_BYTES_DEFAULT),
-            ahead: Mutex::new(ReadAhead::new(ahead_bytes)),
-        }))
+            pacer: Pacer::new(WINDOW_BYTES_DEFAULT, None),
+            cache: None,
+            read_ahead: Mutex::default(),
+            received_bytes: None,
+        })
     }
 
-    /// Returns these bytes of the version, in consecutive parts.
-    pub(crate) async fn read(&self, bytes: Range<u64>, purpose: Purpose) -> Result<Vec<Bytes>> {
-        let pieces = self.version.pieces(bytes);
-        let parts = pieces.map(|piece| self.read_piece(piece, purpose));
-        let parts = parts.buffered(CONCURRENT_PIECES_MAX).boxed();
-        parts.try_concat().await
+    /// Adds a cache, and reads up to `ahead_bytes` ahead into it, but at most a quarter of its size.
+    pub(crate) fn with_cache(mut self, cache: &ChunkCache, ahead_bytes: u64) -> Reader {
+        let ahead_bytes = ahead_bytes.min(cache.capacity_bytes() / 4);
+        self.read_ahead = Mutex::new(ReadAhead::new(0, ahead_bytes));
+        self.cache = Some(cache.clone());
+        self
     }
 
-    /// Notes a read, and fetches what is likely to be read next, in the background.
-    pub(crate) fn read_ahead_of(self: &Arc<Self>, read: &Range<u64>) {
-        let ahead = self.ahead.lock().after(read);
-        let end = ahead.end.min(self.version.file.size);
-        for start in (ahead.start..end).step_by(READ_AHEAD_TASK_BYTES as usize) {
-            let Some(permit) = self.cache.admit_read_ahead() else {
-                return;
-            };
-            let (reader, bytes) = (self.clone(), start..end.min(start + READ_AHEAD_TASK_BYTES));
-            let task = async move {
-                // The read that needs these bytes meets the error itself.
-                let _ = reader.read(bytes, Purpose::ReadAhead).await;
-                drop(permit);
-            };
-            let env = &self.version.client.core.env;
-            env.spawn.spawn("read-ahead", Box::pin(task));
-        }
-    }
-
-    /// Boxed, because the compiler cannot otherwise prove that the stream is `Send`.
-    fn read_piece(
-        &self,
-        piece: Result<Piece>,
+    /// Returns the verified bytes of a piece, in consecutive parts. Fails like [`Fetcher::fetch`].
+    pub(super) async fn read_piece(
+        self: Arc<Self>,
+        piece: Piece,
         purpose: Purpose,
-    ) -> BoxFuture<'_, Result<Vec<Bytes>>> {
-        async move {
-            let piece = piece?;
-            let source = match piece.source {
-                Source::Hole => return Ok(vec![vec![0; piece.len() as usize].into()]),
-                Source::Inline(data) => return Ok(vec![data]),
-                Source::Chunk(source) => source,
-            };
-            let fetch = |range| self.fetch(&source, range);
-            let wanted = source.position_of(&piece.bytes);
-            self.cache.read(source.range, wanted, purpose, fetch).await
-        }
-        .boxed()
+    ) -> Result<Vec<Bytes>> {
+        let source = match &piece.source {
+            Source::Hole => return Ok(zeros(piece.len() as usize)),
+            Source::Inline(data) => {
+                self.pacer.throttle(piece.len()).await;
+                self.count_received(piece.len());
+                return Ok(vec![data.clone()]);
+            }
+            Source::Chunk(source) => source,
+        };
+        let fetcher = Fetcher::of(&self.version, &self.pacer);
+        let wanted = source.position_of(&piece.bytes);
+        let Some(cache) = &self.cache else {
+            let mut on_progress = piece.limit_progress(|bytes| self.count_received(bytes));
+            let groups = fetcher.read(source, &mut on_progress).await?;
+            return Ok(vec![groups.slice(wanted)]);
+        };
+        let fetch = |range: ChunkRange| {
+            let start = source.file_offset + u64::from(range.offset - source.range.offset);
+            let missing = source
+                .clone()
+                .groups_of(&(start..start + u64::from(range.len)));
+            async move { fetcher.read(&missing, &mut |_| {}).await }
+        };
+        cache.read(source.range, wanted, purpose, fetch).await
     }
 
-    /// Fetches some of the groups of `source`.
-    async fn fetch(&self, source: &ChunkSource, range: ChunkRange) -> Result<Bytes> {
-        let start = source.file_offset + u64::from(range.offset - source.range.offset);
-        let source = (source.clone()).groups_of(&(start..start + u64::from(range.len)));
-        let fetcher = Fetcher {
-            client: &self.version.client,
-            version: Some(&self.version),
-            window: &self.window,
-        };
-        let _permit = self.window.acquire(range.len.into()).await;
-        fetcher.read(&source, &mut |_| {}).await
+    fn count_received(&self, bytes: u64) {
+        if let Some(received) = &self.received_bytes {
+            received.send_modify(|total| *total += bytes);
+        }
     }
+}
+
+fn zeros(len: usize) -> Vec<Bytes> {
+    let part = |start: usize| Bytes::from_static(&ZEROS[..ZEROS.len().min(len - start)]);
+    (0..len).step_by(ZEROS.len()).map(part).collect()
 }

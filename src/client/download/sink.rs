@@ -2,10 +2,11 @@
 //! stored.
 
 use crate::local::SerialWriter;
+use crate::transfer::memory::{MemoryShare, PooledBuffer};
 use crate::transfer::tree_hash::subtree_hasher;
 use blake3::Hasher;
 use blake3::hazmat::{ChainingValue, HasherExt};
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use dfs_core::error::Result;
 use dfs_core::limits::MIB;
 use dfs_core::outboard::RangeVerifier;
@@ -43,26 +44,26 @@ pub(super) trait Sink: Send {
 
 /// Collects a range in memory.
 pub(super) struct MemorySink {
-    bytes: BytesMut,
+    buffer: PooledBuffer,
     part: ChunkRange,
 }
 
 impl MemorySink {
-    pub(super) fn new(range: ChunkRange) -> MemorySink {
+    pub(super) fn new(range: ChunkRange, memory: &MemoryShare) -> MemorySink {
         MemorySink {
-            bytes: BytesMut::with_capacity(range.len as usize),
+            buffer: memory.buffer(range.len as usize),
             part: range,
         }
     }
 
     pub(super) fn into_bytes(self) -> Bytes {
-        self.bytes.freeze()
+        self.buffer.freeze()
     }
 }
 
 impl Sink for MemorySink {
     fn restart(&mut self) {
-        self.bytes.clear();
+        self.buffer.bytes.clear();
     }
 
     fn begin(&mut self, part: ChunkRange) {
@@ -71,13 +72,13 @@ impl Sink for MemorySink {
 
     async fn write(&mut self, _: &Env, packets: &mut Vec<Bytes>) -> Result<()> {
         for packet in packets.drain(..) {
-            self.bytes.extend_from_slice(&packet);
+            self.buffer.bytes.extend_from_slice(&packet);
         }
         Ok(())
     }
 
     async fn verify(&mut self, env: &Env, outboard: Bytes) -> Result<bool> {
-        let (bytes, part) = (std::mem::take(&mut self.bytes), self.part);
+        let (bytes, part) = (std::mem::take(&mut self.buffer.bytes), self.part);
         let verify = move || {
             let mut verifier = RangeVerifier::new(part);
             verifier.update(&bytes[bytes.len().saturating_sub(part.len as usize)..]);
@@ -87,7 +88,7 @@ impl Sink for MemorySink {
             true => verify(),
             false => env.run_blocking(verify).await,
         };
-        self.bytes = bytes;
+        self.buffer.bytes = bytes;
         Ok(matches)
     }
 }

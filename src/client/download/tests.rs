@@ -2,6 +2,7 @@
 
 use crate::client::Client;
 use crate::download::options::GetOptions;
+use crate::handle::HandleOptions;
 use crate::options::OpIds;
 use crate::testing::{CHUNK, TestCluster};
 use crate::tests::{bytes, cat, path, put};
@@ -17,6 +18,7 @@ use dfs_core::types::{ChunkHash, ChunkRange, Extent, Precondition, ReadLevel};
 use dfs_proto::{Body, Data};
 use dfs_shard::schema::command::MaintenanceTask;
 use dfs_shard::schema::keys;
+use futures::StreamExt;
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::Path;
 use std::time::Duration;
@@ -59,6 +61,56 @@ async fn part_of_a_chunk_is_verified() {
     assert_eq!(get().await.unwrap_err().code, Code::Corrupt);
     let read = cat(&client, "/d/f", &options).await;
     assert_eq!(read.unwrap_err().code, Code::Corrupt);
+}
+
+#[tokio::test(start_paused = true)]
+async fn every_read_of_an_entire_file_detects_chunks_in_the_wrong_order() {
+    let content = bytes(2 * CHUNK, 1);
+    let (cluster, client) = cluster_with(CHUNK, &content).await;
+    let mut extents = Vec::new();
+    for (index, chunk) in content.chunks(CHUNK as usize).enumerate().rev() {
+        let name = format!("/d/{index}");
+        put(&client, chunk, &name, &PutOptions::default())
+            .await
+            .unwrap();
+        extents.push(Extent::Chunk(ChunkRange::entire(
+            ChunkHash::of(chunk),
+            CHUNK as u32,
+        )));
+    }
+    let body = Body::Replace {
+        data: Data {
+            staged: None,
+            extents,
+        },
+        hash: Some(ChunkHash::of(&content)),
+    };
+    let write = dfs_shard::testing::write("/d/g", body, Precondition::Absent);
+    cluster.state().shard.op(write);
+
+    let file = path("/d/g");
+    let options = GetOptions::default();
+    let dir = tempfile::tempdir().unwrap();
+    let local = dir.path().join("g");
+    let handle = client.open(file, &HandleOptions::default()).await.unwrap();
+    let object = client
+        .open_object(file, None, ReadLevel::Linearizable)
+        .await
+        .unwrap();
+    let mut stream = object.read(0..2 * CHUNK).unwrap();
+    stream.next().await.unwrap().unwrap();
+    for error in [
+        // The error replaces the last piece, so that an HTTP client sees a short body.
+        stream.next().await.unwrap().unwrap_err(),
+        cat(&client, "/d/g", &options).await.unwrap_err(),
+        client
+            .get_file(file, &local, &options, &NoProgress)
+            .await
+            .unwrap_err(),
+        handle.read_at(0, usize::MAX).await.unwrap_err(),
+    ] {
+        assert!(error.message.contains("file hash mismatch"), "{error}");
+    }
 }
 
 #[tokio::test(start_paused = true)]

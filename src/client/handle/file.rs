@@ -77,7 +77,7 @@ impl Client {
         let wanted = (path.clone(), options.version);
         let resolved = self.resolve_shared(wanted, options.level).await?;
         let version = OpenVersion::new(self, path, resolved).map_err(|e| e.at(path))?;
-        let reader = Reader::new(version, options).await?;
+        let reader = options.open_reader(version).await?;
         let mut handle = self.create(path, options);
         handle.start_at(reader.version.file.clone(), Some(reader));
         Ok(handle)

@@ -1,10 +1,15 @@
 //! The settings of a file handle.
 
 use crate::download::cache::ChunkCache;
+use crate::download::read_ahead::READ_AHEAD_BYTES_DEFAULT;
+use crate::download::reader::Reader;
 use crate::handle::dirty::DirtyBuffers;
 use crate::transfer::memory::MemoryPool;
+use crate::version::OpenVersion;
+use dfs_core::error::Result;
 use dfs_core::limits::MIB;
 use dfs_core::types::{Ack, FileVersion, ReadLevel};
+use std::sync::Arc;
 
 /// Options for [`Client::open`](crate::Client::open) and [`Client::create`](crate::Client::create).
 #[derive(Clone, Debug)]
@@ -33,13 +38,23 @@ pub struct HandleOptions {
     pub posix: bool,
 }
 
+impl HandleOptions {
+    /// Returns a reader with the cache of these options. Fails like [`Reader::open`].
+    pub(super) async fn open_reader(&self, version: OpenVersion) -> Result<Arc<Reader>> {
+        let reader = Reader::open(Arc::new(version)).await?;
+        Ok(Arc::new(
+            reader.with_cache(&self.cache, self.read_ahead_bytes),
+        ))
+    }
+}
+
 impl Default for HandleOptions {
     fn default() -> Self {
         HandleOptions {
             version: None,
             level: ReadLevel::Linearizable,
             cache: ChunkCache::new(128 * MIB),
-            read_ahead_bytes: 16 * MIB,
+            read_ahead_bytes: READ_AHEAD_BYTES_DEFAULT,
             dirty: DirtyBuffers::new(&MemoryPool::default(), 64 * MIB),
             ack: Ack::default(),
             posix: false,

@@ -6,7 +6,7 @@ use crate::download::fetch::Fetcher;
 use crate::download::piece::ChunkSource;
 use crate::error::is_transient;
 use crate::transfer::gate::Gate;
-use crate::transfer::window::Window;
+use crate::transfer::pacer::Pacer;
 use crate::upload::spool::{Spool, SpoolOptions};
 use bytes::Bytes;
 use dfs_core::error::{Code, Error, Result};
@@ -153,7 +153,7 @@ impl Place {
         let fetcher = Fetcher {
             client: &self.client,
             version: None,
-            window: &Window::new(range.len.into()),
+            pacer: &Pacer::new(range.len.into(), None),
         };
         fetcher.read(&source, &mut |_| {}).await
     }

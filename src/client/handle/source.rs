@@ -1,6 +1,5 @@
 //! Where the bytes of a piece come from, and how they are stored there.
 
-use crate::download::cache::Purpose;
 use crate::download::reader::Reader;
 use crate::error::unexpected_response;
 use crate::handle::buffer::Buffer;
@@ -84,7 +83,7 @@ impl Piece<Source> {
                     if reads_ahead {
                         reader.read_ahead_of(&(at..at + len));
                     }
-                    reader.read(at..at + len, Purpose::Read).await
+                    reader.read(at..at + len).await
                 }
             }
         }

@@ -71,7 +71,11 @@ impl Version {
         match resolved.file.etag() {
             found if found.id != self.etag.id => Err(Reason::StalePath.at(&path)),
             found if found != self.etag => Err(Reason::VersionExpired.at(&path)),
-            _ => Reader::new(OpenVersion::new(client, &path, resolved)?, &self.options).await,
+            _ => {
+                self.options
+                    .open_reader(OpenVersion::new(client, &path, resolved)?)
+                    .await
+            }
         }
     }
 }

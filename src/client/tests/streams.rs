@@ -6,7 +6,7 @@ use crate::state::budget::StreamBudget;
 use crate::testing::{CHUNK, INLINE, SecondShard, TestCluster};
 use crate::tests::{bytes, path, put};
 use crate::upload::compose::PENDING_EXTENTS_MAX;
-use crate::{Object, ObjectAttrs, ObjectTarget, OpIds, PutOptions};
+use crate::{MemoryPool, Object, ObjectAttrs, ObjectTarget, OpIds, PutOptions};
 use bytes::Bytes;
 use dfs_core::error::{Code, Error, Reason, Result};
 use dfs_core::limits::{EMBEDDED_BYTES_MAX, KIB, MIB, PIN_TTL_MS};
@@ -64,6 +64,7 @@ async fn with_budget(upload_bytes: u64, read_bytes: u64) -> (TestCluster, Client
     let cluster = TestCluster::with_chunk_bytes(1, 4 * MIB);
     let mut client = cluster.client(None).await;
     let budget = Arc::new(StreamBudget::new(upload_bytes, read_bytes));
+    Arc::get_mut(&mut client.core).unwrap().memory = MemoryPool::new(read_bytes, upload_bytes);
     Arc::get_mut(&mut client.core).unwrap().budget = budget;
     (cluster, client)
 }
@@ -231,7 +232,23 @@ async fn a_stalled_read_keeps_its_version_and_blocks_no_other() {
     assert!(read(&object, 0..12 * MIB).await.unwrap() == data);
     let rest: Vec<Bytes> = stalled.try_collect().await.unwrap();
     assert!([first.to_vec(), rest.concat()].concat() == data);
-    assert!(client.core.budget.try_read_ahead(2 * MIB).is_some());
+    assert_eq!(client.core.memory.read.stats().used_bytes, 0);
+}
+
+#[tokio::test(start_paused = true)]
+async fn reads_that_feed_uploads_finish_within_small_shares() {
+    let (cluster, client) = with_budget(2 * MIB, MIB).await;
+    let data = bytes(3 * MIB, 1);
+    put_body(&client, "/d/f", body(&data), None).await.unwrap();
+    cluster.set_latency(Duration::from_millis(1));
+    let object = open(&client, "/d/f").await.unwrap();
+    let names = ["/d/a", "/d/b", "/d/c", "/d/e"];
+    let copies = names.map(|to| put_body(&client, to, object.read(0..3 * MIB).unwrap(), None));
+    let copied = timeout(Duration::from_secs(60), join_all(copies)).await;
+    assert!(copied.unwrap().iter().all(Result::is_ok));
+    for (share, stats) in client.memory().stats() {
+        assert_eq!((stats.used_bytes, stats.waiting), (0, 0), "{share}");
+    }
 }
 
 #[tokio::test(start_paused = true)]

@@ -9,7 +9,7 @@ use dfs_core::limits::{KIB, MIB};
 /// time.
 const SATURATION_BYTES: u64 = 48 << 20;
 /// One chunk being transmitted, one being synced and one being read.
-const CONCURRENT_CHUNKS_MIN: usize = 3;
+const CONCURRENT_CHUNKS_MIN: u64 = 3;
 
 /// Under a bandwidth limit, pieces are so small that this many streams each move one per second.
 /// A stream that pauses for long would be taken for stalled.
@@ -59,18 +59,22 @@ impl Pacer {
         Some(rate.bytes_per_second.div_ceil(BURSTS_PER_SECOND))
     }
 
-    /// Returns how many chunks of size `bytes` of one file to transfer concurrently: as many as
-    /// fit, at least one, and no more than saturate the network. Concurrent chunks share the
-    /// bandwidth and finish together, so each extra one must be sent again after an interruption.
-    pub(crate) fn chunk_concurrency(&self, bytes: u64) -> usize {
-        let fit = usize::try_from(self.window_bytes / bytes.max(1)).unwrap_or(usize::MAX);
+    /// Returns how many bytes of a file with chunks of this size to transfer at a time: no more than
+    /// saturate the network. Concurrent chunks share the bandwidth and finish together, so each extra
+    /// one must be sent again after an interruption.
+    pub(crate) fn bytes_in_flight(&self, chunk_bytes: u64) -> u64 {
         let saturation_bytes = match &self.rate {
             Some(rate) => rate.bytes_per_second.min(SATURATION_BYTES),
             None => SATURATION_BYTES,
         };
-        let useful = usize::try_from(saturation_bytes / bytes.max(1)).unwrap_or(usize::MAX);
-        fit.min(useful.max(CONCURRENT_CHUNKS_MIN))
-            .clamp(1, CONCURRENT_CHUNKS_MAX)
+        let useful_bytes = saturation_bytes.max(chunk_bytes.saturating_mul(CONCURRENT_CHUNKS_MIN));
+        useful_bytes.min(self.window_bytes)
+    }
+
+    /// Returns [`Pacer::bytes_in_flight`] as a number of chunks, at least one.
+    pub(crate) fn chunk_concurrency(&self, chunk_bytes: u64) -> usize {
+        let chunks = self.bytes_in_flight(chunk_bytes) / chunk_bytes.max(1);
+        (chunks as usize).clamp(1, CONCURRENT_CHUNKS_MAX)
     }
 }
 
