@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Fuzzes the decoders with libFuzzer.
 #
-# Usage: scripts/fuzz.sh [SECONDS] [TARGET...]
+# Usage: fuzz/run.sh [SECONDS] [TARGET...]
 #
 #   SECONDS   time per target (default: 60)
 #   TARGET    a name from fuzz/fuzz_targets (default: all)
@@ -9,15 +9,16 @@
 # The seed inputs are in testdata/fuzz/TARGET. New inputs go to fuzz/corpus/TARGET, which is not
 # in the repository, and failing inputs to fuzz/artifacts/TARGET. Commit a failing input to
 # testdata/fuzz/TARGET with its fix: `cargo test --test integration corpora::` then replays it.
-#
-# Needs `cargo install cargo-fuzz`.
 
-. "$(dirname "$0")/lib.sh"
+. "$(dirname "$0")/../scripts/lib.sh"
+. scripts/setup.sh
 
 seconds=${1:-60}
 [[ $seconds =~ ^[0-9]+$ ]] || usage_error
 targets=("${@:2}")
 [ ${#targets[@]} -gt 0 ] || mapfile -t targets < <(basename -s .rs fuzz/fuzz_targets/*.rs)
+
+command -v cargo-fuzz >/dev/null || need_crate cargo-fuzz@0.13.1 --debug
 
 # Lets the stable compiler accept the instrumentation flags.
 export RUSTC_BOOTSTRAP=1

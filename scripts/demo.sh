@@ -45,7 +45,7 @@ echo "+ dfs demo"
 : >"$work/demo.out"
 TMPDIR=$work "$dfs" demo --restart-after 24h >"$work/demo.out" 2>"$work/logs/demo" &
 demo=$!
-poll "$NODE_START_SECONDS_MAX" 0.05 demo_is_ready || fail "dfs demo is not ready"
+poll 120 0.05 demo_is_ready || fail "dfs demo is not ready"
 sed '/^$/,$d' "$work/demo.out"
 eval "$(grep '^  export DFS_' "$work/demo.out")"
 

@@ -4,67 +4,132 @@
 # for root; other users are told which package is missing.
 set -euo pipefail
 
-tools_cache=${XDG_CACHE_HOME:-$HOME/.cache}/dfs-tools
+# Exported, because `set_up` of scripts/lib.sh changes the home directory.
+export TOOLS_CACHE=${TOOLS_CACHE:-${XDG_CACHE_HOME:-$HOME/.cache}/dfs-tools}
+export CARGO_HOME=${CARGO_HOME:-$HOME/.cargo} RUSTUP_HOME=${RUSTUP_HOME:-$HOME/.rustup}
 
-# install_package PACKAGE PURPOSE: installs the Debian package, or exits.
+# install_package PACKAGE PURPOSE: installs the Debian package, or fails.
 install_package() {
     if [ "$(id -u)" = 0 ] && command -v apt-get >/dev/null; then
         echo "setup: installing $1 (for $2)"
         if [ -z "${dfs_apt_updated:-}" ]; then apt-get update -qq; dfs_apt_updated=1; fi
-        DEBIAN_FRONTEND=noninteractive apt-get install -y -qq "$1" >/dev/null
+        DEBIAN_FRONTEND=noninteractive apt-get install -y -qq --no-install-recommends "$1" >/dev/null
     else
         echo "setup: install the package $1 (for $2)" >&2
-        exit 1
+        return 1
     fi
 }
 
 # need COMMAND PACKAGE: installs the Debian package unless the command exists.
 need() { command -v "$1" >/dev/null || install_package "$2" "$1"; }
 
-# install_once NAME FUNCTION FILE...: sets $prefix to a directory in the user's cache that is named
-# after the content of the files, and runs the function unless an earlier run has completed it.
+# want COMMAND PACKAGE: like `need`, for a program without which some checks are skipped.
+want() { need "$@" || true; }
+
+# install_once NAME FUNCTION ARGUMENT...: sets $prefix to a directory in the user's cache that is
+# named after the arguments, and puts its bin/ on the PATH. Calls the function with the arguments
+# unless an earlier run has completed it.
 install_once() {
-    prefix=$tools_cache/$1-$(cat "${@:3}" | sha256sum | cut -c 1-12)
-    mkdir -p "$tools_cache"
+    prefix=$TOOLS_CACHE/$1-$(sha256sum <<<"${*:3}" | cut -c 1-12)
+    mkdir -p "$TOOLS_CACHE"
     {
         flock 9
-        [ ! -e "$prefix/complete" ] || return 0
-        echo "setup: installing into $prefix"
-        rm -rf "$prefix"
-        "$2"
-        touch "$prefix/complete"
+        if [ ! -e "$prefix/complete" ]; then
+            echo "setup: installing into $prefix"
+            rm -rf "$prefix"
+            # Package managers read their settings from the real home directory.
+            HOME=${USER_HOME:-$HOME} "${@:2}"
+            touch "$prefix/complete"
+        fi
     } 9>"$prefix.lock"
+    PATH=$prefix/bin:$PATH
 }
 
-install_pytest() {
-    python3 -m pip --version >/dev/null 2>&1 || need pip3 python3-pip
-    PIP_ROOT_USER_ACTION=ignore python3 -m pip install --quiet --no-deps --no-compile \
-        --target "$prefix" --requirement tests/clients/requirements-quick.txt
-}
-
-# need_pytest: installs pytest and boto3 for the system's Python, and sets the array $pytest to the
-# command that runs them.
-need_pytest() {
-    need python3 python3
-    install_once clients install_pytest tests/clients/requirements-quick.txt <(python3 --version)
-    export PYTHONPATH=$prefix PYTHONPYCACHEPREFIX=$prefix/bytecode
-    # -S hides the packages of the system, among which may be pytest plug-ins or another botocore.
-    # shellcheck disable=SC2034 # Read by the scripts.
-    pytest=("$(python3 -c 'import sys; print(sys.executable)')" -S -m pytest)
-}
-
-# need_cargo_tool NAME VERSION: installs a cargo subcommand into the user's cache unless it exists.
-# Takes the conda-forge build if micromamba is there; building from source takes several minutes.
-need_cargo_tool() {
-    local prefix=$tools_cache/$1-$2
-    PATH=$PATH:$prefix/bin
-    command -v "$1" >/dev/null && return
-    echo "setup: installing $1 $2 into $prefix"
-    if command -v micromamba >/dev/null; then
-        micromamba create --quiet --yes --prefix "$prefix" --channel conda-forge "$1=$2" && return
+install_conda() {
+    if ! command -v micromamba >/dev/null; then
+        echo "setup: install micromamba (for $*)" >&2
+        return 1
     fi
-    cargo install --locked --debug --root "$prefix" --version "$2" "$1"
+    micromamba create --quiet --yes --prefix "$prefix" --channel conda-forge "$@"
 }
+
+# need_conda PACKAGE=VERSION...: installs programs from conda-forge.
+need_conda() { install_once "${1%=*}" install_conda "$@"; }
+
+install_crate() { cargo install --quiet --locked --root "$prefix" "$@"; }
+
+# need_crate NAME@VERSION [CARGO-FLAG...]: builds a program from its crate.
+need_crate() { install_once "${1%@*}" install_crate "$@"; }
+
+install_cargo_tool() { install_conda "$1=$2" 2>/dev/null || install_crate --debug "$1@$2"; }
+
+# need_cargo_tool NAME VERSION: installs a cargo subcommand unless it exists. Takes the conda-forge
+# build if micromamba is there; building from source takes several minutes.
+need_cargo_tool() { command -v "$1" >/dev/null || install_once "$1" install_cargo_tool "$@"; }
+
+need_pip() {
+    need python3 python3
+    python3 -c 'import pip' 2>/dev/null || install_package python3-pip pip
+}
+
+install_python() {
+    need_pip
+    python3 -m venv --without-pip "$prefix"
+    python3 -m pip --python "$prefix/bin/python3" install --quiet --no-compile \
+        --disable-pip-version-check --requirement /dev/stdin <<<"$1"
+}
+
+# need_python GROUP...: makes `python3` a virtual environment with these dependency groups of
+# tests/e2e/pyproject.toml. Call it once in a shell, because the environment has no pip.
+need_python() {
+    local requirements
+    need python3 python3
+    requirements=$(python3 -c '
+import sys, tomllib
+groups = tomllib.load(sys.stdin.buffer)["dependency-groups"]
+print(f"# {sys.base_prefix} {sys.hexversion}")
+for name in sys.argv[1:]:
+    print(*groups[name], sep="\n")' "$@" <tests/e2e/pyproject.toml)
+    install_once python install_python "$requirements"
+}
+
+# need_e2e_tools [GROUP...]: installs what the quick end-to-end tests need, and further groups.
+need_e2e_tools() {
+    need curl curl
+    need git git
+    need openssl openssl
+    want fusermount3 fuse3
+    need_python base console lint "$@"
+}
+
+want_browser() { want "${CHROMIUM:-chromium}" chromium; }
+
+# Unpacks the Debian package, because installing it would also start a server.
+install_prometheus() {
+    [ "$EUID" != 0 ] || apt-get update -qq
+    mkdir "$prefix"
+    (cd "$prefix" && apt-get download -qq prometheus && dpkg --extract prometheus_*.deb .)
+    # Newer distributions have a separate package.
+    [ -e "$prefix/usr/bin/promtool" ] ||
+        (cd "$prefix" && apt-get download -qq promtool && dpkg --extract promtool_*.deb .)
+    rm "$prefix"/*.deb
+    ln -s usr/bin "$prefix/bin"
+}
+
+need_prometheus() {
+    hash prometheus promtool 2>/dev/null || install_once prometheus install_prometheus "$(</etc/os-release)"
+}
+
+install_old_dfs() {
+    mkdir -p "$prefix"/{bin,source}
+    git archive "$1" | tar -x -C "$prefix/source"
+    (cd "$prefix/source" && CARGO_PROFILE_DEV_DEBUG=0 cargo build --locked --bin dfs --target-dir target)
+    mv "$prefix/source/target/debug/dfs" "$prefix/bin/dfs-old"
+    rm -rf "$prefix/source"
+}
+
+# need_old_dfs COMMIT: builds that commit of this repository as the command `dfs-old`.
+need_old_dfs() { install_once dfs install_old_dfs "$1"; }
 
 # shellcheck source=/dev/null
 if ! command -v cargo >/dev/null && [ -f "$HOME/.cargo/env" ]; then . "$HOME/.cargo/env"; fi
@@ -72,7 +137,7 @@ command -v cargo >/dev/null || {
     echo "setup: cargo is missing; install Rust 1.95 or newer (https://rustup.rs)" >&2
     exit 1
 }
-need cc gcc
+need cc build-essential
 need make make
 need diff diffutils
 need tar tar

@@ -1,4 +1,4 @@
-# Unit tests of alerts.yml: `promtool test rules alerts_test.yml`. scripts/monitoring.sh runs them.
+# Unit tests of alerts.yml: `promtool test rules alerts_test.yml`. tests/e2e/ops runs them.
 rule_files:
   - alerts.yml
 evaluation_interval: 15s

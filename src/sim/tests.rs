@@ -59,7 +59,7 @@ fn spawn(seed: u64) -> SeedResult {
 
 /// Returns the command that reproduces a seed.
 fn repro_command(seed: u64) -> String {
-    format!("scripts/sim.sh --seeds {seed}..{seed}")
+    format!("tests/faults/sim.sh --seeds {seed}..{seed}")
 }
 
 /// Runs seeds concurrently, and prints the output of each as it finishes.
@@ -100,9 +100,9 @@ fn assert_seeds_pass(seeds: &[u64]) -> Vec<SeedResult> {
     results
 }
 
-/// `scripts/sim.sh` runs this with `DFS_SIM_SEEDS=A..B`.
+/// `tests/faults/sim.sh` runs this with `DFS_SIM_SEEDS=A..B`.
 #[test]
-#[ignore = "runs the seeds it is given: see scripts/sim.sh"]
+#[ignore = "runs the seeds it is given: see tests/faults/sim.sh"]
 fn seeds_that_were_asked_for() {
     let text = std::env::var("DFS_SIM_SEEDS").expect("DFS_SIM_SEEDS=A..B");
     let (first, last) = text.split_once("..").expect("write A..B");
@@ -137,7 +137,10 @@ fn regression_seeds_pass_and_are_deterministic() {
     for pair in traces.windows(2).filter(|pair| pair[0].0 == pair[1].0) {
         let ((seed, first), (_, second)) = (pair[0], pair[1]);
         assert!(first.is_some(), "seed {seed} printed no trace");
-        assert_eq!(first, second, "seed {seed}: see `scripts/sim.sh --trace`");
+        assert_eq!(
+            first, second,
+            "seed {seed}: see `tests/faults/sim.sh --trace`"
+        );
         repeated += 1;
     }
     assert!(repeated > 0, "no seed runs twice");

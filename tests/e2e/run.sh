@@ -1,48 +1,38 @@
 #!/usr/bin/env bash
-# Tests `dfs mount` on three real nodes with system calls and real programs. The tests are in
-# tests/mount. Pinned versions of the test suites are installed into ~/.cache/dfs-tools/.
+# Runs the end-to-end tests with pytest. Installs pinned versions of what they need into
+# ~/.cache/dfs-tools/.
 #
-# Usage: scripts/posix.sh [--quick] [PYTEST-ARGUMENT...]
+# Usage: tests/e2e/run.sh [--quick] [PATH...] [PYTEST-OPTION...]
 #
-#   --quick   leave out the tests marked `slow`. Installs only pytest and boto3, and needs
-#             Python 3.11 or newer. Where FUSE is not available, says so and succeeds. Without
-#             it, pjdfstest and fsx are built too.
+#   --quick   leave out the tests marked `slow`. Without it, s3 and http need micromamba
+#   PATH      s3, http, mount, console, ops, or a file or test in one of them (default: all)
 #
-# DFS names a dfs binary to use instead of a build (debug with --quick, otherwise release). Tests
-# that act as several users, pjdfstest among them, need root.
+# DFS names a dfs binary to use instead of a build (debug with --quick, otherwise release).
+# FAIL_ON_SKIP=1 fails the run if a test is skipped, for example without root, FUSE or a browser.
 #
-# Example: scripts/posix.sh test_suites.py -k fsx
+# Example: tests/e2e/run.sh s3/test_programs.py -k restic
 
-. "$(dirname "$0")/lib.sh"
+. "$(dirname "$0")/../../scripts/lib.sh"
 . scripts/setup.sh
 
-readonly PJDFSTEST_VERSION=0.2.2 FSX_VERSION=0.3.2
-tests=$PWD/tests/mount
-
-# Prints why this user cannot mount a FUSE file system, or nothing.
-why_no_fuse() {
-    if [ ! -c /dev/fuse ]; then
-        echo "/dev/fuse is missing"
-    elif ! (: <>/dev/fuse) 2>/dev/null; then
-        echo "/dev/fuse cannot be opened"
-    elif [ "$(id -u)" = 0 ]; then
-        unshare --mount true 2>/dev/null || echo "root lacks the capability CAP_SYS_ADMIN"
-    else
-        command -v fusermount3 >/dev/null || echo "fusermount3 is missing"
-    fi
-}
-
-install_pjdfstest() {
-    [ -e /usr/include/sys/acl.h ] || install_package libacl1-dev pjdfstest
-    cargo install --quiet --locked --debug --root "$prefix" "pjdfstest@$PJDFSTEST_VERSION"
-}
-
-install_fsx() { cargo install --quiet --locked --root "$prefix" "fsx@$FSX_VERSION"; }
+# In a mount namespace of its own, even a killed run leaves no mount behind.
+unshare=(unshare --mount --propagation slave)
+if [[ $EUID == 0 && -z ${E2E_UNSHARED:-} ]] && "${unshare[@]}" true 2>/dev/null; then
+    E2E_UNSHARED=1 exec "${unshare[@]}" "$script_path" "$@"
+fi
 
 # A package for the test of virtual environments to install.
-install_wheel() {
-    python3 -m pip download --quiet --no-deps --dest "$prefix" \
-        --constraint tests/clients/requirements-quick.txt pygments
+install_wheel() { python3 -m pip download --quiet --no-deps --dest "$prefix" "$1"; }
+
+need_mount_programs() {
+    need rsync rsync
+    need sqlite3 sqlite3
+    [ -e /usr/include/sys/acl.h ] || install_package libacl1-dev pjdfstest
+    need_crate pjdfstest@0.2.2 --debug
+    need_crate fsx@0.3.2
+    need_pip
+    install_once wheels install_wheel pygments==2.21.1
+    export WHEELS=$prefix
 }
 
 # Lets every user open /dev/fuse in this mount namespace, as most distributions do everywhere.
@@ -54,56 +44,41 @@ share_fuse_device() {
     mount --bind "$work/dev/fuse" /dev/fuse
 }
 
-# Detaches what killed tests have left mounted below $work, innermost first.
-unmount_all() {
-    local path
-    while read -r path; do
-        printf -v path %b "${path//\\/\\0}" # The kernel writes a space as \040.
-        umount --lazy --no-canonicalize "$path" 2>/dev/null || fusermount3 -uz "$path"
-    done < <(awk -v top="$work/" 'index($2, top) == 1 { print $2 }' /proc/self/mounts | tac)
-}
+is_selected() { [[ ${#paths[@]} == 0 || " ${paths[*]}" == *" $1"* ]]; }
 
-reason=$(why_no_fuse)
-if [ -n "$reason" ]; then
-    [ "${1:-}" = --quick ] || fail "cannot mount: $reason"
-    printf '%s\n' "########################################################################" \
-        "# SKIPPED: NO TEST OF \`dfs mount\` HAS RUN, because $reason" \
-        "########################################################################" >&2
-    exit 0
-fi
-
-# In a mount namespace of its own, even a killed run leaves no mount behind.
-if [[ $(id -u) == 0 && -z ${POSIX_SH_UNSHARED:-} ]]; then
-    POSIX_SH_UNSHARED=1 exec unshare --mount --propagation slave "$script_path" "$@"
-fi
-
-need fusermount3 fuse3
-need git git
-need_pytest
+profile=release options=() paths=() groups=()
 if [ "${1:-}" = --quick ]; then
+    profile=dev options=(-m "not slow")
     shift
-    pytest+=(-m "not slow")
-    profile=dev
-else
-    need rsync rsync
-    need sqlite3 sqlite3
-    install_once pjdfstest install_pjdfstest <(echo "$PJDFSTEST_VERSION")
-    PATH=$prefix/bin:$PATH
-    install_once fsx install_fsx <(echo "$FSX_VERSION")
-    PATH=$prefix/bin:$PATH
-    install_once wheels install_wheel tests/clients/requirements-quick.txt
-    export WHEELS=$prefix
-    # `set_up` changes the home directory, in which cargo would look for its toolchain.
-    export RUSTUP_HOME=${RUSTUP_HOME:-$HOME/.rustup}
-    profile=release
 fi
+while [[ $# -gt 0 && $1 != -* ]]; do
+    paths+=("${1#tests/e2e/}")
+    shift
+done
+
+if [ "$profile" = release ]; then
+    if is_selected mount; then need_mount_programs; fi
+    if is_selected s3 || is_selected http; then
+        need_conda awscli=2.36.47 litestream=0.5.10 python=3.12 rclone=1.73.3 restic=0.18.1 s5cmd=2.3.0
+        groups=(clients)
+    fi
+fi
+if is_selected console; then want_browser; fi
+need_e2e_tools "${groups[@]}"
+
 set_up "$profile"
-on_exit unmount_all
 # Other users must be able to reach the mount points.
 chmod 711 "$work"
-if [ "$(id -u)" = 0 ]; then share_fuse_device; fi
+if [[ -n ${E2E_UNSHARED:-} && -c /dev/fuse ]]; then share_fuse_device; fi
+if [ -n "${OLD_DFS:-}" ]; then OLD_DFS=$(realpath -e "$OLD_DFS"); fi
+# Keep the clients away from the user's own account, and loopback requests away from a proxy.
+for name in $(compgen -e AWS_); do unset "$name"; done
+export no_proxy=127.0.0.1,localhost,.test${no_proxy:+,$no_proxy}
+export NO_PROXY=$no_proxy
 
-cd "$tests"
 # As a job, so that the clean-up kills the nodes and mounts if the script is interrupted.
-DFS=$dfs TMPDIR=$work "${pytest[@]}" "$@" &
+# PYTHONSAFEPATH keeps the directory http/ from hiding Python's own package of that name.
+PYTHONSAFEPATH=1 DFS=$dfs TMPDIR=$work \
+    env -C tests/e2e python3 -m pytest "${options[@]}" "${paths[@]}" "$@" &
 wait $!
+report_skips

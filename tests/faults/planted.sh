@@ -2,13 +2,13 @@
 # Checks that the tests can fail: plants known defects in a copy of the committed tree and runs, for
 # each defect, the test or the simulation seed that must detect it.
 #
-#   scripts/planted.sh [--sim | --mount | --apply] [NAME...]    all defects, or those named (without .patch)
+#   tests/faults/planted.sh [--sim | --mount | --apply] [NAME...]    all defects, or those named (without .patch)
 #
 # --sim     runs simulation seeds instead of unit tests. A code change alters what a seed does, so
 #           if the recorded seed misses its defect, seeds 1 to 100 are tried. Record the seed that
 #           is printed in the patch.
-# --mount   runs tests of real mounts with scripts/posix.sh instead of unit tests.
-# --apply   only checks that all patches still apply.
+# --mount   runs tests of real mounts (tests/e2e/mount) instead of unit tests.
+# --apply   only checks that all patches still apply, to the working tree.
 #
 # Each testdata/planted/NAME.patch starts with `# defect: TEXT`, followed by one or more of
 # `# test: CRATE::TEST`, `# seed: N` and `# mount: FILE::TEST`. The patch named `switch` lets
@@ -16,7 +16,7 @@
 #
 # Exits with 1 if a defect is not detected, or if a test or seed fails without a defect.
 set -euo pipefail
-cd "$(dirname "$0")/.."
+cd "$(dirname "$0")/../.."
 . scripts/setup.sh
 planted=$PWD/testdata/planted
 export CARGO_TARGET_DIR="${CARGO_TARGET_DIR:-$PWD/target}"
@@ -34,7 +34,11 @@ work=$(mktemp -d)
 tree=$work/tree
 trap 'rm -rf "$work"' EXIT
 mkdir "$tree"
-git archive HEAD | tar -xm -C "$tree"
+if [ "$mode" = defect ]; then
+    cp -r src "$tree"
+else
+    git archive HEAD | tar -xm -C "$tree"
+fi
 
 # detector DEFECT: prints the test or seed that detects it; nothing if it has none in this mode.
 detector() { sed -n "s/^# $mode: \([^ ]*\).*/\1/p" "$planted/$1.patch"; }
@@ -48,9 +52,14 @@ if [ ${#names[@]} -eq 0 ]; then
 fi
 mapfile -t detectors < <(for name in "${names[@]}"; do detector "$name"; done | sort -u)
 
+stale=()
 for patch in switch "${names[@]/%/.patch}"; do
-    git -C "$tree" apply -C1 "$planted/$patch"
+    git -C "$tree" apply -C1 "$planted/$patch" 2>/dev/null || stale+=("$patch")
 done
+if [ ${#stale[@]} -gt 0 ]; then
+    printf 'planted: testdata/planted/%s does not apply\n' "${stale[@]}" >&2
+    exit 1
+fi
 if [ "$mode" = defect ]; then
     echo "${#names[@]} patches apply"
     exit 0
@@ -79,7 +88,7 @@ run() {
         # The tests pass none of their environment on to dfs.
         printf '#!/bin/sh\nDFS_PLANTED=%s exec "%s" "$@"\n' "$1" "$work/dfs" >"$work/planted-dfs"
         chmod +x "$work/planted-dfs"
-        DFS=$work/planted-dfs "$tree/scripts/posix.sh" --quick -m '' -q "$2" >"$work/log" 2>&1
+        DFS=$work/planted-dfs "$tree/tests/e2e/run.sh" --quick "mount/$2" -m '' -q >"$work/log" 2>&1
         return
     fi
     local crate=${2%%::*} test=("${2#*::}")

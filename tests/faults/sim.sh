@@ -1,12 +1,12 @@
 #!/bin/sh
 # Runs simulated clusters (src/sim), one for each seed, and names the seeds that fail.
 #
-#   scripts/sim.sh [--seeds A..B] [--trace]
+#   tests/faults/sim.sh [--seeds A..B] [--trace]
 #
 # --seeds   the range of seeds, both ends included (default: 1..100)
 # --trace   prints every event, to see what happened or where two runs of a seed diverge
 set -eu
-cd "$(dirname "$0")/.."
+cd "$(dirname "$0")/../.."
 seeds=1..100
 while [ $# -gt 0 ]; do
     case $1 in

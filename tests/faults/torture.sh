@@ -1,11 +1,11 @@
 #!/usr/bin/env bash
-# Runs the torture test (tests/torture): clients run a workload against real node processes and
+# Runs the torture test (tests/faults/torture): clients run a workload against real node processes and
 # verify the results. Meanwhile nodes are killed, suspended and restarted, singly or all at once,
 # stored bits are flipped, and shards are split and merged. As root it also injects network
 # partitions (full, one-way, between two nodes) and power cuts (ext4 on loop devices). This script
 # creates the network namespaces that the test needs, and removes them and the disks afterwards.
 #
-# Usage: scripts/torture.sh [--minutes N] [--seed S] [--clients N] [--release] [--quick]
+# Usage: tests/faults/torture.sh [--minutes N] [--seed S] [--clients N] [--release] [--quick]
 #
 #   --minutes N   duration (default: 10)
 #   --seed S      repeat the faults of an earlier run; the timing of real processes still varies
@@ -19,7 +19,7 @@
 # Needs 9 GB in $TMPDIR and up to 0.8 GB more per minute. After a failure the test keeps the nodes'
 # directories and the clients' journals, and prints their location.
 
-. "$(dirname "$0")/lib.sh"
+. "$(dirname "$0")/../../scripts/lib.sh"
 
 minutes=10 seed='' clients='' quick='' cargo_flags=()
 while [ $# -gt 0 ]; do
@@ -91,21 +91,12 @@ can_mount_loop_devices() {
         mount -o loop "$disk" "$mount_point" && umount "$mount_point" && rm -r "$disk" "$mount_point"
 }
 
-unmount_disks() {
-    local mount_points mount_point
-    mapfile -t mount_points < <(awk -v work="$work/" 'index($2, work) == 1 { print $2 }' /proc/mounts)
-    for mount_point in "${mount_points[@]}"; do
-        umount "$mount_point" 2>/dev/null || umount -l "$mount_point"
-    done
-}
-
 . scripts/setup.sh
 torture_tests=$(build_test torture)
 [ -n "$quick" ] || integration_tests=$(build_test integration)
 
 # Without a named binary the tests use the one that Cargo built with them.
 set_up none "${DFS_TEST_BINARY:-}"
-on_exit unmount_disks
 on_exit remove_network
 if [ -n "$dfs" ]; then export DFS_TEST_BINARY=$dfs; fi
 export DFS_TEST_KEEP=1 DFS_TORTURE_MINUTES=$minutes DFS_TORTURE_SEED=$seed DFS_TORTURE_CLIENTS=$clients
@@ -113,28 +104,21 @@ export DFS_TEST_KEEP=1 DFS_TORTURE_MINUTES=$minutes DFS_TORTURE_SEED=$seed DFS_T
 if create_network 2>"$work/error"; then
     export DFS_TORTURE_NETWORK=$namespace_prefix
 else
-    echo "torture: WITHOUT PARTITIONS: cannot create network namespaces ($(tail -n 1 "$work/error"))"
+    skip "network partitions: cannot create network namespaces ($(tail -n 1 "$work/error"))"
 fi
 if can_mount_loop_devices 2>"$work/error"; then
     export DFS_TORTURE_DISKS=$work
 else
-    echo "torture: WITHOUT POWER CUTS: cannot mount loop devices ($(tail -n 1 "$work/error"))"
+    skip "power cuts: cannot mount loop devices ($(tail -n 1 "$work/error"))"
 fi
 
 if [ -n "${DFS_TORTURE_DISKS:-}" ] && [ -z "$quick" ]; then
     run_test "$torture_tests" without_syncs_a_power_cut_loses_data
 fi
 run_test "$torture_tests" torture
-if [ -n "${DFS_TORTURE_NETWORK:-}" ] && [ -z "$quick" ]; then
-    run_test "$integration_tests" operator::doctor::doctor_finds_lost_packets_and_a_small_mtu
-fi
 if [ -z "$quick" ]; then
-    run_test "$integration_tests" admission::ten_thousand_idle_connections_do_no_harm
-    run_test "$integration_tests" lost_chunks::chunks_of_removed_files_go_after_gc_now
-    run_test "$integration_tests" operator::space::an_abandoned_upload_holds_up_no_other_garbage
-    run_test "$integration_tests" five_nodes::each_of_the_ten_pairs_may_be_lost
-    run_test "$integration_tests" lines::a_new_node_gets_its_replicas_and_chunks_over_a_slow_line
-    run_test "$integration_tests" shards::removed_shards_end_on_all_nodes
-    run_test "$integration_tests" op_ids::commands_are_not_executed_again_after_their_shard_was_destroyed
+    filter=()
+    [ -n "${DFS_TORTURE_NETWORK:-}" ] || filter=(--skip doctor_finds_lost_packets_and_a_small_mtu)
+    "$integration_tests" --ignored --nocapture --test-threads 1 "${filter[@]}"
 fi
-echo "torture: passed"
+report_skips

@@ -589,7 +589,7 @@ fn a_duplicate_advertised_address_is_detected_and_harmless() {
 /// Idle clients hold all connections that a node accepts. New clients and other nodes must still be
 /// served. Slow in a debug build.
 #[test]
-#[ignore = "takes minutes in a debug build; scripts/torture.sh runs it"]
+#[ignore = "takes minutes in a debug build; tests/faults/torture.sh runs it"]
 fn ten_thousand_idle_connections_do_no_harm() {
     let cluster = Cluster::start(3);
     let admin = load_credentials(&cluster.members[0].data.join("admin.dfs"));

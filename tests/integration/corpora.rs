@@ -1,5 +1,5 @@
 //! Runs every fuzz target on its saved inputs, its well-formed seeds, and seeded random mutations.
-//! This is the part of fuzzing that every test run does; `scripts/fuzz.sh` searches further.
+//! This is the part of fuzzing that every test run does; `fuzz/run.sh` searches further.
 //!
 //! A failure prints the input. Save it as a file in `testdata/fuzz/TARGET/`, and every later run
 //! tries it first. `DFS_FUZZ_RUNS` multiplies the number of mutations, `DFS_FUZZ_SEED` sets their

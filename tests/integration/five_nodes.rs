@@ -83,7 +83,7 @@ fn the_leader_and_another_node_may_fail_together() {
 }
 
 #[test]
-#[ignore = "starts ten clusters: see scripts/torture.sh"]
+#[ignore = "starts ten clusters: see tests/faults/torture.sh"]
 fn each_of_the_ten_pairs_may_be_lost() {
     for first in 0..5 {
         for second in first + 1..5 {

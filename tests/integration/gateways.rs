@@ -1,5 +1,5 @@
 //! `dfs serve --s3 --http`, and what a client may do when it acts for an access key. The gateways'
-//! protocols are tested in tests/clients/.
+//! protocols are tested in tests/e2e/.
 
 use crate::support::{Node, bytes, until};
 use dfs_client::types::{DfsPath, ReadLevel};

@@ -97,7 +97,7 @@ fn small_files_cross_a_slow_line_between_the_nodes_once() {
 }
 
 #[test]
-#[ignore = "takes more than a minute: see scripts/torture.sh"]
+#[ignore = "takes more than a minute: see tests/faults/torture.sh"]
 fn a_new_node_gets_its_replicas_and_chunks_over_a_slow_line() {
     let line = Line::of_nodes(Shape::default());
     let mut cluster = Cluster::empty(&[]);

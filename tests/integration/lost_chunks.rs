@@ -95,7 +95,7 @@ fn files_without_the_chunk(node: &mut Node) -> Vec<String> {
 /// GC deletes the chunks of removed files and no others. Slow, because a chunk is kept for at least
 /// a minute.
 #[test]
-#[ignore = "takes more than a minute; scripts/torture.sh runs it"]
+#[ignore = "takes more than a minute; tests/faults/torture.sh runs it"]
 fn chunks_of_removed_files_go_after_gc_now() {
     let node = Node::start();
     node.write("a", &bytes(1, 2_000_000));

@@ -227,7 +227,7 @@ fn a_conditional_chmod_gets_its_first_result_or_an_unknown_one() {
 }
 
 #[test]
-#[ignore = "waits for two minutes: see scripts/torture.sh"]
+#[ignore = "waits for two minutes: see tests/faults/torture.sh"]
 fn commands_are_not_executed_again_after_their_shard_was_destroyed() {
     let node = start();
     let case = Case::start(&node, 0);

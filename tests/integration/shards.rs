@@ -298,7 +298,7 @@ fn rm_and_undelete_of_a_directory_include_its_child_shards() {
 
 /// A purged shard is destroyed on all nodes, including one that was down.
 #[test]
-#[ignore = "waits for two minutes: see scripts/torture.sh"]
+#[ignore = "waits for two minutes: see tests/faults/torture.sh"]
 fn removed_shards_end_on_all_nodes() {
     let mut cluster = Cluster::start(3);
     put_tree(&cluster);

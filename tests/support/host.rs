@@ -1,5 +1,5 @@
 //! Fault injection at host level, most of which needs root: network partitions, disk power loss,
-//! and processes whose syncs do nothing. `scripts/torture.sh` sets up and removes the namespaces
+//! and processes whose syncs do nothing. `tests/faults/torture.sh` sets up and removes the namespaces
 //! and mounts.
 
 #![allow(unsafe_code, reason = "system calls")]

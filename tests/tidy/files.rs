@@ -114,7 +114,7 @@ fn no_work_is_marked_unfinished() {
 /// `set_up` of scripts/lib.sh keeps a script away from the cluster that its user has configured.
 #[test]
 fn scripts_that_run_dfs_isolate_the_users_configuration() {
-    let mut scripts = read(&["scripts"]);
+    let mut scripts = read(&["scripts", "tests"]);
     // A file without an interpreter is sourced by a script, which calls `set_up`.
     scripts.retain(|_, text| text.starts_with("#!") && text.contains("\"$dfs\""));
     assert!(scripts.len() > 2, "the scripts were not found");

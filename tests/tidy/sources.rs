@@ -13,7 +13,9 @@ pub fn read(places: &[&str]) -> Files {
         if path.is_dir() {
             for entry in std::fs::read_dir(path).unwrap() {
                 let name = entry.unwrap().file_name();
-                collect(root, &format!("{relative}/{}", name.display()), found);
+                if name != "__pycache__" {
+                    collect(root, &format!("{relative}/{}", name.display()), found);
+                }
             }
         } else {
             let bytes = std::fs::read(&path).unwrap_or_else(|e| panic!("{relative}: {e}"));

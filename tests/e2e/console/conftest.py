@@ -1,54 +1,33 @@
-"""Fixtures for the tests of the web console. Run the tests with `scripts/console.sh`."""
+"""Fixtures for the tests of the web console."""
 
-import contextlib
-import itertools
 import os
 import shutil
 
 import pytest
 from playwright.sync_api import expect, sync_playwright
 
-from console import TIMEOUT_MS, Console
-from harness import Cluster
+from e2e.harness import Cluster
+
+from .console import TIMEOUT_MS, Console
 
 expect.set_options(timeout=TIMEOUT_MS)
 
-_directory_numbers = itertools.count(1)
 
-
-@contextlib.contextmanager
-def _running(**options):
-    with contextlib.closing(Cluster(os.environ["DFS"])) as cluster:
-        cluster.start(**options)
-        yield cluster
-
-
-@pytest.fixture(scope="session")
+@pytest.fixture(scope="package")
 def cluster():
-    """One node. All tests share it, so no test may stop it."""
-    with _running(nodes=1) as cluster:
+    """One node without the other suites' users and keys. No test may stop it."""
+    with Cluster(os.environ["DFS"]) as cluster:
+        cluster.start(nodes=1)
         yield cluster
 
 
-@pytest.fixture
-def new_cluster():
-    """A function that starts a cluster for this test alone. It takes `Cluster.start`'s arguments."""
-    with contextlib.ExitStack() as stack:
-        yield lambda **options: stack.enter_context(_running(**options))
-
-
-@pytest.fixture
-def directory(cluster):
-    """The path of a new, empty directory in the shared cluster."""
-    path = f"/directory-{next(_directory_numbers)}"
-    cluster.dfs("mkdir", path)
-    return path
-
-
-@pytest.fixture(scope="session")
+@pytest.fixture(scope="package", autouse=True)
 def browser():
+    program = shutil.which(os.environ.get("CHROMIUM", "chromium"))
+    if not program:
+        pytest.skip("no browser (install chromium, or name one in CHROMIUM)")
     with sync_playwright() as playwright:
-        yield playwright.chromium.launch(executable_path=shutil.which("chromium"))
+        yield playwright.chromium.launch(executable_path=program)
 
 
 @pytest.fixture

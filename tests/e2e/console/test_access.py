@@ -1,8 +1,11 @@
 """Signing in, what each kind of key sees, and managing keys."""
 
+import pytest
 from playwright.sync_api import expect
 
-from harness import Key
+from e2e.harness import Key
+
+pytestmark = pytest.mark.slow
 
 
 def views(console):

@@ -1,8 +1,9 @@
 """The file browser."""
 
+import pytest
 from playwright.sync_api import expect
 
-from harness import MIB, random_bytes, until
+from e2e.harness import MIB, random_bytes, until
 
 
 def content(cluster, path):
@@ -28,6 +29,7 @@ def test_an_upload_replaces_a_file_only_when_asked_and_a_version_is_restored(clu
     assert content(cluster, path) == b"first"
 
 
+@pytest.mark.slow
 def test_replacing_does_not_overwrite_a_version_that_came_after_the_question(cluster, console, directory):
     url = f"/v1/files{directory}/f"
     etag = cluster.api("PUT", url, b"old").headers["etag"]
@@ -42,6 +44,7 @@ def test_replacing_does_not_overwrite_a_version_that_came_after_the_question(clu
     assert content(cluster, f"{directory}/f") == b"theirs"
 
 
+@pytest.mark.slow
 def test_a_dropped_tree_is_uploaded_and_downloads_unchanged(cluster, console, directory, tmp_path):
     large, name = random_bytes(20 * MIB), "größe 100% #1?.bin"
     (tmp_path / name).write_bytes(large)
@@ -86,6 +89,7 @@ def test_a_file_is_renamed_deleted_and_undeleted(cluster, console, directory):
     assert content(cluster, f"{directory}/c") == b"a"
 
 
+@pytest.mark.slow
 def test_the_list_follows_the_changes_of_other_clients(cluster, console, directory):
     console.browse(directory)
     cluster.dfs("put", "-", f"{directory}/new", input=b"x")
@@ -98,6 +102,7 @@ def test_the_list_follows_the_changes_of_other_clients(cluster, console, directo
     expect(console.names).to_have_text(["again"])
 
 
+@pytest.mark.slow
 def test_100000_entries_are_paged_and_few_are_elements(cluster, console, directory):
     names = [f"f{number:06}" for number in range(100_000)]
     for start in range(0, len(names), 5_000):

@@ -2,7 +2,10 @@
 
 import signal
 
+import pytest
 from playwright.sync_api import expect
+
+pytestmark = pytest.mark.slow
 
 
 def test_health_changes_when_a_node_dies_and_when_it_is_back(new_cluster, open_console):
@@ -99,7 +102,9 @@ def test_1000_shards_fill_the_map_and_the_table_stays_short(console):
     console.go("Shards")
     tiles = page.locator(".treemap > div")
     expect(tiles).to_have_count(1000)
-    area = "(all) => all.reduce((sum, it) => sum + parseFloat(it.style.width) * parseFloat(it.style.height), 0)"
+    area = (
+        "(all) => all.reduce((sum, it) => sum + parseFloat(it.style.width) * parseFloat(it.style.height), 0)"
+    )
     box = page.locator(".treemap").bounding_box()
     assert abs(tiles.evaluate_all(area) / (box["width"] * box["height"]) - 1) < 0.01
     rows = page.locator("tbody tr")

@@ -1,6 +1,9 @@
 """The size of the console, and its use by keyboard, on a narrow screen and in the dark."""
 
+import pytest
 from playwright.sync_api import expect
+
+pytestmark = pytest.mark.slow
 
 VIEWS = ("Overview", "Nodes", "Shards", "Repair", "Events", "Files", "Keys")
 

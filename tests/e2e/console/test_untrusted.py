@@ -9,6 +9,8 @@ import threading
 import pytest
 from playwright.sync_api import expect
 
+pytestmark = pytest.mark.slow
+
 MARKUP = "<img src=x onerror=alert(1)>"
 SVG = b"""<svg xmlns="http://www.w3.org/2000/svg" width="40" height="30" onload="document.title = origin">
 <script>alert(1)</script></svg>"""

@@ -1,22 +1,49 @@
-"""Real dfs nodes with both gateways, and ways to send them requests. `conftest.py` has the fixtures."""
+"""Starts real nodes and mounts, and sends them requests. The tests and the benchmarks both use it.
 
-from .checks import MIB, error_of, keys_of, random_bytes, until
-from .cluster import S3_DOMAIN, CORS_ORIGIN, Cluster, Key
-from .tools import Shell, duckdb_with_httpfs
+It needs only the standard library, except that S3 requests import boto3.
+"""
+
+from .calls import RENAME_EXCHANGE, RENAME_NOREPLACE, errno_of, fallocate, opened, renameat2
+from .checks import MIB, error_of, keys_of, random_bytes, until, write_random
+from .cluster import CORS_ORIGIN, NO_SPLITS, S3_DOMAIN, Cluster, Key
+from .mount import Mount, versions, why_no_fuse
+from .processes import Repeater, as_user, background, memory_mib, run, running, sh
+from .tools import REPOSITORY, Shell, build, duckdb_with_httpfs, provide
 from .wire import Response, read_response
 
 __all__ = [
     "CORS_ORIGIN",
     "MIB",
+    "NO_SPLITS",
+    "RENAME_EXCHANGE",
+    "RENAME_NOREPLACE",
+    "REPOSITORY",
     "S3_DOMAIN",
     "Cluster",
     "Key",
+    "Mount",
+    "Repeater",
     "Response",
     "Shell",
+    "as_user",
+    "background",
+    "build",
     "duckdb_with_httpfs",
+    "errno_of",
     "error_of",
+    "fallocate",
     "keys_of",
+    "memory_mib",
+    "opened",
+    "provide",
     "random_bytes",
     "read_response",
+    "renameat2",
+    "run",
+    "running",
+    "sh",
     "until",
+    "versions",
+    "why_no_fuse",
+    "write_random",
 ]

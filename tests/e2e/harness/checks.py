@@ -1,24 +1,25 @@
 """Small functions that most tests use."""
 
+import os
 import random
 import time
-
-from botocore.exceptions import ClientError
 
 MIB = 1 << 20
 
 
-def until(condition, what, seconds=60):
+def until(condition, what, seconds=60, interval=0.05):
     """Polls until `condition()` is true and returns its value. Fails after `seconds`."""
     deadline = time.monotonic() + seconds
     while not (value := condition()):
         assert time.monotonic() < deadline, f"not within {seconds} s: {what}"
-        time.sleep(0.05)
+        time.sleep(interval)
     return value
 
 
 def error_of(call, *args, **kwargs):
     """Makes a boto3 call that must fail, and returns its HTTP status and error code."""
+    from botocore.exceptions import ClientError
+
     try:
         result = call(*args, **kwargs)
     except ClientError as error:
@@ -35,3 +36,12 @@ def keys_of(s3, bucket, **kwargs):
 def random_bytes(size, seed=0):
     """Returns bytes that depend only on the arguments."""
     return random.Random(seed).randbytes(size)
+
+
+def write_random(path, size):
+    """Writes a file of `size` new random bytes, creates its parents, and returns its path."""
+    path.parent.mkdir(parents=True, exist_ok=True)
+    with path.open("wb") as file:
+        for offset in range(0, size, MIB):
+            file.write(os.urandom(min(size - offset, MIB)))
+    return path

@@ -1,5 +1,6 @@
 """A cluster of real nodes on loopback, isolated from the user's own configuration."""
 
+import functools
 import itertools
 import json
 import os
@@ -8,9 +9,6 @@ import subprocess
 import tempfile
 from dataclasses import dataclass
 from pathlib import Path
-
-import boto3
-from botocore.config import Config
 
 from . import tls as certificates
 from . import wire
@@ -21,9 +19,18 @@ from .node import TIMEOUT_SECONDS, Node
 S3_DOMAIN = "s3.test"
 CORS_ORIGIN = "https://app.test"
 
-# One session for all clients, because each session parses the description of the S3 API again.
-_session = boto3.Session()
+# Turns automatic shard splits off.
+NO_SPLITS = {"DFS_SPLIT_ENTRIES": "0", "DFS_SPLIT_RATE": "0"}
+
 _bucket_numbers = itertools.count(1)
+
+
+@functools.cache
+def _session():
+    """One session for all clients, because each session parses the description of the S3 API again."""
+    import boto3
+
+    return boto3.Session()
 
 
 @dataclass(frozen=True)
@@ -31,16 +38,23 @@ class Key:
     access_key: str
     secret_key: str
 
+    @property
+    def bearer(self):
+        """The token for the HTTP API."""
+        return f"{self.access_key}:{self.secret_key}"
+
 
 class Cluster:
     """In all methods, `node` is an index into `nodes`, and `key` defaults to `admin_key`."""
 
     open = []  # The clusters that have not been closed.
 
-    def __init__(self, binary):
+    def __init__(self, binary, launcher=()):
+        """`launcher` is a command that runs the clients, for example in a network namespace."""
         Cluster.open.append(self)
         self.binary = binary
-        self.dir = Path(tempfile.mkdtemp(prefix="dfs-clients-"))
+        self.launcher = list(launcher)
+        self.dir = Path(tempfile.mkdtemp(prefix="dfs-cluster-"))
         self.nodes = []
         self.scheme = "http"
         self.ca_file = self.tls_cert = self.tls_key = None
@@ -51,6 +65,12 @@ class Cluster:
         settings.touch()
         self.env = {"PATH": os.environ["PATH"], "HOME": str(self.dir), "DFS_CONFIG": str(settings)}
 
+    def __enter__(self):
+        return self
+
+    def __exit__(self, *exception):
+        self.close()
+
     def start(self, nodes=3, tls=False, args=(), env=None, gateways=True):
         """Starts the nodes with extra arguments and environment, and waits until they are healthy."""
         if tls:
@@ -58,23 +78,32 @@ class Cluster:
             self.ca_file = certificates.new_authority(self.dir)
             self.renew_certificate()
             args = [*args, "--tls-cert", self.tls_cert, "--tls-key", self.tls_key]
-        for index in range(nodes):
-            join = []
-            if index > 0:
-                token = self.dfs("token", "create", "-q").stdout.decode().strip()
-                join = ["--join", self.nodes[0].listen, "--token", token]
-            self.nodes.append(Node(self, index, args, env or {}, gateways))
-            self.nodes[index].start(*join)
+        for _ in range(nodes):
+            self.add_node(args=args, env=env, gateways=gateways)
         if nodes >= 3:  # A smaller cluster is never green.
             self.wait_until_healthy()
         self.admin_key = self.key()
 
+    def add_node(self, **options):
+        """Starts a `Node` with these options, and returns it. It joins if it is not the first."""
+        join = []
+        if self.nodes:
+            join = ["--join", self.running[0].listen, "--token", self.token()]
+        node = Node(self, len(self.nodes), **options)
+        self.nodes.append(node)
+        node.start(*join)
+        return node
+
+    @property
+    def running(self):
+        """The nodes that have not been stopped."""
+        return [node for node in self.nodes if node.process]
+
     def close(self):
         """Kills the nodes and removes their data. Fails if one has exited by itself."""
         Cluster.open.remove(self)
-        running = [node for node in self.nodes if node.process]
-        crashed = [node.log()[-4000:] for node in running if node.process.poll() is not None]
-        for node in running:
+        crashed = [node.log()[-4000:] for node in self.running if node.process.poll() is not None]
+        for node in self.running:
             node.kill()
         shutil.rmtree(self.dir)
         assert not crashed, "a node has exited:\n" + "\n".join(crashed)
@@ -85,10 +114,14 @@ class Cluster:
 
     # --- The command line, as the administrator ---
 
-    def dfs(self, *args, input=b"", status=0):
+    def command(self, *args, binary=None):
+        """Returns the command line of `dfs ARGS`, which needs the environment `env`."""
+        return [*self.launcher, binary or self.binary, *map(str, args)]
+
+    def dfs(self, *args, input=b"", status=0, binary=None):
         """Runs `dfs ARGS` and checks its exit status, unless that is None. Output is bytes."""
         result = subprocess.run(
-            [self.binary, *map(str, args)],
+            self.command(*args, binary=binary),
             input=input,
             capture_output=True,
             env=self.env,
@@ -109,18 +142,38 @@ class Cluster:
         created = self.json("key", "create", *args)
         return Key(created["access_key"], created["secret_key"])
 
-    def wait_until_healthy(self):
+    def token(self, *args):
+        return self.dfs("token", "create", "-q", *args).stdout.decode().strip()
+
+    def login(self, user):
+        """Adds the user if it is missing, and returns the arguments that make a command run as it."""
+        identity = ["--identity", self.dir / f"{user}.dfs"]
+        self.dfs(*identity, "login", self.running[0].listen, "--token", self.token("--user", user))
+        return identity
+
+    def wait_for_status(self, condition, what, seconds=60):
+        """Polls until `dfs status` responds and `condition` is true for its JSON."""
+
+        def holds():
+            output = self.dfs("--json", "status", status=None).stdout
+            return output and condition(json.loads(output))
+
+        until(holds, what, seconds)
+
+    def wait_until_purged(self, seconds=60):
+        def is_purged(status):
+            return all(shard["deletions"] == 0 for shard in status["shards"])
+
+        self.wait_for_status(is_purged, "the removed trees are purged", seconds)
+
+    def wait_until_healthy(self, seconds=60):
         """Waits for green health. Ignores disk usage warnings, which add one reason per node."""
 
-        def is_healthy():
-            output = self.dfs("--json", "status", status=None).stdout
-            if not output:
-                return False
-            status = json.loads(output)
+        def is_healthy(status):
             full = [node for node in status["nodes"] if node["state"] in ("warning", "critical")]
             return len(status["reasons"]) == len(full)
 
-        until(is_healthy, "the cluster is healthy")
+        self.wait_for_status(is_healthy, "the cluster is healthy", seconds)
 
     def leader(self):
         """Returns the node that leads the shard of `/`."""
@@ -136,6 +189,8 @@ class Cluster:
 
     def s3(self, node=0, key=None, **config):
         """Returns a boto3 client that does not retry. `config` overrides botocore's `Config`."""
+        from botocore.config import Config
+
         key = key or self.admin_key
         name = (node, key, repr(config))
         if name not in self._clients:
@@ -146,7 +201,7 @@ class Cluster:
                 "max_pool_connections": 64,
                 "proxies": {},
             }
-            self._clients[name] = _session.client(
+            self._clients[name] = _session().client(
                 "s3",
                 endpoint_url=self.nodes[node].s3_url,
                 aws_access_key_id=key.access_key,
@@ -159,8 +214,7 @@ class Cluster:
     def bucket(self, key=None):
         """Creates a bucket with a new name, and returns the name."""
         name = f"bucket-{next(_bucket_numbers)}"
-        node = next(node for node in self.nodes if node.process)
-        self.s3(node.index, key).create_bucket(Bucket=name)
+        self.s3(self.running[0].index, key).create_bucket(Bucket=name)
         return name
 
     def raw(self, method, target, body=b"", headers=None, **options):
@@ -193,7 +247,7 @@ class Cluster:
     def start_api(self, method, target, body=b"", headers=None, node=0, key=None):
         """Like `start_raw`, with a bearer token. The header `Authorization: None` omits it."""
         node, key = self.nodes[node], key or self.admin_key
-        bearer = {"authorization": f"Bearer {key.access_key}:{key.secret_key}"}
+        bearer = {"authorization": f"Bearer {key.bearer}"}
         headers = wire.with_defaults(bearer | (headers or {}), node.http_address, method, body)
         connection = node.connect(node.http_address)
         connection.sendall(wire.request_head(method, target, headers))

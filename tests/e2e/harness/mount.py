@@ -1,6 +1,7 @@
 """One `dfs mount` process. It keeps its mount point and its home directory across restarts."""
 
 import functools
+import os
 import select
 import shutil
 import signal
@@ -8,12 +9,24 @@ import subprocess
 import tempfile
 from pathlib import Path
 
-from harness.node import TIMEOUT_SECONDS
-
 from . import watchdog
-from .processes import credentials, run
+from .node import TIMEOUT_SECONDS
+from .processes import credentials, memory_mib, run
 
 _IDENTITY = ".config/dfs/identity.dfs"
+
+
+def why_no_fuse():
+    """Returns why this user cannot mount a FUSE file system, or None."""
+    try:
+        os.close(os.open("/dev/fuse", os.O_RDWR))
+    except OSError as error:
+        return f"no FUSE (/dev/fuse: {error.strerror})"
+    if not shutil.which("fusermount3"):
+        return "no FUSE (fusermount3 is missing)"
+    if os.geteuid() == 0 and run("unshare", "--mount", "true", status=None).returncode != 0:
+        return "no FUSE (root lacks the capability CAP_SYS_ADMIN)"
+    return None
 
 
 def versions(cluster, path):
@@ -56,9 +69,8 @@ class Mount:
         self.log_file.touch()
         self.env = cluster.env | {"HOME": str(self.home), "DFS_CONFIG": f"{self.home}/settings.toml"}
         if user:
-            token = cluster.dfs("token", "create", "-q", "--user", user).stdout.decode().strip()
-            address = next(node.listen for node in cluster.nodes if node.process)
-            run(cluster.binary, "login", address, "--token", token, env=self.env)
+            token = cluster.token("--user", user)
+            run(*cluster.command("login", cluster.running[0].listen, "--token", token), env=self.env)
         else:
             shutil.copy(cluster.dir / _IDENTITY, self.home / _IDENTITY)
         self.env |= env or {}
@@ -67,7 +79,7 @@ class Mount:
         if uid is not None:
             run("chown", "-R", f"{uid}:{uid}", self.dir)
         binary = cluster.binary if uid is None else _public_copy(cluster.binary)
-        self.command = [binary, "mount", *map(str, flags), remote, str(self.path)]
+        self.command = [*cluster.launcher, binary, "mount", *map(str, flags), remote, str(self.path)]
         Mount.open.append(self)
 
     def start(self):
@@ -129,9 +141,7 @@ class Mount:
         return self.log_file.read_text(errors="replace")
 
     def memory_mib(self):
-        """Returns the anonymous resident memory of the process."""
-        status = Path(f"/proc/{self.process.pid}/status").read_text()
-        return int(status.partition("RssAnon:")[2].split()[0]) / 1024
+        return memory_mib(self.process.pid)
 
     def check(self):
         """Fails if the process has exited by itself or has panicked since the last check."""

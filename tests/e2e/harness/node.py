@@ -5,24 +5,32 @@ import signal
 import socket
 import ssl
 import subprocess
-from pathlib import Path
+
+from .processes import memory_mib
 
 # Generous, because test machines are busy.
 TIMEOUT_SECONDS = 60
+# A node may have to replay its log, or join a cluster that is under load.
+START_SECONDS = 120
 
 
 class Node:
-    def __init__(self, cluster, index, args, env, gateways):
+    def __init__(
+        self, cluster, index, args=(), env=None, gateways=True, host="127.0.0.1", port=0, launcher=()
+    ):
+        """`launcher` is a command that executes the node, for example in a network namespace."""
         self.cluster = cluster
         self.index = index  # In `cluster.nodes`; not the node's ID.
         self.args = list(args)
-        self.env = dict(env)
-        self.gateways = gateways  # False for a release that has none.
+        self.env = dict(env or {})
+        self.gateways = gateways
+        self.launcher = list(launcher)
         self.data = cluster.dir / f"node{index}"
         self.log_file = cluster.dir / f"node{index}.log"
         self.process = None
         self.id = None
-        self.listen = self.s3_address = self.http_address = "127.0.0.1:0"
+        self.listen = f"{host}:{port}"
+        self.s3_address = self.http_address = f"{host}:0"
 
     @property
     def s3_url(self):
@@ -35,7 +43,7 @@ class Node:
     def start(self, *args, wait=True):
         """Starts the node. If it needs other nodes to become ready, call `wait_until_ready` later."""
         assert self.process is None, f"node {self.index} is running"
-        command = [self.cluster.binary, "serve", "--data", self.data, "--listen", self.listen]
+        command = [*self.launcher, self.cluster.binary, "serve", "--data", self.data, "--listen", self.listen]
         if self.gateways:
             command += ["--s3", self.s3_address, "--http", self.http_address]
         command += [*self.args, *args]
@@ -47,7 +55,7 @@ class Node:
             self.wait_until_ready()
 
     def wait_until_ready(self):
-        readable, _, _ = select.select([self.process.stdout], [], [], TIMEOUT_SECONDS)
+        readable, _, _ = select.select([self.process.stdout], [], [], START_SECONDS)
         line = self.process.stdout.readline().decode() if readable else ""
         assert line.startswith("ready "), f"node {self.index} is not ready: {line!r}\n{self.log()}"
         fields = dict(word.split("=", 1) for word in line.split()[1:])
@@ -63,6 +71,10 @@ class Node:
     def stop(self, signal_number=signal.SIGTERM):
         """Sends the signal, waits for the process to end and returns its exit status."""
         self.process.send_signal(signal_number)
+        return self.wait()
+
+    def wait(self):
+        """Waits for the process to end, and returns its exit status."""
         status = self.process.wait(TIMEOUT_SECONDS)
         self.process.stdout.close()
         self.process = None
@@ -72,9 +84,7 @@ class Node:
         return self.log_file.read_text(errors="replace")
 
     def memory_mib(self):
-        """Returns the anonymous resident memory of the process."""
-        status = Path(f"/proc/{self.process.pid}/status").read_text()
-        return int(status.partition("RssAnon:")[2].split()[0]) / 1024
+        return memory_mib(self.process.pid)
 
     def connect(self, address):
         """Returns a socket to `s3_address` or `http_address`, with TLS if the cluster uses it."""

@@ -1,15 +1,24 @@
 """Runs programs and functions: in the background, or as another user."""
 
+import contextlib
 import os
 import pickle
+import signal
 import subprocess
 import tempfile
 import threading
 from concurrent.futures import Future
+from pathlib import Path
 
-import pytest
 
-needs_root = pytest.mark.skipif(os.geteuid() != 0, reason="needs root")
+def memory_mib(pid):
+    """Returns the anonymous resident memory (RssAnon) of a process."""
+    status = Path(f"/proc/{pid}/status").read_text()
+    return int(status.partition("RssAnon:")[2].split()[0]) / 1024
+
+
+def _environment(added):
+    return {"PATH": os.environ["PATH"], "HOME": tempfile.gettempdir(), "LANG": "C.UTF-8"} | (added or {})
 
 
 def credentials(uid):
@@ -22,11 +31,10 @@ def run(*command, cwd=None, uid=None, env=None, input="", status=0):
 
     `env` is added to a minimal environment.
     """
-    base = {"PATH": os.environ["PATH"], "HOME": tempfile.gettempdir(), "LANG": "C.UTF-8"}
     result = subprocess.run(
         [str(word) for word in command],
         cwd=cwd,
-        env=base | (env or {}),
+        env=_environment(env),
         input=input,
         capture_output=True,
         text=True,
@@ -36,6 +44,25 @@ def run(*command, cwd=None, uid=None, env=None, input="", status=0):
     output = result.stdout[-2000:] + result.stderr[-4000:]
     assert status in (None, result.returncode), f"{command}: status {result.returncode}\n{output}"
     return result
+
+
+@contextlib.contextmanager
+def running(*command, log, cwd=None, env=None, stop=signal.SIGKILL):
+    """Yields a process whose output goes to the file `log`. Ends it with the signal `stop`."""
+    with log.open("ab") as output:
+        process = subprocess.Popen(
+            [str(word) for word in command],
+            cwd=cwd,
+            env=_environment(env),
+            stdin=subprocess.DEVNULL,
+            stdout=output,
+            stderr=output,
+        )
+    try:
+        yield process
+    finally:
+        process.send_signal(stop)
+        process.wait()
 
 
 def sh(script, cwd=None, **options):
@@ -55,6 +82,39 @@ def background(function, *args, **kwargs):
 
     threading.Thread(target=call, daemon=True).start()
     return future
+
+
+class Repeater:
+    """Calls a function again and again in a thread, for the length of a `with` block.
+
+    The first error ends the calls, and is raised by `count` and at the end of the block.
+    """
+
+    def __init__(self, function, pause_seconds=0):
+        self.results = []
+        self._function = function
+        self._pause_seconds = pause_seconds
+        self._stop = threading.Event()
+
+    def __enter__(self):
+        self._future = background(self._repeat)
+        return self
+
+    def __exit__(self, *exception):
+        self._stop.set()
+        self._future.result()
+
+    def count(self):
+        """Returns the number of completed calls."""
+        if self._future.done():
+            self._future.result()
+        return len(self.results)
+
+    def _repeat(self):
+        while True:
+            self.results.append(self._function())
+            if self._stop.wait(self._pause_seconds):
+                return
 
 
 def as_user(uid, function, *args, gid=None, groups=()):

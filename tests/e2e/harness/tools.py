@@ -1,9 +1,26 @@
-"""Sets up the clients that only the tests marked `slow` use."""
+"""Installs and sets up the programs that only the slow tests and the benchmarks use."""
 
 import contextlib
 import os
 import subprocess
 from pathlib import Path
+
+REPOSITORY = Path(__file__).resolve().parents[3]
+
+
+def provide(function, *args):
+    """Calls a `need…` function of scripts/setup.sh, and adopts the PATH that it sets."""
+    script = '. scripts/setup.sh >&2; "$@" >&2; printf %s "$PATH"'
+    command = ["bash", "-c", script, "setup", function, *args]
+    os.environ["PATH"] = subprocess.check_output(command, cwd=REPOSITORY, text=True)
+
+
+def build(profile):
+    """Returns the absolute path of $DFS, or else of a new build with an optimised Cargo profile."""
+    if os.environ.get("DFS"):
+        return os.path.abspath(os.environ["DFS"])
+    subprocess.run(["cargo", "build", "--locked", "--profile", profile], cwd=REPOSITORY, check=True)
+    return str(REPOSITORY / os.environ.get("CARGO_TARGET_DIR", "target") / profile / "dfs")
 
 
 class Shell:

@@ -8,8 +8,6 @@ import contextlib
 import subprocess
 import tempfile
 
-import pytest
-
 # Waits for a line. After a timeout, or if the tests have died, kills the processes listed in a file.
 _SCRIPT = 'read -r -t "$1" || { kill -KILL $(<"$2") 2>/dev/null; exit 1; }'
 
@@ -42,5 +40,4 @@ def limit(seconds):
         yield
     finally:
         process.communicate(b"\n")
-        if process.returncode != 0:
-            pytest.fail(f"the test took more than {seconds} s, so its mounts were killed")
+        assert process.returncode == 0, f"the test took more than {seconds} s, so its mounts were killed"

@@ -7,10 +7,6 @@ import urllib.parse
 from dataclasses import dataclass
 from xml.etree import ElementTree
 
-from botocore.auth import S3SigV4Auth
-from botocore.awsrequest import AWSRequest
-from botocore.credentials import Credentials
-
 REGION = "us-east-1"
 
 
@@ -36,19 +32,12 @@ class Response:
         return self.status, self.xml().findtext("Code") if self.body else None
 
 
-class _Signer(S3SigV4Auth):
-    """Signs the payload hash that the request declares, whether or not it is true."""
-
-    def __init__(self, key, payload_hash):
-        super().__init__(Credentials(key.access_key, key.secret_key), "s3", REGION)
-        self.payload_hash = payload_hash
-
-    def payload(self, request):
-        return self.payload_hash
-
-
 def sign(key, method, target, headers, body):
     """Returns `headers` with a Signature V4. A given `x-amz-content-sha256` is kept."""
+    from botocore.auth import S3SigV4Auth
+    from botocore.awsrequest import AWSRequest
+    from botocore.credentials import Credentials
+
     headers = dict(headers)
     payload_hash = headers.pop("x-amz-content-sha256", None) or hashlib.sha256(body).hexdigest()
     path, _, query = target.partition("?")
@@ -58,7 +47,10 @@ def sign(key, method, target, headers, body):
         headers,
         params=urllib.parse.parse_qsl(query, keep_blank_values=True),
     )
-    _Signer(key, payload_hash).add_auth(request)
+    signer = S3SigV4Auth(Credentials(key.access_key, key.secret_key), "s3", REGION)
+    # Signs the hash that the request declares, whether or not it is true.
+    signer.payload = lambda _: payload_hash
+    signer.add_auth(request)
     return dict(request.headers.items())
 
 

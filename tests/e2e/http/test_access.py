@@ -2,7 +2,7 @@
 
 import pytest
 
-from harness import Key
+from e2e.harness import Key
 
 
 def test_only_the_probes_and_the_document_need_no_key(cluster):
@@ -11,7 +11,9 @@ def test_only_the_probes_and_the_document_need_no_key(cluster):
     assert "/v1/files/{path}" in paths
     for template, methods in paths.items():
         for method in methods:
-            response = cluster.api(method.upper(), template.format(path="x", access_key="x"), headers=anonymous)
+            response = cluster.api(
+                method.upper(), template.format(path="x", access_key="x"), headers=anonymous
+            )
             assert response.status == (200 if template in ("/healthz", "/readyz") else 401), template
 
 

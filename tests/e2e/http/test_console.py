@@ -1,6 +1,6 @@
 """What the web console needs from a node: its own files, keys, and download links."""
 
-from harness import Key, until
+from e2e.harness import Key, until
 
 ANONYMOUS = {"authorization": None}
 

@@ -6,13 +6,12 @@ import json
 import os
 import subprocess
 import sys
-from pathlib import Path
 
 import pytest
 
-from harness import read_response, until
+from e2e.harness import REPOSITORY, read_response, until
 
-EXAMPLES = Path(__file__).parents[2] / "examples" / "http"
+EXAMPLES = REPOSITORY / "examples" / "http"
 
 
 @contextlib.contextmanager

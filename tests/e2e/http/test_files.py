@@ -5,7 +5,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from harness import MIB, random_bytes, read_response
+from e2e.harness import MIB, random_bytes, read_response
 
 
 def problem(response):

@@ -1,49 +1,24 @@
-"""Fixtures for the tests of `dfs mount`. Run the tests with `scripts/posix.sh`."""
+"""Fixtures for the tests of `dfs mount`."""
 
 import contextlib
-import itertools
-import os
-import signal
 
 import pytest
 
-from harness import Cluster
-from mounts import Mount, watchdog
+from e2e.harness import Mount, watchdog, why_no_fuse
 
-_directory_numbers = itertools.count(1)
-
-# A shell's background job ignores these signals, and so would every program that a test starts.
-signal.signal(signal.SIGINT, signal.default_int_handler)
-signal.signal(signal.SIGQUIT, signal.SIG_DFL)
+pytest.register_assert_rewrite("e2e.mount.model")
 
 
-@contextlib.contextmanager
-def _running(**options):
-    with contextlib.closing(Cluster(os.environ["DFS"])) as cluster:
-        cluster.start(**options)
-        yield cluster
-
-
-@pytest.fixture(scope="session")
-def cluster():
-    """Three nodes with both gateways. All tests share them, so no test may stop one."""
-    with _running() as cluster:
-        yield cluster
+@pytest.fixture(scope="session", autouse=True)
+def _fuse():
+    if reason := why_no_fuse():
+        pytest.skip(reason)
 
 
 @pytest.fixture
-def new_cluster():
-    """A function that starts a cluster for this test alone. It takes `Cluster.start`'s arguments."""
-    with contextlib.ExitStack() as stack:
-        yield lambda nodes=3, **options: stack.enter_context(_running(nodes=nodes, **options))
-
-
-@pytest.fixture
-def remote(cluster):
+def remote(directory):
     """The path of a new, empty directory in the shared cluster."""
-    path = f"/directory-{next(_directory_numbers)}"
-    assert cluster.api("PUT", f"/v1/dirs{path}").status == 201
-    return path
+    return directory
 
 
 @pytest.fixture(scope="session")
@@ -111,15 +86,3 @@ def pytest_runtest_call(item):
     marker, is_slow = item.get_closest_marker("seconds"), item.get_closest_marker("slow")
     with watchdog.limit(marker.args[0] if marker else 600 if is_slow else 60):
         return (yield)
-
-
-@pytest.hookimpl(wrapper=True)
-def pytest_runtest_makereport(item, call):
-    """Adds the end of each mount's and node's log to the report of a failed test."""
-    report = yield
-    if report.failed and call.when == "call":
-        nodes = [node for cluster in Cluster.open for node in cluster.nodes]
-        for source in [*Mount.open, *nodes]:
-            if lines := source.log().splitlines()[-10:]:
-                report.sections.append((f"log of {source.log_file}", "\n".join(lines)))
-    return report

@@ -13,7 +13,7 @@ import threading
 
 import pytest
 
-from mounts import as_user, background, errno_of, needs_root, opened, random_bytes, until
+from e2e.harness import as_user, background, errno_of, opened, random_bytes, until
 
 
 def copies(directory):
@@ -32,7 +32,7 @@ def test_an_open_sees_a_size_that_the_kernel_has_cached_differently(a, b, is_ope
             assert os.copy_file_range(source, target, 100) == 10
 
 
-@needs_root
+@pytest.mark.root
 def test_an_open_is_checked_against_the_newest_mode(a, new_mount):
     path = new_mount("--allow-other").path / "f"
     (a / "f").write_text("public")

@@ -12,8 +12,7 @@ from concurrent.futures import wait
 
 import pytest
 
-from harness import Cluster
-from mounts import MIB, background, errno_of, needs_root, opened, random_bytes, run, until
+from e2e.harness import MIB, Cluster, background, errno_of, opened, random_bytes, run, until
 
 CREATE = os.O_WRONLY | os.O_CREAT | os.O_EXCL
 
@@ -147,9 +146,7 @@ def test_calls_wait_for_a_quorum_and_then_succeed(new_cluster, new_mount):
 
 
 @pytest.mark.slow
-def test_without_a_quorum_calls_fail_after_the_timeout_and_nothing_is_applied_twice(
-    new_cluster, new_mount
-):
+def test_without_a_quorum_calls_fail_after_the_timeout_and_nothing_is_applied_twice(new_cluster, new_mount):
     cluster = new_cluster()
     mount = new_mount("--timeout", "3s", cluster=cluster)
     victims, log = followers(cluster), mount.path / "log"
@@ -305,7 +302,7 @@ def test_a_writer_waits_while_the_dirty_memory_is_full(new_cluster, new_mount):
 @pytest.fixture
 def cluster_in_memory():
     """One node with its data on a tmpfs, whose size a test can change."""
-    with contextlib.closing(Cluster(os.environ["DFS"])) as cluster:
+    with Cluster(os.environ["DFS"]) as cluster:
         data = cluster.dir / "node0"
         data.mkdir()
         run("mount", "-t", "tmpfs", "-o", "size=4g,mode=700", "data", data)
@@ -317,7 +314,7 @@ def cluster_in_memory():
 
 
 @pytest.mark.slow
-@needs_root
+@pytest.mark.root
 def test_a_full_cluster_gives_enospc_and_still_serves_reads(cluster_in_memory, new_mount):
     cluster, old = cluster_in_memory, random_bytes(MIB)
     mount = new_mount("--dirty-size", "32MiB", cluster=cluster)

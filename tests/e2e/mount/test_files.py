@@ -10,7 +10,7 @@ from collections import Counter
 
 import pytest
 
-from mounts import MIB, background, errno_of, fallocate, opened, random_bytes, run, sh, until, versions
+from e2e.harness import MIB, background, errno_of, fallocate, opened, random_bytes, run, sh, until, versions
 
 CREATE = os.O_RDWR | os.O_CREAT | os.O_EXCL
 KEEP_SIZE, PUNCH_HOLE, ZERO_RANGE = 1, 2, 16

@@ -13,7 +13,7 @@ from fcntl import LOCK_EX, LOCK_NB, LOCK_SH, LOCK_UN
 
 import pytest
 
-from mounts import background, errno_of, opened, until
+from e2e.harness import background, errno_of, opened, until
 
 FLOCK = "hhqqi4x"  # struct flock
 UPDATE = os.O_RDWR | os.O_CREAT

@@ -9,12 +9,10 @@ import os
 
 import pytest
 
-from harness import until
+from e2e.harness import until
 
-pytest.register_assert_rewrite("model")
-
-from model import Runner  # noqa: E402
-from model.workload import WEIGHTS  # noqa: E402
+from .model import Runner
+from .model.workload import WEIGHTS
 
 FIRST_SEED, LAST_SEED = map(int, os.environ.get("MODEL_SEEDS", "1..2").split(".."))
 STEPS = int(os.environ.get("MODEL_STEPS", "2000"))

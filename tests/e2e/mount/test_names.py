@@ -7,7 +7,7 @@ import stat
 
 import pytest
 
-from mounts import RENAME_EXCHANGE, RENAME_NOREPLACE, errno_of, needs_root, opened, renameat2, run
+from e2e.harness import RENAME_EXCHANGE, RENAME_NOREPLACE, errno_of, opened, renameat2, run
 
 
 def identity(path):
@@ -37,7 +37,7 @@ def test_a_change_is_answered_with_the_attributes_that_the_cluster_has(cluster, 
     assert seen["plain"]["ino"] == cluster.json("stat", f"{remote}/plain")["inode"]
 
 
-@needs_root
+@pytest.mark.root
 def test_a_device_keeps_its_number_and_cannot_be_opened(a, b):
     number = os.makedev(0xABC, 0x12345)
     os.mknod(a / "device", stat.S_IFCHR | 0o600, number)

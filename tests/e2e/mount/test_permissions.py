@@ -4,7 +4,7 @@ import os
 
 import pytest
 
-from mounts import as_user, errno_of, needs_root, until
+from e2e.harness import as_user, errno_of, until
 
 
 def test_the_cluster_checks_the_identity_whose_files_appear_as_local_ones(cluster, remote, b, new_mount):
@@ -35,7 +35,7 @@ def test_the_cluster_checks_the_identity_whose_files_appear_as_local_ones(cluste
     assert not os.access(mount / "read-only/f", os.R_OK)
 
 
-@needs_root
+@pytest.mark.root
 def test_a_shared_mount_checks_each_caller_and_creates_files_as_that_user(b, new_mount):
     b.chmod(0o1777)
     (b / "team").mkdir()

@@ -4,13 +4,11 @@ import json
 import os
 import stat
 import sys
-from pathlib import Path
 
 import pytest
 
-from mounts import MIB, random_bytes, run, sh
+from e2e.harness import MIB, REPOSITORY, random_bytes, run, sh
 
-REPOSITORY = Path(__file__).parents[2]
 GIT = {
     "GIT_AUTHOR_NAME": "Ann",
     "GIT_AUTHOR_EMAIL": "ann@example.com",

@@ -2,13 +2,12 @@
 
 import os
 import re
-from pathlib import Path
 
 import pytest
 
-from mounts import background, sh
+from e2e.harness import REPOSITORY, background, sh
 
-GUIDE = Path(__file__).parents[2] / "docs/guide/mount.md"
+GUIDE = REPOSITORY / "docs/guide/mount.md"
 
 
 @pytest.mark.slow

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from mounts import background, errno_of, needs_root, opened, run, until
+from e2e.harness import background, errno_of, opened, run, until
 
 USER = 65534
 
@@ -48,7 +48,7 @@ def test_the_mount_table_names_the_source_and_the_safe_defaults(mount_a):
     assert not {"allow_other", "noexec"} & options
 
 
-@needs_root
+@pytest.mark.root
 def test_root_raises_the_read_ahead(mount_a):
     device = mount_a.path.stat().st_dev
     setting = Path(f"/sys/class/bdi/{os.major(device)}:{os.minor(device)}/read_ahead_kb")
@@ -57,7 +57,7 @@ def test_root_raises_the_read_ahead(mount_a):
     assert setting.read_text() == "1024\n"
 
 
-@needs_root
+@pytest.mark.root
 def test_flags_reach_the_kernel(new_mount, a):
     (a / "file").write_text("content")
     mount = new_mount("--read-only", "--allow-other", "--allow-suid", "--allow-dev", "--no-exec")
@@ -165,7 +165,7 @@ def test_a_mount_that_ends_late_spares_a_successor_with_its_device_number(new_mo
     assert second.is_mounted()
 
 
-@needs_root
+@pytest.mark.root
 @pytest.mark.slow
 def test_a_mount_whose_connection_was_aborted_frees_its_mount_point(new_mount):
     mount = new_mount()
@@ -220,7 +220,7 @@ def test_a_killed_writer_exits_without_a_quorum_and_its_commit_goes_on(new_clust
             until(lambda: content() == b"written\ndirty\n", "the commit has ended", seconds=20)
 
 
-@needs_root
+@pytest.mark.root
 @pytest.mark.slow
 def test_without_the_fuse_device_the_error_says_what_to_do(new_mount, namespaces):
     script = 'mount -t tmpfs none /dev; dfs mount "$REMOTE" mnt 2>&1 || echo "status $?"'
@@ -229,7 +229,7 @@ def test_without_the_fuse_device_the_error_says_what_to_do(new_mount, namespaces
     assert output.endswith("status 1\n")
 
 
-@needs_root
+@pytest.mark.root
 @pytest.mark.slow
 def test_a_user_mounts_and_unmounts_through_fusermount3(new_mount, namespaces, b):
     mount = new_mount(start=False)
@@ -257,7 +257,7 @@ def test_a_user_mounts_and_unmounts_through_fusermount3(new_mount, namespaces, b
     assert (b / "file").read_text() == "content\n"
 
 
-@needs_root
+@pytest.mark.root
 @pytest.mark.slow
 def test_a_line_of_fstab_mounts_once_and_allows_no_set_id_bits(new_mount, namespaces, b):
     mount = new_mount(start=False)

@@ -7,7 +7,7 @@ import threading
 
 import pytest
 
-from mounts import background, errno_of, opened, run, until
+from e2e.harness import background, errno_of, opened, run, until
 
 
 def test_a_free_name_is_never_cached(a, b):

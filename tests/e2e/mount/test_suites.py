@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from mounts import background, needs_root, run
+from e2e.harness import background, run
 
 pytestmark = pytest.mark.slow
 
@@ -17,7 +17,7 @@ HERE = Path(__file__).parent
 FSX_OPERATIONS = int(os.environ.get("FSX_OPERATIONS", 100_000))
 
 
-@needs_root
+@pytest.mark.root
 def test_pjdfstest_fails_only_where_expected(new_mount, tmp_path):
     mount = new_mount("--allow-other", "--allow-dev", "--allow-suid")
     command = ["pjdfstest", "-c", HERE / "pjdfstest.toml", "-p", mount.path, "-s", tmp_path]

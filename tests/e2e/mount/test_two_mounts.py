@@ -7,7 +7,7 @@ import sys
 
 import pytest
 
-from mounts import background, opened, run
+from e2e.harness import background, opened, run
 
 # Each transaction depends on the one before, so a stale read or a lost write shows in the rows.
 TRANSACTIONS = """
@@ -66,8 +66,7 @@ def append_and_sync(path, records):
 @pytest.mark.parametrize("append", [append_and_close, append_and_sync])
 def test_appends_of_two_mounts_are_all_kept_in_order(a, b, append, count):
     records = {
-        name: [b"%s %d %s\n" % (name, n, name * (n * 7 % 300)) for n in range(count)]
-        for name in (b"a", b"b")
+        name: [b"%s %d %s\n" % (name, n, name * (n * 7 % 300)) for n in range(count)] for name in (b"a", b"b")
     }
     writers = [background(append, d / "log", records[n]) for n, d in [(b"a", a), (b"b", b)]]
     for writer in writers:

@@ -9,7 +9,7 @@ from botocore.auth import S3SigV4QueryAuth
 from botocore.awsrequest import AWSRequest
 from botocore.credentials import Credentials
 
-from harness import S3_DOMAIN, Key, error_of, keys_of, wire
+from e2e.harness import S3_DOMAIN, Key, error_of, keys_of, wire
 
 NOT_IMPLEMENTED = (501, "NotImplemented")
 NO_KEY = (404, "NoSuchKey")
@@ -55,7 +55,9 @@ def test_signed_query_names_act_as_headers(cluster, s3, bucket):
     assert put({"x-amz-meta-a": "1", "X-Amz-Meta-A": "2"}).status == 400
     assert put({"x-amz-meta-a": "1\n2"}).status == 400
     assert keys_of(s3, bucket) == []
-    assert put({"x-amz-checksum-crc32": "AAAAAA==", "x-amz-sdk-checksum-algorithm": "CRC32"}, b"0").status == 200
+    assert (
+        put({"x-amz-checksum-crc32": "AAAAAA==", "x-amz-sdk-checksum-algorithm": "CRC32"}, b"0").status == 200
+    )
     assert put(query, b"1").status == 200 and is_public(cluster, f"/{bucket}/k")
     assert put({"x-amz-copy-source": f"{bucket}/k"}, key="copy").status == 200
     got = s3.get_object(Bucket=bucket, Key="copy")
@@ -65,7 +67,9 @@ def test_signed_query_names_act_as_headers(cluster, s3, bucket):
 @pytest.mark.parametrize("version, status", [("s3", 501), ("s3v4", 403)])
 @pytest.mark.parametrize("expires", [None, "0"])
 def test_a_name_that_is_added_to_a_signed_url_changes_nothing(cluster, s3, bucket, version, status, expires):
-    url = cluster.s3(signature_version=version).generate_presigned_url("put_object", {"Bucket": bucket, "Key": "k"})
+    url = cluster.s3(signature_version=version).generate_presigned_url(
+        "put_object", {"Bucket": bucket, "Key": "k"}
+    )
     target = url.removeprefix(cluster.nodes[0].s3_url)
     options = {"headers": {"expires": expires}, "signed": False}
     assert cluster.raw("PUT", f"{target}&x-amz-acl=public-read", **options).status == status
@@ -146,7 +150,11 @@ def test_a_directory_key_keeps_its_metadata(cluster, s3, bucket, is_shard):
     s3.put_object_tagging(**where, Tagging={"TagSet": [{"Key": "a", "Value": "b"}]})
     s3.copy_object(Bucket=bucket, Key="e/", CopySource=where)
     got = s3.get_object(Bucket=bucket, Key="e/")
-    assert (got["Metadata"], got["TagCount"], got["ContentType"]) == ({"mode": "1"}, 1, "application/x-directory")
+    assert (got["Metadata"], got["TagCount"], got["ContentType"]) == (
+        {"mode": "1"},
+        1,
+        "application/x-directory",
+    )
     s3.copy_object(**where, CopySource=where, MetadataDirective="REPLACE", Metadata={"uid": "2"})
     assert error_of(s3.put_object, **where, Metadata={"uid": "3"}, IfNoneMatch="*")[0] == 412
     assert s3.head_object(**where)["Metadata"] == {"uid": "2"}

@@ -5,7 +5,7 @@ import io
 import pytest
 import urllib3
 
-from harness import MIB, keys_of, random_bytes
+from e2e.harness import MIB, keys_of, random_bytes
 
 
 @pytest.fixture(params=["cluster", "tls_cluster"])

@@ -1,6 +1,6 @@
 """Buckets, and what other users and limited keys may do with them."""
 
-from harness import S3_DOMAIN, error_of, keys_of
+from e2e.harness import S3_DOMAIN, error_of, keys_of
 
 DENIED = (403, "AccessDenied")
 NO_BUCKET = (404, "NoSuchBucket")

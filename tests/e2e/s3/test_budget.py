@@ -6,7 +6,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from harness import MIB, read_response
+from e2e.harness import MIB, read_response
 
 PADDING = b" " * 200_000  # Makes a body need a share.
 DELETE = b"<Delete><Object><Key>k</Key></Object></Delete>"

@@ -2,7 +2,7 @@
 
 import pytest
 
-from harness import Shell
+from e2e.harness import Shell
 
 NAMES = ["a b", "a+b", "a%20b", "a%2Bb", "a&b<c>'\"", "a=b;c,d#e", "ü/日本", "cr\rx", "cr\nx"]
 

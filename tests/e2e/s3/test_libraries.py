@@ -10,7 +10,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from harness import MIB, duckdb_with_httpfs, keys_of, random_bytes, until
+from e2e.harness import MIB, duckdb_with_httpfs, keys_of, random_bytes, until
 
 pytestmark = pytest.mark.slow
 

@@ -1,11 +1,11 @@
 """ListObjects, ListObjectsV2 and ListObjectVersions."""
 
 import json
-from datetime import datetime, timedelta, timezone
+from datetime import UTC, datetime, timedelta
 
 import pytest
 
-from harness import error_of, keys_of
+from e2e.harness import error_of, keys_of
 
 OPERATIONS = ["list_objects", "list_objects_v2", "list_object_versions"]
 # In byte order. In the order of the tree, `a/...` would come first.
@@ -107,7 +107,7 @@ def test_listing_agrees_with_head(s3, filled):
 def test_time_is_that_of_the_write(s3, bucket):
     s3.put_object(Bucket=bucket, Key="old", Metadata={"mtime": "1"})
     (entry,) = s3.list_objects_v2(Bucket=bucket)["Contents"]
-    assert datetime.now(timezone.utc) - entry["LastModified"] < timedelta(hours=1)
+    assert datetime.now(UTC) - entry["LastModified"] < timedelta(hours=1)
 
 
 def test_url_encoding(cluster, s3, bucket):

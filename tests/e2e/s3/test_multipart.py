@@ -7,7 +7,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from harness import MIB, error_of, keys_of, random_bytes
+from e2e.harness import MIB, error_of, keys_of, random_bytes
 
 # The smallest part that may precede another, and three bytes that no chunk is aligned with.
 FIRST = random_bytes(5 * MIB + 3, seed=1)
@@ -36,7 +36,9 @@ class Upload:
 
     def complete(self, parts=None, s3=None, **options):
         parts = [self.parts[number] for number in sorted(self.parts)] if parts is None else parts
-        return (s3 or self.s3).complete_multipart_upload(**self.names, MultipartUpload={"Parts": parts}, **options)
+        return (s3 or self.s3).complete_multipart_upload(
+            **self.names, MultipartUpload={"Parts": parts}, **options
+        )
 
     def listed(self, **options):
         parts = self.s3.list_parts(**self.names, **options).get("Parts", [])
@@ -91,7 +93,11 @@ def test_upload_continues_through_any_node_and_is_invisible_until_complete(clust
     del upload.parts[7]
     assert upload.complete(s3=cluster.s3(2))["ETag"] == etag_of(FIRST, b"end")
     head = s3.head_object(**upload.object)
-    assert (head["ETag"], head["ContentType"], head["Metadata"]) == (etag_of(FIRST, b"end"), "text/x-a", {"m": "1"})
+    assert (head["ETag"], head["ContentType"], head["Metadata"]) == (
+        etag_of(FIRST, b"end"),
+        "text/x-a",
+        {"m": "1"},
+    )
     assert s3.get_object_tagging(**upload.object)["TagSet"] == [{"Key": "t", "Value": "2"}]
     assert cluster.dfs("cat", f"/s3/{bucket}/d/k").stdout == FIRST + b"end"
     assert upload.read(Range=f"bytes={len(FIRST) - 2}-") == FIRST[-2:] + b"end"

@@ -5,7 +5,7 @@ import hashlib
 
 import pytest
 
-from harness import keys_of, random_bytes
+from e2e.harness import keys_of, random_bytes
 
 NOT_IMPLEMENTED = (501, "NotImplemented")
 WRONG_MD5 = base64.b64encode(bytes(16)).decode()

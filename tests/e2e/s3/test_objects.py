@@ -1,11 +1,11 @@
 """PutObject, GetObject, HeadObject, the deletes, tags and RenameObject."""
 
 import hashlib
-from datetime import datetime, timezone
+from datetime import UTC, datetime
 
 import pytest
 
-from harness import MIB, error_of, keys_of, random_bytes
+from e2e.harness import MIB, error_of, keys_of, random_bytes
 
 NO_KEY = (404, "NoSuchKey")
 FAILED = (412, "PreconditionFailed")
@@ -113,7 +113,7 @@ def test_conditional_writes(s3, bucket):
 def test_conditional_deletes(cluster, s3, bucket):
     where = {"Bucket": bucket, "Key": "k"}
     etag = s3.put_object(**where, Body=b"123")["ETag"]
-    past = datetime(2015, 1, 1, tzinfo=timezone.utc)
+    past = datetime(2015, 1, 1, tzinfo=UTC)
     for condition in [{"IfMatch": "other"}, {"IfMatchSize": 4}, {"IfMatchLastModifiedTime": past}]:
         assert error_of(s3.delete_object, **where, **condition) == FAILED
     assert cluster.raw("DELETE", f"/{bucket}/k", headers={"if-none-match": "*"}).error == FAILED

@@ -7,7 +7,7 @@ import sqlite3
 
 import pytest
 
-from harness import MIB, Shell, keys_of, random_bytes, until
+from e2e.harness import MIB, Shell, keys_of, random_bytes, until
 
 pytestmark = pytest.mark.slow
 

@@ -1,6 +1,6 @@
 """The ACL `public-read`: what a request without a signature may read."""
 
-from harness import error_of, until
+from e2e.harness import error_of, until
 
 DENIED = (403, "AccessDenied")
 

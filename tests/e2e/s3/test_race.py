@@ -6,7 +6,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 from botocore.exceptions import ClientError
 
-from harness import random_bytes, read_response
+from e2e.harness import random_bytes, read_response
 
 CLIENTS = 16
 
@@ -21,9 +21,7 @@ def put(s3, bucket, body):
 def copy(s3, bucket, body):
     source = {"Bucket": bucket, "Key": f"sources/{body[:8].hex()}"}
     s3.put_object(**source, Body=body)
-    return lambda **condition: s3.copy_object(
-        Bucket=bucket, Key="target", CopySource=source, **condition
-    )
+    return lambda **condition: s3.copy_object(Bucket=bucket, Key="target", CopySource=source, **condition)
 
 
 def complete(s3, bucket, body):

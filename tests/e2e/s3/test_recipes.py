@@ -4,13 +4,12 @@ import contextlib
 import re
 import sqlite3
 import sys
-from pathlib import Path
 
 import pytest
 
-from harness import Shell, duckdb_with_httpfs, keys_of
+from e2e.harness import REPOSITORY, Shell, duckdb_with_httpfs, keys_of
 
-GUIDE = Path(__file__).parents[2] / "docs/guide/s3.md"
+GUIDE = REPOSITORY / "docs/guide/s3.md"
 
 
 @pytest.mark.slow

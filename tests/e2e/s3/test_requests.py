@@ -10,7 +10,7 @@ import zlib
 
 import pytest
 
-from harness import MIB, S3_DOMAIN, Key, error_of, keys_of, random_bytes, read_response, wire
+from e2e.harness import MIB, S3_DOMAIN, Key, error_of, keys_of, random_bytes, read_response, wire
 
 NOT_IMPLEMENTED = (501, "NotImplemented")
 BAD_DIGEST = (400, "BadDigest")

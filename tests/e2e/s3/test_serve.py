@@ -9,7 +9,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from harness import CORS_ORIGIN, MIB, Key, error_of, random_bytes, read_response, until
+from e2e.harness import CORS_ORIGIN, MIB, Key, error_of, random_bytes, read_response, until
 
 
 def denials(node):

@@ -1,6 +1,6 @@
 """S3 and the command line work on one tree: directories, locks, versions and shards."""
 
-from harness import error_of, keys_of
+from e2e.harness import error_of, keys_of
 
 
 def test_directories_follow_their_keys(cluster, s3, bucket):

@@ -1,5 +1,5 @@
 //! The torture test: real node processes under load are killed, paused, partitioned and lose power,
-//! while clients check the results against a model. `scripts/torture.sh` sets up networks and disks
+//! while clients check the results against a model. `tests/faults/torture.sh` sets up networks and disks
 //! and runs it. Without them, the test skips the faults that need them.
 //!
 //! Environment variables: `DFS_TORTURE_MINUTES` (default 1), `DFS_TORTURE_SEED` (default: from the
@@ -111,7 +111,7 @@ fn start_cluster(network: bool, disks: bool, syncs: bool) -> (Cluster, Hosts) {
 }
 
 #[test]
-#[ignore = "run by scripts/torture.sh"]
+#[ignore = "run by tests/faults/torture.sh"]
 #[allow(clippy::disallowed_methods)] // the run's own clock
 fn torture() {
     let minutes = minutes();
@@ -122,7 +122,7 @@ fn torture() {
     let clients: u64 = setting("DFS_TORTURE_CLIENTS").map_or(4, |text| text.parse().unwrap());
     println!("torture: seed {seed}, {minutes} minutes, {clients} clients");
     let _reproduce = Reproduce(format!(
-        "scripts/torture.sh --seed {seed} --minutes {minutes}"
+        "tests/faults/torture.sh --seed {seed} --minutes {minutes}"
     ));
     let (mut cluster, hosts) = start_cluster(true, true, true);
     let network = hosts.network.is_some();
@@ -233,7 +233,7 @@ impl Drop for StopOnDrop<'_> {
 /// The control experiment: nodes whose syncs do nothing must lose data when all of them lose power.
 /// If they do not, the power cuts of `torture` prove nothing.
 #[test]
-#[ignore = "run by scripts/torture.sh; needs DFS_TORTURE_DISKS"]
+#[ignore = "run by tests/faults/torture.sh; needs DFS_TORTURE_DISKS"]
 fn without_syncs_a_power_cut_loses_data() {
     assert!(setting("DFS_TORTURE_DISKS").is_some(), "no disks to cut");
     let (mut cluster, hosts) = start_cluster(false, true, false);

@@ -136,7 +136,7 @@ fn doctor_checks_this_machine_without_an_identity() {
 }
 
 #[test]
-#[ignore = "needs network namespaces; scripts/torture.sh runs it"]
+#[ignore = "needs network namespaces; tests/faults/torture.sh runs it"]
 fn doctor_finds_lost_packets_and_a_small_mtu() {
     let prefix = std::env::var("DFS_TORTURE_NETWORK").expect("the namespaces of the script");
     let network = || Network {

@@ -1,5 +1,5 @@
-//! `/metrics`, and what a node tells systemd. scripts/monitoring.sh checks the metrics with a real
-//! Prometheus, and scripts/install_test.sh the unit with a real systemd.
+//! `/metrics`, and what a node tells systemd. tests/e2e/ops checks the metrics with a real
+//! Prometheus, and the unit with a real systemd.
 
 use crate::support::{Node, bytes, until};
 use std::io::{Read, Write};

@@ -208,7 +208,7 @@ fn uploads_are_listed_and_aborted_by_their_owners_and_administrators() {
 }
 
 #[test]
-#[ignore = "waits for a grace period of one minute; scripts/torture.sh runs it"]
+#[ignore = "waits for a grace period of one minute; tests/faults/torture.sh runs it"]
 fn an_abandoned_upload_holds_up_no_other_garbage() {
     let cluster = start(1);
     abandon_upload(&cluster, "/shard/native");

@@ -10,7 +10,7 @@ import os
 
 from botocore.exceptions import ClientError
 
-from mounts import RENAME_EXCHANGE, RENAME_NOREPLACE, opened, renameat2, versions
+from e2e.harness import RENAME_EXCHANGE, RENAME_NOREPLACE, opened, renameat2, versions
 
 from .tree import Rejected
 

@@ -10,8 +10,7 @@ import os
 import random
 import zlib
 
-from harness import keys_of, until
-from mounts import background, opened, versions
+from e2e.harness import background, keys_of, opened, until, versions
 
 from .interfaces import S3, Cli, Fuse, Http
 from .tree import ADMIN, READ, WRITE, Directory, File, Rejected, Tree, User
@@ -76,7 +75,12 @@ class Runner:
         for node, user in enumerate([ANN, BOB, EVE]):
             self._add_user(user, node)
         self.mounts = [
-            Fuse(cluster, self.bucket, user, new_mount(*flags, cluster=cluster, remote=self.root, user=user.name))
+            Fuse(
+                cluster,
+                self.bucket,
+                user,
+                new_mount(*flags, cluster=cluster, remote=self.root, user=user.name),
+            )
             for user, flags in [(ANN, []), (BOB, ["--strict"])]
         ]
         self.interfaces += 3 * self.mounts  # A mount has the most state, so it gets more turns.
@@ -102,7 +106,9 @@ class Runner:
         """Stores half of the shared chunks many times, where no ordinary user can read them."""
         self.cluster.dfs("mkdir", "--mode", "700", "/private")
         self.cluster.dfs("put", "-", "/private/original", input=b"".join(2 * SHARED_CHUNKS[:3]))
-        copies = [{"op": "cp", "from": "/private/original", "to": f"/private/{n}"} for n in range(PRIVATE_COPIES)]
+        copies = [
+            {"op": "cp", "from": "/private/original", "to": f"/private/{n}"} for n in range(PRIVATE_COPIES)
+        ]
         assert self.cluster.api("POST", "/v1/batch", {"operations": copies}).status == 200
 
     def run(self, steps):
@@ -158,7 +164,9 @@ class Runner:
         until(is_final, "the mount's cached names expire", seconds=10)
         if not _agrees(actual, expected):
             cause = actual if isinstance(actual, Rejected) else None
-            raise AssertionError(f"{interface}: {operation} gave {_brief(actual)}, not {_brief(expected)}") from cause
+            raise AssertionError(
+                f"{interface}: {operation} gave {_brief(actual)}, not {_brief(expected)}"
+            ) from cause
         self.succeeded[operation] += not isinstance(expected, Rejected)
         return expected
 

@@ -216,7 +216,9 @@ class Tree:
             for name, entry, remover in trash
             if name == path[-1] and (user == remover or entry.is_owned_by(user))
         ]
-        parent, _ = _check_all(lambda: self._parent_to_create(user, path), lambda: _reject_if(denied=not rows))
+        parent, _ = _check_all(
+            lambda: self._parent_to_create(user, path), lambda: _reject_if(denied=not rows)
+        )
         trash.remove(rows[-1])
         name, entry, _ = rows[-1]
         parent.entries[name] = entry

@@ -1,6 +1,6 @@
 """Chooses operations and their arguments. The choices depend only on the seed and on the model."""
 
-from harness import random_bytes
+from e2e.harness import random_bytes
 
 from .tree import Directory, File
 

@@ -1,0 +1,1 @@
+"""Operating a cluster: installation, upgrades, monitoring, certificates and heavy load."""

@@ -1,0 +1,153 @@
+"""The tarball's install.sh and its unit, under a real systemd."""
+
+import json
+import os
+import shutil
+
+import pytest
+
+from e2e.harness import MIB, REPOSITORY, provide, run, sh, until, write_random
+
+from .container import booted
+
+pytestmark = [pytest.mark.slow, pytest.mark.root]
+
+# Tenths of the score of `systemd-analyze security`.
+EXPOSURE_MAX = 30
+INSTALL = "/opt/dfs/install.sh"
+OPTIONS = "--advertise localhost:7440 --zone a --http 127.0.0.1:80 --chunks /mnt/disk/dfs"
+ADMIN = "dfs --identity /var/lib/dfs/admin.dfs"
+COMPARE_FILE = f"{ADMIN} cat /file | cmp - /root/file"
+UNIT = "etc/systemd/system/dfs.service"
+
+
+@pytest.fixture(scope="module")
+def release(tmp_path_factory):
+    """The unpacked tarball."""
+    provide("need", "systemd-nspawn", "systemd-container")
+    dist = tmp_path_factory.mktemp("dist")
+    run(REPOSITORY / "scripts/release.sh", env={"DFS": os.environ["DFS"], "DIST": str(dist)})
+    sh("sha256sum --check *.sha256; mkdir tree; tar -C tree --strip-components 1 -xzf *.tar.gz", dist)
+    return dist / "tree"
+
+
+@pytest.fixture
+def host(release, tmp_path):
+    """A new container, with the unpacked tarball in /opt/dfs."""
+    with booted(tmp_path) as container:
+        shutil.copytree(release, container.root / "opt/dfs")
+        yield container
+
+
+def install_with_a_file(host):
+    host.run(f"{INSTALL} {OPTIONS}")
+    # No polling: with Type=notify the node serves once the service has started.
+    assert host.run("curl -sS http://127.0.0.1/readyz").stdout.strip() == "ok"
+    write_random(host.root / "root/file", 3 * MIB)
+    host.run(f"{ADMIN} put /root/file /file")
+
+
+def files_below(directory):
+    return run("find", directory, "-type", "f", "-printf", r"%P\n").stdout.split()
+
+
+def test_the_unit_is_confined(release):
+    run(
+        "systemd-analyze",
+        "security",
+        "--offline=true",
+        f"--threshold={EXPOSURE_MAX}",
+        release / "dfs.service",
+    )
+
+
+def test_a_staged_installation_uses_its_prefix_and_is_removed(release, tmp_path):
+    env = {"DESTDIR": str(tmp_path)}
+    run(release / "install.sh", "--prefix", "/opt/x", "--zone", 'a "b"', env=env)
+    assert "\nExecStart=/opt/x/bin/dfs serve --data /var/lib/dfs\n" in (tmp_path / UNIT).read_text()
+    run(tmp_path / "opt/x/share/dfs/install.sh", "--uninstall", env=env)
+    assert files_below(tmp_path) == ["etc/dfs/dfs.toml"]
+
+
+def test_a_corrupt_tarball_installs_nothing(host):
+    host.run("echo >>/opt/dfs/dfs.service")
+    host.run(INSTALL, status=1)
+    assert os.listdir(host.local) == []
+
+
+def test_a_repeated_installation_changes_nothing(host):
+    host.run(f"{INSTALL} --capacity x", status=1)
+    install_with_a_file(host)
+    assert host.run("find /mnt/disk/dfs -type f -size +1M").stdout, "the chunk directory is unused"
+    pid = host.service("MainPID")
+    host.run(f"{INSTALL} {OPTIONS}")
+    assert host.service("MainPID") == pid
+    host.run(f"{INSTALL} --join 127.0.0.1:7441 --token x", status=2)
+    host.run(f"{INSTALL} --zone b", status=2)
+
+
+def test_an_upgrade_restarts_the_node_removes_old_files_and_keeps_an_edited_unit(host):
+    install_with_a_file(host)
+    # Another binary, and a file that only the old version has.
+    host.run("cd /usr/local/bin && cp dfs old && echo >>old && mv old dfs && systemctl restart dfs")
+    host.run("cd /usr/local/share/dfs && touch obsolete && echo $PWD/obsolete >>installed-files")
+    pid = host.service("MainPID")
+    host.run(f"{INSTALL} --no-start")
+    assert host.service("MainPID") == pid
+    host.run(INSTALL)
+    assert host.service("MainPID") != pid
+    assert not (host.local / "share/dfs/obsolete").exists()
+    host.run(COMPARE_FILE)
+
+    host.run(f"echo Environment=EDITED=1 >>/{UNIT}")
+    host.run(f"{INSTALL} --no-start")
+    assert (host.root / UNIT).read_text().count("EDITED") == 1
+
+
+def test_the_data_survives_a_crash_and_an_uninstallation(host):
+    install_with_a_file(host)
+    host.run("systemctl kill --signal KILL dfs")
+    until(lambda: host.service("NRestarts") == "1" and host.service("ActiveState") == "active", "a restart")
+    host.run(COMPARE_FILE)
+
+    host.run("/usr/local/share/dfs/install.sh --uninstall")
+    assert files_below(host.local) == []
+    host.run(INSTALL)
+    host.run(COMPARE_FILE)
+    host.run(f"{INSTALL} --uninstall")
+
+
+def test_without_systemd_the_node_is_not_started(host):
+    # An empty /run hides that systemd is running.
+    output = host.run(f"unshare --mount sh -c 'mount -t tmpfs none /run && {INSTALL}'").stdout
+    assert "systemd is not running" in output
+    assert host.service("ActiveState") == "inactive"
+
+
+def test_a_node_joins_and_stays_stopped_after_its_removal(host):
+    serve = "systemd-run --service-type notify --setenv HOME=/root /opt/dfs/dfs serve"
+    join = f"{INSTALL} --join 127.0.0.1:7441 --listen 127.0.0.1:7440 --name second --rack r7"
+    host.run(f"{serve} --data /root/seed --listen 127.0.0.1:7441")
+    token = host.run("/opt/dfs/dfs token create -q").stdout.strip()
+    host.run(f"{join} --zone z --token {token}0", status=1)
+    assert host.service("ActiveState") == "inactive"
+    assert host.service("UnitFileState") == "disabled"
+    host.run(INSTALL, status=2)
+
+    host.run(f"{join} --token {token}")
+    node = json.loads(host.run("dfs --json status").stdout)["nodes"][1]
+    assert (node["name"], node["rack"]) == ("second", "r7")
+    assert host.run(f"grep -rlaF {token} /etc /var/log", status=None).stdout == ""
+    host.run(f"{join} --token-file -", input=f"{token}\n")
+
+    # The cluster keeps its quorum only with a third node.
+    token = host.run("dfs token create -q").stdout.strip()
+    host.run(f"{serve} --data /root/third --listen 127.0.0.1:7442 --join 127.0.0.1:7441 --token {token}")
+    remove = "dfs node remove 2 --force --yes"
+    until(lambda: host.run(remove, status=None).returncode == 0, "the node is removed", interval=1)
+    until(lambda: host.service("ActiveState") == "failed", "the removed node stops")
+    assert host.service("ExecMainStatus") == "5"
+    assert host.service("NRestarts") == "0"
+    host.run("systemctl start dfs", status=1)
+    assert host.service("ExecMainStatus") == "5"
+    assert host.service("ActiveState") == "failed"

@@ -1,0 +1,113 @@
+"""A rolling upgrade under load, from the oldest supported version or from the binary in OLD_DFS."""
+
+import contextlib
+import itertools
+import os
+import shutil
+
+import pytest
+
+from e2e.harness import Cluster, Repeater, provide, run, until, write_random
+
+# The time limit includes a build of the old version.
+pytestmark = [pytest.mark.slow, pytest.mark.seconds(3600)]
+
+# Version 0.21.0.
+OLDEST_COMMIT = "8d095333b52885e783fd812146905e0d06c5a483"
+# What each client does before the first upgrade, while each node is down, and after its return.
+ROUNDS = int(os.environ.get("UPGRADE_ROUNDS", "10"))
+# Inline, in a pack, and in a chunk file.
+SIZES = [100, 100_000, 3_000_000]
+
+
+@pytest.fixture
+def old():
+    if "OLD_DFS" in os.environ:
+        return os.environ["OLD_DFS"]
+    provide("need_old_dfs", OLDEST_COMMIT)
+    return shutil.which("dfs-old")
+
+
+@pytest.fixture
+def cluster(old):
+    with Cluster(old) as cluster:
+        cluster.start()
+        yield cluster
+
+
+def client(cluster, local, binary, other_binary):
+    """Returns a client that changes the remote directory named like `local`, and keeps a copy there."""
+    numbers = itertools.count()
+
+    def one_round():
+        number = next(numbers)
+        file = write_random(local / str(number), SIZES[number % len(SIZES)])
+        remote = f"/{local.name}/{number}"
+        cluster.dfs("put", file, f"{remote}.new", binary=binary)
+        cluster.dfs("mv", f"{remote}.new", remote, binary=binary)
+        assert cluster.dfs("cat", remote, binary=other_binary).stdout == file.read_bytes()
+        cluster.dfs("cp", remote, f"{remote}.copy", binary=binary)
+        cluster.dfs("rm", f"{remote}.copy", binary=binary)
+        cluster.dfs("ls", f"/{local.name}", binary=binary)
+        cluster.dfs("status", binary=binary)
+
+    return Repeater(one_round)
+
+
+def wait_for_rounds(clients):
+    goals = {client: client.count() + ROUNDS for client in clients}
+    until(
+        lambda: all(client.count() >= goal for client, goal in goals.items()),
+        "both clients make progress",
+        seconds=60 + 10 * ROUNDS,
+    )
+
+
+def check_gateways(cluster):
+    """Writes through the gateway of each node, and reads through those of the next."""
+    bucket = cluster.bucket()
+    for node, size in itertools.product(range(3), SIZES):
+        path = f"/{bucket}/{node}-{size}"
+        body = os.urandom(size)
+        assert cluster.raw("PUT", path, body, node=node).status == 200
+        assert cluster.raw("GET", path, node=(node + 1) % 3).body == body
+        assert cluster.api("GET", f"/v1/files/s3{path}", node=(node + 1) % 3).body == body
+
+
+def test_clients_of_both_versions_work_while_the_nodes_are_upgraded_in_turn(cluster, old, tmp_path):
+    new = os.environ["DFS"]
+    cluster.dfs("mkdir", "/old", "/new")
+    # So that more than one shard has to change its leader.
+    cluster.dfs("shard", "split", "/new")
+    cluster.wait_until_healthy()
+    cluster.binary = new
+
+    with contextlib.ExitStack() as stack:
+        clients = [
+            stack.enter_context(client(cluster, tmp_path / "old", old, new)),
+            stack.enter_context(client(cluster, tmp_path / "new", new, old)),
+        ]
+        wait_for_rounds(clients)
+        for node in cluster.nodes:
+            assert node.stop() == 0
+            wait_for_rounds(clients)
+            node.start()
+            cluster.wait_until_healthy(180)
+            check_gateways(cluster)
+            wait_for_rounds(clients)
+
+    version = run(new, "--version").stdout.split()[-1]
+    assert {node["version"] for node in cluster.json("status")["nodes"]} == {version}
+    for name in ["old", "new"]:
+        cluster.dfs("get", "-r", f"/{name}", tmp_path / f"copy-{name}")
+        run("diff", "-r", tmp_path / name, tmp_path / f"copy-{name}")
+    for command in [
+        "fsck",
+        "df",
+        "events",
+        "config show",
+        "upload ls",
+        "node ok-to-stop 1",
+        "status --metrics",
+    ]:
+        cluster.dfs(*command.split())
