@@ -1,0 +1,59 @@
+# Short names for the project's scripts, which also work without `just`.
+
+set positional-arguments
+
+[private]
+default:
+    @just --list --unsorted
+
+# Run everything that CI runs
+check:
+    scripts/check.sh
+
+# Store a tree on three nodes while the leader is killed
+demo *args:
+    scripts/demo.sh "$@"
+
+# Build the static binary and its tarball
+release:
+    scripts/release.sh
+
+# Format the Rust and Python code
+fmt:
+    cargo fmt --all
+    bash -c '. scripts/setup.sh; need_python lint; ruff check --select I --fix; ruff format'
+
+# Run end-to-end tests: [--quick] [s3|http|mount|console|ops]
+e2e *args:
+    tests/e2e/run.sh "$@"
+
+# Upgrade a cluster under load, from 0.21.0 or from $OLD_DFS
+upgrade: (e2e "ops/test_upgrade.py")
+
+# Simulate clusters under faults: [--seeds A..B] [--trace]
+sim *args:
+    tests/faults/sim.sh "$@"
+
+# Kill, partition and corrupt real nodes: [--minutes N]
+torture *args:
+    tests/faults/torture.sh "$@"
+
+# Cut the power of a real file system, as root: [ROUNDS]
+powercut *args:
+    tests/faults/powercut.py "$@"
+
+# Check that the tests find planted defects: [--sim|--mount] [NAME]
+planted *args:
+    tests/faults/planted.sh "$@"
+
+# Fuzz the decoders: [SECONDS] [TARGET]
+fuzz *args:
+    fuzz/run.sh "$@"
+
+# Run one of the nightly suites; --help lists them
+nightly suite:
+    .ci/nightly "$@"
+
+# Measure, and update docs/benchmarks.md: [--smoke] [SCENARIO]
+bench *args:
+    benches/run.py "$@"
