@@ -38,7 +38,7 @@ impl SmallDisk {
             command
         };
         if !in_namespace(mount).status().is_ok_and(|it| it.success()) {
-            eprintln!("skipped: cannot mount a tmpfs");
+            eprintln!("SKIPPED: cannot mount a tmpfs");
             return None;
         }
         let serve =

@@ -271,7 +271,8 @@ mod tests {
     fn other_extended_attributes_go_only_if_all_are_replaced() {
         let file = tempfile::tempfile().unwrap();
         if fs::fsetxattr(&file, "user.old", b"1", XattrFlags::empty()).is_err() {
-            return; // The file system has none.
+            eprintln!("SKIPPED: the file system has no extended attributes");
+            return;
         }
         let (inode, own) = (Inode::Open(&file), file.metadata().unwrap());
         // Read-only, which stops everyone but root from changing them.

@@ -294,7 +294,8 @@ async fn ipv6_sockets_take_ipv4_clients_and_show_their_plain_address() {
     let ca = crate::tests::support::Ca::new(1);
     let listen = "[::]:0".parse().unwrap();
     let Ok(server) = crate::tests::support::server_at(&ca.node(1), listen).await else {
-        return; // This machine has no IPv6.
+        eprintln!("SKIPPED: this machine has no IPv6");
+        return;
     };
     let tls = ClientTls::new(&ca.user()).unwrap();
     let to = SocketAddr::new("127.0.0.1".parse().unwrap(), server.local_addr().port());
