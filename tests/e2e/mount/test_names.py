@@ -129,6 +129,22 @@ def test_a_link_is_a_copy_by_option(new_mount, b):
         assert one["ino"] != other["ino"]
 
 
+def test_the_mount_point_reports_metrics(a, b):
+    root = next(path for path in (b, *b.parents) if os.path.ismount(path))
+
+    def metric(name):
+        lines = os.getxattr(root, "dfs.metrics").decode().splitlines()
+        return int(dict(line.split() for line in lines)[name])
+
+    misses = 'dfs_chunk_cache_lookups_total{result="miss"}'
+    before = metric(misses)
+    (a / "f").write_bytes(os.urandom(300_000))
+    (b / "f").read_bytes()
+    assert metric(misses) > before
+    assert metric('dfs_transfer_memory_limit_bytes{share="dirty"}') > 0
+    assert "dfs.metrics" not in os.listxattr(root)
+
+
 def test_extended_attributes(a, b):
     path = a / "f"
     with opened(path, os.O_CREAT | os.O_WRONLY) as fd:

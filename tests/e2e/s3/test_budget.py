@@ -1,12 +1,13 @@
-"""Bodies that a gateway holds whole count against a quota for each user."""
+"""The memory of the gateways: its shares, and the quota of each user."""
 
 import contextlib
 import json
+import re
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from e2e.harness import MIB, read_response
+from e2e.harness import MIB, random_bytes, read_response, until
 
 PADDING = b" " * 200_000  # Makes a body need a share.
 DELETE = b"<Delete><Object><Key>k</Key></Object></Delete>"
@@ -47,3 +48,33 @@ def test_a_user_who_stalls_delays_only_its_own_large_bodies(cluster, bucket, dir
         assert xml.result().error == chunk.result().error == (503, "SlowDown")
         assert in_json.result().status == 503
     assert delete(own, PADDING, key=key).status == 200
+
+
+def test_the_smallest_node_serves_many_transfers_within_its_shares(new_cluster):
+    cluster = new_cluster(nodes=1, env={"DFS_MEMORY": "256MiB"})
+    bucket = cluster.bucket()
+    content = random_bytes(17 * MIB)
+    limits = {"read": 16 * MIB, "upload": 16 * MIB, "request": 32 * MIB}
+
+    def gauges(name):
+        text = cluster.api("GET", "/metrics").body.decode()
+        found = re.findall(rf'dfs_transfer_memory_{name}{{share="(\w+)"}} (\d+)', text)
+        return {share: int(value) for share, value in found}
+
+    def round_trip(number):
+        assert cluster.raw("PUT", f"/{bucket}/{number}", content).status == 200
+        return cluster.raw("GET", f"/{bucket}/{number}").body == content
+
+    def all_done(transfers):
+        assert all(used <= limits[share] for share, used in gauges("used_bytes").items())
+        return all(transfer.done() for transfer in transfers)
+
+    assert gauges("limit_bytes") == limits
+    headers = {"content-length": len(content)}
+    with cluster.start_raw("PUT", f"/{bucket}/stalled", headers=headers) as stalled, ThreadPoolExecutor() as pool:
+        stalled.sendall(content[:MIB])
+        until(lambda: gauges("used_bytes")["upload"] == limits["upload"], "the stalled upload has the share")
+        transfers = [pool.submit(round_trip, number) for number in range(4)]
+        until(lambda: all_done(transfers), "the other transfers end")
+        assert all(transfer.result() for transfer in transfers)
+    until(lambda: not any(gauges("used_bytes").values()), "all memory is released")
