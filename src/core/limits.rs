@@ -101,7 +101,7 @@ pub const SESSION_ROWS_MAX: u64 = 100_000;
 pub const SESSION_HORIZON_MS: u64 = 3_600_000;
 /// New session slots that one user may open per second once a shard has `SESSION_ROWS_MAX` rows. A
 /// client uses a few slots, a CLI command one.
-pub const NEW_SLOTS_PER_SECOND_MAX: usize = 100;
+pub const NEW_SLOTS_PER_SECOND_MAX: u64 = 100;
 
 /// Shards that take part in one request. As many as a cluster can have, since all may be mounted
 /// below one renamed directory. The commit entry lists them in about 15 bytes each.

@@ -42,6 +42,13 @@ impl<T: Copy + Ord + Add<Duration, Output = T> + Sub<Output = Duration>> TokenBu
         TokenBucket { burst, ..self }
     }
 
+    /// Removes all tokens, so that the first ones must be waited for too.
+    #[must_use]
+    pub fn emptied(self, now: T) -> Self {
+        let full_at = Some(now + self.burst);
+        TokenBucket { full_at, ..self }
+    }
+
     /// Sets the rate for the tokens that are taken from now on; 0 counts as 1.
     pub fn set_rate(&mut self, rate: u64) {
         self.rate = rate.max(1);

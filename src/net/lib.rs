@@ -9,7 +9,7 @@
 //! | `tls/`, `peer`, `greeting` | authentication, and the start of a connection |
 //! | `options`, `settings` | the limits that a caller can change, and the fixed parameters |
 //! | `stall`, `line`, `congestion/` | timeouts that count progress, and congestion control |
-//! | `budget`, `rate` | hierarchical budgets and a rate limiter |
+//! | `budget` | hierarchical budgets |
 //! | `socket`, `udp`, `batch`, `runtime` | the UDP socket, its segmented sends, and the tasks that QUIC runs on |
 //! | `path` | the MTU of a path, and why a node does not respond |
 //! | `resolve` | host name resolution |
@@ -84,7 +84,6 @@ mod line;
 mod options;
 mod path;
 mod peer;
-mod rate;
 mod resolve;
 mod runtime;
 mod server;
@@ -104,7 +103,6 @@ pub use line::Line;
 pub use options::{EndpointOptions, transfer_timeout};
 pub use path::{UdpFault, UdpProbe};
 pub use peer::{ALPN_CLIENT, ALPN_JOIN, ALPN_NODE, Peer};
-pub use rate::RateLimiter;
 pub use resolve::{resolve, resolve_all};
 #[cfg(any(test, feature = "testing"))]
 pub use runtime::YieldingRuntime;

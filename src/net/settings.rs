@@ -52,7 +52,7 @@ pub(crate) const JOINER_STREAMS_MAX: usize = 2;
 pub(crate) const JOINER_LIFETIME_MAX: Duration = Duration::from_secs(60);
 /// Requests per second on `dfs-join/2`, across all connections. Each may cost a log entry, and
 /// guessing a token's secret must stay slow.
-pub(crate) const JOINS_PER_SECOND_MAX: usize = 10;
+pub(crate) const JOINS_PER_SECOND_MAX: u64 = 10;
 
 /// Largest frame and total frame memory for a peer without a certificate. A join request is a few
 /// hundred bytes.

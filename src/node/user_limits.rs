@@ -23,9 +23,9 @@ use dfs_core::limits::{
     CHUNK_WRITERS_MAX, CHUNKS_QUEUED_BYTES_MAX, NEW_SLOTS_PER_SECOND_MAX, PACK_CHUNK_BYTES_MAX,
     SESSION_ROWS_MAX,
 };
+use dfs_core::token_bucket::TokenBucket;
 use dfs_core::types::{GroupId, SessionId, SessionSlot};
 use dfs_env::Env;
-use dfs_net::RateLimiter;
 use dfs_proto::{ClientRequest, Mutation, RateLimits};
 use dfs_shard::read;
 use parking_lot::Mutex;
@@ -44,7 +44,7 @@ const LONG_READS_MAX: usize = 2;
 /// Maximum number of a user's watch requests on this node. A waiting one takes a few KiB.
 const WATCHES_MAX: usize = 10_000;
 /// Keys that a user may create or remove in a second. Each is an entry in the root group's log.
-const KEY_CHANGES_PER_SECOND_MAX: usize = 10;
+const KEY_CHANGES_PER_SECOND_MAX: u64 = 10;
 /// Number of session slots cached per user; enough for several busy clients.
 const CACHED_SLOTS: usize = 1_024;
 
@@ -73,8 +73,8 @@ struct UserLimits {
     /// Direct-mapped cache of the keys of the user's recently used session slots.
     recent_slots: Box<[AtomicU64]>,
     /// Rate limit for new session slots in shards whose slot table is full.
-    new_slots: Mutex<RateLimiter>,
-    key_changes: Mutex<RateLimiter>,
+    new_slots: Mutex<TokenBucket>,
+    key_changes: Mutex<TokenBucket>,
     rates: Rates,
 }
 
@@ -85,8 +85,8 @@ impl Default for UserLimits {
             long_reads: Semaphore::new(LONG_READS_MAX),
             watches: Semaphore::new(WATCHES_MAX),
             recent_slots: (0..CACHED_SLOTS).map(|_| AtomicU64::new(0)).collect(),
-            new_slots: Mutex::new(RateLimiter::new(NEW_SLOTS_PER_SECOND_MAX)),
-            key_changes: Mutex::new(RateLimiter::new(KEY_CHANGES_PER_SECOND_MAX)),
+            new_slots: Mutex::new(TokenBucket::per_second(NEW_SLOTS_PER_SECOND_MAX)),
+            key_changes: Mutex::new(TokenBucket::per_second(KEY_CHANGES_PER_SECOND_MAX)),
             rates: Rates::default(),
         }
     }
@@ -155,7 +155,7 @@ impl Caller {
     /// # Errors
     /// `busy` if the user has made too many within a second.
     pub(crate) fn admit_key_change(&self, env: &Env) -> Result<()> {
-        let admits = |limits: &UserLimits| limits.key_changes.lock().try_acquire(env.clock.now());
+        let admits = |limits: &UserLimits| limits.key_changes.lock().try_take(env.clock.now());
         if self.limits().is_none_or(admits) {
             return Ok(());
         }
@@ -199,7 +199,7 @@ impl Caller {
             let is_new = row
                 .map_err(|error| shard.handle_read_error(error))?
                 .is_none();
-            if is_new && !limits.new_slots.lock().try_acquire(env.clock.now()) {
+            if is_new && !limits.new_slots.lock().try_take(env.clock.now()) {
                 let why = format!("too many new sessions by {} at once", self.user);
                 let error = Error::new(Code::Busy, why);
                 return Err(error.hint("try again, or reuse sessions"));

@@ -1,5 +1,6 @@
 //! Limits the bandwidth of a transfer (`--bwlimit`).
 
+use dfs_core::token_bucket::TokenBucket;
 use parking_lot::Mutex;
 use std::time::Duration;
 use tokio::time::Instant;
@@ -11,8 +12,7 @@ const BURST: Duration = Duration::from_millis(50);
 /// A token bucket that all streams of a transfer share, in the order in which they ask.
 pub(crate) struct RateLimit {
     pub(crate) bytes_per_second: u64,
-    /// When the bytes granted so far have been paid for.
-    paid_until: Mutex<Instant>,
+    bucket: Mutex<TokenBucket<Instant>>,
 }
 
 impl RateLimit {
@@ -20,20 +20,21 @@ impl RateLimit {
     pub(crate) fn new(bytes_per_second: u64) -> RateLimit {
         RateLimit {
             bytes_per_second: bytes_per_second.max(1),
-            paid_until: Mutex::new(Instant::now()),
+            bucket: Mutex::new(
+                TokenBucket::per_second(bytes_per_second)
+                    .with_burst(BURST)
+                    .emptied(Instant::now()),
+            ),
         }
     }
 
     /// Waits until `bytes` more may be transferred.
     pub(crate) async fn acquire(&self, bytes: u64) {
-        let cost = Duration::from_secs_f64(bytes as f64 / self.bytes_per_second as f64);
         let now = Instant::now();
-        let until = {
-            let mut paid_until = self.paid_until.lock();
-            *paid_until = (*paid_until).max(now.checked_sub(BURST).unwrap_or(now)) + cost;
-            *paid_until
-        };
-        tokio::time::sleep_until(until).await;
+        let delay = self.bucket.lock().take(bytes, now);
+        if !delay.is_zero() {
+            tokio::time::sleep_until(now + delay).await;
+        }
     }
 }
 

@@ -5,6 +5,7 @@
 //! disk. Events and debug lines are never suppressed.
 
 use dfs_core::text::escape_document;
+use dfs_core::token_bucket::TokenBucket;
 use dfs_node::EVENT_LOG_TARGET;
 use parking_lot::Mutex;
 use std::collections::HashMap;
@@ -62,7 +63,7 @@ impl<F> RateLimited<F> {
             budgets.clear();
         }
         let budget = budgets.entry((site.callsite(), subject));
-        budget.or_insert_with(|| Budget::new(now)).take(now)
+        budget.or_insert_with(Budget::new).take(now)
     }
 }
 
@@ -98,26 +99,23 @@ where
 
 /// The token bucket of one kind of line.
 struct Budget {
-    /// When the bucket is full again.
-    full_at: Instant,
+    lines: TokenBucket<Instant>,
     suppressed: u64,
 }
 
 impl Budget {
-    fn new(now: Instant) -> Budget {
+    fn new() -> Budget {
         Budget {
-            full_at: now,
+            lines: TokenBucket::new(1, INTERVAL).with_burst(INTERVAL * BURST),
             suppressed: 0,
         }
     }
 
     fn take(&mut self, now: Instant) -> Option<u64> {
-        let full_at = self.full_at.max(now) + INTERVAL;
-        if full_at > now + INTERVAL * BURST {
+        if !self.lines.try_take(now) {
             self.suppressed += 1;
             return None;
         }
-        self.full_at = full_at;
         Some(std::mem::take(&mut self.suppressed))
     }
 }
@@ -131,7 +129,7 @@ mod tests {
     #[test]
     fn after_a_burst_one_line_a_minute_passes_and_counts_the_others() {
         let start = Instant::now();
-        let mut budget = Budget::new(start);
+        let mut budget = Budget::new();
         let passed = (0..300).filter_map(|second| budget.take(start + Duration::from_secs(second)));
         let counts: Vec<u64> = passed.collect();
         assert_eq!(counts[..10], [0; 10]);

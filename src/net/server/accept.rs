@@ -6,7 +6,6 @@ use crate::error::{abort, close, reason_bytes};
 use crate::greeting::{GREETING_BYTES_MAX, respond_to_greeting};
 use crate::options::EndpointOptions;
 use crate::peer::{ALPN_JOIN, ALPN_NODE, Peer, authorize_protocol};
-use crate::rate::RateLimiter;
 use crate::server::account::{Accounts, Budgets};
 use crate::server::admission::{AdmissionCheck, AdmissionError};
 use crate::server::registry::{AdmittedPeer, Registry, Usage};
@@ -20,6 +19,7 @@ use crate::stall::StallDetector;
 use crate::stream::Stream;
 use crate::stream::recv::FrameLimits;
 use dfs_core::limits::{FRAME_BYTES_MAX, STREAMS_MAX};
+use dfs_core::token_bucket::TokenBucket;
 use dfs_env::Env;
 use parking_lot::Mutex;
 use quinn::VarInt;
@@ -59,7 +59,7 @@ pub(crate) struct Server {
     /// Limited by the permits of `connections`.
     open: Arc<Registry>,
     /// Rate limit on join requests across all connections.
-    joins: Mutex<RateLimiter>,
+    joins: Mutex<TokenBucket>,
     connections: Arc<Semaphore>,
     handshakes: Arc<Semaphore>,
     joiners: Arc<Budget>,
@@ -123,7 +123,7 @@ impl Server {
             service,
             admission,
             open: Arc::default(),
-            joins: Mutex::new(RateLimiter::new(JOINS_PER_SECOND_MAX)),
+            joins: Mutex::new(TokenBucket::per_second(JOINS_PER_SECOND_MAX)),
             connections: permits(options.connections_max()),
             handshakes: permits(HANDSHAKES_MAX),
             joiners: Budget::new(JOINERS_MAX),
@@ -365,7 +365,7 @@ impl Server {
 
     /// Returns whether another request may be served. Only join requests are rate-limited.
     fn is_within_rate_limit(&self, admitted: &AdmittedPeer) -> bool {
-        admitted.alpn != ALPN_JOIN || self.joins.lock().try_acquire(self.env.clock.now())
+        admitted.alpn != ALPN_JOIN || self.joins.lock().try_take(self.env.clock.now())
     }
 
     /// Serves streams until the connection ends.

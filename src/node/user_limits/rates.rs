@@ -10,6 +10,7 @@
 
 use dfs_core::codec;
 use dfs_core::error::{Reason, Result};
+use dfs_core::token_bucket::TokenBucket;
 use dfs_core::types::Extent;
 use dfs_net::Stream;
 use dfs_proto::{ClientRequest, LeaseOp, Op, RateLimits};
@@ -106,13 +107,19 @@ fn embedded_bytes(op: &Op) -> u64 {
     bytes.sum()
 }
 
-/// A token bucket that grants tokens ahead of time, in the order of the calls.
-#[derive(Debug, Default)]
+/// One of a user's limits.
+#[derive(Debug)]
 struct Bucket {
     /// Tokens per second; 0: unlimited.
     rate: u64,
-    /// When the bucket will be full again; `None`: it was never used.
-    full_at: Option<Instant>,
+    tokens: TokenBucket<Instant>,
+}
+
+impl Default for Bucket {
+    fn default() -> Bucket {
+        let tokens = TokenBucket::per_second(0).with_burst(BURST);
+        Bucket { rate: 0, tokens }
+    }
 }
 
 impl Bucket {
@@ -120,18 +127,12 @@ impl Bucket {
         (self.rate / INSTALLMENTS_PER_SECOND).max(1)
     }
 
-    /// Returns how long it takes until all tokens granted so far are paid for.
-    fn queue(&self, now: Instant) -> Duration {
-        let until_full = self.full_at.map(|at| at.saturating_duration_since(now));
-        until_full.unwrap_or_default().saturating_sub(BURST)
-    }
-
     fn admits(&self, tokens: u64, now: Instant) -> bool {
         let queue_max = match tokens <= self.installment() {
             true => QUEUE_MAX,
             false => LARGE_QUEUE_MAX,
         };
-        self.rate == 0 || tokens == 0 || self.queue(now) <= queue_max
+        self.rate == 0 || tokens == 0 || self.tokens.delay(now) <= queue_max
     }
 
     /// Takes the next installments of a debt, as long as the previous one is paid for.
@@ -139,12 +140,11 @@ impl Bucket {
         if self.rate == 0 {
             (debt.tokens, debt.paid_at) = (0, now);
         }
+        self.tokens.set_rate(self.rate);
         while debt.tokens > 0 && debt.paid_at <= now {
             let tokens = debt.tokens.min(self.installment());
-            let time = Duration::from_secs_f64(tokens as f64 / self.rate as f64);
-            self.full_at = Some(self.full_at.map_or(now, |at| at.max(now)) + time);
             debt.tokens -= tokens;
-            debt.paid_at = now + self.queue(now);
+            debt.paid_at = now + self.tokens.take(tokens, now);
         }
     }
 }
