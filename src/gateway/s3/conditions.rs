@@ -6,6 +6,7 @@
 //! on the target of a copy.
 
 use dfs_client::types::{FileInfo, Precondition, S3Checksum};
+use dfs_gateway_server::EntityTag;
 use http::HeaderMap;
 use s3s::dto::{self, TimestampFormat};
 use s3s::{S3Error, S3Result, s3_error};
@@ -93,7 +94,8 @@ impl Names {
         modified: &dto::Timestamp,
     ) -> Result<(), Unmet> {
         let is_newer = |name| Some(*modified > date(headers.get(name)?.as_bytes())?);
-        let names = |tag: &Tag<'_>| *tag == Tag::Any || *tag == Tag::Strong(etag.value());
+        let names =
+            |tag: &EntityTag<'_>| *tag == EntityTag::Any || *tag == EntityTag::Strong(etag.value());
         if headers.contains_key(self.matches) {
             if !tags(headers, self.matches).any(|tag| names(&tag)) {
                 return Err(Unmet::Changed(self.matches));
@@ -103,7 +105,7 @@ impl Names {
         }
         if headers.contains_key(self.none_match) {
             let mut tags = tags(headers, self.none_match);
-            if tags.any(|tag| names(&tag) || tag == Tag::Weak(etag.value())) {
+            if tags.any(|tag| names(&tag) || tag == EntityTag::Weak(etag.value())) {
                 return Err(Unmet::NotModified(self.none_match));
             }
         } else if is_newer(self.modified_since) == Some(false) {
@@ -127,7 +129,8 @@ pub(crate) fn check_source(headers: &HeaderMap, source: &FileInfo) -> S3Result<(
 /// Returns whether a range applies: `If-Range` is absent, or names this ETag. A date never does,
 /// because two versions can have the same one.
 pub(crate) fn range_applies(headers: &HeaderMap, etag: &dto::ETag) -> bool {
-    !headers.contains_key("if-range") || tags(headers, "if-range").eq([Tag::Strong(etag.value())])
+    !headers.contains_key("if-range")
+        || tags(headers, "if-range").eq([EntityTag::Strong(etag.value())])
 }
 
 /// Returns the precondition of a write: `Supersede` if it has none.
@@ -153,13 +156,13 @@ pub(crate) fn for_write(headers: &HeaderMap) -> S3Result<Precondition> {
     match (has(TARGET.matches), has(TARGET.none_match)) {
         (false, false) => Ok(Precondition::Supersede),
         (true, false) => Ok(match only(TARGET.matches)? {
-            Tag::Any => Precondition::Exists,
-            Tag::Strong(text) => matching(text),
-            Tag::Weak(_) => NEVER,
+            EntityTag::Any => Precondition::Exists,
+            EntityTag::Strong(text) => matching(text),
+            EntityTag::Weak(_) => NEVER,
         }),
         (false, true) => match only(TARGET.none_match)? {
-            Tag::Any => Ok(Precondition::Absent),
-            Tag::Strong(text) | Tag::Weak(text) => match etag::parse(text) {
+            EntityTag::Any => Ok(Precondition::Absent),
+            EntityTag::Strong(text) | EntityTag::Weak(text) => match etag::parse(text) {
                 Some(Precondition::MatchesS3(etag)) => Ok(Precondition::DiffersFromS3(etag)),
                 Some(_) => Err(not_implemented("If-None-Match with an ETag that is no MD5")),
                 None => Ok(Precondition::Supersede),
@@ -188,26 +191,10 @@ pub(crate) fn date(value: &[u8]) -> Option<dto::Timestamp> {
     dto::Timestamp::parse(TimestampFormat::HttpDate, &text).ok()
 }
 
-/// An element of `If-Match` or `If-None-Match`, without its quotes.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Tag<'a> {
-    Any,
-    Strong(&'a str),
-    Weak(&'a str),
-}
-
-/// Returns the elements of all headers of one name. Quotes are optional, and no ETag of dfs has a
-/// comma.
-fn tags<'a>(headers: &'a HeaderMap, name: &'static str) -> impl Iterator<Item = Tag<'a>> {
+/// Returns the elements of all headers of one name.
+fn tags<'a>(headers: &'a HeaderMap, name: &'static str) -> impl Iterator<Item = EntityTag<'a>> {
     let values = headers.get_all(name).into_iter();
-    let elements = values.flat_map(|value| value.to_str().unwrap_or_default().split(','));
-    elements.map(|element| match element.trim() {
-        "*" => Tag::Any,
-        text => match text.strip_prefix("W/") {
-            Some(weak) => Tag::Weak(weak.trim_matches('"')),
-            None => Tag::Strong(text.trim_matches('"')),
-        },
-    })
+    values.flat_map(|value| EntityTag::parse_list(value.to_str().unwrap_or_default()))
 }
 
 #[cfg(test)]

@@ -9,6 +9,7 @@
 //! | `tls` | [`Tls`]: the certificate, which is reloaded when its files change |
 //! | `handler` | [`Handler`], and CORS |
 //! | `body` | [`RequestBody`] |
+//! | `entity_tag` | [`EntityTag`]: parses conditional headers |
 //! | `pace` | time-outs for clients that stall or trickle |
 //! | `request_memory` | each user's memory for bodies that are held as a whole |
 //! | `metrics` | [`Metrics`]: counts connections, requests and bytes |
@@ -18,6 +19,7 @@
 
 mod body;
 mod connection;
+mod entity_tag;
 mod gateway;
 mod handler;
 mod listener;
@@ -29,6 +31,7 @@ mod tests;
 mod tls;
 
 pub use body::RequestBody;
+pub use entity_tag::EntityTag;
 pub use gateway::{Gateway, Key, LocalNode, error_for_caller};
 pub use handler::{Handler, Peer};
 pub use listener::Listener;

@@ -5,7 +5,7 @@
 
 mod files;
 
-use crate::request::conditions::{quoted, tags};
+use crate::request::conditions::{quoted, weak_tags};
 use crate::request::headers;
 use crate::state::Api;
 use axum::response::{IntoResponse, Response};
@@ -57,7 +57,7 @@ pub(crate) fn router() -> Router<Api> {
 
 fn respond(name: &str, content: &'static str, etag: &str, request: &HeaderMap) -> Response {
     let known = headers::text(request, "If-None-Match").ok().flatten();
-    let is_current = known.is_some_and(|list| tags(&list, true).any(|tag| tag == etag));
+    let is_current = known.is_some_and(|list| weak_tags(&list).any(|tag| tag == etag));
     let common = (HEADERS, [(ETAG, quoted(etag))], Extension(OwnFile));
     match is_current {
         true => (StatusCode::NOT_MODIFIED, common).into_response(),

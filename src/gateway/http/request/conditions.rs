@@ -7,6 +7,7 @@ use crate::state::Api;
 use axum::extract::FromRequestParts;
 use dfs_client::types::{DfsPath, ETag, Precondition};
 use dfs_client::{Code, Error, Overwrite, Reason};
+use dfs_gateway_server::EntityTag;
 use http::request::Parts;
 use http::{HeaderValue, StatusCode};
 use utoipa::IntoParams;
@@ -53,13 +54,12 @@ impl Conditions {
     /// Returns whether a read of this version gets 304, or fails with 412.
     pub(crate) fn is_not_modified(&self, path: &DfsPath, current: ETag) -> Reply<bool> {
         let text = current.to_string();
-        let names = |list: &str, is_weak| {
-            list == "*" || tags(list, is_weak).any(|tag| tag == text.as_str())
-        };
-        if (self.if_match.as_deref()).is_some_and(|list| !names(list, false)) {
+        let differs = |list: &str| list != "*" && !strong_tags(list).any(|tag| tag == text);
+        let is_known = |list: &str| list == "*" || weak_tags(list).any(|tag| tag == text);
+        if (self.if_match.as_deref()).is_some_and(differs) {
             return Err(Reason::VersionMismatch { current }.at(path).into());
         }
-        Ok((self.if_none_match.as_deref()).is_some_and(|list| names(list, true)))
+        Ok((self.if_none_match.as_deref()).is_some_and(is_known))
     }
 
     /// Returns the condition of a write. Without one, the name must be free.
@@ -98,16 +98,14 @@ impl Conditions {
     }
 }
 
-/// Returns the tags of a list without their quotes, which may be missing. Weak tags count only in a
-/// weak comparison. No tag of dfs contains a comma.
-pub(crate) fn tags(list: &str, is_weak: bool) -> impl Iterator<Item = &str> {
-    list.split(',').filter_map(move |tag| {
-        let tag = match tag.trim().strip_prefix("W/") {
-            Some(weak) => is_weak.then_some(weak)?,
-            None => tag.trim(),
-        };
-        Some(tag.trim_matches('"'))
-    })
+/// Returns the tags of a list that count in a strong comparison.
+pub(crate) fn strong_tags(list: &str) -> impl Iterator<Item = &str> {
+    EntityTag::parse_list(list).filter_map(EntityTag::strong)
+}
+
+/// Returns the tags of a list that count in a weak comparison.
+pub(crate) fn weak_tags(list: &str) -> impl Iterator<Item = &str> {
+    EntityTag::parse_list(list).filter_map(EntityTag::weak)
 }
 
 /// Returns the value of an `ETag` header.
@@ -117,7 +115,7 @@ pub(crate) fn quoted(tag: impl std::fmt::Display) -> HeaderValue {
 
 /// Returns the one version that the `If-Match` of a change names.
 fn only_etag(list: &str, path: &DfsPath) -> Reply<ETag> {
-    match Vec::from_iter(tags(list, false).filter_map(ETag::parse))[..] {
+    match Vec::from_iter(strong_tags(list).filter_map(ETag::parse))[..] {
         [only] => Ok(only),
         [] => {
             let why = "If-Match names no version (not a strong ETag of the form VERSION-ID)";

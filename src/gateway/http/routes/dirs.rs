@@ -3,7 +3,7 @@
 use crate::problem::Reply;
 use crate::request::body::NoBody;
 use crate::request::caller::{Caller, Change};
-use crate::request::conditions::{NoConditions, quoted, tags};
+use crate::request::conditions::{NoConditions, quoted, weak_tags};
 use crate::request::headers;
 use crate::request::url::{Params, TreePath, read_level};
 use axum::response::IntoResponse;
@@ -80,7 +80,7 @@ pub(super) async fn list_dir(
 ) -> Reply {
     let (client, options) = (caller.client(), query.options(&path)?);
     let known = headers::text(&headers, "If-None-Match")?;
-    let known = known.and_then(|list| tags(&list, true).find_map(DirTag::parse));
+    let known = known.and_then(|list| weak_tags(&list).find_map(DirTag::parse));
     if let Some(known) = known
         && client.is_listing_current(&path, known, &options).await?
     {

@@ -3,7 +3,7 @@
 use crate::problem::{Problem, Reply};
 use crate::request::body::{Content, NoBody};
 use crate::request::caller::{Caller, Change};
-use crate::request::conditions::{Conditions, quoted, tags};
+use crate::request::conditions::{Conditions, quoted, strong_tags};
 use crate::request::headers;
 use crate::request::range::{Selection, select};
 use crate::request::url::{ENCODED, Params, TreePath, read_level};
@@ -163,7 +163,7 @@ pub(super) async fn open_version(
 }
 
 fn selection(request: &HeaderMap, etag: ETag, size: u64) -> Reply<Selection> {
-    let is_current = |list: String| tags(&list, false).any(|tag| ETag::parse(tag) == Some(etag));
+    let is_current = |list: String| strong_tags(&list).any(|tag| ETag::parse(tag) == Some(etag));
     let applies = headers::text(request, "If-Range")?.is_none_or(is_current);
     let range = headers::text(request, "Range")?.filter(|_| applies);
     Ok(range.map_or(Selection::All, |range| select(&range, size)))
