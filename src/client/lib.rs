@@ -139,6 +139,8 @@ pub use dfs_core::error::{Code, Error, Reason, Result, WatchEnd};
 pub use dfs_core::{limits, types};
 pub use dfs_env::Env;
 pub use dfs_env::real::env as real_env;
+#[doc(hidden)]
+pub use dfs_env::real::procfs;
 pub use dfs_identity::{Identity, default_identity_path};
 pub use dfs_net::ClientTls;
 pub use dfs_proto::space::{Detail, SpaceReport, UnfinishedUpload};

@@ -1,6 +1,7 @@
 //! The signals that stop every command except `serve`. Each acts like Ctrl-C: the command exits and
 //! cleans up work that cannot be resumed.
 
+use dfs_env::real::procfs;
 use std::io;
 use std::task::Poll;
 use tokio::signal::unix::{Signal, SignalKind, signal};
@@ -73,11 +74,7 @@ fn proc_status() -> String {
 /// Returns whether the process was started with this signal ignored. `SigIgn:` is a hexadecimal
 /// mask whose lowest bit is signal 1 (proc(5)).
 fn is_ignored(status: &str, kind: SignalKind) -> bool {
-    let mask = status
-        .lines()
-        .find_map(|line| line.strip_prefix("SigIgn:"))
-        .and_then(|digits| u64::from_str_radix(digits.trim(), 16).ok())
-        .unwrap_or(0);
+    let mask = procfs::number(status, "SigIgn:", 16).unwrap_or(0);
     mask >> (kind.as_raw_value() - 1) & 1 == 1
 }
 

@@ -3,6 +3,7 @@
 
 #![allow(unsafe_code, reason = "ignores a signal")]
 
+use crate::real::procfs;
 use dfs_core::config::units::exact_size;
 use dfs_core::error::{Error, Result};
 use dfs_core::limits::MIB;
@@ -42,10 +43,8 @@ pub fn current() -> Limits {
 
 fn memory_bytes() -> Option<u64> {
     let read = |path: &Path| std::fs::read_to_string(path).unwrap_or_default();
-    let total = read("/proc/meminfo".as_ref()).lines().find_map(|line| {
-        let kib = line.strip_prefix("MemTotal:")?.trim_end_matches("kB");
-        kib.trim().parse::<u64>().ok()?.checked_mul(1_024)
-    });
+    let total_kib = procfs::number(&read("/proc/meminfo".as_ref()), "MemTotal:", 10);
+    let total = total_kib.and_then(|kib| kib.checked_mul(1_024));
     let files = memory_limit_files(&read("/proc/self/cgroup".as_ref()));
     let limits = files
         .iter()

@@ -4,7 +4,7 @@
 //! `clock`, `rng`, `spawn`, `disk` and `lmdb` implement one trait each. `pool` is the thread pool
 //! of `spawn` and `disk`, and `file` holds the system calls on an open file. `limits` checks the
 //! limits of the process, and `usage` measures what it uses.
-//! `mounts` reads the tables of file systems.
+//! `mounts` reads the tables of file systems, and `procfs` the fields of files in `/proc`.
 
 mod clock;
 mod disk;
@@ -15,6 +15,7 @@ pub mod limits;
 pub(crate) mod lmdb;
 pub mod mounts;
 mod pool;
+pub mod procfs;
 mod rng;
 mod spawn;
 pub mod usage;

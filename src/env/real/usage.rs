@@ -1,6 +1,7 @@
 //! What this process uses, under the names that every Prometheus client gives it.
 
 use crate::metrics::RegisterValues;
+use crate::real::procfs;
 use prometheus_client::metrics::counter::ConstCounter;
 use prometheus_client::registry::Registry;
 use rustix::process::{Resource, getrlimit};
@@ -13,7 +14,8 @@ pub fn register(registry: &mut Registry) {
     let seconds = ConstCounter::new(time.tv_sec as f64 + time.tv_nsec as f64 / 1e9);
     registry.register("process_cpu_seconds", "Processor time used", seconds);
     let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
-    let bytes = |name| field(&status, name).map(|kib| kib << 10);
+    let field = |name: &str| procfs::number(&status, name, 10);
+    let bytes = |name| field(name).map(|kib| kib << 10);
     let open = std::fs::read_dir("/proc/self/fd").map(|files| files.count() as u64);
     let mut gauge = |name, help, value: Option<u64>| {
         if let Some(value) = value {
@@ -28,14 +30,8 @@ pub fn register(registry: &mut Registry) {
         help,
         bytes("RssAnon:"),
     );
-    gauge("process_threads", "Threads", field(&status, "Threads:"));
+    gauge("process_threads", "Threads", field("Threads:"));
     gauge("process_open_fds", "Open files", open.ok());
     let limit = getrlimit(Resource::Nofile).current;
     gauge("process_max_fds", "Limit on open files", limit);
-}
-
-/// Returns the number that follows a name in `/proc/self/status`.
-fn field(status: &str, name: &str) -> Option<u64> {
-    let rest = status.lines().find_map(|line| line.strip_prefix(name))?;
-    rest.split_whitespace().next()?.parse().ok()
 }

@@ -1,5 +1,6 @@
 //! Asks `/proc` whether a process still has a file open. FLUSH does not say whether it is the last.
 
+use dfs_client::procfs;
 use std::fs;
 use std::path::Path;
 
@@ -30,8 +31,7 @@ fn is_writing_in(process: &Path, inodes: [u64; 2], name: &str) -> bool {
 
 /// Returns whether the text of an `fdinfo` file is that of a descriptor that is open for writing.
 fn can_write(info: &str) -> bool {
-    let flags = info.lines().find_map(|line| line.strip_prefix("flags:"));
-    let flags = flags.and_then(|flags| i32::from_str_radix(flags.trim(), 8).ok());
+    let flags = procfs::number(info, "flags:", 8).and_then(|flags| i32::try_from(flags).ok());
     flags.is_some_and(|flags| flags & libc::O_ACCMODE != libc::O_RDONLY)
 }
 

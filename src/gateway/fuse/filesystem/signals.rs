@@ -39,10 +39,7 @@ const fn mask(signals: &[i32]) -> u64 {
 /// Returns what an interrupted thread with this status asks for. A status that could not be read is
 /// empty, and counts as [`Demand::Stop`], so that Ctrl-C still works.
 pub fn demand(status: &str) -> Demand {
-    let field = |name: &str| {
-        let digits = status.lines().find_map(|line| line.strip_prefix(name))?;
-        u64::from_str_radix(digits.trim(), 16).ok()
-    };
+    let field = |name: &str| dfs_client::procfs::number(status, name, 16);
     let fields = ["SigPnd:", "ShdPnd:", "SigBlk:", "SigIgn:", "SigCgt:"].map(field);
     let [
         Some(own),
