@@ -1,8 +1,9 @@
 //! Pure: the JSON forms of the results of changes.
 
 use dfs_client::{NotKept, PutReport};
+use dfs_core::error::Error;
 use dfs_core::types::{DfsPath, FileId, FileVersion};
-use dfs_proto::{Effect, OpOutput};
+use dfs_proto::{Effect, OpOutput, OpResult};
 use serde::Serialize;
 use utoipa::ToSchema;
 
@@ -118,6 +119,43 @@ impl<'a> PutJson<'a> {
             op_id: &file.op_id,
         }
     }
+}
+
+/// The document of `dfs op status`.
+#[derive(Serialize)]
+pub struct OpStatusJson<'a> {
+    pub op_id: &'a str,
+    /// Whether the operation was applied or only started. Scripts match these values.
+    pub state: &'static str,
+    /// One result per mutation of the request, in order; empty for a multi-request command.
+    pub outcomes: Vec<OpResultJson>,
+}
+
+/// The result of one mutation.
+#[derive(Serialize)]
+#[serde(untagged)]
+pub enum OpResultJson {
+    Done(OutputJson),
+    Rejected { code: &'static str, message: String },
+}
+
+impl OpResultJson {
+    pub fn new(outcome: &OpResult) -> Self {
+        match outcome {
+            Ok(done) => OpResultJson::Done(done.into()),
+            Err(rejection) => OpResultJson::Rejected {
+                code: rejection.reason.code().name(),
+                message: Error::from(rejection.reason).message,
+            },
+        }
+    }
+}
+
+/// An applied batch.
+#[derive(Serialize, ToSchema)]
+pub struct Applied<'a> {
+    /// One for each operation, in order.
+    pub results: Vec<ChangedJson<'a>>,
 }
 
 #[cfg(test)]

@@ -38,3 +38,28 @@ impl<'a> ErrorJson<'a> {
         }
     }
 }
+
+/// `{"error":{…}}`.
+#[derive(Serialize)]
+pub struct ErrorDocument<'a> {
+    pub error: ErrorJson<'a>,
+}
+
+/// A failed request, as RFC 9457 describes it.
+#[derive(Serialize, ToSchema)]
+#[schema(as = Problem)]
+pub struct ProblemJson<'a> {
+    /// The name of the HTTP status.
+    pub title: &'static str,
+    pub status: u16,
+    /// The path, the message and the hint in one line.
+    pub detail: String,
+    #[serde(flatten)]
+    pub error: ErrorJson<'a>,
+    /// The index of the rejected operation of a batch, from 0.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub operation: Option<u32>,
+    /// The index of the operation that it conflicts with.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub conflicts_with: Option<u32>,
+}

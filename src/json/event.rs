@@ -102,3 +102,9 @@ pub(crate) enum RevisionSchema {
     Number(u64),
     Text(String),
 }
+
+/// The revision that a watch has reached without an event.
+#[derive(Serialize)]
+pub struct RevisionJson<'a> {
+    pub revision: Revision<'a>,
+}

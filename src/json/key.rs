@@ -1,4 +1,4 @@
-//! Pure: the JSON form of an access key.
+//! Pure: the JSON forms of access keys, their users and the links that they sign.
 
 use crate::timestamp::Time;
 use dfs_core::types::{SecretKey, WallTime};
@@ -51,4 +51,38 @@ impl<'a> KeyJson<'a> {
             ..KeyJson::new(key, key.created)
         }
     }
+}
+
+/// The user for whom a request acts.
+#[derive(Serialize, ToSchema)]
+#[schema(as = WhoAmI)]
+pub struct CallerJson<'a> {
+    pub user: &'a str,
+    pub uid: u32,
+    pub group: &'a str,
+    pub gid: u32,
+    /// The supplementary groups.
+    #[schema(value_type = Vec<String>)]
+    pub groups: &'a [String],
+    pub admin: bool,
+    pub cluster: String,
+    pub key: KeyJson<'a>,
+}
+
+/// Access keys without their secrets, by user and then oldest first.
+#[derive(Serialize, ToSchema)]
+#[schema(as = Keys)]
+pub struct KeysJson<'a> {
+    pub keys: Vec<KeyJson<'a>>,
+}
+
+/// A link to one version of a file.
+#[derive(Serialize, ToSchema)]
+#[schema(as = Link)]
+pub struct LinkJson {
+    /// The path and query of the link. It works on every node.
+    pub url: String,
+    pub etag: String,
+    #[schema(format = DateTime)]
+    pub expires: String,
 }

@@ -1,4 +1,4 @@
-//! The JSON documents and text values that the command line and the HTTP API share. Scripts rely on
+//! The JSON documents and text values of the command line and the HTTP API. Scripts rely on
 //! them: add fields, but never rename or remove one. The doc comments of the documents also become
 //! the descriptions in the OpenAPI document.
 //!
@@ -8,12 +8,16 @@
 //! | `change`, `event` | the result of a change; an event of a watch |
 //! | `lock`, [`lock_token`] | locks, and the text of their tokens |
 //! | `status`, `error` | the state of the cluster; a failure |
-//! | `key` | an access key |
+//! | `key` | access keys, their users and their download links |
+//! | `transfer`, `xattr` | downloads, trees and syncs; extended attributes |
+//! | [`admin`], `ready` | the administrative verbs; the ready lines of servers |
+//! | `view` | defines the JSON form of a wire type |
 //! | `cluster_event` | the cluster's event log |
 //! | `space` | the capacity of the cluster, and what uses it |
 //! | [`batch`] | the operations of an atomic batch |
 //! | [`values`], `timestamp` | parses ETags, versions, read levels and owners; formats times |
 
+pub mod admin;
 pub mod batch;
 mod change;
 mod cluster_event;
@@ -24,20 +28,29 @@ mod key;
 mod listing;
 mod lock;
 pub mod lock_token;
+mod ready;
 mod space;
 mod status;
 mod timestamp;
+mod transfer;
 pub mod values;
+mod view;
+mod xattr;
 
-pub use change::{ChangedJson, OutputJson, PutJson};
+pub use change::{Applied, ChangedJson, OpResultJson, OpStatusJson, OutputJson, PutJson};
 pub use cluster_event::{ClusterEventJson, ClusterEventsJson};
 pub use entry::{EntryJson, StatJson, base_name, device, learn_names, link_target};
-pub use error::ErrorJson;
-pub use event::{EventJson, Revision};
-pub use key::KeyJson;
-pub use listing::{ListingJson, Trailer, TrashJson, VersionsJson, version_state};
-pub use lock::{LockJson, ShownLock, lock_scopes, locks_on};
-pub use space::DfJson;
+pub use error::{ErrorDocument, ErrorJson, ProblemJson};
+pub use event::{EventJson, Revision, RevisionJson};
+pub use key::{CallerJson, KeyJson, KeysJson, LinkJson};
+pub use listing::{
+    EmptyTrailer, ListingJson, NotModifiedJson, Trailer, TrashJson, VersionsJson, version_state,
+};
+pub use lock::{LockJson, ShownLock, Unlocked, lock_scopes, locks_on};
+pub use ready::{DemoAddresses, DemoNodeJson, DemoReadyJson, MountReadyJson, NodeReadyJson};
+pub use space::{DfJson, DuJson};
 pub use status::StatusJson;
 pub use timestamp::{Time, time};
+pub use transfer::{GetJson, SyncChangeJson, TreeJson};
 pub use values::text;
+pub use xattr::{XattrJson, XattrsJson};

@@ -127,6 +127,18 @@ impl<'a> TrashJson<'a> {
     }
 }
 
+/// The JSON document of `dfs find` has no fields after its entries.
+#[derive(Serialize)]
+pub struct EmptyTrailer {}
+
+/// The answer to a conditional read of a path that still has its validator.
+#[derive(Serialize)]
+pub struct NotModifiedJson<'a> {
+    pub not_modified: bool,
+    pub path: &'a DfsPath,
+    pub validator: String,
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -110,3 +110,9 @@ pub async fn locks_on(
     }
     Ok(shown)
 }
+
+/// A path that is no longer locked.
+#[derive(Serialize, ToSchema)]
+pub struct Unlocked<'a> {
+    pub path: &'a str,
+}

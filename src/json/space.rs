@@ -1,5 +1,6 @@
 //! Where the space of the cluster goes.
 
+use dfs_core::types::DfsPath;
 use dfs_proto::space::{Content, SpaceReport};
 use serde::Serialize;
 use utoipa::ToSchema;
@@ -80,4 +81,13 @@ impl DfJson {
             problems: report.problems.iter().chain(of_count).cloned().collect(),
         }
     }
+}
+
+/// A line of `dfs du`.
+#[derive(Serialize)]
+pub struct DuJson<'a> {
+    pub path: &'a DfsPath,
+    /// Number of files and directories in the subtree; 0 for a file.
+    pub entries: u64,
+    pub bytes: u64,
 }

@@ -1,6 +1,5 @@
 //! Administrative requests and their responses. Append variants, never reorder: the position is the
-//! wire format. The CLI prints the structs as JSON, so their serialized field names must not
-//! change.
+//! wire format.
 
 pub(crate) mod control;
 pub(crate) mod doctor;
@@ -247,7 +246,6 @@ pub struct ScrubInfo {
     /// Chunks verified by the current run, or by the last one if none is running.
     pub verified: u64,
     pub chunks: u64,
-    #[serde(rename = "damaged")]
     pub corrupt: u64,
     pub running: bool,
 }
@@ -263,7 +261,6 @@ pub struct RepairInfo {
     /// Missing chunks that no other node could provide.
     pub lost: u64,
     /// Excess replicas: chunks that the node stores but that belong elsewhere.
-    #[serde(rename = "surplus")]
     pub excess: u64,
     pub copied: u64,
     pub copied_bytes: u64,

@@ -1,5 +1,4 @@
-//! Response data of reads: entries, listings and status. Plain data. `cmd` builds its JSON output
-//! from these types and prints some unchanged, so their serialized field names must not change.
+//! Response data of reads: entries, listings and status. Plain data.
 
 use crate::ticket::{Proof, ReadTicket};
 use bytes::Bytes;
@@ -295,7 +294,6 @@ pub struct GroupInfo {
     /// Deletions whose records have not been purged yet.
     pub deletions: u64,
     /// Operations per second that the leader serves.
-    #[serde(rename = "ops_per_second")]
     pub rate: u64,
 }
 

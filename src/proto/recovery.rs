@@ -1,5 +1,5 @@
 //! Recovery from a lost quorum: what the operator requests and is told, and what the cluster
-//! remembers of it. The CLI prints the outcome as JSON, so its field names must not change.
+//! remembers of it.
 
 use dfs_core::types::{ClusterIncarnation, GroupId, LogIndex, NodeId};
 use serde::{Deserialize, Serialize};

@@ -3,6 +3,7 @@
 
 mod files;
 mod imports;
+mod json;
 mod messages;
 mod sources;
 mod words;

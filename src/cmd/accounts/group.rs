@@ -9,8 +9,8 @@ use crate::support::context::Context;
 use dfs_client::{Client, admin};
 use dfs_core::error::{Code, Error};
 use dfs_core::types::Gid;
+use dfs_json::admin::GroupJson;
 use dfs_proto::GroupMembers;
-use serde::Serialize;
 
 const ADD_EXAMPLES: &str = "\
 # Add the group dev, and make ann a member
@@ -58,15 +58,6 @@ enum Verb {
         #[command(flatten)]
         confirm: ConfirmFlags,
     },
-}
-
-#[derive(Serialize)]
-struct GroupJson {
-    name: String,
-    gid: Gid,
-    /// Absent after `add`, which may have found the group with members.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    members: Option<Vec<String>>,
 }
 
 pub async fn run(args: Args, cx: &Context) -> Outcome {

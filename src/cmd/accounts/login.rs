@@ -9,8 +9,8 @@ use dfs_core::config::address;
 use dfs_core::error::{Error, Result};
 use dfs_core::types::{DfsPath, Subject};
 use dfs_identity::{Identity, IdentityDestination, JoinToken, KeyRequest, default_identity_path};
+use dfs_json::admin::LoginJson;
 use dfs_proto::JoinKind;
-use serde::Serialize;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -49,15 +49,6 @@ pub struct Args {
     /// does not have the CA's key, the identity is the node's own, and works until it is removed
     #[arg(long, value_name = "DIR", conflicts_with_all = ["token", "token_file"])]
     data: Option<PathBuf>,
-}
-
-#[derive(Serialize)]
-struct LoginJson<'a> {
-    user: &'a str,
-    cluster: String,
-    identity: String,
-    /// New path of the previous identity, if it was for another cluster or user.
-    kept: Option<String>,
 }
 
 pub async fn run(args: Args, cx: &Context) -> Outcome {

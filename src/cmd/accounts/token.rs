@@ -11,8 +11,8 @@ use dfs_core::error::{Error, Result};
 use dfs_core::types::{Subject, WallTime};
 use dfs_identity::JoinToken;
 use dfs_json::Time;
+use dfs_json::admin::{ListedTokenJson, TokenJson};
 use dfs_proto::{TokenInfo, TokenRole};
-use serde::Serialize;
 use std::time::Duration;
 
 const EXAMPLES: &str = "\
@@ -83,25 +83,6 @@ struct Create {
     ttl: Duration,
 }
 
-#[derive(Serialize)]
-struct TokenJson<'a> {
-    id: String,
-    token: &'a str,
-    addresses: &'a [String],
-    /// The command line that uses the token.
-    command: &'a str,
-}
-
-#[derive(Serialize)]
-struct ListedJson<'a> {
-    id: String,
-    /// "node", "user" or "admin".
-    kind: &'static str,
-    user: Option<&'a str>,
-    expires: String,
-    used: bool,
-}
-
 pub async fn run(args: Args, cx: &Context) -> Outcome {
     match args.verb {
         Verb::Create(args) => create(args, cx).await,
@@ -136,7 +117,7 @@ fn list(tokens: &[TokenInfo], cx: &Context) -> Outcome {
             }
         };
         let expires = WallTime(now.0.saturating_add_unsigned(token.expires_in_ms));
-        ListedJson {
+        ListedTokenJson {
             id: id_text(token.id),
             kind,
             user,

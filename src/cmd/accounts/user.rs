@@ -10,8 +10,8 @@ use dfs_client::{Client, admin};
 use dfs_core::config::units::{exact_size, parse_size};
 use dfs_core::error::{Code, Error};
 use dfs_core::types::{DfsPath, Uid};
+use dfs_json::admin::{AddedUserJson, ListedUserJson, RateLimitsJson, UserJson};
 use dfs_proto::{NewUser, RateLimits, UserChange, UserInfo};
-use serde::Serialize;
 use std::collections::BTreeMap;
 
 const ADD_EXAMPLES: &str = "\
@@ -112,21 +112,6 @@ struct Set {
     bytes: Option<u64>,
 }
 
-#[derive(Serialize)]
-struct AddedJson {
-    #[serde(flatten)]
-    user: UserInfo,
-    home: Option<String>,
-}
-
-#[derive(Serialize)]
-struct ListedJson {
-    #[serde(flatten)]
-    user: UserInfo,
-    #[serde(flatten)]
-    limits: RateLimits,
-}
-
 pub async fn run(args: Args, cx: &Context) -> Outcome {
     let client = cx.connect().await?;
     let done = match args.verb {
@@ -188,7 +173,10 @@ async fn add(args: Add, client: &Client, cx: &Context) -> Outcome {
     };
     let home = home.as_ref().map(DfsPath::to_string);
     if cx.json() {
-        return cx.out.json(&AddedJson { user, home });
+        return cx.out.json(&AddedUserJson {
+            user: UserJson(&user),
+            home,
+        });
     }
     let UserInfo { name, uid, .. } = user;
     let home = home.map_or_else(String::new, |home| format!(" and the home {home}"));
@@ -199,9 +187,10 @@ async fn add(args: Add, client: &Client, cx: &Context) -> Outcome {
 async fn list(client: &Client, cx: &Context) -> Outcome {
     let users = client.admin().call(admin::Users).await?;
     let limits = BTreeMap::from_iter(client.admin().call(admin::RateLimits).await?);
-    let rows = users.into_iter().map(|user| ListedJson {
-        limits: limits.get(&user.uid).copied().unwrap_or_default(),
-        user,
+    let unlimited = RateLimits::default();
+    let rows = users.iter().map(|user| ListedUserJson {
+        user: UserJson(user),
+        limits: RateLimitsJson(limits.get(&user.uid).unwrap_or(&unlimited)),
     });
     match cx.json() {
         true => cx.out.json(&rows.collect::<Vec<_>>()),
@@ -216,7 +205,7 @@ pub(crate) fn limits_text(limits: RateLimits) -> [String; 2] {
     texts.map(|(limit, text)| if limit == 0 { "unlimited".into() } else { text })
 }
 
-fn table(rows: impl Iterator<Item = ListedJson>) -> Table {
+fn table<'a>(rows: impl Iterator<Item = ListedUserJson<'a>>) -> Table {
     let mut table = Table::new(&[
         "USER",
         "UID",
@@ -228,8 +217,9 @@ fn table(rows: impl Iterator<Item = ListedJson>) -> Table {
         "REQUESTS/S",
         "BYTES/S",
     ]);
-    for ListedJson { user, limits } in rows {
-        let [requests, bytes] = limits_text(limits);
+    for row in rows {
+        let user = row.user.0.clone();
+        let [requests, bytes] = limits_text(*row.limits.0);
         table.row(vec![
             user.name,
             user.uid.to_string(),

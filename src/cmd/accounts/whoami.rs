@@ -5,9 +5,8 @@ use crate::output::error::{Outcome, print_note};
 use crate::support::context::Context;
 use crate::support::home;
 use dfs_client::admin;
-use dfs_core::types::{DfsPath, Gid, Uid};
-use dfs_proto::RateLimits;
-use serde::Serialize;
+use dfs_core::types::DfsPath;
+use dfs_json::admin::{RateLimitsJson, WhoAmIJson};
 
 const EXAMPLES: &str = "\
 # Show your user, groups, home directory and rate limits
@@ -17,21 +16,6 @@ dfs whoami";
 #[derive(clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub struct Args {}
-
-#[derive(Serialize)]
-struct WhoAmIJson<'a> {
-    user: &'a str,
-    uid: Uid,
-    group: &'a str,
-    gid: Gid,
-    /// The supplementary groups.
-    groups: &'a [String],
-    admin: bool,
-    home: Option<&'a str>,
-    #[serde(flatten)]
-    limits: RateLimits,
-    cluster: String,
-}
 
 pub async fn run(_: Args, cx: &Context) -> Outcome {
     let client = cx.connect().await?;
@@ -58,7 +42,7 @@ pub async fn run(_: Args, cx: &Context) -> Outcome {
             groups: &me.groups,
             admin: me.admin,
             home,
-            limits: me.limits,
+            limits: RateLimitsJson(&me.limits),
             cluster: cluster.to_string(),
         });
     }

@@ -8,8 +8,8 @@ use crate::support::context::Context;
 use dfs_client::{Client, OpIds, admin};
 use dfs_core::config::cluster::Setting;
 use dfs_core::types::{DfsPath, Policy, ReadLevel};
+use dfs_json::admin::SettingsJson;
 use dfs_proto::SettingsInfo;
-use serde::Serialize;
 
 const SHOW_EXAMPLES: &str = "\
 # Show all settings, and where each value comes from
@@ -65,11 +65,6 @@ enum Verb {
     },
 }
 
-#[derive(Serialize)]
-struct SettingsJson<'a> {
-    settings: &'a [SettingRow],
-}
-
 pub async fn run(args: Args, cx: &Context) -> Outcome {
     match args.verb {
         Verb::Show { key } => show(key.as_deref().map(Setting::named).transpose()?, cx).await,
@@ -98,7 +93,8 @@ async fn show(only: Option<Setting>, cx: &Context) -> Outcome {
         .map(|it| SettingRow::new(it, &info, &policy))
         .collect();
     if cx.json() {
-        return cx.out.json(&SettingsJson { settings: &rows });
+        let settings = rows.iter().map(SettingRow::json).collect();
+        return cx.out.json(&SettingsJson { settings });
     }
     cx.out
         .write(|out| write!(out, "{}", render_settings(&rows)))

@@ -6,9 +6,9 @@ use crate::output::text::Escaped;
 use crate::support::context::Context;
 use dfs_client::admin;
 use dfs_core::error::Error;
-use dfs_core::types::{DfsPath, GroupId, NodeId, ReadLevel};
+use dfs_core::types::{DfsPath, ReadLevel};
+use dfs_json::admin::ExplainJson;
 use dfs_proto::{EntryInfo, GroupInfo, LocatedChunk};
-use serde::Serialize;
 
 const EXAMPLES: &str = "\
 # Show the shard, its leader and the chunk locations of a file
@@ -23,20 +23,6 @@ pub struct Args {
     /// Remote file or directory
     #[arg(value_name = "PATH")]
     path: String,
-}
-
-#[derive(Serialize)]
-struct ExplainJson<'a> {
-    path: &'a DfsPath,
-    shard: GroupId,
-    /// Path of the shard's root directory.
-    prefix: &'a str,
-    leader: Option<NodeId>,
-    term: u64,
-    replicas: &'a [NodeId],
-    /// Open ring epochs, newest first; empty if the path has no chunks.
-    ring_epochs: Vec<u64>,
-    chunks: usize,
 }
 
 pub async fn run(args: Args, cx: &Context) -> Outcome {
@@ -115,6 +101,7 @@ fn show(
 #[cfg(test)]
 mod tests {
     use super::*;
+    use dfs_core::types::GroupId;
 
     #[test]
     fn the_shard_with_the_longest_prefix_owns_the_path() {

@@ -6,8 +6,8 @@ use crate::support::context::Context;
 use dfs_core::config::units::human_size;
 use dfs_core::error::Error;
 use dfs_core::types::DfsPath;
+use dfs_json::admin::FsckJson;
 use dfs_proto::FsckReport;
-use serde::Serialize;
 
 const EXAMPLES: &str = "\
 # Check the metadata and verify the stored data
@@ -30,18 +30,6 @@ pub struct Args {
     /// Any path in the shard to check
     #[arg(value_name = "PATH", default_value = "/")]
     path: String,
-}
-
-#[derive(Serialize)]
-struct FsckJson<'a> {
-    path: &'a DfsPath,
-    dirs: u64,
-    files: u64,
-    versions: u64,
-    references: u64,
-    chunks: u64,
-    chunk_bytes: u64,
-    problems: &'a [String],
 }
 
 pub async fn run(args: Args, cx: &Context) -> Outcome {

@@ -8,8 +8,8 @@ use crate::support::context::Context;
 use dfs_client::Client;
 use dfs_core::config::units::{human_duration, human_size};
 use dfs_json::DfJson;
+use dfs_json::admin::GcJson;
 use dfs_proto::space::{Detail, SpaceReport};
-use serde::Serialize;
 use std::io::{self, Write};
 use std::time::Duration;
 
@@ -39,22 +39,6 @@ pub struct Args {
     now: bool,
     #[command(flatten)]
     confirm: ConfirmFlags,
-}
-
-/// Sizes are as in `dfs df`, and `None` if they are unknown.
-#[derive(Serialize)]
-struct GcJson {
-    /// Deletions whose records are not purged yet.
-    left: u64,
-    /// What this command has freed.
-    freed: Option<u64>,
-    trash: Option<u64>,
-    /// The garbage that is kept for running reads.
-    released: Option<u64>,
-    /// The garbage that waits for a GC cycle.
-    unreferenced: Option<u64>,
-    uploads: Option<u64>,
-    counted_ms_ago: Option<u64>,
 }
 
 pub async fn run(args: Args, cx: &Context) -> Outcome {

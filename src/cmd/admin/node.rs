@@ -12,9 +12,9 @@ use dfs_client::{Client, admin};
 use dfs_core::config::units::human_size;
 use dfs_core::error::Code;
 use dfs_core::types::NodeId;
-use dfs_proto::{MemberInfo, NodeChange};
+use dfs_json::admin::{DoneJson, ListedNodeJson, MemberJson};
+use dfs_proto::NodeChange;
 use impact::{StopArgs, ok_to_stop};
-use serde::Serialize;
 
 const LS_EXAMPLES: &str = "\
 # List the nodes with their ids, state and free space
@@ -107,19 +107,6 @@ enum Verb {
         #[command(flatten)]
         confirm: ConfirmFlags,
     },
-}
-
-#[derive(Serialize)]
-struct DoneJson<'a> {
-    done: &'a str,
-}
-
-/// A row of `dfs node ls`.
-#[derive(Serialize)]
-struct NodeJson<'a> {
-    #[serde(flatten)]
-    member: &'a MemberInfo,
-    name: Option<&'a str>,
 }
 
 pub async fn run(args: Args, cx: &Context) -> Outcome {
@@ -235,8 +222,8 @@ async fn list(client: &Client, cx: &Context) -> Outcome {
         Some(names[at].1.as_str())
     };
     if cx.json() {
-        let rows = nodes.iter().map(|member| NodeJson {
-            member,
+        let rows = nodes.iter().map(|member| ListedNodeJson {
+            member: MemberJson(member),
             name: name_of(member.node),
         });
         return cx.out.json(&Vec::from_iter(rows));

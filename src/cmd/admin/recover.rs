@@ -7,9 +7,9 @@ use crate::support::confirm::ask;
 use crate::support::context::Context;
 use dfs_client::admin;
 use dfs_core::error::Error;
-use dfs_core::types::{GroupId, NodeId};
+use dfs_core::types::GroupId;
+use dfs_json::admin::RecoveryJson;
 use dfs_proto::{RecoveredGroup, RecoveryOutcome, RecoveryRequest};
-use serde::Serialize;
 use std::io::IsTerminal;
 
 const EXAMPLES: &str = "\
@@ -57,25 +57,6 @@ pub struct Args {
     yes: bool,
 }
 
-#[derive(Serialize)]
-struct RecoveryJson<'a> {
-    dry_run: bool,
-    incarnation: u32,
-    open: bool,
-    lost: &'a [NodeId],
-    shards: Vec<GroupJson<'a>>,
-    notes: &'a [String],
-}
-
-#[derive(Serialize)]
-struct GroupJson<'a> {
-    shard: GroupId,
-    prefix: &'a str,
-    /// The node that it continues from, and the last log entry there; null: there is none.
-    node: Option<NodeId>,
-    last_entry: Option<u64>,
-}
-
 pub async fn run(args: Args, cx: &Context) -> Outcome {
     let client = cx.connect().await?;
     let lost = resolve_all(&client, &args.lost).await?;
@@ -95,7 +76,7 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
     };
     let outcome = client.admin().call(admin::Recover(request)).await?;
     if cx.json() {
-        return cx.out.json(&to_json(&outcome, args.dry_run));
+        return cx.out.json(&RecoveryJson::new(&outcome, args.dry_run));
     }
     for line in details(&outcome) {
         cx.out.line(Escaped::always(&line))?;
@@ -145,22 +126,5 @@ fn describe(it: &RecoveredGroup) -> String {
             format!("{name}: has no surviving replica, and is rebuilt from what the nodes cache")
         }
         None => format!("{name}: has no surviving replica, and restarts empty; its files are lost"),
-    }
-}
-
-fn to_json(outcome: &RecoveryOutcome, dry_run: bool) -> RecoveryJson<'_> {
-    let shards = outcome.groups.iter().map(|it| GroupJson {
-        shard: it.group,
-        prefix: &it.prefix,
-        node: it.survivor.map(|(node, _)| node),
-        last_entry: it.survivor.map(|(_, last)| last.0),
-    });
-    RecoveryJson {
-        dry_run,
-        incarnation: outcome.incarnation.0,
-        open: outcome.is_open,
-        lost: &outcome.lost,
-        shards: shards.collect(),
-        notes: &outcome.notes,
     }
 }

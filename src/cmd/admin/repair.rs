@@ -6,6 +6,7 @@ use crate::support::context::Context;
 use crate::support::items::report_unresponsive;
 use dfs_client::admin;
 use dfs_core::config::units::human_size;
+use dfs_json::admin::RepairJson;
 use dfs_proto::RepairInfo;
 
 const EXAMPLES: &str = "\
@@ -34,7 +35,7 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
 
 fn show(cx: &Context, nodes: Vec<RepairInfo>) -> Outcome {
     if cx.json() {
-        return cx.out.json(&nodes);
+        return cx.out.json(&Vec::from_iter(nodes.iter().map(RepairJson)));
     }
     let mut table = Table::new(&[
         "NODE",

@@ -6,9 +6,9 @@ use crate::support::context::Context;
 use dfs_client::admin;
 use dfs_core::config::units::parse_size;
 use dfs_core::types::DfsPath;
+use dfs_json::admin::{LocatedChunkJson, RingJson, RingPlanJson};
 use dfs_proto::{LocatedChunk, PlanInfo, RingInfo, ShareInfo};
 use dfs_ring::weight_of;
-use serde::Serialize;
 
 const SHOW_EXAMPLES: &str = "\
 # Compare each node's share of the chunks with its fair share
@@ -51,14 +51,6 @@ enum Verb {
     },
 }
 
-#[derive(Serialize)]
-struct LocatedJson {
-    hash: String,
-    len: u32,
-    owners: Vec<u64>,
-    present: Vec<u64>,
-}
-
 pub async fn run(args: Args, cx: &Context) -> Outcome {
     match args.verb {
         Verb::Show => show(cx, &cx.connect().await?.admin().call(admin::Ring).await?),
@@ -92,7 +84,7 @@ fn shares_table(shares: &[ShareInfo]) -> Table {
 
 fn show(cx: &Context, ring: &RingInfo) -> Outcome {
     if cx.json() {
-        return cx.out.json(ring);
+        return cx.out.json(&RingJson(ring));
     }
     let epochs: Vec<String> = ring.epochs.iter().map(u64::to_string).collect();
     cx.out
@@ -103,17 +95,8 @@ fn show(cx: &Context, ring: &RingInfo) -> Outcome {
 
 /// Prints each chunk with its owners and the nodes that currently hold it.
 pub(crate) fn show_chunk_locations(cx: &Context, chunks: &[LocatedChunk]) -> Outcome {
-    let numbers = |nodes: &[dfs_core::types::NodeId]| nodes.iter().map(|node| node.0).collect();
     if cx.json() {
-        let chunks: Vec<LocatedJson> = chunks
-            .iter()
-            .map(|chunk| LocatedJson {
-                hash: chunk.hash.to_string(),
-                len: chunk.len,
-                owners: numbers(&chunk.owners),
-                present: numbers(&chunk.present),
-            })
-            .collect();
+        let chunks = Vec::from_iter(chunks.iter().map(LocatedChunkJson));
         return cx.out.json(&chunks);
     }
     let mut table = Table::new(&["CHUNK", "BYTES", "OWNERS", "PRESENT ON"]);
@@ -135,7 +118,7 @@ pub(crate) fn show_chunk_locations(cx: &Context, chunks: &[LocatedChunk]) -> Out
 
 fn show_plan(cx: &Context, plan: &PlanInfo) -> Outcome {
     if cx.json() {
-        return cx.out.json(plan);
+        return cx.out.json(&RingPlanJson(plan));
     }
     let moved = percent(plan.moved);
     cx.out

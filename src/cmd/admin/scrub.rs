@@ -5,6 +5,7 @@ use crate::output::table::Table;
 use crate::support::context::Context;
 use crate::support::items::report_unresponsive;
 use dfs_client::admin;
+use dfs_json::admin::ScrubJson;
 use dfs_proto::ScrubInfo;
 
 const EXAMPLES: &str = "\
@@ -35,7 +36,7 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
 
 fn show(cx: &Context, nodes: Vec<ScrubInfo>) -> Outcome {
     if cx.json() {
-        return cx.out.json(&nodes);
+        return cx.out.json(&Vec::from_iter(nodes.iter().map(ScrubJson)));
     }
     let mut table = Table::new(&["NODE", "STATE", "VERIFIED", "TOTAL", "CORRUPT"]);
     for node in nodes {

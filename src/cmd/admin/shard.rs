@@ -12,8 +12,8 @@ use dfs_core::config::units::human_size;
 use dfs_core::error::{Code, Error, Result};
 use dfs_core::limits::MERGED_ENTRIES_MAX;
 use dfs_core::types::{DfsPath, GroupId, NodeId};
+use dfs_json::admin::{ListedShardJson, SplitJson};
 use dfs_proto::GroupInfo;
-use serde::Serialize;
 use std::time::Duration;
 
 /// Interval between checks of whether a replica move has completed.
@@ -96,12 +96,6 @@ enum Verb {
         #[command(flatten)]
         confirm: ConfirmFlags,
     },
-}
-
-#[derive(Serialize)]
-struct SplitJson<'a> {
-    path: &'a DfsPath,
-    shard: GroupId,
 }
 
 pub async fn run(args: Args, cx: &Context) -> Outcome {
@@ -221,7 +215,8 @@ fn show(cx: &Context, groups: &[GroupInfo]) -> Outcome {
     shards.retain(|group| group.group != GroupId::ROOT);
     shards.sort_by(|a, b| a.prefix.cmp(&b.prefix));
     if cx.json() {
-        return cx.out.json(&shards);
+        let rows = shards.into_iter().map(ListedShardJson);
+        return cx.out.json(&Vec::from_iter(rows));
     }
     let mut table = Table::new(&[
         "SHARD", "PREFIX", "LEADER", "REPLICAS", "ENTRIES", "BYTES", "OPS/S",

@@ -7,8 +7,8 @@ use crate::output::status::render_status;
 use crate::support::context::Context;
 use dfs_core::error::Code;
 use dfs_json::StatusJson;
+use dfs_json::admin::StatusWithWorkers;
 use dfs_proto::Health;
-use serde::Serialize;
 
 const EXAMPLES: &str = "\
 # Show the health of the cluster
@@ -41,15 +41,6 @@ pub struct Args {
     /// Print only the Prometheus metrics of the node that responds
     #[arg(long, conflicts_with_all = ["check", "workers"])]
     metrics: bool,
-}
-
-#[derive(Serialize)]
-struct StatusWithWorkers<'a> {
-    #[serde(flatten)]
-    status: StatusJson<'a>,
-    /// Present only with `--workers`.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    workers: Option<Vec<workers::Worker>>,
 }
 
 pub async fn run(args: Args, cx: &Context) -> Outcome {

@@ -11,8 +11,8 @@ use dfs_core::config::units::{human_duration, human_size, parse_duration};
 use dfs_core::error::{Error, Result};
 use dfs_core::types::{DfsPath, UploadId, WallTime};
 use dfs_json::Time;
+use dfs_json::admin::{AbortedJson, UploadJson};
 use dfs_proto::space::UnfinishedUpload;
-use serde::Serialize;
 use std::time::Duration;
 
 const LS_EXAMPLES: &str = "\
@@ -66,27 +66,6 @@ struct Abort {
     older: Option<Duration>,
     #[command(flatten)]
     confirm: ConfirmFlags,
-}
-
-#[derive(Serialize)]
-struct UploadJson<'a> {
-    id: String,
-    path: &'a DfsPath,
-    owner: String,
-    /// "native" or "multipart".
-    kind: &'static str,
-    bytes: u64,
-    /// Only a multipart upload records it.
-    started: Option<String>,
-    last_active: String,
-    expires: String,
-}
-
-#[derive(Serialize)]
-struct AbortedJson<'a> {
-    dry_run: bool,
-    uploads: Vec<UploadJson<'a>>,
-    bytes: u64,
 }
 
 /// An operand of `dfs upload abort`.

@@ -2,7 +2,7 @@
 
 use crate::args::globals::{OpFlag, ReadFlag};
 use crate::output::error::Outcome;
-use crate::output::policy::{PolicyJson, describe_change, effective_settings, render_policy};
+use crate::output::policy::{describe_change, effective_settings, render_policy};
 use crate::support::confirm::ConfirmFlags;
 use crate::support::context::Context;
 use crate::support::items::show_changed;
@@ -12,6 +12,7 @@ use dfs_core::config::units::{exact_size, parse_duration, parse_size};
 use dfs_core::error::{Error, Result};
 use dfs_core::limits::{CHUNK_BYTES_MAX, CHUNK_BYTES_MIN, INLINE_BYTES_MAX, VERSIONS_MAX};
 use dfs_core::types::{DfsPath, Policy, ReadLevel};
+use dfs_json::admin::PolicyJson;
 use std::ops::RangeInclusive;
 
 const SET_EXAMPLES: &str = "\

@@ -5,13 +5,12 @@ use crate::output::error::Outcome;
 use crate::output::text::Escaped;
 use crate::support::context::Context;
 use crate::support::items::show_changed;
-use base64::prelude::{BASE64_STANDARD, Engine};
 use clap::Subcommand;
 use dfs_core::error::{Error, Reason, Result};
 use dfs_core::limits::XATTRS_BYTES_MAX;
 use dfs_core::types::DfsPath;
+use dfs_json::{XattrJson, XattrsJson};
 use dfs_proto::XattrChange;
-use serde::Serialize;
 use std::ffi::OsString;
 use std::io::Read;
 use std::os::unix::ffi::OsStringExt;
@@ -95,30 +94,6 @@ struct Attribute {
     name: String,
 }
 
-#[derive(Serialize)]
-struct ListJson<'a> {
-    path: &'a DfsPath,
-    xattrs: Vec<XattrJson<'a>>,
-}
-
-#[derive(Serialize)]
-struct XattrJson<'a> {
-    name: &'a str,
-    /// Null unless the value is UTF-8.
-    value: Option<&'a str>,
-    value_base64: String,
-}
-
-impl<'a> XattrJson<'a> {
-    fn new(name: &'a str, value: &'a [u8]) -> Self {
-        XattrJson {
-            name,
-            value: std::str::from_utf8(value).ok(),
-            value_base64: BASE64_STANDARD.encode(value),
-        }
-    }
-}
-
 pub async fn run(args: Args, cx: &Context) -> Outcome {
     match args.verb {
         XattrVerb::Ls { read, path } => list(cx, &DfsPath::parse(&path)?, read).await,
@@ -148,7 +123,7 @@ async fn list(cx: &Context, path: &DfsPath, read: ReadFlag) -> Outcome {
     if cx.json() {
         let xattrs = all.iter().map(|(name, value)| XattrJson::new(name, value));
         let xattrs = xattrs.collect();
-        return cx.out.json(&ListJson { path, xattrs });
+        return cx.out.json(&XattrsJson { path, xattrs });
     }
     let mut names = all.keys();
     names.try_for_each(|name| cx.out.line(Escaped::new(name, cx.out.terminal)))

@@ -11,8 +11,8 @@ use dfs_core::config::units::human_size;
 use dfs_core::error::Reason;
 use dfs_core::limits::BATCH_ITEMS_MAX;
 use dfs_core::types::{DfsPath, Kind};
+use dfs_json::DuJson;
 use dfs_proto::EntryInfo;
-use serde::Serialize;
 
 const EXAMPLES: &str = "\
 # Show the size of the whole file system
@@ -43,14 +43,6 @@ pub struct Args {
     /// Remote directories, files or quoted patterns
     #[arg(value_name = "PATH", required = true)]
     paths: Vec<String>,
-}
-
-#[derive(Serialize)]
-struct DuJson<'a> {
-    path: &'a DfsPath,
-    /// Number of files and directories in the subtree; 0 for a file.
-    entries: u64,
-    bytes: u64,
 }
 
 pub async fn run(args: Args, cx: &Context) -> Outcome {

@@ -11,10 +11,9 @@ use clap::ValueEnum;
 use dfs_client::{WalkOptions, WalkStep};
 use dfs_core::config::units::parse_duration;
 use dfs_core::types::{DfsPath, Kind, Uid};
-use dfs_json::base_name;
 use dfs_json::values::user_id;
+use dfs_json::{EmptyTrailer, base_name};
 use dfs_proto::EntryInfo;
-use serde::Serialize;
 use std::time::Duration;
 
 const EXAMPLES: &str = "\
@@ -71,10 +70,6 @@ enum FindKind {
     C,
     B,
 }
-
-/// The JSON document of `dfs find` has no fields after its entries.
-#[derive(Serialize)]
-struct EmptyTrailer {}
 
 pub async fn run(args: Args, cx: &Context) -> Outcome {
     let path = DfsPath::parse(&args.path)?;

@@ -5,9 +5,8 @@ use crate::support::context::Context;
 use clap::Subcommand;
 use dfs_client::OpState;
 use dfs_core::error::{Code, Error};
-use dfs_json::OutputJson;
-use dfs_proto::{OpOutput, OpResult};
-use serde::Serialize;
+use dfs_json::{OpResultJson, OpStatusJson};
+use dfs_proto::OpOutput;
 
 const EXAMPLES: &str = "\
 # Give an upload an id, and look it up if the response was lost
@@ -44,34 +43,6 @@ enum OpVerb {
     },
 }
 
-#[derive(Serialize)]
-struct StatusJson<'a> {
-    op_id: &'a str,
-    /// Whether the operation was applied or only started. Scripts match these values.
-    state: &'static str,
-    /// One result per mutation of the request, in order; empty for a multi-request command.
-    outcomes: Vec<ResultJson>,
-}
-
-#[derive(Serialize)]
-#[serde(untagged)]
-enum ResultJson {
-    Done(OutputJson),
-    Rejected { code: &'static str, message: String },
-}
-
-impl ResultJson {
-    fn new(outcome: &OpResult) -> Self {
-        match outcome {
-            Ok(done) => ResultJson::Done(done.into()),
-            Err(rejection) => ResultJson::Rejected {
-                code: rejection.reason.code().name(),
-                message: Error::from(rejection.reason).message,
-            },
-        }
-    }
-}
-
 pub async fn run(args: Args, cx: &Context) -> Outcome {
     let OpVerb::Status { id } = args.verb;
     let outcomes = match cx.connect().await?.op_status(&id).await? {
@@ -87,8 +58,8 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
         }
     };
     if cx.json() {
-        let outcomes = outcomes.iter().map(ResultJson::new).collect();
-        return cx.out.json(&StatusJson {
+        let outcomes = outcomes.iter().map(OpResultJson::new).collect();
+        return cx.out.json(&OpStatusJson {
             op_id: &id,
             state: "applied",
             outcomes,
@@ -117,7 +88,7 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
 /// Reports a multi-request command that started and is not known to have completed.
 fn report_incomplete(id: &str, cx: &Context) -> Outcome {
     if cx.json() {
-        cx.out.json(&StatusJson {
+        cx.out.json(&OpStatusJson {
             op_id: id,
             state: "begun",
             outcomes: Vec::new(),

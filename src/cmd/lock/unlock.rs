@@ -5,7 +5,7 @@ use crate::support::context::Context;
 use dfs_client::HeldLock;
 use dfs_core::error::Code;
 use dfs_core::types::DfsPath;
-use dfs_json::lock_token;
+use dfs_json::{Unlocked, lock_token};
 
 const EXAMPLES: &str = "\
 # Release a lock with the token that `dfs lock` printed
@@ -42,7 +42,9 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
         }
     }
     match cx.json() {
-        true => cx.out.json(&serde_json::json!({ "path": path.as_str() })),
+        true => cx.out.json(&Unlocked {
+            path: path.as_str(),
+        }),
         false => Ok(()),
     }
 }

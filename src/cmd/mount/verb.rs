@@ -12,8 +12,8 @@ use dfs_core::error::{Code, Error, Result};
 use dfs_core::limits::MIB;
 use dfs_core::types::DfsPath;
 use dfs_gateway_fuse::{Mount, MountOptions, MountPoint};
+use dfs_json::MountReadyJson;
 use futures::FutureExt;
-use serde::Serialize;
 use std::path::{Path, PathBuf};
 
 /// The least `--dirty-size`: the largest write that the kernel sends.
@@ -82,12 +82,6 @@ pub struct Args {
     /// Local directory
     #[arg(value_name = "MOUNTPOINT")]
     mount_point: PathBuf,
-}
-
-#[derive(Serialize)]
-struct ReadyJson<'a> {
-    ready: bool,
-    mount: &'a str,
 }
 
 pub async fn run(args: Args, cx: &Context) -> Outcome {
@@ -163,7 +157,7 @@ async fn prepare(path: &Path, options: MountOptions, cx: &Context) -> Result<(Mo
 /// Prints the ready line. A closed standard output does not end the mount.
 fn show_ready(cx: &Context, mount: &str) {
     let written = match cx.json() {
-        true => cx.out.json(&ReadyJson { ready: true, mount }),
+        true => cx.out.json(&MountReadyJson { ready: true, mount }),
         false => cx.out.line(format_args!("ready mount={mount}")),
     };
     if written.and_then(|()| cx.out.flush()).is_err() {

@@ -1,46 +1,24 @@
 //! Pure: the settings of the cluster with their origins, as text and as JSON.
 
 use crate::output::table::Table;
-use dfs_core::config::cluster::{Setting, Unit};
+use dfs_core::config::cluster::Setting;
 use dfs_core::types::{NodeId, Policy};
+use dfs_json::admin::{SettingJson, SettingOrigin, SettingValue};
 use dfs_proto::SettingsInfo;
-use serde::Serialize;
 use std::collections::BTreeMap;
 
 /// Nodes with the same value that are listed by id.
 const LISTED_MAX: usize = 8;
 
 /// One setting, with all values that bear on it.
-#[derive(Serialize)]
 pub struct SettingRow {
-    #[serde(skip)]
     setting: Setting,
-    key: &'static str,
-    unit: Unit,
     /// The values in effect. There are several only if the nodes' own differ.
-    values: Vec<Value>,
+    values: Vec<SettingValue>,
     /// The nodes' own values that the cluster's overrides.
-    overridden: Vec<Value>,
+    overridden: Vec<SettingValue>,
     /// The values that apply without the cluster's.
-    #[serde(skip)]
     fallback: Vec<u64>,
-}
-
-#[derive(Serialize)]
-struct Value {
-    value: u64,
-    origin: Origin,
-    /// The nodes that have it as their own; empty for another origin.
-    nodes: Vec<NodeId>,
-}
-
-#[derive(Clone, Copy, PartialEq, Serialize)]
-#[serde(rename_all = "snake_case")]
-enum Origin {
-    Default,
-    /// The settings file or the environment of a node.
-    Node,
-    Cluster,
 }
 
 impl SettingRow {
@@ -54,32 +32,39 @@ impl SettingRow {
         if by_value.is_empty() {
             by_value.insert(None, Vec::new());
         }
-        let new = |value, origin, nodes| Value {
+        let new = |value, origin, nodes| SettingValue {
             value,
             origin,
             nodes,
         };
         let own = by_value.into_iter().map(|(value, nodes)| match value {
-            Some(value) => new(value, Origin::Node, nodes),
-            None => new(setting.default_value(), Origin::Default, Vec::new()),
+            Some(value) => new(value, SettingOrigin::Node, nodes),
+            None => new(setting.default_value(), SettingOrigin::Default, Vec::new()),
         });
-        let mut own: Vec<Value> = own.collect();
+        let mut own: Vec<SettingValue> = own.collect();
         let fallback = own.iter().map(|it| it.value).collect();
         let set = info.cluster.get(setting).or(setting.value_in(policy));
         let (values, overridden) = match set {
             Some(value) => {
-                own.retain(|it| it.origin == Origin::Node);
-                (vec![new(value, Origin::Cluster, Vec::new())], own)
+                own.retain(|it| it.origin == SettingOrigin::Node);
+                (vec![new(value, SettingOrigin::Cluster, Vec::new())], own)
             }
             None => (own, Vec::new()),
         };
         SettingRow {
             setting,
-            key: setting.name(),
-            unit: setting.unit(),
             values,
             overridden,
             fallback,
+        }
+    }
+
+    pub fn json(&self) -> SettingJson<'_> {
+        SettingJson {
+            key: self.setting.name(),
+            unit: self.setting.unit(),
+            values: &self.values,
+            overridden: &self.overridden,
         }
     }
 
@@ -95,7 +80,7 @@ impl SettingRow {
             Vec::from_iter(texts).join(" or ")
         });
         let effect = consequence.map(|it| format!(" ({it})")).unwrap_or_default();
-        let action = format!("change {} from {from} to {to}{effect}", self.key);
+        let action = format!("change {} from {from} to {to}{effect}", self.setting.name());
         (action, consequence.is_some())
     }
 }
@@ -106,16 +91,20 @@ pub fn render_settings(rows: &[SettingRow]) -> Table {
     for row in rows {
         for value in &row.values {
             let mut from = match value.origin {
-                Origin::Default => "default".into(),
-                Origin::Node => list(&value.nodes),
-                Origin::Cluster if row.setting.is_policy() => "cluster (policy of /)".into(),
-                Origin::Cluster => "cluster".into(),
+                SettingOrigin::Default => "default".into(),
+                SettingOrigin::Node => list(&value.nodes),
+                SettingOrigin::Cluster if row.setting.is_policy() => "cluster (policy of /)".into(),
+                SettingOrigin::Cluster => "cluster".into(),
             };
             for own in &row.overridden {
                 let text = row.setting.format(own.value);
                 from += &format!("; overrides {text} of {}", list(&own.nodes));
             }
-            table.row(vec![row.key.into(), row.setting.format(value.value), from]);
+            table.row(vec![
+                row.setting.name().into(),
+                row.setting.format(value.value),
+                from,
+            ]);
         }
     }
     table

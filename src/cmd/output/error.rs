@@ -5,8 +5,7 @@ use crate::output::text::Escaped;
 use dfs_core::error::{Code, Error, Reason};
 use dfs_core::text::escape_document;
 use dfs_core::types::Kind;
-use dfs_json::ErrorJson;
-use serde::Serialize;
+use dfs_json::{ErrorDocument, ErrorJson};
 use std::io::{self, Write};
 
 /// The result of a command.
@@ -53,12 +52,6 @@ impl From<Error> for Failure {
     fn from(error: Error) -> Failure {
         Failure::Error(error)
     }
-}
-
-/// `{"error":{…}}`.
-#[derive(Serialize)]
-struct ErrorDocument<'a> {
-    error: ErrorJson<'a>,
 }
 
 /// Returns the hint to use if the error does not already have one.

@@ -1,72 +1,20 @@
-//! Pure: the settings in effect at a path and their origins, as text and as JSON.
+//! Pure: the settings in effect at a path and their origins.
 
 use crate::output::table::Table;
 use crate::output::text::Escaped;
+use dfs_core::config::cluster::Unit;
 use dfs_core::config::units::{exact_duration, exact_size};
 use dfs_core::types::{DfsPath, Policy, Settings};
-use serde::Serialize;
-use std::collections::BTreeMap;
+use dfs_json::admin::PolicySetting;
 use std::time::Duration;
 
-/// One setting in effect.
-#[derive(Serialize)]
-pub struct Setting<'a> {
-    /// Its flag in `policy set`.
-    #[serde(skip)]
-    flag: &'static str,
-    #[serde(skip)]
-    unit: Unit,
-    value: u64,
-    /// The directory that sets it; null for the built-in default.
-    from: Option<&'a DfsPath>,
-}
-
-impl Setting<'_> {
-    /// Returns the value as `policy set` accepts it.
-    fn text(&self) -> String {
-        match self.unit {
-            Unit::Count => self.value.to_string(),
-            Unit::Bytes => exact_size(self.value),
-            Unit::Milliseconds => exact_duration(Duration::from_millis(self.value)),
-        }
-    }
-}
-
-#[derive(Clone, Copy)]
-enum Unit {
-    Count,
-    Bytes,
-    Milliseconds,
-}
-
-/// The document of `policy get`. Its keys are the flags in snake case; durations end in `_ms`.
-#[derive(Serialize)]
-pub struct PolicyJson<'a> {
-    path: &'a DfsPath,
-    policy: BTreeMap<String, &'a Setting<'a>>,
-}
-
-impl<'a> PolicyJson<'a> {
-    pub fn new(path: &'a DfsPath, settings: &'a [Setting<'a>]) -> Self {
-        let keyed = settings.iter().map(|setting| {
-            let suffix = match setting.unit {
-                Unit::Milliseconds => "_ms",
-                Unit::Count | Unit::Bytes => "",
-            };
-            (setting.flag.replace('-', "_") + suffix, setting)
-        });
-        let policy = keyed.collect();
-        PolicyJson { path, policy }
-    }
-}
-
 /// Returns the settings that result from the policies on a path, which start at `/`.
-pub fn effective_settings(policies: &[(DfsPath, Policy)]) -> Vec<Setting<'_>> {
+pub fn effective_settings(policies: &[(DfsPath, Policy)]) -> Vec<PolicySetting<'_>> {
     let setting = |flag, unit, default: u64, field: fn(&Policy) -> Option<u64>| {
         let mut nearest_first = policies.iter().rev();
         let set = nearest_first.find_map(|(dir, policy)| Some((field(policy)?, Some(dir))));
         let (value, from) = set.unwrap_or((default, None));
-        Setting {
+        PolicySetting {
             flag,
             unit,
             value,
@@ -114,8 +62,8 @@ pub fn describe_change(
         changes.push(format!(
             "{} from {} to {}",
             old.flag,
-            old.text(),
-            new.text()
+            value_text(old),
+            value_text(new)
         ));
         // The sizes affect only new content; all other settings say how much is kept.
         keeps_less |= new.value < old.value && !matches!(old.unit, Unit::Bytes);
@@ -130,11 +78,20 @@ pub fn describe_change(
     (action, keeps_less)
 }
 
+/// Returns the value as `policy set` accepts it.
+fn value_text(setting: &PolicySetting<'_>) -> String {
+    match setting.unit {
+        Unit::Count => setting.value.to_string(),
+        Unit::Bytes => exact_size(setting.value),
+        Unit::Milliseconds => exact_duration(Duration::from_millis(setting.value)),
+    }
+}
+
 /// Renders the settings as a table, with values that `policy set` accepts.
-pub fn render_policy(settings: &[Setting<'_>]) -> Table {
+pub fn render_policy(settings: &[PolicySetting<'_>]) -> Table {
     let mut table = Table::new(&["SETTING", "VALUE", "FROM"]);
     for setting in settings {
-        let value = setting.text();
+        let value = value_text(setting);
         let from = Escaped::always(setting.from.map_or("default", DfsPath::as_str));
         table.row(vec![setting.flag.to_owned(), value, from.to_string()]);
     }
@@ -144,6 +101,7 @@ pub fn render_policy(settings: &[Setting<'_>]) -> Table {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use dfs_json::admin::PolicyJson;
     use serde_json::json;
 
     #[test]

@@ -5,8 +5,8 @@ use crate::output::impact::render_impact;
 use crate::output::text::Escaped;
 use crate::support::context::Context;
 use dfs_core::error::Error;
+use dfs_json::admin::{DryRunJson, ImpactJson};
 use dfs_proto::Impact;
-use serde::Serialize;
 use std::io::{IsTerminal, Write};
 
 #[derive(clap::Args)]
@@ -17,14 +17,6 @@ pub struct ConfirmFlags {
     /// Show what would be done, and change nothing
     #[arg(long)]
     pub dry_run: bool,
-}
-
-#[derive(Serialize)]
-struct DryRunJson<'a> {
-    dry_run: bool,
-    would: &'a str,
-    #[serde(flatten)]
-    impact: Option<&'a Impact>,
 }
 
 impl ConfirmFlags {
@@ -59,7 +51,7 @@ impl ConfirmFlags {
                 true => cx.out.json(&DryRunJson {
                     dry_run: true,
                     would: action,
-                    impact,
+                    impact: impact.map(ImpactJson),
                 })?,
                 false => {
                     (cx.out).write(|out| write!(out, "dry run: would {action_text}\n{details}"))?

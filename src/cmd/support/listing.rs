@@ -8,7 +8,7 @@ use crate::support::context::Context;
 use dfs_client::{AccountNames, Client, ListOptions, Pages};
 use dfs_core::error::Error;
 use dfs_core::types::{DfsPath, Name};
-use dfs_json::learn_names;
+use dfs_json::{NotModifiedJson, learn_names};
 use dfs_proto::EntryInfo;
 use serde::Serialize;
 
@@ -142,7 +142,9 @@ pub fn not_modified(cx: &Context, path: &DfsPath, validator: impl ToString) -> O
         }
         return Ok(());
     }
-    let validator = validator.to_string();
-    let document = serde_json::json!({"path": path, "not_modified": true, "validator": validator});
-    cx.out.json(&document)
+    cx.out.json(&NotModifiedJson {
+        not_modified: true,
+        path,
+        validator: validator.to_string(),
+    })
 }

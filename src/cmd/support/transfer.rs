@@ -7,46 +7,8 @@ use crate::support::context::Context;
 use dfs_client::{GetReport, NotKept, PutReport, SyncChange, SyncReport, TreeReport};
 use dfs_core::config::units::human_size;
 use dfs_core::error::Code;
-use dfs_core::types::{DfsPath, FileVersion, Kind, Special};
-use dfs_json::PutJson;
-use serde::Serialize;
-use std::borrow::Cow;
-use std::path::Path;
-
-/// The last line of a tree. It has no `path`, which tells it from the lines of the files.
-#[derive(Serialize)]
-struct TreeJson<'a> {
-    target: &'a str,
-    files: u64,
-    dirs: u64,
-    symlinks: u64,
-    special_files: u64,
-    bytes: u64,
-    transferred_bytes: u64,
-    reused_bytes: u64,
-    failed: u64,
-    not_kept: NotKept,
-}
-
-#[derive(Serialize)]
-struct GetJson<'a> {
-    path: &'a DfsPath,
-    /// Null for standard output.
-    local: Option<Cow<'a, str>>,
-    kind: Kind,
-    /// What a symbolic link points to.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    target: Option<Cow<'a, str>>,
-    version: FileVersion,
-    etag: String,
-    size: u64,
-    hash: Option<String>,
-    chunks: u64,
-    fetched_bytes: u64,
-    kept_bytes: u64,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    not_kept: Option<NotKept>,
-}
+use dfs_core::types::Kind;
+use dfs_json::{GetJson, PutJson, SyncChangeJson, TreeJson};
 
 /// Prints a written file: always with `--json`, otherwise only if `text` is set.
 pub fn show_put(cx: &Context, file: &PutReport, text: bool) -> Outcome {
@@ -70,7 +32,7 @@ pub fn show_put(cx: &Context, file: &PutReport, text: bool) -> Outcome {
 /// Prints a downloaded file: always with `--json`, otherwise only if `text` is set.
 pub fn show_get(cx: &Context, file: &GetReport, text: bool) -> Outcome {
     if cx.json() {
-        return cx.out.json(&get_json(file));
+        return cx.out.json(&GetJson::new(file));
     }
     let Some(local) = file.local.as_ref().filter(|_| text) else {
         return Ok(());
@@ -78,7 +40,7 @@ pub fn show_get(cx: &Context, file: &GetReport, text: bool) -> Outcome {
     let local = local.display().to_string();
     let local = Escaped::new(&local, cx.out.terminal);
     let (size, fetched) = (human_size(file.size), human_size(file.fetched_bytes));
-    let what = match (link_target(file), file.kind()) {
+    let what = match (GetJson::link_target(file), file.kind()) {
         (Some(to), _) => format!("symbolic link to {}", Escaped::new(&to, cx.out.terminal)),
         (None, Kind::File) => format!("{size}, fetched {fetched}{}", Reused(file.kept_bytes)),
         (None, kind) => kind.noun().to_owned(),
@@ -88,46 +50,10 @@ pub fn show_get(cx: &Context, file: &GetReport, text: bool) -> Outcome {
         .line(format_args!("{local} version {version}, {what}{lost}"))
 }
 
-fn get_json(file: &GetReport) -> GetJson<'_> {
-    GetJson {
-        path: &file.path,
-        // JSON cannot represent a name that is not UTF-8, so convert it lossily.
-        local: file.local.as_deref().map(Path::to_string_lossy),
-        kind: file.kind(),
-        target: link_target(file),
-        version: file.etag.version,
-        etag: file.etag.to_string(),
-        size: file.size,
-        hash: file.hash.map(|hash| hash.to_string()),
-        chunks: file.chunks,
-        fetched_bytes: file.fetched_bytes,
-        kept_bytes: file.kept_bytes,
-        not_kept: (file.not_kept != NotKept::default()).then_some(file.not_kept),
-    }
-}
-
-fn link_target(file: &GetReport) -> Option<Cow<'_, str>> {
-    match &file.special {
-        Some(Special::Symlink(target)) => Some(String::from_utf8_lossy(target)),
-        _ => None,
-    }
-}
-
 /// Prints the summary of a tree.
 pub fn show_tree(cx: &Context, target: &str, tree: &TreeReport) -> Outcome {
     if cx.json() {
-        return cx.out.json(&TreeJson {
-            target,
-            files: tree.files,
-            dirs: tree.dirs,
-            symlinks: tree.symlinks,
-            special_files: tree.special_files,
-            bytes: tree.bytes,
-            transferred_bytes: tree.transferred_bytes,
-            reused_bytes: tree.reused_bytes,
-            failed: tree.failed,
-            not_kept: tree.not_kept,
-        });
+        return cx.out.json(&TreeJson::new(target, tree));
     }
     if cx.quiet() {
         return Ok(());
@@ -154,9 +80,7 @@ pub fn show_tree(cx: &Context, target: &str, tree: &TreeReport) -> Outcome {
 /// Prints one change of a sync.
 pub fn show_change(cx: &Context, change: SyncChange, path: &str) -> Outcome {
     if cx.json() {
-        return cx
-            .out
-            .json(&serde_json::json!({ "change": change, "path": path }));
+        return cx.out.json(&SyncChangeJson { change, path });
     }
     let verb = match change {
         SyncChange::Copy => "copy",
@@ -269,58 +193,6 @@ impl std::fmt::Display for Failed {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use dfs_core::types::{ChunkHash, ETag};
-
-    #[test]
-    fn an_uploaded_file_serializes_to_the_documented_json() {
-        let report = PutReport {
-            path: DfsPath::parse("/a").unwrap(),
-            from: None,
-            etag: ETag::parse("3-5").unwrap(),
-            new_version: true,
-            size: 100,
-            hash: Some(ChunkHash([1; 32])),
-            chunks: 2,
-            sent_bytes: 60,
-            reused_bytes: 40,
-            not_kept: NotKept::default(),
-            op_id: "op".into(),
-        };
-        assert_eq!(
-            serde_json::to_string(&PutJson::new(&report)).unwrap(),
-            format!(
-                "{{\"path\":\"/a\",\"inode\":5,\"version\":3,\"etag\":\"3-5\",\"changed\":true,\
-                 \"size\":100,\"hash\":\"{}\",\"chunks\":2,\"sent_bytes\":60,\"reused_bytes\":40,\
-                 \"op_id\":\"op\"}}",
-                "01".repeat(32)
-            )
-        );
-    }
-
-    #[test]
-    fn a_downloaded_file_serializes_to_the_expected_json() {
-        let report = GetReport {
-            path: DfsPath::parse("/a").unwrap(),
-            local: Some("out/a".into()),
-            etag: dfs_core::types::ETag::parse("3-9").unwrap(),
-            special: None,
-            not_kept: NotKept::default(),
-            size: 100,
-            hash: Some(ChunkHash([1; 32])),
-            chunks: 2,
-            fetched_bytes: 60,
-            kept_bytes: 40,
-        };
-        assert_eq!(
-            serde_json::to_string(&get_json(&report)).unwrap(),
-            format!(
-                "{{\"path\":\"/a\",\"local\":\"out/a\",\"kind\":\"file\",\"version\":3,\
-                 \"etag\":\"3-9\",\"size\":100,\
-                 \"hash\":\"{}\",\"chunks\":2,\"fetched_bytes\":60,\"kept_bytes\":40}}",
-                "01".repeat(32)
-            )
-        );
-    }
 
     #[test]
     fn reused_bytes_are_shown_only_if_nonzero() {

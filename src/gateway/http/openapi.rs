@@ -1,8 +1,8 @@
 //! Generates the OpenAPI document from the routes, and adds what all operations have in common.
 
-use crate::problem::{PROBLEM_JSON, ProblemJson};
+use crate::problem::PROBLEM_JSON;
 use crate::routes;
-use dfs_json::EventJson;
+use dfs_json::{EventJson, ProblemJson};
 use serde_json::{Value, json};
 use utoipa::OpenApi;
 use utoipa_axum::router::OpenApiRouter;

@@ -3,11 +3,9 @@
 use axum::Json;
 use axum::response::{IntoResponse, Response};
 use dfs_client::{BatchError, Code, Error, Reason, WatchEnd};
-use dfs_json::ErrorJson;
+use dfs_json::{ErrorJson, ProblemJson};
 use http::header::{CONTENT_TYPE, RETRY_AFTER, WWW_AUTHENTICATE};
 use http::{HeaderValue, StatusCode};
-use serde::Serialize;
-use utoipa::ToSchema;
 
 /// The media type of every error.
 pub(crate) const PROBLEM_JSON: &str = "application/problem+json";
@@ -21,25 +19,6 @@ pub(crate) struct Problem {
     pub(crate) status: StatusCode,
     error: Box<Error>,
     operation: Option<u32>,
-    conflicts_with: Option<u32>,
-}
-
-/// A failed request, as RFC 9457 describes it.
-#[derive(Serialize, ToSchema)]
-#[schema(as = Problem)]
-pub(crate) struct ProblemJson<'a> {
-    /// The name of the HTTP status.
-    title: &'static str,
-    status: u16,
-    /// The path, the message and the hint in one line.
-    detail: String,
-    #[serde(flatten)]
-    error: ErrorJson<'a>,
-    /// The index of the rejected operation of a batch, from 0.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    operation: Option<u32>,
-    /// The index of the operation that it conflicts with.
-    #[serde(skip_serializing_if = "Option::is_none")]
     conflicts_with: Option<u32>,
 }
 

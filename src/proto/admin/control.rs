@@ -1,6 +1,5 @@
 //! The requests with which an operator plans and follows changes of the nodes, and changes the
-//! cluster's settings. Append variants, never reorder. The CLI prints [`Impact`] as
-//! JSON, so its field names must not change.
+//! cluster's settings. Append variants, never reorder.
 
 use dfs_core::config::cluster::Values;
 use dfs_core::types::{GroupId, NodeId};

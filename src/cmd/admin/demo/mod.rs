@@ -15,12 +15,10 @@ use dfs_core::error::Error;
 use directory::Directory;
 use futures::future::try_join_all;
 use node::{NAMES, Node, POLL_INTERVAL, start_nodes};
-use serde_json::json;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
-use welcome::{NodeJson, Welcome};
 
 /// A start takes about two seconds; this allows for a slow disk and a busy machine.
 const START_TIMEOUT: Duration = Duration::from_secs(90);
@@ -94,12 +92,14 @@ async fn serve(
         let error = Error::unavailable(format!("the demo is not ready after {START_TIMEOUT:?}"));
         error.hint("run `dfs doctor`; with --data DIR, the nodes' logs stay in DIR")
     })??;
-    let welcome = Welcome::new(directory, nodes, &access);
+    let welcome = welcome::document(directory, nodes, &access);
     match cx.json() {
         true => cx.out.json(&welcome)?,
-        false => cx
-            .out
-            .line(welcome.text(own_directory().as_deref(), restart_after))?,
+        false => cx.out.line(welcome::text(
+            &welcome,
+            own_directory().as_deref(),
+            restart_after,
+        ))?,
     }
     cx.out.flush()?;
     let all = Vec::from_iter(nodes.iter().map(|node| node.addresses.listen));
@@ -117,9 +117,7 @@ async fn serve(
 async fn supervise(cx: &Context, node: &mut Node, all: &[SocketAddr], delay: Duration) -> Outcome {
     let announce = |node: &Node, event: &str, text: String| {
         match cx.json() {
-            true => cx
-                .out
-                .json(&json!({"event": event, "node": NodeJson::new(node)}))?,
+            true => cx.out.json(&welcome::node_json(node).event(event))?,
             false if cx.quiet() => {}
             false => print_note(format_args!("node {} ({}) {text}", node.id, node.name)),
         }

@@ -5,9 +5,9 @@
 use dfs_core::error::{Error, Result};
 use dfs_core::types::NodeId;
 use dfs_identity::NodeMeta;
+use dfs_json::DemoAddresses;
 use futures::future::try_join_all;
 use rustix::process::{Pid, Signal, getpid, getppid, kill_process};
-use serde::Serialize;
 use std::fs::{File, OpenOptions};
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr, TcpListener, UdpSocket};
@@ -28,19 +28,11 @@ const STARTS_MAX: u32 = 3;
 /// Interval between checks whether a node is ready or has exited.
 pub const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
-/// The addresses of a node: UDP for nodes and clients, TCP for the gateways.
-#[derive(Clone, Copy, PartialEq, Eq, Serialize)]
-pub struct Addresses {
-    pub listen: SocketAddr,
-    pub http: SocketAddr,
-    pub s3: SocketAddr,
-}
-
 /// A node, which is killed on drop.
 pub struct Node {
     pub name: &'static str,
     pub zone: String,
-    pub addresses: Addresses,
+    pub addresses: DemoAddresses,
     /// 0 until the node has been ready.
     pub id: NodeId,
     /// The demo's directory.
@@ -56,7 +48,7 @@ impl Node {
         Node {
             name: NAMES[usize::from(index)],
             zone: format!("zone-{}", char::from(b'a' + index)),
-            addresses: Addresses { listen, http, s3 },
+            addresses: DemoAddresses { listen, http, s3 },
             id: NodeId(0),
             home: home.to_owned(),
             child: None,
@@ -111,7 +103,7 @@ impl Node {
             .env("DFS_CONFIG", "/dev/null");
         command.args(["serve", "--name", self.name, "--zone", &self.zone, "--data"]);
         command.arg(self.data());
-        let Addresses { listen, http, s3 } = self.addresses;
+        let DemoAddresses { listen, http, s3 } = self.addresses;
         for (flag, address) in [("--listen", listen), ("--http", http), ("--s3", s3)] {
             command.args([flag, &address.to_string()]);
         }
@@ -233,7 +225,7 @@ fn move_to_free_ports(nodes: &mut [&mut Node]) -> bool {
         let udp = UdpSocket::bind(&[wanted.listen, any][..]);
         let [http, s3] = [wanted.http, wanted.s3].map(|at| TcpListener::bind(&[at, any][..]));
         let listen = udp.as_ref().ok().and_then(|it| it.local_addr().ok());
-        node.addresses = Addresses {
+        node.addresses = DemoAddresses {
             listen: listen.unwrap_or(wanted.listen),
             http: bound(&http).unwrap_or(wanted.http),
             s3: bound(&s3).unwrap_or(wanted.s3),

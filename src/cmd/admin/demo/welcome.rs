@@ -2,109 +2,84 @@
 
 use super::cluster::Access;
 use super::directory::Directory;
-use super::node::{Addresses, Node};
+use super::node::Node;
 use crate::output::table::Table;
 use dfs_core::config::units::human_duration;
-use dfs_core::types::NodeId;
-use serde::Serialize;
+use dfs_json::{DemoNodeJson, DemoReadyJson};
 use std::time::Duration;
 
-/// A ready demo. With `--json` it is printed as it is.
-#[derive(Serialize)]
-pub struct Welcome<'a> {
-    ready: bool,
-    data: String,
-    temporary: bool,
-    identity: String,
-    /// The value for `--cluster`.
-    cluster: String,
-    access_key: &'a str,
-    secret_key: &'a str,
-    nodes: Vec<NodeJson<'a>>,
-}
-
-#[derive(Serialize)]
-pub struct NodeJson<'a> {
-    node: NodeId,
-    name: &'a str,
-    zone: &'a str,
-    pid: Option<u32>,
-    #[serde(flatten)]
-    addresses: Addresses,
-    console: String,
-}
-
-impl NodeJson<'_> {
-    pub fn new(node: &Node) -> NodeJson<'_> {
-        NodeJson {
-            node: node.id,
-            name: node.name,
-            zone: &node.zone,
-            pid: node.pid(),
-            addresses: node.addresses,
-            console: format!("http://{}/", node.addresses.http),
-        }
+pub fn node_json(node: &Node) -> DemoNodeJson<'_> {
+    DemoNodeJson {
+        node: node.id,
+        name: node.name,
+        zone: &node.zone,
+        pid: node.pid(),
+        addresses: node.addresses,
+        console: format!("http://{}/", node.addresses.http),
     }
 }
 
-impl<'a> Welcome<'a> {
-    pub fn new(directory: &Directory, nodes: &'a [Node], access: &'a Access) -> Welcome<'a> {
-        let mut nodes = Vec::from_iter(nodes.iter().map(NodeJson::new));
-        nodes.sort_by_key(|node| node.node);
-        let addresses = Vec::from_iter(nodes.iter().map(|it| it.addresses.listen.to_string()));
-        Welcome {
-            ready: true,
-            data: directory.path.display().to_string(),
-            temporary: directory.is_temporary(),
-            identity: access.identity.display().to_string(),
-            cluster: addresses.join(","),
-            access_key: &access.access_key,
-            secret_key: &access.secret_key,
-            nodes,
-        }
+pub fn document<'a>(
+    directory: &Directory,
+    nodes: &'a [Node],
+    access: &'a Access,
+) -> DemoReadyJson<'a> {
+    let mut nodes = Vec::from_iter(nodes.iter().map(node_json));
+    nodes.sort_by_key(|node| node.node);
+    let addresses = Vec::from_iter(nodes.iter().map(|it| it.addresses.listen.to_string()));
+    DemoReadyJson {
+        ready: true,
+        data: directory.path.display().to_string(),
+        temporary: directory.is_temporary(),
+        identity: access.identity.display().to_string(),
+        cluster: addresses.join(","),
+        access_key: &access.access_key,
+        secret_key: &access.secret_key,
+        nodes,
     }
+}
 
-    /// Returns the text, whose last line is `ready`. `bin` is a directory to add to the `PATH`.
-    pub fn text(&self, bin: Option<&str>, restart_after: Duration) -> String {
-        let mut table = Table::new(&["NODE", "NAME", "ZONE", "PID", "ADDRESS", "CONSOLE", "S3"]);
-        for node in &self.nodes {
-            table.row(vec![
-                node.node.to_string(),
-                node.name.to_owned(),
-                node.zone.to_owned(),
-                node.pid.unwrap_or_default().to_string(),
-                node.addresses.listen.to_string(),
-                node.console.clone(),
-                format!("http://{}", node.addresses.s3),
-            ]);
-        }
-        // The user is sent to one node and kills another.
-        let (first, last) = (&self.nodes[0], &self.nodes[self.nodes.len() - 1]);
-        let Welcome {
-            data,
-            cluster,
-            access_key,
-            secret_key,
-            ..
-        } = self;
-        let (console, s3, identity) = (&last.console, last.addresses.s3, quote(&self.identity));
-        let path = bin.map(|bin| format!("  export PATH={}:\"$PATH\"\n", quote(bin)));
-        let path = path.unwrap_or_default();
-        let failure = match self.nodes.len() {
-            ..3 => String::new(),
-            _ => format!(
-                "\nThen kill a node. Everything keeps working, and the node is restarted after {}:\n\
+/// Returns the text, whose last line is `ready`. `bin` is a directory to add to the `PATH`.
+pub fn text(demo: &DemoReadyJson<'_>, bin: Option<&str>, restart_after: Duration) -> String {
+    let mut table = Table::new(&["NODE", "NAME", "ZONE", "PID", "ADDRESS", "CONSOLE", "S3"]);
+    for node in &demo.nodes {
+        table.row(vec![
+            node.node.to_string(),
+            node.name.to_owned(),
+            node.zone.to_owned(),
+            node.pid.unwrap_or_default().to_string(),
+            node.addresses.listen.to_string(),
+            node.console.clone(),
+            format!("http://{}", node.addresses.s3),
+        ]);
+    }
+    // The user is sent to one node and kills another.
+    let (first, last) = (&demo.nodes[0], &demo.nodes[demo.nodes.len() - 1]);
+    let DemoReadyJson {
+        data,
+        cluster,
+        access_key,
+        secret_key,
+        ..
+    } = demo;
+    let (console, s3, identity) = (&last.console, last.addresses.s3, quote(&demo.identity));
+    let path = bin.map(|bin| format!("  export PATH={}:\"$PATH\"\n", quote(bin)));
+    let path = path.unwrap_or_default();
+    let failure = match demo.nodes.len() {
+        ..3 => String::new(),
+        _ => format!(
+            "\nThen kill a node. Everything keeps working, and the node is restarted after {}:\n\
                  \x20 kill -9 {}; dfs cat /docs/plan.md; sleep 5; dfs status\n",
-                human_duration(restart_after),
-                first.pid.unwrap_or_default(),
-            ),
-        };
-        let fate = match self.temporary {
-            true => "removes",
-            false => "keeps",
-        };
-        format!(
-            "{table}
+            human_duration(restart_after),
+            first.pid.unwrap_or_default(),
+        ),
+    };
+    let fate = match demo.temporary {
+        true => "removes",
+        false => "keeps",
+    };
+    format!(
+        "{table}
 Open the console at {console} and log in:
   access key: {access_key}
   secret key: {secret_key}
@@ -124,8 +99,7 @@ Things to try there:
 {failure}
 Ctrl-C stops the nodes and {fate} their data and logs in {data}
 ready"
-        )
-    }
+    )
 }
 
 /// Quotes a word for a POSIX shell, if it needs that.

@@ -2,15 +2,14 @@
 
 use crate::output::table::Table;
 use crate::output::text::Escaped;
-use serde::Serialize;
+use dfs_json::admin::FindingJson;
 use std::collections::BTreeMap;
 
 /// The subject of findings about the machine on which the command runs.
 pub const HERE: &str = "this machine";
 
 /// What was checked. Findings are listed in this order.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
-#[serde(rename_all = "snake_case")]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Check {
     Identity,
     Udp,
@@ -28,8 +27,7 @@ pub enum Check {
     Measurement,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
-#[serde(rename_all = "snake_case")]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Level {
     Ok,
     /// dfs works, but slower or less safely than it could.
@@ -39,7 +37,7 @@ pub enum Level {
 }
 
 /// The result of one check of one subject.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Finding {
     pub result: Level,
     pub check: Check,
@@ -48,6 +46,18 @@ pub struct Finding {
     pub message: String,
     /// What to do; `None` if the result is `ok`.
     pub hint: Option<String>,
+}
+
+impl Finding {
+    pub fn json(&self) -> FindingJson<'_> {
+        FindingJson {
+            result: self.result.name(),
+            check: self.check.describe().0,
+            subject: &self.subject,
+            message: &self.message,
+            hint: self.hint.as_deref(),
+        }
+    }
 }
 
 impl Check {
@@ -72,7 +82,7 @@ impl Check {
         }
     }
 
-    /// Returns the check's name, and what several `ok` findings of it have in common.
+    /// Returns the check's name, on which scripts rely, and the summary of its `ok` findings.
     fn describe(self) -> (&'static str, &'static str) {
         match self {
             Check::Identity => ("identity", "valid"),

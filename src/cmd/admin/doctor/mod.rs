@@ -12,9 +12,9 @@ use cluster::Visit;
 use dfs_client::ConnectOptions;
 use dfs_core::error::{Code, Result};
 use dfs_env::real::limits;
+use dfs_json::admin::DoctorJson;
 use dfs_net::Endpoint;
 use finding::{Check, Finding, HERE, Level, count};
-use serde::Serialize;
 use std::net::Ipv6Addr;
 use std::path::{Path, PathBuf};
 
@@ -43,13 +43,6 @@ pub struct Args {
     /// Also check this machine as a node with this data directory, which need not exist yet
     #[arg(long, value_name = "DIR")]
     data: Option<PathBuf>,
-}
-
-#[derive(Serialize)]
-struct ReportJson<'a> {
-    problems: usize,
-    warnings: usize,
-    findings: &'a [Finding],
 }
 
 pub async fn run(args: Args, cx: &Context) -> Outcome {
@@ -81,10 +74,10 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
     findings.sort_by_key(|finding| finding.check);
     let problems = count(&findings, Level::Problem);
     if cx.json() {
-        cx.out.json(&ReportJson {
+        cx.out.json(&DoctorJson {
             problems,
             warnings: count(&findings, Level::Warning),
-            findings: &findings,
+            findings: findings.iter().map(Finding::json).collect(),
         })?;
     } else {
         let text = finding::render(&findings, cx.verbose());

@@ -6,8 +6,8 @@ use crate::output::impact::render_impact;
 use crate::support::context::Context;
 use dfs_client::{Client, admin};
 use dfs_core::error::Code;
-use dfs_proto::{Impact, NodeChange, NodeSelection};
-use serde::Serialize;
+use dfs_json::admin::{ImpactJson, OkToStopJson};
+use dfs_proto::{NodeChange, NodeSelection};
 
 #[derive(clap::Args)]
 #[group(required = true, multiple = true)]
@@ -23,13 +23,6 @@ pub struct StopArgs {
     rack: Option<String>,
 }
 
-#[derive(Serialize)]
-struct VerdictJson<'a> {
-    ok_to_stop: bool,
-    #[serde(flatten)]
-    impact: &'a Impact,
-}
-
 /// Prints whether nodes can stop, and fails with `unavailable` if not.
 pub async fn ok_to_stop(args: StopArgs, client: &Client, cx: &Context) -> Outcome {
     let selection = NodeSelection {
@@ -41,7 +34,10 @@ pub async fn ok_to_stop(args: StopArgs, client: &Client, cx: &Context) -> Outcom
     let impact = &client.admin().call(admin::Impact(change)).await?;
     let ok_to_stop = impact.risk.reasons.is_empty();
     if cx.json() {
-        cx.out.json(&VerdictJson { ok_to_stop, impact })?;
+        cx.out.json(&OkToStopJson {
+            ok_to_stop,
+            impact: ImpactJson(impact),
+        })?;
     } else {
         let ids: Vec<String> = impact.nodes.iter().map(ToString::to_string).collect();
         let nodes = if ids.len() == 1 { "node" } else { "nodes" };

@@ -11,11 +11,10 @@ use dfs_core::config::{Config, LogFormat, Memory, log_format, memory};
 use dfs_core::config::{GatewayConfig, gateway_address, node_name};
 use dfs_core::config::{ServerConfig, address, advertise, capacity, failure_domain, listen};
 use dfs_core::error::{Code, Error, Result};
-use dfs_core::types::{ClusterId, NodeId};
+use dfs_json::NodeReadyJson;
 use dfs_node::NodeHandle;
 use futures::FutureExt;
 use gateways::Gateways;
-use serde::Serialize;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -125,19 +124,6 @@ impl Args {
     }
 }
 
-#[derive(Serialize)]
-struct ReadyJson {
-    ready: bool,
-    node: NodeId,
-    listen: SocketAddr,
-    #[serde(serialize_with = "dfs_json::text")]
-    cluster: ClusterId,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    http: Option<SocketAddr>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    s3: Option<SocketAddr>,
-}
-
 pub async fn run(args: Args, cx: &Context) -> Outcome {
     if args.token.is_given() && args.join.is_empty() {
         return Err(Error::usage("--token was given without a node to join")
@@ -169,7 +155,7 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
     let stop = stop_rx.map(drop).shared();
     let stop_starting = stop.clone();
     let run = async move |node: NodeHandle| {
-        let ready = ReadyJson {
+        let ready = NodeReadyJson {
             ready: true,
             node: node.id(),
             listen: node.listen(),
@@ -230,7 +216,7 @@ fn apply_flags(args: Args, settings: ServerConfig) -> ServerConfig {
 
 /// Prints the ready line, which the parent process waits for. A closed standard output does not
 /// stop the node.
-fn show_ready(cx: &Context, ready: &ReadyJson) {
+fn show_ready(cx: &Context, ready: &NodeReadyJson) {
     let (node, listen, cluster) = (ready.node, ready.listen, ready.cluster);
     let [http, s3] = [("http", ready.http), ("s3", ready.s3)]
         .map(|(name, at)| at.map(|at| format!(" {name}={at}")).unwrap_or_default());

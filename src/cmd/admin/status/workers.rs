@@ -2,24 +2,11 @@
 
 use crate::output::table::Table;
 use crate::output::text::Escaped;
-use serde::Serialize;
+use dfs_json::admin::WorkerJson;
 use std::collections::BTreeMap;
 
-/// One background worker, with its activity since its node started.
-#[derive(Default, Serialize)]
-pub(super) struct Worker {
-    node: u64,
-    name: String,
-    /// `idle`, `busy` or `done`.
-    state: String,
-    runs: u64,
-    errors: u64,
-    /// `null` if there was no error, or if the caller is not an administrator.
-    last_error: Option<String>,
-}
-
 /// Returns the workers in a node's metrics, sorted by name.
-pub(super) fn parse(metrics: &str) -> Vec<Worker> {
+pub(super) fn parse(metrics: &str) -> Vec<WorkerJson> {
     let mut lines = metrics.lines();
     let node = lines.find_map(|line| line.strip_prefix("dfs_node_id ")?.parse().ok());
     let mut workers = BTreeMap::new();
@@ -27,10 +14,10 @@ pub(super) fn parse(metrics: &str) -> Vec<Worker> {
         let Some(name) = labels.remove("worker") else {
             continue;
         };
-        let worker = workers.entry(name.clone()).or_insert_with(|| Worker {
+        let worker = workers.entry(name.clone()).or_insert_with(|| WorkerJson {
             node: node.unwrap_or_default(),
             name,
-            ..Worker::default()
+            ..WorkerJson::default()
         });
         match metric {
             "dfs_worker_state" if value == 1 => {
@@ -71,7 +58,7 @@ fn parse_sample(line: &str) -> Option<(&str, BTreeMap<&str, String>, u64)> {
 }
 
 /// Renders one row per worker. All text comes from the node, so it is escaped.
-pub(super) fn render(workers: &[Worker]) -> String {
+pub(super) fn render(workers: &[WorkerJson]) -> String {
     let safe = |text: &str| Escaped::always(text).to_string();
     let mut table = Table::new(&["NODE", "WORKER", "STATE", "RUNS", "ERRORS", "LAST ERROR"]);
     for worker in workers {

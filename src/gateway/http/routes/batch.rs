@@ -8,9 +8,9 @@ use crate::request::url::{NoQuery, Params};
 use axum::http::header::CONTENT_TYPE;
 use axum::response::IntoResponse;
 use dfs_client::{AccountNames, BatchOp, NoProgress, PutOptions};
-use dfs_json::ChangedJson;
 use dfs_json::batch::{LocalFiles, Operation};
-use serde::{Deserialize, Serialize};
+use dfs_json::{Applied, ChangedJson};
+use serde::Deserialize;
 use utoipa::ToSchema;
 
 /// The usual length of a result without its paths, rounded up.
@@ -22,13 +22,6 @@ const RESULT_BYTES: usize = 256;
 pub(super) struct Batch {
     #[schema(min_items = 1, max_items = 10000)]
     operations: Vec<Operation>,
-}
-
-/// An applied batch.
-#[derive(Serialize, ToSchema)]
-struct Applied<'a> {
-    /// One for each operation, in order.
-    results: Vec<ChangedJson<'a>>,
 }
 
 /// Apply several operations atomically

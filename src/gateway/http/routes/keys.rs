@@ -13,37 +13,21 @@ use axum::extract::State;
 use axum::response::IntoResponse;
 use dfs_client::types::DfsPath;
 use dfs_client::{Error, NewKey, admin};
-use dfs_json::KeyJson;
 use dfs_json::values::parse_duration;
+use dfs_json::{CallerJson, KeyJson, KeysJson};
 use http::{HeaderMap, StatusCode, Uri};
-use serde::{Deserialize, Serialize};
+use serde::Deserialize;
 use utoipa::{IntoParams, ToSchema};
 
 /// Headers of a change to files. They would have no effect on a key.
 const UNSUPPORTED_HEADERS: [&str; 2] = ["Idempotency-Key", "Lock-Token"];
-
-/// The user for whom a request acts.
-#[derive(Serialize, ToSchema)]
-#[schema(as = WhoAmI)]
-struct WhoAmIJson<'a> {
-    user: &'a str,
-    uid: u32,
-    group: &'a str,
-    gid: u32,
-    /// The supplementary groups.
-    #[schema(value_type = Vec<String>)]
-    groups: &'a [String],
-    admin: bool,
-    cluster: String,
-    key: KeyJson<'a>,
-}
 
 /// Describe the key of this request, and its user
 ///
 /// Any key will do. The node responds by itself, also without a quorum.
 #[utoipa::path(
     get, path = "/v1/whoami", tag = "keys",
-    responses((status = 200, description = "The caller.", body = WhoAmIJson)),
+    responses((status = 200, description = "The caller.", body = CallerJson)),
 )]
 pub(super) async fn whoami(
     Caller(key): Caller,
@@ -51,7 +35,7 @@ pub(super) async fn whoami(
     _: Params<NoQuery>,
 ) -> Reply {
     let caller = key.caller();
-    let document = WhoAmIJson {
+    let document = CallerJson {
         user: &caller.user,
         uid: caller.uid.0,
         group: &caller.group,
@@ -70,13 +54,6 @@ pub(super) async fn whoami(
 pub(super) struct KeysQuery {
     /// Lists only this user's keys.
     user: Option<String>,
-}
-
-/// Access keys without their secrets, by user and then oldest first.
-#[derive(Serialize, ToSchema)]
-#[schema(as = Keys)]
-struct KeysJson<'a> {
-    keys: Vec<KeyJson<'a>>,
 }
 
 /// List access keys

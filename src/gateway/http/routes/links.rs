@@ -15,11 +15,11 @@ use axum::{Extension, Json};
 use dfs_client::types::{DfsPath, ETag, ReadLevel, WallTime};
 use dfs_client::{Code, Error};
 use dfs_gateway_server::Peer;
-use dfs_json::Time;
 use dfs_json::values::parse_version;
+use dfs_json::{LinkJson, Time};
 use http::{HeaderMap, StatusCode};
-use serde::{Deserialize, Serialize};
-use utoipa::{IntoParams, ToSchema};
+use serde::Deserialize;
+use utoipa::IntoParams;
 
 /// How long a download can be started or resumed. Short, because browsers and proxies record URLs.
 const LINK_TTL_MS: i64 = 5 * 60 * 1_000;
@@ -31,17 +31,6 @@ pub(super) struct LinkQuery {
     /// Links to this version instead of the current one.
     #[param(value_type = Option<u64>, minimum = 1)]
     version: Option<String>,
-}
-
-/// A link to one version of a file.
-#[derive(Serialize, ToSchema)]
-#[schema(as = Link)]
-struct LinkJson {
-    /// The path and query of the link. It works on every node.
-    url: String,
-    etag: String,
-    #[schema(format = DateTime)]
-    expires: String,
 }
 
 /// Create a download link

@@ -14,11 +14,11 @@ use dfs_client::types::DfsPath;
 use dfs_client::{Code, Error, HeldLock, LockOptions, LockToken, Result};
 use dfs_gateway_server::Peer;
 use dfs_json::values::parse_duration;
-use dfs_json::{LockJson, lock_token};
+use dfs_json::{LockJson, Unlocked, lock_token};
 use http::HeaderMap;
-use serde::{Deserialize, Serialize};
+use serde::Deserialize;
 use std::time::Duration;
-use utoipa::{IntoParams, ToSchema};
+use utoipa::IntoParams;
 
 /// The longest wait for a lock. A waiter occupies a connection, and proxies end idle ones.
 const WAIT_MAX: Duration = Duration::from_secs(300);
@@ -107,12 +107,6 @@ pub(super) struct UnlockQuery {
     /// Ends all locks on the path without a token. Only for administrators.
     #[serde(default)]
     force: bool,
-}
-
-/// A path that is no longer locked.
-#[derive(Serialize, ToSchema)]
-struct Unlocked<'a> {
-    path: &'a str,
 }
 
 /// Release a lock

@@ -9,7 +9,7 @@ use axum::extract::State;
 use axum::response::IntoResponse;
 use axum::response::sse::{Event, Sse};
 use dfs_client::{Cursor, Watch, WatchOptions};
-use dfs_json::{EventJson, Revision};
+use dfs_json::{EventJson, Revision, RevisionJson};
 use futures::{StreamExt, stream};
 use http::HeaderMap;
 use serde::Deserialize;
@@ -97,5 +97,7 @@ async fn next_event((mut watch, left): (Watch, u64)) -> Option<(Encoded, (Watch,
 
 fn progress(cursor: &Cursor) -> Encoded {
     let event = Event::default().event("progress").id(cursor.to_string());
-    event.json_data(serde_json::json!({"revision": Revision(cursor)}))
+    event.json_data(RevisionJson {
+        revision: Revision(cursor),
+    })
 }

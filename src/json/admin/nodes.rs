@@ -1,0 +1,75 @@
+//! Pure: the JSON forms of nodes, their workers and the findings of `dfs doctor`.
+
+use crate::status::StatusJson;
+use crate::view::json_view;
+use dfs_proto::MemberInfo;
+use serde::Serialize;
+
+/// A row of `dfs node ls`.
+#[derive(Serialize)]
+pub struct ListedNodeJson<'a> {
+    #[serde(flatten)]
+    pub member: MemberJson<'a>,
+    pub name: Option<&'a str>,
+}
+
+json_view! {
+    /// A member of the cluster.
+    pub struct MemberJson(it: MemberInfo) {
+        "node": it.node,
+        "address": it.address,
+        "zone": it.zone,
+        "rack": it.rack,
+        "version": it.version,
+        "state": it.state,
+        "weight": it.weight,
+        "silent_ms": it.silent_ms,
+        "groups": it.groups,
+        "disk_total": it.disk_total,
+        "disk_available": it.disk_available,
+        "chunks": it.chunks,
+        "chunk_bytes": it.chunk_bytes,
+    }
+}
+
+/// The document of `dfs status`.
+#[derive(Serialize)]
+pub struct StatusWithWorkers<'a> {
+    #[serde(flatten)]
+    pub status: StatusJson<'a>,
+    /// Present only with `--workers`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub workers: Option<Vec<WorkerJson>>,
+}
+
+/// One background worker, with its activity since its node started.
+#[derive(Default, Serialize)]
+pub struct WorkerJson {
+    pub node: u64,
+    pub name: String,
+    /// `idle`, `busy` or `done`.
+    pub state: String,
+    pub runs: u64,
+    pub errors: u64,
+    /// `null` if there was no error, or if the caller is not an administrator.
+    pub last_error: Option<String>,
+}
+
+/// The document of `dfs doctor`.
+#[derive(Serialize)]
+pub struct DoctorJson<'a> {
+    pub problems: usize,
+    pub warnings: usize,
+    pub findings: Vec<FindingJson<'a>>,
+}
+
+/// The result of one check of one subject.
+#[derive(Serialize)]
+pub struct FindingJson<'a> {
+    /// `ok`, `warning` or `problem`.
+    pub result: &'static str,
+    pub check: &'static str,
+    pub subject: &'a str,
+    pub message: &'a str,
+    pub hint: Option<&'a str>,
+}

@@ -1,0 +1,154 @@
+//! Pure: the JSON forms of downloads, tree transfers and syncs.
+
+use dfs_client::{GetReport, NotKept, SyncChange, TreeReport};
+use dfs_core::types::{DfsPath, FileVersion, Kind, Special};
+use serde::Serialize;
+use std::borrow::Cow;
+use std::path::Path;
+
+/// The last line of a tree. It has no `path`, which tells it from the lines of the files.
+#[derive(Serialize)]
+pub struct TreeJson<'a> {
+    target: &'a str,
+    files: u64,
+    dirs: u64,
+    symlinks: u64,
+    special_files: u64,
+    bytes: u64,
+    transferred_bytes: u64,
+    reused_bytes: u64,
+    failed: u64,
+    not_kept: NotKept,
+}
+
+impl<'a> TreeJson<'a> {
+    pub fn new(target: &'a str, tree: &TreeReport) -> Self {
+        TreeJson {
+            target,
+            files: tree.files,
+            dirs: tree.dirs,
+            symlinks: tree.symlinks,
+            special_files: tree.special_files,
+            bytes: tree.bytes,
+            transferred_bytes: tree.transferred_bytes,
+            reused_bytes: tree.reused_bytes,
+            failed: tree.failed,
+            not_kept: tree.not_kept,
+        }
+    }
+}
+
+/// A downloaded file.
+#[derive(Serialize)]
+pub struct GetJson<'a> {
+    path: &'a DfsPath,
+    /// Null for standard output.
+    local: Option<Cow<'a, str>>,
+    kind: Kind,
+    /// What a symbolic link points to.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    target: Option<Cow<'a, str>>,
+    version: FileVersion,
+    etag: String,
+    size: u64,
+    hash: Option<String>,
+    chunks: u64,
+    fetched_bytes: u64,
+    kept_bytes: u64,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    not_kept: Option<NotKept>,
+}
+
+impl GetJson<'_> {
+    pub fn new(file: &GetReport) -> GetJson<'_> {
+        GetJson {
+            path: &file.path,
+            // JSON cannot represent a name that is not UTF-8, so convert it lossily.
+            local: file.local.as_deref().map(Path::to_string_lossy),
+            kind: file.kind(),
+            target: Self::link_target(file),
+            version: file.etag.version,
+            etag: file.etag.to_string(),
+            size: file.size,
+            hash: file.hash.map(|hash| hash.to_string()),
+            chunks: file.chunks,
+            fetched_bytes: file.fetched_bytes,
+            kept_bytes: file.kept_bytes,
+            not_kept: (file.not_kept != NotKept::default()).then_some(file.not_kept),
+        }
+    }
+
+    /// Returns what a downloaded symbolic link points to.
+    pub fn link_target(file: &GetReport) -> Option<Cow<'_, str>> {
+        match &file.special {
+            Some(Special::Symlink(target)) => Some(String::from_utf8_lossy(target)),
+            _ => None,
+        }
+    }
+}
+
+/// One change of a sync.
+#[derive(Serialize)]
+pub struct SyncChangeJson<'a> {
+    pub change: SyncChange,
+    pub path: &'a str,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::change::PutJson;
+    use dfs_client::PutReport;
+    use dfs_core::types::{ChunkHash, ETag};
+
+    #[test]
+    fn an_uploaded_file_serializes_to_the_documented_json() {
+        let report = PutReport {
+            path: DfsPath::parse("/a").unwrap(),
+            from: None,
+            etag: ETag::parse("3-5").unwrap(),
+            new_version: true,
+            size: 100,
+            hash: Some(ChunkHash([1; 32])),
+            chunks: 2,
+            sent_bytes: 60,
+            reused_bytes: 40,
+            not_kept: NotKept::default(),
+            op_id: "op".into(),
+        };
+        assert_eq!(
+            serde_json::to_string(&PutJson::new(&report)).unwrap(),
+            format!(
+                "{{\"path\":\"/a\",\"inode\":5,\"version\":3,\"etag\":\"3-5\",\"changed\":true,\
+                 \"size\":100,\"hash\":\"{}\",\"chunks\":2,\"sent_bytes\":60,\"reused_bytes\":40,\
+                 \"op_id\":\"op\"}}",
+                "01".repeat(32)
+            )
+        );
+    }
+
+    #[test]
+    fn a_downloaded_file_serializes_to_the_expected_json() {
+        let report = GetReport {
+            path: DfsPath::parse("/a").unwrap(),
+            local: Some("out/a".into()),
+            etag: dfs_core::types::ETag::parse("3-9").unwrap(),
+            special: None,
+            not_kept: NotKept::default(),
+            size: 100,
+            hash: Some(ChunkHash([1; 32])),
+            chunks: 2,
+            fetched_bytes: 60,
+            kept_bytes: 40,
+        };
+        assert_eq!(
+            serde_json::to_string(&GetJson::new(&report)).unwrap(),
+            format!(
+                "{{\"path\":\"/a\",\"local\":\"out/a\",\"kind\":\"file\",\"version\":3,\
+                 \"etag\":\"3-9\",\"size\":100,\
+                 \"hash\":\"{}\",\"chunks\":2,\"fetched_bytes\":60,\"kept_bytes\":40}}",
+                "01".repeat(32)
+            )
+        );
+    }
+}
