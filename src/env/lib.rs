@@ -7,6 +7,7 @@
 //! - [`sim`]: the deterministic implementations, including a disk that can lose power.
 //! - [`kv`]: the KV engine's trait and both implementations under one path.
 //! - [`metrics`]: instruments for Prometheus.
+//! - `wait`: [`wait_until`], which waits for a condition without polling.
 //!
 //! Threads exist only inside the production implementations. Higher layers may not call
 //! `Instant::now`, spawn a bare task or open a file directly (`clippy.toml` and the tidy test
@@ -24,6 +25,7 @@ pub mod real;
 mod rng;
 pub mod sim;
 mod spawn;
+mod wait;
 
 pub use clock::{Clock, until_next_tick};
 pub use disk::{Disk, DiskFile, OpenMode, Space, WRITE_ALIGN};
@@ -31,3 +33,4 @@ pub use engine::{KvEngine, KvOp, KvRead};
 pub use environment::Env;
 pub use rng::Rng;
 pub use spawn::Spawn;
+pub use wait::wait_until;

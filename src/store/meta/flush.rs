@@ -116,6 +116,8 @@ impl MetaStore {
                 replica.flushed = record;
             }
         }
+        drop(state);
+        self.space_freed.notify_waiters();
     }
 }
 

@@ -49,6 +49,8 @@ pub struct MetaStore {
     views: Arc<Mutex<BTreeMap<u64, usize>>>,
     /// The replica records that belong to the frozen memtable, while there is one.
     pub(super) frozen_replicas: Mutex<Vec<ReplicaRecord>>,
+    /// Notified when a flush has ended or the thresholds have changed.
+    pub(super) space_freed: tokio::sync::Notify,
     /// Serializes flushes.
     pub(super) flush_lock: tokio::sync::Mutex<()>,
     /// Keyspace parts released since startup, each with the number of freezes before its release.
@@ -178,6 +180,7 @@ impl MetaStore {
             }),
             views: Arc::default(),
             frozen_replicas: Mutex::default(),
+            space_freed: tokio::sync::Notify::new(),
             flush_lock: tokio::sync::Mutex::new(()),
             released_parts: Mutex::default(),
             on_fatal,
@@ -430,6 +433,11 @@ impl MetaStore {
         state.frozen.is_some() && state.active.read().bytes() >= limit
     }
 
+    /// Waits until the store is not [overfull](Self::is_overfull).
+    pub async fn wait_for_memtable_space(&self) {
+        dfs_env::wait_until(&self.space_freed, || !self.is_overfull()).await;
+    }
+
     /// Returns the size of the active memtable in bytes.
     pub fn active_bytes(&self) -> usize {
         self.state.read().active.read().bytes()
@@ -457,6 +465,7 @@ impl MetaStore {
             bytes: bytes.unwrap_or(self.opened_with.bytes),
             after: after.unwrap_or(self.opened_with.after),
         };
+        self.space_freed.notify_waiters();
     }
 
     /// Returns the engine, for managing its disk space.
