@@ -3,12 +3,18 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
+use tokio::sync::Notify;
+use tokio::time::timeout;
 
 /// The remaining amount of a resource.
 #[derive(Debug)]
 pub(crate) struct Budget {
     available: AtomicUsize,
     parent: Option<Arc<Budget>>,
+    /// Each release wakes one waiter, which wakes the next if it succeeds. Waking
+    /// all would let a peer with many waiting streams make each release costly.
+    released: Notify,
 }
 
 impl Budget {
@@ -16,6 +22,7 @@ impl Budget {
         Arc::new(Budget {
             available: AtomicUsize::new(limit),
             parent: None,
+            released: Notify::new(),
         })
     }
 
@@ -25,6 +32,7 @@ impl Budget {
         Arc::new(Budget {
             available: AtomicUsize::new(limit),
             parent: Some(self.clone()),
+            released: Notify::new(),
         })
     }
 
@@ -33,18 +41,34 @@ impl Budget {
     }
 
     /// Takes an amount from this budget and its ancestors, provided that the reserve remains in
-    /// this one.
-    fn try_acquire(&self, amount: usize, reserve: usize) -> bool {
+    /// this one. Fails with the budget that has too little.
+    fn try_acquire(&self, amount: usize, reserve: usize) -> Result<(), &Budget> {
         let rest = |left: usize| left.checked_sub(amount).filter(|rest| *rest >= reserve);
         let taken = (self.available).fetch_update(Ordering::Relaxed, Ordering::Relaxed, rest);
         if taken.is_err() {
-            return false;
+            return Err(self);
         }
-        let fits = (self.parent.as_ref()).is_none_or(|parent| parent.try_acquire(amount, 0));
-        if !fits {
+        if let Some(parent) = &self.parent
+            && let Err(exhausted) = parent.try_acquire(amount, 0)
+        {
             self.available.fetch_add(amount, Ordering::Relaxed);
+            // Another thread may have found this budget exhausted meanwhile.
+            self.released.notify_one();
+            return Err(exhausted);
         }
-        fits
+        Ok(())
+    }
+
+    /// Like `try_acquire`, but waits for releases until it succeeds.
+    async fn acquire(&self, amount: usize, reserve: usize) {
+        let mut woken_by = None;
+        while let Err(exhausted) = self.try_acquire(amount, reserve) {
+            exhausted.released.notified().await;
+            woken_by = Some(exhausted);
+        }
+        if let Some(budget) = woken_by {
+            budget.released.notify_one();
+        }
     }
 
     fn release(&self, amount: usize) {
@@ -52,6 +76,7 @@ impl Budget {
         if let Some(parent) = &self.parent {
             parent.release(amount);
         }
+        self.released.notify_one();
     }
 }
 
@@ -87,11 +112,27 @@ impl Permit {
 
     /// Like `try_acquire`, but only if the reserve remains available afterwards.
     pub(crate) fn try_acquire_with_reserve(&mut self, more: usize, reserve: usize) -> bool {
-        let taken = self.budget.try_acquire(more, reserve);
+        let taken = self.budget.try_acquire(more, reserve).is_ok();
         if taken {
             self.acquired += more;
         }
         taken
+    }
+
+    /// Like `try_acquire_with_reserve`, but waits up to `wait` for other permits to be returned.
+    pub(crate) async fn acquire(&mut self, more: usize, reserve: usize, wait: Duration) -> bool {
+        let taken = self.try_acquire_with_reserve(more, reserve);
+        if taken || wait.is_zero() {
+            return taken;
+        }
+        // Boxed: few callers wait, but every stream would reserve the memory for it.
+        let waited = Box::pin(timeout(wait, self.budget.acquire(more, reserve))).await;
+        if waited.is_err() {
+            // The last release may have woken a waiter that needs more than this one.
+            return self.try_acquire_with_reserve(more, reserve);
+        }
+        self.acquired += more;
+        true
     }
 }
 
@@ -130,5 +171,22 @@ mod tests {
         assert!(!one.try_acquire_with_reserve(7, 2) && one.try_acquire_with_reserve(6, 2));
         assert!(!one.try_acquire_with_reserve(1, 2) && one.try_acquire(2));
         assert!(!other.try_acquire_with_reserve(1, 2) && other.try_acquire_with_reserve(1, 1));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_release_in_another_child_wakes_all_waiters_that_fit() {
+        const WAIT: Duration = Duration::from_secs(1);
+        let all = Budget::new(10);
+        let mut holder = Permit::new(all.child(10));
+        assert!(holder.try_acquire(10));
+        let mut permits = [(); 3].map(|()| Permit::new(all.child(10)));
+        let began = tokio::time::Instant::now();
+        let waiters = permits.iter_mut().map(|permit| async move {
+            let is_acquired = permit.acquire(4, 0, WAIT).await;
+            (is_acquired, began.elapsed() < WAIT)
+        });
+        let waiters = futures::future::join_all(waiters);
+        let (results, ()) = futures::future::join(waiters, async { drop(holder) }).await;
+        assert_eq!(results, [(true, true), (true, true), (false, false)]);
     }
 }

@@ -31,9 +31,8 @@ use std::time::Duration;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 use tokio::time::{Instant, timeout};
 
-/// How long to wait for an evicted connection to release its permit, and how often to poll.
+/// How long to wait for an evicted connection to release its permit.
 const EVICTION_TIMEOUT: Duration = Duration::from_secs(1);
-const EVICTION_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// The connection limit for this kind of peer is reached.
 struct LimitReached;
@@ -305,14 +304,9 @@ impl Server {
             .longest_idle(latest, is_evictable)
             .ok_or(LimitReached)?;
         evicted.close(close::BUSY, b"");
-        let released = async {
-            while !permit.try_acquire(1) {
-                tokio::time::sleep(EVICTION_POLL_INTERVAL).await;
-            }
-        };
-        timeout(EVICTION_TIMEOUT, released)
-            .await
-            .map_err(|_| LimitReached)?;
+        if !permit.acquire(1, 0, EVICTION_TIMEOUT).await {
+            return Err(LimitReached);
+        }
         Ok(Some(permit))
     }
 

@@ -180,23 +180,27 @@ impl Stream {
     ///
     /// # Errors
     /// `busy` if the budget is exhausted because the peer is not reading its responses.
-    pub fn charge_response(&mut self, bytes: usize) -> Result<()> {
-        self.charge_response_with_reserve(bytes, 0)
+    pub async fn charge_response(&mut self, bytes: usize) -> Result<()> {
+        self.charge_response_with_reserve(bytes, 0, Duration::ZERO)
+            .await
     }
 
     /// Like [`Stream::charge_response`], but only if `eighths` eighths of the peer's budget remain
-    /// for its other requests.
+    /// for its other requests. Waits up to `wait` for that.
     ///
     /// # Errors
     /// As [`Stream::charge_response`].
-    pub fn charge_response_with_reserve(&mut self, bytes: usize, eighths: usize) -> Result<()> {
-        match self.recv.try_charge_response(bytes, eighths) {
-            true => Ok(()),
-            false => {
-                let why = "too many responses from this node are waiting to be read";
-                Err(Error::new(Code::Busy, why).hint("request less at once, or try again"))
-            }
+    pub async fn charge_response_with_reserve(
+        &mut self,
+        bytes: usize,
+        eighths: usize,
+        wait: Duration,
+    ) -> Result<()> {
+        if self.recv.charge_response(bytes, eighths, wait).await {
+            return Ok(());
         }
+        let why = "too many responses from this node are waiting to be read";
+        Err(Error::new(Code::Busy, why).hint("request less at once, or try again"))
     }
 
     /// See [`RecvHalf::recv_bytes`].

@@ -19,10 +19,9 @@ use tokio::time::timeout;
 const FRAME_RESERVE_BYTES: usize = 64 * 1024;
 /// Fixed overhead charged per frame, in KiB: even a small frame costs a task and a stream.
 const FRAME_OVERHEAD_KIB: usize = 4;
-/// How often and how many times to poll for frame budget. The wait is short because unread data
-/// fills the connection window, which blocks streams that do have budget.
-const BUDGET_POLL_INTERVAL: Duration = Duration::from_millis(10);
-const BUDGET_POLLS_MAX: u32 = 15;
+/// How long a frame waits for budget. The wait is short because unread data fills the connection
+/// window, which blocks streams that do have budget.
+const BUDGET_WAIT: Duration = Duration::from_millis(150);
 /// Packets taken from a stream in one read.
 const PACKETS_PER_READ: usize = 32;
 /// A length prefix that no frame follows: the peer is still working on the request.
@@ -90,13 +89,19 @@ impl RecvHalf {
     }
 
     /// Raises the stream's charge to `bytes`, provided that `eighths` eighths of the budget remain.
-    /// Returns false if they would not.
-    pub(super) fn try_charge_response(&mut self, bytes: usize, eighths: usize) -> bool {
-        self.charge.as_mut().is_none_or(|charge| {
-            let reserve = charge.connection_kib_max / 8 * eighths;
-            let more = (bytes / 1_024).saturating_sub(charge.permit.acquired());
-            more == 0 || charge.permit.try_acquire_with_reserve(more, reserve)
-        })
+    /// Waits up to `wait` for that, and then returns false.
+    pub(super) async fn charge_response(
+        &mut self,
+        bytes: usize,
+        eighths: usize,
+        wait: Duration,
+    ) -> bool {
+        let Some(charge) = &mut self.charge else {
+            return true;
+        };
+        let reserve = charge.connection_kib_max / 8 * eighths;
+        let more = (bytes / 1_024).saturating_sub(charge.permit.acquired());
+        more == 0 || charge.permit.acquire(more, reserve, wait).await
     }
 
     /// Receives the next frame, or `None` at the end of the stream. Waits indefinitely for the
@@ -166,13 +171,13 @@ impl RecvHalf {
         let mut reserved = length.min(FRAME_RESERVE_BYTES);
         let rest = (length - reserved).div_ceil(1_024);
         let first = reserved / 1_024 + FRAME_OVERHEAD_KIB;
-        self.charge(first, rest, BUDGET_POLLS_MAX).await?;
+        self.charge(first, rest, BUDGET_WAIT).await?;
         // Copy out of the packets, so that a small retained frame does not pin their buffers.
         let mut frame = BytesMut::with_capacity(reserved);
         while frame.len() < length {
             if frame.len() == reserved {
                 let more = reserved.min(length - reserved);
-                self.charge(more.div_ceil(1_024), 0, 0).await?;
+                self.charge(more.div_ceil(1_024), 0, Duration::ZERO).await?;
                 reserved += more;
                 // Each doubling leaves a freed buffer behind, so skip the last and largest ones.
                 // Pages take no memory before they are written.
@@ -191,24 +196,20 @@ impl RecvHalf {
         Ok(frame.freeze())
     }
 
-    /// Charges `kib` to the budget, provided that `rest` remains available. Retries a limited
-    /// number of times.
+    /// Charges `kib` to the budget, provided that `rest` remains available. Waits up to `wait`
+    /// for that.
     ///
     /// # Errors
     /// `busy` if too little is available; the request is rejected.
-    async fn charge(&mut self, kib: usize, rest: usize, mut retries: u32) -> Result<()> {
-        while let Some(charge) = &mut self.charge
-            && !charge.permit.try_acquire_with_reserve(kib, rest)
+    async fn charge(&mut self, kib: usize, rest: usize, wait: Duration) -> Result<()> {
+        if let Some(charge) = &mut self.charge
+            && !charge.permit.acquire(kib, rest, wait).await
         {
-            if retries == 0 {
-                self.stop(abort::NOT_SERVED);
-                let from = self.detector.remote;
-                let why =
-                    format!("too many large requests at once (a request from {from} was rejected)");
-                return Err(Error::new(Code::Busy, why));
-            }
-            retries -= 1;
-            tokio::time::sleep(BUDGET_POLL_INTERVAL).await;
+            self.stop(abort::NOT_SERVED);
+            let from = self.detector.remote;
+            let why =
+                format!("too many large requests at once (a request from {from} was rejected)");
+            return Err(Error::new(Code::Busy, why));
         }
         Ok(())
     }

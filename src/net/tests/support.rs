@@ -225,7 +225,9 @@ async fn respond(incoming: Incoming) -> Result<()> {
         other if other.starts_with(b"count ") || other.starts_with(b"spare ") => {
             let text = std::str::from_utf8(&other[6..]).unwrap();
             let eighths = usize::from(other.starts_with(b"spare "));
-            let counted = stream.charge_response_with_reserve(text.parse().unwrap(), eighths);
+            let counted = stream
+                .charge_response_with_reserve(text.parse().unwrap(), eighths, Duration::ZERO)
+                .await;
             let verdict: &[u8] = if counted.is_ok() { b"fits" } else { b"busy" };
             stream.send_frame(verdict).await?;
             while stream.recv_bytes(1 << 10).await?.is_some() {}

@@ -23,10 +23,9 @@ const SMALL_PIECE_BYTES: usize = 64 << 10;
 /// fit next to 64 full-size ones. Small pieces leave the remainder for the peer's other requests.
 const RESERVED_EIGHTHS: usize = 4;
 const RESERVED_EIGHTHS_SMALL: usize = 1;
-/// Interval between polls for free budget. Bytes that were read stay in memory until the peer
+/// How long a read waits for free budget. Bytes that were read stay in memory until the peer
 /// receives them.
-const BUDGET_POLL_INTERVAL: Duration = Duration::from_millis(20);
-const BUDGET_POLLS_MAX: u32 = 25;
+const BUDGET_WAIT: Duration = Duration::from_millis(500);
 
 impl Chunks {
     /// Checks a client's right to read a range of a chunk. Returns the response that precedes the
@@ -167,27 +166,16 @@ async fn wait_for_budget(stream: &mut Stream, bytes: u64) -> Result<usize> {
         true => bytes as usize,
         false => PIECE_BYTES,
     };
-    for _ in 0..BUDGET_POLLS_MAX {
-        if let Ok(piece_bytes_max) = try_charge_budget(stream, buffered) {
-            return Ok(piece_bytes_max);
-        }
-        tokio::time::sleep(BUDGET_POLL_INTERVAL).await;
-    }
-    try_charge_budget(stream, buffered)
-}
-
-/// Charges the budget without waiting, and falls back to small pieces. On a slow connection, small
-/// pieces let each of many chunks make progress. With large pieces only a few would fit the budget,
-/// and the rest would time out.
-fn try_charge_budget(stream: &mut Stream, buffered: usize) -> Result<usize> {
-    if stream
-        .charge_response_with_reserve(buffered, RESERVED_EIGHTHS)
-        .is_ok()
-    {
+    let full_size = stream.charge_response_with_reserve(buffered, RESERVED_EIGHTHS, Duration::ZERO);
+    if full_size.await.is_ok() {
         return Ok(PIECE_BYTES);
     }
+    // Fall back to small pieces. On a slow connection, they let each of many chunks make progress.
+    // With large pieces only a few would fit the budget, and the rest would time out.
     let buffered = buffered.min(SMALL_PIECE_BYTES);
-    stream.charge_response_with_reserve(buffered, RESERVED_EIGHTHS_SMALL)?;
+    stream
+        .charge_response_with_reserve(buffered, RESERVED_EIGHTHS_SMALL, BUDGET_WAIT)
+        .await?;
     Ok(SMALL_PIECE_BYTES)
 }
 

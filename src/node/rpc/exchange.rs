@@ -180,7 +180,7 @@ async fn reply(
     bill: &mut Bill<'_>,
 ) -> Result<Option<Code>> {
     let failed = |error| encoded(ClientResponse::Failed(error), None, &ClientVersion::new());
-    let (response, failure) = match stream.charge_response(response.len()) {
+    let (response, failure) = match stream.charge_response(response.len()).await {
         Ok(()) => (response, None),
         Err(error) => {
             drop(response);
