@@ -49,38 +49,46 @@ pub(crate) fn weight_of(ops: usize, extents: u64) -> usize {
 /// The result of one request: the result of each operation, and the shard time.
 type RequestResult = Result<(Vec<OpResult>, ShardTime)>;
 
-enum Work {
-    Request {
-        request: Request,
-        /// See [`Proposer::propose`].
-        leadership: Leadership,
-        cancellation: Cancellation,
-        bytes: usize,
-        items: usize,
-        reply_tx: oneshot::Sender<RequestResult>,
-    },
-    Maintenance {
-        task: MaintenanceTask,
-        bytes: usize,
-        reply_tx: oneshot::Sender<Result<MaintenanceProgress>>,
-    },
-    Step {
-        step: TxnStep,
-        leadership: Option<Leadership>,
-        bytes: usize,
-        items: usize,
-        reply_tx: oneshot::Sender<Result<TxnStepResult>>,
-    },
+/// What a caller proposes, with the channel for its result.
+enum Content {
+    Request(Request, oneshot::Sender<RequestResult>),
+    Task(
+        MaintenanceTask,
+        oneshot::Sender<Result<MaintenanceProgress>>,
+    ),
+    Step(TxnStep, oneshot::Sender<Result<TxnStepResult>>),
+}
+
+impl Content {
+    /// Sends the error to the caller, if it still waits.
+    fn reject(self, error: Error) {
+        match self {
+            Content::Request(_, reply) => drop(reply.send(Err(error))),
+            Content::Task(_, reply) => drop(reply.send(Err(error))),
+            Content::Step(_, reply) => drop(reply.send(Err(error))),
+        }
+    }
+}
+
+/// One element of the queue.
+struct Work {
+    content: Content,
+    /// The only leadership in which it may be proposed; `None`: any.
+    leadership: Option<Leadership>,
+    cancellation: Cancellation,
+    /// The encoded size.
+    bytes: usize,
+    /// The weight, in operations.
+    items: usize,
 }
 
 impl Work {
     /// Returns what it counts against `QUEUED_BYTES_MAX`. Any request fits an empty queue.
     fn queued_bytes(&self) -> usize {
-        match self {
-            Work::Request { bytes, items, .. } => {
-                (*bytes).max((*items).min(ATOMIC_BATCH_OPS_MAX) * QUEUED_BYTES_PER_ITEM_MIN)
-            }
-            Work::Maintenance { bytes, .. } | Work::Step { bytes, .. } => *bytes,
+        let least = self.items.min(ATOMIC_BATCH_OPS_MAX) * QUEUED_BYTES_PER_ITEM_MIN;
+        match self.content {
+            Content::Request(..) => self.bytes.max(least),
+            Content::Task(..) | Content::Step(..) => self.bytes,
         }
     }
 }
@@ -112,10 +120,12 @@ impl Proposer {
         let queued_bytes = Arc::new(AtomicUsize::new(0));
         let task = batch_loop(
             env.clone(),
-            (raft.clone(), machine),
+            raft.clone(),
+            machine,
             time.clone(),
             receive,
-            (queued_bytes.clone(), InFlight::new(node_in_flight.clone())),
+            queued_bytes.clone(),
+            InFlight::new(node_in_flight.clone()),
         );
         env.spawn.spawn("proposals", Box::pin(task));
         Proposer {
@@ -165,13 +175,12 @@ impl Proposer {
             )));
         }
         let (reply_tx, receive) = oneshot::channel();
-        self.enqueue(Work::Request {
+        self.enqueue(Work {
             items: weight_of(request.mutation.ops.len(), extents),
-            request,
-            leadership,
+            content: Content::Request(request, reply_tx),
+            leadership: Some(leadership),
             cancellation,
             bytes,
-            reply_tx,
         })?;
         receive.await.unwrap_or_else(|_| Err(stopping()))
     }
@@ -189,47 +198,40 @@ impl Proposer {
     /// Proposes one bounded maintenance task.
     pub async fn propose_maintenance(&self, task: MaintenanceTask) -> Result<MaintenanceProgress> {
         let (reply_tx, receive) = oneshot::channel();
-        self.enqueue(Work::Maintenance {
+        self.enqueue(Work {
+            items: match task {
+                MaintenanceTask::Pin { .. } => 1,
+                // Any other task may write as much as many operations do.
+                _ => ENTRY_ITEMS_MAX / 4,
+            },
             bytes: codec::encoded_len(&task),
-            task,
-            reply_tx,
+            content: Content::Task(task, reply_tx),
+            leadership: None,
+            cancellation: Cancellation::default(),
         })?;
         receive.await.unwrap_or_else(|_| Err(stopping()))
     }
 
-    /// Proposes a step of a cross-shard transaction. `bytes` is its encoded size and `items` its
-    /// weight in operations.
+    /// Proposes a step of a cross-shard transaction; with a `leadership`, only within that one.
+    /// `items` is its weight in operations.
     ///
     /// # Errors
     /// As [`propose`](Self::propose).
     pub async fn propose_step(
         &self,
-        step: TxnStep,
-        bytes: usize,
-        items: usize,
-    ) -> Result<TxnStepResult> {
-        self.propose_step_in(None, step, bytes, items).await
-    }
-
-    /// Proposes a transaction step, only within the leadership in which it was prepared, if one is
-    /// given.
-    ///
-    /// # Errors
-    /// As [`propose`](Self::propose).
-    pub async fn propose_step_in(
-        &self,
         leadership: Option<Leadership>,
         step: TxnStep,
-        bytes: usize,
         items: usize,
     ) -> Result<TxnStepResult> {
+        let bytes = codec::encoded_len(&step);
         let (reply_tx, receive) = oneshot::channel();
-        self.enqueue(Work::Step {
-            step,
+        self.enqueue(Work {
+            content: Content::Step(step, reply_tx),
             leadership,
+            cancellation: Cancellation::default(),
             bytes,
-            items,
-            reply_tx,
+            // A few records, plus the step's payload.
+            items: 4 + items + bytes / STEP_BYTES_PER_ITEM,
         })?;
         receive.await.unwrap_or_else(|_| Err(stopping()))
     }
@@ -260,10 +262,12 @@ fn leadership_changed() -> Error {
 
 async fn batch_loop(
     env: Env,
-    (raft, machine): (Arc<RaftGroup>, Arc<GroupStateMachine>),
+    raft: Arc<RaftGroup>,
+    machine: Arc<GroupStateMachine>,
     time: Arc<GroupClock>,
     mut queue: mpsc::Receiver<Work>,
-    (queued_bytes, in_flight): (Arc<AtomicUsize>, Arc<InFlight>),
+    queued_bytes: Arc<AtomicUsize>,
+    in_flight: Arc<InFlight>,
 ) {
     let mut carried_over: Option<Work> = None;
     loop {
@@ -280,11 +284,11 @@ async fn batch_loop(
             }
         }
         let leadership = Leadership { term: raft.term() };
-        let mut batch = ProposalBatch::new(leadership);
-        batch.add(first);
+        let mut batch = ProposalBatch::default();
+        batch.add(first, leadership);
         while batch.has_capacity() {
             match queue.try_recv() {
-                Ok(work) if batch.fits(&work) => batch.add(work),
+                Ok(work) if batch.fits(&work) => batch.add(work, leadership),
                 Ok(work) => {
                     carried_over = Some(work);
                     break;
@@ -340,8 +344,9 @@ impl Waiters {
     }
 }
 
+/// The contents of one entry.
+#[derive(Default)]
 struct ProposalBatch {
-    leadership: Leadership,
     requests: Vec<Request>,
     maintenance: Vec<MaintenanceTask>,
     steps: Vec<TxnStep>,
@@ -353,82 +358,38 @@ struct ProposalBatch {
 }
 
 impl ProposalBatch {
-    fn new(leadership: Leadership) -> ProposalBatch {
-        ProposalBatch {
-            leadership,
-            requests: Vec::new(),
-            maintenance: Vec::new(),
-            steps: Vec::new(),
-            waiters: Waiters::default(),
-            items: 0,
-            bytes: 0,
-            queued_bytes: 0,
-        }
-    }
-
-    fn size(work: &Work) -> (usize, usize) {
-        match work {
-            Work::Request { items, bytes, .. } => (*items, *bytes),
-            Work::Maintenance { task, bytes, .. } => match task {
-                MaintenanceTask::Pin { .. } => (1, *bytes),
-                // Any other task may write as much as many operations do.
-                _ => (ENTRY_ITEMS_MAX / 4, *bytes),
-            },
-            // A few records, plus the step's payload.
-            Work::Step { bytes, items, .. } => (4 + items + bytes / STEP_BYTES_PER_ITEM, *bytes),
-        }
-    }
-
     fn has_capacity(&self) -> bool {
         self.items < ENTRY_ITEMS_MAX && self.bytes < BATCH_BYTES_MAX
     }
 
     fn fits(&self, work: &Work) -> bool {
-        let (items, bytes) = Self::size(work);
-        self.items.saturating_add(items) <= ENTRY_ITEMS_MAX && self.bytes + bytes <= BATCH_BYTES_MAX
+        self.items.saturating_add(work.items) <= ENTRY_ITEMS_MAX
+            && self.bytes + work.bytes <= BATCH_BYTES_MAX
     }
 
-    fn add(&mut self, work: Work) {
-        let (items, bytes) = Self::size(&work);
-        self.items = self.items.saturating_add(items);
-        self.bytes += bytes;
+    /// Adds work to an entry of `leadership`, or rejects it.
+    fn add(&mut self, work: Work, leadership: Leadership) {
+        self.items = self.items.saturating_add(work.items);
+        self.bytes += work.bytes;
         self.queued_bytes += work.queued_bytes();
-        match work {
-            // The caller may have gone away.
-            Work::Request {
-                leadership,
-                reply_tx,
-                ..
-            } if leadership != self.leadership => {
-                let _ = reply_tx.send(Err(leadership_changed()));
-            }
-            Work::Request {
-                cancellation,
-                reply_tx,
-                ..
-            } if cancellation.is_cancelled() => {
-                let _ = reply_tx.send(Err(cancelled()));
-            }
-            Work::Step {
-                leadership: Some(leadership),
-                reply_tx,
-                ..
-            } if leadership != self.leadership => {
-                let _ = reply_tx.send(Err(leadership_changed()));
-            }
-            Work::Request {
-                request, reply_tx, ..
-            } => {
+        if work.leadership.is_some_and(|own| own != leadership) {
+            return work.content.reject(leadership_changed());
+        }
+        if work.cancellation.is_cancelled() {
+            return work.content.reject(cancelled());
+        }
+        match work.content {
+            Content::Request(request, reply) => {
                 self.requests.push(request);
-                self.waiters.requests.push(reply_tx);
+                self.waiters.requests.push(reply);
             }
-            Work::Maintenance { task, reply_tx, .. } => {
+            Content::Task(task, reply) => {
                 self.maintenance.push(task);
-                self.waiters.maintenance.push(reply_tx);
+                self.waiters.maintenance.push(reply);
             }
-            Work::Step { step, reply_tx, .. } => {
+            Content::Step(step, reply) => {
                 self.steps.push(step);
-                self.waiters.steps.push(reply_tx);
+                self.waiters.steps.push(reply);
             }
         }
     }

@@ -90,6 +90,6 @@ pub type InDoubtCounts = Mutex<BTreeMap<GroupId, BTreeMap<GroupId, usize>>>;
 
 /// Deletes a transaction's record once the other shard knows the decision.
 pub(super) async fn forget_txn(shard: &Group, txn: TxnId) -> Result<()> {
-    let forgotten = shard.proposer.propose_step(TxnStep::Forget(txn), 0, 0);
+    let forgotten = shard.proposer.propose_step(None, TxnStep::Forget(txn), 0);
     Ok(forgotten.await?.map(drop).map_err(|why| why.reason)?)
 }

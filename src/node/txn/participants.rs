@@ -8,7 +8,6 @@ use crate::txn::finish::PreparedTxns;
 use crate::txn::plan::Denials;
 use crate::txn::step::{STEP_TIMEOUT, must_retry, unexpected_response};
 use crate::txn::transfer::Parts;
-use dfs_core::codec;
 use dfs_core::error::{Code, Error, Reason, Result};
 use dfs_core::types::Ack;
 use dfs_proto::{LockToken, LockTokens, Op, OpResult};
@@ -162,8 +161,9 @@ impl Coordinator {
             prepare.pinned_at = confirmed.await?;
         }
         let step = TxnStep::prepare(prepare, tokens);
-        let bytes = codec::encoded_len(&step);
-        let proposer = &shard.proposer;
-        (proposer.propose_step_in(Some(leadership), step, bytes, items)).await
+        shard
+            .proposer
+            .propose_step(Some(leadership), step, items)
+            .await
     }
 }

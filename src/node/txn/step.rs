@@ -143,8 +143,7 @@ impl Coordinator {
             TxnStep::AdoptSlots(ref adopted) => adopted.slots.len() + adopted.former_children.len(),
             _ => shard.commit_weight(&step)?,
         };
-        let bytes = codec::encoded_len(&step);
-        shard.proposer.propose_step(step, bytes, items).await
+        shard.proposer.propose_step(None, step, items).await
     }
 }
 

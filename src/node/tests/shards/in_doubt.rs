@@ -30,7 +30,7 @@ fn many_blocked_readers_delay_an_import_no_longer_than_one() {
         }));
         shard
             .proposer
-            .propose_step(prepare, 100, 0)
+            .propose_step(None, prepare, 0)
             .await
             .unwrap()
             .unwrap();
@@ -43,7 +43,7 @@ fn many_blocked_readers_delay_an_import_no_longer_than_one() {
         read_locked(0).await;
         let one = began.elapsed();
         let import = async {
-            // By then all readers have been polling for a while.
+            // By then all readers have been waiting for a while.
             tokio::time::sleep(one / 4).await;
             let began = Instant::now();
             drop(shard.import_guard().await);
