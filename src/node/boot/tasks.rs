@@ -37,32 +37,20 @@ use crate::storage::KeyspaceGcWorker;
 use crate::txn::reconcile::ReconcileWorker;
 use crate::txn::recovery::RecoveryWorker;
 use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
-use tokio::sync::Notify;
 
 /// Starts all background workers.
 pub(crate) fn start(node: &Arc<Node>) {
     let (runner, spawn) = (node.status.runner(), &*node.env.spawn);
-    let flushed = Arc::<Notify>::default();
-    // Set if the last flush ran out of space. The database can be full even if the disk is not.
-    let flush_out_of_space = Arc::<AtomicBool>::default();
-    runner.spawn(
-        spawn,
-        FlushWorker::new(
-            node.replicas.clone(),
-            flushed.clone(),
-            flush_out_of_space.clone(),
-        ),
-    );
-    runner.spawn(spawn, CompactionWorker::new(node.replicas.clone(), flushed));
+    runner.spawn(spawn, FlushWorker::new(node.replicas.clone()));
+    runner.spawn(spawn, CompactionWorker(node.replicas.clone()));
     runner.spawn(spawn, MaintenanceWorker::new(node.meta.clone()));
     runner.spawn(spawn, RecoveryWorker::new(node.coordinator.clone()));
     // Runs on Raft's runtime, because a late coalesced heartbeat would wake quiesced groups.
     runner.spawn(
         &*node.replicas.raft_env().spawn,
-        CoalescedHeartbeatWorker::new(node.replicas.clone()),
+        CoalescedHeartbeatWorker(node.replicas.clone()),
     );
-    runner.spawn(spawn, SplitReplicaWorker::new(node.replicas.clone()));
+    runner.spawn(spawn, SplitReplicaWorker(node.replicas.clone()));
     runner.spawn(spawn, ReconcileWorker::new(node.coordinator.clone()));
     runner.spawn(spawn, LogRepairWorker::new(node.repair.clone()));
     runner.spawn_pair(
@@ -91,10 +79,7 @@ pub(crate) fn start(node: &Arc<Node>) {
     );
     runner.spawn(spawn, RaftSnapshotSpaceWorker::new(node.placement.clone()));
     runner.spawn(spawn, LinkWorker::new(node.cluster.clone()));
-    runner.spawn(
-        spawn,
-        FreeSpaceWorker::new(node.replicas.clone(), flush_out_of_space),
-    );
+    runner.spawn(spawn, FreeSpaceWorker::new(node.replicas.clone()));
     runner.spawn(spawn, KeyspaceGcWorker::new(node.storage.clone()));
     runner.spawn(spawn, GcWorker::new(node.repair.clone()));
     runner.spawn(spawn, ReclaimWorker::new(node.replicas.clone()));

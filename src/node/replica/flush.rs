@@ -7,9 +7,8 @@ use dfs_core::limits::GIB;
 use dfs_core::types::{GroupId, LogIndex};
 use futures::future::join_all;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::Ordering;
 use std::time::Duration;
-use tokio::sync::Notify;
 
 /// Interval between checks for whether a flush is due. The memtable limit bounds what accumulates
 /// in between.
@@ -39,26 +38,17 @@ const COMPACT_ENTRIES: u64 = 10_000;
 
 /// Purges the logs after each flush, concurrently with later flushes. Purging is slow for a replica
 /// with much to apply, and only flushes bound the memory that applying uses meanwhile.
-pub(crate) struct CompactionWorker {
-    replicas: Arc<Replicas>,
-    flushed: Arc<Notify>,
-}
-
-impl CompactionWorker {
-    pub(crate) fn new(replicas: Arc<Replicas>, flushed: Arc<Notify>) -> Self {
-        Self { replicas, flushed }
-    }
-}
+pub(crate) struct CompactionWorker(pub Arc<Replicas>);
 
 impl Worker for CompactionWorker {
     const NAME: &'static str = "compaction";
 
     async fn wait(&mut self) {
-        self.flushed.notified().await;
+        self.0.flushed.notified().await;
     }
 
     async fn work(&mut self, _: &Errors) {
-        self.replicas.compact_logs().await;
+        self.0.compact_logs().await;
     }
 }
 
@@ -99,21 +89,13 @@ impl FlushTimer {
 /// Flushes the metadata when a flush is due, and then wakes the [`CompactionWorker`].
 pub(crate) struct FlushWorker {
     replicas: Arc<Replicas>,
-    flushed: Arc<Notify>,
-    flush_out_of_space: Arc<AtomicBool>,
     timer: FlushTimer,
 }
 
 impl FlushWorker {
-    pub(crate) fn new(
-        replicas: Arc<Replicas>,
-        flushed: Arc<Notify>,
-        flush_out_of_space: Arc<AtomicBool>,
-    ) -> Self {
+    pub(crate) fn new(replicas: Arc<Replicas>) -> Self {
         Self {
             replicas,
-            flushed,
-            flush_out_of_space,
             timer: FlushTimer::default(),
         }
     }
@@ -144,9 +126,11 @@ impl Worker for FlushWorker {
         }
         let done = replicas.flush_metadata().await;
         let is_full = matches!(&done, Err(error) if error.code == Code::NoSpace);
-        self.flush_out_of_space.store(is_full, Ordering::Relaxed);
+        replicas
+            .flush_out_of_space
+            .store(is_full, Ordering::Relaxed);
         match done {
-            Ok(()) => self.flushed.notify_one(),
+            Ok(()) => replicas.flushed.notify_one(),
             Err(error) => {
                 tracing::error!(
                     %error,
@@ -183,6 +167,7 @@ impl Replicas {
             .meta_store()
             .flush(&self.context.raft_env, self.storage.wal())
             .await?;
+        self.flush_out_of_space.store(false, Ordering::Relaxed);
         let took = self.env.clock.now().saturating_sub(started);
         tracing::debug!(
             records = flushed.records,

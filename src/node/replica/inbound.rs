@@ -9,7 +9,7 @@ use futures::stream::FuturesUnordered;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::oneshot;
-use tokio::time::{Instant, timeout, timeout_at};
+use tokio::time::{Instant, timeout_at};
 
 /// A Raft heartbeat that takes longer than this is left without a response. The leader waits for
 /// 60 ms and some round trips, and this must be less.
@@ -51,28 +51,31 @@ impl Replicas {
         self: &Arc<Self>,
         messages: Vec<RaftMessage>,
     ) -> Vec<Option<Bytes>> {
+        self.deliver_all(messages, FIRST_RESPONSE_TIMEOUT, RAFT_BATCH_TIMEOUT)
+            .await
+    }
+
+    /// Delivers the messages concurrently, and returns the responses that arrive in time. Both
+    /// timeouts count from the start.
+    async fn deliver_all(
+        self: &Arc<Self>,
+        messages: Vec<RaftMessage>,
+        first_timeout: Duration,
+        rest_timeout: Duration,
+    ) -> Vec<Option<Bytes>> {
         let mut responses = vec![None; messages.len()];
-        let mut deliveries = self.deliver_raft_messages(messages);
+        let mut deliveries = FuturesUnordered::new();
+        for (position, message) in messages.into_iter().enumerate() {
+            deliveries.push(async move { (position, self.deliver_raft_message(message).await) });
+        }
         let began = Instant::now();
-        let mut until = began + FIRST_RESPONSE_TIMEOUT;
+        let mut until = began + first_timeout;
         // A message still takes effect if the wait for its response is abandoned.
         while let Ok(Some((position, response))) = timeout_at(until, deliveries.next()).await {
             responses[position] = response;
-            until = began + RAFT_BATCH_TIMEOUT;
+            until = began + rest_timeout;
         }
         responses
-    }
-
-    /// Delivers the messages concurrently. Each response comes with the index of its message.
-    fn deliver_raft_messages(
-        self: &Arc<Self>,
-        messages: Vec<RaftMessage>,
-    ) -> FuturesUnordered<impl Future<Output = (usize, Option<Bytes>)> + use<>> {
-        let deliveries = messages.into_iter().enumerate().map(|(position, message)| {
-            let this = self.clone();
-            async move { (position, this.deliver_raft_message(message).await) }
-        });
-        deliveries.collect()
     }
 
     /// Delivers a batch of Raft heartbeats from one node and returns one combined response,
@@ -85,15 +88,8 @@ impl Replicas {
         let (responded, responses) = oneshot::channel();
         let this = self.clone();
         let task = async move {
-            let mut responses = vec![None; messages.len()];
-            let mut deliveries = this.deliver_raft_messages(messages);
-            let all = async {
-                while let Some((position, response)) = deliveries.next().await {
-                    responses[position] = response;
-                }
-            };
-            // A message still takes effect if the wait for its response is abandoned.
-            let _ = timeout(RAFT_HEARTBEAT_TIMEOUT, all).await;
+            let timeout = RAFT_HEARTBEAT_TIMEOUT;
+            let responses = this.deliver_all(messages, timeout, timeout).await;
             // The receiver may have given up.
             let _ = responded.send(responses);
         };

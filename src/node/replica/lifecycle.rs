@@ -52,12 +52,6 @@ impl Replicas {
         }
     }
 
-    /// Waits until a shard is split off one with a local replica, or a new replica has failed to
-    /// start.
-    pub async fn wait_for_new_replica(&self) {
-        self.context.replica_added.notified().await;
-    }
-
     /// Starts the replicas of newly split shards (rule 2).
     ///
     /// # Errors

@@ -72,6 +72,10 @@ pub struct Replicas {
     pub(super) awaited_replicas: AwaitedReplicas,
     /// This node is full and no other node could take over leadership, so users get `no_space`.
     pub(super) no_transfer_target: AtomicBool,
+    /// Notified after each background flush.
+    pub(super) flushed: Notify,
+    /// The last flush ran out of space. The database can be full even if the disk is not.
+    pub(super) flush_out_of_space: AtomicBool,
 }
 
 impl Replicas {
@@ -94,6 +98,8 @@ impl Replicas {
             lifecycle_lock: tokio::sync::Mutex::default(),
             awaited_replicas: Mutex::default(),
             no_transfer_target: AtomicBool::new(false),
+            flushed: Notify::new(),
+            flush_out_of_space: AtomicBool::new(false),
         })
     }
 

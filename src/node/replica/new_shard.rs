@@ -23,25 +23,17 @@ const LAGGING_SPLIT_WAIT: Duration = Duration::from_secs(60);
 const AWAITED_TTL: Duration = Duration::from_secs(10);
 
 /// Starts the replicas that splits create.
-pub(crate) struct SplitReplicaWorker {
-    replicas: Arc<Replicas>,
-}
-
-impl SplitReplicaWorker {
-    pub(crate) fn new(replicas: Arc<Replicas>) -> Self {
-        Self { replicas }
-    }
-}
+pub(crate) struct SplitReplicaWorker(pub Arc<Replicas>);
 
 impl Worker for SplitReplicaWorker {
     const NAME: &'static str = "split replicas";
 
     async fn wait(&mut self) {
-        self.replicas.wait_for_new_replica().await;
+        self.0.context.replica_added.notified().await;
     }
 
     async fn work(&mut self, errors: &Errors) {
-        let replicas = &self.replicas;
+        let replicas = &self.0;
         let before: Vec<GroupId> = replicas.all().into_iter().map(|(id, _)| id).collect();
         while let Err(error) = replicas.start_new_replicas().await {
             tracing::error!(%error, "cannot start the replica of a new shard; retrying");

@@ -6,38 +6,24 @@ use crate::worker::{Errors, Worker};
 use dfs_core::error::Result;
 use dfs_core::limits::RAFT_MESSAGES_MAX;
 use dfs_core::types::{GroupId, NodeId};
-use dfs_env::until_next_tick;
 use dfs_proto::{PeerResponse, call};
 use dfs_raft::Timers;
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::Duration;
 
 /// Sends coalesced heartbeats and checks quiesced followers.
-pub(crate) struct CoalescedHeartbeatWorker {
-    replicas: Arc<Replicas>,
-    interval: Duration,
-}
-
-impl CoalescedHeartbeatWorker {
-    pub(crate) fn new(replicas: Arc<Replicas>) -> Self {
-        Self {
-            replicas,
-            interval: Timers::default().coalesced_heartbeat_interval(),
-        }
-    }
-}
+pub(crate) struct CoalescedHeartbeatWorker(pub Arc<Replicas>);
 
 impl Worker for CoalescedHeartbeatWorker {
     const NAME: &'static str = "coalesced heartbeat";
 
     async fn wait(&mut self) {
-        let pause = until_next_tick(self.replicas.env.clock.now(), self.interval);
-        tokio::time::sleep(pause).await;
+        let interval = Timers::default().coalesced_heartbeat_interval();
+        self.0.env.wait_for_tick(interval).await;
     }
 
     async fn work(&mut self, _: &Errors) {
-        let replicas = &self.replicas;
+        let replicas = &self.0;
         let mut followers: BTreeMap<NodeId, Vec<GroupId>> = BTreeMap::new();
         for (group, running) in replicas.all() {
             let raft = running.raft();

@@ -7,7 +7,7 @@ use dfs_core::error::{Code, Error, Result};
 use dfs_raft::RaftGroup;
 use dfs_store::reserve::{LOW_SPACE_BYTES, SCARCE_SPACE_BYTES};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 /// Interval between free space checks. A fast disk can fill `LOW_SPACE_BYTES` in this time, so with
@@ -24,16 +24,14 @@ const LOG_SPACE_BYTES: u64 = 4 * LOW_SPACE_BYTES;
 /// Measures the free disk space, and releases or refills the reserved space.
 pub(crate) struct FreeSpaceWorker {
     replicas: Arc<Replicas>,
-    flush_out_of_space: Arc<AtomicBool>,
     /// Multiplies the poll interval.
     factor: u32,
 }
 
 impl FreeSpaceWorker {
-    pub(crate) fn new(replicas: Arc<Replicas>, flush_out_of_space: Arc<AtomicBool>) -> Self {
+    pub(crate) fn new(replicas: Arc<Replicas>) -> Self {
         Self {
             replicas,
-            flush_out_of_space,
             factor: 1,
         }
     }
@@ -51,8 +49,7 @@ impl Worker for FreeSpaceWorker {
 
     async fn work(&mut self, errors: &Errors) {
         let replicas = &self.replicas;
-        let is_low = self.flush_out_of_space.load(Ordering::Relaxed);
-        let times_low = replicas.check_free_space_with(is_low).await / LOW_SPACE_BYTES;
+        let times_low = replicas.check_free_space().await / LOW_SPACE_BYTES;
         let allowed = times_low.saturating_sub(1).clamp(1, SPACE_POLL_FACTOR_MAX);
         self.factor = u32::try_from(allowed).unwrap_or(1);
         if replicas.storage.wal().is_full()
@@ -74,12 +71,7 @@ impl Replicas {
     /// Updates the low-space state from the disk. Returns the available bytes, or 0 if they are
     /// unknown.
     pub(crate) async fn check_free_space(&self) -> u64 {
-        self.check_free_space_with(false).await
-    }
-
-    /// Like [`Self::check_free_space`]. With `is_low`, reports low space regardless of the disk,
-    /// because the metadata database is full.
-    async fn check_free_space_with(&self, is_low: bool) -> u64 {
+        let is_low = self.flush_out_of_space.load(Ordering::Relaxed);
         let Some(space) = self.storage.measure_space(is_low).await else {
             return 0;
         };
