@@ -16,6 +16,7 @@ use crate::replica::lifecycle::save_replica_list;
 use crate::replica::manager::{InactiveReplica, Replicas};
 use crate::replica::pipeline::NodeInFlight;
 use crate::replica::spool::{self, SPOOL_DIR};
+use crate::replica::state_machine::MachineContext;
 use crate::replica::transport::Transport;
 use crate::storage::Storage;
 use dfs_core::error::{Code, Error, Result};
@@ -222,25 +223,21 @@ impl Core {
             self.chunks,
             self.reserve,
         );
+        let machines = MachineContext::new(
+            raft_env,
+            self.store.clone(),
+            config.id,
+            &config.data,
+            config.limits.applied_bytes_max,
+        );
         let context = GroupContext {
             env: env.clone(),
-            raft_env,
+            machines,
             raft_runtime: raft_runtime.clone(),
-            store: self.store.clone(),
             wal: self.wal.clone(),
             transport,
             options: config.group_options(),
-            applied_bytes_max: config.limits.applied_bytes_max,
-            spool: config.data.join(SPOOL_DIR),
-            data: config.data.clone(),
-            suspects: Arc::default(),
             in_flight: NodeInFlight::default(),
-            root_changed: Arc::default(),
-            metrics: Arc::default(),
-            node: config.id,
-            replica_added: Arc::default(),
-            heartbeat_now: local.heartbeat_now.clone(),
-            on_exit: config.on_exit.clone(),
         };
         let replicas = Replicas::new(local.clone(), storage.clone(), peers.clone(), context);
         replicas.mark_inactive(self.broken, self.needs_repair);

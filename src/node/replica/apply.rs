@@ -3,7 +3,7 @@
 
 use bytes::Bytes;
 use dfs_core::error::Result;
-use dfs_core::types::{LogIndex, NodeId, Revision};
+use dfs_core::types::{GroupId, LogIndex, NodeId, Revision};
 use dfs_raft::{Committed, CommittedPayload, Reply, bootstrap_members};
 use dfs_shard::schema::keys;
 use dfs_shard::schema::payload::SplitOff;
@@ -20,6 +20,7 @@ pub(crate) const BOOTSTRAP_POSITION: LogPosition = LogPosition {
 };
 
 /// The result of applying entries.
+#[derive(Default)]
 pub(crate) struct AppliedEntries {
     /// One reply for each applied entry.
     pub replies: Vec<Reply>,
@@ -36,45 +37,50 @@ pub(crate) struct AppliedEntries {
 pub(super) fn apply_entries(
     store: &Arc<MetaStore>,
     before: ReplicaRecord,
-    (kind, node): (GroupKind, NodeId),
+    node: NodeId,
     entries: &[Committed],
     bytes_max: usize,
 ) -> Result<AppliedEntries> {
     let view = store.view(before.keyspaces)?;
-    let (changes, replies, (new, remounted)) = match kind {
-        GroupKind::Root => {
-            let (changes, replies) = apply_root(&view, entries)?;
-            (changes, replies, (Vec::new(), false))
+    let mut done = AppliedEntries::default();
+    let mut changes = Vec::new();
+    let mut splits = Vec::new();
+    let is_command = |entry: &Committed| matches!(entry.payload, CommittedPayload::Command(_));
+    if !entries.iter().any(is_command) {
+        done.replies = entries.iter().map(|_| Box::new(()) as Reply).collect();
+    } else if before.group == GroupId::ROOT {
+        (changes, done.replies) = apply_root(&view, entries)?;
+    } else {
+        let mut batch = dfs_shard::WriteBatch::new(&view)?;
+        done.replies = apply_shard(&mut batch, entries, bytes_max)?;
+        for child in batch.take_split_off() {
+            splits.push(child_replica(child, node));
         }
-        GroupKind::Shard => apply_shard(&view, entries, bytes_max)?,
-    };
+        done.has_split = !splits.is_empty();
+        done.remounted = batch.is_remounted();
+        changes = batch.finish();
+        done.rows = changes.iter().filter_map(changelog_row).collect();
+    }
     // Drop the view first, so that the old values need not be retained for it.
     drop(view);
     let mut applied = before.applied;
-    for entry in &entries[..replies.len()] {
+    for entry in &entries[..done.replies.len()] {
         applied.position = entry.position;
         if let CommittedPayload::Members(members) = &entry.payload {
             applied.members = members.clone();
         }
     }
-    let splits: Vec<SplitChild> = new
-        .into_iter()
-        .map(|new| child_replica(new, node))
-        .collect();
-    let has_split = !splits.is_empty();
-    let row = |(key, value): &Change| {
-        let is_row = kind == GroupKind::Shard && key.first() == Some(&keys::CHANGES);
-        let revision = keys::number_at(key, 1).filter(|_| is_row)?;
-        Some((Revision(revision), value.clone()?))
-    };
-    let rows = changes.iter().filter_map(row).collect();
     store.publish_split((before.group, before.replica), applied, changes, splits)?;
-    Ok(AppliedEntries {
-        replies,
-        has_split,
-        remounted,
-        rows,
-    })
+    Ok(done)
+}
+
+/// Returns the row that a change of a shard's records adds to the changelog, if any.
+fn changelog_row(change: &Change) -> Option<(Revision, Bytes)> {
+    let (key, value) = change;
+    if key.first() != Some(&keys::CHANGES) {
+        return None;
+    }
+    Some((Revision(keys::number_at(key, 1)?), value.clone()?))
 }
 
 /// Describes a newly split shard from this node's point of view.
@@ -92,19 +98,11 @@ fn child_replica(new: SplitOff, node: NodeId) -> SplitChild {
     }
 }
 
-/// The changes, the replies, the shards that were split off, and whether this shard was remounted.
-type AppliedShard = (Vec<Change>, Vec<Reply>, (Vec<SplitOff>, bool));
-
-fn apply_shard(view: &ReadView, entries: &[Committed], bytes_max: usize) -> Result<AppliedShard> {
-    let is_command = |entry: &Committed| matches!(entry.payload, CommittedPayload::Command(_));
-    if !entries.iter().any(is_command) {
-        return Ok((
-            Vec::new(),
-            entries.iter().map(|_| Box::new(()) as Reply).collect(),
-            (Vec::new(), false),
-        ));
-    }
-    let mut batch = dfs_shard::WriteBatch::new(view)?;
+fn apply_shard(
+    batch: &mut dfs_shard::WriteBatch<'_>,
+    entries: &[Committed],
+    bytes_max: usize,
+) -> Result<Vec<Reply>> {
     let mut replies = Vec::with_capacity(entries.len());
     for entry in entries {
         if batch.bytes() >= bytes_max {
@@ -112,13 +110,12 @@ fn apply_shard(view: &ReadView, entries: &[Committed], bytes_max: usize) -> Resu
         }
         replies.push(match &entry.payload {
             CommittedPayload::Command(command) => {
-                Box::new(dfs_shard::apply_bytes(&mut batch, command)?) as Reply
+                Box::new(dfs_shard::apply_bytes(batch, command)?) as Reply
             }
             CommittedPayload::Blank | CommittedPayload::Members(_) => Box::new(()) as Reply,
         });
     }
-    let new = (batch.take_split_off(), batch.is_remounted());
-    Ok((batch.finish(), replies, new))
+    Ok(replies)
 }
 
 fn apply_root(view: &ReadView, entries: &[Committed]) -> Result<(Vec<Change>, Vec<Reply>)> {
@@ -135,11 +132,4 @@ fn apply_root(view: &ReadView, entries: &[Committed]) -> Result<(Vec<Change>, Ve
         });
     }
     Ok((staged.finish(), replies))
-}
-
-/// Selects how a group's entries and records are interpreted.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum GroupKind {
-    Root,
-    Shard,
 }

@@ -150,7 +150,7 @@ impl Worker for FlushWorker {
 impl Replicas {
     /// Flushes at these thresholds instead of the node's own, as far as they are given.
     pub(crate) fn override_flush(&self, bytes: Option<usize>, after: Option<Duration>) {
-        self.storage.meta_store().override_options(bytes, after);
+        self.store().override_options(bytes, after);
     }
 
     /// Flushes the metadata, then purges the flushed part of each log where that frees something.
@@ -160,12 +160,11 @@ impl Replicas {
         Ok(())
     }
 
-    async fn flush_metadata(&self) -> Result<()> {
+    pub(super) async fn flush_metadata(&self) -> Result<()> {
         let started = self.env.clock.now();
         let flushed = self
-            .storage
-            .meta_store()
-            .flush(&self.context.raft_env, self.storage.wal())
+            .store()
+            .flush(self.raft_env(), self.storage.wal())
             .await?;
         self.flush_out_of_space.store(false, Ordering::Relaxed);
         let took = self.env.clock.now().saturating_sub(started);
@@ -202,7 +201,7 @@ impl Replicas {
             // Nothing new of this replica is flushed, and the next compaction would wait for it.
             return None;
         }
-        let (_, flushed) = self.storage.meta_store().replica(group)?;
+        let (_, flushed) = self.store().replica(group)?;
         let purged = self.storage.wal().state(group).purged;
         let purged = purged.map_or(0, |purged| purged.index.0);
         let flushed = flushed.applied.position.index.0;

@@ -2,17 +2,15 @@
 //! them. Proposals are batched into few log entries, and reads are batched behind few read
 //! barriers.
 
-use crate::local::OnExit;
+use crate::peers::Peers;
 use crate::replica::clock::{GroupClock, Leadership};
 use crate::replica::load::ShardLoad;
-use crate::replica::metrics::ReplicaMetrics;
 use crate::replica::pipeline::NodeInFlight;
 use crate::replica::proposer::Proposer;
-use crate::replica::reader::{CachedView, Reader};
-use crate::replica::state_machine::{GroupStateMachine, Notifiers};
-use crate::replica::suspects::SuspectGroups;
+use crate::replica::reader::{ReadFn, ReadResult, Reader};
+use crate::replica::state_machine::{GroupStateMachine, MachineContext};
 use dfs_core::error::{Code, Error, Result};
-use dfs_core::types::{GroupId, LogIndex, NodeId, ReadLevel, ReplicaId, ShardTime};
+use dfs_core::types::{GroupId, LogIndex, ReadLevel, ReplicaId, ShardTime};
 use dfs_env::Env;
 use dfs_proto::OpResult;
 use dfs_raft::{GroupOptions, PeerTransport, RaftGroup};
@@ -22,27 +20,30 @@ use dfs_shard::schema::keys;
 use dfs_shard::schema::steps::{Decision, TxnStep};
 use dfs_shard::state::intents::WithoutIntents;
 use dfs_store::KeyspaceRead;
-use dfs_store::meta::{MetaStore, ReadView};
+use dfs_store::meta::ReadView;
 use dfs_store::wal::Wal;
-use std::path::PathBuf;
+use futures::future::BoxFuture;
+use std::any::Any;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::runtime::Handle;
-use tokio::sync::{Mutex, Notify, RwLock, RwLockReadGuard};
+use tokio::sync::{Mutex, RwLock, RwLockReadGuard};
+use tokio::time::Instant;
 
-/// Delay before a new leader retries initializing the group's clock.
-const CLOCK_RETRY_INTERVAL: Duration = Duration::from_millis(100);
-/// Interval and maximum number of polls for another shard's commit decision, and the number of
-/// polls after which the reader blocks new imports until it has finished.
-const DECISION_POLL_INTERVAL: Duration = Duration::from_millis(2);
-const DECISION_POLLS_MAX: u32 = 100;
-const POLLS_BEFORE_BLOCKING: u32 = 5;
+/// How long a read waits for another shard's commit decision, plus some round trips.
+const DECISION_WAIT: Duration = Duration::from_millis(300);
+/// A read that has waited this long for decisions blocks new imports until it has finished.
+const BLOCK_IMPORTS_AFTER: Duration = Duration::from_millis(10);
+/// Interval at which a follower asks for a new read index meanwhile. That shows the decision sooner
+/// than the leader's commit notifications do.
+const READ_INDEX_INTERVAL: Duration = Duration::from_millis(2);
 /// Committing a prepared transaction has no extra weight up to this record size. A larger one
 /// counts as its size divided by the minimum size of an operation.
 const SMALL_TXN_BYTES: usize = 8 << 10;
 const OPERATION_BYTES: usize = 64;
-/// The wait for leadership is restarted after this long.
-const LEADER_WAIT: Duration = Duration::from_secs(3_600);
+
+/// A read of names, which can be repeated.
+type NamesFn = Arc<dyn Fn(&dyn KeyspaceRead) -> ReadResult + Send + Sync>;
 
 /// The components of one running shard, shared by all request handlers of the node.
 pub struct Group {
@@ -53,6 +54,7 @@ pub struct Group {
     /// The shard's load, measured while this replica is the leader.
     pub load: ShardLoad,
     reader: Reader,
+    peers: Arc<Peers>,
     /// Held shared while an entry is imported from another shard. A starved reader takes it
     /// exclusively to block further imports.
     import_lock: RwLock<()>,
@@ -61,41 +63,18 @@ pub struct Group {
 }
 
 /// The node resources that a group needs.
-#[derive(Clone)]
 pub struct GroupContext {
     /// Runs the group's tasks, together with the request handlers.
     pub env: Env,
-    /// Runs the Raft cores and timers, which must never wait for other work.
-    pub raft_env: Env,
-    /// The runtime of `raft_env`.
+    pub machines: Arc<MachineContext>,
+    /// The runtime of [`MachineContext::raft_env`].
     pub raft_runtime: Handle,
-    pub store: Arc<MetaStore>,
     pub wal: Arc<Wal>,
     pub transport: Arc<dyn PeerTransport>,
     /// The timers and limits of every Raft replica.
     pub options: GroupOptions,
-    /// Staged changes are published once they reach this many bytes.
-    pub applied_bytes_max: usize,
-    /// Directory in which Raft snapshots are spooled.
-    pub spool: PathBuf,
-    /// The node's data directory.
-    pub data: PathBuf,
-    /// Groups whose records were found corrupt.
-    pub suspects: Arc<SuspectGroups>,
     /// Number of in-flight entries proposed by local replicas.
     pub in_flight: NodeInFlight,
-    /// Notified when the records of the local root replica change.
-    pub root_changed: Arc<Notify>,
-    pub metrics: Arc<ReplicaMetrics>,
-    /// This node.
-    pub node: NodeId,
-    /// Notified when a shard is split off one that has a local replica.
-    pub replica_added: Arc<Notify>,
-    /// Notified when a local replica becomes leader, because its group counts as leaderless until
-    /// the node's next heartbeat.
-    pub heartbeat_now: Arc<Notify>,
-    /// Called when a replica has stopped and cannot be replaced.
-    pub on_exit: OnExit,
 }
 
 impl GroupContext {
@@ -108,7 +87,7 @@ impl GroupContext {
     ) -> Result<Arc<RaftGroup>> {
         self.limit_startup_replay(id);
         let started = RaftGroup::start(
-            self.raft_env.clone(),
+            self.machines.raft_env.clone(),
             id,
             replica,
             self.wal.clone(),
@@ -128,36 +107,17 @@ impl GroupContext {
     /// memory. A replica that would exceed the limit forgets its commit index, and catches up when
     /// a leader sends it again.
     fn limit_startup_replay(&self, id: GroupId) {
-        let Some((record, _)) = self.store.replica(id) else {
+        let store = &self.machines.store;
+        let Some((record, _)) = store.replica(id) else {
             return;
         };
         let at = record.applied.position;
         let replay_bytes = self.wal.bytes_after(id, at.index);
-        let total_bytes = replay_bytes.saturating_add(self.store.active_bytes() as u64);
-        if replay_bytes > 0
-            && at.index > LogIndex(0)
-            && total_bytes > self.store.options().bytes as u64
+        let total_bytes = replay_bytes.saturating_add(store.active_bytes() as u64);
+        if replay_bytes > 0 && at.index > LogIndex(0) && total_bytes > store.options().bytes as u64
         {
             RaftGroup::reset_committed(&self.wal, id, at);
         }
-    }
-
-    fn new_state_machine(&self, id: GroupId) -> Result<Arc<GroupStateMachine>> {
-        let (env, store) = (self.raft_env.clone(), self.store.clone());
-        let notifiers = Notifiers {
-            suspects: self.suspects.clone(),
-            root_changed: self.root_changed.clone(),
-            replica_added: self.replica_added.clone(),
-            metrics: self.metrics.clone(),
-        };
-        GroupStateMachine::new(
-            env,
-            store,
-            (id, self.node),
-            &self.spool,
-            notifiers,
-            self.applied_bytes_max,
-        )
     }
 }
 
@@ -165,43 +125,31 @@ impl Group {
     /// Starts a replica that already exists in the store and the log.
     pub async fn start(
         context: &GroupContext,
+        peers: Arc<Peers>,
         id: GroupId,
         replica: ReplicaId,
     ) -> Result<Arc<Group>> {
-        let machine = context.new_state_machine(id)?;
+        let machine = GroupStateMachine::new(context.machines.clone(), id)?;
         let raft = context.start_raft(id, replica, machine.clone()).await?;
-        let (env, store) = (&context.env, context.store.clone());
         let proposer = Proposer::start(
-            env,
+            &context.env,
             raft.clone(),
             machine.clone(),
-            store,
+            context.machines.store.clone(),
             &context.in_flight,
         );
         let reader = Reader::start(&context.env, raft.clone(), machine.clone());
-        let group = Arc::new(Group {
+        Ok(Arc::new(Group {
             id,
             raft,
             machine,
             proposer,
             load: ShardLoad::default(),
             reader,
+            peers,
             import_lock: RwLock::default(),
             blocking_reader: Mutex::default(),
-        });
-        let handle = group.clone();
-        let init_clock = move |leadership| {
-            let handle = handle.clone();
-            async move { handle.init_clock(leadership).await }
-        };
-        let watcher = watch_leadership(
-            group.raft.clone(),
-            context.heartbeat_now.clone(),
-            context.metrics.clone(),
-            init_clock,
-        );
-        context.env.spawn.spawn("shard time", Box::pin(watcher));
-        Ok(group)
+        }))
     }
 
     /// Initializes the shard's clock from its state, for a new leadership.
@@ -251,8 +199,15 @@ impl Group {
         level: ReadLevel,
         read: impl FnOnce(&ReadView) -> Result<T> + Send + 'static,
     ) -> Result<T> {
-        let result = self.reader.read(level, |it| read(&it.view)).await;
-        result.map_err(|error| self.handle_read_error(error))
+        let read: ReadFn = Box::new(|cached| read(&cached.view).map(erase));
+        self.read_erased(level, read).await.map(downcast)
+    }
+
+    fn read_erased(&self, level: ReadLevel, read: ReadFn) -> BoxFuture<'_, ReadResult> {
+        Box::pin(async move {
+            let result = self.reader.read(level, read).await.flatten();
+            result.map_err(|error| self.handle_read_error(error))
+        })
     }
 
     /// Like [`read`](Self::read), for names that a pending cross-shard transaction may have locked:
@@ -266,73 +221,81 @@ impl Group {
         level: ReadLevel,
         read: impl Fn(&dyn KeyspaceRead) -> Result<T> + Send + Sync + 'static,
     ) -> Result<T> {
-        let newest = !matches!(level, ReadLevel::Stale | ReadLevel::Since(_));
-        let read = Arc::new(move |view: &dyn KeyspaceRead| {
-            Ok(match newest {
-                true => read(view),
-                false => read(&WithoutIntents(view)),
-            })
-        });
-        let first = read.clone();
-        let first = move |view: &CachedView| first(view);
-        let found = self.reader.read(level, first).await;
-        let found = match found.map_err(|error| self.handle_read_error(error))? {
-            // Boxed: few reads wait, but every read would reserve the memory for it.
-            Err(error) if error.code == Code::Busy => {
-                Box::pin(self.read_decided(level, read)).await
-            }
-            found => found.map_err(|error| self.handle_read_error(error)),
-        };
-        let is_transient =
-            |error: &Error| error.code == Code::Unavailable || error.code.is_retryable();
-        if level != ReadLevel::Linearizable && !found.as_ref().is_err_and(is_transient) {
-            let role = match self.raft.is_leader() {
-                true => "leader",
-                false => "follower",
+        let read: NamesFn = Arc::new(move |view| read(view).map(erase));
+        self.read_names_erased(level, read).await.map(downcast)
+    }
+
+    fn read_names_erased(&self, level: ReadLevel, read: NamesFn) -> BoxFuture<'_, ReadResult> {
+        Box::pin(async move {
+            let found = match self.read_names_once(level, read.clone()).await {
+                // Boxed: few reads wait, but every read would reserve the memory for it.
+                Ok(Err(error)) if error.code == Code::Busy => {
+                    Box::pin(self.read_decided(level, read)).await
+                }
+                found => found.flatten(),
             };
-            let labels = [("level", level.name()), ("role", role)];
-            self.machine.metrics().reads.get_or_create(&labels).inc();
-        }
-        found
+            let found = found.map_err(|error| self.handle_read_error(error));
+            let is_transient =
+                |error: &Error| error.code == Code::Unavailable || error.code.is_retryable();
+            if level != ReadLevel::Linearizable && !found.as_ref().is_err_and(is_transient) {
+                let role = if self.raft.is_leader() {
+                    "leader"
+                } else {
+                    "follower"
+                };
+                let labels = [("level", level.name()), ("role", role)];
+                self.machine.metrics().reads.get_or_create(&labels).inc();
+            }
+            found
+        })
     }
 
-    /// Returns whether a read at this level needs no other replica.
-    pub fn can_serve_alone(&self, level: ReadLevel) -> bool {
-        self.reader.can_serve_alone(level)
+    async fn read_names_once(&self, level: ReadLevel, read: NamesFn) -> Result<ReadResult> {
+        let read: ReadFn = Box::new(move |view| match level {
+            ReadLevel::Stale | ReadLevel::Since(_) => read(&WithoutIntents(view)),
+            _ => read(view),
+        });
+        self.reader.read(level, read).await
     }
 
-    /// Retries the read until it meets no pending transaction.
-    async fn read_decided<T: Send + 'static>(
-        &self,
-        level: ReadLevel,
-        read: Arc<impl Fn(&dyn KeyspaceRead) -> Result<Result<T>> + Send + Sync + 'static>,
-    ) -> Result<T> {
-        // A new read index shows the decision sooner than the leader's commit notifications do.
+    /// Repeats the read after each change of the shard, until it meets no pending transaction.
+    async fn read_decided(&self, level: ReadLevel, read: NamesFn) -> ReadResult {
         let level = match level {
             ReadLevel::BoundedSince { .. } => ReadLevel::Follower,
             level => level,
         };
-        let (mut tries, mut guards) = (0, None);
+        let block_at = Instant::now() + BLOCK_IMPORTS_AFTER;
+        let deadline = block_at + self.peers.with_round_trips(DECISION_WAIT);
+        let mut guards = None;
         loop {
-            tries += 1;
+            let now = Instant::now();
             // Only one reader blocks imports: each reader queued on the lock would block them for
             // as long again.
-            if tries >= POLLS_BEFORE_BLOCKING
+            if now >= block_at
                 && guards.is_none()
                 && let Ok(blocking) = self.blocking_reader.try_lock()
             {
                 guards = Some((blocking, self.import_lock.write().await));
             }
-            tokio::time::sleep(DECISION_POLL_INTERVAL).await;
-            let read = read.clone();
-            match self.read(level, move |view| read(view)).await? {
-                Err(error) if error.code == Code::Busy && tries < DECISION_POLLS_MAX => {}
-                found => {
-                    drop(guards);
-                    return found.map_err(|error| self.handle_read_error(error));
-                }
+            let retry_at = if level == ReadLevel::Follower && !self.raft.is_leader() {
+                now + READ_INDEX_INTERVAL
+            } else if now < block_at {
+                block_at
+            } else {
+                deadline
+            };
+            let changed = self.machine.next_change(retry_at);
+            match self.read_names_once(level, read.clone()).await? {
+                Err(error) if error.code == Code::Busy && Instant::now() < deadline => {}
+                found => return found,
             }
+            changed.await;
         }
+    }
+
+    /// Returns whether a read at this level needs no other replica.
+    pub fn can_serve_alone(&self, level: ReadLevel) -> bool {
+        self.reader.can_serve_alone(level)
     }
 
     /// Returns the guard to hold while importing an entry: see [`read_names`](Self::read_names).
@@ -372,38 +335,12 @@ fn handle_read_error(raft: &RaftGroup, machine: &GroupStateMachine, error: Error
     }
 }
 
-/// Each time this replica becomes leader, triggers a node heartbeat and calls the clock
-/// initializer. Returns when the replica stops.
-async fn watch_leadership<F: Future<Output = Result<()>>>(
-    raft: Arc<RaftGroup>,
-    heartbeat_now: Arc<Notify>,
-    metrics: Arc<ReplicaMetrics>,
-    init_clock: impl Fn(Leadership) -> F,
-) {
-    loop {
-        if raft.wait_leader(LEADER_WAIT).await.is_err() {
-            if raft.has_stopped() {
-                return;
-            }
-            continue;
-        }
-        let term = raft.term();
-        metrics.leaderships.inc();
-        heartbeat_now.notify_one();
-        while raft.is_leader() {
-            match init_clock(Leadership { term }).await {
-                Ok(()) => break,
-                // The group's time stands still meanwhile; leadership may already be lost.
-                Err(error) => {
-                    tracing::debug!(%error, "cannot initialize the group's clock yet");
-                    tokio::time::sleep(CLOCK_RETRY_INTERVAL).await;
-                }
-            }
-        }
-        // A later term of this replica is a new leadership: another replica may have led in
-        // between.
-        raft.wait_leadership_lost(term).await;
-    }
+fn erase<T: Send + 'static>(value: T) -> Box<dyn Any + Send> {
+    Box::new(value)
+}
+
+fn downcast<T: 'static>(value: Box<dyn Any + Send>) -> T {
+    *value.downcast().expect("a read returns its own type")
 }
 
 /// Handle to the root group. Its commands are few and small, so they are not batched.
@@ -417,29 +354,17 @@ impl RootGroup {
     /// Starts the root replica, which already exists in the store and the log.
     pub async fn start(context: &GroupContext, replica: ReplicaId) -> Result<Arc<RootGroup>> {
         let id = GroupId::ROOT;
-        let machine = context.new_state_machine(id)?;
+        let machine = GroupStateMachine::new(context.machines.clone(), id)?;
         let raft = context.start_raft(id, replica, machine.clone()).await?;
-        let group = Arc::new(RootGroup {
+        Ok(Arc::new(RootGroup {
             raft,
             machine,
             clock: GroupClock::new(&context.env),
-        });
-        let handle = group.clone();
-        let init_clock = move |leadership| {
-            let handle = handle.clone();
-            async move { handle.init_clock(leadership).await }
-        };
-        let watcher = watch_leadership(
-            group.raft.clone(),
-            context.heartbeat_now.clone(),
-            context.metrics.clone(),
-            init_clock,
-        );
-        context.env.spawn.spawn("root time", Box::pin(watcher));
-        Ok(group)
+        }))
     }
 
-    async fn init_clock(&self, leadership: Leadership) -> Result<()> {
+    /// Initializes the group's clock from its state, for a new leadership.
+    pub async fn init_clock(&self, leadership: Leadership) -> Result<()> {
         self.raft.read_barrier().await?;
         let cluster = self.read(|view| dfs_root::cluster(view))?;
         self.clock.begin(leadership, cluster.time);
@@ -484,7 +409,7 @@ impl RootGroup {
         let term = self.raft.term();
         let time = self.clock.now(Leadership { term }).unwrap_or(ShardTime(0));
         let entry = dfs_raft::Command::encode(&RootEntry { time, command });
-        let began = tokio::time::Instant::now();
+        let began = Instant::now();
         let reply = self.raft.propose_in_term(term, entry).await;
         (self.machine.metrics()).record_proposal(began.elapsed(), reply.is_ok());
         *reply?

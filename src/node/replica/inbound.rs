@@ -93,7 +93,7 @@ impl Replicas {
             // The receiver may have given up.
             let _ = responded.send(responses);
         };
-        (self.context.raft_env.spawn).spawn("heartbeats", Box::pin(task));
+        self.raft_env().spawn.spawn("heartbeats", Box::pin(task));
         let stopping = |_| Error::unavailable("the node is stopping");
         Ok(PeerResponse::Raft(responses.await.map_err(stopping)?))
     }

@@ -6,9 +6,10 @@
 //!    durable before its state is dropped.
 //! 3. A new replica's id is higher than every id that the node ever had for that group.
 
+use crate::replica::clock::Leadership;
 use crate::replica::handle::{Group, RootGroup};
 use crate::replica::manager::{InactiveReplica, Replicas, RunningReplica};
-use crate::replica::state_machine::header::tree_root;
+use crate::replica::state_machine::tree_root;
 use dfs_core::error::{Code, Error, Result};
 use dfs_core::types::{GroupId, ReplicaId};
 use dfs_env::Env;
@@ -16,12 +17,17 @@ use dfs_raft::RaftGroup;
 use dfs_store::meta::{MetaStore, ReplicaRecord};
 use dfs_store::replica_list::{self, NewestReplica, ReplicaList};
 use futures::future::BoxFuture;
-use parking_lot::RwLock;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::path::Path;
 use std::pin::pin;
 use std::sync::Arc;
+use std::time::Duration;
 use tokio::sync::MutexGuard;
+
+/// Delay before a new leader retries initializing the group's clock.
+const CLOCK_RETRY_INTERVAL: Duration = Duration::from_millis(100);
+/// The wait for leadership is restarted after this long.
+const LEADER_WAIT: Duration = Duration::from_secs(3_600);
 
 impl Replicas {
     /// Starts every replica in the store. In the given groups, which have other replicas, a replica
@@ -30,9 +36,8 @@ impl Replicas {
     /// # Errors
     /// `corrupt` if a log and its state are inconsistent.
     pub async fn start_all(self: &Arc<Self>, replicated: &BTreeSet<GroupId>) -> Result<()> {
-        for record in self.context.store.replicas() {
-            let held = |held: &RwLock<BTreeMap<_, _>>| held.read().contains_key(&record.group);
-            if held(&self.broken) || held(&self.awaiting_repair) {
+        for record in self.store().replicas() {
+            if self.is_inactive(record.group) {
                 continue;
             }
             let (group, replica) = (record.group, record.replica);
@@ -58,18 +63,14 @@ impl Replicas {
     /// As `start_all`; `no_space` if the flush has no disk space.
     pub async fn start_new_replicas(self: &Arc<Self>) -> Result<()> {
         let _guard = self.lifecycle_lock.lock().await;
-        let is_new = |group: &GroupId| {
-            let held = |held: &RwLock<BTreeMap<_, _>>| held.read().contains_key(group);
-            self.running(*group).is_none() && !held(&self.broken) && !held(&self.awaiting_repair)
-        };
-        let all = self.context.store.replicas().into_iter();
+        let is_new = |group| self.running(group).is_none() && !self.is_inactive(group);
+        let all = self.store().replicas().into_iter();
         let all = all.filter(|record| !self.is_set_aside(record.group, record.replica));
-        let new: Vec<_> = all.filter(|record| is_new(&record.group)).collect();
+        let new: Vec<_> = all.filter(|record| is_new(record.group)).collect();
         if new.is_empty() {
             return Ok(());
         }
-        let context = &self.context;
-        context.store.flush(&context.raft_env, &context.wal).await?;
+        self.flush_metadata().await?;
         // List them before they have logs: if the database is lost, every replica that may have
         // voted must be reported.
         self.save_replica_list(None).await?;
@@ -135,9 +136,9 @@ impl Replicas {
         group: GroupId,
         replica: ReplicaId,
     ) -> Result<()> {
-        let (context, suspects) = (&self.context, self.suspects());
-        if let Some((record, _)) = context.store.replica(group) {
-            RaftGroup::reset_committed(&context.wal, group, record.applied.position);
+        let suspects = self.suspects();
+        if let Some((record, _)) = self.store().replica(group) {
+            RaftGroup::reset_committed(self.storage.wal(), group, record.applied.position);
         }
         if suspects.is_repair_pending(group) {
             // Clear the report from while the replica was not running, so that the next one
@@ -155,12 +156,45 @@ impl Replicas {
         }
         let running = match group {
             GroupId::ROOT => RunningReplica::Root(RootGroup::start(&self.context, replica).await?),
-            _ => RunningReplica::Shard(Group::start(&self.context, group, replica).await?),
+            _ => RunningReplica::Shard(
+                Group::start(&self.context, self.peers.clone(), group, replica).await?,
+            ),
         };
         self.running.write().insert(group, running.clone());
+        self.started.notify_waiters();
+        let watch = self.clone().watch_leadership(running.clone());
+        self.env.spawn.spawn("leadership", Box::pin(watch));
         let watch = self.clone().supervise(group, running);
-        self.context.env.spawn.spawn("group watch", watch);
+        self.env.spawn.spawn("group watch", watch);
         Ok(())
+    }
+
+    /// Each time the replica becomes leader, starts the group's clock and triggers a node heartbeat,
+    /// because the group counts as leaderless until then. Returns when the replica stops.
+    async fn watch_leadership(self: Arc<Self>, running: RunningReplica) {
+        let raft = running.raft();
+        while !raft.has_stopped() {
+            if raft.wait_leader(LEADER_WAIT).await.is_err() {
+                continue;
+            }
+            let term = raft.term();
+            self.metrics().leaderships.inc();
+            self.local.heartbeat_now.notify_one();
+            while raft.is_leader() {
+                let started = match &running {
+                    RunningReplica::Root(root) => root.init_clock(Leadership { term }).await,
+                    RunningReplica::Shard(shard) => shard.init_clock(Leadership { term }).await,
+                };
+                let Err(error) = started else { break };
+                // The group's time stands still meanwhile; leadership may already be lost.
+                tracing::debug!(%error, "cannot initialize the group's clock yet");
+                tokio::time::sleep(CLOCK_RETRY_INTERVAL).await;
+            }
+            // A later term of this replica is a new leadership: another replica may have led in
+            // between.
+            raft.wait_leadership_lost(term).await;
+            running.machine().wake_readers();
+        }
     }
 
     /// Supervises a replica, so that a stopped one never appears alive. A corrupt replica that
@@ -197,7 +231,7 @@ impl Replicas {
             let hint = "see the log for the cause; restart the node and run `dfs fsck` to check for \
                  corruption";
             let why = format!("group {group} has stopped ({})", error.message);
-            (self.context.on_exit)(&Error::new(error.code, why).hint(hint));
+            (self.local.on_exit)(&Error::new(error.code, why).hint(hint));
         })
     }
 
@@ -239,7 +273,7 @@ impl Replicas {
         replaces: Option<ReplicaId>,
     ) -> Result<()> {
         let _guard = self.lifecycle_lock.lock().await;
-        let store = &self.context.store;
+        let store = self.store();
         let known = self.local_replica_id(group);
         if known == Some(replica) {
             return self.save_replica_list(None).await;
@@ -263,8 +297,8 @@ impl Replicas {
             Some(_) => self.destroy(group).await?,
             None => {}
         }
-        store.add_empty(&self.context.env, group, replica).await?;
-        let start_later = |_: &Error| self.context.replica_added.notify_one();
+        store.add_empty(&self.env, group, replica).await?;
+        let start_later = |_: &Error| self.context.machines.replica_added.notify_one();
         // Same order as in `start_new_replicas`, which resumes the work if this fails.
         self.save_replica_list(None)
             .await
@@ -276,15 +310,8 @@ impl Replicas {
     /// Saves the replica list outside the database, marking the replica of the given group, if any,
     /// as gone.
     pub(crate) async fn save_replica_list(&self, removing: Option<GroupId>) -> Result<()> {
-        let (context, broken) = (&self.context, self.broken());
-        save_replica_list(
-            &context.env,
-            &context.data,
-            &context.store,
-            &broken,
-            removing,
-        )
-        .await
+        let broken = self.broken();
+        save_replica_list(&self.env, &self.local.data, self.store(), &broken, removing).await
     }
 
     /// Stops and removes a replica that its group has confirmed is not a member. Does nothing if
@@ -318,22 +345,21 @@ impl Replicas {
     /// harmless.
     async fn try_destroy(&self, group: GroupId) -> Result<()> {
         self.save_if_set_aside(group).await?;
-        let context = &self.context;
         let shares_keyspace =
             |(record, _): (ReplicaRecord, _)| record.keyspaces.tree != record.keyspaces.own;
-        if context.store.replica(group).is_some_and(shares_keyspace) {
+        if self.store().replica(group).is_some_and(shares_keyspace) {
             // The split that separates this tree from the other replica's must be on disk before
             // the tree is deleted.
-            context.store.flush(&context.raft_env, &context.wal).await?;
+            self.flush_metadata().await?;
         }
         let running = self.running.write().remove(&group);
-        if let Some(running) = running {
+        if let Some(running) = &running {
             running.raft().shutdown().await?;
         }
-        let env = &self.context.env;
+        let env = &self.env;
         // Update the replica list first: a listed replica that is missing counts as lost.
         self.save_replica_list(Some(group)).await?;
-        let store = &self.context.store;
+        let store = self.store();
         match (store.replica(group), self.local_replica_id(group)) {
             (None, Some(lost)) => store.write_tombstone(env, group, lost).await?,
             _ => {
@@ -341,9 +367,12 @@ impl Replicas {
                 store.remove_replica(env, group, root).await?;
             }
         }
+        if let Some(running) = running {
+            running.machine().wake_readers();
+        }
         self.context.wal.remove_group(group).await?;
         self.broken.write().remove(&group);
-        self.context.suspects.clear(group);
+        self.suspects().clear(group);
         self.awaiting_repair.write().remove(&group);
         tracing::info!(%group, "a replica was removed from this node");
         Ok(())

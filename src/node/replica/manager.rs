@@ -9,9 +9,10 @@ use crate::replica::suspects::SuspectGroups;
 use crate::storage::Storage;
 use dfs_core::error::{Code, Error, Result};
 use dfs_core::types::{DfsPath, GroupId, ReplicaId};
-use dfs_env::Env;
+use dfs_env::{Env, wait_until};
 use dfs_raft::RaftGroup;
 use dfs_shard::read::strip_shard_prefix;
+use dfs_store::meta::MetaStore;
 use parking_lot::{Mutex, RwLock};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -60,6 +61,8 @@ pub struct Replicas {
     pub(super) peers: Arc<Peers>,
     pub(super) context: GroupContext,
     pub(super) running: RwLock<BTreeMap<GroupId, RunningReplica>>,
+    /// Notified when a replica is added to `running`.
+    pub(super) started: Notify,
     /// Unusable replicas, with the reason.
     pub(super) broken: RwLock<BTreeMap<GroupId, (ReplicaId, String)>>,
     /// Replicas that cannot be opened until their log is repaired, with what they are waiting for.
@@ -92,6 +95,7 @@ impl Replicas {
             peers,
             context,
             running: RwLock::default(),
+            started: Notify::new(),
             broken: RwLock::default(),
             awaiting_repair: RwLock::default(),
             recovery: RwLock::default(),
@@ -105,22 +109,36 @@ impl Replicas {
 
     /// Returns the environment of Raft and the log; applies and flushes use its threads.
     pub(crate) fn raft_env(&self) -> &Env {
-        &self.context.raft_env
+        &self.context.machines.raft_env
+    }
+
+    pub(super) fn store(&self) -> &Arc<MetaStore> {
+        self.storage.meta_store()
     }
 
     /// Returns the groups in whose local records a read found corruption.
-    pub fn suspects(&self) -> &Arc<SuspectGroups> {
-        &self.context.suspects
+    pub fn suspects(&self) -> &SuspectGroups {
+        &self.context.machines.suspects
     }
 
     /// Returns the signal that is notified when the local root replica's records change.
     pub fn root_changed(&self) -> &Notify {
-        &self.context.root_changed
+        &self.context.machines.root_changed
     }
 
     /// Returns the running local replica of a group.
     pub fn running(&self, group: GroupId) -> Option<RunningReplica> {
         self.running.read().get(&group).cloned()
+    }
+
+    /// Waits until a local replica of the group is running.
+    pub async fn wait_running(&self, group: GroupId) {
+        wait_until(&self.started, || self.running(group).is_some()).await;
+    }
+
+    /// Returns true if the group's replica is broken or waits for log repair.
+    pub(super) fn is_inactive(&self, group: GroupId) -> bool {
+        self.broken.read().contains_key(&group) || self.awaiting_repair.read().contains_key(&group)
     }
 
     /// Marks a replica for replacement. It may never have started, have stopped, or keep voting
@@ -233,7 +251,7 @@ impl Replicas {
 
     /// Returns the instruments of the local replicas.
     pub fn metrics(&self) -> &ReplicaMetrics {
-        &self.context.metrics
+        &self.context.machines.metrics
     }
 
     /// Returns the local replica of a shard, if there is one.
@@ -254,7 +272,7 @@ impl Replicas {
     /// Returns the id of this node's replica of a group, even if it is not running or its metadata
     /// was lost.
     pub fn local_replica_id(&self, group: GroupId) -> Option<ReplicaId> {
-        match self.context.store.replica(group) {
+        match self.store().replica(group) {
             Some((record, _)) => Some(record.replica),
             None => self.broken.read().get(&group).map(|(lost, _)| *lost),
         }
@@ -262,7 +280,7 @@ impl Replicas {
 
     /// Returns true if a tombstone covers this replica: the node has removed it.
     pub fn is_tombstoned(&self, group: GroupId, replica: ReplicaId) -> bool {
-        let tombstone = self.context.store.tombstone(group);
+        let tombstone = self.store().tombstone(group);
         self.local_replica_id(group) != Some(replica)
             && tombstone.is_ok_and(|highest| highest >= Some(replica))
     }

@@ -29,7 +29,7 @@ impl Worker for SplitReplicaWorker {
     const NAME: &'static str = "split replicas";
 
     async fn wait(&mut self) {
-        self.0.context.replica_added.notified().await;
+        self.0.context.machines.replica_added.notified().await;
     }
 
     async fn work(&mut self, errors: &Errors) {

@@ -14,6 +14,7 @@ use dfs_env::Env;
 use dfs_raft::RaftGroup;
 use dfs_store::meta::ReadView;
 use dfs_store::{KeyspaceRead, VisitRecord};
+use std::any::Any;
 use std::cell::RefCell;
 use std::sync::Arc;
 use std::time::Duration;
@@ -32,9 +33,16 @@ const BATCHES_MAX: usize = 3;
 /// each. Lookups scan them.
 const CACHED_RECORDS_MAX: usize = 48;
 
-/// Performs a read, and returns a closure that delivers its result.
-type Job<V = CachedView> = Box<dyn FnOnce(Result<&V>) -> Delivery + Send>;
-type Delivery = Box<dyn FnOnce() + Send>;
+/// The result of a read. Its type is erased, so that the code around reads is compiled only once.
+pub type ReadResult = Result<Box<dyn Any + Send>>;
+/// Performs a read.
+pub type ReadFn<V = CachedView> = Box<dyn FnOnce(&V) -> ReadResult + Send>;
+
+/// A queued read.
+struct Job<V = CachedView> {
+    read: ReadFn<V>,
+    reply: oneshot::Sender<Result<ReadResult>>,
+}
 
 /// Maximum number of concurrent stale reads, which must leave threads for the other reads.
 const STALE_MAX: usize = 2;
@@ -78,12 +86,8 @@ impl Reader {
     ///
     /// # Errors
     /// `busy` if too many reads are queued; `redirect` if the replica is behind the index that
-    /// `level` requires; any error of the barrier or of the read.
-    pub async fn read<T: Send + 'static>(
-        &self,
-        level: ReadLevel,
-        read: impl FnOnce(&CachedView) -> Result<T> + Send + 'static,
-    ) -> Result<T> {
+    /// `level` requires; any error of the barrier. An error of the read itself is the inner one.
+    pub async fn read(&self, level: ReadLevel, read: ReadFn) -> Result<ReadResult> {
         if let ReadLevel::Stale | ReadLevel::Since(_) = level {
             let _queued = self.waiting.try_acquire().map_err(|_| too_many())?;
             if let ReadLevel::Since(since) = level {
@@ -99,7 +103,7 @@ impl Reader {
             let read = move || {
                 // The read runs on if its caller is dropped, so it holds the permit itself.
                 let _running = running;
-                read(&CachedView::new(machine.view()?, 1))
+                Ok(read(&CachedView::new(machine.view()?, 1)))
             };
             return self.env.run_blocking(read).await;
         }
@@ -111,17 +115,8 @@ impl Reader {
                 &self.ready
             }
         };
-        let (send, receive) = oneshot::channel();
-        let job: Job = Box::new(move |view| {
-            if send.is_closed() {
-                return Box::new(|| ());
-            }
-            let result = view.and_then(read);
-            Box::new(move || {
-                // The caller may have given up.
-                let _ = send.send(result);
-            })
-        });
+        let (reply, receive) = oneshot::channel();
+        let job = Job { read, reply };
         queue.try_send(job).map_err(|_| too_many())?;
         receive
             .await
@@ -247,21 +242,33 @@ async fn serve(
 /// Runs the reads in sequence and delivers their results together, so that the callers wake and
 /// send together. Long reads are delivered in several parts, and get a newer view once it is too old.
 fn run_batch<V>(jobs: Vec<Job<V>>, open: impl Fn() -> Result<V>, now: impl Fn() -> Duration) {
-    let (mut view, mut opened) = (open(), now());
-    let mut deliveries: Vec<Delivery> = Vec::with_capacity(jobs.len());
+    let mut view = open();
+    let mut opened = now();
     let mut delivered = opened;
+    let mut results = Vec::with_capacity(jobs.len());
     for job in jobs {
         let time = now();
         if time.saturating_sub(delivered) >= DELIVER_AFTER {
-            deliveries.drain(..).for_each(|deliver| deliver());
+            deliver(&mut results);
             delivered = time;
         }
         if time.saturating_sub(opened) >= READ_VIEW_AGE_MAX {
-            (view, opened) = (open(), now());
+            view = open();
+            opened = now();
         }
-        deliveries.push(job(view.as_ref().map_err(Clone::clone)));
+        if !job.reply.is_closed() {
+            let result = view.as_ref().map(job.read).map_err(Clone::clone);
+            results.push((job.reply, result));
+        }
     }
-    deliveries.into_iter().for_each(|deliver| deliver());
+    deliver(&mut results);
+}
+
+fn deliver<T>(results: &mut Vec<(oneshot::Sender<T>, T)>) {
+    for (reply, result) in results.drain(..) {
+        // The caller may have given up.
+        let _ = reply.send(result);
+    }
 }
 
 #[cfg(test)]
@@ -299,14 +306,25 @@ mod tests {
     #[test]
     fn long_reads_refresh_the_view_and_deliver_earlier_results() {
         let time = Arc::new(AtomicU64::new(0));
-        let delivered = Arc::new(Mutex::new(Vec::new()));
+        let receivers = Arc::new(Mutex::new(Vec::<oneshot::Receiver<_>>::new()));
+        // For each read, its view and the number of results delivered before it.
+        let seen = Arc::new(Mutex::new(Vec::new()));
+        let delivered = {
+            let receivers = receivers.clone();
+            move || receivers.lock().iter().filter(|it| !it.is_empty()).count()
+        };
         let long_read = || -> Job<u32> {
-            let (time, delivered) = (time.clone(), delivered.clone());
-            Box::new(move |view| {
-                let view = *view.unwrap();
+            let (reply, receiver) = oneshot::channel();
+            receivers.lock().push(receiver);
+            let time = time.clone();
+            let seen = seen.clone();
+            let delivered = delivered.clone();
+            let read: ReadFn<u32> = Box::new(move |view| {
                 time.fetch_add(400, Ordering::Relaxed);
-                Box::new(move || delivered.lock().push((view, time.load(Ordering::Relaxed))))
-            })
+                seen.lock().push((*view, delivered()));
+                Ok(Box::new(()))
+            });
+            Job { read, reply }
         };
         let jobs = (0..4).map(|_| long_read()).collect();
         let views = AtomicU32::new(0);
@@ -314,7 +332,7 @@ mod tests {
         run_batch(jobs, open, || {
             Duration::from_millis(time.load(Ordering::Relaxed))
         });
-        let expected = [(0, 400), (0, 800), (0, 1_200), (1, 1_600)];
-        assert_eq!(*delivered.lock(), expected);
+        assert_eq!(*seen.lock(), [(0, 0), (0, 1), (0, 2), (1, 3)]);
+        assert_eq!(delivered(), 4);
     }
 }

@@ -9,16 +9,16 @@
 
 use crate::replica::apply::BOOTSTRAP_POSITION;
 use crate::replica::manager::Replicas;
+use crate::replica::state_machine::snapshot::shard_tree;
 use bytes::Bytes;
 use dfs_core::error::{Code, Error, Result};
 use dfs_core::types::{GroupId, ReplicaId};
 use dfs_env::OpenMode;
 use dfs_raft::{SoleVoter, bootstrap_members, force_sole_voter};
-use dfs_shard::state::subtree::SubtreeIter;
+use dfs_store::Change;
 use dfs_store::meta::ReplicaApplyState;
-use dfs_store::meta::snapshot::{self, RaftSnapshotMeta, SubtreeIterator};
+use dfs_store::meta::snapshot::{self, RaftSnapshotMeta};
 use dfs_store::recovery_file::{self, Ban, RecoveryRecord};
-use dfs_store::{Change, KeyspaceRead};
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 
@@ -47,7 +47,7 @@ impl Replicas {
     /// # Errors
     /// The file is corrupt or unreadable.
     pub(crate) async fn load_recovery(&self) -> Result<()> {
-        let record = recovery_file::load(&*self.env.disk, &self.context.data).await?;
+        let record = recovery_file::load(&*self.env.disk, &self.local.data).await?;
         *self.recovery.write() = record;
         let mut waiting = self.awaiting_repair.write();
         waiting.retain(|group, (replica, _)| !self.is_set_aside(*group, *replica));
@@ -88,7 +88,7 @@ impl Replicas {
     async fn update_recovery(&self, change: impl FnOnce(&mut RecoveryRecord)) -> Result<()> {
         let mut record = self.recovery.read().clone();
         change(&mut record);
-        let saved = recovery_file::save(&*self.env.disk, &self.context.data, &record).await;
+        let saved = recovery_file::save(&*self.env.disk, &self.local.data, &record).await;
         saved.map(|()| *self.recovery.write() = record)
     }
 
@@ -118,14 +118,15 @@ impl Replicas {
         self.suspects().clear(group);
         drop(guard);
         tracing::warn!(%group, %replica, "a recovery has made this replica the only voter");
-        let start_later = |_: &Error| self.context.replica_added.notify_one();
+        let start_later = |_: &Error| self.context.machines.replica_added.notify_one();
         self.start_new_replicas().await.inspect_err(start_later)
     }
 
     async fn continue_log(&self, group: GroupId, voter: SoleVoter) -> Result<()> {
-        let (store, wal) = (&self.context.store, &self.context.wal);
+        let store = self.store();
+        let wal = self.storage.wal();
         // The log is purged up to the applied position, which must therefore be on disk.
-        store.flush(&self.context.raft_env, wal).await?;
+        self.flush_metadata().await?;
         let no_records = || Error::failed(format!("this node has no records of group {group}"));
         let (_, flushed) = store.replica(group).ok_or_else(no_records)?;
         let replica = voter.replica;
@@ -140,7 +141,8 @@ impl Replicas {
         voter: SoleVoter,
         records: Vec<Change>,
     ) -> Result<()> {
-        let (store, wal) = (&self.context.store, &self.context.wal);
+        let store = self.store();
+        let wal = self.storage.wal();
         if self.local_replica_id(group).is_some() {
             self.destroy(group).await?;
         }
@@ -166,14 +168,14 @@ impl Replicas {
     /// # Errors
     /// `no_space` and I/O errors. Corrupt records are no error: the file ends before them.
     pub(super) async fn save_if_set_aside(&self, group: GroupId) -> Result<()> {
-        let Some((record, view)) = self.context.store.replica_view(group)? else {
+        let Some((record, view)) = self.store().replica_view(group)? else {
             return Ok(());
         };
         let is_initialized = record.applied != ReplicaApplyState::default();
         if !is_initialized || !self.is_set_aside(group, record.replica) {
             return Ok(());
         }
-        let (disk, dir) = (&self.env.disk, self.context.data.join(SET_ASIDE_DIR));
+        let (disk, dir) = (&self.env.disk, self.local.data.join(SET_ASIDE_DIR));
         let path = dir.join(format!("group-{group}-replica-{}", record.replica));
         let failed = |e: std::io::Error| Error::io("create", &path, &e);
         disk.create_dir(&dir).await.map_err(failed)?;
@@ -192,35 +194,6 @@ impl Replicas {
             Err(error) => return Err(error),
         }
         disk.sync_dir(&dir).await.map_err(failed)?;
-        disk.sync_dir(&self.context.data).await.map_err(failed)
-    }
-}
-
-/// Returns the records of a shard's tree. Reads the shard's header only at the first call, which
-/// never comes for the root group or for a shard that has its keyspace to itself.
-fn shard_tree() -> SubtreeIterator {
-    let mut subtree: Option<SubtreeIter> = None;
-    Box::new(move |view: &dyn KeyspaceRead| {
-        if let Some(subtree) = &mut subtree {
-            return subtree.next(view);
-        }
-        let root = dfs_shard::read::header(view)?.root;
-        subtree.insert(SubtreeIter::new(root)).next(view)
-    })
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use dfs_core::types::WallTime;
-    use dfs_shard::testing::MemKeyspace;
-    use dfs_shard::txn::recovery::empty_shard;
-
-    #[test]
-    fn a_tree_whose_header_is_unreadable_does_not_pass_for_empty() {
-        let mut keyspace = MemKeyspace::default();
-        assert_eq!(shard_tree()(&keyspace).unwrap_err().code, Code::Corrupt);
-        keyspace.write(empty_shard(GroupId::FIRST, None, WallTime(1).into()));
-        assert!(shard_tree()(&keyspace).unwrap().is_some());
+        disk.sync_dir(&self.local.data).await.map_err(failed)
     }
 }

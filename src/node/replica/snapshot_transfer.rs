@@ -2,7 +2,7 @@
 //! connection; the receiver spools it again and passes it to `raft` for installation.
 use crate::peers::Peers;
 use crate::replica::manager::Replicas;
-use crate::replica::spool::{SPOOL_DIR, SpoolFile};
+use crate::replica::spool::SpoolFile;
 use bytes::Bytes;
 use dfs_core::codec;
 use dfs_core::error::{Code, Error, Result};
@@ -92,7 +92,7 @@ impl Replicas {
             let why = format!("no space for a Raft snapshot of {len} bytes");
             return Err(Error::new(Code::NoSpace, why));
         }
-        let spool = SpoolFile::new(&self.env, &self.local.data.join(SPOOL_DIR), group);
+        let spool = SpoolFile::new(&self.env, &self.context.machines.spool, group);
         let path = spool.path().to_owned();
         let failed = |e: std::io::Error| Error::io("write", &path, &e);
         let opened = self.env.disk.open(&path, OpenMode::CreateNew).await;

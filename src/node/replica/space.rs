@@ -77,10 +77,12 @@ impl Replicas {
         };
         // Repeat on every check, because replicas may have started since the last one.
         for (_, running) in self.all() {
-            let (raft, machine) = (running.raft(), running.machine());
-            raft.set_low_space(space.available < LOG_SPACE_BYTES);
-            machine.set_disk_full(space.available < SCARCE_SPACE_BYTES);
+            running
+                .raft()
+                .set_low_space(space.available < LOG_SPACE_BYTES);
         }
+        self.suspects()
+            .set_disk_full(space.available < SCARCE_SPACE_BYTES);
         space.available
     }
 

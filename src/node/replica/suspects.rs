@@ -4,8 +4,10 @@
 
 use dfs_core::error::{Code, Error};
 use dfs_core::types::GroupId;
+use dfs_env::wait_until;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tokio::sync::Notify;
 
@@ -25,7 +27,10 @@ enum SuspectState {
 #[derive(Default)]
 pub struct SuspectGroups {
     groups: Mutex<BTreeMap<GroupId, SuspectState>>,
-    wake: Notify,
+    /// The disk has no space for new data.
+    is_disk_full: AtomicBool,
+    /// Notified when either of them changes.
+    changed: Notify,
 }
 
 impl SuspectGroups {
@@ -40,7 +45,7 @@ impl SuspectGroups {
         }
         groups.insert(group, SuspectState::New(why));
         drop(groups);
-        self.wake.notify_one();
+        self.changed.notify_waiters();
         true
     }
 
@@ -57,10 +62,11 @@ impl SuspectGroups {
     /// Waits for the next group to repair, and returns it with the reason.
     pub async fn next(&self) -> (GroupId, String) {
         loop {
+            let changed = self.changed.notified();
             if let Some(next) = self.take() {
                 return next;
             }
-            self.wake.notified().await;
+            changed.await;
         }
     }
 
@@ -91,10 +97,29 @@ impl SuspectGroups {
         self.groups
             .lock()
             .insert(group, SuspectState::Deferred(until));
+        self.changed.notify_waiters();
     }
 
     /// Clears the suspicion: the records are intact again, or the replica was removed.
     pub fn clear(&self, group: GroupId) {
         self.groups.lock().remove(&group);
+        self.changed.notify_waiters();
+    }
+
+    /// Sets whether the disk is out of space for new data. A replica that is stuck on corruption
+    /// then accepts no entries, because it cannot purge its log.
+    pub fn set_disk_full(&self, is_full: bool) {
+        if self.is_disk_full.swap(is_full, Ordering::Relaxed) != is_full {
+            self.changed.notify_waiters();
+        }
+    }
+
+    pub fn is_disk_full(&self) -> bool {
+        self.is_disk_full.load(Ordering::Relaxed)
+    }
+
+    /// Waits until `is_over` holds for the state of the repairs, or the disk is full.
+    pub async fn wait_unless_disk_full(&self, is_over: impl Fn() -> bool) {
+        wait_until(&self.changed, || is_over() || self.is_disk_full()).await;
     }
 }

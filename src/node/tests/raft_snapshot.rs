@@ -1,7 +1,7 @@
 //! Cuts the power at every disk operation of a Raft snapshot installation. Either the old or the
 //! new state must survive, and the unused one must be cleaned up.
 
-use crate::replica::state_machine::{BuildOutcome, GroupStateMachine};
+use crate::replica::state_machine::{BuildOutcome, GroupStateMachine, MachineContext};
 use crate::tests::support::script::script;
 use crate::tests::support::script_client::{Client, send};
 use crate::tests::support::tree_dump::TreeDump;
@@ -270,19 +270,10 @@ fn the_state_machine_builds_and_installs_raft_snapshots() {
             file: file(),
             guard: Box::new(()),
         };
-        let machine = |group| {
-            let (env, store) = (stores.env.clone(), stores.core.store.clone());
-            let spool = Path::new(DIR).join("images");
-            GroupStateMachine::new(
-                env,
-                store,
-                (group, NodeId(1)),
-                &spool,
-                Default::default(),
-                4 << 10,
-            )
-            .unwrap()
-        };
+        let env = stores.env.clone();
+        let store = stores.core.store.clone();
+        let context = MachineContext::new(env, store, NodeId(1), Path::new(DIR), 4 << 10);
+        let machine = |group| GroupStateMachine::new(context.clone(), group).unwrap();
         let other = machine(GroupId::ROOT).stage_raft_snapshot(received()).await;
         assert_eq!(other.map(|_| ()).unwrap_err().code, Code::Corrupt);
         let machine = machine(GroupId::FIRST);

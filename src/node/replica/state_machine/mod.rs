@@ -2,72 +2,71 @@
 //! with committed entries, and it publishes their effects atomically with the applied position. It
 //! also builds and installs Raft snapshots.
 
-mod builds;
+mod context;
 mod convert;
-pub(crate) mod header;
-mod notifiers;
-mod snapshot;
+pub(super) mod snapshot;
 mod watchers;
 
-pub use builds::BuildOutcome;
-pub use notifiers::Notifiers;
+pub use context::MachineContext;
 
-use crate::replica::apply::{AppliedEntries, GroupKind, apply_entries};
+use crate::replica::apply::apply_entries;
 use crate::replica::metrics::ReplicaMetrics;
 use crate::replica::state_machine::convert::{applied_mark, staged_keyspace};
-use crate::replica::state_machine::header::tree_root;
 use dfs_core::error::{Code, Error, Result};
-use dfs_core::types::{GroupId, LogIndex, NodeId, ReplicaId, ShardIndex, ShardTime};
-use dfs_env::Env;
+use dfs_core::types::{GroupId, Inode, LogIndex, ReplicaId, ShardIndex, ShardTime};
+use dfs_env::wait_until;
 use dfs_raft::{
     AppliedMark, BuiltRaftSnapshot, Committed, RaftGroup, ReceivedRaftSnapshot, Reply,
     StagedRaftSnapshot, StateMachine,
 };
 use dfs_store::meta::{MetaStore, ReadView, ReplicaApplyState, ReplicaRecord};
 use futures::future::BoxFuture;
-use parking_lot::RwLock;
-use std::path::{Path, PathBuf};
+use parking_lot::{Mutex, RwLock};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tokio::sync::Notify;
+use tokio::time::{Instant, timeout, timeout_at};
 
-/// Interval and maximum number of polls while an apply waits for corrupt records to be repaired.
-const REPAIR_POLL_INTERVAL: Duration = Duration::from_millis(50);
-const REPAIR_POLLS_MAX: u32 = 600;
-
-/// Interval between checks of a replica that cannot apply entries, and the timeout for transferring
-/// its leadership.
-const STUCK_POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// How long an apply waits for corrupt records to be repaired.
+const REPAIR_WAIT: Duration = Duration::from_secs(30);
+/// Interval at which a replica that cannot apply entries asks for repair or tries to transfer its
+/// leadership, and the timeout of that transfer.
+const STUCK_RETRY_INTERVAL: Duration = Duration::from_millis(200);
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(2);
-
-/// Polling interval while an apply waits for a flush to free memtable space.
-const MEMTABLE_POLL_INTERVAL: Duration = Duration::from_millis(20);
-/// Interval between attempts to install a Raft snapshot that failed for lack of disk space.
-const INSTALL_RETRY_INTERVAL: Duration = Duration::from_secs(1);
-/// Interval and maximum number of polls while a read waits for the replica to reach an index seen
-/// elsewhere. Followers of an idle group learn the commit index every 150 ms, and may miss one
-/// update.
-const CATCH_UP_POLL_INTERVAL: Duration = Duration::from_millis(10);
-const CATCH_UP_POLLS_MAX: u32 = 40;
+/// How long a read waits for the replica to reach an index seen elsewhere. Followers of an idle
+/// group learn the commit index every 150 ms, and may miss one update.
+const CATCH_UP_WAIT: Duration = Duration::from_millis(400);
 
 fn no_replica(group: GroupId) -> Error {
     let why = format!("this node has no replica of group {group}");
     Error::new(Code::Redirect, why)
 }
 
+/// Returns the root directory of a shard's local tree, even if its replica is not running. `None`:
+/// the records are missing or corrupt, or the group is not a shard.
+pub(crate) fn tree_root(store: &Arc<MetaStore>, group: GroupId) -> Option<Inode> {
+    let (_, view) = store.replica_view(group).ok()??;
+    let header = (group != GroupId::ROOT).then(|| dfs_shard::read::header(&view))?;
+    header.ok().map(|header| header.root)
+}
+
+/// The outcome of building a Raft snapshot.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum BuildOutcome {
+    /// The snapshot was built and has this many bytes.
+    Built(u64),
+    /// The local disk ran out of space; this many bytes were free before the attempt.
+    NoSpace(u64),
+}
+
 /// One group's state machine.
 pub struct GroupStateMachine {
-    /// Raft's environment. Applies run on its blocking pool, so that reads cannot delay them.
-    env: Env,
-    store: Arc<MetaStore>,
+    context: Arc<MachineContext>,
     group: GroupId,
     replica: ReplicaId,
-    kind: GroupKind,
-    /// Directory in which Raft snapshots are spooled.
-    spool: PathBuf,
-    /// Staged changes are published once they reach this many bytes.
-    applied_bytes_max: usize,
+    /// See [`Self::wake_readers`].
+    changed: Notify,
     /// The replica has started, so corrupt records can be repaired while it runs.
     started: AtomicBool,
     /// An apply found corruption, and applying has stopped.
@@ -78,11 +77,10 @@ pub struct GroupStateMachine {
     got_stuck: Notify,
     /// The corruption that last blocked an apply has been repaired.
     repaired: AtomicBool,
-    /// The disk has no space for new data.
-    disk_full: AtomicBool,
-    snapshot_builds: builds::SnapshotBuilds,
-    notifiers: Notifiers,
-    node: NodeId,
+    /// The outcome of the latest build of a Raft snapshot, until it is taken.
+    last_build: Mutex<Option<BuildOutcome>>,
+    /// That build ran out of space.
+    lacks_snapshot_space: AtomicBool,
     /// Path of the shard's root in the newest records; empty for `/`. `None`: there are no records
     /// yet, or the shard was removed.
     prefix: RwLock<Option<Arc<str>>>,
@@ -92,38 +90,21 @@ pub struct GroupStateMachine {
 
 impl GroupStateMachine {
     /// Creates the state machine of a local replica. Fails with `redirect` if there is none.
-    pub fn new(
-        env: Env,
-        store: Arc<MetaStore>,
-        (group, node): (GroupId, NodeId),
-        spool: &Path,
-        notifiers: Notifiers,
-        applied_bytes_max: usize,
-    ) -> Result<Arc<GroupStateMachine>> {
-        let record = store.replica(group).map(|(now, _)| now);
-        let record = record.ok_or_else(|| no_replica(group))?;
-        let kind = if group == GroupId::ROOT {
-            GroupKind::Root
-        } else {
-            GroupKind::Shard
-        };
+    pub fn new(context: Arc<MachineContext>, group: GroupId) -> Result<Arc<GroupStateMachine>> {
+        let records = context.store.replica(group);
+        let (record, _) = records.ok_or_else(|| no_replica(group))?;
         let machine = Arc::new(GroupStateMachine {
-            env,
-            store,
+            context,
             group,
             replica: record.replica,
-            kind,
-            spool: spool.to_owned(),
+            changed: Notify::new(),
             started: AtomicBool::new(false),
             corrupt: AtomicBool::new(false),
             stuck: AtomicBool::new(false),
             got_stuck: Notify::new(),
             repaired: AtomicBool::new(false),
-            disk_full: AtomicBool::new(false),
-            snapshot_builds: builds::SnapshotBuilds::default(),
-            notifiers,
-            applied_bytes_max,
-            node,
+            last_build: Mutex::default(),
+            lacks_snapshot_space: AtomicBool::new(false),
             prefix: RwLock::default(),
             watchers: watchers::Watchers::default(),
         });
@@ -143,8 +124,12 @@ impl GroupStateMachine {
         header.map_or(ShardTime(0), |header| header.time)
     }
 
+    fn now(&self) -> Duration {
+        self.context.raft_env.clock.now()
+    }
+
     fn refresh_prefix(&self) {
-        if self.kind == GroupKind::Shard && self.has_state() {
+        if self.group != GroupId::ROOT && self.has_state() {
             let read = self.view().and_then(|view| {
                 let link = dfs_shard::read::parent_link(&view)?;
                 Ok((link, dfs_shard::read::is_removed(&view)?))
@@ -157,11 +142,31 @@ impl GroupStateMachine {
         }
     }
 
-    /// Signals that the records have changed, if this is the root group.
+    /// Signals that the records have changed.
     fn notify_changed(&self) {
-        if self.kind == GroupKind::Root {
-            self.notifiers.root_changed.notify_one();
+        self.wake_readers();
+        if self.group == GroupId::ROOT {
+            self.context.root_changed.notify_one();
         }
+    }
+
+    /// Wakes the reads that wait for a change: the records have changed, or the replica has lost
+    /// its leadership or was removed.
+    pub fn wake_readers(&self) {
+        self.changed.notify_waiters();
+    }
+
+    /// Returns a future that yields true after the next change, or false once `deadline` has passed.
+    /// Call this before the read whose result may need to change, so that no change is missed.
+    pub fn next_change(&self, deadline: Instant) -> impl Future<Output = bool> + Send + '_ {
+        let changed = self.changed.notified();
+        async move { Instant::now() < deadline && timeout_at(deadline, changed).await.is_ok() }
+    }
+
+    /// Waits until the replica has applied `index`, or is removed.
+    pub async fn wait_applied(&self, index: LogIndex) {
+        let is_behind = || self.applied_index().is_ok_and(|at| at.index < index);
+        wait_until(&self.changed, || !is_behind()).await;
     }
 
     /// Returns a view of the group's records as of the last applied entry.
@@ -169,7 +174,7 @@ impl GroupStateMachine {
     /// # Errors
     /// `redirect` if the replica was removed.
     pub fn view(&self) -> Result<ReadView> {
-        self.store.view(self.replica_records()?.0.keyspaces)
+        self.context.store.view(self.replica_records()?.0.keyspaces)
     }
 
     /// Returns a view of the records, together with its applied position.
@@ -177,7 +182,7 @@ impl GroupStateMachine {
     /// # Errors
     /// `redirect` if the replica was removed.
     pub fn state(&self) -> Result<(ReplicaApplyState, ReadView)> {
-        let found = self.store.replica_view(self.group)?;
+        let found = self.context.store.replica_view(self.group)?;
         let found = found.filter(|(record, _)| record.replica == self.replica);
         let (record, view) = found.ok_or_else(|| no_replica(self.group))?;
         Ok((record.applied, view))
@@ -205,11 +210,11 @@ impl GroupStateMachine {
             return Err(no_replica(since.shard));
         }
         let least = since.index.max(LogIndex(1));
-        for _ in 0..CATCH_UP_POLLS_MAX {
-            if self.applied_index()?.index >= least {
-                return Ok(());
-            }
-            tokio::time::sleep(CATCH_UP_POLL_INTERVAL).await;
+        if timeout(CATCH_UP_WAIT, self.wait_applied(least))
+            .await
+            .is_ok()
+        {
+            return self.applied_index().map(drop);
         }
         let why = format!("this node's replica of group {} is behind", self.group);
         Err(Error::new(Code::Redirect, why))
@@ -217,13 +222,13 @@ impl GroupStateMachine {
 
     /// Schedules repair for corruption that a read found, and returns the error for the reader.
     pub fn report_corruption(&self, error: Error) -> Error {
-        let suspects = &self.notifiers.suspects;
-        suspects.report_read_error(self.group, error, self.env.clock.now())
+        let suspects = &self.context.suspects;
+        suspects.report_read_error(self.group, error, self.now())
     }
 
     /// Returns the instruments of the node's replicas.
     pub fn metrics(&self) -> &ReplicaMetrics {
-        &self.notifiers.metrics
+        &self.context.metrics
     }
 
     /// Marks the replica as started.
@@ -247,17 +252,11 @@ impl GroupStateMachine {
         self.repaired.store(true, Ordering::Relaxed);
     }
 
-    /// Sets whether the disk is out of space for new data. A stuck replica then accepts no entries,
-    /// because it cannot purge its log.
-    pub fn set_disk_full(&self, full: bool) {
-        self.disk_full.store(full, Ordering::Relaxed);
-    }
-
     /// Waits until a replica that stopped on corruption may accept entries again: until the disk
     /// has space or the corruption is repaired. Also returns if the replica has been removed.
     pub async fn wait_for_space_or_repair(&self, still_exists: impl Fn() -> bool) {
-        let waits =
-            || self.disk_full.load(Ordering::Relaxed) && !self.repaired.load(Ordering::Relaxed);
+        let suspects = &self.context.suspects;
+        let waits = || suspects.is_disk_full() && !self.repaired.load(Ordering::Relaxed);
         if waits() {
             tracing::warn!(
                 group = %self.group,
@@ -268,9 +267,8 @@ impl GroupStateMachine {
             // Report again: nothing else hits the corruption meanwhile, and a peer that could not
             // help before may be available now.
             let reason = "the replica cannot apply committed entries".to_owned();
-            let suspects = &self.notifiers.suspects;
-            suspects.suspect(self.group, reason, self.env.clock.now());
-            tokio::time::sleep(STUCK_POLL_INTERVAL).await;
+            suspects.suspect(self.group, reason, self.now());
+            tokio::time::sleep(STUCK_RETRY_INTERVAL).await;
         }
     }
 
@@ -287,7 +285,7 @@ impl GroupStateMachine {
                 "cannot transfer leadership away from a stuck replica"
             );
         }
-        tokio::time::sleep(STUCK_POLL_INTERVAL).await;
+        tokio::time::sleep(STUCK_RETRY_INTERVAL).await;
     }
 
     /// Returns false while the replica is waiting for its first Raft snapshot.
@@ -299,7 +297,7 @@ impl GroupStateMachine {
     /// Returns the replica record as of now and as of the last synced flush. Fails if this replica
     /// was removed, even if a newer replica of the same group has replaced it.
     fn replica_records(&self) -> Result<(ReplicaRecord, ReplicaRecord)> {
-        let records = self.store.replica(self.group);
+        let records = self.context.store.replica(self.group);
         let own = records.filter(|(current, _)| current.replica == self.replica);
         own.ok_or_else(|| no_replica(self.group))
     }
@@ -318,17 +316,19 @@ impl GroupStateMachine {
 
     /// Applies one or more of the entries, starting at index `from`.
     async fn apply_batch(&self, entries: Arc<Vec<Committed>>, from: usize) -> Result<Vec<Reply>> {
-        let (store, kind, node) = (self.store.clone(), self.kind, self.node);
-        let bytes_max = self.applied_bytes_max;
-        let before = self.replica_records().map(|(current, _)| current);
-        let work =
-            move || apply_entries(&store, before?, (kind, node), &entries[from..], bytes_max);
-        let began = self.env.clock.now();
-        let applied: AppliedEntries = self.env.run_blocking(work).await?;
-        let took = self.env.clock.now().saturating_sub(began);
+        let context = self.context.clone();
+        let (before, _) = self.replica_records()?;
+        let work = move || {
+            let entries = &entries[from..];
+            let bytes_max = context.applied_bytes_max;
+            apply_entries(&context.store, before, context.node, entries, bytes_max)
+        };
+        let began = self.now();
+        let applied = self.context.raft_env.run_blocking(work).await?;
+        let took = self.now().saturating_sub(began);
         self.metrics().record_apply(took, applied.replies.len());
         if applied.has_split {
-            self.notifiers.replica_added.notify_one();
+            self.context.replica_added.notify_one();
         }
         if applied.remounted {
             self.refresh_prefix();
@@ -362,41 +362,14 @@ impl GroupStateMachine {
         self.stuck.store(true, Ordering::Relaxed);
         self.got_stuck.notify_one();
         let reason = error.to_string();
-        let suspects = &self.notifiers.suspects;
-        let repair_pending = suspects.suspect(self.group, reason, self.env.clock.now());
+        let suspects = &self.context.suspects;
+        let repair_pending = suspects.suspect(self.group, reason, self.now());
         if !self.started.load(Ordering::Relaxed) {
             return false;
         }
-        for _ in 0..REPAIR_POLLS_MAX {
-            tokio::time::sleep(REPAIR_POLL_INTERVAL).await;
-            if repair_pending && !suspects.is_repair_pending(self.group) {
-                return true;
-            }
-            if self.disk_full.load(Ordering::Relaxed) {
-                return false;
-            }
-        }
-        false
-    }
-
-    async fn stage(&self, snapshot: ReceivedRaftSnapshot) -> Result<StagedRaftSnapshot> {
-        let replica = self.replica_records()?.0.replica;
-        let staged = self
-            .store
-            .stage_raft_snapshot(&self.env, &snapshot.file, replica)
-            .await?;
-        if staged.record.group != self.group {
-            let found = staged.record.group;
-            self.store.discard_staged(&self.env, staged).await?;
-            return Err(Error::corrupt(format!(
-                "the Raft snapshot for group {} contains group {found}",
-                self.group
-            )));
-        }
-        Ok(StagedRaftSnapshot {
-            mark: applied_mark(staged.record.applied.clone()),
-            location: Box::new(staged),
-        })
+        let has_ended = || repair_pending && !suspects.is_repair_pending(self.group);
+        let waited = timeout(REPAIR_WAIT, suspects.wait_unless_disk_full(has_ended));
+        waited.await.is_ok() && has_ended()
     }
 }
 
@@ -420,8 +393,8 @@ impl StateMachine for GroupStateMachine {
             while replies.len() < entries.len() {
                 // Nothing is flushed during startup; `GroupContext::start_raft` bounds what is
                 // applied then.
-                while self.started.load(Ordering::Relaxed) && self.store.is_overfull() {
-                    tokio::time::sleep(MEMTABLE_POLL_INTERVAL).await;
+                if self.started.load(Ordering::Relaxed) {
+                    self.context.store.wait_for_memtable_space().await;
                 }
                 match self.apply_batch_with_repair(&entries, replies.len()).await {
                     Ok(some) => {
@@ -457,40 +430,15 @@ impl StateMachine for GroupStateMachine {
         &self,
         snapshot: StagedRaftSnapshot,
     ) -> BoxFuture<'_, Result<AppliedMark>> {
-        let staged = staged_keyspace(snapshot);
-        Box::pin(async move {
-            let root = tree_root(&self.store, self.group);
-            let record = loop {
-                match self.store.adopt_staged(&self.env, &staged, root).await {
-                    Ok(record) => break record,
-                    // Retry: an error would stop the replica, and with it the node and all its
-                    // other groups.
-                    Err(error) if error.code == Code::NoSpace && self.replica_records().is_ok() => {
-                        tracing::warn!(
-                            group = %self.group, %error,
-                            "a Raft snapshot is waiting for disk space"
-                        );
-                        tokio::time::sleep(INSTALL_RETRY_INTERVAL).await;
-                    }
-                    Err(error) => {
-                        self.store.discard_staged(&self.env, staged).await?;
-                        return Err(error);
-                    }
-                }
-            };
-            tracing::info!(
-                group = %self.group, at = %record.applied.position.index,
-                "installed a Raft snapshot"
-            );
-            self.metrics().snapshots_installed.inc();
-            self.notify_changed();
-            self.refresh_prefix();
-            Ok(applied_mark(record.applied))
-        })
+        Box::pin(self.install(snapshot))
     }
 
     fn discard_raft_snapshot(&self, snapshot: StagedRaftSnapshot) -> BoxFuture<'_, Result<()>> {
         let staged = staged_keyspace(snapshot);
-        Box::pin(self.store.discard_staged(&self.env, staged))
+        Box::pin(
+            self.context
+                .store
+                .discard_staged(&self.context.raft_env, staged),
+        )
     }
 }
