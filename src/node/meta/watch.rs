@@ -16,15 +16,15 @@ use dfs_store::meta::ReadView;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::time::Instant;
 
 /// The longest wait of a poll. Its watcher is then identified again.
 const WAIT_MAX: Duration = Duration::from_secs(5);
 /// Pause after a poll was woken for nothing, so that changes which its user may not see cost one
 /// read for many.
 const NEEDLESS_WAKE_PAUSE: Duration = Duration::from_millis(20);
-/// Interval and maximum number of checks while transactions are in doubt.
-const DECISION_POLL_INTERVAL: Duration = Duration::from_millis(5);
-const DECISION_POLLS_MAX: u32 = 200;
+/// How long a read waits for the transactions that are in doubt.
+const DECISION_WAIT: Duration = Duration::from_secs(1);
 
 impl Meta {
     /// Serves a watcher's request, or names the nodes that can.
@@ -208,7 +208,9 @@ async fn read_when_decided<T: Send + 'static>(
     read: impl Fn(&ReadView) -> Result<T> + Send + Sync + 'static,
 ) -> Result<T> {
     let (read, mut awaited) = (Arc::new(read), None::<BTreeSet<TxnId>>);
-    for _ in 0..DECISION_POLLS_MAX {
+    let deadline = Instant::now() + DECISION_WAIT;
+    loop {
+        let changed = shard.machine.next_change(deadline);
         let (read, earlier) = (read.clone(), awaited.take());
         let attempt = move |view: &ReadView| {
             let mut open = watch::in_doubt(view)?;
@@ -219,7 +221,8 @@ async fn read_when_decided<T: Send + 'static>(
             (Some(found), _) => return Ok(found),
             (None, open) => awaited = Some(open),
         }
-        tokio::time::sleep(DECISION_POLL_INTERVAL).await;
+        if !changed.await {
+            return Err(Reason::TxnInDoubt.into());
+        }
     }
-    Err(Reason::TxnInDoubt.into())
 }

@@ -6,6 +6,7 @@
 //! counters afterwards.
 
 use crate::caller::ADMIN_UID;
+use crate::replica::apply::BOOTSTRAP_POSITION;
 use crate::replica::clock::Leadership;
 use crate::replica::handle::Group;
 use crate::txn::coordinator::Coordinator;
@@ -15,7 +16,7 @@ use crate::txn::reconcile::RECONCILE_INTERVAL;
 use dfs_core::config::cluster::Setting;
 use dfs_core::error::{Code, Error, Reason, Result};
 use dfs_core::limits::REQUEST_TIMEOUT;
-use dfs_core::types::{DfsPath, FeatureLevel, GroupId, NodeId, ReadLevel, Uid};
+use dfs_core::types::{DfsPath, FeatureLevel, GroupId, LogIndex, NodeId, ReadLevel, Uid};
 use dfs_proto::{OpResult, call};
 use dfs_raft::RaftGroup;
 use dfs_root::{RootCommand, RootOutput};
@@ -27,9 +28,6 @@ use dfs_shard::txn::split;
 use dfs_store::meta::ReadView;
 use std::sync::Arc;
 use std::time::Duration;
-
-/// Interval between polls for the first leader of a new shard.
-const LEADER_POLL_INTERVAL: Duration = Duration::from_millis(15);
 
 /// How long a split waits for the new shard to elect a leader.
 const FIRST_LEADER_TIMEOUT: Duration = Duration::from_secs(5);
@@ -242,8 +240,16 @@ impl Coordinator {
     /// it.
     async fn wait_for_first_leader(&self, group: GroupId) {
         let leads = async {
-            while self.cluster.leader_of(group).is_none() {
-                tokio::time::sleep(LEADER_POLL_INTERVAL).await;
+            self.replicas.wait_running(group).await;
+            let Some(shard) = self.replicas.local_shard(group) else {
+                return;
+            };
+            // Another node's leadership shows when its first entry is applied here.
+            let first_entry = LogIndex(BOOTSTRAP_POSITION.index.0 + 1);
+            tokio::select! {
+                biased;
+                _ = shard.raft.wait_leader(FIRST_LEADER_TIMEOUT) => {}
+                () = shard.machine.wait_applied(first_entry) => {}
             }
         };
         // On timeout, a leader is elected later or `dfs status` reports why not.

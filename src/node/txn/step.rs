@@ -1,6 +1,7 @@
 //! Sends the steps and queries of cross-shard transactions to a shard's leader, and serves them
 //! there.
 
+use crate::replica::handle::Group;
 use crate::replica::proposer::{TxnStepResult, weight_of};
 use crate::txn::coordinator::Coordinator;
 use dfs_core::codec;
@@ -11,9 +12,14 @@ use dfs_shard::schema::steps::{Decision, TxnStep};
 use dfs_shard::txn::query::{Query, Response, respond};
 use dfs_store::meta::ReadView;
 use std::time::Duration;
+use tokio::time::Instant;
 
 /// Timeout for sending a transaction step or query to another shard.
 pub(crate) const STEP_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// How long an export waits for a new child shard to be reconciled. Counting a million names takes
+/// about a second, and a request gets nine attempts before the client is told to retry.
+const RECONCILE_WAIT: Duration = Duration::from_millis(150);
 
 /// The response to a query, or its rejection.
 pub(crate) type QueryResult = Result<Response, Rejection>;
@@ -97,20 +103,47 @@ impl Coordinator {
     pub(crate) async fn serve_query(&self, group: GroupId, query: Query) -> Result<QueryResult> {
         let shard = self.replicas.shard(group)?;
         ensure_leader(self.leads(group))?;
-        let level = match query {
-            // The commit verifies what was exported.
-            Query::Export { .. } => ReadLevel::Stale,
-            _ => ReadLevel::Linearizable,
-        };
-        let (now, piece_bytes) = (shard.proposer.time(), self.limits.piece_bytes);
-        let read = move |view: &ReadView| respond(view, query, now, piece_bytes);
-        let response = shard.read(level, read).await?;
+        if let Query::Export { .. } = query {
+            return self.serve_export(&shard, query).await;
+        }
+        let response = self
+            .read_query(&shard, ReadLevel::Linearizable, query)
+            .await?;
         if let Ok(Response::WriteBarrier { id, paths }) = &response {
             self.barrier_table
                 .lock()
                 .set(*id, paths, self.env.clock.now());
         }
         Ok(response)
+    }
+
+    /// Serves an export, and waits a bounded time if it names a shard that is not reconciled yet.
+    /// With its own backoff, the client would retry much later.
+    async fn serve_export(&self, shard: &Group, query: Query) -> Result<QueryResult> {
+        let deadline = Instant::now() + RECONCILE_WAIT;
+        loop {
+            let changed = shard.machine.next_change(deadline);
+            // A stale read suffices, because the commit verifies what was exported.
+            let response = self
+                .read_query(shard, ReadLevel::Stale, query.clone())
+                .await?;
+            let must_wait = matches!(&response, Err(why) if why.reason == Reason::Unreconciled);
+            if !must_wait || !changed.await {
+                return Ok(response);
+            }
+        }
+    }
+
+    async fn read_query(
+        &self,
+        shard: &Group,
+        level: ReadLevel,
+        query: Query,
+    ) -> Result<QueryResult> {
+        let now = shard.proposer.time();
+        let piece_bytes = self.limits.piece_bytes;
+        let read = move |view: &ReadView| respond(view, query, now, piece_bytes);
+        shard.read(level, read).await
     }
 
     /// Executes a transaction step in a group that this node leads.

@@ -28,12 +28,6 @@ use std::time::Duration;
 /// Renames of one request that are copied concurrently. Each holds one piece in memory.
 const RENAME_CONCURRENCY: usize = 16;
 
-/// Interval between polls for whether a new shard is reconciled, and the number of polls per
-/// attempt. Counting a million names takes about a second, and a request gets nine attempts before
-/// the client is told to retry.
-const RECONCILE_POLL_INTERVAL: Duration = Duration::from_millis(5);
-const RECONCILE_POLLS_MAX: u32 = 20;
-
 /// The time that a shard gets for each record of a piece, in addition to `STEP_TIMEOUT`.
 const RECORD_TIMEOUT: Duration = Duration::from_micros(500);
 
@@ -242,30 +236,23 @@ impl Transfers<'_> {
         }
     }
 
-    /// Reads a piece of an entry; `None` if its shard has no such entry. Waits a bounded time for a
-    /// new shard to be reconciled: with its own backoff, the client would retry much later.
+    /// Reads a piece of an entry; `None` if its shard has no such entry.
     async fn export(
         &self,
         owner: GroupId,
         path: &DfsPath,
         resume: Option<(u64, Cursor)>,
     ) -> Result<Option<Export>> {
-        for _ in 0..RECONCILE_POLLS_MAX {
-            let query = Query::Export {
-                path: path.clone(),
-                resume: resume.clone(),
-            };
-            match self.coordinator.send_query(owner, query).await? {
-                Ok(Response::Export(export)) => return Ok(Some(export)),
-                Ok(_) => return Err(unexpected_response()),
-                Err(why) if why.reason == Reason::Unreconciled => {
-                    tokio::time::sleep(RECONCILE_POLL_INTERVAL).await;
-                }
-                Err(why) if why.reason.code() == Code::Busy => return Err(why.reason.at(path)),
-                Err(_) => return Ok(None),
-            }
+        let query = Query::Export {
+            path: path.clone(),
+            resume,
+        };
+        match self.coordinator.send_query(owner, query).await? {
+            Ok(Response::Export(export)) => Ok(Some(export)),
+            Ok(_) => Err(unexpected_response()),
+            Err(why) if why.reason.code() == Code::Busy => Err(why.reason.at(path)),
+            Err(_) => Ok(None),
         }
-        Err(Reason::Unreconciled.at(path))
     }
 
     /// Returns whether the user is denied the source of a rename in an atomic batch, so that nothing

@@ -19,14 +19,12 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 use tokio::runtime::Handle;
+use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 
 /// Interval between looks at the signals of an interrupted caller; the kernel reports only the first
 /// signal. A healthy cluster answers before the first look, and then the call succeeds.
 const SIGNAL_CHECK_INTERVAL: Duration = Duration::from_millis(500);
-
-/// Interval between checks whether the handlers have ended, during an unmount.
-const DRAIN_CHECK_INTERVAL: Duration = Duration::from_millis(5);
 
 /// When a caller gets EINTR while the handler still runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -48,6 +46,8 @@ pub struct Requests {
     /// Those whose handlers are tasks. The kernel bounds them by one per calling thread and a few of its
     /// own. Abandoned ones end within the client's timeout.
     waiting: Mutex<HashMap<RequestId, (Caller, Abandon)>>,
+    /// Notified when a request is removed from `waiting`.
+    ended: Notify,
     is_closed: AtomicBool,
     abandon_all: CancellationToken,
 }
@@ -60,6 +60,7 @@ impl Requests {
             env,
             runtime: Handle::current(),
             waiting: Mutex::default(),
+            ended: Notify::new(),
             is_closed: AtomicBool::new(false),
             abandon_all: CancellationToken::new(),
         })
@@ -98,6 +99,7 @@ impl Requests {
         let task = async move {
             requests.finish(&caller, abandon, reply, handler).await;
             requests.waiting.lock().remove(&id);
+            requests.ended.notify_waiters();
         };
         self.env.spawn.spawn("file system call", Box::pin(task));
     }
@@ -151,8 +153,12 @@ impl Requests {
 
     /// Completes once no handler runs.
     pub async fn all_ended(&self) {
-        while !self.waiting.lock().is_empty() {
-            tokio::time::sleep(DRAIN_CHECK_INTERVAL).await;
+        loop {
+            let ended = self.ended.notified();
+            if self.waiting.lock().is_empty() {
+                return;
+            }
+            ended.await;
         }
     }
 
