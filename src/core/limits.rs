@@ -222,6 +222,8 @@ pub const SPLIT_RATE_DEFAULT: u64 = 10_000;
 pub const MERGE_ENTRIES_DEFAULT: u64 = 1_000;
 /// Shards that the renames of one ordinary user may create: a hundredth of a cluster's limit.
 pub const USER_SHARDS_DEFAULT: u64 = 100;
+/// The pause after each step of a background scan, in percent of the step's time: half speed.
+pub const SCAN_PAUSE_DEFAULT: u64 = 100;
 /// Idle time after which a small shard is merged.
 pub const MERGE_AFTER: Duration = Duration::from_secs(3_600);
 

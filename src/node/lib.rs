@@ -33,6 +33,7 @@
 //!
 //! Each background job is a `Worker`, defined in the folder of its component. The runner in
 //! `worker` drives them all and records their activity, which `Status` exports as metrics.
+//! `worker::throttle` paces their scans.
 //!
 //! No component calls a higher one. It signals instead: `Chunks` fills a queue that `Repair`
 //! drains, and `Local::heartbeat_now` makes `Status` send a heartbeat.

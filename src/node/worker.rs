@@ -1,5 +1,7 @@
 //! Background workers, and the runner that drives them and records what they do.
 
+pub(crate) mod throttle;
+
 use dfs_env::Spawn;
 use futures::future::{BoxFuture, join};
 use parking_lot::Mutex;

@@ -33,6 +33,7 @@ pub enum Setting {
     UserShards,
     FlushSize,
     FlushAfter,
+    ScanPause,
     InlineSize,
     ChunkSize,
     Grace,
@@ -52,7 +53,7 @@ pub enum Unit {
 
 impl Setting {
     /// All settings, in the order in which they are shown.
-    pub const ALL: [Setting; 14] = [
+    pub const ALL: [Setting; 15] = [
         Setting::OfflineAfter,
         Setting::MaxFailures,
         Setting::SplitEntries,
@@ -61,6 +62,7 @@ impl Setting {
         Setting::UserShards,
         Setting::FlushSize,
         Setting::FlushAfter,
+        Setting::ScanPause,
         Setting::InlineSize,
         Setting::ChunkSize,
         Setting::Grace,
@@ -107,6 +109,7 @@ impl Setting {
             Setting::UserShards => "user_shards",
             Setting::FlushSize => "flush_size",
             Setting::FlushAfter => "flush_after",
+            Setting::ScanPause => "scan_pause",
             Setting::InlineSize => "inline_size",
             Setting::ChunkSize => "chunk_size",
             Setting::Grace => "grace",
@@ -121,7 +124,7 @@ impl Setting {
         use Setting as S;
         match self {
             S::MaxFailures | S::SplitEntries | S::SplitRate | S::MergeEntries => Unit::Count,
-            S::UserShards | S::KeepVersions => Unit::Count,
+            S::UserShards | S::ScanPause | S::KeepVersions => Unit::Count,
             S::FlushSize | S::InlineSize | S::ChunkSize => Unit::Bytes,
             S::OfflineAfter | S::FlushAfter | S::Grace | S::KeepFor | S::UploadTtl => {
                 Unit::Milliseconds
@@ -140,6 +143,7 @@ impl Setting {
             Setting::UserShards => l::USER_SHARDS_DEFAULT,
             Setting::FlushSize => l::FLUSH_BYTES_DEFAULT as u64,
             Setting::FlushAfter => millis(l::FLUSH_AFTER),
+            Setting::ScanPause => l::SCAN_PAUSE_DEFAULT,
             Setting::InlineSize => l::INLINE_BYTES_DEFAULT,
             Setting::ChunkSize => l::CHUNK_BYTES_DEFAULT,
             Setting::Grace => l::GRACE_MS_DEFAULT,
@@ -167,6 +171,7 @@ impl Setting {
                 100..=10 * MINUTE,
                 "each flush syncs the disk, and a restart replays what was not flushed",
             ),
+            Setting::ScanPause => (0..=1_000, "repair and cleanup would fall behind"),
             Setting::InlineSize => (0..=l::INLINE_BYTES_MAX, LIMIT),
             Setting::ChunkSize => (l::CHUNK_BYTES_MIN..=l::CHUNK_BYTES_MAX, LIMIT),
             Setting::KeepVersions => (0..=l::VERSIONS_MAX.into(), LIMIT),
@@ -289,6 +294,7 @@ impl Values {
             (Setting::UserShards, settings.user_shards),
             (Setting::FlushSize, settings.flush_bytes),
             (Setting::FlushAfter, millis(settings.flush_after)),
+            (Setting::ScanPause, settings.scan_pause),
         ] {
             values.set(setting, (value != setting.default_value()).then_some(value));
         }

@@ -109,6 +109,8 @@ pub struct ServerConfig {
     pub merge_entries: Option<u32>,
     /// `user_shards`: shards that the renames of one ordinary user may create.
     pub user_shards: Option<u32>,
+    /// `scan_pause`: pause after each step of a background scan, in percent of the step's time.
+    pub scan_pause: Option<u32>,
     /// `log_format`: how the node writes its log.
     pub log_format: Option<LogFormat>,
     /// `http`, `s3` and the other settings of the gateways.
@@ -171,6 +173,8 @@ pub struct ServerSettings {
     pub merge_entries: u64,
     /// Shards that the renames of one ordinary user may create.
     pub user_shards: u64,
+    /// Pause after each step of a background scan, in percent of the step's time. 0: none.
+    pub scan_pause: u64,
     /// Nodes (`HOST:PORT`) of the cluster to join. If empty, a new cluster is created.
     pub join: Vec<String>,
     /// The join token; required to join.
@@ -294,6 +298,9 @@ const KEYS: [Key; 36] = [
     }),
     ("server", "user_shards", |c, text| {
         set(&mut c.server.user_shards, count(text))
+    }),
+    ("server", "scan_pause", |c, text| {
+        set(&mut c.server.scan_pause, count(text))
     }),
     ("server", "log_format", |c, text| {
         set(&mut c.server.log_format, log_format(text))
@@ -455,6 +462,7 @@ impl ServerConfig {
                 .merge_entries
                 .map_or(l::MERGE_ENTRIES_DEFAULT, u64::from),
             user_shards: self.user_shards.map_or(l::USER_SHARDS_DEFAULT, u64::from),
+            scan_pause: self.scan_pause.map_or(l::SCAN_PAUSE_DEFAULT, u64::from),
             join: self.join,
             token: self.token,
             accept_lost_tail: self.accept_lost_tail,

@@ -2,11 +2,13 @@
 //! from the cluster view whenever they need one; only the metadata store is told.
 
 use crate::cluster::component::Cluster;
+use crate::worker::throttle::ScanThrottle;
 use dfs_core::config::cluster::{Setting, Values};
 use dfs_core::error::{Error, Result};
 use dfs_core::types::FeatureLevel;
 use dfs_proto::{NodeInfo, SettingsInfo, StoredSettings};
 use dfs_root::RootCommand;
+use std::sync::Arc;
 use std::time::Duration;
 
 impl Cluster {
@@ -14,6 +16,13 @@ impl Cluster {
     pub(crate) fn setting(&self, setting: Setting) -> u64 {
         let own = &self.local.description.settings;
         self.view().settings.effective(own, setting)
+    }
+
+    /// Returns a throttle that follows the setting `scan_pause`.
+    pub(crate) fn scan_throttle(self: &Arc<Self>) -> ScanThrottle {
+        let cluster = self.clone();
+        let percent = move || cluster.setting(Setting::ScanPause);
+        ScanThrottle::new(self.env.clock.clone(), percent)
     }
 
     /// Returns the cluster's values and those of each member, as of the root leader's view.

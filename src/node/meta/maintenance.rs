@@ -11,11 +11,11 @@ use crate::meta::component::Meta;
 use crate::meta::sweep::{Expiring, ROWS_PER_VIEW, Sweep, propose_until_done, read_stale};
 use crate::replica::handle::Group;
 use crate::storage::has_rows;
+use crate::worker::throttle::ScanThrottle;
 use crate::worker::{Errors, Worker};
 use dfs_core::error::{Error, Result};
 use dfs_core::limits::{GIB, PURGE_BATCH_DEFAULT, SESSION_HORIZON_MS, SESSION_ROWS_MAX};
 use dfs_core::types::{GroupId, Inode, Name, ShardTime};
-use dfs_env::Env;
 use dfs_shard::STATE_MACHINE_VERSION;
 use dfs_shard::read::{self, VersionsWalk};
 use dfs_shard::schema::command::MaintenanceTask;
@@ -27,8 +27,6 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Pause between two batches, to yield to user requests.
-const BATCH_PAUSE: Duration = Duration::from_millis(50);
 /// Interval between polls for work.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Approximate time that each kind of work gets in one shard before the other shards are served.
@@ -136,8 +134,8 @@ impl SweepSchedule {
     }
 
     /// Runs one time slice if there is work. Returns false if work remains.
-    async fn run(&mut self, env: &Env, shard: &Group) -> Result<bool> {
-        let now = env.clock.now();
+    async fn run(&mut self, throttle: &ScanThrottle, shard: &Group) -> Result<bool> {
+        let now = throttle.now();
         if !self.has_work(now, shard.proposer.time()) {
             return Ok(true);
         }
@@ -145,7 +143,7 @@ impl SweepSchedule {
             self.is_outdated = false;
             Sweep::new(self.rows)
         });
-        if !sweep.resume(env, shard, now + TIME_SLICE).await? {
+        if !sweep.resume(throttle, shard, now + TIME_SLICE).await? {
             return Ok(false);
         }
         self.next_due = sweep.next_due;
@@ -201,8 +199,9 @@ impl Default for ShardMaintenance {
 impl ShardMaintenance {
     /// Runs one time slice. Returns true if work remains.
     async fn run(&mut self, meta: &Meta, shard: &Group, errors: &Errors) -> Result<bool> {
-        let env = &meta.env;
-        let (now, time, applied) = (env.clock.now(), shard.proposer.time(), shard.raft.applied());
+        let now = meta.env.clock.now();
+        let time = shard.proposer.time();
+        let applied = shard.raft.applied();
         let is_idle = applied == self.last_applied
             && !self.awaits_upgrade
             && now < self.next_expiry_at.min(self.next_version_scan_at)
@@ -220,13 +219,14 @@ impl ShardMaintenance {
             errors.record(&error);
         }
         self.note_changes(meta, now, applied, &header);
+        let throttle = &meta.cluster.scan_throttle();
         let mut more = false;
         for sweep in &mut self.sweeps {
-            more |= !sweep.run(env, shard).await?;
+            more |= !sweep.run(throttle, shard).await?;
         }
         if now >= self.next_expiry_at {
             self.next_expiry_at = now + EXPIRY_INTERVAL;
-            if !trim_history(env, shard, &header).await? {
+            if !trim_history(throttle, shard, &header).await? {
                 (self.next_expiry_at, more) = (now, true);
             }
             let waiting = self.sweeps.iter().filter(|sweep| sweep.next_due.is_some());
@@ -244,7 +244,7 @@ impl ShardMaintenance {
         }
         if now >= self.next_version_scan_at {
             self.next_version_scan_at = now + VERSION_SCAN_INTERVAL;
-            if !self.expire_versions(env, shard).await? {
+            if !self.expire_versions(throttle, shard).await? {
                 (self.next_version_scan_at, more) = (now, true);
             }
         }
@@ -288,8 +288,8 @@ impl ShardMaintenance {
 
     /// Drops the versions of all files that are past retention. Returns false if the scan is
     /// unfinished.
-    async fn expire_versions(&mut self, env: &Env, shard: &Group) -> Result<bool> {
-        let deadline = env.clock.now() + TIME_SLICE;
+    async fn expire_versions(&mut self, throttle: &ScanThrottle, shard: &Group) -> Result<bool> {
+        let deadline = throttle.now() + TIME_SLICE;
         if self.version_scan.is_none()
             && !read_stale(shard, |view| has_rows(view, keys::VERSIONS)).await?
         {
@@ -299,6 +299,7 @@ impl ShardMaintenance {
         let (mut walk, mut files) = self.version_scan.take().unwrap_or_else(begin);
         loop {
             if files.is_empty() {
+                let began = throttle.now();
                 let time = shard.proposer.time();
                 let next = move |view: &ReadView| {
                     let found = walk.next(view, time, ROWS_PER_VIEW)?;
@@ -310,17 +311,15 @@ impl ShardMaintenance {
                     return Ok(true);
                 };
                 files = found;
+                throttle.pause(began).await;
             }
             // Each attempt walks to all its files again.
             let count = files.len().min(PURGE_BATCH_DEFAULT);
             let task = MaintenanceTask::DropVersions(files[..count].to_vec());
-            if files.is_empty() || propose_until_done(env, shard, deadline, task).await? {
+            if files.is_empty() || propose_until_done(throttle, shard, deadline, task).await? {
                 files.drain(..count);
             }
-            if files.is_empty() {
-                tokio::time::sleep(BATCH_PAUSE).await;
-            }
-            if env.clock.now() >= deadline {
+            if throttle.now() >= deadline {
                 self.version_scan = Some((walk, files));
                 return Ok(false);
             }
@@ -330,21 +329,25 @@ impl ShardMaintenance {
 
 /// Drops old session slots and changelog rows; runs once a minute. Proposes nothing if nothing can
 /// expire. Returns false if work remains.
-async fn trim_history(env: &Env, shard: &Group, header: &Header) -> Result<bool> {
-    let (now, deadline) = (shard.proposer.time(), env.clock.now() + TIME_SLICE);
+async fn trim_history(throttle: &ScanThrottle, shard: &Group, header: &Header) -> Result<bool> {
+    let (now, deadline) = (shard.proposer.time(), throttle.now() + TIME_SLICE);
     let oldest = read_stale(shard, oldest_slot_minute).await?;
     let old = oldest.is_some_and(|minute| minute * 60_000 + SESSION_HORIZON_MS < now.0);
     let mut finished = true;
     if old || header.session_slots > SESSION_ROWS_MAX {
         let slots = ROWS_PER_ENTRY;
         let task = MaintenanceTask::ExpireSessionSlots { slots };
-        finished = propose_until_done(env, shard, deadline, task).await?;
+        finished = propose_until_done(throttle, shard, deadline, task).await?;
     }
-    Ok(trim_changelog(env, shard, deadline).await? && finished)
+    Ok(trim_changelog(throttle, shard, deadline).await? && finished)
 }
 
 /// Trims the changelog to its age and size limits. Returns false if it reached the deadline first.
-async fn trim_changelog(env: &Env, shard: &Group, deadline: Duration) -> Result<bool> {
+async fn trim_changelog(
+    throttle: &ScanThrottle,
+    shard: &Group,
+    deadline: Duration,
+) -> Result<bool> {
     loop {
         let now = shard.proposer.time();
         let due = move |view: &ReadView| {
@@ -363,7 +366,8 @@ async fn trim_changelog(env: &Env, shard: &Group, deadline: Duration) -> Result<
             upto,
             rows: ROWS_PER_ENTRY,
         };
-        if !propose_until_done(env, shard, deadline, trim).await? || env.clock.now() >= deadline {
+        if !propose_until_done(throttle, shard, deadline, trim).await? || throttle.now() >= deadline
+        {
             return Ok(false);
         }
     }

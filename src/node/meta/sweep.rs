@@ -3,11 +3,11 @@
 //! machine checks each row again.
 
 use crate::replica::handle::Group;
+use crate::worker::throttle::ScanThrottle;
 use bytes::Bytes;
 use dfs_core::error::Result;
 use dfs_core::limits::PURGE_BATCH_DEFAULT;
 use dfs_core::types::{ReadLevel, ShardTime};
-use dfs_env::Env;
 use dfs_shard::read;
 use dfs_shard::schema::command::MaintenanceTask;
 use dfs_shard::schema::keys;
@@ -87,27 +87,27 @@ impl Sweep {
     /// The error of a failed batch. The scan can be resumed or restarted at any time.
     pub(crate) async fn resume(
         &mut self,
-        env: &Env,
+        throttle: &ScanThrottle,
         shard: &Group,
         deadline: Duration,
     ) -> Result<bool> {
         loop {
             let (rows, from, time) = (self.rows, self.from.clone(), shard.proposer.time());
-            let began = env.clock.now();
+            let began = throttle.now();
             let due = read_stale(shard, move |view| rows.find_due(view, from, time)).await?;
-            self.scan_time += env.clock.now().saturating_sub(began);
+            self.scan_time += throttle.now().saturating_sub(began);
             self.next_due = self.next_due.into_iter().chain(due.next_due).min();
             // Each row costs at least one record, so one entry could not finish more rows.
             for batch in due.found.chunks(PURGE_BATCH_DEFAULT) {
-                if propose_until_done(env, shard, deadline, rows.task(batch.to_vec())).await? {
+                if propose_until_done(throttle, shard, deadline, rows.task(batch.to_vec())).await? {
                     self.from = batch.last().map(|last| keys::successor(last));
                 }
-                if env.clock.now() >= deadline {
+                if throttle.now() >= deadline {
                     return Ok(false);
                 }
             }
             self.from = due.next;
-            if self.from.is_none() || env.clock.now() >= deadline {
+            if self.from.is_none() || throttle.now() >= deadline {
                 return Ok(self.from.is_none());
             }
         }
@@ -119,9 +119,13 @@ impl Sweep {
 ///
 /// # Errors
 /// The error of a failed batch. The purge can be restarted at any time.
-pub(crate) async fn purge_deletions(env: &Env, shard: &Group, now: bool) -> Result<()> {
+pub(crate) async fn purge_deletions(
+    throttle: &ScanThrottle,
+    shard: &Group,
+    now: bool,
+) -> Result<()> {
     let mut sweep = Sweep::new(Expiring::Deletions { now });
-    sweep.resume(env, shard, Duration::MAX).await?;
+    sweep.resume(throttle, shard, Duration::MAX).await?;
     if now {
         let task = MaintenanceTask::ReleaseEarly;
         shard.proposer.propose_maintenance(task).await?;
@@ -129,19 +133,20 @@ pub(crate) async fn purge_deletions(env: &Env, shard: &Group, now: bool) -> Resu
     Ok(())
 }
 
-/// Proposes a maintenance task until its work is done, at a third of full speed to leave capacity
-/// for user requests. Proposes it at least once. Returns false if it reached the deadline first.
+/// Proposes a maintenance task until its work is done, and at least once. Returns false if it
+/// reached the deadline first.
 pub(super) async fn propose_until_done(
-    env: &Env,
+    throttle: &ScanThrottle,
     shard: &Group,
     deadline: Duration,
     task: MaintenanceTask,
 ) -> Result<bool> {
     loop {
-        let started = env.clock.now();
+        let started = throttle.now();
         let done = shard.proposer.propose_maintenance(task.clone()).await?;
-        tokio::time::sleep(2 * env.clock.now().saturating_sub(started)).await;
-        if !done.more || env.clock.now() >= deadline {
+        // The pause counts twice, because the step also occupies the log and the other replicas.
+        tokio::time::sleep(2 * throttle.pause_since(started)).await;
+        if !done.more || throttle.now() >= deadline {
             return Ok(!done.more);
         }
     }

@@ -291,10 +291,10 @@ impl Repair {
             }
             let mut missing = self.filter_missing_chunks(wanted.chunks).await?;
             missing.retain(|(hash, _)| !scan.is_known_missing(hash));
-            let scan_time = self.env.clock.now().saturating_sub(began);
+            // Only the scan is throttled: copying restores redundancy, and runs at full speed.
+            let pause = self.throttle.pause_since(began);
             self.fetch_missing_chunks(missing, scan).await;
-            // Run at half speed to leave capacity for user requests.
-            tokio::time::sleep(scan_time).await;
+            tokio::time::sleep(pause).await;
         }
         scan.covered.extend(colocated.fully_covered());
         let (children, moved_children) = self.cluster.child_shards_of(group).await?;

@@ -6,6 +6,7 @@ use crate::local::Local;
 use crate::repair::progress::BackfillProgress;
 use crate::replica::manager::Replicas;
 use crate::storage::Storage;
+use crate::worker::throttle::ScanThrottle;
 use dfs_core::types::{ChunkHash, Epoch};
 use dfs_env::Env;
 use dfs_proto::RepairInfo;
@@ -28,6 +29,7 @@ pub(crate) struct Repair {
     pub(super) replicas: Arc<Replicas>,
     pub(super) cluster: Arc<Cluster>,
     pub(super) chunks: Arc<Chunks>,
+    pub(super) throttle: ScanThrottle,
     /// Progress of the backfill task.
     pub(super) backfill: BackfillProgress,
     /// Corrupt copies that no other node could replace, with the time of their next check.
@@ -51,6 +53,7 @@ impl Repair {
     ) -> Arc<Repair> {
         Arc::new(Repair {
             env: local.env.clone(),
+            throttle: cluster.scan_throttle(),
             local,
             storage,
             replicas,

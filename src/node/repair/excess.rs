@@ -56,7 +56,7 @@ impl Repair {
                 scan.recently_used += recent;
                 scan.moved += dropped;
             }
-            tokio::time::sleep(self.env.clock.now().saturating_sub(as_of)).await;
+            self.throttle.pause(as_of).await;
         }
         self.backfill.set_excess(scan.excess);
         Ok(())

@@ -52,6 +52,7 @@
 use crate::chunk::pins::Pins;
 use crate::peers::ensure_result_count;
 use crate::repair::component::Repair;
+use crate::worker::throttle::ScanThrottle;
 use crate::worker::{Errors, Worker};
 use dfs_core::error::{Code, Error, Result};
 use dfs_core::limits::{HAVE_HASHES_MAX, RELEASE_DELAY_MIN_MS, RELEASE_DELAY_MS, REQUEST_TIMEOUT};
@@ -233,12 +234,13 @@ struct GcCycle<'a> {
     pins: &'a Arc<Pins>,
     references: &'a dyn ReferenceSource,
     clock: &'a dyn Clock,
+    throttle: &'a ScanThrottle,
     grace: Duration,
 }
 
 impl GcCycle<'_> {
-    /// Scans all chunks, starting at `from` and wrapping around. Runs at half speed to leave
-    /// capacity for user requests. After an error, `from` is the hash to resume at.
+    /// Scans all chunks, starting at `from` and wrapping around. After an error, `from` is the hash
+    /// to resume at.
     async fn run(&self, from: &mut ChunkHash) -> Result<GcStats> {
         let (first, mut end) = (*from, None);
         let mut stats = GcStats::default();
@@ -264,7 +266,7 @@ impl GcCycle<'_> {
                 let pause = pauses.next().filter(|_| is_transient).ok_or(error)?;
                 tokio::time::sleep(Duration::from_secs(pause)).await;
             }
-            tokio::time::sleep(self.clock.now().saturating_sub(began)).await;
+            self.throttle.pause(began).await;
         }
         *from = first;
         Ok(stats)
@@ -408,6 +410,7 @@ impl Repair {
                 pins: this.chunks.pins(),
                 references: &*this,
                 clock: &*this.env.clock,
+                throttle: &this.throttle,
                 grace: mode.grace(),
             };
             let stats = cycle.run(&mut from).await;

@@ -265,16 +265,13 @@ impl Repair {
             }
             progress.requested
         };
-        let took = self.env.clock.now().saturating_sub(began);
-        let pause = match requested {
-            true => took,
-            false => {
-                let rate = rate(self.storage.chunk_store().totals().1);
-                let budget = Duration::from_micros(len.saturating_mul(1_000_000) / rate);
-                // Leave the disk to other work at least half the time, even when it is slow.
-                budget.saturating_sub(took).max(took)
-            }
-        };
+        let mut pause = self.throttle.pause_since(began);
+        if !requested {
+            // A periodic scrub is also limited to the rate that finishes it in time.
+            let rate = rate(self.storage.chunk_store().totals().1);
+            let due = began + Duration::from_micros(len.saturating_mul(1_000_000) / rate);
+            pause = pause.max(due.saturating_sub(self.env.clock.now()));
+        }
         tokio::time::sleep(pause).await;
         Ok(())
     }

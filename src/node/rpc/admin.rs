@@ -334,7 +334,7 @@ impl Node {
         let shard = self.replicas.shard(shard)?;
         ensure_leader(&shard)?;
         shard.raft.read_barrier().await?;
-        purge_deletions(&self.env, &shard, now).await?;
+        purge_deletions(&self.cluster.scan_throttle(), &shard, now).await?;
         // The client calls this for every shard, and one GC cycle covers all shards.
         if now && shard.id == GroupId::FIRST {
             self.repair.run_gc_on_all_nodes().await?;

@@ -33,7 +33,8 @@ fn a_purge_yields_at_its_deadline_and_resumes() {
         let (mut round, mut counts) = (Sweep::new(Expiring::Deletions { now: true }), vec![left()]);
         // The deadline has already passed when each slice starts.
         let end = Duration::ZERO;
-        while !(round.resume(&process.node.env, &shard, end).await).unwrap() {
+        let throttle = process.node.cluster.scan_throttle();
+        while !(round.resume(&throttle, &shard, end).await).unwrap() {
             counts.push(left());
         }
         assert!(counts.len() > 2, "{counts:?}");

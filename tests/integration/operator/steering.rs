@@ -91,6 +91,7 @@ fn settings_take_effect_without_a_restart_and_dry_runs_change_nothing() {
     for (line, words) in [
         ("ofline_after 1m", "did you mean `offline_after`?"),
         ("offline_after 1ms", "from 5s to 30m"),
+        ("scan_pause 1001", "from 0 to 1000"),
         ("lease_reads no", "a setting of each node"),
         ("split_entries 100", "lower merge_entries first"),
     ] {

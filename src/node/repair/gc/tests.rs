@@ -85,6 +85,7 @@ impl Fixture {
             pins: &self.pins,
             references: self,
             clock: &*self.clock,
+            throttle: &ScanThrottle::new(self.clock.clone(), || 100),
             grace,
         };
         cycle.run(from).await

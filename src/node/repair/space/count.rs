@@ -94,7 +94,7 @@ impl Repair {
                 Some(next) => from = next,
                 None => return Ok(disks),
             }
-            self.yield_after_page(started).await;
+            self.throttle.pause(started).await;
         }
     }
 
@@ -147,14 +147,8 @@ impl Repair {
                 Some(next) => cursor = next,
                 None => return Ok(children),
             }
-            self.yield_after_page(started).await;
+            self.throttle.pause(started).await;
         }
-    }
-
-    /// Runs at half speed, to leave capacity for user requests.
-    async fn yield_after_page(&self, started: Duration) {
-        let took = self.env.clock.now().saturating_sub(started);
-        tokio::time::sleep(took.min(PAGE_TIMEOUT)).await;
     }
 
     async fn ask_node(

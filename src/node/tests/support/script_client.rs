@@ -287,9 +287,10 @@ async fn run_maintenance(process: &TestProcess, now: bool) -> Result<()> {
     let view = process.shard().machine.view()?;
     let old = Revision(dfs_shard::read::header(&view)?.revision.0 / 2);
     drop(view);
-    let (env, shard) = (&process.node.env, process.shard());
+    let throttle = process.node.cluster.scan_throttle();
+    let shard = process.shard();
     let mut released = Sweep::new(Expiring::Released);
-    released.resume(env, &shard, Duration::MAX).await?;
+    released.resume(&throttle, &shard, Duration::MAX).await?;
     for task in [
         MaintenanceTask::ExpireSessionSlots { slots: 10 },
         MaintenanceTask::TrimChanges { upto: old, rows: 5 },
