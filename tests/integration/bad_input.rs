@@ -577,6 +577,8 @@ fn a_corrupt_chunk_affects_only_its_own_file() {
         log.contains(pack) && log.contains("is corrupt at byte"),
         "{log}"
     );
+    let names_request = |line: &str| line.contains("request{id=") && line.contains("is corrupt");
+    assert!(log.lines().any(names_request), "{log}");
 }
 
 #[test]

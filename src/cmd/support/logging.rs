@@ -59,7 +59,8 @@ struct EscapedFields;
 
 impl<'w> FormatFields<'w> for EscapedFields {
     fn format_fields<R: RecordFields>(&self, mut out: Writer<'w>, fields: R) -> std::fmt::Result {
-        let mut text = String::new();
+        // Large enough for the fields of a request's span.
+        let mut text = String::with_capacity(64);
         DefaultFields::new().format_fields(Writer::new(&mut text), fields)?;
         write!(out, "{}", Escaped::always(&text))
     }
@@ -90,6 +91,7 @@ pub fn init_logging(globals: &Globals, kind: Log) {
         Log::Node(LogFormat::Json) => log
             .json()
             .flatten_event(true)
+            .with_span_list(false)
             .map_event_format(|format| RateLimited::new(format, true))
             .try_init(),
     };

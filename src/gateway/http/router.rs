@@ -11,7 +11,7 @@ use axum::response::Response;
 use axum::routing::get;
 use bytes::Bytes;
 use dfs_client::Error;
-use dfs_gateway_server::{Gateway, Handler, RequestBody};
+use dfs_gateway_server::{Gateway, Handler, RequestBody, RequestId};
 use futures::FutureExt;
 use http::header::{
     CACHE_CONTROL, CONTENT_SECURITY_POLICY, CONTENT_TYPE, HeaderName, X_CONTENT_TYPE_OPTIONS,
@@ -34,8 +34,12 @@ const HEADERS: [(HeaderName, &str); 3] = [
 pub fn handler(gateway: Gateway) -> Handler {
     let router = router().with_state::<()>(Api { gateway });
     Handler::new(move |request: Request<RequestBody>| {
+        let id = RequestId::of(&request).header_value();
         let responding = router.clone().oneshot(request);
-        responding.map(|Ok(response)| with_headers(response))
+        responding.map(|Ok(mut response)| {
+            response.headers_mut().insert("x-request-id", id);
+            with_headers(response)
+        })
     })
 }
 

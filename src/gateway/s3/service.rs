@@ -1,10 +1,9 @@
 //! Serves one HTTP request: the guard, then s3s, then what every response gets.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 
 use dfs_client::types::DfsPath;
-use dfs_gateway_server::{Gateway, Handler, Operation, Peer, RequestBody};
+use dfs_gateway_server::{Gateway, Handler, Operation, Peer, RequestBody, RequestId};
 use http::header::{CONTENT_LENGTH, CONTENT_RANGE};
 use http::{HeaderValue, Request, StatusCode};
 use s3s::config::{S3Config, StaticConfigProvider};
@@ -45,7 +44,6 @@ pub fn handler(gateway: Gateway, options: S3Options) -> dfs_client::Result<Handl
     builder.set_route(second_pass);
     let service = Arc::new(Service {
         s3s: builder.build(),
-        next_id: AtomicU64::new(shared.gateway.env().rng.u64()),
         shared,
     });
     Ok(Handler::new(move |request| service.clone().serve(request)))
@@ -74,14 +72,15 @@ fn is_host_name(name: &str) -> bool {
 struct Service {
     s3s: S3Service,
     shared: Arc<Shared>,
-    /// The id of the next request. It starts at a random number.
-    next_id: AtomicU64,
 }
 
 impl Service {
     async fn serve(self: Arc<Self>, request: Request<RequestBody>) -> HttpResponse {
-        let number = self.next_id.fetch_add(1, Ordering::Relaxed);
-        let exchange = Arc::new(Exchange::new(number, Payload::of(request.headers())));
+        let id = RequestId::of(&request);
+        let exchange = Arc::new(Exchange::new(
+            id.to_string(),
+            Payload::of(request.headers()),
+        ));
         let peer = request.extensions().get::<Peer>().map(|peer| peer.remote);
         let signer = peer.zip(guard::claimed_key(request.headers(), request.uri()));
         let mut response = match self.call(request, &exchange).await {

@@ -3,11 +3,13 @@
 use crate::body::RequestBody;
 use crate::handler::{Handler, Peer, Reply};
 use crate::pace::PacedWrites;
+use crate::request_id::{BodyInSpan, RequestId};
 use dfs_client::Env;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use http::header::{CONNECTION, EXPECT};
 use http::{HeaderValue, Request};
+use http_body_util::BodyExt;
 use hyper::body::Incoming;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
@@ -24,6 +26,7 @@ use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::timeout;
 use tokio_rustls::TlsAcceptor;
 use tokio_util::sync::CancellationToken;
+use tracing::Instrument;
 
 /// The limit of a request's line and headers, and the size of a connection's read buffer. S3 allows
 /// 8 KiB; a path of 4 KiB may take 12 KiB once it is encoded.
@@ -114,14 +117,18 @@ impl Connection {
     async fn respond(self: Arc<Self>, request: Request<Incoming>) -> Reply {
         let (mut head, incoming) = request.into_parts();
         head.extensions.insert(self.peer.clone());
+        let id = RequestId::next(&self.env);
+        head.extensions.insert(id);
+        let span = tracing::error_span!("request", %id);
         let (body, unread) = RequestBody::new(incoming, head.headers.contains_key(EXPECT));
-        let mut reply = self.handler.call(Request::from_parts(head, body)).await;
+        let responding = self.handler.call(Request::from_parts(head, body));
+        let mut reply = responding.instrument(span.clone()).await;
         if !unread.discard().await {
             self.has_unread_bytes.store(true, Ordering::Relaxed);
             let close = HeaderValue::from_static("close");
             reply.headers_mut().insert(CONNECTION, close);
         }
-        reply
+        reply.map(|body| BodyInSpan { body, span }.boxed_unsync())
     }
 }
 

@@ -8,6 +8,7 @@
 //! | `connection` | serves one connection, and runs each handler to its end |
 //! | `tls` | [`Tls`]: the certificate, which is reloaded when its files change |
 //! | `handler` | [`Handler`], and CORS |
+//! | `request_id` | [`RequestId`]: connects a response with its lines in the log |
 //! | `body` | [`RequestBody`] |
 //! | `entity_tag` | [`EntityTag`]: parses conditional headers |
 //! | `pace` | time-outs for clients that stall or trickle |
@@ -25,6 +26,7 @@ mod handler;
 mod listener;
 mod metrics;
 mod pace;
+mod request_id;
 mod request_memory;
 #[cfg(test)]
 mod tests;
@@ -36,5 +38,6 @@ pub use gateway::{Gateway, Key, LocalNode, error_for_caller};
 pub use handler::{Handler, Peer};
 pub use listener::Listener;
 pub use metrics::{Meter, Metrics, Operation};
+pub use request_id::RequestId;
 pub use tls::Tls;
 pub use tokio_util::sync::CancellationToken;

@@ -3,7 +3,7 @@
 use crate::body::READ_STALL_MAX;
 use crate::connection::{Connection, HEAD_BYTES_MAX, IDLE_TIMEOUT};
 use crate::pace::WRITE_STALL_MAX;
-use crate::{CancellationToken, Handler, Listener, Metrics, Peer, RequestBody};
+use crate::{CancellationToken, Handler, Listener, Metrics, Peer, RequestBody, RequestId};
 use bytes::Bytes;
 use dfs_client::{Env, real_env};
 use http::{Request, Response};
@@ -233,4 +233,30 @@ async fn the_listener_evicts_at_its_limit_survives_a_panic_and_finishes_requests
     let serving = listener.serve(&env, Handler::new(respond), meter, &stopping);
     let both = futures::future::join(serving, clients);
     timeout(60 * SECOND, both).await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn warnings_of_a_handler_and_of_its_body_name_the_request() {
+    // With a single dispatcher, tracing lets the thread of another test disable the span for good.
+    let _second = tracing::Dispatch::new(tracing_subscriber::registry());
+    let file = tempfile::NamedTempFile::new().unwrap();
+    let log = tracing_subscriber::fmt()
+        .with_env_filter("warn")
+        .with_ansi(false);
+    let log = log.with_writer(file.reopen().unwrap());
+    let _default = tracing::subscriber::set_default(log.finish());
+    let (mut client, _) = connect(Handler::new(|request: Request<RequestBody>| async move {
+        tracing::warn!("in the handler");
+        let body = Full::<Bytes>::from(format!("[{}]", RequestId::of(&request)));
+        Response::new(body.map_frame(|frame| {
+            tracing::warn!("in the body");
+            frame
+        }))
+    }));
+    client.write_all(GET).await.unwrap();
+    let text = response(&mut client).await;
+    let (_, id) = text.trim_end_matches(']').rsplit_once('[').unwrap();
+    let log = std::fs::read_to_string(file.path()).unwrap();
+    let span = format!("request{{id={id}}}");
+    assert_eq!(log.matches(&span).count(), 2, "{log}");
 }

@@ -12,10 +12,15 @@ use dfs_net::{ALPN_JOIN, ALPN_NODE, Incoming, Peer, Service};
 use dfs_proto::{ClientRequest, ClientResponse, StatTag};
 use futures::future::BoxFuture;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use tracing::Instrument;
 
 /// A `StatMany` that resolves up to this many names costs about as much as a listing page, and is
 /// not a long read.
 const SHORT_NAMES_MAX: usize = 2_048;
+
+/// Numbers the requests of this process, for the log only.
+static NEXT_REQUEST_ID: AtomicU64 = AtomicU64::new(1);
 
 /// The service that the endpoint calls for each incoming stream.
 pub(crate) struct NodeService(pub Arc<Node>);
@@ -23,13 +28,21 @@ pub(crate) struct NodeService(pub Arc<Node>);
 impl Service for NodeService {
     fn serve(&self, incoming: Incoming) -> BoxFuture<'static, ()> {
         let node = self.0.clone();
-        Box::pin(async move {
+        let id = NEXT_REQUEST_ID.fetch_add(1, Ordering::Relaxed);
+        // The level is the highest, so that no filter hides the span of a line that it passes. The
+        // fields are formatted for every request, so they are only numbers.
+        let span = match &incoming.peer {
+            Peer::Node { id: from, .. } => tracing::error_span!("request", id, from_node = from.0),
+            _ => tracing::error_span!("request", id),
+        };
+        let serving = async move {
             let remote = incoming.remote;
             if let Err(error) = serve_any(node, incoming).await {
                 // The peer went away or sent no request, so no response can be sent.
                 tracing::debug!(%remote, %error, "a stream ended early");
             }
-        })
+        };
+        Box::pin(serving.instrument(span))
     }
 }
 

@@ -1,6 +1,7 @@
 """Owners and permissions: checked by the cluster, or by the kernel with `--allow-other`."""
 
 import os
+import re
 
 import pytest
 
@@ -70,7 +71,7 @@ def test_a_new_group_and_a_revocation_reach_a_running_mount(cluster, remote, b, 
 
     cluster.dfs("user", "rm", "bob", "--yes")
     until(lambda: errno_of(os.stat, mount.path / "x") == "EACCES", "the identity is rejected")
-    assert "lookup failed" in mount.log()
+    assert re.search(r"request\{id=\d+\}: .*lookup failed", mount.log())
     os.stat(mount.path)
     os.statvfs(mount.path)
     assert mount.stop() == 0

@@ -21,6 +21,7 @@ use std::time::Duration;
 use tokio::runtime::Handle;
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
+use tracing::Instrument;
 
 /// Interval between looks at the signals of an interrupted caller; the kernel reports only the first
 /// signal. A healthy cluster answers before the first look, and then the call succeeds.
@@ -88,19 +89,22 @@ impl Requests {
         let caller = Caller::new(uid, gid, request.pid());
         let _runtime = self.runtime.enter();
         let _guard = AbortOnPanic;
+        let id = request.request_id();
+        let span = tracing::error_span!("request", id = id.0).entered();
         let mut handler = Box::pin(handler(self.handlers.clone(), caller.clone()));
         // No wake-up is lost: the task polls again, with its own waker.
         let mut context = Context::from_waker(Waker::noop());
         if let Poll::Ready(result) = handler.as_mut().poll(&mut context) {
             return reply.send(result);
         }
-        let (requests, id) = (self.clone(), request.request_id());
+        let requests = self.clone();
         self.waiting.lock().insert(id, (caller.clone(), abandon));
         let task = async move {
             requests.finish(&caller, abandon, reply, handler).await;
             requests.waiting.lock().remove(&id);
             requests.ended.notify_waiters();
         };
+        let task = task.instrument(span.exit());
         self.env.spawn.spawn("file system call", Box::pin(task));
     }
 

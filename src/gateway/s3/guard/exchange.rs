@@ -35,9 +35,9 @@ pub(crate) struct Exchange {
 }
 
 impl Exchange {
-    pub(crate) fn new(number: u64, payload: Payload) -> Exchange {
+    pub(crate) fn new(id: String, payload: Payload) -> Exchange {
         Exchange {
-            id: format!("{number:016X}"),
+            id,
             operation: OnceLock::new(),
             payload,
             failure: Mutex::new(None),
