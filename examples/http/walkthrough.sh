@@ -3,7 +3,7 @@
 #
 #   API_URL=http://127.0.0.1:7481 API_KEY=ACCESS_KEY:SECRET_KEY examples/http/walkthrough.sh /tour
 #
-# docs/guide/http.md explains each step.
+# docs/guide/use/http.md explains each step.
 set -euo pipefail
 
 dir=${1:?name a directory that does not exist yet, such as /tour}

@@ -11,7 +11,7 @@ groups:
           severity: critical
         annotations:
           summary: "The cluster is red: {{ $labels.code }}. `dfs status` has the details."
-          runbook_url: "file:///usr/local/share/doc/dfs/docs/guide/health.md#{{ $labels.code }}"
+          runbook_url: "file:///usr/local/share/doc/dfs/docs/guide/operate/health.md#{{ $labels.code }}"
 
       # Draining and rebalancing are planned, and may take days.
       - alert: DfsHealthWarning
@@ -24,7 +24,7 @@ groups:
           severity: warning
         annotations:
           summary: "The cluster is yellow: {{ $labels.code }}. `dfs status` has the details."
-          runbook_url: "file:///usr/local/share/doc/dfs/docs/guide/health.md#{{ $labels.code }}"
+          runbook_url: "file:///usr/local/share/doc/dfs/docs/guide/operate/health.md#{{ $labels.code }}"
 
       - alert: DfsHealthUnknown
         expr: count by (job) (up{job=~"dfs.*"}) unless count by (job) (dfs_cluster_health)
@@ -33,7 +33,7 @@ groups:
           severity: critical
         annotations:
           summary: No node reports the health of the cluster.
-          runbook_url: file:///usr/local/share/doc/dfs/docs/guide/monitoring.md#dfshealthunknown
+          runbook_url: file:///usr/local/share/doc/dfs/docs/guide/operate/monitoring.md#dfshealthunknown
 
   - name: dfs-nodes
     rules:
@@ -44,7 +44,7 @@ groups:
           severity: warning
         annotations:
           summary: "{{ $labels.instance }} does not respond to scrapes."
-          runbook_url: file:///usr/local/share/doc/dfs/docs/guide/monitoring.md#dfsnodedown
+          runbook_url: file:///usr/local/share/doc/dfs/docs/guide/operate/monitoring.md#dfsnodedown
 
       - alert: DfsNodeRestarting
         expr: resets(dfs_uptime_seconds[30m]) >= 3
@@ -52,7 +52,7 @@ groups:
           severity: warning
         annotations:
           summary: "{{ $labels.instance }} has restarted {{ $value }} times in 30 minutes."
-          runbook_url: file:///usr/local/share/doc/dfs/docs/guide/monitoring.md#dfsnoderestarting
+          runbook_url: file:///usr/local/share/doc/dfs/docs/guide/operate/monitoring.md#dfsnoderestarting
 
       - alert: DfsDiskWillFill
         expr: >
@@ -63,7 +63,7 @@ groups:
           severity: warning
         annotations:
           summary: "The {{ $labels.disk }} disk of {{ $labels.instance }} will be full within a day."
-          runbook_url: file:///usr/local/share/doc/dfs/docs/guide/monitoring.md#dfsdiskwillfill
+          runbook_url: file:///usr/local/share/doc/dfs/docs/guide/operate/monitoring.md#dfsdiskwillfill
 
       - alert: DfsGatewayErrors
         expr: >
@@ -74,7 +74,7 @@ groups:
           severity: warning
         annotations:
           summary: "{{ $value | humanizePercentage }} of the {{ $labels.gateway }} requests to {{ $labels.instance }} fail."
-          runbook_url: file:///usr/local/share/doc/dfs/docs/guide/monitoring.md#dfsgatewayerrors
+          runbook_url: file:///usr/local/share/doc/dfs/docs/guide/operate/monitoring.md#dfsgatewayerrors
 
   - name: dfs-consensus
     rules:
@@ -88,7 +88,7 @@ groups:
           severity: warning
         annotations:
           summary: Groups change their leader more than four times in 15 minutes.
-          runbook_url: file:///usr/local/share/doc/dfs/docs/guide/monitoring.md#dfsfrequentleaderchanges
+          runbook_url: file:///usr/local/share/doc/dfs/docs/guide/operate/monitoring.md#dfsfrequentleaderchanges
 
       - alert: DfsSlowCommits
         expr: histogram_quantile(0.99, rate(dfs_raft_commit_seconds_bucket[5m])) > 1
@@ -97,7 +97,7 @@ groups:
           severity: warning
         annotations:
           summary: "More than 1% of the commits on {{ $labels.instance }} take over a second."
-          runbook_url: file:///usr/local/share/doc/dfs/docs/guide/monitoring.md#dfsslowcommits
+          runbook_url: file:///usr/local/share/doc/dfs/docs/guide/operate/monitoring.md#dfsslowcommits
 
       - alert: DfsLogGrowing
         expr: dfs_wal_bytes > 2 * 1024 ^ 3
@@ -106,4 +106,4 @@ groups:
           severity: warning
         annotations:
           summary: "The write-ahead log of {{ $labels.instance }} has {{ $value | humanize1024 }}B."
-          runbook_url: file:///usr/local/share/doc/dfs/docs/guide/monitoring.md#dfsloggrowing
+          runbook_url: file:///usr/local/share/doc/dfs/docs/guide/operate/monitoring.md#dfsloggrowing

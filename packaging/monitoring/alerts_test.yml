@@ -20,7 +20,7 @@ tests:
           - exp_labels: {severity: critical, job: dfs, code: data_lost}
             exp_annotations:
               summary: "The cluster is red: data_lost. `dfs status` has the details."
-              runbook_url: file:///usr/local/share/doc/dfs/docs/guide/health.md#data_lost
+              runbook_url: file:///usr/local/share/doc/dfs/docs/guide/operate/health.md#data_lost
       - eval_time: 6m
         alertname: DfsHealthCritical
 
@@ -40,7 +40,7 @@ tests:
           - exp_labels: {severity: warning, job: dfs, code: slow_disk}
             exp_annotations:
               summary: "The cluster is yellow: slow_disk. `dfs status` has the details."
-              runbook_url: file:///usr/local/share/doc/dfs/docs/guide/health.md#slow_disk
+              runbook_url: file:///usr/local/share/doc/dfs/docs/guide/operate/health.md#slow_disk
 
   - name: the node that reported the health dies, and none takes over
     interval: 1m
@@ -64,14 +64,14 @@ tests:
           - exp_labels: {severity: warning, job: dfs, instance: a}
             exp_annotations:
               summary: "a does not respond to scrapes."
-              runbook_url: file:///usr/local/share/doc/dfs/docs/guide/monitoring.md#dfsnodedown
+              runbook_url: file:///usr/local/share/doc/dfs/docs/guide/operate/monitoring.md#dfsnodedown
       - eval_time: 9m
         alertname: DfsHealthUnknown
         exp_alerts:
           - exp_labels: {severity: critical, job: dfs}
             exp_annotations:
               summary: "No node reports the health of the cluster."
-              runbook_url: file:///usr/local/share/doc/dfs/docs/guide/monitoring.md#dfshealthunknown
+              runbook_url: file:///usr/local/share/doc/dfs/docs/guide/operate/monitoring.md#dfshealthunknown
 
   - name: three restarts fire, and one does not
     interval: 1m
@@ -87,7 +87,7 @@ tests:
           - exp_labels: {severity: warning, job: dfs, instance: a}
             exp_annotations:
               summary: "a has restarted 3 times in 30 minutes."
-              runbook_url: file:///usr/local/share/doc/dfs/docs/guide/monitoring.md#dfsnoderestarting
+              runbook_url: file:///usr/local/share/doc/dfs/docs/guide/operate/monitoring.md#dfsnoderestarting
 
   - name: a disk that fills fires, and one that stays nearly full does not
     interval: 1m
@@ -107,7 +107,7 @@ tests:
           - exp_labels: {severity: warning, job: dfs, instance: a, disk: data}
             exp_annotations:
               summary: "The data disk of a will be full within a day."
-              runbook_url: file:///usr/local/share/doc/dfs/docs/guide/monitoring.md#dfsdiskwillfill
+              runbook_url: file:///usr/local/share/doc/dfs/docs/guide/operate/monitoring.md#dfsdiskwillfill
 
   - name: a gateway's errors fire, and a client's do not
     interval: 1m
@@ -127,7 +127,7 @@ tests:
           - exp_labels: {severity: warning, job: dfs, instance: a, gateway: s3}
             exp_annotations:
               summary: "10% of the s3 requests to a fail."
-              runbook_url: file:///usr/local/share/doc/dfs/docs/guide/monitoring.md#dfsgatewayerrors
+              runbook_url: file:///usr/local/share/doc/dfs/docs/guide/operate/monitoring.md#dfsgatewayerrors
 
   - name: leader changes count in relation to the groups
     interval: 1m
@@ -147,7 +147,7 @@ tests:
           - exp_labels: {severity: warning, job: dfs}
             exp_annotations:
               summary: "Groups change their leader more than four times in 15 minutes."
-              runbook_url: file:///usr/local/share/doc/dfs/docs/guide/monitoring.md#dfsfrequentleaderchanges
+              runbook_url: file:///usr/local/share/doc/dfs/docs/guide/operate/monitoring.md#dfsfrequentleaderchanges
 
   - name: slow commits fire
     interval: 1m
@@ -169,7 +169,7 @@ tests:
           - exp_labels: {severity: warning, job: dfs, instance: a}
             exp_annotations:
               summary: "More than 1% of the commits on a take over a second."
-              runbook_url: file:///usr/local/share/doc/dfs/docs/guide/monitoring.md#dfsslowcommits
+              runbook_url: file:///usr/local/share/doc/dfs/docs/guide/operate/monitoring.md#dfsslowcommits
 
   - name: a large log fires
     interval: 1m
@@ -185,4 +185,4 @@ tests:
           - exp_labels: {severity: warning, job: dfs, instance: a}
             exp_annotations:
               summary: "The write-ahead log of a has 3GiB."
-              runbook_url: file:///usr/local/share/doc/dfs/docs/guide/monitoring.md#dfsloggrowing
+              runbook_url: file:///usr/local/share/doc/dfs/docs/guide/operate/monitoring.md#dfsloggrowing

@@ -1,4 +1,4 @@
-# An example: scrapes three nodes that serve `http` on port 7481. docs/guide/monitoring.md says how
+# An example: scrapes three nodes that serve `http` on port 7481. docs/guide/operate/monitoring.md says how
 # to create the key. Use one job for each cluster; the alerts expect its name to start with `dfs`.
 global:
   scrape_interval: 15s

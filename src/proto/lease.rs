@@ -1,5 +1,5 @@
 //! Locks and advisory byte-range locks: their operations and tokens. Shards store these in their
-//! logs: append variants, never reorder. `docs/design/locks.md` has the rules.
+//! logs: append variants, never reorder. `docs/design/metadata/locks.md` has the rules.
 
 use dfs_core::error::{Error, Result};
 use dfs_core::types::{DfsPath, Extension, FileId, GroupId, LeaseId, ShardTime, Uid};

@@ -1,5 +1,5 @@
 //! The changes of the tree as an object store sees it. Shards store them in their logs: append
-//! variants, never reorder. `docs/design/objects.md` has the rules.
+//! variants, never reorder. `docs/design/interfaces/s3.md` has the rules.
 
 use crate::data::Data;
 use dfs_core::types::{ChunkHash, DfsPath, ETag, Precondition, S3Checksum, UploadId, Xattrs};

@@ -1,1 +1,1 @@
-"""End-to-end tests of the real binary. `run.sh` runs them, and docs/testing.md describes them."""
+"""End-to-end tests of the real binary. `run.sh` runs them, and docs/development/testing.md describes them."""

@@ -1,5 +1,5 @@
 //! File handles: positional reads and writes of one file, for the mount and other programs.
-//! docs/design/handles.md describes the design.
+//! docs/design/interfaces/mount.md describes the design.
 //!
 //! ```text
 //! content ── dirty pieces ── base pieces ── holes

@@ -1,4 +1,4 @@
-//! Locks and advisory byte-range locks. `docs/design/locks.md` has the rules.
+//! Locks and advisory byte-range locks. `docs/design/metadata/locks.md` has the rules.
 //!
 //! - `held`: [`HeldLock`], the leases that make up the lock on a path
 //! - `guard`: [`LockGuard`], and the other methods for locks on names and directories

@@ -1,4 +1,4 @@
-//! Watches a file or directory for changes. `docs/design/watch.md` describes the protocol.
+//! Watches a file or directory for changes. `docs/design/metadata/watch.md` describes the protocol.
 //!
 //! - `request`: brings one request to a replica of its shard.
 //! - `start`: finds the cursor of the present, or of a listing.

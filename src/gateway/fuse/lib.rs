@@ -1,5 +1,5 @@
 //! The FUSE file system behind `dfs mount`. It uses only the client library.
-//! `docs/design/mount.md` explains its guarantees.
+//! `docs/design/interfaces/mount.md` explains its guarantees.
 //!
 //! From the top down; a module uses only those below it:
 //!

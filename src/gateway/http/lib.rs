@@ -1,6 +1,6 @@
 //! The HTTP API: what the command line does to files, for programs in any language. It holds no
-//! state, and acts for the access key of each request. docs/guide/http.md is for its users, and
-//! docs/design/http.md gives the reasons.
+//! state, and acts for the access key of each request. docs/guide/use/http.md is for its users, and
+//! docs/design/interfaces/http.md gives the reasons.
 //!
 //! | module | contents |
 //! |---|---|

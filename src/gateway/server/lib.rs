@@ -1,6 +1,6 @@
 //! What the S3 gateway and the HTTP API share: the HTTP/1.1 server, and the access keys for which
 //! they act. Each gateway turns a [`Gateway`] into a [`Handler`], and `cmd` serves that on a
-//! [`Listener`]. docs/design/gateways.md explains the design.
+//! [`Listener`]. docs/design/interfaces/gateways.md explains the design.
 //!
 //! | module | contents |
 //! |---|---|

@@ -1,5 +1,5 @@
 //! Finds this node's faults, and moves its leaderships to nodes that are better off.
-//! docs/design/faults.md has the rules. Nothing here may wait for a disk or for the blocking pool.
+//! docs/design/cluster/faults.md has the rules. Nothing here may wait for a disk or for the blocking pool.
 
 use crate::cluster::faults::report::{WITNESSES_MAX, describe};
 use crate::placement::component::Placement;

@@ -1,4 +1,4 @@
-//! What a mount adds to an operation. `docs/design/posix.md` has the rules.
+//! What a mount adds to an operation. `docs/design/interfaces/mount.md` has the rules.
 
 use dfs_core::types::{ETag, FileId};
 use serde::de::value::{EnumAccessDeserializer, U32Deserializer};

@@ -1,4 +1,4 @@
-//! Watching a path for changes. `docs/design/watch.md` describes the protocol.
+//! Watching a path for changes. `docs/design/metadata/watch.md` describes the protocol.
 //!
 //! - `messages`: what a watcher asks a shard, and the responses.
 //! - `cursor`: the point from which a watch continues.

@@ -1,5 +1,5 @@
 //! Pure: the permission checks of changes, with the verdicts of Linux. The rules for attributes are
-//! in `state::attrs`; `docs/design/permissions.md` lists them all.
+//! in `state::attrs`; `docs/design/security/permissions.md` lists them all.
 //!
 //! 1. A check only rejects. What an accepted operation does must not depend on
 //!    [`Caller::checked`], because a prepared operation is run again without checks.

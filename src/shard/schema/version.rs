@@ -10,7 +10,7 @@ const ISOLATION_VERSION: u32 = 6;
 
 impl Header {
     /// Returns whether the shard applies the rules of dfs 0.22, which bound the work of a request
-    /// and isolate users from each other. `docs/design/replication.md` lists them.
+    /// and isolate users from each other. `docs/design/metadata/replication.md` lists them.
     pub fn has_isolation(&self) -> bool {
         self.state_machine >= ISOLATION_VERSION
     }

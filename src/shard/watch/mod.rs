@@ -1,5 +1,5 @@
 //! Pure: what a shard tells a watcher. Any replica can compute it from the changelog and the mount
-//! log, and keeps nothing about the watcher. `docs/design/watch.md` describes the protocol.
+//! log, and keeps nothing about the watcher. `docs/design/metadata/watch.md` describes the protocol.
 //!
 //! - `position`: where the shard and its children were at a revision.
 //! - `item`: what one change row means for a watcher.

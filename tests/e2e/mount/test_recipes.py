@@ -1,4 +1,4 @@
-"""Runs the recipes of docs/guide/mount.md as they are written there."""
+"""Runs the recipes of docs/guide/use/mount.md as they are written there."""
 
 import os
 import re
@@ -7,7 +7,7 @@ import pytest
 
 from e2e.harness import REPOSITORY, background, sh
 
-GUIDE = REPOSITORY / "docs/guide/mount.md"
+GUIDE = REPOSITORY / "docs/guide/use/mount.md"
 
 
 @pytest.mark.slow

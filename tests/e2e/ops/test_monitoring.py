@@ -14,8 +14,8 @@ from e2e.harness import MIB, REPOSITORY, provide, run, running, until
 pytestmark = pytest.mark.slow
 
 FILES = REPOSITORY / "packaging/monitoring"
-MONITORING_GUIDE = REPOSITORY / "docs/guide/monitoring.md"
-HEALTH_GUIDE = REPOSITORY / "docs/guide/health.md"
+MONITORING_GUIDE = REPOSITORY / "docs/guide/operate/monitoring.md"
+HEALTH_GUIDE = REPOSITORY / "docs/guide/operate/health.md"
 
 
 class Prometheus:

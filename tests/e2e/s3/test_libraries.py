@@ -1,4 +1,4 @@
-"""Data libraries that store tables and arrays in S3, configured as in docs/guide/s3.md.
+"""Data libraries that store tables and arrays in S3, configured as in docs/guide/use/s3.md.
 
 Each test imports its library itself, because `scripts/clients.sh --quick` does not install them.
 """

@@ -1,4 +1,4 @@
-"""Command-line S3 clients, configured as in docs/guide/s3.md."""
+"""Command-line S3 clients, configured as in docs/guide/use/s3.md."""
 
 import contextlib
 import json

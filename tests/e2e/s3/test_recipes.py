@@ -1,4 +1,4 @@
-"""Runs the recipes of docs/guide/s3.md as they are written there."""
+"""Runs the recipes of docs/guide/use/s3.md as they are written there."""
 
 import contextlib
 import re
@@ -9,7 +9,7 @@ import pytest
 
 from e2e.harness import REPOSITORY, Shell, duckdb_with_httpfs, keys_of
 
-GUIDE = REPOSITORY / "docs/guide/s3.md"
+GUIDE = REPOSITORY / "docs/guide/use/s3.md"
 
 
 @pytest.mark.slow

@@ -1,5 +1,5 @@
 //! The transfer memory pool: accounts for all file content that a client holds in memory while it is
-//! in transit. docs/design/streams.md describes the design.
+//! in transit. docs/design/data/client.md describes the design.
 //!
 //! - `pool`: the named shares of one client
 //! - `share`: one limit, with its permits and reusable buffers

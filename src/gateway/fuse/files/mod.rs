@@ -1,4 +1,4 @@
-//! Open files: their content, commits, conflict copies and locks. `docs/design/open-files.md` has
+//! Open files: their content, commits, conflict copies and locks. `docs/design/interfaces/mount.md` has
 //! the rules.
 //!
 //! ```text

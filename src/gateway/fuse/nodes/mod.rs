@@ -1,5 +1,5 @@
 //! What the mount knows about the files that the kernel remembers: where they are, and for a second
-//! also their attributes. [`Nodes`] is the only way in. docs/design/mount.md gives the reasons.
+//! also their attributes. [`Nodes`] is the only way in. docs/design/interfaces/mount.md gives the reasons.
 //!
 //! | file | contents |
 //! |---|---|

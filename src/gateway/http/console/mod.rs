@@ -1,5 +1,5 @@
 //! Serves the web console: static files that call the HTTP API like any other client. They need no
-//! key, and contain nothing about the cluster. docs/design/console.md explains the design.
+//! key, and contain nothing about the cluster. docs/design/interfaces/console.md explains the design.
 //!
 //! - `files`: the table of the files in `assets/`, which are compiled into the binary
 

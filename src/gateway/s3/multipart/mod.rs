@@ -1,5 +1,5 @@
 //! Multipart uploads. The shard of the key holds the upload and its parts, so each request may reach
-//! another node. `docs/design/multipart.md` has the design.
+//! another node. `docs/design/interfaces/s3.md` has the design.
 //!
 //! - `upload`: CreateMultipartUpload, UploadPart, UploadPartCopy and AbortMultipartUpload.
 //! - `complete`: CompleteMultipartUpload.

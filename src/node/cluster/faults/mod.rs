@@ -1,4 +1,4 @@
-//! The faults of a node that runs but does not fully work. docs/design/faults.md has the rules.
+//! The faults of a node that runs but does not fully work. docs/design/cluster/faults.md has the rules.
 //!
 //! - `report`: this node's faults, those of other nodes, and readiness.
 //! - `links`: finds the nodes that this one cannot reach, and why.

@@ -1,4 +1,4 @@
-//! The accounting of space, for `dfs df` and `dfs gc`. `docs/design/space.md` explains it.
+//! The accounting of space, for `dfs df` and `dfs gc`. `docs/design/data/space.md` explains it.
 //!
 //! - `capacity`: the usable space, from the nodes' heartbeats.
 //! - `latest`: the root leader's latest count, and when it counts again.

@@ -1,4 +1,4 @@
-//! Pure: decides which events the `monitor` logs. docs/design/events.md describes the protocol.
+//! Pure: decides which events the `monitor` logs. docs/design/cluster/events.md describes the protocol.
 //!
 //! - `changes` compares the cluster's status with the facts that were reported before, and
 //!   `damper` delays the changes that may not last.

@@ -1,4 +1,4 @@
-//! Pure: the codes and messages of events. docs/guide/events.md lists them.
+//! Pure: the codes and messages of events. docs/guide/operate/events.md lists them.
 
 use dfs_core::types::{GroupId, NodeId};
 use dfs_proto::{EventSeverity, Fact, FactKey, GroupInfo, HealthCheck, NodeStatus, Severity};

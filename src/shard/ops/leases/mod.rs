@@ -1,4 +1,4 @@
-//! Locks and advisory byte-range locks. `docs/design/locks.md` has the rules.
+//! Locks and advisory byte-range locks. `docs/design/metadata/locks.md` has the rules.
 //!
 //! - `subject`: resolves what a lease is held on, and checks the permission to lock it.
 //! - `change`: applies `Op::Lease`.

@@ -1,4 +1,4 @@
-//! The tree as an object store changes it (`Op::Object`). `docs/design/objects.md` has the rules.
+//! The tree as an object store changes it (`Op::Object`). `docs/design/interfaces/s3.md` has the rules.
 //!
 //! - `change`: puts and deletes objects, and deletes buckets.
 //! - `paths`: resolves keys, creates implicit directories and replaces hidden ones.

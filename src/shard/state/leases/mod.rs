@@ -1,4 +1,4 @@
-//! Pure: the two lease tables of a shard, and their counters. `docs/design/locks.md` gives the
+//! Pure: the two lease tables of a shard, and their counters. `docs/design/metadata/locks.md` gives the
 //! reasons for the design.
 //!
 //! 1. Every reader ignores an expired lease, so nothing depends on when its record is dropped.

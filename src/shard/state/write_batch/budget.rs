@@ -1,5 +1,5 @@
 //! Pure: the work budget, to which a write batch charges every record that it reads or stages.
-//! `docs/design/work-budget.md` has the rules. It is enforced from state machine version 6 on.
+//! `docs/design/cluster/request-bounds.md` has the rules. It is enforced from state machine version 6 on.
 //!
 //! 1. The charges are the same on every replica. Each budget starts as if all caches were empty,
 //!    and reads that only some replicas make are [`uncharged`](WriteBatch::uncharged).

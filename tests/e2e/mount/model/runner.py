@@ -133,7 +133,7 @@ class Runner:
     def _run_operation(self, operation):
         args = getattr(self.workload, operation)()
         interface = self.rng.choice(self._supporting(operation))
-        # For other users, these two depend on shard boundaries; see docs/design/permissions.md.
+        # For other users, these two depend on shard boundaries; see docs/design/security/permissions.md.
         if operation in ("remove_tree", "undelete") and args[0][-1] in DIRECTORY_NAMES:
             interface = self.admin
         ctime = self._ctime(args[0]) if operation in ("rename", "rename_over", "exchange") else None

@@ -1,4 +1,4 @@
-"""The reference model: a tree in memory, with the rules of docs/design/permissions.md.
+"""The reference model: a tree in memory, with the rules of docs/design/security/permissions.md.
 
 It knows nothing of shards, chunks or caches, because no result may depend on them. A path is a
 tuple of names below the root. An operation either raises `Rejected` and changes nothing, or succeeds.
