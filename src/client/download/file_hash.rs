@@ -51,7 +51,8 @@ pub(super) fn check_file_hash(found: ChunkHash, expected: ChunkHash) -> Result<(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::transfer::tree_hash::PartHash;
+    use crate::transfer::tree_hash::subtree_hasher;
+    use blake3::hazmat::HasherExt;
     use proptest::prelude::*;
 
     proptest! {
@@ -64,13 +65,12 @@ mod tests {
             let data: Vec<u8> = (0..len).map(|i| (i * 7 + i / 251) as u8).collect();
             let mut parts: Vec<_> = data
                 .chunks(1_024)
-                .zip(0..)
-                .map(|(part, index)| (index, PartHash::of(part, index * 1_024, 1_024)))
+                .zip(0u64..)
                 .collect();
-            parts.sort_by_key(|(index, _)| order[*index as usize]);
+            parts.sort_by_key(|(_, index)| order[*index as usize]);
             let mut hasher = UnorderedFileHasher::default();
-            for (index, part) in parts {
-                hasher.add(index, part.subtree.unwrap());
+            for (part, index) in parts {
+                hasher.add(index, subtree_hasher(index * 1_024).update(part).finalize_non_root());
             }
             prop_assert_eq!(hasher.finish(), ChunkHash::of(&data));
         }

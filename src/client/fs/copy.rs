@@ -111,9 +111,14 @@ impl Client {
         let target = writer.replacing(to, writer.fidelity.of_stream());
         let prepare = async {
             let precondition = self.precondition(&target).await?;
-            let mut composer = Composer::new(&writer, target.clone(), precondition);
+            let reserve = |upload| target.reserve(upload, precondition);
+            let mut composer = Composer::new(&writer.uploader, to, &reserve);
             match self.add_all(&mut composer, sources).await {
-                Ok(()) => Ok(composer.finish(None)),
+                Ok(()) => Ok(PendingWrite::new(
+                    target.clone(),
+                    precondition,
+                    composer.finish(None),
+                )),
                 Err(error) => Err(composer.abandon(error).await),
             }
         };
@@ -165,14 +170,14 @@ impl<'a> SourceOpener<'a> {
     }
 }
 
-impl<'a> Writer<'a> {
+impl Writer<'_> {
     /// Returns the write of a copy of `source`, with its attributes.
     pub(super) async fn prepare_copy(
-        &'a self,
+        &self,
         mut target: WriteTarget,
         precondition: Precondition,
         source: &OpenVersion,
-    ) -> Result<PendingWrite<'a>> {
+    ) -> Result<PendingWrite> {
         let (file, xattrs) = (&source.file, source.xattrs.clone());
         target.attrs = self.fidelity.of_remote(&file.attrs, file.kind(), xattrs);
         target.from = Some(source.path.clone());
@@ -181,11 +186,11 @@ impl<'a> Writer<'a> {
 
     /// Returns the write that makes the content of `old` current again.
     pub(super) async fn prepare_restore(
-        &'a self,
+        &self,
         mut target: WriteTarget,
         precondition: Precondition,
         old: &OpenVersion,
-    ) -> Result<PendingWrite<'a>> {
+    ) -> Result<PendingWrite> {
         // Another file may have had the name between the two reads, and be gone by the commit.
         let current = old.file.etag();
         if !matches!(precondition, Precondition::Matches(etag) if etag.id == current.id) {
@@ -196,20 +201,22 @@ impl<'a> Writer<'a> {
     }
 
     async fn prepare_content(
-        &'a self,
+        &self,
         target: WriteTarget,
         precondition: Precondition,
         source: &OpenVersion,
-    ) -> Result<PendingWrite<'a>> {
+    ) -> Result<PendingWrite> {
         let digest = target.digest(&source.path);
         let mut write = match &source.file.content {
             Content::Special(what) => PendingWrite::special(target, precondition, what.clone()),
             _ => {
-                let mut composer = Composer::new(self, target, precondition);
-                match composer.add(source).await {
-                    Ok(()) => composer.finish(source.file.hash()),
-                    Err(error) => return Err(composer.abandon(error).await),
+                let reserve = |upload| target.reserve(upload, precondition);
+                let mut composer = Composer::new(&self.uploader, &target.path, &reserve);
+                if let Err(error) = composer.add(source).await {
+                    return Err(composer.abandon(error).await);
                 }
+                let content = composer.finish(source.file.hash());
+                PendingWrite::new(target, precondition, content)
             }
         };
         write.digest = digest;
@@ -221,7 +228,7 @@ impl<'a> Writer<'a> {
         &self,
         target: &WriteTarget,
         digest: u64,
-        prepare: impl Future<Output = Result<PendingWrite<'a>>>,
+        prepare: impl Future<Output = Result<PendingWrite>>,
     ) -> Result<PutReport> {
         let write = async {
             let mut write = prepare.await?;

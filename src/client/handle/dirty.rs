@@ -5,8 +5,8 @@ use crate::error::is_transient;
 use crate::handle::buffer::{Buffer, Pushed, Spilling};
 use crate::handle::pieces::Piece;
 use crate::handle::place::Place;
-use crate::transfer::gate::Gate;
 use crate::transfer::memory::{MemoryPermit, MemoryPool, MemoryShare};
+use crate::transfer::pacer::Pacer;
 use dfs_core::error::{Error, Result};
 use dfs_core::limits::{CHUNK_BYTES_DEFAULT, KIB};
 use parking_lot::Mutex;
@@ -40,7 +40,7 @@ struct Shared {
     /// Oldest first. Dropped ones are removed now and then.
     buffers: Mutex<Vec<Weak<Buffer>>>,
     gathering: MemoryShare,
-    gate: Arc<Gate>,
+    pacer: Arc<Pacer>,
 }
 
 /// The buffer that a handle is filling.
@@ -61,7 +61,7 @@ impl DirtyBuffers {
             buffer_bytes_max: buffer_bytes.min(CHUNK_BYTES_DEFAULT) as usize,
             buffers: Mutex::default(),
             gathering: pool.add_share("commit", GATHERED_BYTES_MAX),
-            gate: Arc::new(Gate::new(bytes)),
+            pacer: Arc::new(Pacer::new(bytes, None)),
         }))
     }
 
@@ -71,8 +71,8 @@ impl DirtyBuffers {
     }
 
     /// Returns the limit on the spills that are on the network.
-    pub(super) fn gate(&self) -> Arc<Gate> {
-        self.0.gate.clone()
+    pub(super) fn pacer(&self) -> Arc<Pacer> {
+        self.0.pacer.clone()
     }
 
     /// Waits until a commit may gather this many bytes, at most one chunk of the default size.

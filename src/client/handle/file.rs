@@ -11,6 +11,7 @@ use crate::handle::place::Place;
 use crate::handle::slice::FileSlice;
 use crate::handle::version::Version;
 use crate::upload::spool::SpoolOptions;
+use crate::upload::uploader::Uploader;
 use crate::version::OpenVersion;
 use bytes::Bytes;
 use dfs_core::error::Result;
@@ -99,11 +100,16 @@ impl Client {
     /// Returns the handle of a new, empty file. Sends no request: the first commit creates the
     /// file, and fails with `exists` if the name is taken by then.
     pub fn create(&self, path: &DfsPath, options: &HandleOptions) -> FileHandle {
-        let spools = SpoolOptions::new(options.ack, options.posix);
-        let (cache, gate) = (options.cache.clone(), options.dirty.gate());
+        let uploader = Uploader {
+            client: self.clone(),
+            ack: options.ack,
+            pacer: options.dirty.pacer(),
+            memory: self.core.memory.upload.clone(),
+        };
+        let spools = SpoolOptions::new(uploader, options.posix);
         FileHandle {
             path: Arc::new(path.clone()),
-            place: Place::new(self, path, spools, cache, gate),
+            place: Place::new(self, path, spools, options.cache.clone()),
             options: options.clone(),
             parent: None,
             version: None,

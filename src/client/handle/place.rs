@@ -5,7 +5,6 @@ use crate::download::cache::{ChunkCache, Purpose};
 use crate::download::fetch::Fetcher;
 use crate::download::piece::ChunkSource;
 use crate::error::is_transient;
-use crate::transfer::gate::Gate;
 use crate::transfer::pacer::Pacer;
 use crate::upload::spool::{Spool, SpoolOptions};
 use bytes::Bytes;
@@ -27,7 +26,6 @@ pub(super) struct Place {
     pub(super) client: Client,
     pub(super) spools: SpoolOptions,
     cache: ChunkCache,
-    gate: Arc<Gate>,
     path: Mutex<DfsPath>,
     /// It lasts as long as anything that is stored in it. Locked while another is reserved.
     spool: tokio::sync::Mutex<Weak<Spool>>,
@@ -46,13 +44,11 @@ impl Place {
         path: &DfsPath,
         spools: SpoolOptions,
         cache: ChunkCache,
-        gate: Arc<Gate>,
     ) -> Arc<Place> {
         Arc::new(Place {
             client: client.clone(),
             spools,
             cache,
-            gate,
             path: Mutex::new(path.clone()),
             spool: tokio::sync::Mutex::default(),
         })
@@ -60,8 +56,7 @@ impl Place {
 
     /// Returns the place of a copy at `path`.
     pub(super) fn at(&self, path: &DfsPath) -> Arc<Place> {
-        let (cache, gate) = (self.cache.clone(), self.gate.clone());
-        Place::new(&self.client, path, self.spools.clone(), cache, gate)
+        Place::new(&self.client, path, self.spools.clone(), self.cache.clone())
     }
 
     pub(super) fn path(&self) -> DfsPath {
@@ -74,7 +69,6 @@ impl Place {
 
     /// Stores bytes in the cluster, uncommitted.
     pub(super) async fn spill(&self, bytes: Bytes) -> Result<Spilled> {
-        let _transmission = self.gate.admit(bytes.len() as u64).await;
         let mut spool = self.spool(None).await?;
         let chunks = match spool.store(bytes.clone()).await {
             Err(error) if may_work_elsewhere(&error) => {
@@ -103,13 +97,13 @@ impl Place {
     /// The file may have been renamed, or removed together with its directory.
     async fn reserve(&self) -> Result<Spool> {
         let mut path = self.path();
-        let error = match Spool::reserve(&self.client, &path, &self.spools).await {
+        let error = match Spool::reserve(&path, &self.spools).await {
             Err(error) if may_work_elsewhere(&error) => error,
             reserved => return reserved,
         };
         while let Some(dir) = path.parent() {
             if let Ok(spare) = dir.join(&Name::parse(SPARE_NAME)?) {
-                match Spool::reserve(&self.client, &spare, &self.spools).await {
+                match Spool::reserve(&spare, &self.spools).await {
                     Err(error) if may_work_elsewhere(&error) => {}
                     reserved => return reserved,
                 }

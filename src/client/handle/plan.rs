@@ -18,7 +18,7 @@ use dfs_core::limits::{
     BATCH_ITEMS_MAX, CHUNK_BYTES_DEFAULT, EMBEDDED_BYTES_MAX, GROUP_BYTES, MIB,
 };
 use dfs_core::types::{ChunkHash, ChunkRange, Extent};
-use dfs_proto::{Body, Data, Edit, Proof, Staged};
+use dfs_proto::{Body, Data, Edit, Proof};
 use futures::future::BoxFuture;
 use futures::{FutureExt, StreamExt, TryStreamExt, stream};
 use std::ops::Range;
@@ -247,25 +247,16 @@ impl Planner<'_> {
 
     /// Puts more extents than one request holds into an upload, which the write consumes.
     async fn stage(&self, list: &[Held]) -> Result<(Data, Spool)> {
-        let (place, path) = (self.place, self.place.path());
-        let spool = Spool::reserve(&place.client, &path, &place.spools).await?;
-        let (mut size, mut hole_bytes) = (0, 0);
+        let spool = Spool::reserve(&self.place.path(), &self.place.spools).await?;
         for batch in list.chunks(PENDING_EXTENTS_MAX) {
             let chunks: Vec<_> = batch.iter().filter_map(chunk_of).collect();
             let proofs = proofs(&chunks).await?;
-            spool.stage(size, extents_in(batch), proofs).await?;
-            for (extent, _) in batch {
-                size += extent.bytes();
-                if let Extent::Hole(bytes) = extent {
-                    hole_bytes += bytes;
-                }
-            }
+            spool
+                .upload
+                .stage_extents(extents_in(batch), proofs)
+                .await?;
         }
-        let staged = Some(Staged {
-            upload: spool.id(),
-            size,
-            hole_bytes,
-        });
+        let staged = Some(spool.upload.staged());
         let extents = Vec::new();
         Ok((Data { staged, extents }, spool))
     }

@@ -4,7 +4,8 @@
 use crate::client::Client;
 use crate::rpc::call::Destination;
 use crate::rpc::change::Change;
-use crate::upload::body::BodyReader;
+use crate::upload::source::UploadSource;
+use crate::upload::store::StoreOptions;
 use bytes::Bytes;
 use dfs_core::error::{Code, Result};
 use dfs_core::types::{DfsPath, ETag, ReadLevel, UploadId, Xattrs};
@@ -12,7 +13,7 @@ use dfs_proto::call::client as call;
 use dfs_proto::{
     Completion, MultipartInfo, MultipartOp, MultipartStep, Op, OpOutput, PartDigests, PartsPage,
 };
-use futures::Stream;
+use futures::{Stream, StreamExt};
 
 /// Bytes at the start of an upload's id that hold its creation time in milliseconds.
 const ID_TIME_BYTES: usize = 6;
@@ -84,8 +85,12 @@ impl Client {
                 digests,
             }))
         };
-        let body = BodyReader::new(body, Some(size)).without_hash();
-        let stored = self.commit_body(&upload.path, reserve, body, put);
+        let body = UploadSource::body(body.boxed(), Some(size), false);
+        let options = StoreOptions {
+            hashes_content: false,
+            ..StoreOptions::default()
+        };
+        let stored = self.put_body(&upload.path, body, options, &reserve, Box::new(put));
         stored.await.map(drop)
     }
 

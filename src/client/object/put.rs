@@ -2,17 +2,23 @@
 
 use crate::client::Client;
 use crate::object::read::Object;
-use crate::transfer::progress::NoProgress;
-use crate::upload::body::BodyReader;
+use crate::rpc::change::Change;
 use crate::upload::compose::Composer;
+use crate::upload::content::StoredContent;
 use crate::upload::options::PutOptions;
-use crate::upload::target::{Placement, WriteTarget};
-use crate::upload::writer::Writer;
+use crate::upload::reservation::ReserveOp;
+use crate::upload::source::UploadSource;
+use crate::upload::store::StoreOptions;
+use crate::upload::uploader::Uploader;
 use bytes::Bytes;
 use dfs_core::error::Result;
 use dfs_core::types::{ChunkHash, DfsPath, ETag, Precondition, S3Checksum, UploadId, Xattrs};
-use dfs_proto::{Data, ObjectOp, ObjectStep, Op, PutObject};
-use futures::{FutureExt, Stream};
+use dfs_proto::{Data, ObjectOp, ObjectStep, Op, OpOutput, PutObject};
+use futures::future::BoxFuture;
+use futures::{FutureExt, Stream, StreamExt, TryFutureExt};
+
+/// Returns the operation that commits content with this hash, or rejects the content.
+type CommitOp<'a> = Box<dyn FnOnce(Data, Option<ChunkHash>) -> Result<Op> + Send + 'a>;
 
 /// Where an object is written. Missing directories between the bucket and the object are created
 /// as implicit ones.
@@ -55,9 +61,10 @@ impl Client {
     ) -> Result<ETag> {
         let reserve = |upload| target.reserve(upload);
         let put = |data, hash| Ok(target.put(data, hash, finish()?));
-        let body = BodyReader::new(body, size);
-        let done = self.commit_body(&target.path, reserve, body, put).await?;
-        Ok(done.etag)
+        let body = UploadSource::body(body.boxed(), size, false);
+        let options = StoreOptions::default();
+        let done = self.put_body(&target.path, body, options, &reserve, Box::new(put));
+        Ok(done.await?.etag)
     }
 
     /// Writes the content of an open version as an object, and returns the new version. No chunk is
@@ -66,27 +73,67 @@ impl Client {
     /// # Errors
     /// `conflict` if the source is not a regular file; otherwise as for
     /// [`put_object`](Self::put_object).
-    pub async fn copy_object(
-        &self,
-        source: &Object,
-        target: &ObjectTarget,
+    pub fn copy_object<'a>(
+        &'a self,
+        source: &'a Object,
+        target: &'a ObjectTarget,
         attrs: ObjectAttrs,
-    ) -> Result<ETag> {
-        let copy = async {
-            let options = PutOptions::default();
-            let writer = Writer::new(self, &options, &NoProgress);
+    ) -> BoxFuture<'a, Result<ETag>> {
+        let copy = async move {
+            let uploader = Uploader::new(self, &PutOptions::default());
             let reserve = |upload| target.reserve(upload);
-            let place = WriteTarget::new(&target.path, Placement::Replace(options.overwrite));
-            let composer = Composer::new(&writer, place, target.precondition);
-            let mut composer = composer.reserving_by(&reserve);
+            let mut composer = Composer::new(&uploader, &target.path, &reserve);
             if let Err(error) = composer.add_open(&source.version).await {
                 return Err(composer.abandon(error).await);
             }
-            let put = |data| target.put(data, source.file().hash(), attrs);
-            composer.commit_as(put).await
+            let content = composer.finish(source.file().hash());
+            let put = |data, hash| Ok(target.put(data, hash, attrs));
+            Ok(self.commit_content(content, Box::new(put)).await?.etag)
         };
-        let done = copy.boxed().await;
-        Ok(done.map_err(|error| error.at(&target.path))?.etag)
+        copy.map_err(move |error| error.at(&target.path)).boxed()
+    }
+
+    /// Writes a body for `path`. A small one is embedded in the operation of `commit`; for a large
+    /// one, `reserve` starts an upload. `commit` is called only if the body ends without an error.
+    pub(super) fn put_body<'a>(
+        &'a self,
+        path: &'a DfsPath,
+        mut body: UploadSource<'a>,
+        options: StoreOptions<'a>,
+        reserve: ReserveOp<'a>,
+        commit: CommitOp<'a>,
+    ) -> BoxFuture<'a, Result<OpOutput>> {
+        let put = async move {
+            let small = body.read_if_small(&self.core.env, self.core.embedded_bytes_max);
+            if let Some(bytes) = small.await? {
+                let hash = options.hashes_content.then(|| ChunkHash::of(&bytes));
+                let op = commit(bytes.into(), hash)?;
+                return self.change_shared(op).await;
+            }
+            let uploader = Uploader::new(self, &PutOptions::default());
+            let upload = uploader.reserve(path, reserve).await?;
+            let content = upload.store(&mut body, options).await?;
+            self.commit_content(content, commit).await
+        };
+        put.map_err(move |error| error.at(path)).boxed()
+    }
+
+    async fn commit_content(&self, content: StoredContent, op: CommitOp<'_>) -> Result<OpOutput> {
+        let StoredContent {
+            data,
+            mut summary,
+            chunks,
+        } = content;
+        match op(data, summary.hash) {
+            Ok(op) => {
+                let change = Change::new(vec![op]);
+                Ok(chunks.commit(self, change, &mut summary).await?.1)
+            }
+            Err(error) => {
+                chunks.abort().await;
+                Err(error)
+            }
+        }
     }
 }
 

@@ -3,6 +3,7 @@
 use super::{bytes, cat, path, put};
 use crate::local::{LocalWalk, Walked};
 use crate::testing::{CHUNK, INLINE, TestCluster};
+use crate::upload::source::UploadSource;
 use crate::upload::writer::Writer;
 use crate::{BatchContent, BatchOp, Client, GetOptions, NoProgress, OpIds, Overwrite, PutOptions};
 use dfs_core::error::{Code, Reason};
@@ -154,7 +155,9 @@ async fn append_happens_once_despite_lost_replies_and_repeated_ids() {
 #[tokio::test(start_paused = true)]
 async fn future_of_a_small_put_is_small() {
     let (client, options) = (TestCluster::one().client(None).await, PutOptions::default());
-    let size = size_of_val(&client.put_bytes("x".into(), path("/d/f"), &options));
+    let writer = Writer::new(&client, &options, &NoProgress);
+    let target = writer.replacing(path("/d/f"), Default::default());
+    let size = size_of_val(&*writer.put_single(target, UploadSource::Memory("x".into())));
     assert!(size < 8 << 10, "{size} bytes");
 }
 

@@ -1,91 +1,25 @@
 //! Pure: computes the BLAKE3 hash of a file from parts that were hashed in parallel.
 //!
-//! BLAKE3 is a binary tree over 1 KiB leaves. A part whose length is a power of two and whose
-//! offset is a multiple of that length is a subtree. The chaining value of each part is computed
-//! independently; this module merges the values in order, with at most one pending per tree level.
-//! See the BLAKE3 paper, section 2.4, and `blake3::hazmat`.
+//! BLAKE3 is a binary tree over 1 KiB leaves. A range whose length is a power of two and whose
+//! offset is a multiple of that length is a subtree. Any part consists of a few subtrees, and of at
+//! most an incomplete leaf at each end. The chaining values of subtrees are computed independently,
+//! and merged in order. See the BLAKE3 paper, section 2.4, and `blake3::hazmat`.
 
 use blake3::Hasher;
 use blake3::hazmat::{
-    ChainingValue, HasherExt, Mode, merge_subtrees_non_root, merge_subtrees_root,
+    ChainingValue, HasherExt, Mode, max_subtree_len, merge_subtrees_non_root, merge_subtrees_root,
 };
 use dfs_core::types::ChunkHash;
-
-/// The hashes of one part: its own hash, and its chaining value in the file's tree.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct PartHash {
-    pub(crate) hash: ChunkHash,
-    /// `None` if the file's parts are not subtrees, or if this is the only part and is not full.
-    pub(crate) subtree: Option<ChainingValue>,
-}
+use std::ops::Range;
 
 /// Bytes hashed at a time: small enough for the CPU cache, large enough for BLAKE3's full SIMD
 /// width.
 pub(crate) const PIECE_BYTES: usize = 128 << 10;
+const LEAF_BYTES: u64 = blake3::CHUNK_LEN as u64;
 
 /// Returns true if parts of this size are subtrees.
 pub(crate) fn is_subtree_size(part_bytes: u64) -> bool {
-    part_bytes.is_power_of_two() && part_bytes >= blake3::CHUNK_LEN as u64
-}
-
-#[cfg(test)]
-impl PartHash {
-    /// Hashes the part at `offset` of its file. All parts have `part_bytes`, except that the last
-    /// may be shorter.
-    pub(crate) fn of(bytes: &[u8], offset: u64, part_bytes: u64) -> PartHash {
-        let mut hasher = PartHasher::for_part(offset, bytes.len() as u64, part_bytes);
-        hasher.update(bytes);
-        hasher.finish()
-    }
-}
-
-/// Hashes one part incrementally: as standalone content and, if needed, as a subtree.
-#[derive(Debug)]
-pub(crate) struct PartHasher {
-    own: Hasher,
-    /// Computes the part's chaining value in the file's tree.
-    subtree: Option<Hasher>,
-}
-
-impl PartHasher {
-    /// Creates a hasher for the part of `len` bytes at `offset`. It computes the part's own hash
-    /// and, if the file's hash needs it, the chaining value.
-    pub(crate) fn for_part(offset: u64, len: u64, part_bytes: u64) -> Self {
-        // A short first part is the only part, so its own hash is the file's hash.
-        let is_only = offset == 0 && len < part_bytes;
-        let subtree = is_subtree_size(part_bytes) && !is_only;
-        let subtree = subtree.then(|| subtree_hasher(offset));
-        PartHasher {
-            own: Hasher::new(),
-            subtree,
-        }
-    }
-
-    /// Creates a hasher for the part's own hash only.
-    pub(crate) fn own() -> Self {
-        PartHasher {
-            own: Hasher::new(),
-            subtree: None,
-        }
-    }
-
-    pub(crate) fn update(&mut self, bytes: &[u8]) {
-        // Alternate in small pieces, so that the second hasher finds the bytes in the CPU cache.
-        for piece in bytes.chunks(PIECE_BYTES) {
-            for hasher in std::iter::once(&mut self.own).chain(&mut self.subtree) {
-                hasher.update(piece);
-            }
-        }
-    }
-
-    /// Returns the hashes. An empty part has no chaining value.
-    pub(crate) fn finish(&self) -> PartHash {
-        let subtree = self.subtree.as_ref().filter(|hasher| hasher.count() > 0);
-        PartHash {
-            hash: ChunkHash(*self.own.finalize().as_bytes()),
-            subtree: subtree.map(Hasher::finalize_non_root),
-        }
-    }
+    part_bytes.is_power_of_two() && part_bytes >= LEAF_BYTES
 }
 
 /// Returns a hasher for the subtree at this offset of a file.
@@ -95,105 +29,163 @@ pub(crate) fn subtree_hasher(offset: u64) -> Hasher {
     hasher
 }
 
-/// Merges the parts of one file, in order.
+/// Hashes one part incrementally. The default computes only the part's own hash.
+#[derive(Default)]
+pub(crate) struct PartHasher {
+    own: Box<Hasher>,
+    /// The part's nodes in the file's tree, in order, each with the number of bytes that it still
+    /// lacks. Empty if `own` is all that the file's hash needs.
+    nodes: Vec<(u64, TreeNode)>,
+}
+
+enum TreeNode {
+    Subtree(Box<Hasher>),
+    IncompleteLeaf(Vec<u8>),
+}
+
+impl PartHasher {
+    /// Returns a hasher that also computes what a [`FileHasher`] needs of these bytes of a file.
+    pub(crate) fn in_file(mut span: Range<u64>, is_last: bool) -> PartHasher {
+        let mut hasher = PartHasher::default();
+        if span.start == 0 && (is_last || is_subtree_size(span.end)) {
+            return hasher;
+        }
+        while !span.is_empty() {
+            let rest = span.end - span.start;
+            let mut len = rest.min(LEAF_BYTES - span.start % LEAF_BYTES);
+            let node = if len < LEAF_BYTES {
+                TreeNode::IncompleteLeaf(Vec::new())
+            } else {
+                let len_max = max_subtree_len(span.start).unwrap_or(u64::MAX);
+                len = len_max.min(1 << rest.ilog2());
+                TreeNode::Subtree(Box::new(subtree_hasher(span.start)))
+            };
+            hasher.nodes.push((len, node));
+            span.start += len;
+        }
+        hasher
+    }
+
+    pub(crate) fn update(&mut self, bytes: &[u8]) {
+        // Alternate in small pieces, so that the second hasher finds the bytes in the CPU cache.
+        for mut piece in bytes.chunks(PIECE_BYTES) {
+            self.own.update(piece);
+            for (missing, node) in &mut self.nodes {
+                let (taken, rest) = piece.split_at(piece.len().min(*missing as usize));
+                match node {
+                    TreeNode::Subtree(hasher) => _ = hasher.update(taken),
+                    TreeNode::IncompleteLeaf(leaf) => leaf.extend_from_slice(taken),
+                }
+                *missing -= taken.len() as u64;
+                piece = rest;
+            }
+        }
+    }
+
+    /// Returns the part's own hash.
+    pub(crate) fn hash(&self) -> ChunkHash {
+        ChunkHash(*self.own.finalize().as_bytes())
+    }
+}
+
+/// Computes a file's hash from its parts, which may have any lengths.
+#[derive(Default)]
+pub(crate) struct FileHasher {
+    /// Counts in leaves.
+    tree: TreeHash,
+    /// The bytes that follow those in `tree`: at most one leaf.
+    leaf: Vec<u8>,
+    parts: u64,
+    /// The hash of the only part, which is then the file's hash.
+    only: Option<ChunkHash>,
+}
+
+impl FileHasher {
+    /// Adds the next part, which is not empty. Its hasher was made by [`PartHasher::in_file`].
+    pub(crate) fn add(&mut self, part: &PartHasher) {
+        self.only = (self.parts == 0).then(|| part.hash());
+        self.parts += 1;
+        if part.nodes.is_empty() {
+            self.add_subtree(&part.own);
+        }
+        for (missing, node) in &part.nodes {
+            assert_eq!(*missing, 0, "the part was hashed completely");
+            if self.leaf.len() as u64 == LEAF_BYTES {
+                self.end_leaf();
+            }
+            match node {
+                TreeNode::Subtree(hasher) => self.add_subtree(hasher),
+                TreeNode::IncompleteLeaf(bytes) => self.leaf.extend_from_slice(bytes),
+            }
+        }
+    }
+
+    pub(crate) fn finish(mut self) -> ChunkHash {
+        if let Some(only) = self.only {
+            return only;
+        }
+        if self.tree.units == 0 {
+            return ChunkHash::of(&self.leaf);
+        }
+        if !self.leaf.is_empty() {
+            self.end_leaf();
+        }
+        self.tree.finish()
+    }
+
+    fn end_leaf(&mut self) {
+        let mut hasher = subtree_hasher(self.tree.units * LEAF_BYTES);
+        hasher.update(&self.leaf);
+        self.add_subtree(&hasher);
+        self.leaf.clear();
+    }
+
+    fn add_subtree(&mut self, hasher: &Hasher) {
+        let leaves = hasher.count().div_ceil(LEAF_BYTES);
+        self.tree.push(hasher.finalize_non_root(), leaves);
+    }
+}
+
+/// Merges the subtrees of one file, in order.
 ///
-/// Invariant: the stack holds one value for each set bit of the number of parts before the newest,
-/// plus the newest part. That one is merged only when another follows, because it may be a child of
+/// Invariant: the stack holds one value for each set bit of the number of units before the newest
+/// subtree, plus that subtree. It is merged only when another follows, because it may be a child of
 /// the root.
 #[derive(Debug, Default)]
 pub(crate) struct TreeHash {
-    parts: u64,
-    /// The own hash of the only part, which is then the file's hash.
-    single: Option<ChunkHash>,
+    /// The length so far, in multiples of the smallest subtree.
+    units: u64,
     stack: Vec<ChainingValue>,
 }
 
 impl TreeHash {
-    /// Adds the next part.
-    ///
-    /// # Panics
-    /// If one of several parts has no chaining value, because the part size is not a subtree size.
-    pub(crate) fn push(&mut self, part: &PartHash) {
-        if self.parts == 0 && part.subtree.is_none() {
-            self.parts = 1;
-        } else {
-            self.push_subtree(part.subtree.expect("parts of a tree hash are subtrees"));
-        }
-        self.single = (self.parts == 1).then_some(part.hash);
-    }
-
-    /// Adds the chaining value of the next part of a file that has several.
+    /// Adds the next subtree of a file whose subtrees, except for the last, have the same length.
     pub(crate) fn push_subtree(&mut self, subtree: ChainingValue) {
-        let is_complete = self.parts == 0 || !self.stack.is_empty();
-        assert!(
-            is_complete,
-            "no part may follow one that was hashed as the only part"
-        );
-        // Merge complete subtrees only when another part follows: the last merge must produce the
-        // root.
-        while self.stack.len() > self.parts.count_ones() as usize {
-            self.merge();
-        }
-        self.stack.push(subtree);
-        self.parts += 1;
-        self.single = None;
-    }
-
-    fn merge(&mut self) {
-        let (right, left) = (self.stack.pop(), self.stack.pop());
-        let (Some(right), Some(left)) = (right, left) else {
-            unreachable!("a merge needs two values on the stack");
-        };
-        self.stack
-            .push(merge_subtrees_non_root(&left, &right, Mode::Hash));
+        self.push(subtree, 1);
     }
 
     /// Returns the hash of the whole file.
     ///
     /// # Panics
-    /// If the only part was added without its own hash.
+    /// Unless it has two or more subtrees.
     pub(crate) fn finish(mut self) -> ChunkHash {
-        if self.parts == 0 {
-            return ChunkHash::of(&[]);
-        }
-        if let Some(single) = self.single {
-            return single;
-        }
-        while self.stack.len() > 2 {
-            self.merge();
-        }
+        self.merge_down_to(2);
         let root = merge_subtrees_root(&self.stack[0], &self.stack[1], Mode::Hash);
         ChunkHash(*root.as_bytes())
     }
-}
 
-/// Computes a file's hash from its chunks, in order.
-pub(crate) enum FileHasher {
-    Tree(TreeHash),
-    /// For chunk sizes that are not BLAKE3 subtrees: hashes the bytes sequentially.
-    InOrder(Box<Hasher>),
-}
-
-impl FileHasher {
-    pub(crate) fn new(chunk_bytes: u64) -> Self {
-        match is_subtree_size(chunk_bytes) {
-            true => FileHasher::Tree(TreeHash::default()),
-            false => FileHasher::InOrder(Box::default()),
-        }
+    fn push(&mut self, subtree: ChainingValue, units: u64) {
+        self.merge_down_to(self.units.count_ones() as usize);
+        self.stack.push(subtree);
+        self.units += units;
     }
 
-    /// Adds the next chunk. `bytes` is used only if chunks are not subtrees.
-    pub(crate) fn add(&mut self, part: &PartHash, bytes: &[u8]) {
-        match self {
-            FileHasher::Tree(tree) => tree.push(part),
-            FileHasher::InOrder(hasher) => drop(hasher.update(bytes)),
-        }
-    }
-
-    pub(crate) fn finish(self) -> ChunkHash {
-        match self {
-            FileHasher::Tree(tree) => tree.finish(),
-            FileHasher::InOrder(hasher) => ChunkHash(*hasher.finalize().as_bytes()),
+    fn merge_down_to(&mut self, len: usize) {
+        while self.stack.len() > len
+            && let [.., left, right] = &mut self.stack[..]
+        {
+            *left = merge_subtrees_non_root(left, right, Mode::Hash);
+            self.stack.pop();
         }
     }
 }
@@ -203,49 +195,37 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
 
-    fn hash_by_parts(bytes: &[u8], part_bytes: usize) -> ChunkHash {
-        let mut tree = TreeHash::default();
-        for (index, part) in bytes.chunks(part_bytes).enumerate() {
-            let offset = (index * part_bytes) as u64;
-            tree.push(&PartHash::of(part, offset, part_bytes as u64));
+    /// Hashes a file in parts of these lengths, and compares all hashes with those of BLAKE3.
+    fn check(lens: &[usize], is_end_known: bool) {
+        let size: usize = lens.iter().sum();
+        let data: Vec<u8> = (0..size).map(|i| (i * 7 + i / 251) as u8).collect();
+        let mut file = FileHasher::default();
+        let mut start = 0;
+        for len in lens.iter().filter(|len| **len > 0) {
+            let end = start + len;
+            let is_last = is_end_known && end == size;
+            let mut part = PartHasher::in_file(start as u64..end as u64, is_last);
+            for piece in data[start..end].chunks(7_000) {
+                part.update(piece);
+            }
+            assert_eq!(part.hash(), ChunkHash::of(&data[start..end]));
+            file.add(&part);
+            start = end;
         }
-        tree.finish()
-    }
-
-    fn bytes(len: usize) -> Vec<u8> {
-        (0..len).map(|i| (i * 7 + i / 251) as u8).collect()
+        assert_eq!(file.finish(), ChunkHash::of(&data), "{lens:?}");
     }
 
     #[test]
     fn equals_blake3_for_every_number_of_parts_and_ragged_ends() {
-        for part in [1_024, 2_048, 8_192] {
-            for parts in 0..40 {
-                for rest in [0, 1, 1_023, part - 1] {
-                    let data = bytes(parts * part + rest);
-                    assert_eq!(
-                        hash_by_parts(&data, part),
-                        ChunkHash::of(&data),
-                        "{parts} parts of {part} and {rest}"
-                    );
+        for len in [512, 1_000, 1_024, 3_072, 8_192] {
+            for parts in 0..20 {
+                for rest in [0, 1, 1_023, len - 1] {
+                    let mut lens = vec![len; parts];
+                    lens.push(rest);
+                    check(&lens, true);
                 }
             }
         }
-    }
-
-    #[test]
-    fn incremental_hashing_gives_the_same_hashes() {
-        let data = bytes(5_000);
-        for (offset, part_bytes) in [(0, 8_192), (16_384, 8_192), (9_000, 3_000)] {
-            let mut hasher = PartHasher::for_part(offset, 5_000, part_bytes);
-            data.chunks(700).for_each(|piece| hasher.update(piece));
-            let expected = PartHash::of(&data, offset, part_bytes);
-            assert_eq!(expected.hash, ChunkHash::of(&data));
-            assert_eq!(hasher.finish(), expected);
-        }
-        let mut hasher = PartHasher::own();
-        hasher.update(&data);
-        let (hash, subtree) = (ChunkHash::of(&data), None);
-        assert_eq!(hasher.finish(), PartHash { hash, subtree });
     }
 
     #[test]
@@ -253,16 +233,18 @@ mod tests {
         assert!(is_subtree_size(1_024) && is_subtree_size(16 << 20));
         for bad in [0, 1, 512, 1_000, 3_072] {
             assert!(!is_subtree_size(bad), "{bad}");
-            assert_eq!(PartHash::of(b"x", 0, bad).subtree, None);
         }
     }
 
     proptest! {
-        #![proptest_config(ProptestConfig::with_cases(64))]
         #[test]
-        fn equals_blake3_for_any_length(len in 0usize..300_000, power in 10u32..17) {
-            let data = bytes(len);
-            prop_assert_eq!(hash_by_parts(&data, 1 << power), ChunkHash::of(&data));
+        fn equals_blake3_wherever_the_file_is_cut(
+            lens in prop::collection::vec(
+                prop_oneof![1usize..1_500, 1usize..40_000, (1usize..17).prop_map(|n| n << 10)], 0..8
+            ),
+            is_end_known: bool,
+        ) {
+            check(&lens, is_end_known);
         }
     }
 }

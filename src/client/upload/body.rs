@@ -1,73 +1,65 @@
-//! The body of a gateway's request: a stream that another machine sends at a pace of its own. Cuts it
-//! into chunks within the shared budget.
+//! Cuts a stream into parts. It is a local pipe, or the body of a gateway's request.
 //!
-//! A slow sender must not keep that memory from others. So a body asks for memory only when it has
-//! `HEAD_BYTES` in hand, and if others are waiting after `FILL_TIME_MAX`, it ends the chunk early.
+//! All bodies share their memory, and a slow sender must not keep it from the others. So a body asks
+//! for memory only when `HEAD_BYTES` have arrived, and if others are waiting after `FILL_TIME_MAX`, it
+//! ends the part early. A pipe is always cut like a file, so that its upload can be resumed.
 
-use crate::state::budget::Share;
-use bytes::{Buf, Bytes, BytesMut};
+use crate::transfer::memory::{MemoryShare, ShareMember};
+use crate::upload::part::{Part, PartBytes};
+use bytes::Bytes;
 use dfs_core::error::{Error, Result};
 use dfs_core::limits::EMBEDDED_BYTES_MAX;
 use dfs_core::types::ChunkHash;
-use futures::{Stream, StreamExt};
+use futures::StreamExt;
+use futures::stream::BoxStream;
 use std::time::Duration;
-use tokio::sync::SemaphorePermit;
+use tokio::io::{AsyncRead, AsyncReadExt};
+use tokio::time::Instant;
 
-/// Bytes that a body holds outside the budget: as many as one that is embedded. A chunk that is
-/// ended early has a multiple of this.
+/// Bytes that a stream holds outside the memory pool: as many as one that is embedded. A part that
+/// is ended early has a multiple of this.
 const HEAD_BYTES: usize = EMBEDDED_BYTES_MAX as usize;
-/// How long a chunk may take to arrive while other uploads wait for memory.
+/// How long a part of a body may take to arrive while other uploads wait for memory.
 const FILL_TIME_MAX: Duration = Duration::from_secs(1);
 
-/// Reads a body, and checks its length.
-pub(crate) struct BodyReader<'b> {
-    stream: Box<dyn Stream<Item = Result<Bytes>> + Send + Unpin + 'b>,
+/// Where the bytes of a stream come from.
+pub(super) enum StreamInput<'a> {
+    Pipe(Box<dyn AsyncRead + Send + Unpin + 'a>),
+    Body(BoxStream<'a, Result<Bytes>>),
+}
+
+/// Content that can be read only once. It is never read past its first end: a FIFO would continue
+/// with its next writer, and a terminal with its next line.
+pub(crate) struct StreamSource<'a> {
+    pub(super) input: StreamInput<'a>,
     /// The length that the sender has declared, if any.
     declared: Option<u64>,
     received: u64,
-    /// The bytes that were received and are in no chunk yet: `head`, followed by `frame`.
-    head: BytesMut,
+    /// The bytes that were received and are in no part yet: `head`, followed by `frame`.
+    head: Vec<u8>,
     frame: Bytes,
     has_ended: bool,
-    /// The body itself has failed, so its upload cannot be resumed.
+    /// A body has reported an error, or has the wrong length.
     pub(super) has_failed: bool,
-    /// Hashes the bytes that have left the reader. `None`: the content needs no hash.
-    pub(super) hasher: Option<Box<blake3::Hasher>>,
+    /// Hashes the bytes as they arrive.
+    hasher: Option<Box<blake3::Hasher>>,
 }
 
-/// The bytes of one chunk, with their share of the budget.
-pub(super) struct BodyChunk<'a> {
-    pub(super) offset: u64,
-    pub(super) bytes: Bytes,
-    /// The body has ended without an error, and no chunk follows.
-    pub(super) is_last: bool,
-    pub(super) memory: SemaphorePermit<'a>,
-}
-
-impl<'b> BodyReader<'b> {
-    pub(crate) fn new(
-        stream: impl Stream<Item = Result<Bytes>> + Send + Unpin + 'b,
-        declared: Option<u64>,
-    ) -> BodyReader<'b> {
-        BodyReader {
-            stream: Box::new(stream),
+impl<'a> StreamSource<'a> {
+    pub(super) fn new(input: StreamInput<'a>, declared: Option<u64>, is_hashed: bool) -> Self {
+        StreamSource {
+            input,
             declared,
             received: 0,
-            head: BytesMut::new(),
+            head: Vec::new(),
             frame: Bytes::new(),
             has_ended: false,
             has_failed: false,
-            hasher: Some(Box::default()),
+            hasher: is_hashed.then(Box::default),
         }
     }
 
-    /// Saves the work of hashing the entire content, for a body that is only part of a file.
-    pub(crate) fn without_hash(mut self) -> Self {
-        self.hasher = None;
-        self
-    }
-
-    /// Returns the entire body if it has at most `bytes_max`. Reads nothing if it is declared to be
+    /// Returns the entire stream if it has at most `bytes_max`. Reads nothing if it is declared to be
     /// longer, so that a rejected upload is not even sent.
     pub(super) async fn read_if_small(&mut self, bytes_max: u64) -> Result<Option<Bytes>> {
         if self.declared > Some(bytes_max) {
@@ -76,134 +68,177 @@ impl<'b> BodyReader<'b> {
         self.head.reserve(self.declared.unwrap_or(0) as usize);
         self.fill_head(bytes_max as usize + 1).await?;
         let is_small = self.head.len() as u64 <= bytes_max;
-        Ok(is_small.then(|| std::mem::take(&mut self.head).freeze()))
+        Ok(is_small.then(|| std::mem::take(&mut self.head).into()))
     }
 
-    /// Returns the next chunk; `None` after the end. It ends at the next multiple of the size that
-    /// `share` allows, unless the sender is slow. So an idle gateway cuts as `dfs put` does.
-    pub(super) async fn next_chunk<'a>(
+    /// Returns the next part; `None` after the end. It ends at the next multiple of the size that a
+    /// body's `member` allows, unless the sender is slow. So an idle gateway cuts as `dfs put` does.
+    pub(super) async fn next_part(
         &mut self,
-        share: &Share<'a>,
-        chunk_bytes: u64,
-    ) -> Result<Option<BodyChunk<'a>>> {
-        self.head
-            .reserve(HEAD_BYTES.saturating_sub(self.head.len()));
-        self.fill_head(HEAD_BYTES).await?;
-        if self.head.is_empty() {
+        mut chunk_bytes: u64,
+        memory: &MemoryShare,
+        member: Option<&ShareMember>,
+    ) -> Result<Option<Part>> {
+        if let Some(member) = member {
+            self.head
+                .reserve_exact(HEAD_BYTES.saturating_sub(self.head.len()));
+            self.fill_head(HEAD_BYTES).await?;
+            chunk_bytes = member.chunk_bytes(chunk_bytes);
+        }
+        if self.has_ended && self.head.is_empty() {
             return Ok(None);
         }
         let offset = self.received - (self.head.len() + self.frame.len()) as u64;
         let size = self.has_ended.then_some(self.received).or(self.declared);
-        let chunk_bytes = share.chunk_bytes(chunk_bytes);
-        let rest = size.map_or(u64::MAX, |size| size - offset);
-        let len = rest.min(chunk_bytes - offset % chunk_bytes);
-        let (mut buffer, memory) = share.acquire(len).await;
-        let (chunk, is_rest, len) = (&mut buffer.bytes, len == rest, len as usize);
-        let mut due = tokio::time::Instant::now() + FILL_TIME_MAX;
-        loop {
-            take(&mut self.head, chunk, len);
-            take(&mut self.frame, chunk, len);
-            // After the declared length, the end of the stream says whether the body is valid.
-            if self.has_ended || chunk.len() == len && !is_rest {
-                break;
+        let end = size
+            .unwrap_or(u64::MAX)
+            .min((offset + 1).next_multiple_of(chunk_bytes));
+        let len = (end - offset) as usize;
+        // The pool rounds the capacity of a buffer up.
+        let permit = memory.acquire(len.next_power_of_two() as u64).await;
+        let mut buffer = memory.buffer(len);
+        let part = &mut buffer.bytes;
+        let from_head = self.head.len().min(len);
+        part.extend_from_slice(self.head.drain(..from_head).as_slice());
+        match member {
+            Some(_) => {
+                self.fill_or_cut(part, len, Some(end) == size, memory)
+                    .await?
             }
-            let received = tokio::time::timeout_at(due, self.receive()).await;
-            received.unwrap_or(Ok(()))?;
-            if tokio::time::Instant::now() < due {
-                continue;
-            }
-            if share.is_contended() && !self.has_ended {
-                if chunk.len() < len {
-                    // The head had fewer than `len` bytes, so it is empty, and was full.
-                    let end = chunk.len() - chunk.len() % HEAD_BYTES;
-                    self.head.extend_from_slice(&chunk[end..]);
-                    chunk.truncate(end);
-                }
-                break;
-            }
-            due = tokio::time::Instant::now() + FILL_TIME_MAX;
+            None => self.fill(part, len).await?,
         }
-        Ok(Some(BodyChunk {
-            offset,
-            bytes: buffer.freeze(),
+        if part.is_empty() {
+            return Ok(None);
+        }
+        Ok(Some(Part {
+            span: offset..offset + part.len() as u64,
             is_last: self.has_ended && self.head.is_empty(),
-            memory,
+            bytes: PartBytes::InMemory(buffer.freeze()),
+            memory: Some(permit),
         }))
     }
 
-    /// Reads the body to its end, and returns the hash of all of it.
+    /// Returns the hash of all bytes that have arrived; `None` unless the stream is hashed.
+    pub(super) fn running_hash(&self) -> Option<ChunkHash> {
+        Some(ChunkHash(*self.hasher.as_ref()?.finalize().as_bytes()))
+    }
+
+    /// Discards the rest of a hashed stream, and returns the hash of all of it.
     pub(super) async fn hash_to_end(&mut self) -> Result<ChunkHash> {
-        let mut hasher = self.hasher.take().ok_or_else(|| {
-            Error::unavailable("the upload was interrupted").hint("send the request again")
-        })?;
-        loop {
-            hasher.update(&self.head.split());
-            hasher.update(&std::mem::take(&mut self.frame));
-            if self.has_ended {
-                return Ok(ChunkHash(*hasher.finalize().as_bytes()));
-            }
-            self.receive().await?;
+        while !self.has_ended {
+            self.head.clear();
+            self.fill_head(HEAD_BYTES).await?;
         }
+        Ok(self.running_hash().expect("the stream is hashed"))
     }
 
-    /// Receives until the head has `len` bytes, or the body has ended.
-    async fn fill_head(&mut self, len: usize) -> Result<()> {
-        loop {
-            let more = self.frame.len().min(len.saturating_sub(self.head.len()));
-            self.head.extend_from_slice(&self.frame.split_to(more));
-            if self.head.len() >= len || self.has_ended {
-                return Ok(());
+    /// Like [`fill`](Self::fill), but stops early if the sender is slow and others wait for memory.
+    /// With `awaits_end`, also waits for the end of the stream, which says whether the body is valid.
+    async fn fill_or_cut(
+        &mut self,
+        part: &mut Vec<u8>,
+        len: usize,
+        awaits_end: bool,
+        memory: &MemoryShare,
+    ) -> Result<()> {
+        let mut due = Instant::now() + FILL_TIME_MAX;
+        while !self.has_ended && (part.len() < len || awaits_end) {
+            if Instant::now() < due {
+                let received = tokio::time::timeout_at(due, self.receive(part, len)).await;
+                received.unwrap_or(Ok(()))?;
+            } else if memory.stats().waiting == 0 {
+                due = Instant::now() + FILL_TIME_MAX;
+            } else {
+                if part.len() < len {
+                    // The part has taken all of a full head, so it does not become empty.
+                    let end = part.len() - part.len() % HEAD_BYTES;
+                    self.head.extend_from_slice(&part[end..]);
+                    part.truncate(end);
+                }
+                break;
             }
-            self.receive().await?;
-        }
-    }
-
-    /// Replaces the empty frame with the next, or finds the end. Cancelling it loses nothing.
-    async fn receive(&mut self) -> Result<()> {
-        debug_assert!(self.frame.is_empty() && !self.has_ended);
-        if self.has_failed {
-            return Err(Error::usage("the body is incomplete"));
-        }
-        let next = self.stream.next().await.transpose();
-        let frame = next.and_then(|frame| self.count(frame));
-        self.has_failed = frame.is_err();
-        match frame? {
-            Some(frame) => self.frame = frame,
-            None => self.has_ended = true,
         }
         Ok(())
     }
 
-    /// Counts a frame, or the end of the body, against the declared length.
-    fn count(&mut self, frame: Option<Bytes>) -> Result<Option<Bytes>> {
+    async fn fill_head(&mut self, len: usize) -> Result<()> {
+        let mut head = std::mem::take(&mut self.head);
+        self.fill(&mut head, len).await?;
+        self.head = head;
+        Ok(())
+    }
+
+    /// Receives until `buffer` has `len` bytes, or the stream has ended.
+    async fn fill(&mut self, buffer: &mut Vec<u8>, len: usize) -> Result<()> {
+        while buffer.len() < len && !self.has_ended {
+            self.receive(buffer, len).await?;
+        }
+        Ok(())
+    }
+
+    /// Appends the next bytes to `buffer`, up to a length of `len`, or finds the end. Cancelling it
+    /// loses nothing.
+    async fn receive(&mut self, buffer: &mut Vec<u8>, len: usize) -> Result<()> {
+        if self.has_failed {
+            return Err(Error::usage("the body is incomplete"));
+        }
+        let filled = buffer.len();
+        let missing = len - filled;
+        match &mut self.input {
+            StreamInput::Pipe(pipe) => {
+                buffer.reserve(missing);
+                let read = AsyncReadExt::take(pipe, missing as u64)
+                    .read_buf(buffer)
+                    .await;
+                let read =
+                    read.map_err(|e| Error::failed(format!("cannot read the input ({e})")))?;
+                self.received += read as u64;
+                self.has_ended = read == 0;
+            }
+            StreamInput::Body(frames) => {
+                if self.frame.is_empty() {
+                    let next = frames.next().await.transpose();
+                    let accepted = next.and_then(|frame| self.accept(frame));
+                    self.has_failed = accepted.is_err();
+                    accepted?;
+                }
+                let more = missing.min(self.frame.len());
+                buffer.extend_from_slice(&self.frame.split_to(more));
+            }
+        }
+        if let Some(hasher) = &mut self.hasher {
+            hasher.update(&buffer[filled..]);
+        }
+        Ok(())
+    }
+
+    /// Takes the next frame of a body, or its end, if that agrees with the declared length.
+    fn accept(&mut self, frame: Option<Bytes>) -> Result<()> {
         self.received += frame.as_ref().map_or(0, |frame| frame.len() as u64);
-        let why = match (self.declared, self.received) {
-            (Some(declared), received) if received > declared => {
+        let received = self.received;
+        let why = match self.declared {
+            Some(declared) if received > declared => {
                 format!("the body is longer than the declared {declared} bytes")
             }
-            (Some(declared), received) if received < declared && frame.is_none() => {
+            Some(declared) if received < declared && frame.is_none() => {
                 format!("the body ended after {received} of the declared {declared} bytes")
             }
-            _ => return Ok(frame),
+            _ => {
+                self.has_ended = frame.is_none();
+                self.frame = frame.unwrap_or_default();
+                return Ok(());
+            }
         };
         Err(Error::usage(why).hint("nothing was written; send it again"))
     }
 }
 
-/// Moves bytes to `chunk` until that has `len`.
-fn take(from: &mut impl Buf, chunk: &mut Vec<u8>, len: usize) {
-    let more = from.remaining().min(len - chunk.len());
-    chunk.extend_from_slice(&from.chunk()[..more]);
-    from.advance(more);
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::state::budget::StreamBudget;
+    use crate::transfer::memory::MemoryPool;
     use dfs_core::limits::MIB;
     use proptest::prelude::*;
-    use std::sync::Arc;
 
     proptest! {
         #![proptest_config(ProptestConfig::with_cases(64))]
@@ -227,25 +262,30 @@ mod tests {
                     Ok(frame)
                 }
             });
-            let mut reader = BodyReader::new(body.boxed(), is_declared.then_some(size as u64));
-            let budget = Arc::new(StreamBudget::new(4 * MIB, 0));
+            let declared = is_declared.then_some(size as u64);
+            let mut reader = StreamSource::new(StreamInput::Body(body.boxed()), declared, false);
+            let memory = MemoryPool::new(0, 4 * MIB).upload;
             let cut = async {
                 if let Some(small) = reader.read_if_small(EMBEDDED_BYTES_MAX).await.unwrap() {
                     return small.to_vec();
                 }
-                let (share, mut all) = (budget.join(None), Vec::new());
-                while let Some(chunk) = reader.next_chunk(&share, chunk_bytes).await.unwrap() {
-                    assert_eq!(chunk.offset, all.len() as u64);
-                    assert!((1..=chunk_bytes).contains(&(chunk.bytes.len() as u64)));
-                    all.extend_from_slice(&chunk.bytes);
-                    assert!(!chunk.is_last || all.len() == size);
+                let member = memory.join();
+                let mut all = Vec::new();
+                while let Some(part) =
+                    reader.next_part(chunk_bytes, &memory, Some(&member)).await.unwrap()
+                {
+                    let PartBytes::InMemory(bytes) = part.bytes else { unreachable!() };
+                    assert_eq!(part.span, all.len() as u64..(all.len() + bytes.len()) as u64);
+                    assert!((1..=chunk_bytes).contains(&(bytes.len() as u64)));
+                    all.extend_from_slice(&bytes);
+                    assert!(!part.is_last || all.len() == size);
                 }
                 all
             };
             let compete = async {
-                let share = budget.join(None);
+                let _member = memory.join();
                 loop {
-                    drop(share.acquire(4 * MIB).await);
+                    drop(memory.acquire(4 * MIB).await);
                     tokio::time::sleep(Duration::from_millis(100)).await;
                 }
             };

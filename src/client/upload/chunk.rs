@@ -3,21 +3,19 @@
 
 use crate::client::Client;
 use crate::conn::retry::{Backoff, Retry};
-use crate::error::{is_transient, unexpected_response};
+use crate::error::{exactly, is_transient};
 use crate::rpc::call::Destination;
-use crate::rpc::route::for_shard;
+use crate::transfer::memory::MemoryPermit;
+use crate::transfer::progress::Progress;
 use crate::upload::reservation::Upload;
 use bytes::Bytes;
 use dfs_core::error::{Code, Error, Reason, Result};
-use dfs_core::limits::MIB;
 use dfs_core::types::{ChunkHash, ChunkId, ChunkRange, GroupId};
-use dfs_proto::{ClientRequest, ClientResponse, Proof};
+use dfs_proto::Proof;
+use dfs_proto::call::client as call;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// A smaller chunk that is all of a new file is sent without a lookup, which would cost as much as
-/// sending it.
-pub(super) const LOOKUP_BYTES_MIN: u64 = MIB;
-/// How often the chunks of one request are sent again.
+/// How often one chunk is sent again.
 const RESENDS_MAX: u32 = 32;
 
 /// A chunk that is stored, but that nothing refers to yet. The cluster does not repair such a chunk,
@@ -28,6 +26,7 @@ pub(super) struct HeldChunk {
     proof: Proof,
     /// How often it was sent; 0 if it was already stored.
     sends: u64,
+    _memory: Option<MemoryPermit>,
 }
 
 impl HeldChunk {
@@ -42,31 +41,32 @@ impl HeldChunk {
     }
 }
 
-impl Upload<'_> {
-    /// Ensures that a chunk is stored on its owners, and reports its length as progress. `is_only`
-    /// means that the file has no other chunk.
-    pub(super) async fn store(
+impl Upload {
+    /// Ensures that a chunk is stored on its owners, and reports its length as progress. `is_new`
+    /// skips the deduplication lookup.
+    pub(super) async fn store_chunk(
         &self,
         hash: ChunkHash,
         bytes: Bytes,
-        is_only: bool,
+        memory: Option<MemoryPermit>,
+        is_new: bool,
+        progress: &dyn Progress,
     ) -> Result<HeldChunk> {
         let len = u32::try_from(bytes.len()).expect("a chunk has at most CHUNK_BYTES_MAX");
         let range = ChunkRange::entire(hash, len);
         let reported = AtomicU64::new(0);
         let report = |done: u64| {
             let before = reported.fetch_max(done, Ordering::Relaxed);
-            self.writer.progress.advance(done.saturating_sub(before));
+            progress.advance(done.saturating_sub(before));
         };
         let look_up = async {
-            let is_small = is_only && self.is_new_file && u64::from(len) < LOOKUP_BYTES_MIN;
-            match is_small || self.unknown_chunk == Some(hash) {
-                true => Ok(None),
-                false => self.look_up(range).await,
+            if is_new {
+                return Ok(None);
             }
+            self.look_up(range).await
         };
         // Fetch the owners concurrently, before it is known whether they are needed.
-        let (known, _) = tokio::try_join!(look_up, self.writer.client.owners_of(hash, false))?;
+        let (known, _) = tokio::try_join!(look_up, self.uploader.client.owners_of(hash, false))?;
         let proof = match known {
             Some(proof) => proof,
             None => self.send_chunk(range, &bytes, &report).await?,
@@ -77,22 +77,25 @@ impl Upload<'_> {
             bytes,
             proof,
             sends: u64::from(known.is_none()),
+            _memory: memory,
         })
     }
 
-    /// Sends a request that refers to `chunks`, given their proofs. While the shard misses a chunk
-    /// or rejects a proof, stores the chunks again and repeats the request.
+    /// Sends a request that refers to chunks, given the proof of the held `chunk`, if any. While the
+    /// shard misses a chunk or rejects that proof, stores the chunk again and repeats the request.
     pub(super) async fn refer_to<T, F: Future<Output = Result<T>>>(
         &self,
-        chunks: &mut [HeldChunk],
-        request: impl Fn(Vec<Proof>) -> F,
+        mut chunk: Option<&mut HeldChunk>,
+        request: impl Fn(Option<Proof>) -> F,
     ) -> Result<T> {
-        let core = &self.writer.client.core;
-        let (mut retry, mut resends) = (Retry::within(core.timeout), 0);
+        let core = &self.uploader.client.core;
+        let mut retry = Retry::within(core.timeout);
+        let mut resends = 0;
         loop {
-            let cause = match request(chunks.iter().map(|chunk| chunk.proof).collect()).await {
+            let proof = chunk.as_ref().map(|chunk| chunk.proof);
+            let cause = match request(proof).await {
                 Err(error) if error.code == Code::NotStored => error,
-                Err(error) if is_stale_ticket(&error) && !chunks.is_empty() => error,
+                Err(error) if is_stale_ticket(&error) && chunk.is_some() => error,
                 done => return done,
             };
             if resends == RESENDS_MAX {
@@ -100,11 +103,9 @@ impl Upload<'_> {
             }
             let paused = retry.pause(&*core.env.rng, cause, Backoff::Normal);
             paused.await.map_err(as_unavailable)?;
-            let mut was_resent = false;
-            for chunk in &mut *chunks {
-                was_resent |= Box::pin(self.store_again(chunk)).await?;
-            }
-            if was_resent {
+            if let Some(chunk) = &mut chunk
+                && Box::pin(self.store_again(chunk)).await?
+            {
                 resends += 1;
                 retry.reset(core.timeout);
             }
@@ -124,7 +125,7 @@ impl Upload<'_> {
 
     /// Returns a proof if this user has stored the chunk in the shard and it has enough copies.
     async fn look_up(&self, range: ChunkRange) -> Result<Option<Proof>> {
-        let client = self.writer.client;
+        let client = &self.uploader.client;
         match client.known_chunk(self.shard(), range.chunk).await? {
             Some(proof) if proof.right == range => self.confirm(proof).await,
             _ => Ok(None),
@@ -133,16 +134,16 @@ impl Upload<'_> {
 
     /// Returns the proof if it is still valid and the chunk has as many copies as the write requires.
     async fn confirm(&self, proof: Proof) -> Result<Option<Proof>> {
-        let request = ClientRequest::Confirm {
+        let request = call::Confirm {
             proofs: vec![proof],
-            ack: self.writer.options.ack,
+            ack: self.uploader.ack,
         };
-        match self.writer.client.call(Destination::Any, &request).await {
+        match self.uploader.client.call(Destination::Any, request).await {
             Err(error) if !is_transient(&error) => {
                 tracing::debug!(%error, "cannot confirm a chunk; sending it instead");
                 Ok(None)
             }
-            response => only_proof(response?),
+            response => Ok(exactly(1, response?)?[0]),
         }
     }
 
@@ -152,19 +153,19 @@ impl Upload<'_> {
         bytes: &Bytes,
         on_progress: &(dyn Fn(u64) + Sync),
     ) -> Result<Proof> {
-        let _transmission = self.writer.window.gate.admit(range.len.into()).await;
+        let _transmission = self.uploader.pacer.gate.admit(range.len.into()).await;
         let mut rejected = None;
         loop {
             let ticket = self.ticket(rejected).await?;
-            let request = ClientRequest::PutChunk {
+            let request = call::PutChunk {
                 ticket,
                 chunk: range.chunk,
                 len: range.len,
-                ack: self.writer.options.ack,
+                ack: self.uploader.ack,
             };
-            let (writer, hash) = (self.writer, range.chunk.hash);
-            match writer
-                .put_chunk(hash, &request, bytes.clone(), on_progress)
+            match self
+                .uploader
+                .put_chunk(request, bytes.clone(), on_progress)
                 .await
             {
                 Err(error) if is_stale_ticket(&error) && rejected.is_none() => {
@@ -178,16 +179,16 @@ impl Upload<'_> {
 
 impl Client {
     /// Returns a proof if this user has stored the chunk in the shard.
-    pub(super) async fn known_chunk(
+    pub(crate) async fn known_chunk(
         &self,
         shard: GroupId,
         chunk: ChunkId,
     ) -> Result<Option<Proof>> {
-        let request = for_shard(shard, ClientRequest::Known(vec![chunk]));
-        match self.call(Destination::Shard(shard), &request).await {
+        let request = call::ForShard(shard, call::Known(vec![chunk]));
+        match self.call(Destination::Shard(shard), request).await {
             // The shard is gone. The next request of the upload finds the new one.
             Err(error) if error.code == Code::Redirect => Ok(None),
-            response => only_proof(response?),
+            response => Ok(exactly(1, response?)?[0]),
         }
     }
 }
@@ -195,13 +196,6 @@ impl Client {
 /// Returns whether a ticket or proof has expired, or the key that signed it has.
 fn is_stale_ticket(error: &Error) -> bool {
     error.is(Reason::TicketExpired) || error.is(Reason::BadProof)
-}
-
-fn only_proof(response: ClientResponse) -> Result<Option<Proof>> {
-    match response {
-        ClientResponse::Proofs(proofs) if proofs.len() == 1 => Ok(proofs[0]),
-        _ => Err(unexpected_response("one proof per chunk")),
-    }
 }
 
 /// Converts a persistent `not_stored` into the user-facing `unavailable`.

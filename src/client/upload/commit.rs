@@ -1,91 +1,74 @@
 //! A write whose content is ready, and its commit.
 
-use crate::client::Client;
-use crate::conn::retry::{Backoff, Retry};
 use crate::error::unexpected_response;
-use crate::rpc::change::{Change, ChangeResponse};
+use crate::rpc::change::Change;
 use crate::state::opid::{OpId, display_id};
 use crate::transfer::report::PutReport;
-use crate::upload::chunk::{HeldChunk, as_unavailable};
-use crate::upload::reservation::Upload;
+use crate::upload::content::{ChunkRefs, ContentSummary, StoredContent};
 use crate::upload::target::{Placement, WriteTarget};
 use crate::upload::writer::Writer;
 use bytes::Bytes;
-use dfs_core::error::{Code, Result};
+use dfs_core::error::Result;
 use dfs_core::types::{ChunkHash, Extent, Precondition, Special};
-use dfs_proto::{Body, Effect, Op, OpOutput, Proof, Target, Write, XattrChange};
-use tokio::sync::SemaphorePermit;
+use dfs_proto::{Body, Effect, Op, OpOutput, Target, Write, XattrChange};
 
 /// What an extent costs in a request, in bytes. This exceeds its encoding and its proof, because
 /// the leader must also confirm each chunk.
 const EXTENT_COST_BYTES: u64 = 512;
 
-/// The content of a write, for its report.
-#[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct ContentSummary {
-    /// Bytes written, including holes.
-    pub(crate) size: u64,
-    pub(crate) hash: Option<ChunkHash>,
-    pub(crate) sent_bytes: u64,
-    pub(crate) reused_bytes: u64,
-}
-
 /// A write that lacks only its commit.
-pub(crate) struct PendingWrite<'a> {
+pub(crate) struct PendingWrite {
     pub(crate) target: WriteTarget,
     pub(crate) precondition: Precondition,
     pub(crate) body: Body,
     /// See [`WriteTarget::digest`].
     pub(crate) digest: u64,
-    /// Does not count `held`.
     pub(crate) summary: ContentSummary,
-    /// For the chunks of other files that `body` names. It names either those or `held` ones.
-    pub(crate) proofs: Vec<Proof>,
-    /// The upload that `body` consumes.
-    pub(super) upload: Option<Box<Upload<'a>>>,
-    /// The chunks of that upload that `body` names, in order.
-    pub(super) held: Vec<HeldChunk>,
-    /// Their share of the window.
-    pub(super) _memory: Option<SemaphorePermit<'a>>,
+    pub(crate) chunks: ChunkRefs,
 }
 
-impl<'a> PendingWrite<'a> {
-    /// Returns a write that needs nothing but its operation. The caller sets digest and summary.
-    pub(crate) fn new(target: WriteTarget, precondition: Precondition, body: Body) -> Self {
+impl PendingWrite {
+    /// Returns the write of `content`. If that has no hash, the caller sets the digest.
+    pub(crate) fn new(
+        target: WriteTarget,
+        precondition: Precondition,
+        content: StoredContent,
+    ) -> Self {
+        let hash = content.summary.hash;
         PendingWrite {
+            body: target.body(content.data, hash),
+            digest: hash.map_or(0, |hash| target.digest(&hash)),
+            summary: content.summary,
+            chunks: content.chunks,
             target,
             precondition,
-            body,
-            digest: 0,
-            summary: ContentSummary::default(),
-            proofs: Vec::new(),
-            upload: None,
-            held: Vec::new(),
-            _memory: None,
         }
     }
 
     /// Returns the write of up to `EMBEDDED_BYTES_MAX` bytes.
     pub(crate) fn embedded(target: WriteTarget, precondition: Precondition, bytes: Bytes) -> Self {
-        let (size, hash) = (bytes.len() as u64, ChunkHash::of(&bytes));
-        let (digest, body) = (target.digest(&hash), target.body(bytes.into(), Some(hash)));
-        PendingWrite {
-            digest,
+        let content = StoredContent {
             summary: ContentSummary {
-                size,
-                hash: Some(hash),
-                sent_bytes: size,
+                size: bytes.len() as u64,
+                hash: Some(ChunkHash::of(&bytes)),
+                sent_bytes: bytes.len() as u64,
                 reused_bytes: 0,
             },
-            ..PendingWrite::new(target, precondition, body)
-        }
+            data: bytes.into(),
+            chunks: ChunkRefs::default(),
+        };
+        PendingWrite::new(target, precondition, content)
     }
 
     /// Returns the write of a symbolic link or a special file.
     pub(crate) fn special(target: WriteTarget, precondition: Precondition, what: Special) -> Self {
         PendingWrite {
             digest: target.digest(&what),
-            ..PendingWrite::new(target, precondition, Body::Special(what))
+            body: Body::Special(what),
+            summary: ContentSummary::default(),
+            chunks: ChunkRefs::default(),
+            target,
+            precondition,
         }
     }
 
@@ -106,14 +89,7 @@ impl<'a> PendingWrite<'a> {
 
     /// Returns whether the write consumes an upload.
     pub(crate) fn has_upload(&self) -> bool {
-        self.upload.is_some()
-    }
-
-    /// Releases the upload of a write that will not be committed.
-    pub(crate) async fn abort(&self) {
-        if let Some(upload) = &self.upload {
-            upload.abort().await;
-        }
+        self.chunks.upload.is_some()
     }
 
     /// Returns roughly how many bytes the write adds to a request.
@@ -139,40 +115,30 @@ impl<'a> PendingWrite<'a> {
 
 impl Writer<'_> {
     /// Commits one write under the command's operation id, unless that has a reply by now.
-    pub(crate) async fn commit(&self, mut write: PendingWrite<'_>) -> Result<PutReport> {
-        let op = match &write.upload {
+    pub(crate) async fn commit(&self, mut write: PendingWrite) -> Result<PutReport> {
+        let op = match &write.chunks.upload {
             Some(upload) => write.op(Target::Entry(upload.reference.entry.clone())),
             None => write.op_by_path(),
         };
         let change = Change {
-            proofs: std::mem::take(&mut write.proofs),
             ack: self.options.ack,
             path: write.has_upload().then(|| write.target.path.clone()),
             digest: Some(write.digest),
             ..Change::new(vec![op]).under(&self.options.op, write.target.step())
         };
-        let Some(upload) = &write.upload else {
-            let sent = self.client.send_references(&change).await?.into_single()?;
-            return self.report(&write.target, sent, write.summary);
-        };
-        let send = |held: Vec<Proof>| {
-            let mut change = change.clone();
-            change.proofs.extend(held);
-            upload.send(change)
-        };
-        let sent = Box::pin(upload.run(upload.refer_to(&mut write.held, send))).await?;
-        for chunk in &write.held {
-            write.summary.sent_bytes += chunk.sent_bytes();
-            write.summary.reused_bytes += chunk.reused_bytes();
-        }
-        self.report(&write.target, sent, write.summary)
+        let (id, done) = write
+            .chunks
+            .commit(self.client, change, &mut write.summary)
+            .await?;
+        self.report(&write.target, id, done, write.summary)
     }
 
     /// Returns the report of a write that the request `id` has executed.
     pub(super) fn report(
         &self,
         target: &WriteTarget,
-        (id, done): (OpId, OpOutput),
+        id: OpId,
+        done: OpOutput,
         content: ContentSummary,
     ) -> Result<PutReport> {
         let Effect::Written {
@@ -198,22 +164,5 @@ impl Writer<'_> {
             not_kept: target.attrs.not_kept,
             op_id: display_id(&self.options.op, target.step(), id),
         })
-    }
-}
-
-impl Client {
-    /// Sends a change that may refer to the chunks of other files. Retries on `not_stored`: a chunk
-    /// may briefly have too few copies while an owner is unresponsive or the ring changes.
-    pub(crate) async fn send_references(&self, change: &Change) -> Result<ChangeResponse> {
-        let mut retry = Retry::within(self.core.timeout);
-        loop {
-            match self.send(change).await {
-                Err(cause) if cause.code == Code::NotStored => {
-                    let paused = retry.pause(&*self.core.env.rng, cause, Backoff::Normal);
-                    paused.await.map_err(as_unavailable)?;
-                }
-                sent => return sent,
-            }
-        }
     }
 }

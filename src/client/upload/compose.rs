@@ -3,18 +3,17 @@
 //! is stored in the metadata passes through the client.
 
 use crate::error::is_transient;
-use crate::rpc::change::Change;
-use crate::upload::commit::{ContentSummary, PendingWrite};
-use crate::upload::reservation::Upload;
-use crate::upload::target::WriteTarget;
-use crate::upload::writer::Writer;
+use crate::upload::content::{ChunkRefs, ContentSummary, StoredContent};
+use crate::upload::reservation::{ReserveOp, Upload};
+use crate::upload::uploader::Uploader;
 use crate::version::OpenVersion;
 use bytes::{Bytes, BytesMut};
 use dfs_core::error::{Error, Reason, Result};
 use dfs_core::limits::{EMBEDDED_BYTES_MAX, FILE_BYTES_MAX};
-use dfs_core::types::{ChunkHash, Extent, Pages, Precondition, UploadId};
-use dfs_proto::{Data, LocatedExtent, Op, OpOutput, Proof};
+use dfs_core::types::{ChunkHash, DfsPath, Extent, Pages};
+use dfs_proto::{Data, LocatedExtent, Proof};
 use futures::TryStreamExt;
+use std::sync::Arc;
 
 /// Extents in one request. The leader confirms all their chunks before it responds.
 pub(crate) const PENDING_EXTENTS_MAX: usize = 4_096;
@@ -22,15 +21,10 @@ pub(crate) const PENDING_EXTENTS_MAX: usize = 4_096;
 /// Collects extents. Those that fit in one request go into the write itself; only a larger file
 /// takes an upload.
 pub(crate) struct Composer<'a> {
-    writer: &'a Writer<'a>,
-    target: WriteTarget,
-    precondition: Precondition,
-    /// Makes the operation that starts the upload; `None`: `Op::Reserve`.
-    reserve: Option<&'a (dyn Fn(UploadId) -> Op + Sync)>,
-    upload: Option<Box<Upload<'a>>>,
-    /// Bytes that are staged, and how many of them are holes.
-    staged_size: u64,
-    staged_hole_bytes: u64,
+    uploader: &'a Uploader,
+    path: &'a DfsPath,
+    reserve: ReserveOp<'a>,
+    upload: Option<Arc<Upload>>,
     pending: Pending,
     summary: ContentSummary,
 }
@@ -48,28 +42,16 @@ struct Pending {
 }
 
 impl<'a> Composer<'a> {
-    pub(crate) fn new(
-        writer: &'a Writer<'a>,
-        target: WriteTarget,
-        precondition: Precondition,
-    ) -> Composer<'a> {
+    /// `reserve` starts the upload to `path`, if one is needed.
+    pub(crate) fn new(uploader: &'a Uploader, path: &'a DfsPath, reserve: ReserveOp<'a>) -> Self {
         Composer {
-            writer,
-            target,
-            precondition,
-            reserve: None,
+            uploader,
+            path,
+            reserve,
             upload: None,
-            staged_size: 0,
-            staged_hole_bytes: 0,
             pending: Pending::default(),
             summary: ContentSummary::default(),
         }
-    }
-
-    /// Starts the upload, if one is needed, with this operation.
-    pub(crate) fn reserving_by(mut self, reserve: &'a (dyn Fn(UploadId) -> Op + Sync)) -> Self {
-        self.reserve = Some(reserve);
-        self
     }
 
     /// Adds the content of a regular file, and closes it. After an error, call
@@ -102,7 +84,7 @@ impl<'a> Composer<'a> {
     }
 
     /// Adds one extent; a chunk with its proof. Fails like [`add`](Self::add).
-    pub(crate) async fn push(&mut self, extent: Extent, proof: Option<Proof>) -> Result<()> {
+    async fn push(&mut self, extent: Extent, proof: Option<Proof>) -> Result<()> {
         if !self.pending.can_take(&extent) {
             Box::pin(self.stage()).await?;
         }
@@ -120,61 +102,30 @@ impl<'a> Composer<'a> {
         let upload = match &self.upload {
             Some(upload) => upload,
             None => {
-                let (writer, path) = (self.writer, &self.target.path);
-                let reserved = match self.reserve {
-                    Some(reserve) => Upload::reserve_by(writer, path, reserve).await?,
-                    None => Upload::reserve(writer, path, self.precondition).await?,
-                };
-                self.upload.insert(Box::new(reserved))
+                let reserved = self.uploader.reserve(self.path, self.reserve).await?;
+                self.upload.insert(reserved)
             }
         };
         let (extents, proofs) = std::mem::take(&mut self.pending).finish();
-        let holes = extents
-            .iter()
-            .filter(|extent| matches!(extent, Extent::Hole(_)));
-        self.staged_hole_bytes += holes.map(Extent::bytes).sum::<u64>();
-        let change = Change {
-            proofs,
-            ack: self.writer.options.ack,
-            ..Change::new(vec![upload.stage_op(self.staged_size, extents)])
-        };
-        self.staged_size = self.summary.size;
-        let staged = upload.refer_to(&mut [], |_| upload.send(change.clone()));
-        staged.await.map(drop)
+        upload.stage_extents(extents, proofs).await
     }
 
-    /// Returns the write of all that was added, which has this hash. The caller sets its digest.
-    pub(crate) fn finish(self, hash: Option<ChunkHash>) -> PendingWrite<'a> {
+    /// Returns all that was added, which has this hash.
+    pub(crate) fn finish(self, hash: Option<ChunkHash>) -> StoredContent {
         let (extents, proofs) = self.pending.finish();
-        let upload = self.upload.as_ref();
-        let staged = upload.map(|upload| upload.staged(self.staged_size, self.staged_hole_bytes));
-        let body = self.target.body(Data { staged, extents }, hash);
-        PendingWrite {
+        let staged = self.upload.as_deref().map(Upload::staged);
+        StoredContent {
+            data: Data { staged, extents },
             summary: ContentSummary {
                 hash,
                 ..self.summary
             },
-            proofs,
-            upload: self.upload,
-            ..PendingWrite::new(self.target, self.precondition, body)
+            chunks: ChunkRefs {
+                proofs,
+                upload: self.upload,
+                held: None,
+            },
         }
-    }
-
-    /// Executes the operation that `op` makes of all that was added. It must name its file by path.
-    pub(crate) async fn commit_as(self, op: impl FnOnce(Data) -> Op) -> Result<OpOutput> {
-        let (extents, proofs) = self.pending.finish();
-        let upload = self.upload.as_deref();
-        let staged = upload.map(|upload| upload.staged(self.staged_size, self.staged_hole_bytes));
-        let op = op(Data { staged, extents });
-        if let Some(upload) = upload {
-            return upload.commit_by_path(op, proofs, &mut []).await;
-        }
-        let change = Change {
-            proofs,
-            ..Change::new(vec![op])
-        };
-        let sent = self.writer.client.send_references(&change).await?;
-        Ok(sent.into_single()?.1)
     }
 
     /// Gives up after `error`, and returns it.

@@ -28,22 +28,24 @@
 //! - `attrs`: the attributes that a copy keeps; `read_only`: the modes of directories
 
 pub(crate) mod attrs;
-pub(crate) mod body;
+mod body;
 mod chunk;
 pub(crate) mod commit;
 pub(crate) mod compose;
+pub(crate) mod content;
 pub(crate) mod options;
+mod part;
 mod put;
-mod put_body;
 pub(crate) mod read_only;
 pub(crate) mod replay;
-mod reservation;
+pub(crate) mod reservation;
 mod send;
 pub(crate) mod source;
 pub(crate) mod spool;
 mod stage;
-pub(crate) mod stream;
+pub(crate) mod store;
 pub(crate) mod target;
 mod tree;
 pub(crate) mod tree_writer;
+pub(crate) mod uploader;
 pub(crate) mod writer;

@@ -1,4 +1,4 @@
-//! Uploads or appends to one file, from memory, a local file or a pipe.
+//! Uploads or appends to one file, from memory, a local file, a pipe or the body of a request.
 
 use crate::client::Client;
 use crate::error::is_transient;
@@ -7,19 +7,19 @@ use crate::transfer::local::LocalFile;
 use crate::transfer::progress::{NoProgress, Progress};
 use crate::transfer::report::PutReport;
 use crate::upload::attrs::CopiedAttrs;
-use crate::upload::chunk::LOOKUP_BYTES_MIN;
 use crate::upload::commit::PendingWrite;
 use crate::upload::options::PutOptions;
 use crate::upload::replay::Attempt;
-use crate::upload::reservation::Upload;
-use crate::upload::source::Source;
-use crate::upload::stream::LastChunk;
+use crate::upload::source::UploadSource;
+use crate::upload::store::{LOOKUP_BYTES_MIN, LastChunk, StoreOptions};
 use crate::upload::target::{Placement, WriteTarget};
 use crate::upload::writer::Writer;
 use bytes::Bytes;
 use dfs_core::error::{Error, Result};
 use dfs_core::limits::MIB;
 use dfs_core::types::{ChunkHash, DfsPath, Precondition};
+use futures::future::BoxFuture;
+use futures::{Stream, StreamExt};
 use std::path::Path;
 use std::pin::pin;
 use tokio::io::AsyncRead;
@@ -43,7 +43,7 @@ impl Client {
     ) -> Result<PutReport> {
         let writer = Writer::new(self, options, &NoProgress);
         let target = writer.replacing(to, writer.fidelity.of_stream());
-        writer.put_single(target, Source::Memory(data)).await
+        writer.put_single(target, UploadSource::Memory(data)).await
     }
 
     /// Stores a local file as a new version of `to`, with its mode, modification time and holes. A
@@ -79,7 +79,27 @@ impl Client {
     ) -> Result<PutReport> {
         let writer = Writer::new(self, options, progress);
         let target = writer.replacing(to, writer.fidelity.of_stream());
-        let source = Source::pipe(from, options.op != OpIds::Automatic);
+        let source = UploadSource::pipe(from, writer.may_replay());
+        writer.put_single(target, source).await
+    }
+
+    /// Like [`put_reader`](Self::put_reader), for a server that receives many streams at once: all
+    /// of them, also those of other access keys, share the client's memory for uploads equally. `size`
+    /// is the length that the sender has declared, if any.
+    ///
+    /// # Errors
+    /// As for [`put_bytes`](Self::put_bytes). The error of `body`, or `usage` if its length differs
+    /// from `size`; nothing is committed then.
+    pub async fn put_stream(
+        &self,
+        body: impl Stream<Item = Result<Bytes>> + Send + Unpin,
+        size: Option<u64>,
+        to: &DfsPath,
+        options: &PutOptions,
+    ) -> Result<PutReport> {
+        let writer = Writer::new(self, options, &NoProgress);
+        let target = writer.replacing(to, writer.fidelity.of_stream());
+        let source = UploadSource::body(body.boxed(), size, writer.may_replay());
         writer.put_single(target, source).await
     }
 
@@ -97,7 +117,7 @@ impl Client {
     ) -> Result<PutReport> {
         let writer = Writer::new(self, options, &NoProgress);
         let target = WriteTarget::new(to, Placement::Append);
-        writer.put_single(target, Source::Memory(data)).await
+        writer.put_single(target, UploadSource::Memory(data)).await
     }
 
     /// Like [`append_bytes`](Self::append_bytes), for a local file. Reads it like
@@ -125,14 +145,14 @@ impl Client {
         progress: &dyn Progress,
     ) -> Result<PutReport> {
         let writer = Writer::new(self, options, progress);
-        let source = Source::pipe(from, options.op != OpIds::Automatic);
+        let source = UploadSource::pipe(from, writer.may_replay());
         writer
             .put_single(WriteTarget::new(to, Placement::Append), source)
             .await
     }
 }
 
-impl<'a> Writer<'a> {
+impl Writer<'_> {
     /// Returns the target that replaces `to` under the command's condition.
     pub(crate) fn replacing(&self, to: &DfsPath, attrs: CopiedAttrs) -> WriteTarget {
         WriteTarget {
@@ -143,27 +163,49 @@ impl<'a> Writer<'a> {
     }
 
     /// Opens a local path that the user has named.
-    pub(crate) async fn open(&self, local: &Path) -> Result<(Source<'static>, CopiedAttrs)> {
-        let (local, fidelity) = (local.to_owned(), self.fidelity);
-        let open = move || Source::local(LocalFile::open(&local)?, &local, &fidelity);
+    pub(crate) async fn open(&self, local: &Path) -> Result<(UploadSource<'static>, CopiedAttrs)> {
+        let local = local.to_owned();
+        let fidelity = self.fidelity;
+        let open = move || UploadSource::local(LocalFile::open(&local)?, &local, &fidelity);
         self.client.core.env.run_blocking(open).await
     }
 
+    /// Returns whether the command may have run before, so that its content must be identified.
+    fn may_replay(&self) -> bool {
+        matches!(self.options.op, OpIds::Given(_))
+    }
+
     /// Like [`put`](Self::put), for a command that has no other file.
-    async fn put_single(&self, target: WriteTarget, source: Source<'_>) -> Result<PutReport> {
-        if let Some(size) = source.size() {
-            self.progress.expect(1, size);
-        }
-        let report = self.put(&target, source).await?;
-        self.progress.put(&report);
-        Ok(report)
+    pub(crate) fn put_single<'s>(
+        &'s self,
+        target: WriteTarget,
+        mut source: UploadSource<'s>,
+    ) -> BoxFuture<'s, Result<PutReport>> {
+        Box::pin(async move {
+            if let Some(size) = source.size() {
+                self.progress.expect(1, size);
+            }
+            // Read a small body before the target's version, so that a slow sender causes no conflict.
+            if source.is_body() {
+                let core = &self.client.core;
+                let small = source
+                    .read_if_small(&core.env, core.embedded_bytes_max)
+                    .await;
+                if let Some(bytes) = small.map_err(|error| error.at(&target.path))? {
+                    source = UploadSource::Memory(bytes);
+                }
+            }
+            let report = self.put(&target, source).await?;
+            self.progress.put(&report);
+            Ok(report)
+        })
     }
 
     /// Writes `source` to `target`, at most once under the command's operation id.
     pub(super) async fn put(
         &self,
         target: &WriteTarget,
-        mut source: Source<'_>,
+        mut source: UploadSource<'_>,
     ) -> Result<PutReport> {
         // Pinned here, or `attempt` would hold two more copies of this large future.
         let attempt = {
@@ -188,70 +230,75 @@ impl<'a> Writer<'a> {
 
     /// Embeds or uploads the content of `source`.
     pub(crate) async fn prepare_put(
-        &'a self,
+        &self,
         target: &WriteTarget,
         precondition: Precondition,
-        source: &mut Source<'_>,
+        source: &mut UploadSource<'_>,
         last_chunk: LastChunk,
-    ) -> Result<PendingWrite<'a>> {
+    ) -> Result<PendingWrite> {
         let core = &self.client.core;
         if let Some(bytes) = source
             .read_if_small(&core.env, core.embedded_bytes_max)
             .await?
         {
-            self.window.throttle(bytes.len() as u64).await;
+            self.uploader.pacer.throttle(bytes.len() as u64).await;
             self.progress.advance(bytes.len() as u64);
             return Ok(PendingWrite::embedded(target.clone(), precondition, bytes));
         }
         // Boxed to keep this future small: most files are embedded.
-        let uploaded = Box::pin(self.upload(target, precondition, source, last_chunk));
-        uploaded.await.map_err(with_resume_hint)
+        let uploaded = Box::pin(self.upload(target, precondition, source, last_chunk)).await;
+        if source.is_body() {
+            return uploaded;
+        }
+        uploaded.map_err(with_resume_hint)
     }
 
     async fn upload(
-        &'a self,
+        &self,
         target: &WriteTarget,
         precondition: Precondition,
-        source: &mut Source<'_>,
+        source: &mut UploadSource<'_>,
         last_chunk: LastChunk,
-    ) -> Result<PendingWrite<'a>> {
-        let reserve = Upload::reserve(self, &target.path, precondition);
-        let reserve = self.client.core.pool.racing_during(reserve);
-        let prefetch = self.prefetch((&target.path, precondition), source);
+    ) -> Result<PendingWrite> {
+        let core = &self.client.core;
+        let op = |upload| target.reserve(upload, precondition);
+        let reserve = core
+            .pool
+            .racing_during(self.uploader.reserve(&target.path, &op));
+        let prefetch = self.prefetch(&target.path, precondition, source);
         let (upload, unknown_chunk) = tokio::join!(reserve, prefetch);
-        let (mut upload, env) = (upload?, &self.client.core.env);
-        upload.unknown_chunk = unknown_chunk;
-        let work = async {
-            let streamed = upload.stream(source, last_chunk).await?;
-            let identity = match streamed.summary.hash {
-                // Only a repetition needs the digest.
-                None if self.options.op != OpIds::Automatic => Some(source.identity(env).await?),
-                hash => hash,
-            };
-            source.check_unchanged(env).await?;
-            Ok((streamed, identity))
+        let upload = upload?;
+        let options = StoreOptions {
+            hashes_content: true,
+            last_chunk,
+            is_new_file: precondition == Precondition::Absent,
+            unknown_chunk,
+            progress: self.progress,
         };
-        let (streamed, identity) = upload.run(work).await?;
-        let body = target.body(streamed.data, streamed.summary.hash);
-        let (held, memory) = streamed.last.unzip();
-        Ok(PendingWrite {
-            digest: identity.map_or(0, |identity| target.digest(&identity)),
-            summary: streamed.summary,
-            upload: Some(Box::new(upload)),
-            held: held.into_iter().collect(),
-            _memory: memory,
-            ..PendingWrite::new(target.clone(), precondition, body)
-        })
+        let content = upload.store(source, options).await?;
+        let mut write = PendingWrite::new(target.clone(), precondition, content);
+        // A sparse file has no hash. It is read again only if a repetition may need its digest.
+        if source.has_holes() && self.options.op != OpIds::Automatic {
+            let identify = async {
+                let identity = source.identity(&core.env).await?;
+                source.check_unchanged(&core.env).await?;
+                Ok(identity)
+            };
+            write.digest = target.digest(&upload.run(identify).await?);
+        }
+        Ok(write)
     }
 
     /// Fetches the owners of what is most likely the only chunk of a small source, and looks it up if
     /// it is worth that. Returns it if the lookup has not found it. Ignores errors, which surface later.
     async fn prefetch(
         &self,
-        (path, precondition): (&DfsPath, Precondition),
-        source: &mut Source<'_>,
+        path: &DfsPath,
+        precondition: Precondition,
+        source: &mut UploadSource<'_>,
     ) -> Option<ChunkHash> {
-        let (client, pool) = (self.client, &self.client.core.pool);
+        let client = self.client;
+        let pool = &client.core.pool;
         let is_worth_it = |size: &u64| *size <= PREFETCH_BYTES_MAX && pool.only_node().is_none();
         let size = source.size().filter(is_worth_it)?;
         let hash = source.identity(&client.core.env).await.ok()?;
@@ -266,10 +313,8 @@ impl<'a> Writer<'a> {
 }
 
 fn with_resume_hint(error: Error) -> Error {
-    match is_transient(&error) && !error.may_have_happened {
-        true => {
-            error.hint("run the same command again to resume; stored chunks are not sent twice")
-        }
-        false => error,
+    if !is_transient(&error) || error.may_have_happened {
+        return error;
     }
+    error.hint("run the same command again to resume; stored chunks are not sent twice")
 }

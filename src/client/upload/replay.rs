@@ -9,7 +9,7 @@ use crate::error::is_transient;
 use crate::options::OpIds;
 use crate::state::opid::OpId;
 use crate::transfer::report::PutReport;
-use crate::upload::commit::ContentSummary;
+use crate::upload::content::ContentSummary;
 use crate::upload::target::WriteTarget;
 use crate::upload::writer::Writer;
 use dfs_core::error::{Reason, Result};
@@ -147,6 +147,6 @@ impl Writer<'_> {
         if let Effect::Written { size, .. } = done.effect {
             content.reused_bytes = size;
         }
-        self.report(target, (id, done), content)
+        self.report(target, id, done, content)
     }
 }

@@ -11,140 +11,100 @@ use crate::conn::retry::{Backoff, Retry};
 use crate::error::{is_transient, unexpected_response, user_error};
 use crate::rpc::call::Destination;
 use crate::rpc::change::Change;
-use crate::rpc::route::for_shard;
+use crate::state::batcher::Batcher;
 use crate::state::opid::OpId;
-use crate::upload::writer::Writer;
+use crate::upload::uploader::Uploader;
 use dfs_core::error::{Code, Result};
 use dfs_core::limits::{CHUNK_BYTES_MAX, TICKET_TTL_MS};
-use dfs_core::types::{ChunkHash, DfsPath, Extent, GroupId, Precondition, Revision, UploadId};
-use dfs_proto::{
-    ClientRequest, ClientResponse, Effect, EntryRef, Op, OpOutput, Origin, Staged, UploadRef,
-    WriteTicket,
-};
+use dfs_core::types::{DfsPath, Extent, GroupId, Revision, UploadId};
+use dfs_proto::call::client as call;
+use dfs_proto::{Effect, EntryRef, Op, OpOutput, Origin, Proof, UploadRef, WriteTicket};
 use parking_lot::Mutex;
 use std::convert::Infallible;
+use std::sync::Arc;
 use std::time::Duration;
 
 /// Interval at which a reservation is extended and its ticket replaced.
 const EXTEND_INTERVAL: Duration = Duration::from_millis(TICKET_TTL_MS / 3);
 
+/// Returns the operation that starts the upload with this id. It has the effect of `Op::Reserve`.
+pub(crate) type ReserveOp<'a> = &'a (dyn Fn(UploadId) -> Op + Sync);
+
 /// A reservation in a shard, and the state needed to upload under it.
-pub(crate) struct Upload<'a> {
-    pub(super) writer: &'a Writer<'a>,
-    pub(super) reference: UploadRef,
+pub(crate) struct Upload {
+    pub(super) uploader: Uploader,
+    pub(crate) reference: UploadRef,
     /// The size in which to cut the content.
     pub(super) chunk_bytes: u64,
-    /// The target probably did not exist at the reservation.
-    pub(super) is_new_file: bool,
-    /// A chunk that was looked up during the reservation, and not found.
-    pub(super) unknown_chunk: Option<ChunkHash>,
-    place: Mutex<Place>,
+    /// The offsets and proofs of the chunks that wait to be staged.
+    pub(super) stager: Batcher<(u64, Proof), ()>,
+    pub(super) totals: Mutex<StagedTotals>,
+    place: Mutex<UploadPlace>,
     /// `None`: one must be fetched. Locked meanwhile.
     ticket: tokio::sync::Mutex<Option<WriteTicket>>,
 }
 
-/// An upload without its writer, for an owner that lives longer than one command.
-#[derive(Clone)]
-pub(super) struct Suspended {
-    reference: UploadRef,
-    chunk_bytes: u64,
-    place: Place,
-    ticket: Option<WriteTicket>,
+/// What an upload has staged.
+#[derive(Default)]
+pub(super) struct StagedTotals {
+    /// The end of the last extent.
+    pub(super) size: u64,
+    /// The bytes that are not in holes.
+    pub(super) data_bytes: u64,
 }
 
 /// Where an upload was last seen.
-#[derive(Clone)]
-struct Place {
+struct UploadPlace {
     origin: Origin,
     path: DfsPath,
 }
 
-impl<'a> Upload<'a> {
-    /// Reserves `path`. The precondition is checked now only to fail early.
-    pub(super) async fn reserve(
-        writer: &'a Writer<'a>,
-        path: &DfsPath,
-        precondition: Precondition,
-    ) -> Result<Upload<'a>> {
-        let reserve = |upload| Op::Reserve {
-            path: path.clone(),
-            upload,
-            precondition,
-        };
-        let mut upload = Upload::reserve_by(writer, path, reserve).await?;
-        upload.is_new_file = precondition == Precondition::Absent;
-        Ok(upload)
-    }
-
-    /// Reserves `path` with an operation that has the effect of `Op::Reserve`.
-    pub(super) async fn reserve_by(
-        writer: &'a Writer<'a>,
-        path: &DfsPath,
-        reserve: impl FnOnce(UploadId) -> Op,
-    ) -> Result<Upload<'a>> {
-        let id = UploadId(writer.client.core.env.rng.bytes16());
-        let change = Change::new(vec![reserve(id)]);
-        let mut sent = writer.client.send(&change).await?;
+impl Uploader {
+    /// Starts an upload to `path`.
+    pub(crate) async fn reserve(&self, path: &DfsPath, op: ReserveOp<'_>) -> Result<Arc<Upload>> {
+        let id = UploadId(self.client.core.env.rng.bytes16());
+        let mut sent = self.client.send(&Change::new(vec![op(id)])).await?;
         let ticket = sent.tickets.pop();
-        let (
-            Effect::Reserved {
-                dir,
-                origin,
-                chunk_bytes: chunk_bytes @ 1..=CHUNK_BYTES_MAX,
-            },
-            Some(name),
-        ) = (sent.into_single()?.1.effect, path.name())
+        let unexpected = || unexpected_response("a reservation");
+        let Effect::Reserved {
+            dir,
+            origin,
+            chunk_bytes: chunk_bytes @ 1..=CHUNK_BYTES_MAX,
+        } = sent.into_single()?.1.effect
         else {
-            return Err(unexpected_response("a reservation"));
+            return Err(unexpected());
         };
-        let (entry, path) = (EntryRef { dir, name }, path.clone());
-        Ok(Upload {
-            writer,
+        let name = path.name().ok_or_else(unexpected)?;
+        let entry = EntryRef { dir, name };
+        let path = path.clone();
+        Ok(Arc::new(Upload {
+            uploader: self.clone(),
             reference: UploadRef { entry, id },
             chunk_bytes,
-            is_new_file: true,
-            unknown_chunk: None,
-            place: Mutex::new(Place { origin, path }),
+            stager: Batcher::serial(),
+            totals: Mutex::default(),
+            place: Mutex::new(UploadPlace { origin, path }),
             ticket: ticket.into(),
-        })
+        }))
     }
+}
 
-    pub(super) fn suspend(self) -> Suspended {
-        Suspended {
-            reference: self.reference,
-            chunk_bytes: self.chunk_bytes,
-            place: self.place.into_inner(),
-            ticket: self.ticket.into_inner(),
-        }
-    }
-
-    pub(super) fn resume(writer: &'a Writer<'a>, upload: &Suspended) -> Upload<'a> {
-        Upload {
-            writer,
-            reference: upload.reference.clone(),
-            chunk_bytes: upload.chunk_bytes,
-            is_new_file: false,
-            unknown_chunk: None,
-            place: Mutex::new(upload.place.clone()),
-            ticket: upload.ticket.into(),
-        }
-    }
-
+impl Upload {
     /// Returns the shard that had the upload when it was last seen.
     pub(super) fn shard(&self) -> GroupId {
         self.place.lock().origin.shard
     }
 
     /// Returns the path that the target had when the upload was last seen.
-    pub(super) fn path(&self) -> DfsPath {
+    fn path(&self) -> DfsPath {
         self.place.lock().path.clone()
     }
 
     /// Sends a change to the shard that has the upload. Returns the first rejection, or else the
     /// result of the last operation. The operations must be idempotent if there are several.
-    /// A commit has the path that its command names.
+    /// The `path` of a commit is the one that the user named, even if the upload has moved since.
     pub(super) async fn send(&self, mut change: Change) -> Result<(OpId, OpOutput)> {
-        let client = self.writer.client;
+        let client = &self.uploader.client;
         let mut retry = Retry::within(client.core.timeout).with_warning();
         let named = change.path.take();
         loop {
@@ -162,9 +122,10 @@ impl<'a> Upload<'a> {
             let outputs: Result<Vec<OpOutput>> = sent.results.into_iter().collect();
             match outputs {
                 Err(cause) if cause.code == Code::Redirect => {
-                    let backoff = match self.relocate().await? {
-                        true => Backoff::Immediate,
-                        false => Backoff::Quick,
+                    let backoff = if self.relocate().await? {
+                        Backoff::Immediate
+                    } else {
+                        Backoff::Quick
                     };
                     let paused = retry.pause(&*client.core.env.rng, cause, backoff);
                     paused.await.map_err(user_error)?;
@@ -187,24 +148,15 @@ impl<'a> Upload<'a> {
         }
     }
 
-    /// Returns the upload as the data of a write that expects these totals.
-    pub(super) fn staged(&self, size: u64, hole_bytes: u64) -> Staged {
-        Staged {
-            upload: self.reference.id,
-            size,
-            hole_bytes,
-        }
-    }
-
     /// Asks where the upload's directory is now. Returns whether that is another shard.
     pub(super) async fn relocate(&self) -> Result<bool> {
-        let (client, entry) = (self.writer.client, &self.reference.entry);
-        let (origin, dir) = (self.place.lock().origin, entry.dir);
-        let request = ClientRequest::FindDir { origin, dir };
-        let ClientResponse::Dir { shard, path } = client.call(Destination::Any, &request).await?
-        else {
-            return Err(unexpected_response("the place of a directory"));
-        };
+        let client = &self.uploader.client;
+        let entry = &self.reference.entry;
+        let origin = self.place.lock().origin;
+        let dir = entry.dir;
+        let (shard, path) = client
+            .call(Destination::Any, call::FindDir { origin, dir })
+            .await?;
         let path = path.join(&entry.name)?;
         if shard == origin.shard {
             self.place.lock().path = path;
@@ -214,7 +166,7 @@ impl<'a> Upload<'a> {
         // Do not keep the old origin: that shard may be merged and destroyed.
         let revision = Revision(0);
         let origin = Origin { shard, revision };
-        *self.place.lock() = Place { origin, path };
+        *self.place.lock() = UploadPlace { origin, path };
         Ok(true)
     }
 
@@ -233,11 +185,10 @@ impl<'a> Upload<'a> {
         self.relocate().await?;
         loop {
             let shard = self.shard();
-            let request = for_shard(shard, ClientRequest::UploadTicket(self.reference.clone()));
-            let response = self.writer.client.call(Destination::Shard(shard), &request);
-            match response.await {
-                Ok(ClientResponse::WriteTicket(ticket)) => return Ok(ticket),
-                Ok(_) => return Err(unexpected_response("a ticket")),
+            let request = call::ForShard(shard, call::UploadTicket(self.reference.clone()));
+            let client = &self.uploader.client;
+            match client.call(Destination::Shard(shard), request).await {
+                Ok(ticket) => return Ok(ticket),
                 Err(error) if is_transient(&error) && self.relocate().await? => {}
                 Err(error) => return Err(user_error(error)),
             }
@@ -246,7 +197,7 @@ impl<'a> Upload<'a> {
 
     /// Runs `work`, and keeps the reservation alive meanwhile. Aborts it if the work fails for good.
     /// After a transient failure it stays, so that another run finds its chunks.
-    pub(super) async fn run<T>(&self, work: impl Future<Output = Result<T>>) -> Result<T> {
+    pub(crate) async fn run<T>(&self, work: impl Future<Output = Result<T>>) -> Result<T> {
         let done = tokio::select! {
             biased;
             done = work => done,

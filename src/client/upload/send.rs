@@ -11,15 +11,16 @@ use crate::client::RequestFrame;
 use crate::conn::connection::NodeConnection;
 use crate::conn::retry::{Backoff, Retry};
 use crate::conn::transport::BulkStream;
-use crate::error::{is_transient, unexpected_response, user_error};
+use crate::error::{is_transient, user_error};
 use crate::rpc::busy::BusyWait;
-use crate::transfer::window::Window;
-use crate::upload::writer::Writer;
+use crate::transfer::pacer::Pacer;
+use crate::upload::uploader::Uploader;
 use bytes::Bytes;
 use dfs_core::codec;
 use dfs_core::error::{Code, Error, Result};
-use dfs_core::types::{ChunkHash, NodeId};
-use dfs_proto::{ClientRequest, ClientResponse, Proof};
+use dfs_core::types::NodeId;
+use dfs_proto::call::{ClientCall, client as call};
+use dfs_proto::{ClientResponse, Proof};
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -37,7 +38,7 @@ const STALL_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long to wait for the error response after a node has stopped reading.
 const REASON_TIMEOUT: Duration = Duration::from_secs(2);
 
-impl Writer<'_> {
+impl Uploader {
     /// Sends a chunk until it is acknowledged, and returns its proof. Idempotent, because chunks are
     /// content-addressed. Calls `on_progress` with the number of bytes sent so far.
     ///
@@ -45,17 +46,19 @@ impl Writer<'_> {
     /// `no_space` if all owners are full.
     pub(super) async fn put_chunk(
         &self,
-        hash: ChunkHash,
-        request: &ClientRequest,
+        request: call::PutChunk,
         bytes: Bytes,
         on_progress: &(dyn Fn(u64) + Sync),
     ) -> Result<Proof> {
-        let (client, timeout) = (self.client, self.client.core.timeout);
+        let client = &self.client;
+        let timeout = client.core.timeout;
+        let hash = request.chunk.hash;
         let mut retry = Retry::within(timeout);
-        let (mut busy_wait, mut rounds) = (BusyWait::begin(&client.core), 0);
+        let mut busy_wait = BusyWait::begin(&client.core);
+        let mut rounds = 0;
         let mut chunk_send = ChunkSend {
-            writer: self,
-            frame: client.encode_request(request),
+            uploader: self,
+            frame: client.encode_request(&request.into_request()),
             bytes,
             on_progress,
             high_water_bytes: 0,
@@ -93,7 +96,7 @@ impl Writer<'_> {
 
 /// The state of one chunk upload, over all owners and rounds.
 struct ChunkSend<'a> {
-    writer: &'a Writer<'a>,
+    uploader: &'a Uploader,
     frame: RequestFrame,
     bytes: Bytes,
     on_progress: &'a (dyn Fn(u64) + Sync),
@@ -111,7 +114,7 @@ struct ChunkSend<'a> {
 impl ChunkSend<'_> {
     /// Tries each owner once, until one succeeds.
     async fn try_owners(&mut self, owners: &[NodeId]) -> Result<Proof> {
-        let pool = &self.writer.client.core.pool;
+        let pool = &self.uploader.client.core.pool;
         let mut order = pool.rank_by_liveness(owners);
         pool.put_nearest_first(&mut order).await;
         let mut cause = Error::unavailable("no owner of the chunk can be reached");
@@ -138,21 +141,23 @@ impl ChunkSend<'_> {
     }
 
     async fn send_to(&mut self, node: NodeId, is_sole_owner: bool) -> Result<Proof> {
-        let core = &self.writer.client.core;
-        let (connect_timeout, stall_timeout) = match is_sole_owner {
-            true => (core.timeout, core.timeout),
-            false => (
-                core.pool
-                    .dial_timeout(UNRESPONSIVE_TIMEOUT.min(core.timeout)),
-                STALL_TIMEOUT.min(core.timeout),
-            ),
-        };
+        let core = &self.uploader.client.core;
+        let mut connect_timeout = core.timeout;
+        let mut stall_timeout = core.timeout;
+        if !is_sole_owner {
+            connect_timeout = core
+                .pool
+                .dial_timeout(UNRESPONSIVE_TIMEOUT.min(core.timeout));
+            stall_timeout = STALL_TIMEOUT.min(core.timeout);
+        }
         let conn = core.pool.connect_to(node, connect_timeout).await?;
-        let data_delay = match self.was_busy {
-            true => DATA_DELAY_AFTER_BUSY + conn.round_trip(),
-            false => Duration::ZERO,
+        let data_delay = if self.was_busy {
+            DATA_DELAY_AFTER_BUSY + conn.round_trip()
+        } else {
+            Duration::ZERO
         };
-        let (mut sent, started) = (0, Instant::now());
+        let mut sent = 0;
+        let started = Instant::now();
         let done = {
             let mut transfer = conn.track_transfer(self.bytes.len() as u64);
             let mut report = |now: u64| {
@@ -163,7 +168,7 @@ impl ChunkSend<'_> {
             let attempt = Attempt {
                 frame: self.frame.bytes(),
                 bytes: &self.bytes,
-                window: &self.writer.window,
+                pacer: &self.uploader.pacer,
                 data_delay,
                 stall_timeout,
             };
@@ -188,7 +193,7 @@ struct Attempt<'a> {
     /// The encoded request.
     frame: &'a [u8],
     bytes: &'a Bytes,
-    window: &'a Window,
+    pacer: &'a Pacer,
     /// The pause between the request and the bytes.
     data_delay: Duration,
     stall_timeout: Duration,
@@ -215,11 +220,7 @@ impl Attempt<'_> {
         }
         let reply = stream.recv_response().await?;
         conn.record_response();
-        match codec::decode(&reply)? {
-            ClientResponse::PutChunk { proof, .. } => Ok(proof),
-            ClientResponse::Failed(error) => Err(error),
-            _ => Err(unexpected_response("a chunk acknowledgement")),
-        }
+        call::PutChunk::decode_response(&reply)
     }
 
     async fn send(
@@ -233,8 +234,8 @@ impl Attempt<'_> {
         }
         let mut rest = self.bytes.clone();
         while !rest.is_empty() {
-            let piece = rest.split_to(rest.len().min(self.window.piece_bytes()));
-            self.window.throttle(piece.len() as u64).await;
+            let piece = rest.split_to(rest.len().min(self.pacer.piece_bytes()));
+            self.pacer.throttle(piece.len() as u64).await;
             stream.send_bytes(piece).await?;
             report((self.bytes.len() - rest.len()) as u64);
         }

@@ -1,43 +1,48 @@
-//! The bytes to be uploaded: in memory, in a local file or in a pipe. Cuts them into chunks.
+//! The bytes to be uploaded: in memory, in a local file or in a stream. Cuts them into parts.
 
 use crate::local::LocalStat;
-use crate::transfer::buffers::BufferPool;
 use crate::transfer::local::{LocalFile, LocalSource};
-use crate::transfer::tree_hash::{PIECE_BYTES, PartHash, PartHasher};
+use crate::transfer::memory::{MemoryShare, ShareMember};
 use crate::upload::attrs::{CopiedAttrs, Fidelity};
-use bytes::{Bytes, BytesMut};
-use dfs_core::error::{Error, Result};
+use crate::upload::body::{StreamInput, StreamSource};
+use crate::upload::part::{Part, PartBytes};
+use bytes::Bytes;
+use dfs_core::error::Result;
 use dfs_core::types::ChunkHash;
 use dfs_env::Env;
+use futures::stream::BoxStream;
 use std::ops::Range;
 use std::path::Path;
 use std::sync::Arc;
-use tokio::io::{AsyncRead, AsyncReadExt};
-
-/// Minimum growth of a pipe's buffer. The buffer grows as bytes arrive, so a short pipe needs
-/// little memory.
-const PIPE_GROWTH_BYTES: usize = 256 << 10;
-/// In-memory chunks up to this size are hashed inline, because a hop to the blocking pool would
-/// cost as much.
-const HASH_INLINE_BYTES_MAX: usize = 256 << 10;
+use tokio::io::AsyncRead;
 
 /// The source of an upload's bytes.
-pub(crate) enum Source<'a> {
+pub(crate) enum UploadSource<'a> {
     Memory(Bytes),
     File(Arc<LocalFile>),
-    Pipe(Pipe<'a>),
+    Stream(Box<StreamSource<'a>>),
 }
 
-impl<'a> Source<'a> {
+impl<'a> UploadSource<'a> {
     /// Returns the source for a stream of unknown length. `is_hashed` must be set if
     /// [`identity`](Self::identity) may be called.
-    pub(super) fn pipe(reader: impl AsyncRead + Send + Unpin + 'a, is_hashed: bool) -> Source<'a> {
-        Source::Pipe(Pipe {
-            reader: Box::new(reader),
-            peeked: Bytes::new(),
-            hasher: is_hashed.then(Box::default),
-            has_ended: false,
-        })
+    pub(crate) fn pipe(
+        reader: impl AsyncRead + Send + Unpin + 'a,
+        is_hashed: bool,
+    ) -> UploadSource<'a> {
+        let input = StreamInput::Pipe(Box::new(reader));
+        UploadSource::Stream(Box::new(StreamSource::new(input, None, is_hashed)))
+    }
+
+    /// Like [`pipe`](Self::pipe), for the body of a request. It fails unless it has the length that
+    /// its sender has `declared`, if any.
+    pub(crate) fn body(
+        frames: BoxStream<'a, Result<Bytes>>,
+        declared: Option<u64>,
+        is_hashed: bool,
+    ) -> UploadSource<'a> {
+        let input = StreamInput::Body(frames);
+        UploadSource::Stream(Box::new(StreamSource::new(input, declared, is_hashed)))
     }
 
     /// Returns the source for an opened local path, and the attributes for its copy. Blocking.
@@ -45,12 +50,12 @@ impl<'a> Source<'a> {
         opened: LocalSource,
         path: &Path,
         fidelity: &Fidelity,
-    ) -> Result<(Source<'a>, CopiedAttrs)> {
-        let pipe = |file| Source::pipe(tokio::fs::File::from_std(file), true);
+    ) -> Result<(UploadSource<'a>, CopiedAttrs)> {
+        let pipe = |file| UploadSource::pipe(tokio::fs::File::from_std(file), true);
         Ok(match opened {
             LocalSource::Regular(file) => {
                 let attrs = fidelity.of_open_file(&file)?;
-                (Source::File(Arc::new(file)), attrs)
+                (UploadSource::File(Arc::new(file)), attrs)
             }
             LocalSource::Unsized(file, meta) => (
                 pipe(file),
@@ -60,21 +65,38 @@ impl<'a> Source<'a> {
         })
     }
 
-    /// Returns the size in bytes; `None` for a pipe.
+    /// Returns the size in bytes; `None` for a stream.
     pub(crate) fn size(&self) -> Option<u64> {
         match self {
-            Source::Memory(bytes) => Some(bytes.len() as u64),
-            Source::File(file) => Some(file.size()),
-            Source::Pipe(_) => None,
+            UploadSource::Memory(bytes) => Some(bytes.len() as u64),
+            UploadSource::File(file) => Some(file.size()),
+            UploadSource::Stream(_) => None,
         }
     }
 
-    pub(super) fn has_holes(&self) -> bool {
-        matches!(self, Source::File(file) if file.has_holes())
+    pub(crate) fn has_holes(&self) -> bool {
+        matches!(self, UploadSource::File(file) if file.has_holes())
+    }
+
+    pub(crate) fn is_body(&self) -> bool {
+        matches!(self, UploadSource::Stream(stream) if matches!(stream.input, StreamInput::Body(_)))
+    }
+
+    /// Returns whether this is a body that has reported an error.
+    pub(crate) fn has_failed(&self) -> bool {
+        matches!(self, UploadSource::Stream(stream) if stream.has_failed)
+    }
+
+    /// Returns the hash of the bytes that were read so far; `None` unless this is a hashed stream.
+    pub(crate) fn running_hash(&self) -> Option<ChunkHash> {
+        match self {
+            UploadSource::Stream(stream) => stream.running_hash(),
+            UploadSource::Memory(_) | UploadSource::File(_) => None,
+        }
     }
 
     /// Returns the entire content if it has no holes and at most `bytes_max` bytes.
-    pub(super) async fn read_if_small(
+    pub(crate) async fn read_if_small(
         &mut self,
         env: &Env,
         bytes_max: u64,
@@ -83,67 +105,58 @@ impl<'a> Source<'a> {
             return Ok(None);
         }
         match self {
-            Source::Memory(bytes) => Ok(Some(bytes.clone())),
-            Source::File(file) => {
+            UploadSource::Memory(bytes) => Ok(Some(bytes.clone())),
+            UploadSource::File(file) => {
                 let file = Arc::clone(file);
                 env.run_blocking(move || file.read_all()).await.map(Some)
             }
-            Source::Pipe(pipe) => {
-                let start = pipe.read(bytes_max as usize + 1).await?;
-                if start.len() as u64 <= bytes_max {
-                    return Ok(Some(start));
-                }
-                pipe.peeked = start;
-                Ok(None)
-            }
+            UploadSource::Stream(stream) => stream.read_if_small(bytes_max).await,
         }
     }
 
-    /// Returns the bytes of the first chunk at or after `offset`; `None` if there are no more. For a
-    /// pipe they are an upper bound. Chunks end at holes and at multiples of `chunk_bytes`, so that
-    /// filling a hole does not shift the others.
-    pub(super) fn span_at(&self, offset: u64, chunk_bytes: u64) -> Option<Range<u64>> {
-        let run = match self {
-            Source::Memory(bytes) => 0..bytes.len() as u64,
-            Source::File(file) => {
+    /// Returns the next part once `memory` admits it; `None` if there are no more. `offset` is the end
+    /// of the previous part. Only a body has a `member`. After a call has failed or was cancelled,
+    /// only [`identity`](Self::identity) may follow.
+    pub(crate) async fn next_part(
+        &mut self,
+        offset: u64,
+        chunk_bytes: u64,
+        memory: &MemoryShare,
+        member: Option<&ShareMember>,
+    ) -> Result<Option<Part>> {
+        match self {
+            UploadSource::Memory(bytes) => {
+                let size = bytes.len() as u64;
+                Ok(first_span(offset..size, chunk_bytes).map(|span| Part {
+                    is_last: span.end == size,
+                    bytes: PartBytes::InMemory(bytes.slice(span.start as usize..span.end as usize)),
+                    memory: None,
+                    span,
+                }))
+            }
+            UploadSource::File(file) => {
                 let runs = &file.data.runs;
-                runs.get(runs.partition_point(|run| run.end <= offset))?
-                    .clone()
+                let run = runs.get(runs.partition_point(|run| run.end <= offset));
+                let span =
+                    run.and_then(|run| first_span(run.start.max(offset)..run.end, chunk_bytes));
+                let Some(span) = span else {
+                    return Ok(None);
+                };
+                let permit = memory.acquire(span.end - span.start).await;
+                Ok(Some(Part {
+                    is_last: span.end == runs[runs.len() - 1].end,
+                    bytes: PartBytes::InFile(Arc::clone(file), span.clone()),
+                    memory: Some(permit),
+                    span,
+                }))
             }
-            Source::Pipe(pipe) if pipe.has_ended && pipe.peeked.is_empty() => return None,
-            Source::Pipe(_) => 0..u64::MAX,
-        };
-        let start = run.start.max(offset);
-        let end = run.end.min(start - start % chunk_bytes + chunk_bytes);
-        (start < end).then_some(start..end)
-    }
-
-    /// Takes the chunk of a span from [`span_at`](Self::span_at). `None`: a pipe has ended.
-    pub(super) async fn take(&mut self, span: Range<u64>) -> Result<Option<Part>> {
-        let (offset, mut len) = (span.start, (span.end - span.start) as usize);
-        let content = match self {
-            // A slice of something in memory: its offsets fit `usize`.
-            Source::Memory(bytes) => {
-                PartContent::Read(bytes.slice(offset as usize..).split_to(len))
-            }
-            Source::File(file) => PartContent::InFile(Arc::clone(file)),
-            Source::Pipe(pipe) => {
-                let bytes = pipe.read(len).await?;
-                len = bytes.len();
-                PartContent::Read(bytes)
-            }
-        };
-        Ok((len > 0).then(|| Part {
-            offset,
-            len,
-            is_last: self.span_at(offset + len as u64, 1).is_none(),
-            content,
-        }))
+            UploadSource::Stream(stream) => stream.next_part(chunk_bytes, memory, member).await,
+        }
     }
 
     /// Fails with `conflict` if a file has changed since it was opened.
-    pub(super) async fn check_unchanged(&mut self, env: &Env) -> Result<()> {
-        let Source::File(file) = self else {
+    pub(crate) async fn check_unchanged(&mut self, env: &Env) -> Result<()> {
+        let UploadSource::File(file) = self else {
             return Ok(());
         };
         let file = Arc::clone(file);
@@ -151,120 +164,45 @@ impl<'a> Source<'a> {
     }
 
     /// Returns a hash that identifies the entire content, however much has been read: its BLAKE3
-    /// hash unless it has holes. Reads a pipe to its end.
+    /// hash unless it has holes. Reads a stream to its end.
     pub(crate) async fn identity(&mut self, env: &Env) -> Result<ChunkHash> {
         match self {
-            Source::Memory(bytes) => Ok(ChunkHash::of(bytes)),
-            Source::File(file) => {
+            UploadSource::Memory(bytes) => Ok(ChunkHash::of(bytes)),
+            UploadSource::File(file) => {
                 let file = Arc::clone(file);
                 env.run_blocking(move || file.hash_without_holes()).await
             }
-            Source::Pipe(pipe) => {
-                while !pipe.read(PIPE_GROWTH_BYTES).await?.is_empty() {}
-                let hasher = pipe
-                    .hasher
-                    .as_ref()
-                    .expect("the pipe was made to be hashed");
-                Ok(ChunkHash(*hasher.finalize().as_bytes()))
-            }
+            UploadSource::Stream(stream) => stream.hash_to_end().await,
         }
     }
 }
 
-/// The part of a source that becomes one chunk.
-pub(super) struct Part {
-    pub(super) offset: u64,
-    pub(super) len: usize,
-    /// It is known that no other part follows.
-    pub(super) is_last: bool,
-    content: PartContent,
-}
-
-enum PartContent {
-    InFile(Arc<LocalFile>),
-    Read(Bytes),
-}
-
-impl Part {
-    /// Returns the bytes with their hashes. Hashes each piece of a file while it is in the CPU cache.
-    pub(super) async fn load(
-        self,
-        mut hasher: PartHasher,
-        buffers: &Arc<BufferPool>,
-        env: &Env,
-    ) -> Result<(Bytes, PartHash)> {
-        let is_cheap =
-            matches!(self.content, PartContent::Read(_)) && self.len <= HASH_INLINE_BYTES_MAX;
-        let buffers = Arc::clone(buffers);
-        let load = move || {
-            let bytes = match self.content {
-                PartContent::Read(bytes) => {
-                    hasher.update(&bytes);
-                    bytes
-                }
-                PartContent::InFile(file) => buffers.filled(self.len, |out| {
-                    let offsets = (self.offset..).step_by(PIECE_BYTES);
-                    for (piece, offset) in out.chunks_mut(PIECE_BYTES).zip(offsets) {
-                        file.read_exact_at(piece, offset)?;
-                        hasher.update(piece);
-                    }
-                    Ok::<_, Error>(())
-                })?,
-            };
-            Ok((bytes, hasher.finish()))
-        };
-        match is_cheap {
-            true => load(),
-            false => env.run_blocking(load).await,
-        }
-    }
-}
-
-/// A stream that can be read only once. It is never read past its first end of file: a FIFO would
-/// continue with its next writer, and a terminal with its next line.
-pub(crate) struct Pipe<'a> {
-    reader: Box<dyn AsyncRead + Send + Unpin + 'a>,
-    /// Bytes that were read and put back.
-    peeked: Bytes,
-    /// Hashes the bytes as they arrive.
-    hasher: Option<Box<blake3::Hasher>>,
-    has_ended: bool,
-}
-
-impl Pipe<'_> {
-    /// Reads `len` bytes, or fewer at the end.
-    async fn read(&mut self, len: usize) -> Result<Bytes> {
-        let peeked = self.peeked.split_to(self.peeked.len().min(len));
-        let mut buffer = BytesMut::from(&peeked[..]);
-        while buffer.len() < len && !self.has_ended {
-            let (filled, missing) = (buffer.len(), len - buffer.len());
-            buffer.reserve(missing.min(PIPE_GROWTH_BYTES.max(filled)));
-            let mut limited = (&mut self.reader).take(missing as u64);
-            let read = limited.read_buf(&mut buffer).await;
-            let read = read.map_err(|e| Error::failed(format!("cannot read the input ({e})")))?;
-            self.has_ended = read == 0;
-            if let Some(hasher) = &mut self.hasher {
-                hasher.update(&buffer[filled..]);
-            }
-        }
-        Ok(buffer.freeze())
-    }
+/// Returns the first part of a run of data. Parts end at multiples of `chunk_bytes`, so that filling
+/// a hole does not shift the others.
+fn first_span(run: Range<u64>, chunk_bytes: u64) -> Option<Range<u64>> {
+    let end = run.end.min((run.start + 1).next_multiple_of(chunk_bytes));
+    (run.start < end).then_some(run.start..end)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::tests::bytes;
+    use crate::transfer::memory::MemoryPool;
     use std::os::unix::fs::FileExt;
 
     /// Returns the offset and length of each part, and which of them are marked as the last.
-    async fn parts(source: &mut Source<'_>, chunk_bytes: u64) -> Vec<(u64, usize, bool)> {
-        let (mut parts, mut offset) = (Vec::new(), 0);
-        while let Some(span) = source.span_at(offset, chunk_bytes)
-            && let Some(part) = source.take(span).await.unwrap()
+    async fn parts(source: &mut UploadSource<'_>, chunk_bytes: u64) -> Vec<(u64, u64, bool)> {
+        let memory = MemoryPool::default().upload;
+        let mut parts = Vec::new();
+        let mut offset = 0;
+        while let Some(part) = source
+            .next_part(offset, chunk_bytes, &memory, None)
+            .await
+            .unwrap()
         {
-            offset = part.offset + part.len as u64;
-            parts.push((part.offset, part.len, part.is_last));
+            offset = part.span.end;
+            parts.push((part.span.start, offset - part.span.start, part.is_last));
         }
         parts
     }
@@ -276,7 +214,7 @@ mod tests {
     #[tokio::test]
     async fn pipe_is_cut_into_full_chunks_and_a_remainder() {
         let data = bytes(500_000, 1);
-        let mut source = Source::pipe(&data[..], false);
+        let mut source = UploadSource::pipe(&data[..], false);
         assert_eq!(
             source
                 .read_if_small(&env(), dfs_core::limits::EMBEDDED_BYTES_MAX)
@@ -293,8 +231,11 @@ mod tests {
     async fn pipe_is_identified_in_full_from_any_position() {
         let data = bytes(600_000, 1);
         for read in [0, 1, 300_000, 700_000] {
-            let mut source = Source::pipe(&data[..], true);
-            source.take(0..read).await.unwrap();
+            let mut source = UploadSource::pipe(&data[..], true);
+            if read > 0 {
+                let memory = MemoryPool::default().upload;
+                source.next_part(0, read, &memory, None).await.unwrap();
+            }
             let identity = source.identity(&env()).await.unwrap();
             assert_eq!(identity, ChunkHash::of(&data), "{read}");
         }
@@ -311,6 +252,9 @@ mod tests {
             panic!("the file is regular");
         };
         let expected = [(4 * MIB - 4_096, 4_096, false), (4 * MIB, 8_192, true)];
-        assert_eq!(parts(&mut Source::File(file.into()), MIB).await, expected);
+        assert_eq!(
+            parts(&mut UploadSource::File(file.into()), MIB).await,
+            expected
+        );
     }
 }

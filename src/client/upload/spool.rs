@@ -2,26 +2,23 @@
 //! and so repaired and safe from GC, until a write names them. Their content is just those chunks in
 //! the order of their arrival.
 
-use crate::client::Client;
-use crate::error::unexpected_response;
+use crate::error::exactly;
 use crate::rpc::call::Destination;
-use crate::rpc::change::Change;
-use crate::transfer::progress::NoProgress;
-use crate::upload::options::PutOptions;
-use crate::upload::reservation::{Suspended, Upload};
-use crate::upload::stage::Stager;
-use crate::upload::writer::Writer;
+use crate::upload::reservation::Upload;
+use crate::upload::source::UploadSource;
+use crate::upload::store::{LastChunk, Pipeline, StoreOptions};
+use crate::upload::uploader::Uploader;
 use bytes::Bytes;
-use dfs_core::error::{Code, Error, Reason, Result};
+use dfs_core::error::{Code, Reason, Result};
 use dfs_core::limits::HAVE_HASHES_MAX;
-use dfs_core::types::{
-    Ack, ChunkHash, ChunkId, ChunkRange, DfsPath, Extent, Precondition, UploadId,
-};
-use dfs_proto::{ClientRequest, ClientResponse, Op, PosixOptions, Proof};
+use dfs_core::types::{ChunkId, ChunkRange, DfsPath, Precondition};
+use dfs_proto::call::client as call;
+use dfs_proto::{Op, PosixOptions, Proof};
 use futures::future::BoxFuture;
-use futures::{FutureExt, StreamExt, TryStreamExt, stream};
+use futures::{FutureExt, TryStreamExt};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 use tokio::sync::watch;
@@ -32,7 +29,7 @@ const CLOSE_WAIT_MAX: Duration = Duration::from_secs(2);
 /// What the spools of one handle have in common.
 #[derive(Clone)]
 pub(crate) struct SpoolOptions {
-    ack: Ack,
+    uploader: Uploader,
     /// The owner of a file may reserve its name whatever the mode.
     posix: bool,
     /// Has a receiver for each upload that has not been aborted.
@@ -41,11 +38,7 @@ pub(crate) struct SpoolOptions {
 
 /// A reservation that a background task extends, and aborts once this is dropped.
 pub(crate) struct Spool {
-    client: Client,
-    options: PutOptions,
-    id: UploadId,
-    upload: Mutex<Suspended>,
-    stager: Stager,
+    pub(crate) upload: Arc<Upload>,
     /// Where the next chunk is staged. No offset is used twice, so that a request that arrives late
     /// cannot replace a chunk.
     end: AtomicU64,
@@ -55,9 +48,13 @@ pub(crate) struct Spool {
 }
 
 impl SpoolOptions {
-    pub(crate) fn new(ack: Ack, posix: bool) -> SpoolOptions {
+    pub(crate) fn new(uploader: Uploader, posix: bool) -> SpoolOptions {
         let open = watch::Sender::new(());
-        SpoolOptions { ack, posix, open }
+        SpoolOptions {
+            uploader,
+            posix,
+            open,
+        }
     }
 
     /// Waits briefly until all spools are dropped and their uploads aborted.
@@ -67,52 +64,30 @@ impl SpoolOptions {
 }
 
 impl Spool {
-    /// Reserves an upload to `path`, whatever that is now.
-    pub(crate) async fn reserve(
-        client: &Client,
-        path: &DfsPath,
-        shared: &SpoolOptions,
-    ) -> Result<Spool> {
-        let options = PutOptions {
-            ack: shared.ack,
-            ..PutOptions::default()
-        };
+    /// Reserves an upload to `path`, without a precondition.
+    pub(crate) async fn reserve(path: &DfsPath, options: &SpoolOptions) -> Result<Spool> {
         let reserve = |upload| {
             let op = Op::Reserve {
                 path: path.clone(),
                 upload,
                 precondition: Precondition::Any,
             };
-            match shared.posix {
-                true => op.posix(PosixOptions::default()),
-                false => op,
+            if options.posix {
+                op.posix(PosixOptions::default())
+            } else {
+                op
             }
         };
-        let writer = Writer::new(client, &options, &NoProgress);
-        let upload = Upload::reserve_by(&writer, path, reserve).await?;
-        let (id, upload) = (upload.reference.id, upload.suspend());
+        let upload = options.uploader.reserve(path, &reserve).await?;
         let (stop, stopped) = watch::channel(());
-        let task = hold(
-            client.clone(),
-            upload.clone(),
-            stopped,
-            shared.open.subscribe(),
-        );
-        client.core.env.spawn.spawn("spool", Box::pin(task));
+        let task = keep_reserved(upload.clone(), stopped, options.open.subscribe());
+        options.uploader.client.core.env.spawn.spawn("spool", task);
         Ok(Spool {
-            client: client.clone(),
-            options,
-            id,
-            upload: Mutex::new(upload),
-            stager: Stager::default(),
+            upload,
             end: AtomicU64::new(0),
             offsets: Mutex::default(),
             _stop: stop,
         })
-    }
-
-    pub(crate) fn id(&self) -> UploadId {
-        self.id
     }
 
     /// Returns how many bytes it was given to store.
@@ -120,39 +95,25 @@ impl Spool {
         self.end.load(Ordering::Relaxed)
     }
 
-    /// Cuts bytes into chunks of equal length, and stores and stages those.
-    pub(crate) async fn store(&self, mut rest: Bytes) -> Result<Vec<ChunkRange>> {
-        let writer = self.writer();
-        let upload = self.resume(&writer);
-        let mut stores = Vec::new();
-        while !rest.is_empty() {
-            let bytes = rest.split_to(rest.len().min(upload.chunk_bytes as usize));
-            let staged_at = self.end.fetch_add(bytes.len() as u64, Ordering::Relaxed);
-            stores.push(store_chunk(&upload, self, bytes, staged_at));
-        }
-        let concurrency = writer.window.chunk_concurrency(upload.chunk_bytes);
-        let stores = stream::iter(stores).buffered(concurrency);
-        let stored = stores.boxed().try_collect().await;
-        *self.upload.lock() = upload.suspend();
-        stored
-    }
-
-    /// Puts extents at an offset, for a write that consumes the upload. Such a spool stores nothing.
-    pub(crate) async fn stage(
-        &self,
-        offset: u64,
-        extents: Vec<Extent>,
-        proofs: Vec<Proof>,
-    ) -> Result<()> {
-        let writer = self.writer();
-        let upload = self.resume(&writer);
-        let change = Change {
-            proofs,
-            ack: self.options.ack,
-            ..Change::new(vec![upload.stage_op(offset, extents)])
+    /// Stores and stages bytes. Returns their chunks, of which all but the last have the same length.
+    pub(crate) async fn store(&self, bytes: Bytes) -> Result<Vec<ChunkRange>> {
+        let base = self.end.fetch_add(bytes.len() as u64, Ordering::Relaxed);
+        let mut source = UploadSource::Memory(bytes);
+        let options = StoreOptions {
+            hashes_content: false,
+            last_chunk: LastChunk::Staged,
+            is_new_file: false,
+            ..StoreOptions::default()
         };
-        let staged = upload.refer_to(&mut [], |_| upload.send(change.clone()));
-        staged.await.map(drop)
+        let pipeline = Pipeline::new(&self.upload, &source, options);
+        let mut parts = pipeline.store_parts(&mut source, base);
+        let mut chunks = Vec::new();
+        while let Some(part) = parts.try_next().await? {
+            let offset = base + part.span.start;
+            self.offsets.lock().insert(part.chunk.chunk, offset);
+            chunks.push(part.chunk);
+        }
+        Ok(chunks)
     }
 
     /// Returns a fresh proof for each of these ranges of stored chunks.
@@ -160,17 +121,9 @@ impl Spool {
     /// # Errors
     /// `not_found` if the upload has expired, or has been purged with its directory.
     pub(crate) async fn proofs(&self, ranges: &[ChunkRange]) -> Result<Vec<Proof>> {
-        let writer = self.writer();
-        let upload = self.resume(&writer);
         let mut proofs = Vec::with_capacity(ranges.len());
         for chunks in self.locate(ranges).chunks(HAVE_HASHES_MAX) {
-            proofs.extend(loop {
-                match staged(&upload, chunks).await? {
-                    Some(proofs) => break proofs,
-                    None if upload.relocate().await? => {}
-                    None => return Err(Error::from(Reason::NoSuchUpload)),
-                }
-            });
+            proofs.extend(self.staged_proofs(chunks).await?);
         }
         Ok(proofs)
     }
@@ -185,70 +138,49 @@ impl Spool {
         ranges.iter().map(locate).collect()
     }
 
-    fn writer(&self) -> Writer<'_> {
-        Writer::new(&self.client, &self.options, &NoProgress)
-    }
-
-    fn resume<'a>(&self, writer: &'a Writer<'a>) -> Upload<'a> {
-        Upload::resume(writer, &self.upload.lock())
-    }
-}
-
-async fn hold(
-    client: Client,
-    upload: Suspended,
-    mut stopped: watch::Receiver<()>,
-    _open: watch::Receiver<()>,
-) {
-    let options = PutOptions::default();
-    let writer = Writer::new(&client, &options, &NoProgress);
-    let upload = Upload::resume(&writer, &upload);
-    let _ = upload.run(stopped.changed().map(Ok)).await;
-    upload.abort().await;
-}
-
-/// Returns the chunk once it is staged at `staged_at`.
-fn store_chunk<'a>(
-    upload: &'a Upload<'a>,
-    spool: &'a Spool,
-    bytes: Bytes,
-    staged_at: u64,
-) -> BoxFuture<'a, Result<ChunkRange>> {
-    async move {
-        let (env, hashed) = (&upload.writer.client.core.env, bytes.clone());
-        let hash = env.run_blocking(move || ChunkHash::of(&hashed)).await;
-        let mut held = [upload.store(hash, bytes, false).await?];
-        let stage = |proofs: Vec<Proof>| spool.stager.stage(upload, staged_at, proofs[0]);
-        upload.refer_to(&mut held, stage).await?;
-        let range = held[0].range;
-        spool.offsets.lock().insert(range.chunk, staged_at);
-        Ok(range)
-    }
-    .boxed()
-}
-
-/// Returns `None` unless the shard in which the upload was last seen has all the chunks.
-async fn staged(upload: &Upload<'_>, chunks: &[(u64, ChunkId)]) -> Result<Option<Vec<Proof>>> {
-    let shard = upload.shard();
-    let request = ClientRequest::Staged {
-        shard,
-        upload: upload.reference.clone(),
-        chunks: chunks.to_vec(),
-    };
-    let client = upload.writer.client;
-    let mut response = client.call(Destination::Shard(shard), &request).await;
-    if matches!(&response, Err(error) if error.is_unknown_request()) {
-        // A leader of version 0.21 misses no chunk in this lookup.
-        let known = ClientRequest::Known(chunks.iter().map(|(_, chunk)| *chunk).collect());
-        let known = crate::rpc::route::for_shard(shard, known);
-        response = client.call(Destination::Shard(shard), &known).await;
-    }
-    match response {
-        Ok(ClientResponse::Proofs(proofs)) if proofs.len() == chunks.len() => {
-            Ok(proofs.into_iter().collect())
+    /// Asks the upload's shard for the proofs of the chunks at these offsets. The deduplication lookup
+    /// is no substitute: it is only a hint, and may miss a chunk that the shard has.
+    async fn staged_proofs(&self, chunks: &[(u64, ChunkId)]) -> Result<Vec<Proof>> {
+        let client = &self.upload.uploader.client;
+        loop {
+            let shard = self.upload.shard();
+            let request = call::Staged {
+                shard,
+                upload: self.upload.reference.clone(),
+                chunks: chunks.to_vec(),
+            };
+            let mut response = client.call(Destination::Shard(shard), request).await;
+            if matches!(&response, Err(error) if error.is_unknown_request()) {
+                // A leader of version 0.21 misses no chunk in its deduplication lookup.
+                let known = call::Known(chunks.iter().map(|(_, chunk)| *chunk).collect());
+                let known = call::ForShard(shard, known);
+                response = client.call(Destination::Shard(shard), known).await;
+            }
+            let proofs: Option<Vec<Proof>> = match response {
+                Err(error) if error.code == Code::Redirect => None,
+                response => exactly(chunks.len(), response?)?.into_iter().collect(),
+            };
+            if let Some(proofs) = proofs {
+                return Ok(proofs);
+            }
+            // Compare the shards, because a concurrent request may have found the new one first.
+            self.upload.relocate().await?;
+            if self.upload.shard() == shard {
+                return Err(Reason::NoSuchUpload.into());
+            }
         }
-        Ok(_) => Err(unexpected_response("one proof per chunk")),
-        Err(error) if error.code == Code::Redirect => Ok(None),
-        Err(error) => Err(error),
     }
+}
+
+/// Extends the reservation until the spool is dropped, and then aborts it.
+fn keep_reserved(
+    upload: Arc<Upload>,
+    mut stopped: watch::Receiver<()>,
+    open: watch::Receiver<()>,
+) -> BoxFuture<'static, ()> {
+    Box::pin(async move {
+        let _ = upload.run(stopped.changed().map(Ok)).await;
+        upload.abort().await;
+        drop(open);
+    })
 }

@@ -1,62 +1,91 @@
-//! Stages the chunks of an upload as they finish, in any order. One request is in flight at a time,
-//! and the next takes all chunks that have finished meanwhile. So a slow shard gets larger requests
-//! instead of more.
+//! Stages extents: adds them to an upload in its shard. From then on, the cluster repairs their
+//! chunks and does not collect them.
 
 use crate::rpc::change::Change;
+use crate::upload::chunk::HeldChunk;
 use crate::upload::reservation::Upload;
-use dfs_core::error::{Error, Result};
+use dfs_core::error::Result;
 use dfs_core::types::Extent;
-use dfs_proto::{Op, Proof};
-use parking_lot::Mutex;
-use tokio::sync::oneshot;
+use dfs_proto::{Op, Proof, Staged};
+use futures::FutureExt;
+use std::sync::Arc;
 
-/// The chunks of one upload that wait to be staged. Their number is bounded by the window.
-#[derive(Default)]
-pub(super) struct Stager {
-    waiting: Mutex<Vec<Waiting>>,
-    /// Held by the caller that sends the current request.
-    turn: tokio::sync::Mutex<()>,
-}
+impl Upload {
+    /// Stages a chunk at `offset`. Chunks that finish while a request is in flight share the next.
+    pub(super) async fn stage_chunk(
+        self: &Arc<Self>,
+        offset: u64,
+        chunk: &mut HeldChunk,
+    ) -> Result<()> {
+        let env = &self.uploader.client.core.env;
+        let stage = |proof: Option<Proof>| {
+            let call = (offset, proof.expect("a chunk is held"));
+            let upload = self.clone();
+            let send = move |chunks| upload.clone().send_batch(chunks).boxed();
+            self.stager
+                .call(env, self.shard(), size_of::<Proof>(), call, send)
+        };
+        self.refer_to(Some(&mut *chunk), stage).await?;
+        self.count_staged(offset, &[Extent::Chunk(chunk.range)]);
+        Ok(())
+    }
 
-struct Waiting {
-    offset: u64,
-    proof: Proof,
-    result: oneshot::Sender<Result<()>>,
-}
+    /// Stages extents whose chunks are stored already, after all that is staged.
+    pub(crate) async fn stage_extents(
+        &self,
+        extents: Vec<Extent>,
+        proofs: Vec<Proof>,
+    ) -> Result<()> {
+        let offset = self.staged().size;
+        let send =
+            |_| self.send_stage_ops(vec![self.stage_op(offset, extents.clone())], proofs.clone());
+        self.refer_to(None, send).await?;
+        self.count_staged(offset, &extents);
+        Ok(())
+    }
 
-impl Stager {
-    /// Stages the chunk of `proof` at `offset`. All chunks of a request share its error.
-    pub(super) async fn stage(&self, upload: &Upload<'_>, offset: u64, proof: Proof) -> Result<()> {
-        let (result, mut staged) = oneshot::channel();
-        self.waiting.lock().push(Waiting {
-            offset,
-            proof,
-            result,
-        });
-        let _turn = self.turn.lock().await;
-        if staged.is_empty() {
-            let mut batch = std::mem::take(&mut *self.waiting.lock());
-            batch.sort_by_key(|chunk| chunk.offset);
-            let sent = upload.send(stage_change(upload, &batch)).await.map(drop);
-            for chunk in batch {
-                let _ = chunk.result.send(sent.clone());
+    /// Returns all that is staged, as the data of a write. The shard checks the totals.
+    pub(crate) fn staged(&self) -> Staged {
+        let totals = self.totals.lock();
+        Staged {
+            upload: self.reference.id,
+            size: totals.size,
+            hole_bytes: totals.size - totals.data_bytes,
+        }
+    }
+
+    fn count_staged(&self, mut offset: u64, extents: &[Extent]) {
+        let mut totals = self.totals.lock();
+        for extent in extents {
+            offset += extent.bytes();
+            if !matches!(extent, Extent::Hole(_)) {
+                totals.data_bytes += extent.bytes();
             }
         }
-        let cancelled = |_| Error::failed("the upload was cancelled");
-        staged.try_recv().map_err(cancelled)?
+        totals.size = totals.size.max(offset);
     }
-}
 
-/// Returns one operation for each run of adjacent chunks.
-fn stage_change(upload: &Upload<'_>, chunks: &[Waiting]) -> Change {
-    let runs = chunks.chunk_by(|a, b| a.offset + u64::from(a.proof.right.len) == b.offset);
-    let ops = runs.map(|run| {
-        let extents = run.iter().map(|chunk| Extent::Chunk(chunk.proof.right));
-        upload.stage_op(run[0].offset, extents.collect())
-    });
-    Change {
-        proofs: chunks.iter().map(|chunk| chunk.proof).collect(),
-        ack: upload.writer.options.ack,
-        ..Change::new(ops.collect::<Vec<Op>>())
+    /// Sends one operation for each run of adjacent chunks. All chunks get the same result.
+    async fn send_batch(self: Arc<Self>, mut chunks: Vec<(u64, Proof)>) -> Result<Vec<Result<()>>> {
+        chunks.sort_by_key(|(offset, _)| *offset);
+        let mut ops = Vec::new();
+        for run in
+            chunks.chunk_by(|(at, proof), (next, _)| at + u64::from(proof.right.len) == *next)
+        {
+            let extents = run.iter().map(|(_, proof)| Extent::Chunk(proof.right));
+            ops.push(self.stage_op(run[0].0, extents.collect()));
+        }
+        let proofs = chunks.iter().map(|(_, proof)| *proof).collect();
+        let staged = self.send_stage_ops(ops, proofs).await;
+        Ok(vec![staged; chunks.len()])
+    }
+
+    async fn send_stage_ops(&self, ops: Vec<Op>, proofs: Vec<Proof>) -> Result<()> {
+        let change = Change {
+            proofs,
+            ack: self.uploader.ack,
+            ..Change::new(ops)
+        };
+        self.send(change).await.map(drop)
     }
 }

@@ -5,8 +5,8 @@ use crate::rpc::change::digest_of;
 use crate::upload::attrs::CopiedAttrs;
 use crate::upload::options::Overwrite;
 use dfs_core::error::{Code, Reason, Result};
-use dfs_core::types::{ChunkHash, DfsPath, Precondition, ReadLevel};
-use dfs_proto::{Body, Data, Edit, EntryInfo};
+use dfs_core::types::{ChunkHash, DfsPath, Precondition, ReadLevel, UploadId};
+use dfs_proto::{Body, Data, Edit, EntryInfo, Op};
 use serde::Serialize;
 
 /// What a write does with the content that its target has.
@@ -68,6 +68,15 @@ impl WriteTarget {
             Some(mode) => digest_of(&(write, mode)),
             // Equals the digest of earlier versions, so a command can be repeated after an upgrade.
             None => digest_of(&write),
+        }
+    }
+
+    /// Returns the operation that starts an upload. It checks the precondition only to fail early.
+    pub(crate) fn reserve(&self, upload: UploadId, precondition: Precondition) -> Op {
+        Op::Reserve {
+            path: self.path.clone(),
+            upload,
+            precondition,
         }
     }
 

@@ -8,9 +8,10 @@ use crate::transfer::progress::Progress;
 use crate::transfer::report::TreeReport;
 use crate::transfer::small_files::in_batches;
 use crate::upload::attrs::Fidelity;
-use crate::upload::commit::{ContentSummary, PendingWrite};
+use crate::upload::commit::PendingWrite;
+use crate::upload::content::ContentSummary;
 use crate::upload::options::{Overwrite, PutOptions};
-use crate::upload::source::Source;
+use crate::upload::source::UploadSource;
 use crate::upload::target::{Placement, WriteTarget};
 use crate::upload::tree_writer::{NewDir, TreeWriter};
 use crate::upload::writer::Writer;
@@ -192,7 +193,7 @@ impl<'a> TreePut<'a> {
     async fn put_small(&self, items: Vec<Item>) -> Result<()> {
         let writer = self.tree.writer;
         let bytes = items.iter().map(|(entry, _)| entry.stat.size).sum();
-        let memory = writer.window.acquire(bytes).await;
+        let memory = writer.uploader.memory.acquire(bytes).await;
         let targets: Vec<WriteTarget> = items.iter().map(|item| self.target_of(item)).collect();
         let preconditions = writer.client.preconditions(&targets).await?;
         let (fidelity, follow) = (writer.fidelity, writer.options.follow_links);
@@ -213,8 +214,8 @@ impl<'a> TreePut<'a> {
             }
         }
         let read_bytes = writes.iter().map(|write| write.summary.size).sum();
-        writer.window.throttle(read_bytes).await;
-        let transmission = writer.window.gate.admit(read_bytes).await;
+        writer.uploader.pacer.throttle(read_bytes).await;
+        let transmission = writer.uploader.pacer.gate.admit(read_bytes).await;
         self.tree.commit_all(writes).await?;
         drop(transmission);
         writer.progress.advance(read_bytes);
@@ -231,7 +232,7 @@ impl<'a> TreePut<'a> {
         let (entry, fidelity, follow) = (item.0, writer.fidelity, writer.options.follow_links);
         let open = move || {
             let opened = entry.open(follow)?;
-            let (source, mut attrs) = Source::local(opened, &entry.local, &fidelity)?;
+            let (source, mut attrs) = UploadSource::local(opened, &entry.local, &fidelity)?;
             attrs.not_kept.hard_links = u64::from(entry.is_hard_link);
             Ok((source, attrs))
         };
@@ -248,7 +249,11 @@ impl<'a> TreePut<'a> {
     }
 
     /// Returns whether an earlier run has uploaded the file, and counts it if so.
-    async fn was_put_earlier(&self, target: &WriteTarget, source: &mut Source<'_>) -> Result<bool> {
+    async fn was_put_earlier(
+        &self,
+        target: &WriteTarget,
+        source: &mut UploadSource<'_>,
+    ) -> Result<bool> {
         let mut earlier = self
             .tree
             .written_earlier(std::slice::from_ref(&target.path))
@@ -294,7 +299,7 @@ fn read_small(
     precondition: Precondition,
     fidelity: &Fidelity,
     follow: bool,
-) -> Result<Option<PendingWrite<'static>>> {
+) -> Result<Option<PendingWrite>> {
     let mut write = match entry.stat.special.clone() {
         Some(special) => {
             target.attrs = fidelity.of_local(&entry.local, &entry.stat)?;

@@ -18,7 +18,8 @@ use crate::state::opid::OpId;
 use crate::transfer::report::{NotKept, PutReport, TreeReport};
 use crate::transfer::small_files::in_batches;
 use crate::upload::attrs::CopiedAttrs;
-use crate::upload::commit::{ContentSummary, PendingWrite};
+use crate::upload::commit::PendingWrite;
+use crate::upload::content::ContentSummary;
 use crate::upload::options::Overwrite;
 use crate::upload::read_only::{OWNER_RIGHTS, TemporaryRights, chmod};
 use crate::upload::replay::EarlierReply;
@@ -263,7 +264,7 @@ impl<'a> TreeWriter<'a> {
     }
 
     /// Commits writes, in as few requests as their ids allow.
-    pub(crate) async fn commit_all(&self, writes: Vec<PendingWrite<'_>>) -> Result<()> {
+    pub(crate) async fn commit_all(&self, writes: Vec<PendingWrite>) -> Result<()> {
         let paths: Vec<_> = writes
             .iter()
             .map(|write| write.target.path.clone())
@@ -281,13 +282,13 @@ impl<'a> TreeWriter<'a> {
                     kind_of(&write),
                     done.map_err(|error| error.at(&target.path)),
                 )?;
-                write.abort().await;
+                write.chunks.abort().await;
                 continue;
             }
             if let Some(file) = earlier.filter(|file| has_content(file, &write))
                 && self.accept(&write.target, &file, write.summary)?
             {
-                write.abort().await;
+                write.chunks.abort().await;
                 continue;
             }
             match self.writer.options.op == OpIds::Automatic && !write.has_upload() {
@@ -302,18 +303,18 @@ impl<'a> TreeWriter<'a> {
         single.boxed().try_collect().await
     }
 
-    async fn commit_single(&self, write: PendingWrite<'_>) -> Result<()> {
+    async fn commit_single(&self, write: PendingWrite) -> Result<()> {
         let (kind, path) = (kind_of(&write), write.target.path.clone());
         let done = self.writer.commit(write).await;
         self.record(kind, done.map_err(|error| error.at(path)))
     }
 
-    async fn commit_batch(&self, writes: Vec<PendingWrite<'_>>) -> Result<()> {
+    async fn commit_batch(&self, writes: Vec<PendingWrite>) -> Result<()> {
         let ops = writes.iter().map(PendingWrite::op_by_path);
         let change = Change {
             proofs: writes
                 .iter()
-                .flat_map(|write| write.proofs.clone())
+                .flat_map(|write| write.chunks.proofs.clone())
                 .collect(),
             ack: self.writer.options.ack,
             ..Change::new(ops.collect())
@@ -321,7 +322,7 @@ impl<'a> TreeWriter<'a> {
         let sent = self.writer.client.send_references(&change).await;
         let sent = sent.map_err(|error| error.at_first_of(&writes[0].target.path, writes.len()))?;
         for (write, (id, result)) in writes.iter().zip(sent.ids.into_iter().zip(sent.results)) {
-            let report = |done| self.writer.report(&write.target, (id, done), write.summary);
+            let report = |done| self.writer.report(&write.target, id, done, write.summary);
             self.record(kind_of(write), result.and_then(report))?;
         }
         Ok(())
@@ -369,8 +370,8 @@ impl<'a> TreeWriter<'a> {
             reused_bytes: content.size,
             ..content
         };
-        let sent = (OpId::for_step(id, target.step())?, done);
-        self.record(file.kind(), self.writer.report(target, sent, content))?;
+        let id = OpId::for_step(id, target.step())?;
+        self.record(file.kind(), self.writer.report(target, id, done, content))?;
         Ok(true)
     }
 
@@ -481,7 +482,7 @@ impl Writer<'_> {
     }
 }
 
-fn kind_of(write: &PendingWrite<'_>) -> Kind {
+fn kind_of(write: &PendingWrite) -> Kind {
     match &write.body {
         Body::Special(special) => special.kind(),
         Body::Replace { .. } | Body::Edit(_) => Kind::File,
@@ -489,7 +490,7 @@ fn kind_of(write: &PendingWrite<'_>) -> Kind {
 }
 
 /// Returns whether a file has the content of a write. Without hashes, only the sizes are compared.
-fn has_content(file: &FileInfo, write: &PendingWrite<'_>) -> bool {
+fn has_content(file: &FileInfo, write: &PendingWrite) -> bool {
     match (&file.content, &write.body) {
         (Content::Special(stored), Body::Special(special)) => stored == special,
         (Content::Special(_), _) | (_, Body::Special(_)) => false,

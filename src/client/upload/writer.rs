@@ -2,9 +2,9 @@
 
 use crate::client::Client;
 use crate::transfer::progress::Progress;
-use crate::transfer::window::Window;
 use crate::upload::attrs::Fidelity;
 use crate::upload::options::PutOptions;
+use crate::upload::uploader::Uploader;
 
 /// Prepares and commits the writes of one command. Its methods are in the files of their steps.
 pub(crate) struct Writer<'a> {
@@ -12,7 +12,7 @@ pub(crate) struct Writer<'a> {
     pub(crate) options: &'a PutOptions,
     pub(crate) progress: &'a dyn Progress,
     pub(crate) fidelity: Fidelity,
-    pub(super) window: Window,
+    pub(crate) uploader: Uploader,
 }
 
 impl<'a> Writer<'a> {
@@ -26,7 +26,7 @@ impl<'a> Writer<'a> {
             options,
             progress,
             fidelity: Fidelity::new(client, options),
-            window: Window::new(options.window_bytes).with_rate(options.bytes_per_second),
+            uploader: Uploader::new(client, options),
         }
     }
 }

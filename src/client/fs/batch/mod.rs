@@ -19,8 +19,8 @@ use crate::transfer::progress::Progress;
 use crate::upload::attrs::CopiedAttrs;
 use crate::upload::commit::PendingWrite;
 use crate::upload::options::{Overwrite, PutOptions};
-use crate::upload::source::Source;
-use crate::upload::stream::LastChunk;
+use crate::upload::source::UploadSource;
+use crate::upload::store::LastChunk;
 use crate::upload::target::{Placement, WriteTarget};
 use crate::upload::writer::Writer;
 use crate::version::OpenVersion;
@@ -53,7 +53,7 @@ struct Batch<'a> {
     ops: &'a [BatchOp],
     digest: u64,
     /// By the index of their operation. Boxed, because half of the map's slots stay empty.
-    writes: BTreeMap<usize, Box<PendingWrite<'a>>>,
+    writes: BTreeMap<usize, Box<PendingWrite>>,
     /// The check of each source, with the index of an operation that copies it.
     guards: Vec<(usize, Op)>,
 }
@@ -98,8 +98,8 @@ impl Client {
             Err(rejected) if !is_transient(&rejected.error) => rejected,
             done => return done,
         };
-        for write in batch.writes.values() {
-            write.abort().await;
+        for write in std::mem::take(&mut batch.writes).into_values() {
+            write.chunks.abort().await;
         }
         // An earlier run may have been executed since the lookup, and have caused the failure.
         match batch.earlier_result().await? {
@@ -126,7 +126,10 @@ async fn digest_of_batch(writer: &Writer<'_>, ops: &[BatchOp]) -> Result<u64, Ba
     Ok(digest_of(&(ops, hashes)))
 }
 
-async fn open_regular(writer: &Writer<'_>, local: &Path) -> Result<(Source<'static>, CopiedAttrs)> {
+async fn open_regular(
+    writer: &Writer<'_>,
+    local: &Path,
+) -> Result<(UploadSource<'static>, CopiedAttrs)> {
     let (source, attrs) = writer.open(local).await?;
     let why = "is not a regular file (a batch may have to read a file more than once)";
     source
@@ -246,11 +249,11 @@ impl<'a> Batch<'a> {
     }
 
     /// Sets the write of an operation, and fails as soon as the batch is too large.
-    async fn add(&mut self, index: usize, write: PendingWrite<'a>, size: &mut Size) -> Result<()> {
+    async fn add(&mut self, index: usize, write: PendingWrite, size: &mut Size) -> Result<()> {
         let fits = size.add(&write.op_by_path());
         // It is kept in any case, so that its upload is aborted with the others.
         if let Some(outdated) = self.writes.insert(index, Box::new(write)) {
-            outdated.abort().await;
+            outdated.chunks.abort().await;
         }
         fits
     }
@@ -260,7 +263,7 @@ impl<'a> Batch<'a> {
         &self,
         write: &FileWrite<'a>,
         source: Option<&OpenVersion>,
-    ) -> Result<PendingWrite<'a>, BatchError> {
+    ) -> Result<PendingWrite, BatchError> {
         let (writer, precondition, mut target) =
             (self.writer, write.precondition, write.target.clone());
         let prepare = async {
@@ -275,7 +278,7 @@ impl<'a> Batch<'a> {
                     let link = Special::Symlink(link.clone());
                     return Ok(PendingWrite::special(target, precondition, link));
                 }
-                (Some(BatchContent::Bytes(bytes)), _) => Source::Memory(bytes.clone()),
+                (Some(BatchContent::Bytes(bytes)), _) => UploadSource::Memory(bytes.clone()),
                 (Some(BatchContent::LocalFile(local)), _) => {
                     let source;
                     (source, target.attrs) = open_regular(writer, local.as_ref()).await?;
@@ -319,7 +322,7 @@ impl<'a> Batch<'a> {
             proofs: self
                 .writes
                 .values()
-                .flat_map(|write| write.proofs.clone())
+                .flat_map(|write| write.chunks.proofs.clone())
                 .collect(),
             atomic: true,
             ack: options.ack,

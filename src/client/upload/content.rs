@@ -1,0 +1,100 @@
+//! Content that is ready to be written, and the request that commits it.
+
+use crate::client::Client;
+use crate::conn::retry::{Backoff, Retry};
+use crate::rpc::change::{Change, ChangeResponse};
+use crate::state::opid::OpId;
+use crate::upload::chunk::{HeldChunk, as_unavailable};
+use crate::upload::reservation::Upload;
+use dfs_core::error::{Code, Result};
+use dfs_core::types::ChunkHash;
+use dfs_proto::{Data, OpOutput, Proof};
+use std::sync::Arc;
+
+/// Content whose chunks are stored.
+pub(crate) struct StoredContent {
+    /// What the committing operation must contain.
+    pub(crate) data: Data,
+    pub(crate) summary: ContentSummary,
+    pub(crate) chunks: ChunkRefs,
+}
+
+/// The content of a write, for its report.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct ContentSummary {
+    /// Bytes written, including holes.
+    pub(crate) size: u64,
+    pub(crate) hash: Option<ChunkHash>,
+    pub(crate) sent_bytes: u64,
+    pub(crate) reused_bytes: u64,
+}
+
+/// What a commit needs in order to refer to the chunks of its data. The default is for no chunks.
+#[derive(Default)]
+pub(crate) struct ChunkRefs {
+    /// For the chunks of other files. The data names either those or the `held` one.
+    pub(crate) proofs: Vec<Proof>,
+    /// The upload that the commit consumes.
+    pub(crate) upload: Option<Arc<Upload>>,
+    /// Its last chunk, if that is not staged.
+    pub(super) held: Option<Box<HeldChunk>>,
+}
+
+impl ChunkRefs {
+    /// Sends a change of one operation, which contains the data. The change has a `path` if the
+    /// operation names the upload's entry instead of a path. Adds the held chunk to `summary`, because
+    /// it may be sent again until then.
+    pub(crate) async fn commit(
+        mut self,
+        client: &Client,
+        mut change: Change,
+        summary: &mut ContentSummary,
+    ) -> Result<(OpId, OpOutput)> {
+        change.proofs = self.proofs;
+        let Some(upload) = &self.upload else {
+            return client.send_references(&change).await?.into_single();
+        };
+        let send = |proof: Option<Proof>| {
+            let mut change = change.clone();
+            change.proofs.extend(proof);
+            async move {
+                match change.path {
+                    Some(_) => upload.send(change).await,
+                    None => client.send(&change).await?.into_single(),
+                }
+            }
+        };
+        // Boxed to keep this future small: most writes have no upload.
+        let sent = Box::pin(upload.run(upload.refer_to(self.held.as_deref_mut(), send))).await?;
+        if let Some(chunk) = &self.held {
+            summary.sent_bytes += chunk.sent_bytes();
+            summary.reused_bytes += chunk.reused_bytes();
+        }
+        Ok(sent)
+    }
+
+    /// Releases the memory and the upload of content that will not be committed.
+    pub(crate) async fn abort(self) {
+        drop(self.held);
+        if let Some(upload) = self.upload {
+            upload.abort().await;
+        }
+    }
+}
+
+impl Client {
+    /// Sends a change that may refer to the chunks of other files. Retries on `not_stored`: a chunk
+    /// may briefly have too few copies while an owner is unresponsive or the ring changes.
+    pub(crate) async fn send_references(&self, change: &Change) -> Result<ChangeResponse> {
+        let mut retry = Retry::within(self.core.timeout);
+        loop {
+            match self.send(change).await {
+                Err(cause) if cause.code == Code::NotStored => {
+                    let paused = retry.pause(&*self.core.env.rng, cause, Backoff::Normal);
+                    paused.await.map_err(as_unavailable)?;
+                }
+                sent => return sent,
+            }
+        }
+    }
+}

@@ -1,0 +1,66 @@
+//! The part of a source that becomes one chunk.
+
+use crate::transfer::local::LocalFile;
+use crate::transfer::memory::{MemoryPermit, MemoryShare};
+use crate::transfer::tree_hash::{PIECE_BYTES, PartHasher};
+use bytes::Bytes;
+use dfs_core::error::Result;
+use dfs_env::Env;
+use std::ops::Range;
+use std::sync::Arc;
+
+/// In-memory parts up to this size are hashed inline, because a hop to the blocking pool would
+/// cost as much.
+const HASH_INLINE_BYTES_MAX: usize = 256 << 10;
+
+/// What a source yields.
+pub(crate) struct Part {
+    /// Its position in the source; never empty.
+    pub(crate) span: Range<u64>,
+    /// The source has ended without an error. A stream may learn that only after its last part.
+    pub(crate) is_last: bool,
+    pub(crate) bytes: PartBytes,
+    /// `None`: the caller had the bytes in memory already.
+    pub(crate) memory: Option<MemoryPermit>,
+}
+
+/// Where the bytes of a part are.
+pub(crate) enum PartBytes {
+    /// They are read later, so that several parts are read in parallel.
+    InFile(Arc<LocalFile>, Range<u64>),
+    InMemory(Bytes),
+}
+
+impl PartBytes {
+    /// Returns the bytes, and `hasher` after it has hashed them. Hashes each piece of a file while
+    /// it is in the CPU cache.
+    pub(crate) async fn load(
+        self,
+        mut hasher: PartHasher,
+        memory: &MemoryShare,
+        env: &Env,
+    ) -> Result<(Bytes, PartHasher)> {
+        let is_cheap =
+            matches!(&self, PartBytes::InMemory(bytes) if bytes.len() <= HASH_INLINE_BYTES_MAX);
+        let memory = memory.clone();
+        let load = move || match self {
+            PartBytes::InMemory(bytes) => {
+                hasher.update(&bytes);
+                Ok((bytes, hasher))
+            }
+            PartBytes::InFile(file, span) => {
+                let mut buffer = memory.buffer_to_overwrite((span.end - span.start) as usize);
+                let pieces = buffer.bytes.chunks_mut(PIECE_BYTES);
+                for (piece, offset) in pieces.zip(span.step_by(PIECE_BYTES)) {
+                    file.read_exact_at(piece, offset)?;
+                    hasher.update(piece);
+                }
+                Ok((buffer.freeze(), hasher))
+            }
+        };
+        if is_cheap {
+            return load();
+        }
+        env.run_blocking(load).await
+    }
+}
