@@ -11,7 +11,6 @@ use crate::conn::transport::{Bind, OsSockets, QuicDialer};
 use crate::in_flight::InFlightChanges;
 use crate::options::ConnectOptions;
 use crate::state::batcher::Batcher;
-use crate::state::budget::{Allowance, StreamBudget};
 use crate::state::locations::ChunkLocations;
 use crate::state::sessions::Sessions;
 use crate::state::watermarks::ReadWatermarks;
@@ -62,9 +61,6 @@ pub(crate) struct Core {
     pub(crate) opens: Batcher<(DfsPath, Option<FileVersion>), Resolved>,
     /// Shared with the cores of all access keys.
     pub(crate) memory: MemoryPool,
-    pub(crate) budget: Arc<StreamBudget>,
-    /// `None`: no limit but the budget.
-    pub(crate) allowance: Option<Allowance>,
     /// When a chunk, or a request with small files, was last transferred successfully; `None`:
     /// never.
     pub(crate) last_transfer: Mutex<Option<Instant>>,
@@ -201,7 +197,6 @@ impl Client {
         let prefix = caller.key.as_ref().map(|key| key.scope.prefix.clone());
         let mut core = self.core.for_key(ActingKey { id, prefix, hello });
         core.memory = core.memory.for_rate(caller.limits.bytes_per_second);
-        core.allowance = Allowance::for_rate(caller.limits.bytes_per_second);
         Client {
             core: Arc::new(core),
             lock_tokens: None,
@@ -256,8 +251,6 @@ impl Core {
             stats: Batcher::default(),
             opens: Batcher::default(),
             memory: MemoryPool::default(),
-            budget: Arc::default(),
-            allowance: None,
             last_transfer: Mutex::default(),
         }
     }
@@ -269,7 +262,6 @@ impl Core {
             key: Some(key),
             embedded_bytes_max: self.embedded_bytes_max,
             memory: self.memory.clone(),
-            budget: self.budget.clone(),
             ..Core::new(self.env.clone(), self.pool.clone(), self.timeout)
         }
     }

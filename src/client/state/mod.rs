@@ -4,11 +4,9 @@
 //! - `locations`: the owners of chunks
 //! - `sessions`, `opid`: the ids that make changes exactly-once
 //! - `batcher`: the small calls that wait for a shared request
-//! - `budget`: the memory that streamed uploads and reads share
 //! - `watermarks`: the log indexes that keep stale reads monotonic
 
 pub(crate) mod batcher;
-pub(crate) mod budget;
 pub(crate) mod locations;
 pub(crate) mod opid;
 pub(crate) mod routes;

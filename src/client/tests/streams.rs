@@ -2,7 +2,6 @@
 //! requests.
 
 use crate::client::Client;
-use crate::state::budget::StreamBudget;
 use crate::testing::{CHUNK, INLINE, SecondShard, TestCluster};
 use crate::tests::{bytes, path, put};
 use crate::upload::compose::PENDING_EXTENTS_MAX;
@@ -63,9 +62,7 @@ async fn read(object: &Object, range: Range<u64>) -> Result<Vec<u8>> {
 async fn with_budget(upload_bytes: u64, read_bytes: u64) -> (TestCluster, Client) {
     let cluster = TestCluster::with_chunk_bytes(1, 4 * MIB);
     let mut client = cluster.client(None).await;
-    let budget = Arc::new(StreamBudget::new(upload_bytes, read_bytes));
     Arc::get_mut(&mut client.core).unwrap().memory = MemoryPool::new(read_bytes, upload_bytes);
-    Arc::get_mut(&mut client.core).unwrap().budget = budget;
     (cluster, client)
 }
 

@@ -8,7 +8,6 @@
 //! - `small_files`: groups small files into requests
 //! - `progress`, `report`: callbacks and results for the caller
 
-pub(crate) mod buffers;
 pub(crate) mod exclude;
 pub(crate) mod gate;
 pub(crate) mod local;
@@ -20,4 +19,3 @@ pub(crate) mod report;
 pub(crate) mod small_files;
 pub(crate) mod sparse;
 pub(crate) mod tree_hash;
-pub(crate) mod window;
