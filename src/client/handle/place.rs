@@ -6,7 +6,7 @@ use crate::download::fetch::Fetcher;
 use crate::download::piece::ChunkSource;
 use crate::error::is_transient;
 use crate::transfer::pacer::Pacer;
-use crate::upload::spool::{Spool, SpoolOptions};
+use crate::upload::pipeline::spool::{Spool, SpoolOptions};
 use bytes::Bytes;
 use dfs_core::error::{Code, Error, Result};
 use dfs_core::limits::{CHUNK_BYTES_DEFAULT, GROUP_BYTES};

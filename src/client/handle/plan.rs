@@ -11,8 +11,8 @@ use crate::handle::place::Place;
 use crate::handle::slice;
 use crate::handle::source::{Holder, Stored, proofs};
 use crate::handle::version::Version;
-use crate::upload::compose::PENDING_EXTENTS_MAX;
-use crate::upload::spool::Spool;
+use crate::upload::pipeline::compose::PENDING_EXTENTS_MAX;
+use crate::upload::pipeline::spool::Spool;
 use dfs_core::error::{Reason, Result};
 use dfs_core::limits::{
     BATCH_ITEMS_MAX, CHUNK_BYTES_DEFAULT, EMBEDDED_BYTES_MAX, GROUP_BYTES, MIB,

@@ -5,7 +5,7 @@ use crate::error::unexpected_response;
 use crate::handle::buffer::Buffer;
 use crate::handle::pieces::Piece;
 use crate::handle::version::Version;
-use crate::upload::spool::Spool;
+use crate::upload::pipeline::spool::Spool;
 use bytes::Bytes;
 use dfs_core::error::Result;
 use dfs_core::types::{ChunkRange, Extent};

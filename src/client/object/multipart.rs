@@ -4,8 +4,8 @@
 use crate::client::Client;
 use crate::rpc::call::Destination;
 use crate::rpc::change::Change;
+use crate::upload::pipeline::store::StoreOptions;
 use crate::upload::source::UploadSource;
-use crate::upload::store::StoreOptions;
 use bytes::Bytes;
 use dfs_core::error::{Code, Result};
 use dfs_core::types::{DfsPath, ETag, ReadLevel, UploadId, Xattrs};

@@ -3,13 +3,13 @@
 use crate::client::Client;
 use crate::object::read::Object;
 use crate::rpc::change::Change;
-use crate::upload::compose::Composer;
-use crate::upload::content::StoredContent;
 use crate::upload::options::PutOptions;
-use crate::upload::reservation::ReserveOp;
+use crate::upload::pipeline::compose::Composer;
+use crate::upload::pipeline::content::StoredContent;
+use crate::upload::pipeline::reservation::ReserveOp;
+use crate::upload::pipeline::store::StoreOptions;
+use crate::upload::pipeline::uploader::Uploader;
 use crate::upload::source::UploadSource;
-use crate::upload::store::StoreOptions;
-use crate::upload::uploader::Uploader;
 use bytes::Bytes;
 use dfs_core::error::Result;
 use dfs_core::types::{ChunkHash, DfsPath, ETag, Precondition, S3Checksum, UploadId, Xattrs};

@@ -13,7 +13,7 @@ use crate::sync::push::Push;
 use crate::sync::report::{SyncProgress, SyncReport, Tally};
 use crate::sync::run::Run;
 use crate::sync::target::Target;
-use crate::upload::writer::Writer;
+use crate::upload::write::writer::Writer;
 use dfs_core::error::{Code, Error, Reason, Result};
 use dfs_core::types::{DfsPath, Gid, Kind, ReadLevel, Uid};
 use parking_lot::Mutex;

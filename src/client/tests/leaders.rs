@@ -7,7 +7,7 @@ use crate::options::{ListOptions, OpIds};
 use crate::testing::{SECOND, SecondShard, TestCluster};
 use crate::tests::path;
 use crate::transfer::progress::NoProgress;
-use crate::upload::writer::Writer;
+use crate::upload::write::writer::Writer;
 use crate::{Overwrite, PutOptions};
 use dfs_core::error::{Code, Result};
 use dfs_core::types::{GroupId, Kind, NodeId, Precondition, ReadLevel, Replacement};

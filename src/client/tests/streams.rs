@@ -4,7 +4,7 @@
 use crate::client::Client;
 use crate::testing::{CHUNK, INLINE, SecondShard, TestCluster};
 use crate::tests::{bytes, path, put};
-use crate::upload::compose::PENDING_EXTENTS_MAX;
+use crate::upload::pipeline::compose::PENDING_EXTENTS_MAX;
 use crate::{MemoryPool, Object, ObjectAttrs, ObjectTarget, OpIds, PutOptions};
 use bytes::Bytes;
 use dfs_core::error::{Code, Error, Reason, Result};

@@ -4,7 +4,7 @@ use super::{bytes, cat, path, put};
 use crate::local::{LocalWalk, Walked};
 use crate::testing::{CHUNK, INLINE, TestCluster};
 use crate::upload::source::UploadSource;
-use crate::upload::writer::Writer;
+use crate::upload::write::writer::Writer;
 use crate::{BatchContent, BatchOp, Client, GetOptions, NoProgress, OpIds, Overwrite, PutOptions};
 use dfs_core::error::{Code, Reason};
 use dfs_core::limits::EMBEDDED_BYTES_MAX;

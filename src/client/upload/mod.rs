@@ -2,11 +2,10 @@
 //! chunk writes and a commit.
 //!
 //! ```text
-//! put, append ─┬─ ≤ 256 KiB: embedded ────────────────────┐
-//!              └─ larger: reserve ─ send and stage chunks ─┼─ PendingWrite ─ commit
-//! copy, concat ── extents with proofs, staged if many ─────┘
+//! memory, file, ─┬─ ≤ 256 KiB: embedded ─────────────────────────────┐
+//! pipe, body     └─ larger: reserve ─ cut, hash, store, stage chunks ─┼─ StoredContent ─ commit
+//! copy, concat ──── extents with proofs, staged if many ──────────────┘
 //! ```
-//! A `PendingWrite` is committed alone, together with other files of a tree, or in an atomic batch.
 //!
 //! Each chunk is read once. It is hashed, looked up and, if needed, sent, all from the same buffer
 //! within the window, so the bytes sent are the bytes hashed. The buffer is kept until the shard
@@ -17,35 +16,17 @@
 //! user a proof for every chunk that the user has staged. So the same put, run again on any machine,
 //! sends only the missing chunks.
 //!
-//! # Files
-//! - `options`, `writer`: the settings and the shared state of one command
-//! - `put`, `compose`: prepare a write from a `source`, or from other files
-//! - `put_body`: the same for the `body` of a gateway's request, within a shared budget
-//! - `target`: where a write goes; `commit`: sends it; `replay`: finds its earlier result
-//! - `reservation`: one upload; `stage`: adds extents to it; `spool`: one for a file handle
-//! - `stream`: all chunks of a source; `chunk`: deduplication of one; `send`: its transmission
-//! - `tree`: a local tree; `tree_writer`: what it shares with a tree copy
-//! - `attrs`: the attributes that a copy keeps; `read_only`: the modes of directories
+//! # Modules
+//! From the top layer down:
+//! - `tree/`: many writes, and their directories
+//! - `write/`: one write of a command, under its operation id
+//! - `pipeline/`: stores and commits content; objects and file handles use it directly
+//! - `source/`: cuts bytes into parts
+//! - `options`: the settings of a command; `attrs`: the attributes that a copy keeps
 
 pub(crate) mod attrs;
-mod body;
-mod chunk;
-pub(crate) mod commit;
-pub(crate) mod compose;
-pub(crate) mod content;
 pub(crate) mod options;
-mod part;
-mod put;
-pub(crate) mod read_only;
-pub(crate) mod replay;
-pub(crate) mod reservation;
-mod send;
+pub(crate) mod pipeline;
 pub(crate) mod source;
-pub(crate) mod spool;
-mod stage;
-pub(crate) mod store;
-pub(crate) mod target;
-mod tree;
-pub(crate) mod tree_writer;
-pub(crate) mod uploader;
-pub(crate) mod writer;
+pub(crate) mod tree;
+pub(crate) mod write;

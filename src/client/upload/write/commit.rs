@@ -4,9 +4,9 @@ use crate::error::unexpected_response;
 use crate::rpc::change::Change;
 use crate::state::opid::{OpId, display_id};
 use crate::transfer::report::PutReport;
-use crate::upload::content::{ChunkRefs, ContentSummary, StoredContent};
-use crate::upload::target::{Placement, WriteTarget};
-use crate::upload::writer::Writer;
+use crate::upload::pipeline::content::{ChunkRefs, ContentSummary, StoredContent};
+use crate::upload::write::target::{Placement, WriteTarget};
+use crate::upload::write::writer::Writer;
 use bytes::Bytes;
 use dfs_core::error::Result;
 use dfs_core::types::{ChunkHash, Extent, Precondition, Special};
@@ -134,7 +134,7 @@ impl Writer<'_> {
     }
 
     /// Returns the report of a write that the request `id` has executed.
-    pub(super) fn report(
+    pub(crate) fn report(
         &self,
         target: &WriteTarget,
         id: OpId,

@@ -1,7 +1,7 @@
 //! Lets an ordinary user copy a tree with read-only directories. Such a directory has all rights for
 //! its owner while it is filled, and gets its own mode last.
 
-use crate::upload::writer::Writer;
+use crate::upload::write::writer::Writer;
 use dfs_core::error::Result;
 use dfs_core::types::{DfsPath, Precondition};
 use dfs_proto::{AttrChanges, ModeChange, Op, OpOutput};

@@ -2,8 +2,8 @@
 //! chunks and does not collect them.
 
 use crate::rpc::change::Change;
-use crate::upload::chunk::HeldChunk;
-use crate::upload::reservation::Upload;
+use crate::upload::pipeline::chunk::HeldChunk;
+use crate::upload::pipeline::reservation::Upload;
 use dfs_core::error::Result;
 use dfs_core::types::Extent;
 use dfs_proto::{Op, Proof, Staged};

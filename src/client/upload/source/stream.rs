@@ -5,7 +5,7 @@
 //! ends the part early. A pipe is always cut like a file, so that its upload can be resumed.
 
 use crate::transfer::memory::{MemoryShare, ShareMember};
-use crate::upload::part::{Part, PartBytes};
+use crate::upload::source::part::{Part, PartBytes};
 use bytes::Bytes;
 use dfs_core::error::{Error, Result};
 use dfs_core::limits::EMBEDDED_BYTES_MAX;

@@ -3,9 +3,9 @@
 //! is stored in the metadata passes through the client.
 
 use crate::error::is_transient;
-use crate::upload::content::{ChunkRefs, ContentSummary, StoredContent};
-use crate::upload::reservation::{ReserveOp, Upload};
-use crate::upload::uploader::Uploader;
+use crate::upload::pipeline::content::{ChunkRefs, ContentSummary, StoredContent};
+use crate::upload::pipeline::reservation::{ReserveOp, Upload};
+use crate::upload::pipeline::uploader::Uploader;
 use crate::version::OpenVersion;
 use bytes::{Bytes, BytesMut};
 use dfs_core::error::{Error, Reason, Result};

@@ -7,7 +7,7 @@ use crate::error::{exactly, is_transient};
 use crate::rpc::call::Destination;
 use crate::transfer::memory::MemoryPermit;
 use crate::transfer::progress::Progress;
-use crate::upload::reservation::Upload;
+use crate::upload::pipeline::reservation::Upload;
 use bytes::Bytes;
 use dfs_core::error::{Code, Error, Reason, Result};
 use dfs_core::types::{ChunkHash, ChunkId, ChunkRange, GroupId};

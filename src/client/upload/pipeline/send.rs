@@ -14,7 +14,7 @@ use crate::conn::transport::BulkStream;
 use crate::error::{is_transient, user_error};
 use crate::rpc::busy::BusyWait;
 use crate::transfer::pacer::Pacer;
-use crate::upload::uploader::Uploader;
+use crate::upload::pipeline::uploader::Uploader;
 use bytes::Bytes;
 use dfs_core::codec;
 use dfs_core::error::{Code, Error, Result};

@@ -7,13 +7,13 @@ use crate::transfer::local::LocalFile;
 use crate::transfer::progress::{NoProgress, Progress};
 use crate::transfer::report::PutReport;
 use crate::upload::attrs::CopiedAttrs;
-use crate::upload::commit::PendingWrite;
 use crate::upload::options::PutOptions;
-use crate::upload::replay::Attempt;
+use crate::upload::pipeline::store::{LOOKUP_BYTES_MIN, LastChunk, StoreOptions};
 use crate::upload::source::UploadSource;
-use crate::upload::store::{LOOKUP_BYTES_MIN, LastChunk, StoreOptions};
-use crate::upload::target::{Placement, WriteTarget};
-use crate::upload::writer::Writer;
+use crate::upload::write::commit::PendingWrite;
+use crate::upload::write::replay::Attempt;
+use crate::upload::write::target::{Placement, WriteTarget};
+use crate::upload::write::writer::Writer;
 use bytes::Bytes;
 use dfs_core::error::{Error, Result};
 use dfs_core::limits::MIB;
@@ -202,7 +202,7 @@ impl Writer<'_> {
     }
 
     /// Writes `source` to `target`, at most once under the command's operation id.
-    pub(super) async fn put(
+    pub(crate) async fn put(
         &self,
         target: &WriteTarget,
         mut source: UploadSource<'_>,

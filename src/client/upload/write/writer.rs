@@ -4,7 +4,7 @@ use crate::client::Client;
 use crate::transfer::progress::Progress;
 use crate::upload::attrs::Fidelity;
 use crate::upload::options::PutOptions;
-use crate::upload::uploader::Uploader;
+use crate::upload::pipeline::uploader::Uploader;
 
 /// Prepares and commits the writes of one command. Its methods are in the files of their steps.
 pub(crate) struct Writer<'a> {

@@ -13,7 +13,7 @@ use crate::rpc::call::Destination;
 use crate::rpc::change::Change;
 use crate::state::batcher::Batcher;
 use crate::state::opid::OpId;
-use crate::upload::uploader::Uploader;
+use crate::upload::pipeline::uploader::Uploader;
 use dfs_core::error::{Code, Result};
 use dfs_core::limits::{CHUNK_BYTES_MAX, TICKET_TTL_MS};
 use dfs_core::types::{DfsPath, Extent, GroupId, Revision, UploadId};

@@ -1,11 +1,16 @@
 //! The bytes to be uploaded: in memory, in a local file or in a stream. Cuts them into parts.
+//!
+//! - `part`: what a source yields; `stream`: pipes and the bodies of requests
+
+pub(crate) mod part;
+mod stream;
 
 use crate::local::LocalStat;
 use crate::transfer::local::{LocalFile, LocalSource};
 use crate::transfer::memory::{MemoryShare, ShareMember};
 use crate::upload::attrs::{CopiedAttrs, Fidelity};
-use crate::upload::body::{StreamInput, StreamSource};
-use crate::upload::part::{Part, PartBytes};
+use crate::upload::source::part::{Part, PartBytes};
+use crate::upload::source::stream::{StreamInput, StreamSource};
 use bytes::Bytes;
 use dfs_core::error::Result;
 use dfs_core::types::ChunkHash;

@@ -4,10 +4,10 @@
 
 use crate::error::exactly;
 use crate::rpc::call::Destination;
-use crate::upload::reservation::Upload;
+use crate::upload::pipeline::reservation::Upload;
+use crate::upload::pipeline::store::{LastChunk, Pipeline, StoreOptions};
+use crate::upload::pipeline::uploader::Uploader;
 use crate::upload::source::UploadSource;
-use crate::upload::store::{LastChunk, Pipeline, StoreOptions};
-use crate::upload::uploader::Uploader;
 use bytes::Bytes;
 use dfs_core::error::{Code, Reason, Result};
 use dfs_core::limits::HAVE_HASHES_MAX;

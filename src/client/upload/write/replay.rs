@@ -9,9 +9,9 @@ use crate::error::is_transient;
 use crate::options::OpIds;
 use crate::state::opid::OpId;
 use crate::transfer::report::PutReport;
-use crate::upload::content::ContentSummary;
-use crate::upload::target::WriteTarget;
-use crate::upload::writer::Writer;
+use crate::upload::pipeline::content::ContentSummary;
+use crate::upload::write::target::WriteTarget;
+use crate::upload::write::writer::Writer;
 use dfs_core::error::{Reason, Result};
 use dfs_core::limits::BATCH_ITEMS_MAX;
 use dfs_core::types::{ChunkHash, DfsPath};
@@ -42,7 +42,7 @@ impl EarlierReply {
     }
 
     /// Like [`results`](Self::results), for a request with one operation.
-    pub(super) fn result(self, digest: u64) -> Result<OpResult> {
+    pub(crate) fn result(self, digest: u64) -> Result<OpResult> {
         match self.results(digest)?[..] {
             [result] => Ok(result),
             _ => Err(Reason::OpIdReused.into()),
@@ -75,7 +75,7 @@ impl Client {
     }
 
     /// Like [`earlier_reply`](Client::earlier_reply), for steps that each have one path.
-    pub(super) async fn earlier_replies(
+    pub(crate) async fn earlier_replies(
         &self,
         ids: &OpIds,
         steps: &[(&str, &DfsPath)],

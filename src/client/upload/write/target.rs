@@ -52,7 +52,7 @@ impl WriteTarget {
     }
 
     /// Returns the step of the operation id under which the write is committed.
-    pub(super) fn step(&self) -> &str {
+    pub(crate) fn step(&self) -> &str {
         if self.is_in_tree {
             self.path.as_str()
         } else {

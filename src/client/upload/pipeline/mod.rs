@@ -1,0 +1,19 @@
+//! The one path by which content reaches the cluster: `Uploader::reserve`, `Upload::store`, and
+//! `ChunkRefs::commit`. The caller supplies the operations that reserve and commit.
+//!
+//! - `uploader`: the limits; `reservation`: one upload, and the requests that address it
+//! - `store`: all parts of a source, in parallel
+//! - `chunk`: deduplicates one chunk; `send`: transmits it; `stage`: adds it to the upload
+//! - `content`: the result, and its commit
+//! - `compose`: content that consists of the extents of other files
+//! - `spool`: an upload that keeps the spilled chunks of a file handle
+
+mod chunk;
+pub(crate) mod compose;
+pub(crate) mod content;
+pub(crate) mod reservation;
+mod send;
+pub(crate) mod spool;
+mod stage;
+pub(crate) mod store;
+pub(crate) mod uploader;
