@@ -22,6 +22,8 @@ pub fn apply(view: &dyn KeyspaceRead, entry: &[u8]) -> Result<(Vec<Change>, Root
         changes: Vec::new(),
     };
     root.cluster.time = root.cluster.time.max(time);
+    // A recovery takes its records from a survivor's cluster view, whatever that contains.
+    let is_checked = cfg!(debug_assertions) && !matches!(command, RootCommand::Recover { .. });
     let reply = match root.run(command)? {
         Ok(output) => Ok(output),
         Err(rejection) => {
@@ -33,6 +35,10 @@ pub fn apply(view: &dyn KeyspaceRead, entry: &[u8]) -> Result<(Vec<Change>, Root
             Err(rejection)
         }
     };
+    if is_checked {
+        // An unreadable record must not change the result, which is the same in all builds.
+        let _ = root.assert_rules();
+    }
     let record = encoded(&root.cluster);
     root.changes.push((singleton_key(CLUSTER), record));
     Ok((root.changes, reply))

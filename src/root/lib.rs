@@ -61,6 +61,7 @@ mod epochs;
 mod events;
 #[cfg(test)]
 mod golden;
+mod invariants;
 mod keys;
 mod limits;
 mod nodes;

@@ -40,7 +40,17 @@ pub fn apply_bytes(batch: &mut WriteBatch<'_>, command: &[u8]) -> Result<ApplyOu
         message: format!("unknown command in the log: {}", error.message),
         ..error
     })?;
-    apply(batch, &command)
+    let before = cfg!(debug_assertions).then(|| batch.header().clone());
+    let output = apply(batch, &command)?;
+    if let Some(old) = before {
+        let new = batch.header();
+        assert!(new.time >= old.time, "system invariant 9: time went back");
+        assert!(
+            new.state_machine >= old.state_machine,
+            "system invariant 9: the version went back"
+        );
+    }
+    Ok(output)
 }
 
 /// Applies one command to the write batch; see [`apply_bytes`].

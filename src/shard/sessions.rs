@@ -112,6 +112,11 @@ pub(crate) fn apply_request(
         results,
         user: request.user.uid,
     };
+    debug_assert_eq!(row.results.len(), mutation.ops.len(), "invariant 1");
+    if let Some(last) = &last {
+        debug_assert!(row.seq >= last.seq, "system invariant 7");
+        debug_assert_eq!(row.user, last.user, "invariant 4");
+    }
     store(batch, session, slot, last.as_ref(), &row)?;
     Ok(row.results)
 }

@@ -261,6 +261,10 @@ impl Drop for ChunkPin {
         let now = self.pins.tick(self.pins.clock.now());
         let (_, bucket) = Pins::stripe_and_bucket(&self.hash);
         let mut state = self.pins.stripe(&self.hash).state.lock();
+        assert!(
+            !state.locked.contains(&self.hash),
+            "invariant 1: a pinned chunk is locked for deletion"
+        );
         if state.arrivals.is_empty() {
             state.arrivals = vec![0; BUCKETS];
         }
@@ -279,7 +283,13 @@ impl Drop for ChunkPin {
 impl Drop for DeleteLock {
     fn drop(&mut self) {
         let stripe = self.pins.stripe(&self.hash);
-        stripe.state.lock().locked.remove(&self.hash);
+        let mut state = stripe.state.lock();
+        assert!(
+            !state.pinned.contains_key(&self.hash),
+            "invariant 1: a pinned chunk is locked for deletion"
+        );
+        state.locked.remove(&self.hash);
+        drop(state);
         stripe.unlocked.notify_waiters();
     }
 }

@@ -66,6 +66,10 @@ impl<'v> Quorum<'v> {
 
     /// Returns whether copies on these distinct nodes satisfy all rules.
     pub fn is_met(&self, holders: &[NodeId]) -> bool {
+        debug_assert!(
+            (0..holders.len()).all(|at| !holders[..at].contains(&holders[at])),
+            "system invariant 1: a copy counts twice in {holders:?}"
+        );
         holders.len() >= self.copies && self.is_readable(holders) && self.is_spread(holders)
     }
 

@@ -144,6 +144,17 @@ impl BalancePlanner<'_> {
         let mut moves = self.plan_leader_transfers(&stable, &mut constraints);
         let leaders_moving = !moves.is_empty();
         moves.extend(self.plan_replica_moves(&stable, leaders_moving, &mut constraints));
+        for step in &moves {
+            debug_assert!(step.group != GroupId::ROOT, "rule 1: {step}");
+            debug_assert!(
+                !self.constraints.groups.contains(&step.group),
+                "rule 2: {step}"
+            );
+            debug_assert!(
+                self.constraints.can_be_target(step.kind, step.to),
+                "rules 2 and 6: {step}"
+            );
+        }
         moves
     }
 

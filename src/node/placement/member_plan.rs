@@ -110,6 +110,24 @@ impl fmt::Display for MemberChange {
 impl MemberPlanner<'_> {
     /// Returns the next change, or `None` if there is nothing to do or the group must wait.
     pub fn next_change(&self) -> Option<MemberChange> {
+        let change = self.plan_change()?;
+        match &change {
+            MemberChange::AddLearner(node) => assert!(self.online.contains(node), "rule 5"),
+            MemberChange::RemoveLearner(id) => {
+                let is_learner = |it: &MemberState| it.id == *id && !it.is_voter;
+                assert!(self.replicas.iter().any(is_learner), "rule 4");
+            }
+            MemberChange::ChangeVoters(voters) => {
+                for id in voters {
+                    let is_ready = |it: &MemberState| it.id == *id && (it.is_voter || it.can_vote);
+                    assert!(self.replicas.iter().any(is_ready), "rule 4");
+                }
+            }
+        }
+        Some(change)
+    }
+
+    fn plan_change(&self) -> Option<MemberChange> {
         let wanted = self.wanted_nodes();
         if wanted.is_empty() {
             return None;

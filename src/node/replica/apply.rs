@@ -65,6 +65,10 @@ pub(super) fn apply_entries(
     drop(view);
     let mut applied = before.applied;
     for entry in &entries[..done.replies.len()] {
+        debug_assert!(
+            entry.position.index > applied.position.index,
+            "system invariant 9: an entry is applied twice"
+        );
         applied.position = entry.position;
         if let CommittedPayload::Members(members) = &entry.payload {
             applied.members = members.clone();

@@ -214,7 +214,12 @@ impl Replicas {
         let old = old.min(flushed);
         let many = flushed.saturating_sub(RETAINED_ENTRIES);
         let frees = old > purged || many.saturating_sub(purged) >= COMPACT_ENTRIES;
-        frees.then_some(LogIndex(old.max(many)))
+        let upto = old.max(many);
+        assert!(
+            upto <= flushed,
+            "system invariant 1: unflushed entries stay"
+        );
+        frees.then_some(LogIndex(upto))
     }
 }
 

@@ -160,7 +160,8 @@ impl Replicas {
                 Group::start(&self.context, self.peers.clone(), group, replica).await?,
             ),
         };
-        self.running.write().insert(group, running.clone());
+        let other = self.running.write().insert(group, running.clone());
+        assert!(other.is_none(), "rule 1: group {group} runs twice");
         self.started.notify_waiters();
         let watch = self.clone().watch_leadership(running.clone());
         self.env.spawn.spawn("leadership", Box::pin(watch));
@@ -370,6 +371,7 @@ impl Replicas {
         if let Some(running) = running {
             running.machine().wake_readers();
         }
+        debug_assert!(self.running(group).is_none(), "rule 2: its log is in use");
         self.context.wal.remove_group(group).await?;
         self.broken.write().remove(&group);
         self.suspects().clear(group);

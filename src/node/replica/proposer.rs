@@ -296,7 +296,8 @@ async fn batch_loop(
                 Err(_) => break,
             }
         }
-        queued_bytes.fetch_sub(batch.queued_bytes, Ordering::Relaxed);
+        let queued = queued_bytes.fetch_sub(batch.queued_bytes, Ordering::Relaxed);
+        assert!(queued >= batch.queued_bytes, "system invariant 8");
         if batch.waiters.is_empty() {
             continue;
         }
@@ -410,6 +411,11 @@ fn complete_waiters(reply: Result<dfs_raft::Reply>, time: ShardTime, waiting: Wa
             send_errors(waiting.steps, &error);
         }
         Ok(applied) => {
+            assert_eq!(
+                applied.requests.len(),
+                waiting.requests.len(),
+                "system invariant 7: each request has one result"
+            );
             let outcomes = applied.requests.into_iter();
             send_results(waiting.requests, outcomes.map(|outcomes| (outcomes, time)));
             send_results(waiting.maintenance, applied.tasks.into_iter());

@@ -217,6 +217,11 @@ impl Draft {
 
     /// Cuts the open parts into pages. Returns all pages of the content.
     pub fn pack(self, source: &mut impl PageSource, packing: Packing) -> StepResult<Vec<Part>> {
+        let both_open = |pair: &[Part]| matches!(pair, [Part::Open(_), Part::Open(_)]);
+        debug_assert!(
+            !self.parts.windows(2).any(both_open),
+            "invariant 1: open parts are adjacent"
+        );
         let mut pages = Vec::with_capacity(self.parts.len());
         let mut parts = self.parts.into_iter().peekable();
         while let Some(part) = parts.next() {

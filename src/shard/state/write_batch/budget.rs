@@ -37,6 +37,11 @@ impl WriteBatch<'_> {
 
     /// Starts the budget of a request, a transaction step or a maintenance task.
     pub(crate) fn start_budget(&mut self) {
+        debug_assert!(!self.meter.is_paused, "invariant 1: work is not charged");
+        debug_assert!(
+            self.meter.interrupt_above.is_none(),
+            "invariant 3: reads can fail"
+        );
         self.meter.start = self.work();
         self.meter.budget += 1;
         self.meter.extra = 0;

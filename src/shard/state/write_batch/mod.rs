@@ -151,6 +151,7 @@ impl<'v> WriteBatch<'v> {
 
     /// Returns the changes of all commands, in key order.
     pub fn finish(mut self) -> Vec<Change> {
+        assert_eq!(self.attempts, 0, "invariant 1: an operation is unfinished");
         for (inode, dir) in self.dirs {
             if dir.dirty {
                 self.staged
@@ -203,7 +204,9 @@ impl<'v> WriteBatch<'v> {
         let result = result?;
         if !keep(&result) {
             self.header = header;
+            let work = self.work();
             self.uncharged(|batch| batch.roll_back(from))?;
+            debug_assert_eq!(self.work(), work, "invariant 2 of the work budget");
         }
         Ok(result)
     }
