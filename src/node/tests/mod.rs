@@ -11,7 +11,6 @@ mod join;
 mod leadership;
 mod maintenance;
 mod missing_chunks;
-mod old_versions;
 mod peers;
 mod proofs;
 mod raft_snapshot;

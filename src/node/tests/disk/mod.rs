@@ -6,4 +6,5 @@ mod failed_sync;
 mod faults;
 mod flush_order;
 mod log_corruption;
+mod old_versions;
 mod recovery;
