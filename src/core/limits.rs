@@ -103,7 +103,7 @@ pub const SESSION_HORIZON_MS: u64 = 3_600_000;
 /// client uses a few slots, a CLI command one.
 pub const NEW_SLOTS_PER_SECOND_MAX: u64 = 100;
 
-/// Shards that take part in one request. As many as a cluster can have, since all may be mounted
+/// Shards that take part in one request. As many as a cluster can have, since all may be attached
 /// below one renamed directory. The commit entry lists them in about 15 bytes each.
 pub const PARTICIPANTS_MAX: usize = 10_000;
 

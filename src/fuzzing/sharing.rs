@@ -150,7 +150,7 @@ pub(crate) fn watch_requests() -> Vec<WatchRequest> {
         ),
         ("/d", WatchQuery::CatchUp { after }),
         ("/f", WatchQuery::Position(Point::Revision(after))),
-        ("/d", WatchQuery::Position(Point::Remount(TXN))),
+        ("/d", WatchQuery::Position(Point::Reattachment(TXN))),
         ("/d/e", WatchQuery::Position(Point::Merge { child, root })),
     ];
     let request = |(at, query)| WatchRequest {
@@ -210,7 +210,7 @@ pub(crate) fn change_page() -> ChangePage {
             None,
             None,
         ),
-        (None, None, Some(Boundary::Remounted { children })),
+        (None, None, Some(Boundary::Reattached { children })),
         (None, None, Some(Boundary::Ended(WatchEnd::Removed))),
     ];
     let mut items = Vec::new();

@@ -25,7 +25,7 @@ use dfs_root::{ClusterRecord, ShardRecord, TicketKey, TokenRecord, UserRecord};
 use dfs_shard::ops::leases;
 use dfs_shard::read;
 use dfs_shard::schema::command::{Command, MaintenanceTask, Principal, Proposal, Request};
-use dfs_shard::schema::history::{ChangeDetails, ChildMount, OwnMount};
+use dfs_shard::schema::history::{ChangeDetails, ChildJunction, OwnJunction};
 use dfs_shard::schema::keys;
 use dfs_shard::schema::leases::{Lease, LeaseTotals, LockedFile};
 use dfs_shard::schema::payload::{ExportedVersion, Link, Piece, Record};
@@ -342,8 +342,8 @@ const DECODERS: &[fn(&[u8])] = &[
     decode::<ShardRecord>,
     decode::<StoredReplica>,
     decode::<ChangeDetails>,
-    decode::<OwnMount>,
-    decode::<ChildMount>,
+    decode::<OwnJunction>,
+    decode::<ChildJunction>,
     decode::<Lease>,
     decode::<LockedFile>,
     decode::<LeaseTotals>,

@@ -350,7 +350,7 @@ impl SimNode {
         groups.map(|(_, running)| count(running)).collect()
     }
 
-    /// Returns where the shards that this node leads are mounted, except for removed ones.
+    /// Returns where the shards that this node leads are attached, except for removed ones.
     pub fn parent_links(&self) -> Result<Vec<(GroupId, ParentLink)>> {
         let mut links = Vec::new();
         for shard in self.node.replicas.shards() {

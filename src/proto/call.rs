@@ -140,9 +140,9 @@ calls! {
     /// Serves an encoded read for a transaction. Returns its encoded response or rejection.
     TxnQuery { group: GroupId, query: Bytes } -> Bytes { TxnQuery(response) => response }
 
-    /// Returns the shards that are mounted in a shard, and those recently moved out of it.
+    /// Returns the shards that are attached to a shard, and those recently moved out of it.
     ChildShards { group: GroupId } as ChildShards(group) -> (Vec<GroupId>, Vec<GroupId>) {
-        ChildShards { mounted, moved_out } => (mounted, moved_out),
+        ChildShards { attached, moved_out } => (attached, moved_out),
     }
 
     /// Reconciles a shard's counters with what a child shard took over.

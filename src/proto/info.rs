@@ -60,7 +60,7 @@ impl DirInfo {
     /// Returns the link count of POSIX, two more than the number of subdirectories, if the totals
     /// tell it. They count the directories at all depths.
     pub fn links(&self) -> Option<u32> {
-        let below = self.stats.dirs.saturating_add(self.stats.mounts);
+        let below = self.stats.dirs.saturating_add(self.stats.junctions);
         (below <= 1 && self.is_readable()).then(|| 2 + below as u32)
     }
 
@@ -79,7 +79,7 @@ pub enum EntryInfo {
     /// Anything that is not a directory.
     File(FileInfo),
     Dir(DirInfo),
-    /// An entry of a listing without attributes, or a mount point in any listing.
+    /// An entry of a listing without attributes, or a junction in any listing.
     Bare {
         id: FileId,
         kind: Kind,

@@ -169,7 +169,7 @@ pub enum PeerRequest {
         /// The user who requested the split.
         user: Uid,
     },
-    /// Lists the child shards that are mounted in this shard. Sent to its leader.
+    /// Lists the child shards that are attached to this shard. Sent to its leader.
     ChildShards(GroupId),
     /// Reconciles the group's counters with what a child shard took over when it was split off.
     /// Sent to the group's leader.
@@ -326,9 +326,9 @@ pub enum PeerResponse {
     HasFreeSpace(bool),
     Users(Vec<UserInfo>),
     SplitOff(GroupId),
-    /// The shards that are mounted in this shard, and those that were recently moved out of it.
+    /// The shards that are attached to this shard, and those that were recently moved out of it.
     ChildShards {
-        mounted: Vec<GroupId>,
+        attached: Vec<GroupId>,
         moved_out: Vec<GroupId>,
     },
     /// The encoded result or rejection of the step.

@@ -100,7 +100,7 @@ impl RootBatch<'_> {
                 self.allocate_user_shard(&nodes, user, max)
             }
             RootCommand::RegisterShard(shard) => self.register_shard(&shard),
-            RootCommand::UnmountShard(group) => self.unmount_shard(group),
+            RootCommand::DetachShard(group) => self.detach_shard(group),
             RootCommand::DestroyShards(groups) => self.destroy_shards(&groups),
             RootCommand::Recover {
                 incarnation,

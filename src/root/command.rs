@@ -79,11 +79,11 @@ pub enum RootCommand {
     AllocateShard { nodes: Vec<NodeId> },
     /// Allocates a further range of ids for any shard. A retry leaves one range unused.
     AllocateIds,
-    /// Records a shard and where it is mounted.
+    /// Records a shard and where it is attached.
     RegisterShard(ShardRecord),
-    /// Records that a shard was removed with the directory that it was mounted in. It can still be
+    /// Records that a shard was removed with the directory that it was attached to. It can still be
     /// undeleted.
-    UnmountShard(GroupId),
+    DetachShard(GroupId),
     /// Marks these shards as destroyed: they will never get a request again.
     DestroyShards(Vec<GroupId>),
     /// Changes nothing. Returns whether the shard is destroyed.

@@ -193,7 +193,7 @@ fn command_encoding_is_stable() {
         },
         RootCommand::AllocateIds,
         RootCommand::RegisterShard(shard()),
-        RootCommand::UnmountShard(GroupId(4)),
+        RootCommand::DetachShard(GroupId(4)),
         RootCommand::DestroyShards(vec![GroupId(4)]),
         RootCommand::IsShardDestroyed(GroupId(4)),
     ];

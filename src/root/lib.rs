@@ -43,8 +43,8 @@
 //! 3. A removed node stays removed.
 //! 4. A node start is accepted if its number is higher than all earlier ones, or if it is the
 //!    registered incarnation.
-//! 5. Group ids and ranges of ids are never reused. Mount points are the authority on which shards
-//!    exist and where they are mounted. The shard table here only follows them, and lacks any shard
+//! 5. Group ids and ranges of ids are never reused. Junctions are the authority on which shards
+//!    exist and where they are attached. The shard table here only follows them, and lacks any shard
 //!    that was not reported.
 //! 6. A destroyed shard stays destroyed. Nodes remove their replicas of it whenever they come back.
 //! 7. At least one and at most [`EPOCHS_OPEN_MAX`] ring epochs are open.

@@ -59,7 +59,7 @@ pub struct ClusterRecord {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ShardRecord {
     pub group: GroupId,
-    /// The shard that holds its mount point.
+    /// The shard that holds its junction.
     pub parent: GroupId,
     pub prefix: DfsPath,
 }

@@ -1,5 +1,5 @@
-//! Pure: applies the root group's commands about shards. Mount points are the authority on where
-//! shards are mounted; these records only follow them.
+//! Pure: applies the root group's commands about shards. Junctions are the authority on where
+//! shards are attached; these records only follow them.
 
 use crate::batch::{CommandResult, RootBatch, reject};
 use crate::command::RootOutput;
@@ -71,7 +71,7 @@ impl RootBatch<'_> {
         Ok(start..end)
     }
 
-    /// Records where a shard is mounted, unless it is destroyed (rule 6).
+    /// Records where a shard is attached, unless it is destroyed (rule 6).
     pub fn register_shard(&mut self, shard: &ShardRecord) -> CommandResult {
         // A report can arrive after the shard was destroyed.
         if !read::is_destroyed(self.view, shard.group)? {
@@ -81,8 +81,8 @@ impl RootBatch<'_> {
         Ok(Ok(RootOutput::Nothing))
     }
 
-    /// Records that a shard was removed with the directory that it was mounted in.
-    pub fn unmount_shard(&mut self, group: GroupId) -> CommandResult {
+    /// Records that a shard was removed with the directory that it was attached to.
+    pub fn detach_shard(&mut self, group: GroupId) -> CommandResult {
         if !read::is_destroyed(self.view, group)? {
             self.put(key(SHARDS, group.0), None);
             self.put(key(REMOVED_SHARDS, group.0), encoded(&group));

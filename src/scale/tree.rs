@@ -27,7 +27,7 @@ struct Dir {
 /// Tracks the shard boundaries and sizes while the tree is split.
 #[derive(Default)]
 pub(crate) struct Splitter {
-    mounts: HashSet<u64>,
+    junctions: HashSet<u64>,
     /// Entries under a directory that belong to other shards. Zero counts are omitted.
     split_off_entries: HashMap<u64, u64>,
 }
@@ -72,7 +72,7 @@ impl Splitter {
 
     fn split_off(&mut self, dir: &Dir, root: u64) {
         let entries = self.entries(dir);
-        self.mounts.insert(dir.number);
+        self.junctions.insert(dir.number);
         let mut parent = dir.parent.as_ref();
         while let Some(one) = parent {
             *self.split_off_entries.entry(one.number).or_default() += entries;
@@ -92,7 +92,7 @@ impl Splitter {
             size,
             parent: Some(Rc::clone(&parent)),
         });
-        let own = dirs.filter(|dir| !self.mounts.contains(&dir.number));
+        let own = dirs.filter(|dir| !self.junctions.contains(&dir.number));
         own.map(|dir| {
             let entries = self.entries(&dir);
             (dir, entries)

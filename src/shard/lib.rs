@@ -12,7 +12,7 @@
 //! | module | contents |
 //! |---|---|
 //! | [`schema`] | keys, records, commands and rejections |
-//! | [`state`] | the write batch, path resolution, checksums, intents and mount points |
+//! | [`state`] | the write batch, path resolution, checksums, intents and junctions |
 //! | `bootstrap` | the first records of the first shard |
 //! | [`read`] | read-only queries |
 //! | [`watch`] | the changes that a watcher is shown |

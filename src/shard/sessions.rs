@@ -23,9 +23,9 @@ use crate::schema::payload::SessionSlots;
 use crate::schema::records::{SessionSlotRow, decode, encode};
 use crate::schema::reject::{aborts_request, corrupt_record};
 use crate::state::caller::Caller;
-use crate::state::intents::{MountState, mount_state};
+use crate::state::intents::{AttachState, attach_state};
 use crate::state::write_batch::WriteBatch;
-use crate::state::{evicted, mounts};
+use crate::state::{evicted, junctions};
 use bytes::Bytes;
 use dfs_core::error::{Code, Invalid, Reason, Result};
 use dfs_core::limits::{SESSION_HORIZON_MS, SESSION_ROWS_MAX, SESSION_SLOTS_MAX};
@@ -73,7 +73,7 @@ pub(crate) fn apply_request(
     if (request.pinned_at).is_some_and(|pinned_at| now.since(pinned_at) > CHUNK_PIN_MS) {
         return rejected(Reason::ConfirmationExpired);
     }
-    if let MountState::Frozen = mount_state(batch)? {
+    if let AttachState::Frozen = attach_state(batch)? {
         return rejected(Reason::ShardFrozen);
     }
     let mut results = match execute(batch, request, &tokens, wall)? {
@@ -112,10 +112,20 @@ pub(crate) fn apply_request(
         results,
         user: request.user.uid,
     };
-    debug_assert_eq!(row.results.len(), mutation.ops.len(), "invariant 1");
+    debug_assert_eq!(
+        row.results.len(),
+        mutation.ops.len(),
+        "invariant 1: the cached reply is incomplete"
+    );
     if let Some(last) = &last {
-        debug_assert!(row.seq >= last.seq, "system invariant 7");
-        debug_assert_eq!(row.user, last.user, "invariant 4");
+        debug_assert!(
+            row.seq >= last.seq,
+            "system invariant 7: an old request ran"
+        );
+        debug_assert_eq!(
+            row.user, last.user,
+            "invariant 4: the slot changes its user"
+        );
     }
     store(batch, session, slot, last.as_ref(), &row)?;
     Ok(row.results)
@@ -332,7 +342,7 @@ pub(crate) fn merge_session_slots(batch: &mut WriteBatch<'_>, child: &SessionSlo
     for former in &child.former_children {
         let mut former = former.clone();
         former.until = to_local_time(former.until);
-        mounts::add_former_child(batch, &former)?;
+        junctions::add_former_child(batch, &former)?;
     }
     let header = batch.header_mut();
     if child.horizon > ShardTime(0) {

@@ -448,7 +448,7 @@ pub fn describe(shards: &[&dyn KeyspaceRead], at: &str, exact: bool) -> Vec<Stri
         };
         let is_owner = |view: &&dyn KeyspaceRead| {
             let found = read::lookup(*view, &next);
-            found.is_ok_and(|found| !matches!(found, read::LookupResult::Mount { .. }))
+            found.is_ok_and(|found| !matches!(found, read::LookupResult::Junction { .. }))
         };
         let owners: Vec<_> = shards.iter().copied().filter(is_owner).collect();
         let [view] = owners[..] else {
@@ -494,8 +494,8 @@ pub fn describe(shards: &[&dyn KeyspaceRead], at: &str, exact: bool) -> Vec<Stri
 }
 
 fn inode_of(view: &dyn KeyspaceRead, at: &DfsPath) -> Inode {
-    use read::LookupResult::{Dir, File, Mount};
-    let (Dir { inode, .. } | File { inode, .. } | Mount { inode, .. }) =
+    use read::LookupResult::{Dir, File, Junction};
+    let (Dir { inode, .. } | File { inode, .. } | Junction { inode, .. }) =
         read::lookup(view, at).unwrap();
     inode
 }

@@ -195,7 +195,7 @@ fn a_shard_merges_back_into_its_parent() {
         .ok();
     cluster.dfs(&["rm", "/a/b/f1"]).ok();
     for (at, status, why) in [
-        ("/a", 4, "other shards are mounted in it"),
+        ("/a", 4, "other shards are attached to it"),
         ("/", 4, "no parent to merge into"),
         ("/a/b/c", 3, "no shard begins here"),
         ("/a/f1", 3, "no shard begins here"),

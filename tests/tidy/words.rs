@@ -21,9 +21,14 @@ const WITHDRAWN: &[(&str, &str)] = &[
     ("heat", "load"),
     (
         "hangs in, hang in, hangs on, hang on, hung in",
-        "mounted in",
+        "attached to",
     ),
-    ("rehang, rehung", "remount"),
+    ("rehang, rehung", "reattach"),
+    ("mount log", "junction log"),
+    (
+        "child mount, shard mounted, shards mounted, shard is mounted, shards are mounted",
+        "junction, attached",
+    ),
     ("nested shard", "child shard"),
     ("border", "shard boundary"),
     ("half done", "in doubt"),

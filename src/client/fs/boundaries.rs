@@ -42,7 +42,7 @@ impl Client {
             let EntryInfo::Dir(dir) = &mut info else {
                 return Ok((info, Vec::new()));
             };
-            if dir.stats.mounts == 0 {
+            if dir.stats.junctions == 0 {
                 return Ok((info, Vec::new()));
             }
             let (mut stats, mut shards, mut denied) = (dir.stats, 0, Vec::new());
@@ -58,9 +58,9 @@ impl Client {
                 }
                 shards += 1;
             }
-            // The sum is complete if there is one shard for each mount point counted at any level.
-            if stats.mounts == shards {
-                // A mount point counts as an entry, but not as a directory.
+            // The sum is complete if there is one shard for each junction counted at any level.
+            if stats.junctions == shards {
+                // A junction counts as an entry, but not as a directory.
                 stats.dirs += shards;
                 dir.stats = stats;
                 return Ok((info, denied));
@@ -109,7 +109,7 @@ impl Client {
         Ok(stats)
     }
 
-    /// Completes a listing with the attributes of mount points and the recursive stats of child
+    /// Completes a listing with the attributes of junctions and the recursive stats of child
     /// shards. An entry whose shard is unavailable is left without attributes, so that the rest can
     /// still be listed. So is one that has lost its name since the page was read.
     pub(crate) async fn fill_child_shard_attrs(
@@ -121,7 +121,7 @@ impl Client {
         let incomplete = |(at, (name, info)): (usize, &(Name, EntryInfo))| {
             let (id, is_incomplete) = match info {
                 EntryInfo::Bare { kind, id } => (*id, *kind == Kind::Dir),
-                EntryInfo::Dir(dir) => (dir.attrs.id, dir.stats.mounts > 0),
+                EntryInfo::Dir(dir) => (dir.attrs.id, dir.stats.junctions > 0),
                 EntryInfo::File(_) => return None,
             };
             is_incomplete.then(|| dir.join(name).map(|path| (at, path, id)))

@@ -188,7 +188,7 @@ async fn multi_shard_change_is_applied_once_across_a_merge() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn child_shard_entries_are_removed_before_their_mount_point() {
+async fn child_shard_entries_are_removed_before_their_junction() {
     let node = TestCluster::one();
     for dir in ["/d/x", "/d/a", "/d/a/y"] {
         node.state().shard.mkdir(dir);

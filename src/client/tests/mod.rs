@@ -734,7 +734,7 @@ async fn a_file_that_changes_while_it_is_put_is_not_stored() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_mount_point_does_not_get_the_attributes_of_what_has_replaced_it() {
+async fn a_junction_does_not_get_the_attributes_of_what_has_replaced_it() {
     let node = TestCluster::one();
     let (client, level) = (node.client(None).await, ReadLevel::Linearizable);
     let present = client.stat(path("/d"), level).await.unwrap();

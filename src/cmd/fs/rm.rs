@@ -98,7 +98,7 @@ async fn describe(args: &Args, client: &Client, paths: &[DfsPath]) -> Outcome<St
             Ok(EntryInfo::Dir(dir)) if args.recursive => {
                 entries += dir.stats.entries;
                 bytes = dir.stats.bytes.saturating_add(bytes);
-                shards += dir.stats.mounts;
+                shards += dir.stats.junctions;
             }
             Ok(_) => {}
         }

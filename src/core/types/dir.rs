@@ -51,15 +51,15 @@ pub struct NameRange {
 }
 
 /// Totals over everything below a directory in its own shard, excluding the directory itself and
-/// anything that was removed. A mount point counts only in `entries` and `mounts`.
+/// anything that was removed. A junction counts only in `entries` and `junctions`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RecursiveStats {
     /// Entries of all kinds.
     pub entries: u64,
     /// Sizes of the current versions of regular files.
     pub bytes: u64,
-    /// Mount points of child shards.
-    pub mounts: u64,
+    /// Junctions of child shards.
+    pub junctions: u64,
     /// Regular files.
     pub files: u64,
     pub dirs: u64,
@@ -85,10 +85,10 @@ impl RecursiveStats {
         hash ^ (hash >> 31)
     }
 
-    /// Returns the number of entries that are neither implicit directories nor mount points. An
-    /// implicit directory is hidden if it has none, and if all shards mounted below it are hidden.
+    /// Returns the number of entries that are neither implicit directories nor junctions. An
+    /// implicit directory is hidden if it has none, and if all shards attached below it are hidden.
     pub fn visible_entries(&self) -> u64 {
-        let hidden = self.implicit_dirs.saturating_add(self.mounts);
+        let hidden = self.implicit_dirs.saturating_add(self.junctions);
         self.entries.saturating_sub(hidden)
     }
 
@@ -104,7 +104,7 @@ impl RecursiveStats {
         RecursiveStats {
             entries: with(self.entries, other.entries),
             bytes: with(self.bytes, other.bytes),
-            mounts: with(self.mounts, other.mounts),
+            junctions: with(self.junctions, other.junctions),
             files: with(self.files, other.files),
             dirs: with(self.dirs, other.dirs),
             owner_sum: with(self.owner_sum, other.owner_sum),

@@ -360,7 +360,7 @@ impl Recovery {
             command: codec::encode(&command).into(),
             bootstrap: match voter.source {
                 Source::Replica => None,
-                Source::Empty(mount) => Some(empty_shard(voter.group, mount, wall)),
+                Source::Empty(junction) => Some(empty_shard(voter.group, junction, wall)),
             },
         })
     }
@@ -401,10 +401,10 @@ fn open_recovery(ban: &Ban, rollback: Option<Box<Rollback>>) -> RootCommand {
 fn describe(group: GroupId, step: &RecoveryStep) -> Option<String> {
     match step {
         RecoveryStep::Adopt { shard, .. } => Some(format!(
-            "shard {shard} had no mount point, and is now in /{LOST_AND_FOUND}"
+            "shard {shard} had no junction, and is now in /{LOST_AND_FOUND}"
         )),
-        RecoveryStep::Unmount(shard) => Some(format!(
-            "shard {group} had an outdated mount point of shard {shard}, which was dropped"
+        RecoveryStep::Detach(shard) => Some(format!(
+            "shard {group} had an outdated junction of shard {shard}, which was dropped"
         )),
         RecoveryStep::SalvageExport(_) => Some(format!(
             "an entry that was moved out of shard {group} never arrived, and is now in \

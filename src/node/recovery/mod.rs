@@ -6,13 +6,13 @@
 //!
 //! - `driver`: that loop, and the checks before it.
 //! - `survivor`: what each survivor does and reports; `messages`: what they exchange.
-//! - `survey`: questions about the reports; `plan` and `mounts`: the planner.
+//! - `survey`: questions about the reports; `plan` and `junctions`: the planner.
 //! - `warnings`: what the dry run says may be lost.
 
 pub(crate) mod component;
 mod driver;
+mod junctions;
 mod messages;
-mod mounts;
 mod plan;
 mod survey;
 mod survivor;

@@ -6,10 +6,10 @@
 //!    then their logs may change, and they might yet form a quorum.
 //! 4. A shard restarts empty only after all other groups have applied their logs, in which the
 //!    split that creates its replica may still wait.
-//! 5. Mount points and moved entries are repaired last, and only while no transaction is in doubt.
+//! 5. Junctions and moved entries are repaired last, and only while no transaction is in doubt.
 
+use crate::recovery::junctions;
 use crate::recovery::messages::ReplicaState;
-use crate::recovery::mounts;
 use crate::recovery::survey::Survey;
 use dfs_core::types::{ClusterIncarnation, FileId, GroupId, Inode, NodeId, ReplicaId};
 use dfs_shard::schema::steps::RecoveryStep;
@@ -26,7 +26,7 @@ pub(super) enum Step {
     Force(Vec<NewVoter>),
     /// Tells a root group that has kept its quorum of the recovery.
     RaiseRoot,
-    /// Destroys shards that have neither a replica nor a mount point.
+    /// Destroys shards that have neither a replica nor a junction.
     Destroy(Vec<GroupId>),
     Change(Vec<(GroupId, RecoveryStep)>),
     /// Nothing can be done yet, for this reason.
@@ -102,10 +102,10 @@ fn recover_shards(survey: &Survey, incarnation: ClusterIncarnation) -> Option<St
 
 fn restart_missing_shards(survey: &Survey, incarnation: ClusterIncarnation) -> Option<Step> {
     let (mut restart, mut destroy) = (Vec::new(), Vec::new());
-    for (group, mount) in survey.missing_shards() {
-        match mount.and_then(|(parent, mount)| Some((parent, mount.root, mount.id?))) {
+    for (group, junction) in survey.missing_shards() {
+        match junction.and_then(|(parent, junction)| Some((parent, junction.root, junction.id?))) {
             None if group != GroupId::FIRST => destroy.push(group),
-            mount => restart.push((group, Source::Empty(mount))),
+            junction => restart.push((group, Source::Empty(junction))),
         }
     }
     force(survey, incarnation, restart).or((!destroy.is_empty()).then_some(Step::Destroy(destroy)))
@@ -113,7 +113,7 @@ fn restart_missing_shards(survey: &Survey, incarnation: ClusterIncarnation) -> O
 
 fn repair_namespace(survey: &Survey) -> Option<Step> {
     let shards = survey.shards();
-    let mut changes = mounts::repairs(&shards);
+    let mut changes = junctions::repairs(&shards);
     if changes.is_empty() {
         changes = salvage_exports(&shards);
     }
@@ -127,7 +127,7 @@ fn repair_namespace(survey: &Survey) -> Option<Step> {
     })
 }
 
-/// Returns the steps for the entries that left a shard and arrived in no other. The mount points
+/// Returns the steps for the entries that left a shard and arrived in no other. The junctions
 /// must have been repaired.
 fn salvage_exports(shards: &BTreeMap<GroupId, &ShardSurvey>) -> Vec<(GroupId, RecoveryStep)> {
     let arrived: BTreeSet<_> = shards.values().flat_map(|it| &it.imports).collect();
@@ -139,9 +139,9 @@ fn salvage_exports(shards: &BTreeMap<GroupId, &ShardSurvey>) -> Vec<(GroupId, Re
         } else if lost.next().is_some() {
             // The shard was removed or merged, and would be destroyed with the entry. Without a
             // parent it is adopted.
-            let is_parent = |it: &ShardSurvey| it.mounts.iter().any(|one| one.shard == *group);
+            let is_parent = |it: &ShardSurvey| it.junctions.iter().any(|one| one.shard == *group);
             let parents = shards.iter().filter(|(_, it)| is_parent(it));
-            changes.extend(parents.map(|(parent, _)| (*parent, RecoveryStep::Unmount(*group))));
+            changes.extend(parents.map(|(parent, _)| (*parent, RecoveryStep::Detach(*group))));
         }
     }
     changes

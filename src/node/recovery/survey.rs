@@ -4,7 +4,7 @@ use crate::cluster::liveness::{REMOVED_PREFIX, prefix_of};
 use crate::recovery::messages::{Contents, NodeSurvey, ReplicaState, ReplicaSurvey, RootSurvey};
 use dfs_core::types::{GroupId, LogIndex, NodeId, ReplicaId};
 use dfs_proto::RecoveredGroup;
-use dfs_shard::txn::survey::{MountSurvey, MoveId, ShardSurvey};
+use dfs_shard::txn::survey::{JunctionSurvey, MoveId, ShardSurvey};
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -95,8 +95,8 @@ impl Survey {
     }
 
     /// Returns the shards that must exist but have no surviving replica, each with a parent and the
-    /// mount point there, if there is one.
-    pub fn missing_shards(&self) -> BTreeMap<GroupId, Option<(GroupId, &MountSurvey)>> {
+    /// junction there, if there is one.
+    pub fn missing_shards(&self) -> BTreeMap<GroupId, Option<(GroupId, &JunctionSurvey)>> {
         let mut named = BTreeMap::from([(GroupId::FIRST, None)]);
         let registered = self.root().into_iter().flat_map(|root| root.shards.keys());
         named.extend(registered.map(|group| (*group, None)));
@@ -104,10 +104,10 @@ impl Survey {
             for other in &shard.in_doubt {
                 named.entry(*other).or_default();
             }
-            for mount in &shard.mounts {
-                let known = named.entry(mount.shard).or_default();
-                if mount.id.is_some() {
-                    known.get_or_insert((parent, mount));
+            for junction in &shard.junctions {
+                let known = named.entry(junction.shard).or_default();
+                if junction.id.is_some() {
+                    known.get_or_insert((parent, junction));
                 }
             }
         }
@@ -128,8 +128,8 @@ impl Survey {
                 return prefix_of(group);
             }
             let own = shards.get(&group).and_then(|shard| shard.link.as_ref());
-            let mount = missing.get(&group).copied().flatten();
-            let link = own.or(mount.and_then(|(_, mount)| mount.link.as_ref()));
+            let junction = missing.get(&group).copied().flatten();
+            let link = own.or(junction.and_then(|(_, junction)| junction.link.as_ref()));
             let registered = || self.root()?.shards.get(&group).cloned();
             let known = link.map(|link| link.prefix()).or_else(registered);
             known.unwrap_or_else(|| REMOVED_PREFIX.to_owned())

@@ -185,13 +185,13 @@ pub(super) fn ensure_corruption(group: GroupId, error: Error) -> Result<Error> {
 }
 
 fn survey_root(view: &ReadView) -> Result<RootSurvey> {
-    let mounted = dfs_root::shards(view)?.into_iter();
-    let mounted = mounted.map(|shard| (shard.group, shard.prefix.to_string()));
+    let attached = dfs_root::shards(view)?.into_iter();
+    let attached = attached.map(|shard| (shard.group, shard.prefix.to_string()));
     let removed = dfs_root::removed_shards(view)?.into_iter();
     let removed = removed.map(|group| (group, REMOVED_PREFIX.to_owned()));
     Ok(RootSurvey {
         incarnation: dfs_root::cluster(view)?.incarnation,
-        shards: mounted.chain(removed).collect(),
+        shards: attached.chain(removed).collect(),
         destroyed: dfs_root::destroyed_shards(view)?.into_iter().collect(),
     })
 }

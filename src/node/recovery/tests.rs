@@ -4,12 +4,12 @@ use crate::recovery::messages::{Contents, NodeSurvey, ReplicaState, ReplicaSurve
 use crate::recovery::plan::{NewVoter, Source, Step, next_step};
 use crate::recovery::survey::Survey;
 use crate::recovery::survivor::ensure_corruption;
-use crate::recovery::{mounts, warnings};
+use crate::recovery::{junctions, warnings};
 use dfs_core::error::Error;
 use dfs_core::types::{ClusterIncarnation, FileId, GroupId, Inode, LogIndex, NodeId, ReplicaId};
 use dfs_shard::schema::records::ParentLink;
 use dfs_shard::schema::steps::RecoveryStep;
-use dfs_shard::txn::survey::{MountSurvey, MoveId, ShardSurvey};
+use dfs_shard::txn::survey::{JunctionSurvey, MoveId, ShardSurvey};
 use dfs_store::recovery_file::Ban;
 use dfs_store::wal::LogPosition;
 use proptest::collection::vec;
@@ -132,7 +132,9 @@ fn the_dry_run_warns_of_each_loss_only_where_it_is_possible() {
     for text in ["corrupt", "ca.seal", "atomic batch"] {
         assert!(!warns(&survey, text), "{text}");
     }
-    first_shard(&mut survey).mounts.push(mount(FIRST, CHILD, 2));
+    first_shard(&mut survey)
+        .junctions
+        .push(junction(FIRST, CHILD, 2));
     assert!(warns(&survey, "atomic batch"));
     replica(&mut survey, 2, FIRST).last = position(2, 11);
     replica(&mut survey, 2, FIRST).contents = None;
@@ -179,13 +181,15 @@ fn a_quorum_takes_open_replicas_in_every_set_of_voters() {
 fn a_shard_restarts_empty_only_after_its_parent_has_applied_its_log() {
     let mut survey = survivors(&[1, 2, 3]);
     replica(&mut survey, 1, ROOT).state = ReplicaState::Leader;
-    first_shard(&mut survey).mounts.push(mount(FIRST, CHILD, 0));
+    first_shard(&mut survey)
+        .junctions
+        .push(junction(FIRST, CHILD, 0));
     assert!(matches!(next_step(&survey, &ban()), Step::Wait(_)));
     assert_eq!(survey.without_quorum()[0].survivor, None);
     replica(&mut survey, 1, FIRST).state = ReplicaState::Leader;
     let root = Some((FIRST, Inode(2), FileId(2)));
     assert_eq!(only_voter(&survey).source, Source::Empty(root));
-    first_shard(&mut survey).mounts[0].id = None;
+    first_shard(&mut survey).junctions[0].id = None;
     assert_eq!(next_step(&survey, &ban()), Step::Destroy(vec![CHILD]));
 }
 
@@ -217,9 +221,11 @@ fn a_removed_shard_is_kept_if_it_has_the_last_copy_of_an_entry() {
     }));
     let node = survey.nodes.get_mut(&NodeId(1)).unwrap();
     node.replicas.insert(CHILD, child);
-    first_shard(&mut survey).mounts.push(mount(FIRST, CHILD, 2));
-    let unmount = (FIRST, RecoveryStep::Unmount(CHILD));
-    assert_eq!(next_step(&survey, &ban()), Step::Change(vec![unmount]));
+    first_shard(&mut survey)
+        .junctions
+        .push(junction(FIRST, CHILD, 2));
+    let detach = (FIRST, RecoveryStep::Detach(CHILD));
+    assert_eq!(next_step(&survey, &ban()), Step::Change(vec![detach]));
     first_shard(&mut survey).imports.push(MoveId(5));
     assert_eq!(next_step(&survey, &ban()), Step::Done);
 }
@@ -229,9 +235,9 @@ fn link(parent: GroupId) -> ParentLink {
     ParentLink { parent, dirs }
 }
 
-/// Returns a mount point that has a path (`state` 0), is in the trash (1) or is gone (2).
-fn mount(parent: GroupId, shard: GroupId, state: u8) -> MountSurvey {
-    MountSurvey {
+/// Returns a junction that has a path (`state` 0), is in the trash (1) or is gone (2).
+fn junction(parent: GroupId, shard: GroupId, state: u8) -> JunctionSurvey {
+    JunctionSurvey {
         shard,
         root: Inode(shard.0),
         id: (state < 2).then_some(FileId(shard.0)),
@@ -240,29 +246,29 @@ fn mount(parent: GroupId, shard: GroupId, state: u8) -> MountSurvey {
 }
 
 proptest! {
-    /// Shards 2 to 6 each remember any parent, or none, and any shards are mounted in any others.
+    /// Shards 2 to 6 each remember any parent, or none, and any shards are attached to any others.
     #[test]
-    fn any_disagreement_about_mount_points_ends_in_one_tree(
+    fn any_disagreement_about_junctions_ends_in_one_tree(
         links in vec(proptest::option::of(1..7u64), 5),
-        mounted in vec((1..7u64, 2..7u64, 0..3u8), 0..10),
+        attached to vec((1..7u64, 2..7u64, 0..3u8), 0..10),
     ) {
         let mut shards = BTreeMap::from([(FIRST, ShardSurvey::default())]);
         for (parent, group) in links.into_iter().zip(2..) {
             let link = parent.map(|parent| link(GroupId(parent)));
             shards.insert(GroupId(group), ShardSurvey { link, ..ShardSurvey::default() });
         }
-        for (parent, child, state) in mounted {
+        for (parent, child, state) in attached {
             let (parent, child) = (GroupId(parent), GroupId(child));
-            let mounts = &mut shards.get_mut(&parent).unwrap().mounts;
-            if parent != child && mounts.iter().all(|it| it.shard != child) {
-                mounts.push(mount(parent, child, state));
+            let junctions = &mut shards.get_mut(&parent).unwrap().junctions;
+            if parent != child && junctions.iter().all(|it| it.shard != child) {
+                junctions.push(junction(parent, child, state));
             }
         }
         // Only a parent's removal, however far up, may take the path from a shard that is in use.
-        let all_mounts = shards.values().flat_map(|shard| &shard.mounts);
-        let has_removals = all_mounts.clone().any(|it| it.link.is_none());
+        let all_junctions = shards.values().flat_map(|shard| &shard.junctions);
+        let has_removals = all_junctions.clone().any(|it| it.link.is_none());
         for round in 0.. {
-            let repairs = mounts::repairs(&shards.iter().map(|(id, it)| (*id, it)).collect());
+            let repairs = junctions::repairs(&shards.iter().map(|(id, it)| (*id, it)).collect());
             if repairs.is_empty() {
                 break;
             }
@@ -271,20 +277,20 @@ proptest! {
                 let it = shards.get_mut(&group).unwrap();
                 match step {
                     RecoveryStep::Relink { to, .. } => it.link = to,
-                    RecoveryStep::Adopt { shard, .. } => it.mounts.push(mount(group, shard, 0)),
-                    RecoveryStep::Unmount(shard) => it.mounts.retain(|one| one.shard != shard),
+                    RecoveryStep::Adopt { shard, .. } => it.junctions.push(junction(group, shard, 0)),
+                    RecoveryStep::Detach(shard) => it.junctions.retain(|one| one.shard != shard),
                     other => panic!("{other:?}"),
                 }
             }
         }
         let (mut pending, mut reached) = (vec![(FIRST, true)], BTreeSet::new());
         while let Some((group, has_path)) = pending.pop() {
-            prop_assert!(reached.insert(group), "shard {} is mounted twice", group);
+            prop_assert!(reached.insert(group), "shard {} is attached twice", group);
             prop_assert!(has_path || has_removals);
-            for mount in &shards[&group].mounts {
-                let expected = mount.link.clone().filter(|_| has_path);
-                prop_assert_eq!(&shards[&mount.shard].link, &expected);
-                pending.push((mount.shard, expected.is_some()));
+            for junction in &shards[&group].junctions {
+                let expected = junction.link.clone().filter(|_| has_path);
+                prop_assert_eq!(&shards[&junction.shard].link, &expected);
+                pending.push((junction.shard, expected.is_some()));
             }
         }
         prop_assert_eq!(reached.len(), shards.len());

@@ -26,8 +26,8 @@ pub(crate) struct AppliedEntries {
     pub replies: Vec<Reply>,
     /// A shard was split off.
     pub has_split: bool,
-    /// The shard was remounted at another path.
-    pub remounted: bool,
+    /// The shard was reattached at another path.
+    pub reattached: bool,
     /// The new rows of the changelog.
     pub rows: Vec<(Revision, Bytes)>,
 }
@@ -57,7 +57,7 @@ pub(super) fn apply_entries(
             splits.push(child_replica(child, node));
         }
         done.has_split = !splits.is_empty();
-        done.remounted = batch.is_remounted();
+        done.reattached = batch.is_reattached();
         changes = batch.finish();
         done.rows = changes.iter().filter_map(changelog_row).collect();
     }

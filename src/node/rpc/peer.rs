@@ -296,7 +296,7 @@ impl Node {
             PeerRequest::ChildShards(group) => {
                 let (there, left) = self.cluster.child_shards_as_leader(group).await?;
                 Ok(PeerResponse::ChildShards {
-                    mounted: there,
+                    attached: there,
                     moved_out: left,
                 })
             }

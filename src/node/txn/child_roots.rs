@@ -1,6 +1,6 @@
 //! Checks the permissions that depend on the root directories of child shards.
 //!
-//! A shard stores neither the owner nor the mode of its mount points, so its operations pass them.
+//! A shard stores neither the owner nor the mode of its junctions, so its operations pass them.
 //! The shards that a request renames or removes are frozen anyway, and are then asked. So are those
 //! that an operation on an object removes because they seem to hold no keys.
 
@@ -13,25 +13,25 @@ use dfs_core::error::{Reason, Result};
 use dfs_core::types::{DfsPath, DirOrigin, GroupId};
 use dfs_proto::{ObjectStep, Op, Rejection};
 use dfs_shard::schema::command::Request;
-use dfs_shard::schema::cross_shard::Remount;
+use dfs_shard::schema::cross_shard::Reattachment;
 use dfs_shard::txn::query::{Query, Response};
 use dfs_shard::txn::trial::cleared_path;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 impl Coordinator {
-    /// Freezes the shards that a request remounts, and fails with the operations that one of them
-    /// denies. `known` are those denied before.
+    /// Freezes the shards that a request reattaches, and fails with the operations that one of
+    /// them denies. `known` are those denied before.
     pub(super) async fn freeze_and_check(
         self: &Arc<Self>,
         shard: &Group,
         request: &Request,
-        (remounts, known): (Vec<Remount>, &Denials),
+        (reattachments, known): (Vec<Reattachment>, &Denials),
         prepared: &mut PreparedTxns,
     ) -> Result<(), Obstacle> {
-        let emptied = remounts.iter().filter(|it| it.require_empty);
-        let mut asked: Vec<Remount> = emptied.cloned().collect();
-        let frozen = self.freeze_trees(shard, request.user.uid, remounts, prepared);
+        let emptied = reattachments.iter().filter(|it| it.require_empty);
+        let mut asked: Vec<Reattachment> = emptied.cloned().collect();
+        let frozen = self.freeze_trees(shard, request.user.uid, reattachments, prepared);
         let frozen = frozen.await;
         match &frozen {
             Ok(()) => {
@@ -58,7 +58,7 @@ impl Coordinator {
     async fn count_keys(
         &self,
         request: &Request,
-        frozen: &mut [Remount],
+        frozen: &mut [Reattachment],
     ) -> Result<BTreeMap<GroupId, u64>> {
         let mut must_stay = BTreeMap::new();
         for op in &request.mutation.ops {
@@ -89,9 +89,9 @@ impl Coordinator {
                 };
                 entries += stats.visible_entries().max(is_in_use.into());
             }
-            for (remount, _) in tree {
-                remount.require_empty = true;
-                must_stay.extend((entries > 0).then_some((remount.shard, entries)));
+            for (reattachment, _) in tree {
+                reattachment.require_empty = true;
+                must_stay.extend((entries > 0).then_some((reattachment.shard, entries)));
             }
         }
         Ok(must_stay)
@@ -101,20 +101,23 @@ impl Coordinator {
         &self,
         request: &Request,
         known: &Denials,
-        mut unlinked: Vec<Remount>,
+        mut unlinked: Vec<Reattachment>,
     ) -> Result<(), Obstacle> {
-        unlinked.retain(Remount::unlinks_root);
+        unlinked.retain(Reattachment::unlinks_root);
         if unlinked.is_empty() || request.user.admin {
             return Ok(());
         }
         let ops = &request.mutation.ops;
         let purges = (ops.iter()).any(|op| matches!(op.plain(), Op::Remove { purge: true, .. }));
-        let queries = unlinked.into_iter().map(|remount| async move {
-            let (child, root) = (remount.shard, remount.from.as_ref().map(|it| it.prefix()));
-            let query = Query::MayRemount {
+        let queries = unlinked.into_iter().map(|reattachment| async move {
+            let (child, root) = (
+                reattachment.shard,
+                reattachment.from.as_ref().map(|it| it.prefix()),
+            );
+            let query = Query::MayReattach {
                 user: request.user.clone(),
-                is_purge: purges && remount.to.is_none(),
-                remount: Box::new(remount),
+                is_purge: purges && reattachment.to.is_none(),
+                reattachment: Box::new(reattachment),
             };
             (root, self.send_query(child, query).await)
         });
@@ -139,17 +142,17 @@ impl Coordinator {
 /// # Errors
 /// If the path of a removed shard is invalid. Skipping that shard could remove its keys.
 fn removed_at_or_below<'a>(
-    remounts: &'a mut [Remount],
+    reattachments: &'a mut [Reattachment],
     top: &DfsPath,
-) -> Result<Vec<(&'a mut Remount, bool)>> {
+) -> Result<Vec<(&'a mut Reattachment, bool)>> {
     let mut tree = Vec::new();
-    for remount in remounts {
-        let (Some(from), None) = (&remount.from, &remount.to) else {
+    for reattachment in reattachments {
+        let (Some(from), None) = (&reattachment.from, &reattachment.to) else {
             continue;
         };
         let root = DfsPath::parse(&from.prefix())?;
         if root.is_at_or_below(top) {
-            tree.push((remount, root == *top));
+            tree.push((reattachment, root == *top));
         }
     }
     Ok(tree)
@@ -187,12 +190,12 @@ mod tests {
     #[test]
     fn a_removed_shard_with_an_invalid_path_is_an_error() {
         let (parent, dirs) = (GroupId::FIRST, Vec::new());
-        let mut remounts = [Remount {
+        let mut reattachments = [Reattachment {
             shard: GroupId(2),
             from: Some(ParentLink { parent, dirs }),
             to: None,
             require_empty: false,
         }];
-        assert!(removed_at_or_below(&mut remounts, &DfsPath::root()).is_err());
+        assert!(removed_at_or_below(&mut reattachments, &DfsPath::root()).is_err());
     }
 }

@@ -1,5 +1,5 @@
 //! Asks the shards that a request removes how long their trash must be kept. They are destroyed when
-//! their mount points are purged, so those must stay as long.
+//! their junctions are purged, so those must stay as long.
 
 use crate::replica::handle::Group;
 use crate::txn::coordinator::Coordinator;

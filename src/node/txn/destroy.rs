@@ -1,4 +1,4 @@
-//! Destroys a shard once the deleted directory that it was mounted under has been purged. The
+//! Destroys a shard once the deleted directory that it was attached under has been purged. The
 //! parent shard's leader asks the root group to destroy it, and each node learns from its heartbeat
 //! responses which replicas to remove.
 //!
@@ -22,7 +22,7 @@ use dfs_shard::read;
 use dfs_shard::schema::command::MaintenanceTask;
 use dfs_shard::schema::steps::TxnStep;
 use dfs_shard::schema::txn_record::EXPORT_RETENTION_MS;
-use dfs_shard::state::mounts::is_child_reconciled;
+use dfs_shard::state::junctions::is_child_reconciled;
 use dfs_shard::txn::query::{Query, Response};
 use dfs_store::meta::ReadView;
 

@@ -8,7 +8,7 @@ use crate::txn::coordinator::{ActiveTxnGuard, Coordinator, FORGET_INTERVAL, forg
 use dfs_core::error::{Error, Result};
 use dfs_core::types::{GroupId, ReadLevel, ShardTime, TxnId};
 use dfs_proto::{Mutation, OpResult, RequestId};
-use dfs_shard::schema::cross_shard::{Participant, Remount, Staging};
+use dfs_shard::schema::cross_shard::{Participant, Reattachment, Staging};
 use dfs_shard::schema::steps::{Decision, TxnStep};
 use dfs_shard::state::transactions::commits;
 use futures::{StreamExt, stream};
@@ -30,7 +30,7 @@ pub(crate) struct PreparedTxns {
 pub(super) struct Waiting {
     pub participant: Participant,
     /// Set if it is frozen to get another path or parent.
-    pub moved: Option<Remount>,
+    pub moved: Option<Reattachment>,
     _guard: ActiveTxnGuard,
 }
 
@@ -161,7 +161,7 @@ impl Coordinator {
         self: &Arc<Self>,
         shard: &Arc<Group>,
         committed: Vec<TxnId>,
-        moved: Vec<Remount>,
+        moved: Vec<Reattachment>,
     ) {
         if committed.is_empty() {
             return;
@@ -171,7 +171,8 @@ impl Coordinator {
             // Best effort: updating the root group now gives clients the new routes sooner.
             let this = &this;
             let reports = moved.into_iter().map(|it| async move {
-                this.report_mount_location(it.shard, it.to.as_ref()).await
+                this.report_junction_location(it.shard, it.to.as_ref())
+                    .await
             });
             join_bounded(reports.collect()).await;
             this.env.wait_for_tick(FORGET_INTERVAL).await;

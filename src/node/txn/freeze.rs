@@ -8,8 +8,8 @@ use crate::txn::step::{must_retry, unexpected_response};
 use dfs_core::error::{Error, Reason, Result};
 use dfs_core::types::{DfsPath, GroupId, Uid};
 use dfs_root::RootCommand;
-use dfs_shard::schema::cross_shard::{CrossShard, Remount};
-use dfs_shard::schema::payload::ChildMount;
+use dfs_shard::schema::cross_shard::{CrossShard, Reattachment};
+use dfs_shard::schema::payload::ChildJunction;
 use dfs_shard::schema::records::ParentLink;
 use dfs_shard::schema::steps::{Freeze, TxnOutput, TxnStep};
 use std::collections::BTreeMap;
@@ -27,15 +27,16 @@ impl Coordinator {
         self: &Arc<Self>,
         shard: &Group,
         user: Uid,
-        remounts: Vec<Remount>,
+        reattachments: Vec<Reattachment>,
         prepared: &mut PreparedTxns,
     ) -> Result<(), Obstacle> {
-        // Each remount comes with the first shard of its tree, which an operation has remounted.
-        let mut level = Vec::from_iter(remounts.into_iter().map(|it| (it.shard, it)));
+        // Each reattachment comes with the first shard of its tree, which an operation has
+        // reattached.
+        let mut level = Vec::from_iter(reattachments.into_iter().map(|it| (it.shard, it)));
         while !level.is_empty() {
             level.iter().try_for_each(|(_, it)| ensure_valid_path(it))?;
-            let freezes = level.drain(..).map(|(top, remount)| async move {
-                let frozen = self.freeze(shard.id, user, remount, TxnStep::Freeze);
+            let freezes = level.drain(..).map(|(top, reattachment)| async move {
+                let frozen = self.freeze(shard.id, user, reattachment, TxnStep::Freeze);
                 (top, frozen.await)
             });
             let (mut not_empty, mut failed) = (BTreeMap::new(), None);
@@ -64,7 +65,7 @@ impl Coordinator {
         Ok(())
     }
 
-    /// Freezes one shard. Returns it with the remounts that follow for its children.
+    /// Freezes one shard. Returns it with the reattachments that follow for its children.
     ///
     /// # Errors
     /// `not_empty`; `locked`; `busy` while another change involves it; `unavailable` if it does not
@@ -73,17 +74,17 @@ impl Coordinator {
         self: &Arc<Self>,
         coordinator: GroupId,
         user: Uid,
-        remount: Remount,
+        reattachment: Reattachment,
         step: fn(Box<Freeze>) -> TxnStep,
-    ) -> Result<(Waiting, Vec<Remount>)> {
+    ) -> Result<(Waiting, Vec<Reattachment>)> {
         let step = step(Box::new(Freeze {
             coordinator,
             user,
-            remount: remount.clone(),
+            reattachment: reattachment.clone(),
         }));
         // The shard's leader commits the step, perhaps with distant voters.
         let timeout = self.cluster.peers().with_round_trips(FREEZE_TIMEOUT);
-        let output = self.send_before_decision(remount.shard, step, timeout);
+        let output = self.send_before_decision(reattachment.shard, step, timeout);
         let TxnOutput::Frozen {
             participant,
             children,
@@ -93,18 +94,19 @@ impl Coordinator {
         };
         let children = children
             .iter()
-            .map(|child| remount_of_child(&remount, child));
+            .map(|child| reattachment_of_child(&reattachment, child));
         let children = children.filter(|child| child.from != child.to).collect();
         let mut frozen = self.register(participant);
         let place = |link: &Option<ParentLink>| link.as_ref().map(|it| (it.parent, it.prefix()));
         // A batch can put the same path into another directory.
-        let is_moved = place(&remount.from) != place(&remount.to) || remount.unlinks_root();
-        frozen.moved = is_moved.then_some(remount);
+        let is_moved =
+            place(&reattachment.from) != place(&reattachment.to) || reattachment.unlinks_root();
+        frozen.moved = is_moved.then_some(reattachment);
         Ok((frozen, children))
     }
 
-    /// Reports to the root group where a shard is mounted; `None` means that it was removed.
-    pub(super) async fn report_mount_location(
+    /// Reports to the root group where a shard is attached; `None` means that it was removed.
+    pub(super) async fn report_junction_location(
         &self,
         shard: GroupId,
         link: Option<&ParentLink>,
@@ -115,20 +117,20 @@ impl Coordinator {
                 self.register_shard(shard, link.parent, prefix).await
             }
             None => {
-                let unmount = RootCommand::UnmountShard(shard);
-                self.cluster.root_command(unmount).await.map(drop)
+                let detach = RootCommand::DetachShard(shard);
+                self.cluster.root_command(detach).await.map(drop)
             }
         }
     }
 }
 
-/// Returns how a shard's remount changes the link of one of its children.
-fn remount_of_child(parent: &Remount, child: &ChildMount) -> Remount {
+/// Returns how a shard's reattachment changes the link of one of its children.
+fn reattachment_of_child(parent: &Reattachment, child: &ChildJunction) -> Reattachment {
     let below = |link: &ParentLink| ParentLink {
         parent: parent.shard,
         dirs: [&link.dirs[..], &child.steps].concat(),
     };
-    Remount {
+    Reattachment {
         shard: child.shard,
         from: parent.from.as_ref().map(below),
         to: parent.to.as_ref().map(below),
@@ -137,14 +139,15 @@ fn remount_of_child(parent: &Remount, child: &ChildMount) -> Remount {
 }
 
 /// Rejects a new link without a valid path, because no request could be routed to the shard.
-fn ensure_valid_path(remount: &Remount) -> Result<()> {
-    let [from, to] = [&remount.from, &remount.to].map(|link| link.as_ref().map(ParentLink::prefix));
+fn ensure_valid_path(reattachment: &Reattachment) -> Result<()> {
+    let [from, to] =
+        [&reattachment.from, &reattachment.to].map(|link| link.as_ref().map(ParentLink::prefix));
     let Some(to) = to.filter(|to| from.as_ref() != Some(to)) else {
         return Ok(());
     };
     DfsPath::parse(&to).map(drop).map_err(|error| {
-        let shard = remount.shard;
-        let message = format!("shard {shard} cannot be mounted there: {}", error.message);
+        let shard = reattachment.shard;
+        let message = format!("shard {shard} cannot be attached there: {}", error.message);
         Error { message, ..error }
     })
 }
@@ -173,9 +176,9 @@ mod tests {
     }
 
     #[test]
-    fn shard_is_not_remounted_where_no_path_reaches_it() {
+    fn shard_is_not_reattached_where_no_path_reaches_it() {
         let check = |to| {
-            ensure_valid_path(&Remount {
+            ensure_valid_path(&Reattachment {
                 shard: GroupId(2),
                 from: link("a", 1),
                 to,

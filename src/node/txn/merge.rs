@@ -22,7 +22,7 @@ use std::time::Duration;
 const MERGE_TIMEOUT: Duration = Duration::from_secs(15);
 
 impl Coordinator {
-    /// Merges the shard mounted at a path into a shard that this node leads, and returns its id.
+    /// Merges the shard attached at a path into a shard that this node leads, and returns its id.
     ///
     /// # Errors
     /// `conflict` if the shard cannot be merged; `busy` or `unavailable` if it cannot be merged
@@ -36,9 +36,9 @@ impl Coordinator {
         let shard = self.replicas.shard(group)?;
         let target = path.clone();
         let plan = move |view: &ReadView| merge::plan(view, &target);
-        let remount = shard.read(ReadLevel::Linearizable, plan).await?;
+        let reattachment = shard.read(ReadLevel::Linearizable, plan).await?;
         let leadership = shard.proposer.leadership();
-        let freeze = |step: fn(_) -> _| self.freeze(group, user, remount.clone(), step);
+        let freeze = |step: fn(_) -> _| self.freeze(group, user, reattachment.clone(), step);
         let frozen = match freeze(TxnStep::Freeze).await {
             // Only then is it certain that all replicas know the other step.
             Err(error) if error.is(Reason::LockedBelow) => freeze(TxnStep::FreezeForMerge).await,

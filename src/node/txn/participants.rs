@@ -12,7 +12,7 @@ use dfs_core::error::{Code, Error, Reason, Result};
 use dfs_core::types::Ack;
 use dfs_proto::{LockToken, LockTokens, Op, OpResult};
 use dfs_shard::schema::command::Request;
-use dfs_shard::schema::cross_shard::{Move, Remount, Role};
+use dfs_shard::schema::cross_shard::{Move, Reattachment, Role};
 use dfs_shard::schema::steps::{Prepare, TxnOutput, TxnStep};
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
@@ -26,7 +26,7 @@ pub(super) struct Responses {
     own: BTreeMap<usize, Move>,
     /// The results by the index of the operation. A rename may have one from each side.
     results: Vec<(usize, OpResult)>,
-    remounts: Vec<Remount>,
+    reattachments: Vec<Reattachment>,
 }
 
 impl Responses {
@@ -44,8 +44,8 @@ impl Responses {
         self.results.iter().any(|(_, result)| result.is_err())
     }
 
-    pub fn remounts(&self) -> impl Iterator<Item = Remount> {
-        self.remounts.iter().cloned()
+    pub fn reattachments(&self) -> impl Iterator<Item = Reattachment> {
+        self.reattachments.iter().cloned()
     }
 
     /// Returns the coordinator's role in each operation that involves another shard.
@@ -118,7 +118,7 @@ impl Coordinator {
                 Ok(TxnOutput::Prepared {
                     participant,
                     results,
-                    remounts,
+                    reattachments,
                 }) => {
                     prepared
                         .waiting
@@ -126,7 +126,7 @@ impl Coordinator {
                     let skipped = std::iter::repeat(Err(Reason::NotExecuted.into()));
                     let results = results.into_iter().chain(skipped);
                     responses.results.extend(indexes.into_iter().zip(results));
-                    responses.remounts.extend(remounts);
+                    responses.reattachments.extend(reattachments);
                 }
                 Ok(_) => failed = Err(unexpected_response()),
                 Err(error) => failed = Err(error),

@@ -8,10 +8,10 @@ use dfs_core::error::{Code, Error, Reason, Result};
 use dfs_core::limits::ATOMIC_BATCH_SHARDS_MAX;
 use dfs_core::types::{DfsPath, GroupId, Replacement};
 use dfs_proto::{LeaseOp, Mutation, Op, OpResult, Rejection};
-use dfs_shard::schema::cross_shard::Remount;
+use dfs_shard::schema::cross_shard::Reattachment;
 use dfs_shard::schema::records::ParentLink;
 use dfs_shard::txn::lookup::{self, has_at_or_below};
-use dfs_shard::txn::trial::remounted_paths;
+use dfs_shard::txn::trial::reattached_paths;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The operations that the root of a child shard does not permit, by their index in the request.
@@ -175,8 +175,8 @@ impl Plan {
                     Op::Check { .. } => {}
                     Op::Lease(lease) if matches!(**lease, LeaseOp::Check(_)) => {}
                     Op::Rename { .. } | Op::Remove { .. } | Op::Undelete { .. } => {
-                        moved.extend(remounted_paths(op).into_iter().map(DfsPath::as_str));
-                        changed.extend(remounted_paths(op).into_iter().map(DfsPath::as_str));
+                        moved.extend(reattached_paths(op).into_iter().map(DfsPath::as_str));
+                        changed.extend(reattached_paths(op).into_iter().map(DfsPath::as_str));
                     }
                     _ => changed.extend(op.path().map(DfsPath::as_str)),
                 }
@@ -194,23 +194,23 @@ impl Plan {
         Ok(())
     }
 
-    /// Fails if a shard that executes operations is remounted by another operation.
-    pub fn ensure_not_remounted(&self, remounts: &[Remount]) -> Result<(), Obstacle> {
-        let remounted = remounts
+    /// Fails if a shard that executes operations is reattached by another operation.
+    pub fn ensure_not_reattached(&self, reattachments: &[Reattachment]) -> Result<(), Obstacle> {
+        let reattached = reattachments
             .iter()
             .filter_map(|it| root_path(it.from.as_ref()?));
-        let remounted: BTreeSet<DfsPath> = remounted.collect();
-        let is_remounted = |root: &&DfsPath| ancestry(root).any(|up| remounted.contains(&up));
+        let reattached: BTreeSet<DfsPath> = reattached.collect();
+        let is_reattached = |root: &&DfsPath| ancestry(root).any(|up| reattached.contains(&up));
         // Only a shard without children can be merged.
         let deepest = self
             .roots
             .values()
-            .filter(is_remounted)
+            .filter(is_reattached)
             .max_by_key(|it| it.depth());
         deepest.map_or(Ok(()), |root| Err(self.boundary_at(root.clone())))
     }
 
-    /// Returns the obstacle for a request that both remounts the shard at `root` and enters it.
+    /// Returns the obstacle for a request that both reattaches the shard at `root` and enters it.
     fn boundary_at(&self, root: DfsPath) -> Obstacle {
         // Merging a directory that moves to another shard is futile: it would be split off again.
         let mut renames = self.renames.iter();
@@ -219,12 +219,12 @@ impl Plan {
     }
 
     /// Fails unless the result of a trial run is final. It is not if the operation must wait, if the
-    /// routes were outdated, or if earlier operations have remounted a shard onto its path.
+    /// routes were outdated, or if earlier operations have reattached a shard onto its path.
     pub fn ensure_final(
         &self,
         op: &Op,
         result: &OpResult,
-        remounts: &[Remount],
+        reattachments: &[Reattachment],
     ) -> Result<(), Obstacle> {
         let reason = result.err().map(|rejection| rejection.reason);
         if !matches!(
@@ -234,17 +234,17 @@ impl Plan {
             let busy = result.err().filter(|why| why.reason.code() == Code::Busy);
             return busy.map_or(Ok(()), |why| Err(why.to_error(op, None).into()));
         }
-        let paths: Vec<_> = op.path().into_iter().chain(remounted_paths(op)).collect();
+        let paths: Vec<_> = op.path().into_iter().chain(reattached_paths(op)).collect();
         // Only a change of attributes enters a shard at its root, and it is redirected there.
         let enters = |path: &DfsPath, root: &DfsPath| {
             path.is_at_or_below(root) && (path != root || reason == Some(Reason::WrongShard))
         };
-        let is_on_path = |remount: &&Remount| {
-            let root = remount.to.as_ref().and_then(root_path);
+        let is_on_path = |reattachment: &&Reattachment| {
+            let root = reattachment.to.as_ref().and_then(root_path);
             root.is_some_and(|root| paths.iter().any(|path| enters(path, &root)))
         };
-        Err(match remounts.iter().find(is_on_path) {
-            Some(remount) => match remount.from.as_ref().and_then(root_path) {
+        Err(match reattachments.iter().find(is_on_path) {
+            Some(reattachment) => match reattachment.from.as_ref().and_then(root_path) {
                 Some(root) => self.boundary_at(root),
                 // The batch undeletes the shard, and a removed shard cannot be merged.
                 None => Obstacle::Failed(Reason::DependsAcrossShards.into()),
@@ -254,17 +254,17 @@ impl Plan {
     }
 }
 
-/// Combines the remounts that several shards have reported. The source of a mount point knows only
+/// Combines the reattachments that several shards have reported. The source of a junction knows only
 /// its old link, and the target only its new one.
-pub(super) fn combine(reported: impl IntoIterator<Item = Remount>) -> Vec<Remount> {
-    let mut by_shard: BTreeMap<GroupId, Remount> = BTreeMap::new();
-    for mut remount in reported {
-        if let Some(other) = by_shard.remove(&remount.shard) {
-            remount.from = remount.from.or(other.from);
-            remount.to = remount.to.or(other.to);
-            remount.require_empty |= other.require_empty;
+pub(super) fn combine(reported: impl IntoIterator<Item = Reattachment>) -> Vec<Reattachment> {
+    let mut by_shard: BTreeMap<GroupId, Reattachment> = BTreeMap::new();
+    for mut reattachment in reported {
+        if let Some(other) = by_shard.remove(&reattachment.shard) {
+            reattachment.from = reattachment.from.or(other.from);
+            reattachment.to = reattachment.to.or(other.to);
+            reattachment.require_empty |= other.require_empty;
         }
-        by_shard.insert(remount.shard, remount);
+        by_shard.insert(reattachment.shard, reattachment);
     }
     by_shard.into_values().collect()
 }

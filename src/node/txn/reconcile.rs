@@ -1,6 +1,6 @@
 //! Background task that reconciles shards after a split.
 //!
-//! The mount points are the source of truth. Each leader retries until the root group has its
+//! The junctions are the source of truth. Each leader retries until the root group has its
 //! shard's location and the counters are reconciled.
 
 use crate::cluster::liveness::REMOVED_PREFIX;
@@ -14,7 +14,7 @@ use dfs_proto::call;
 use dfs_root::{RootCommand, ShardRecord};
 use dfs_shard::read;
 use dfs_shard::schema::command::MaintenanceTask;
-use dfs_shard::state::mounts;
+use dfs_shard::state::junctions;
 use dfs_shard::txn::split;
 use dfs_store::meta::ReadView;
 use std::collections::BTreeMap;
@@ -68,9 +68,9 @@ impl Worker for ReconcileWorker {
                 .view()
                 .location(group)
                 .map(|at| at.prefix.clone());
-            // An outdated mount location may have reached the root group after the newest one.
-            let mounted = prefix.as_deref().unwrap_or(REMOVED_PREFIX);
-            let is_reported = group == GroupId::FIRST || reported.as_deref() == Some(mounted);
+            // An outdated junction location may have reached the root group after the newest one.
+            let attached = prefix.as_deref().unwrap_or(REMOVED_PREFIX);
+            let is_reported = group == GroupId::FIRST || reported.as_deref() == Some(attached);
             if is_reported && self.reconciled.get(&group) == Some(&applied) {
                 continue;
             }
@@ -88,7 +88,7 @@ impl Worker for ReconcileWorker {
 }
 
 impl Coordinator {
-    /// Reconciles a shard that this node leads: destroys purged children, reports its mount
+    /// Reconciles a shard that this node leads: destroys purged children, reports its junction
     /// location and corrects its counters. Returns true if nothing needed doing.
     async fn reconcile_shard(&self, shard: &Arc<Group>) -> Result<bool> {
         let view = self.cluster.view();
@@ -97,8 +97,8 @@ impl Coordinator {
             Ok((
                 link,
                 read::is_removed(view)?,
-                mounts::is_unreconciled(view)?,
-                mounts::all_children_reconciled(view)?,
+                junctions::is_unreconciled(view)?,
+                junctions::all_children_reconciled(view)?,
             ))
         };
         let (link, is_removed, unreconciled, children_reconciled) =
@@ -111,14 +111,14 @@ impl Coordinator {
             }
             return Ok(destroying? && !unreconciled);
         };
-        let mounted = (!is_removed).then_some(&link);
-        let prefix = mounted.map_or(REMOVED_PREFIX.into(), |link| link.prefix());
+        let attached = (!is_removed).then_some(&link);
+        let prefix = attached.map_or(REMOVED_PREFIX.into(), |link| link.prefix());
         let known = view
             .location(shard.id)
             .map(|location| location.prefix.as_str());
         let is_known = known == Some(prefix.as_str());
         if !is_known {
-            self.report_mount_location(shard.id, mounted).await?;
+            self.report_junction_location(shard.id, attached).await?;
         }
         if unreconciled && children_reconciled {
             self.reconcile_split_counters(shard, Some(link.parent))
@@ -127,7 +127,7 @@ impl Coordinator {
         Ok(destroying? && is_known && !unreconciled)
     }
 
-    /// Registers a shard and its mount location with the root group.
+    /// Registers a shard and its junction location with the root group.
     pub(super) async fn register_shard(
         &self,
         group: GroupId,

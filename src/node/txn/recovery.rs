@@ -206,6 +206,6 @@ async fn resolve(
             forget_txn(shard, txn).await
         }
         row if is_expired(&row, shard.proposer.time()) => forget_txn(shard, txn).await,
-        Transaction::Aborted { .. } | Transaction::MountExported { .. } => Ok(()),
+        Transaction::Aborted { .. } | Transaction::JunctionExported { .. } => Ok(()),
     }
 }

@@ -9,9 +9,9 @@ use dfs_core::error::{Code, Error, Reason, Result};
 use dfs_core::types::{DfsPath, GroupId, ReadLevel, ShardTime, Uid};
 use dfs_proto::{OpResult, is_rejected};
 use dfs_shard::schema::command::Request;
-use dfs_shard::schema::cross_shard::{CrossShard, Remount};
+use dfs_shard::schema::cross_shard::{CrossShard, Reattachment};
 use dfs_shard::state::transactions::commits;
-use dfs_shard::txn::trial::{self, Trial, remounted_paths};
+use dfs_shard::txn::trial::{self, Trial, reattached_paths};
 use dfs_store::meta::ReadView;
 use std::sync::Arc;
 
@@ -77,11 +77,11 @@ impl Coordinator {
         prepared: &mut PreparedTxns,
     ) -> Result<Option<ShardTime>, Obstacle> {
         let mutation = &request.mutation;
-        let may_remount = mutation
+        let may_reattach = mutation
             .ops
             .iter()
-            .any(|op| !remounted_paths(op).is_empty());
-        if !(may_remount || mutation.atomic) || !self.has_child_shards() {
+            .any(|op| !reattached_paths(op).is_empty());
+        if !(may_reattach || mutation.atomic) || !self.has_child_shards() {
             return Ok(None);
         }
         let mut router = self.cluster.path_router();
@@ -102,24 +102,27 @@ impl Coordinator {
         responses.deny(denials);
         request.cross_shard.roles = responses.roles();
         let (trial, is_committed) = try_locally(shard, request).await?;
-        let reported = responses.remounts().chain(trial.remounts.iter().cloned());
-        let mut remounts = combine(reported);
+        let reported = responses
+            .reattachments()
+            .chain(trial.reattachments.iter().cloned());
+        let mut reattachments = combine(reported);
 
         let ops = &request.mutation.ops;
-        // A single rename remounts its source only to replace it, which fails since it is not empty.
+        // A single rename reattaches its source only to replace it, which fails since it is not
+        // empty.
         if ops.len() > 1 {
-            plan.ensure_not_remounted(&remounts)?;
+            plan.ensure_not_reattached(&reattachments)?;
         }
         for (index, result) in responses.results().chain(cause_of_abort(&trial)) {
-            plan.ensure_final(&ops[index], result, &remounts)?;
+            plan.ensure_final(&ops[index], result, &reattachments)?;
         }
-        request.cross_shard.remounts = Remount::digest(&trial.remounts);
+        request.cross_shard.reattachments = Reattachment::digest(&trial.reattachments);
         if trial.is_aborted || request.mutation.atomic && responses.has_rejection() {
-            request.cross_shard.remounts = Remount::NOT_FROZEN;
+            request.cross_shard.reattachments = Reattachment::NOT_FROZEN;
             // An earlier operation is the cause if it has removed a shard that is not empty.
-            remounts.retain(|remount| remount.require_empty);
+            reattachments.retain(|reattachment| reattachment.require_empty);
         }
-        self.freeze_and_check(shard, request, (remounts, denials), prepared)
+        self.freeze_and_check(shard, request, (reattachments, denials), prepared)
             .await?;
         self.note_child_trash(shard, request, prepared).await?;
         request.cross_shard.participants = prepared.participants();

@@ -21,7 +21,7 @@ use dfs_proto::{OpResult, call};
 use dfs_raft::RaftGroup;
 use dfs_root::{RootCommand, RootOutput};
 use dfs_shard::schema::command::{ApplyOutput, Command};
-use dfs_shard::schema::cross_shard::Remount;
+use dfs_shard::schema::cross_shard::Reattachment;
 use dfs_shard::schema::records::IdRange;
 use dfs_shard::schema::steps::{NewShard, Split};
 use dfs_shard::txn::split;
@@ -135,10 +135,13 @@ impl Coordinator {
         let nodes: Vec<NodeId> = new.voters.iter().map(|(_, node)| *node).collect();
         let (new_group, target) = (new.group, path.clone());
         let query = move |view: &ReadView| split::plan(view, &target, new_group);
-        let remounts = shard.read(ReadLevel::Stale, query).await?;
+        let reattachments = shard.read(ReadLevel::Stale, query).await?;
         let leadership = shard.proposer.leadership();
-        let (digest, mut prepared) = (Remount::digest(&remounts), PreparedTxns::default());
-        let frozen = self.freeze_trees(&shard, user, remounts, &mut prepared);
+        let (digest, mut prepared) = (
+            Reattachment::digest(&reattachments),
+            PreparedTxns::default(),
+        );
+        let frozen = self.freeze_trees(&shard, user, reattachments, &mut prepared);
         let frozen = frozen.await.map_err(|obstacle| match obstacle {
             Obstacle::Failed(error) => error,
             Obstacle::NotEmpty(_) | Obstacle::Denied(_) | Obstacle::Boundary(_) => {
@@ -152,7 +155,7 @@ impl Coordinator {
             path: path.clone(),
             new,
             frozen: prepared.participants(),
-            remounts: digest,
+            reattachments: digest,
         });
         // Keep the voters fixed. The current voters get the new shard's records by applying this
         // entry; a replacement voter would have none.

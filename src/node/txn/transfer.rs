@@ -1,7 +1,7 @@
 //! Copies the entries of cross-shard renames to their new shards, before anything is locked.
 //!
 //! A file of any size and a small directory are copied piece by piece. Any other directory is split
-//! off first, so that only its mount point moves.
+//! off first, so that only its junction moves.
 
 use crate::replica::handle::Group;
 use crate::txn::coordinator::Coordinator;
@@ -207,7 +207,7 @@ impl Transfers<'_> {
                 return sent(Err(why));
             }
             match export.content {
-                Exported::Mount(incoming) => return sent(Ok(incoming)),
+                Exported::Junction(incoming) => return sent(Ok(incoming)),
                 Exported::OnlyAsShard => self.split_off(owner, path).await?,
                 Exported::Piece(piece, next) => {
                     if is_first {
@@ -302,7 +302,7 @@ impl Transfers<'_> {
         }
     }
 
-    /// Makes a directory a shard, so that it can move as a mount point. That shows its path to all
+    /// Makes a directory a shard, so that it can move as a junction. That shows its path to all
     /// users, so the user must be able to reach it now, whatever a batch would do first.
     async fn split_off(&self, owner: GroupId, path: &DfsPath) -> Result<()> {
         if let Some(reason @ Reason::NoSearchPermission { .. }) = self.denial(owner, path).await? {

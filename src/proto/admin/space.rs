@@ -245,7 +245,7 @@ impl SampledChunk {
 /// A position in the walk of a shard. The default is the start.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WalkCursor {
-    /// The shard is mounted at or below a removed entry.
+    /// The shard is attached at or below a removed entry.
     pub is_trash: bool,
     /// The directories from the shard's root down to the current one; empty at the start.
     pub dirs: Vec<OpenDir>,

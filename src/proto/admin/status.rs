@@ -6,7 +6,7 @@ use dfs_core::types::{ClusterId, Extension, Extensions, FileVersion, NodeId};
 use serde::{Deserialize, Serialize};
 use std::fmt;
 
-/// Shown instead of the path of a shard that was deleted with the directory it was mounted under.
+/// Shown instead of the path of a shard that was deleted with the directory it was attached under.
 pub const REMOVED_PREFIX: &str = "(removed)";
 
 /// The most lost chunks for which a node looks up the files: 64 GiB of large files.

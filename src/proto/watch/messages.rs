@@ -79,7 +79,7 @@ pub enum Point {
     Now,
     Revision(Revision),
     /// The revision at which a transaction gave the shard another path.
-    Remount(TxnId),
+    Reattachment(TxnId),
     /// The revision at which a child shard, whose root was `root`, was merged into the shard.
     Merge {
         child: GroupId,
@@ -107,7 +107,7 @@ pub struct Position {
     pub role: Role,
     /// Its child shards whose roots are inside the scope.
     pub children: Vec<GroupId>,
-    /// Neither its path nor its mount points have changed since.
+    /// Neither its path nor its junctions have changed since.
     pub is_current: bool,
 }
 
@@ -145,9 +145,9 @@ pub struct Item {
     /// `None`: no entry has changed that the user may see.
     pub change: Option<EntryChange>,
     pub pairing: Option<Pairing>,
-    /// Child shards that lose their path in the scope. Each has a [`Boundary::Remounted`] of `txn`.
+    /// Child shards that lose their path in the scope. Each has a [`Boundary::Reattached`] of `txn`.
     pub leaves: Vec<GroupId>,
-    /// Child shards that get a path in the scope, at [`Point::Remount`] of `txn`.
+    /// Child shards that get a path in the scope, at [`Point::Reattachment`] of `txn`.
     pub joins: Vec<GroupId>,
     pub boundary: Option<Boundary>,
 }
@@ -186,9 +186,9 @@ pub enum Boundary {
     /// A child shard has ended after its revision `last`.
     Merged { shard: GroupId, last: Revision },
     /// The shard's root, which was inside the scope, has lost its path, and so have these children.
-    Remounted { children: Vec<GroupId> },
+    Reattached { children: Vec<GroupId> },
     /// The owner of the watched path was either removed or merged, which only `parent` knows.
-    Unmounted { parent: GroupId, root: FileId },
+    Detached { parent: GroupId, root: FileId },
     /// The watched path no longer refers to the same entry.
     Ended(WatchEnd),
 }

@@ -6,7 +6,7 @@
 //!
 //! 1. A merge waits until the child has been read to its last revision.
 //! 2. A change that takes child shards away waits until they, and their descendants, have been read
-//!    to their remount. Shards that it brings are followed from their remount on.
+//!    to their reattachment. Shards that it brings are followed from their reattachment on.
 //! 3. A half of a cross-shard rename waits until the other half is a head too, and both become one
 //!    event.
 //! 4. An entry that arrives from outside the scope waits until all other shards have caught up. So
@@ -208,7 +208,7 @@ impl Sequencer {
         let Question { shard, purpose } = question;
         if let Purpose::Position(point) = purpose {
             return match (point, answer?) {
-                (Point::Remount(txn), Answer::Position(start)) => {
+                (Point::Reattachment(txn), Answer::Position(start)) => {
                     self.starts.insert((shard, txn), start);
                     Ok(())
                 }
@@ -257,7 +257,7 @@ impl Sequencer {
         };
         match head.boundary {
             // A shard that is merged has no children.
-            Some(Boundary::Unmounted { parent, root }) if self.streams.len() == 1 => {
+            Some(Boundary::Detached { parent, root }) if self.streams.len() == 1 => {
                 let purpose = Purpose::Position(Point::Merge { child: shard, root });
                 let shard = parent;
                 return State::Asking(vec![Question { shard, purpose }]);
@@ -293,7 +293,7 @@ impl Sequencer {
         let mut pending: Vec<GroupId> = items().flat_map(|it| it.leaves.clone()).collect();
         while let Some(shard) = pending.pop() {
             let head = self.head(shard).filter(|head| head.txn == Some(txn));
-            let Some(Boundary::Remounted { children }) = head.and_then(|it| it.boundary.as_ref())
+            let Some(Boundary::Reattached { children }) = head.and_then(|it| it.boundary.as_ref())
             else {
                 return State::Blocked;
             };
@@ -308,7 +308,7 @@ impl Sequencer {
                 return State::Blocked;
             }
             let Some(start) = self.starts.get(&(shard, txn)) else {
-                let purpose = Purpose::Position(Point::Remount(txn));
+                let purpose = Purpose::Position(Point::Reattachment(txn));
                 questions.push(Question { shard, purpose });
                 continue;
             };
@@ -386,7 +386,7 @@ impl Sequencer {
         let Some((shard, pair)) = first.map(|(shard, head)| (shard, head.pair())) else {
             let end = heads().find_map(|(_, head)| match head.boundary {
                 Some(Boundary::Ended(why)) => Some(why),
-                Some(Boundary::Unmounted { .. }) => Some(WatchEnd::Removed),
+                Some(Boundary::Detached { .. }) => Some(WatchEnd::Removed),
                 _ => None,
             });
             let is_gone = self.streams.values().any(|stream| stream.is_gone);

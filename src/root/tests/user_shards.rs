@@ -35,7 +35,7 @@ fn a_shard_counts_for_its_user_from_its_allocation_until_it_is_destroyed() {
     };
     for command in [
         RootCommand::RegisterShard(shard),
-        RootCommand::UnmountShard(group),
+        RootCommand::DetachShard(group),
     ] {
         records.apply_now(command).unwrap();
         assert_eq!(allocate(&mut records, 9 * WAIT, 7), None);

@@ -38,7 +38,7 @@ mod unique_ids;
 use crate::read;
 use crate::schema::keys;
 use crate::schema::records::{Header, IdRange, Reference, decode};
-use crate::state::mounts::is_reconciled;
+use crate::state::junctions::is_reconciled;
 use crate::state::subtree::{SubtreeIter, TABLES, is_content};
 use dfs_core::error::Result;
 use dfs_core::types::{Inode, Revision};
@@ -83,7 +83,7 @@ pub fn check(view: &dyn KeyspaceRead) -> Result<FsckReport> {
     check.report_mismatches();
     check.session_slots(&header)?;
     check.changes(&header)?;
-    check.mount_log(&header)?;
+    check.junction_log(&header)?;
     check.pins(&header)?;
     check.splits(&header)?;
     check.former_children()?;

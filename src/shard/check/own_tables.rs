@@ -1,7 +1,7 @@
 //! Pure: checks the tables that belong to one shard against the counters in its header.
 
 use crate::check::Check;
-use crate::schema::history::{ChildMount, OwnMount};
+use crate::schema::history::{ChildJunction, OwnJunction};
 use crate::schema::keys;
 use crate::schema::records::{Change, ChangeRow, FormerChild, Header, Pin, SessionSlotRow, encode};
 use dfs_core::error::Result;
@@ -70,15 +70,15 @@ impl Check<'_> {
         Ok(())
     }
 
-    pub(super) fn mount_log(&mut self, header: &Header) -> Result<()> {
+    pub(super) fn junction_log(&mut self, header: &Header) -> Result<()> {
         let kept = header.changes_trimmed.0.saturating_add(1)..=header.revision.0;
-        self.scan_prefix(&keys::table(keys::MOUNT_LOG), |this, key, value| {
-            match key.starts_with(&keys::OWN_MOUNTS) {
-                true => drop(this.decoded::<OwnMount>("mount log", value)),
-                false => drop(this.decoded::<ChildMount>("mount log", value)),
+        self.scan_prefix(&keys::table(keys::JUNCTION_LOG), |this, key, value| {
+            match key.starts_with(&keys::OWN_JUNCTIONS) {
+                true => drop(this.decoded::<OwnJunction>("junction log", value)),
+                false => drop(this.decoded::<ChildJunction>("junction log", value)),
             }
             if !keys::number_at(key, 2).is_some_and(|revision| kept.contains(&revision)) {
-                this.problem("a row of the mount log has no change row".to_owned());
+                this.problem("a row of the junction log has no change row".to_owned());
             }
             Ok(())
         })

@@ -27,7 +27,7 @@ impl Check<'_> {
                 Some(
                     Transaction::Committed(_)
                     | Transaction::Aborted { .. }
-                    | Transaction::MountExported { .. },
+                    | Transaction::JunctionExported { .. },
                 )
                 | None => {}
             }
@@ -35,7 +35,7 @@ impl Check<'_> {
         })?;
         self.scan_prefix(&keys::table(keys::INTENTS), |this, key, value| {
             let txn = this.decoded::<TxnId>("intent", value);
-            // The shard was removed with the directory that it was mounted in.
+            // The shard was removed with the directory that it was attached to.
             if txn == Some(REMOVED_TXN) && key == keys::freeze_intent() {
                 return Ok(());
             }

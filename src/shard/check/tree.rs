@@ -167,7 +167,7 @@ impl Check<'_> {
                 self.report.versions += if live { u64::from(*old_versions) } else { 0 };
                 self.file(*inode, *old_versions, file)?;
             }
-            Entry::Mount { shard, .. } => self.mount(dir.inode, *shard)?,
+            Entry::Junction { shard, .. } => self.junction(dir.inode, *shard)?,
         }
         self.reach(dir, name, Reach::default());
         Ok(DirDelta::of_leaf(entry))
@@ -183,9 +183,9 @@ impl Check<'_> {
         }
     }
 
-    /// Checks that a mount point has a child shard row. Path changes find child shards by that row,
-    /// not by the mount point.
-    fn mount(&mut self, dir: Inode, shard: GroupId) -> Result<()> {
+    /// Checks that a junction has a child shard row. Path changes find child shards by that row,
+    /// not by the junction.
+    fn junction(&mut self, dir: Inode, shard: GroupId) -> Result<()> {
         if self.view.get(&keys::child_shard(shard))?.is_none() {
             self.problem(format!("shard {shard} in directory {dir} has no row"));
         }

@@ -55,11 +55,11 @@ impl Check<'_> {
         let mut inodes = SeenIds::default();
         loop {
             self.scan_tree_tables(&[keys::ENTRIES, keys::DELETED], |this, key, value| {
-                // The tree walk has already reported records that cannot be decoded. A mount
-                // point's inode belongs to another shard.
+                // The tree walk has already reported records that cannot be decoded. A junction's
+                // inode belongs to another shard.
                 if let Ok(DirRow::Entry(entry) | DirRow::Deleted(Deleted { entry, .. })) =
                     DirRow::decode(key, value)
-                    && !matches!(entry, Entry::Mount { .. })
+                    && !matches!(entry, Entry::Junction { .. })
                     && !inodes.insert(entry.inode().0)
                 {
                     this.problem(format!("inode {} is linked in two places", entry.inode()));

@@ -111,7 +111,7 @@ impl Frame {
                 let prefixes = DIR_ROWS.map(|table| keys::rows_of(table, *inode));
                 prefixes.map(|prefix| (prefix.clone(), prefix)).into()
             }
-            Entry::File { .. } | Entry::Mount { .. } => VecDeque::new(),
+            Entry::File { .. } | Entry::Junction { .. } => VecDeque::new(),
         };
         Frame {
             link,
@@ -212,7 +212,7 @@ fn drop_old_versions(
     Ok(false)
 }
 
-/// Drops a file, a mount point or an empty directory with its link. `removed` is the time at which
+/// Drops a file, a junction or an empty directory with its link. `removed` is the time at which
 /// its tree was removed. Returns about the number of records changed.
 fn drop_leaf(batch: &mut WriteBatch<'_>, link: &Link, removed: ShardTime) -> Result<u64> {
     leases::purge(batch, link.entry(), link.stats_until())?;
@@ -242,8 +242,8 @@ fn drop_leaf(batch: &mut WriteBatch<'_>, link: &Link, removed: ShardTime) -> Res
             versions::drop_current(batch, *inode, file)?;
             Ok(2)
         }
-        // The child shard is destroyed with its mount point.
-        Entry::Mount { shard, .. } => {
+        // The child shard is destroyed with its junction.
+        Entry::Junction { shard, .. } => {
             batch.put(keys::to_destroy(*shard), encode(&removed));
             Ok(1)
         }

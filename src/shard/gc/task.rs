@@ -2,7 +2,7 @@
 
 use crate::schema::command::MaintenanceProgress;
 use crate::schema::keys;
-use crate::state::intents::{MountState, mount_state};
+use crate::state::intents::{AttachState, attach_state};
 use crate::state::write_batch::WriteBatch;
 use crate::state::{resolve, transactions};
 use crate::transfer::staging;
@@ -59,7 +59,7 @@ pub(super) fn changeable_row(
     let Some(dir) = keys::number_at(key, 1).map(Inode) else {
         return Ok(None);
     };
-    let is_frozen = matches!(mount_state(batch)?, MountState::Frozen);
+    let is_frozen = matches!(attach_state(batch)?, AttachState::Frozen);
     if key[0] != table || is_frozen || !resolve::is_own(batch, dir)? {
         return Ok(None);
     }

@@ -6,10 +6,10 @@
 //! 2. No rejection tells what is in a directory that the caller may not search, nor the ETag of a
 //!    file that the caller may not see.
 //! 3. The owner and mode of a child shard's root are stored in that shard. So the checks here pass a
-//!    mount point, and the leader has the frozen child run [`remount`].
+//!    junction, and the leader has the frozen child run [`reattachment`].
 
 use crate::schema::command::Principal;
-use crate::schema::cross_shard::Remount;
+use crate::schema::cross_shard::Reattachment;
 use crate::schema::records::{DirRecord, Entry};
 use crate::schema::reject::{OpError, StepResult, reject};
 use crate::state::caller::Caller;
@@ -183,7 +183,7 @@ pub(crate) fn reparent(
 ) -> StepResult<()> {
     match entry {
         Entry::Dir { inode, .. } => require(caller, &batch.dir(*inode)?.attrs, WRITE),
-        Entry::File { .. } | Entry::Mount { .. } => Ok(()),
+        Entry::File { .. } | Entry::Junction { .. } => Ok(()),
     }
 }
 
@@ -213,7 +213,7 @@ pub(crate) fn purge(
 }
 
 /// Returns the newest deletion of a name that the caller has removed or owns. Skips those of other
-/// users, who could otherwise block it. The owner of a removed mount point is unknown.
+/// users, who could otherwise block it. The owner of a removed junction is unknown.
 pub(crate) fn deletion_to_restore(
     batch: &mut WriteBatch<'_>,
     caller: &Caller<'_>,
@@ -299,12 +299,12 @@ pub(crate) fn output(caller: &Caller<'_>, entry: &Entry, effect: Effect) -> OpOu
 // --- the roots of child shards ---
 
 /// Runs those checks of [`unlink`], [`purge`], [`reparent`] and [`remove_tree`] that need the
-/// attributes of this shard's root, for a change that [`Remount::unlinks_root`]. The shard must be frozen for
-/// it, so that the verdict holds until the commit.
-pub(crate) fn remount(
+/// attributes of this shard's root, for a change that [`Reattachment::unlinks_root`]. The shard
+/// must be frozen for it, so that the verdict holds until the commit.
+pub(crate) fn reattachment(
     batch: &mut WriteBatch<'_>,
     user: &Principal,
-    change: &Remount,
+    change: &Reattachment,
     is_purge: bool,
 ) -> StepResult<()> {
     let Some(from) = &change.from else {
@@ -336,7 +336,7 @@ fn owns_tree(user: &Principal, dir: &DirRecord) -> bool {
     user.admin || dir.stats.entries == 0 || owns_all
 }
 
-/// Returns whether the caller owns an entry or its directory; true for a mount point (rule 3).
+/// Returns whether the caller owns an entry or its directory; true for a junction (rule 3).
 fn owns_either(
     batch: &mut WriteBatch<'_>,
     caller: &Caller<'_>,
@@ -347,12 +347,12 @@ fn owns_either(
     Ok(user.owns(dir) || permissions(batch, entry)?.is_none_or(|entry| user.owns(entry)))
 }
 
-/// Returns `None` for a mount point.
+/// Returns `None` for a junction.
 fn permissions(batch: &mut WriteBatch<'_>, entry: &Entry) -> Result<Option<Permissions>> {
     Ok(match entry {
         Entry::File { file, .. } => Some((&file.attrs).into()),
         Entry::Dir { inode, .. } => Some((&batch.dir(*inode)?.attrs).into()),
-        Entry::Mount { .. } => None,
+        Entry::Junction { .. } => None,
     })
 }
 

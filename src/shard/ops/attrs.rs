@@ -7,7 +7,7 @@ use crate::schema::reject::{StepResult, reject};
 use crate::state::caller::Caller;
 use crate::state::resolve::{self, EntryLocation, StoredEntry};
 use crate::state::write_batch::WriteBatch;
-use crate::state::{attrs, blobs, changelog, entries, mounts, versions};
+use crate::state::{attrs, blobs, changelog, entries, junctions, versions};
 use dfs_core::error::{Invalid, Reason};
 use dfs_core::types::{DfsPath, DirOrigin, Inode, Kind, Policy, Precondition};
 use dfs_proto::{AttrChanges, Effect, OpOutput};
@@ -107,7 +107,7 @@ pub(crate) fn change_dir(
     }
     let old_xattrs = before.attrs.xattrs;
     if before.inherited() != record.inherited() {
-        mounts::before_dir_change(batch, inode)?;
+        junctions::before_dir_change(batch, inode)?;
     }
     if let Some(blob) = old_xattrs.filter(|_| old_xattrs != record.attrs.xattrs) {
         blobs::remove(batch, blob)?;
@@ -123,7 +123,7 @@ pub(crate) fn change_dir(
 }
 
 /// Finds a file or directory whose attributes this shard stores. The shard's root has no location.
-/// A mount point is redirected, because its attributes are in the child shard.
+/// A junction is redirected, because its attributes are in the child shard.
 fn find_subject(
     batch: &mut WriteBatch<'_>,
     caller: &Caller<'_>,
@@ -143,7 +143,7 @@ fn find_subject(
     };
     let found = access::existing(caller, precondition, found)?;
     match found.entry {
-        Entry::Mount { .. } => reject(Reason::WrongShard),
+        Entry::Junction { .. } => reject(Reason::WrongShard),
         _ => Ok((location, found)),
     }
 }

@@ -6,7 +6,7 @@ use crate::ops::{
 };
 use crate::schema::reject::{StepResult, reject};
 use crate::state::caller::Caller;
-use crate::state::intents::ensure_mounted;
+use crate::state::intents::ensure_attached;
 use crate::state::write_batch::WriteBatch;
 use dfs_core::error::{Reason, Result};
 use dfs_proto::{Op, OpOutput, OpResult};
@@ -17,7 +17,7 @@ pub(crate) fn run_op(batch: &mut WriteBatch<'_>, caller: &Caller<'_>, op: &Op) -
 }
 
 fn dispatch(batch: &mut WriteBatch<'_>, caller: &Caller<'_>, op: &Op) -> StepResult<OpOutput> {
-    ensure_mounted(batch)?;
+    ensure_attached(batch)?;
     match op {
         Op::Mkdir {
             path,

@@ -6,20 +6,20 @@ use crate::ops::rename::{
 };
 use crate::ops::{access, dispatch, leases, path_limits, posix};
 use crate::schema::command::Request;
-use crate::schema::cross_shard::{Incoming, Move, Remount, Role};
+use crate::schema::cross_shard::{Incoming, Move, Reattachment, Role};
 use crate::schema::history::{Moved, OtherEnd};
 use crate::schema::keys;
 use crate::schema::records::{Change, ChildShard, Deleted, Entry, encode};
 use crate::schema::reject::{OpError, StepResult, reject};
 use crate::schema::txn_record::{EXPORT_RETENTION_MS, Transaction};
 use crate::state::caller::Caller;
-use crate::state::changelog::mount_log;
-use crate::state::intents::ensure_mounted;
+use crate::state::changelog::junction_log;
+use crate::state::intents::ensure_attached;
 use crate::state::leases::ranges;
 use crate::state::resolve::{EntryLocation, StoredEntry};
 use crate::state::write_batch::WriteBatch;
-use crate::state::write_batch::remount_log::RemountLog;
-use crate::state::{changelog, entries, mounts, transactions, trash};
+use crate::state::write_batch::reattachment_log::ReattachmentLog;
+use crate::state::{changelog, entries, junctions, transactions, trash};
 use crate::transfer::staging;
 use dfs_core::error::{Invalid, Reason, Result};
 use dfs_core::types::{Kind, Name, Replacement, TxnId};
@@ -30,11 +30,11 @@ const OUTDATED: Reason = Reason::PreparationOutdated;
 
 /// Starts a request.
 pub(crate) fn begin(batch: &mut WriteBatch<'_>, request: &Request) {
-    batch.remount_log = RemountLog::new(request.cross_shard.not_empty.clone());
+    batch.reattachment_log = ReattachmentLog::new(request.cross_shard.not_empty.clone());
     if batch.header().has_isolation() {
-        batch.remount_log.child_trash = request.mutation.extensions.get().unwrap_or_default();
+        batch.reattachment_log.child_trash = request.mutation.extensions.get().unwrap_or_default();
     }
-    batch.remount_log.revision = batch.header().revision;
+    batch.reattachment_log.revision = batch.header().revision;
 }
 
 /// Runs this shard's part of the operation at `index`, and rolls it back if it is rejected.
@@ -72,21 +72,21 @@ pub(crate) fn run_part(
 }
 
 /// Ends a request whose operations have run: commits its participants. Rejects, so that all must be
-/// rolled back, unless exactly the child shards that it has remounted are frozen for that.
+/// rolled back, unless exactly the child shards that it has reattached are frozen for that.
 pub(crate) fn commit(
     batch: &mut WriteBatch<'_>,
     request: &Request,
 ) -> Result<Result<(), Rejection>> {
     let (prepared, mutation) = (&request.cross_shard, &request.mutation);
-    let remounts = mounts::remounts(batch)?;
-    if Remount::digest(&remounts) != prepared.remounts {
+    let reattachments = junctions::reattachments(batch)?;
+    if Reattachment::digest(&reattachments) != prepared.reattachments {
         return Ok(Err(OUTDATED.into()));
     }
     if prepared.participants.is_empty() {
         return Ok(Ok(()));
     }
-    let before = batch.remount_log.revision;
-    mount_log::record_remounts(batch, before, &remounts)?;
+    let before = batch.reattachment_log.revision;
+    junction_log::record_reattachments(batch, before, &reattachments)?;
     let id = Some(mutation.into());
     batch.attempt(|batch| transactions::commit(batch, &prepared.participants, id))
 }
@@ -112,7 +112,7 @@ fn run_half(
     half: &Move,
 ) -> Result<OpResult> {
     batch.attempt(|batch| {
-        ensure_mounted(batch)?;
+        ensure_attached(batch)?;
         if let (Some(copied), Op::Rename { from, to, .. }) = (half.outgoing, op.plain()) {
             let (location, found) =
                 match resolve_source(batch, if half.is_target { to } else { from }) {
@@ -167,7 +167,7 @@ fn apply_half(
         let (location, found) = find_source(batch, caller, from)?;
         check_source(caller, &found.entry, *replace)?;
         authorize_source(batch, caller, (&location, &found.entry), true)?;
-        mounts::before_change(batch, &found.entry)?;
+        junctions::before_change(batch, &found.entry)?;
         (location, Some(found))
     };
     let is_exchange = *replace == Replacement::Exchange;
@@ -230,17 +230,17 @@ fn apply_half(
 fn receive(batch: &mut WriteBatch<'_>, incoming: Incoming) -> StepResult<Entry> {
     match incoming {
         Incoming::Staged(staged) => staging::take(batch, staged),
-        Incoming::Mount { inode, id, shard } => {
-            let entry = Entry::Mount { inode, id, shard };
-            mounts::before_change(batch, &entry)?;
+        Incoming::Junction { inode, id, shard } => {
+            let entry = Entry::Junction { inode, id, shard };
+            junctions::before_change(batch, &entry)?;
             Ok(entry)
         }
     }
 }
 
-/// If a mount point has arrived, makes its shard a child of this one.
+/// If a junction has arrived, makes its shard a child of this one.
 fn add_child_row(batch: &mut WriteBatch<'_>, location: &EntryLocation, arrived: &Entry) {
-    if let Entry::Mount { inode, shard, .. } = *arrived {
+    if let Entry::Junction { inode, shard, .. } = *arrived {
         let child = ChildShard {
             dir: location.parent,
             name: location.name.clone(),
@@ -258,10 +258,10 @@ fn add_child_row(batch: &mut WriteBatch<'_>, location: &EntryLocation, arrived: 
 /// finish.
 fn retain(batch: &mut WriteBatch<'_>, name: &Name, entry: Entry) -> StepResult<()> {
     let (root, at) = (batch.header().root, batch.header().time);
-    if let Entry::Mount { shard, .. } = entry {
+    if let Entry::Junction { shard, .. } = entry {
         batch.delete(keys::child_shard(shard));
         let key = keys::transaction(TxnId(batch.next_id()?));
-        batch.put(key, encode(&Transaction::MountExported { shard, at }));
+        batch.put(key, encode(&Transaction::JunctionExported { shard, at }));
         return Ok(());
     }
     let row = Deleted {

@@ -6,7 +6,7 @@
 //! raised them. So if they do not fit, the entries decide: the search descends only into those
 //! subdirectories whose own bounds do not fit either.
 //!
-//! The bounds end at mount points. The shards below a moved directory are frozen for the move, and
+//! The bounds end at junctions. The shards below a moved directory are frozen for the move, and
 //! each checks its own tree then.
 
 use crate::schema::keys;
@@ -27,7 +27,7 @@ pub(crate) fn ensure_entry_fits(
 ) -> StepResult<()> {
     match entry {
         Entry::Dir { inode, .. } => ensure_dir_fits(batch, *inode, from.as_str(), to.as_str()),
-        Entry::File { .. } | Entry::Mount { .. } => Ok(()),
+        Entry::File { .. } | Entry::Junction { .. } => Ok(()),
     }
 }
 

@@ -8,7 +8,7 @@ use crate::schema::reject::{StepResult, reject};
 use crate::state::caller::Caller;
 use crate::state::resolve::{EntryLocation, StoredEntry};
 use crate::state::write_batch::WriteBatch;
-use crate::state::{changelog, entries, mounts, resolve, trash};
+use crate::state::{changelog, entries, junctions, resolve, trash};
 use dfs_core::error::Reason;
 use dfs_core::types::{DfsPath, Kind, Precondition};
 use dfs_proto::{Effect, OpOutput, Removal};
@@ -35,7 +35,7 @@ pub(crate) fn remove(
         (Kind::Dir, Removal::File) => return reject(Reason::IsDir),
         (Kind::Dir, Removal::Tree) => {
             access::remove_tree(batch, caller, &found.entry)?;
-            mounts::before_change(batch, &found.entry)?;
+            junctions::before_change(batch, &found.entry)?;
         }
         (Kind::Dir, _) => before_rmdir(batch, &found.entry)?,
         (kind, Removal::EmptyDir) => return reject(Reason::NotDir { kind }),
@@ -64,12 +64,12 @@ pub(crate) fn discard(
     Ok(output)
 }
 
-/// Like [`mounts::before_change`], for an entry that may be removed only if nothing is below it.
+/// Like [`junctions::before_change`], for an entry that may be removed only if nothing is below it.
 pub(crate) fn before_rmdir(batch: &mut WriteBatch<'_>, entry: &Entry) -> StepResult<()> {
-    mounts::before_change(batch, entry)?;
+    junctions::before_change(batch, entry)?;
     match *entry {
         Entry::File { .. } => Ok(()),
-        Entry::Mount { shard, .. } => mounts::require_empty(batch, shard),
+        Entry::Junction { shard, .. } => junctions::require_empty(batch, shard),
         Entry::Dir { inode, .. } => match batch.dir(inode)?.stats.entries {
             0 => Ok(()),
             entries => reject(Reason::NotEmpty { entries }),
@@ -90,7 +90,7 @@ pub(crate) fn undelete(
     access::write_parent(caller, &location)?;
     let found = access::deletion_to_restore(batch, caller, &location)?;
     let entry = &found.row.entry;
-    mounts::before_change(batch, entry)?;
+    junctions::before_change(batch, entry)?;
     let created = Change::Created(entry.kind());
     let moved = Moved {
         kind: entry.kind(),

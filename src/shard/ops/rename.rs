@@ -11,7 +11,7 @@ use crate::state::changelog::{self, Stamp};
 use crate::state::leases::ranges;
 use crate::state::resolve::{self, EntryLocation, StoredEntry};
 use crate::state::write_batch::WriteBatch;
-use crate::state::{entries, mounts, trash};
+use crate::state::{entries, junctions, trash};
 use dfs_core::error::{Reason, Result};
 use dfs_core::types::{DfsPath, Kind, OverwriteRule, Precondition, Replacement};
 use dfs_proto::{Effect, OpOutput};
@@ -36,7 +36,7 @@ pub(crate) fn rename(
         access::precondition(caller, wanted, Some(&moved.entry))?;
         return Ok(access::output(caller, &moved.entry, Effect::Unchanged));
     }
-    mounts::before_change(batch, &moved.entry)?;
+    junctions::before_change(batch, &moved.entry)?;
     // As in Linux, the errors of looking up the target come before the denials.
     let changes_parent = from.parent() != to.parent();
     let may_leave = authorize_source(batch, caller, (&source, &moved.entry), changes_parent);
@@ -162,7 +162,7 @@ pub(crate) fn authorize_source(
 }
 
 /// Validates the target for an entry of kind `moved` that arrives from another shard. Returns its
-/// location and the entry that is there, for which [`mounts::before_change`] has been called. A
+/// location and the entry that is there, for which [`junctions::before_change`] has been called. A
 /// rejection is marked `at_target`.
 pub(crate) fn validate_target(
     batch: &mut WriteBatch<'_>,
@@ -222,7 +222,7 @@ fn validate_replacement(
     };
     if replace == Replacement::Exchange {
         authorize_source(batch, caller, (target, replaced), changes_parent)?;
-        return mounts::before_change(batch, replaced);
+        return junctions::before_change(batch, replaced);
     }
     access::unlink(batch, caller, target, replaced)?;
     match (moved, replaced.kind()) {
@@ -241,8 +241,8 @@ fn link(
     old: Option<&StoredEntry>,
     entry: &Entry,
 ) -> Result<()> {
-    if let Entry::Mount { shard, .. } = entry {
-        mounts::update_child_row(batch, *shard, location.parent, &location.name)?;
+    if let Entry::Junction { shard, .. } = entry {
+        junctions::update_child_row(batch, *shard, location.parent, &location.name)?;
     }
     ranges::follow(batch, entry, location)?;
     let entry = &entries::with_new_ctime(batch, stamp, entry)?;

@@ -145,7 +145,7 @@ impl UserView<'_> {
         let attrs = match found {
             LookupResult::Dir { record, .. } => record.attrs,
             LookupResult::File { file, .. } => file.attrs,
-            LookupResult::Mount { .. } => return Err(Reason::WrongShard.at(path)),
+            LookupResult::Junction { .. } => return Err(Reason::WrongShard.at(path)),
         };
         match user.may(&attrs, READ) {
             true => visible_xattrs(self.view, user, attrs.xattrs),

@@ -86,7 +86,7 @@ impl UserView<'_> {
             id: record.attrs.id,
             version: record.version,
         };
-        let tag_suffices = !query.attrs || (record.stats.dirs, record.stats.mounts) == (0, 0);
+        let tag_suffices = !query.attrs || (record.stats.dirs, record.stats.junctions) == (0, 0);
         let is_known = match query.known {
             None => false,
             Some(known) if known == dir => tag_suffices,
@@ -199,7 +199,7 @@ impl UserView<'_> {
 ///
 /// The subtree checksum would let the user test a guess of a private file's content.
 fn tree_tag(view: &dyn KeyspaceRead, user: &Principal, dir: &DirRecord) -> Result<Option<DirTag>> {
-    if dir.stats.dirs == 0 || dir.stats.mounts > 0 || !user.may(&dir.attrs, READ | SEARCH) {
+    if dir.stats.dirs == 0 || dir.stats.junctions > 0 || !user.may(&dir.attrs, READ | SEARCH) {
         return Ok(None);
     }
     // A revision names one state only within its shard.
@@ -215,7 +215,7 @@ fn tree_tag(view: &dyn KeyspaceRead, user: &Principal, dir: &DirRecord) -> Resul
     Ok(Some(DirTag { id, version }))
 }
 
-/// A mount point is always bare. Only the child shard has its attributes, so they cannot be stale.
+/// A junction is always bare. Only the child shard has its attributes, so they cannot be stale.
 fn entry_info(
     view: &dyn KeyspaceRead,
     user: &Principal,

@@ -208,7 +208,7 @@ impl Prober<'_> {
         let id = match lookup(self.view, path) {
             Ok(LookupResult::File { file, .. }) => file.attrs.id,
             Ok(LookupResult::Dir { record, .. }) => record.attrs.id,
-            Ok(LookupResult::Mount { id, .. }) => id,
+            Ok(LookupResult::Junction { id, .. }) => id,
             Err(error) if matches!(error.code, Code::NotFound | Code::Conflict) => return Ok(None),
             Err(error) => return Err(error),
         };
@@ -255,7 +255,7 @@ impl Prober<'_> {
                 break;
             }
             // No row before one that names the id matters. The newer leads do: the entry may have
-            // left this shard since, and have come back below one of its mount points.
+            // left this shard since, and have come back below one of its junctions.
             if let Some((at, fate)) = self.own_fate(&row) {
                 probed.add(self.go_on(&at, fate, revision)?);
                 return Ok(probed);

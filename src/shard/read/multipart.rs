@@ -5,7 +5,7 @@ use crate::read::paths::{LookupResult, UserView, dir_path};
 use crate::schema::keys;
 use crate::schema::multipart::MultipartKeys;
 use crate::schema::records::{Upload, decode};
-use crate::state::mounts;
+use crate::state::junctions;
 use crate::state::write_batch::WriteBatch;
 use bytes::Bytes;
 use dfs_core::error::{Code, Reason, Result};
@@ -44,7 +44,7 @@ impl UserView<'_> {
                 allowed.map_err(|reason| reason.at(path))?;
                 (inode, user)
             }
-            Ok((LookupResult::Mount { .. }, _)) => return Err(Reason::WrongShard.at(path)),
+            Ok((LookupResult::Junction { .. }, _)) => return Err(Reason::WrongShard.at(path)),
             Err(error) if !matches!(error.code, Code::NotFound | Code::Conflict) => {
                 return Err(error);
             }
@@ -108,8 +108,8 @@ impl UserView<'_> {
                 }
             }
         }
-        if page.next.is_none() && record.stats.mounts > 0 {
-            for child in mounts::mounted_children(&mut WriteBatch::new(self.view)?)? {
+        if page.next.is_none() && record.stats.junctions > 0 {
+            for child in junctions::attached_children(&mut WriteBatch::new(self.view)?)? {
                 let root = DfsPath::parse(&child.prefix)?;
                 if root.is_at_or_below(top) && self.may_reach(&root)? {
                     page.child_shards.push(root);

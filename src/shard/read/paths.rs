@@ -1,4 +1,4 @@
-//! Pure: resolves a path to a file, directory or mount point, checking the user's permissions on
+//! Pure: resolves a path to a file, directory or junction, checking the user's permissions on
 //! the way, and a directory to its path.
 
 use crate::read::records::{dir_record, header, parent_link};
@@ -34,7 +34,7 @@ pub enum LookupResult {
         file: FileInfo,
     },
     /// The root of another shard.
-    Mount {
+    Junction {
         inode: Inode,
         id: FileId,
         shard: GroupId,
@@ -72,7 +72,7 @@ impl<'a> UserView<'a> {
     ///
     /// # Errors
     /// `denied` unless the user may search every ancestor, in whichever shard; `not_found`;
-    /// `conflict` if a file is used as a directory; `redirect` below a mount point or outside the
+    /// `conflict` if a file is used as a directory; `redirect` below a junction or outside the
     /// shard; `busy` while a component has an intent or the shard is frozen.
     pub fn lookup(&self, path: &DfsPath) -> Result<LookupResult> {
         Ok(self.walk(path, |_| {})?.0)
@@ -125,14 +125,14 @@ impl<'a> UserView<'a> {
                     };
                     return Ok((found, user));
                 }
-                Entry::Mount { inode, id, shard } if is_last => {
-                    return Ok((LookupResult::Mount { inode, id, shard }, user));
+                Entry::Junction { inode, id, shard } if is_last => {
+                    return Ok((LookupResult::Junction { inode, id, shard }, user));
                 }
                 Entry::File { file, .. } => {
                     let kind = file.kind();
                     return Err(Reason::AncestorNotDir { depth, kind }.at(path));
                 }
-                Entry::Mount { .. } => return Err(Reason::WrongShard.at(path)),
+                Entry::Junction { .. } => return Err(Reason::WrongShard.at(path)),
             }
             visit(at);
         }
@@ -146,7 +146,7 @@ impl<'a> UserView<'a> {
         match self.walk(path, |_| {})? {
             (LookupResult::Dir { record, .. }, user) => Ok(dir_info(user, record)),
             (LookupResult::File { file, .. }, user) => Ok(EntryInfo::File(file_info(user, file))),
-            (LookupResult::Mount { .. }, _) => Err(Reason::WrongShard.at(path)),
+            (LookupResult::Junction { .. }, _) => Err(Reason::WrongShard.at(path)),
         }
     }
 
@@ -159,7 +159,7 @@ impl<'a> UserView<'a> {
             }
             (LookupResult::Dir { .. }, _) => Reason::NoReadPermission,
             (LookupResult::File { file, .. }, _) => Reason::NotDir { kind: file.kind() },
-            (LookupResult::Mount { .. }, _) => Reason::WrongShard,
+            (LookupResult::Junction { .. }, _) => Reason::WrongShard,
         };
         Err(reason.at(path))
     }
@@ -172,7 +172,7 @@ impl<'a> UserView<'a> {
                 return Ok((inode, file, user));
             }
             (LookupResult::File { .. }, _) => Reason::NoReadPermission,
-            (LookupResult::Dir { .. } | LookupResult::Mount { .. }, _) => Reason::IsDir,
+            (LookupResult::Dir { .. } | LookupResult::Junction { .. }, _) => Reason::IsDir,
         };
         Err(reason.at(path))
     }

@@ -3,7 +3,7 @@
 use crate::schema::keys;
 use crate::schema::records::{DirRecord, Header, ParentLink, SessionSlotRow, decode};
 use crate::schema::reject::corrupt_record;
-use crate::state::mounts::is_reconciled;
+use crate::state::junctions::is_reconciled;
 use dfs_core::error::Result;
 use dfs_core::types::{GroupId, Inode, RecursiveStats, SessionId, SessionSlot, ShardTime};
 use dfs_store::KeyspaceRead;
@@ -20,7 +20,7 @@ pub fn header(view: &dyn KeyspaceRead) -> Result<Header> {
     )
 }
 
-/// Reads where the shard is mounted; `None` for the shard of `/`.
+/// Reads where the shard is attached; `None` for the shard of `/`.
 ///
 /// # Errors
 /// `corrupt` for a corrupt record.
@@ -55,7 +55,7 @@ pub fn deletions(view: &dyn KeyspaceRead) -> Result<u64> {
     }
 }
 
-/// Returns the child shards whose mount points are gone but that are not destroyed yet, each with
+/// Returns the child shards whose junctions are gone but that are not destroyed yet, each with
 /// the time of its removal.
 ///
 /// # Errors
@@ -74,7 +74,7 @@ pub fn shards_to_destroy(view: &dyn KeyspaceRead) -> Result<Vec<(GroupId, ShardT
     Ok(found)
 }
 
-/// Returns the shards whose mount points are in this shard.
+/// Returns the shards whose junctions are in this shard.
 ///
 /// # Errors
 /// `corrupt` for a corrupt record.

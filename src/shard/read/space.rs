@@ -79,7 +79,7 @@ impl Walk<'_> {
             if let Some((_, link)) = dirs[depth - 1].from.split_last()
                 && link.first() == Some(&keys::ENTRIES)
                 && let Some(entry) = self.view.get(link)?
-                && let Entry::Mount { shard, .. } = decode::<Entry>(&entry)?
+                && let Entry::Junction { shard, .. } = decode::<Entry>(&entry)?
             {
                 self.page.child_shards.push((shard, dirs[depth].is_trash));
                 dirs.truncate(depth);
@@ -145,7 +145,7 @@ impl Walk<'_> {
         };
         match entry {
             Entry::Dir { inode, .. } => held.subdir = Some(open(inode, is_trash)),
-            Entry::Mount { shard, .. } => self.page.child_shards.push((shard, is_trash)),
+            Entry::Junction { shard, .. } => self.page.child_shards.push((shard, is_trash)),
             Entry::File {
                 inode,
                 old_versions,

@@ -8,7 +8,7 @@ use crate::schema::keys;
 use crate::schema::multipart::MultipartKeys;
 use crate::schema::records::{GrantedTtl, Upload, decode};
 use crate::schema::reject::corrupt_record;
-use crate::state::mounts;
+use crate::state::junctions;
 use crate::state::write_batch::WriteBatch;
 use bytes::Bytes;
 use dfs_core::error::Result;
@@ -67,7 +67,7 @@ pub fn unfinished_uploads(
         })?;
     }
     if page.next.is_none() {
-        for child in mounts::mounted_children(&mut WriteBatch::new(view)?)? {
+        for child in junctions::attached_children(&mut WriteBatch::new(view)?)? {
             let root = DfsPath::parse(&child.prefix)?;
             if root.is_at_or_below(&filter.under) || filter.under.is_at_or_below(&root) {
                 page.child_shards.push(child.shard);

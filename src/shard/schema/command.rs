@@ -109,7 +109,7 @@ pub enum MaintenanceTask {
         content_checksum: u64,
         deletions: u64,
     },
-    /// Drops the rows of a child shard that was destroyed after its mount point was purged.
+    /// Drops the rows of a child shard that was destroyed after its junction was purged.
     ForgetChild(GroupId),
     /// Drops the records of locks and advisory locks with these keys if they have expired.
     DropLeases(Vec<Bytes>),

@@ -18,8 +18,8 @@ pub struct CrossShard {
     /// The shards that wait for the decision. The request commits all of them or none.
     #[serde(deserialize_with = "codec::at_most::<_, _, PARTICIPANTS_MAX>")]
     pub participants: Vec<Participant>,
-    /// The [`Remount::digest`] of the child shards that were frozen for this shard's operations.
-    pub remounts: u64,
+    /// The [`Reattachment::digest`] of the child shards that were frozen for this shard's operations.
+    pub reattachments: u64,
     /// Child shards that an operation needs empty, but that were found to have this many entries.
     /// [`CrossShard::HAS_LOCKS`] instead of a number marks one that must keep its path.
     pub not_empty: BTreeMap<GroupId, u64>,
@@ -76,8 +76,8 @@ pub struct Move {
 pub enum Incoming {
     /// A file or directory whose records were copied to this shard beforehand.
     Staged(Staging),
-    /// The mount point of a shard, whose records stay in place.
-    Mount {
+    /// The junction of a shard, whose records stay in place.
+    Junction {
         inode: Inode,
         id: FileId,
         shard: GroupId,
@@ -101,19 +101,19 @@ pub struct Participant {
 
 /// A change of a shard's parent link.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Remount {
+pub struct Reattachment {
     pub shard: GroupId,
-    /// Where the shard is mounted before and after the change. `None`: it is removed, or mounted in
-    /// a shard other than the one that reports this remount.
+    /// Where the shard is attached before and after the change. `None`: it is removed, or attached to
+    /// a shard other than the one that reports this reattachment.
     pub from: Option<ParentLink>,
     pub to: Option<ParentLink>,
     /// The change is valid only if the shard is empty.
     pub require_empty: bool,
 }
 
-impl Remount {
+impl Reattachment {
     /// Stands for the digest if the leader expects a rejection and has not frozen all shards. It
-    /// matches no remounts, so the request cannot commit.
+    /// matches no reattachments, so the request cannot commit.
     pub const NOT_FROZEN: u64 = u64::MAX;
 
     /// Returns whether the shard's root loses its name: it is renamed itself, or removed. Otherwise
@@ -123,16 +123,16 @@ impl Remount {
         from.is_some() && (from != to || self.changes_parent_dir())
     }
 
-    /// Returns whether the shard's mount point ends up in another directory.
+    /// Returns whether the shard's junction ends up in another directory.
     pub fn changes_parent_dir(&self) -> bool {
         let dir = |link: &ParentLink| link.dirs.iter().nth_back(1).map(|step| step.inode);
         self.from.as_ref().map(dir) != self.to.as_ref().map(dir)
     }
 
-    /// Returns a hash by which a shard recognises the remounts that its leader has planned; 0 for
-    /// none. The links themselves could exceed a log entry.
-    pub fn digest(remounts: &[Remount]) -> u64 {
-        match remounts {
+    /// Returns a hash by which a shard recognises the reattachments that its leader has planned; 0
+    /// for none. The links themselves could exceed a log entry.
+    pub fn digest(reattachments: &[Reattachment]) -> u64 {
+        match reattachments {
             [] => 0,
             all => codec::with_encoded(&all, xxhash_rust::xxh3::xxh3_64),
         }

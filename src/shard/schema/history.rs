@@ -1,5 +1,5 @@
 //! Pure: what state machine version 2 stores for watchers, beyond the [`ChangeRow`]s: a suffix of
-//! each row, and the mount log. Both describe the tree as of a revision, which its present records
+//! each row, and the junction log. Both describe the tree as of a revision, which its present records
 //! cannot.
 
 use crate::schema::records::ChangeRow;
@@ -46,9 +46,9 @@ pub enum OtherEnd {
     Remote(String),
 }
 
-/// A row of the mount log about the shard itself.
+/// A row of the junction log about the shard itself.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum OwnMount {
+pub enum OwnJunction {
     /// The shard got another path, or none.
     Moved {
         txn: TxnId,
@@ -60,21 +60,21 @@ pub enum OwnMount {
     Recovered,
 }
 
-/// A row of the mount log about a child shard.
+/// A row of the junction log about a child shard.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ChildMount {
-    /// The mount point's path below the shard's root, with a leading `/`.
+pub struct ChildJunction {
+    /// The junction's path below the shard's root, with a leading `/`.
     pub path: String,
-    pub change: MountChange,
+    pub change: JunctionChange,
 }
 
-/// What happened to a mount point.
+/// What happened to a junction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum MountChange {
+pub enum JunctionChange {
     /// It got the path: by a split, a rename or an undelete.
-    Mounted,
+    Attached,
     /// It lost the path: by a rename or a removal.
-    Unmounted,
+    Detached,
     /// It kept the path, in a new shard that was split off above it.
     HandedOver,
     Merged,

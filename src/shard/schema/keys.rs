@@ -35,15 +35,15 @@
 //! | 44 | transactions | transaction u64 | `Transaction` | stays in the parent |
 //! | 45 | intents | directory u64, name, 00; 0u64: the shard | transaction | stays in the parent |
 //! | 46 | parent link | | `ParentLink` | each shard has its own |
-//! | 47 | child shards | group u64 | `ChildShard` | follows the mount point |
+//! | 47 | child shards | group u64 | `ChildShard` | follows the junction |
 //! | 48 | unreconciled | | empty | the child has one |
 //! | 49 | shards to destroy | group u64 | shard time | stays in the parent |
 //! | 4a | splits | revision u64 | the new shard | stays in the parent |
 //! | 4b | pins | inode u64, version u64, pin id | `Pin` | copied |
 //! | 4b | pins of a user | 0u64, uid u32 | their number | copied |
 //! | 4c | former children | hour u64, group u64, hash of the path u64 | `FormerChild` | stays in the parent |
-//! | 4f | mount log | 00, revision u64 | `OwnMount` | stays in the parent |
-//! | 4f | mount log | 01, revision u64, group u64, 01 if mounted or 00 | `ChildMount` | stays in the parent |
+//! | 4f | junction log | 00, revision u64 | `OwnJunction` | stays in the parent |
+//! | 4f | junction log | 01, revision u64, group u64, 01 if attached or 00 | `ChildJunction` | stays in the parent |
 //! | 50 | locks | directory u64, name, 00; no name: all entries | `Lease` | divided |
 //! | 51 | range locks | file id u64, inode u64 | `LockedFile` | divided |
 //! | 52 | lease totals | | `LeaseTotals` | divided |
@@ -81,14 +81,14 @@ pub const TO_DESTROY: u8 = 0x49;
 pub const SPLITS: u8 = 0x4a;
 pub const PINS: u8 = 0x4b;
 pub const FORMER_CHILDREN: u8 = 0x4c;
-pub const MOUNT_LOG: u8 = 0x4f;
+pub const JUNCTION_LOG: u8 = 0x4f;
 pub const LOCKS: u8 = 0x50;
 pub const RANGE_LOCKS: u8 = 0x51;
 pub const LEASE_COUNTS: u8 = 0x52;
 
-/// The prefixes of the two parts of the mount log.
-pub const OWN_MOUNTS: [u8; 2] = [MOUNT_LOG, 0];
-pub const CHILD_MOUNTS: [u8; 2] = [MOUNT_LOG, 1];
+/// The prefixes of the two parts of the junction log.
+pub const OWN_JUNCTIONS: [u8; 2] = [JUNCTION_LOG, 0];
+pub const CHILD_JUNCTIONS: [u8; 2] = [JUNCTION_LOG, 1];
 
 /// Length of a table byte followed by one number.
 const NUMBERED_BYTES: usize = 9;
@@ -210,17 +210,23 @@ pub fn change(revision: Revision) -> Bytes {
     numbered(CHANGES, revision.0)
 }
 
-/// Returns the key of a row of the mount log about the shard itself.
-pub fn own_mount(revision: Revision) -> Bytes {
-    build(MOUNT_LOG, &[&OWN_MOUNTS[1..], &revision.0.to_be_bytes()])
+/// Returns the key of a row of the junction log about the shard itself.
+pub fn own_junction(revision: Revision) -> Bytes {
+    build(
+        JUNCTION_LOG,
+        &[&OWN_JUNCTIONS[1..], &revision.0.to_be_bytes()],
+    )
 }
 
-/// Returns the key of a row of the mount log about a child shard. At one revision, the loss of a
+/// Returns the key of a row of the junction log about a child shard. At one revision, the loss of a
 /// path sorts before the gain of one.
-pub fn child_mount(revision: Revision, shard: GroupId, is_mounted: bool) -> Bytes {
+pub fn child_junction(revision: Revision, shard: GroupId, is_attached: bool) -> Bytes {
     let (revision, shard) = (revision.0.to_be_bytes(), shard.0.to_be_bytes());
-    let last = [u8::from(is_mounted)];
-    build(MOUNT_LOG, &[&CHILD_MOUNTS[1..], &revision, &shard, &last])
+    let last = [u8::from(is_attached)];
+    build(
+        JUNCTION_LOG,
+        &[&CHILD_JUNCTIONS[1..], &revision, &shard, &last],
+    )
 }
 
 /// Returns the key of a transaction record.
@@ -238,7 +244,7 @@ pub fn freeze_intent() -> Bytes {
     numbered(INTENTS, 0)
 }
 
-/// Returns the key of the record that says where the shard is mounted.
+/// Returns the key of the record that says where the shard is attached.
 pub fn parent_link() -> Bytes {
     table(PARENT_LINK)
 }
@@ -281,7 +287,7 @@ pub fn pin_count(user: Uid) -> Bytes {
     build(PINS, &[&0_u64.to_be_bytes(), &user.0.to_be_bytes()])
 }
 
-/// Returns the key which records that a child shard was mounted at `prefix` in some hour.
+/// Returns the key which records that a child shard was attached at `prefix` in some hour.
 pub fn former_child(hour: u64, shard: GroupId, prefix: &str) -> Bytes {
     let hash = xxhash_rust::xxh3::xxh3_64(prefix.as_bytes());
     let numbers = [hour, shard.0, hash].map(u64::to_be_bytes);

@@ -7,7 +7,7 @@
 //! - [`payload`]: the data that those steps carry between shards.
 //! - [`keys`]: the key layout of all tables.
 //! - [`records`], [`txn_record`], [`leases`]: the values in those tables.
-//! - [`history`]: the suffix of a change row, and the rows of the mount log.
+//! - [`history`]: the suffix of a change row, and the rows of the junction log.
 //! - `version`: the supported state machine versions.
 //! - `reject`: rejections, and errors for corrupt records.
 

@@ -142,9 +142,9 @@ pub struct SessionSlots {
     pub former_children: Vec<FormerChild>,
 }
 
-/// A child shard that is mounted somewhere below a directory.
+/// A child shard that is attached somewhere below a directory.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ChildMount {
+pub struct ChildJunction {
     pub shard: GroupId,
     /// The path from that directory down to the shard's root.
     pub steps: Vec<PathStep>,

@@ -89,10 +89,10 @@ pub struct PathStep {
     pub inode: Inode,
 }
 
-/// Where a child shard is mounted. The shard of `/` has no such record.
+/// Where a child shard is attached. The shard of `/` has no such record.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ParentLink {
-    /// The shard that holds the mount point.
+    /// The shard that holds the junction.
     pub parent: GroupId,
     /// The path from `/` down to the shard's own root.
     pub dirs: Vec<PathStep>,
@@ -106,7 +106,7 @@ impl ParentLink {
     }
 }
 
-/// A path at which a child shard was mounted. It may have executed requests for that path.
+/// A path at which a child shard was attached. It may have executed requests for that path.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FormerChild {
     pub shard: GroupId,
@@ -116,10 +116,10 @@ pub struct FormerChild {
     pub until: ShardTime,
 }
 
-/// A shard whose mount point is in this one.
+/// A shard whose junction is in this one.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ChildShard {
-    /// The directory that holds the mount point, and the mount point's name.
+    /// The directory that holds the junction, and the junction's name.
     pub dir: Inode,
     pub name: Name,
     /// The child's root directory.
@@ -145,7 +145,7 @@ pub enum Entry {
         file: FileInfo,
     },
     /// A directory that is the root of another shard.
-    Mount {
+    Junction {
         inode: Inode,
         id: FileId,
         shard: GroupId,
@@ -156,16 +156,16 @@ impl Entry {
     /// Returns the number under which the file or directory is stored.
     pub fn inode(&self) -> Inode {
         match self {
-            Entry::Dir { inode, .. } | Entry::File { inode, .. } | Entry::Mount { inode, .. } => {
-                *inode
-            }
+            Entry::Dir { inode, .. }
+            | Entry::File { inode, .. }
+            | Entry::Junction { inode, .. } => *inode,
         }
     }
 
     /// Returns the identity of the file or directory.
     pub fn id(&self) -> FileId {
         match self {
-            Entry::Dir { id, .. } | Entry::Mount { id, .. } => *id,
+            Entry::Dir { id, .. } | Entry::Junction { id, .. } => *id,
             Entry::File { file, .. } => file.attrs.id,
         }
     }
@@ -189,7 +189,7 @@ impl Entry {
     pub fn file(&self) -> Option<&FileInfo> {
         match self {
             Entry::File { file, .. } => Some(file),
-            Entry::Dir { .. } | Entry::Mount { .. } => None,
+            Entry::Dir { .. } | Entry::Junction { .. } => None,
         }
     }
 }
@@ -471,7 +471,7 @@ pub enum Change {
         last: Revision,
     },
     /// The shard's own path has changed, or it was removed or undeleted.
-    Remounted,
+    Reattached,
     /// The shard was recovered from a lost quorum. The changes after this revision are lost, and
     /// the revisions between it and the row's own are skipped.
     Recovered {

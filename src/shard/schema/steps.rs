@@ -1,8 +1,8 @@
 //! Pure: the commands for splits and merges, and the steps of cross-shard transactions, as they are
 //! sent between shards and stored in their logs.
 
-use crate::schema::cross_shard::{Move, Participant, Remount, Staging};
-use crate::schema::payload::{ChildMount, Piece, SessionSlots};
+use crate::schema::cross_shard::{Move, Participant, Reattachment, Staging};
+use crate::schema::payload::{ChildJunction, Piece, SessionSlots};
 use crate::schema::records::{IdRange, ParentLink};
 use bytes::Bytes;
 use dfs_core::codec;
@@ -35,11 +35,11 @@ pub struct Split {
     pub user: Uid,
     pub path: DfsPath,
     pub new: NewShard,
-    /// The shards mounted below the directory, which are frozen to become the new shard's children.
+    /// The shards attached below the directory, which are frozen to become the new shard's children.
     #[serde(deserialize_with = "codec::at_most::<_, _, PARTICIPANTS_MAX>")]
     pub frozen: Vec<Participant>,
-    /// The [`Remount::digest`] of their remounts.
-    pub remounts: u64,
+    /// The [`Reattachment::digest`] of their reattachments.
+    pub reattachments: u64,
 }
 
 /// The ids that the root group allocated for a new shard.
@@ -119,19 +119,19 @@ pub enum RecoveryStep {
         /// Present if the shard may have lost entries: the ids that replace its unused ones.
         ids: Option<IdRange>,
     },
-    /// Changes the shard's parent link to what its mount point says. `None`: it is removed.
+    /// Changes the shard's parent link to what its junction says. `None`: it is removed.
     Relink {
         from: Option<ParentLink>,
         to: Option<ParentLink>,
     },
-    /// Mounts a shard that has no mount point, and this root directory, in `lost+found`.
+    /// Attaches a shard that has no junction, and this root directory, in `lost+found`.
     Adopt {
         shard: GroupId,
         root: Inode,
         id: FileId,
     },
-    /// Drops the mount point of a child shard, without removing that shard.
-    Unmount(GroupId),
+    /// Drops the junction of a child shard, without removing that shard.
+    Detach(GroupId),
     /// Moves an exported entry that its target may have lost to `lost+found`. Names its hidden row.
     SalvageExport(Bytes),
     /// Aborts a prepared transaction whose commit may be lost, and moves the entries that it would
@@ -187,7 +187,7 @@ pub struct Freeze {
     pub coordinator: GroupId,
     /// The user who makes the change.
     pub user: Uid,
-    pub remount: Remount,
+    pub reattachment: Reattachment,
 }
 
 /// The output of a transaction step.
@@ -207,12 +207,12 @@ pub enum TxnOutput {
         /// first rejection.
         results: Vec<OpResult>,
         /// The child shards that must be frozen for the operations.
-        remounts: Vec<Remount>,
+        reattachments: Vec<Reattachment>,
     },
     /// The shard is frozen. Its child shards must be frozen next.
     Frozen {
         participant: Participant,
-        children: Vec<ChildMount>,
+        children: Vec<ChildJunction>,
     },
     Resolved(Decision),
 }

@@ -19,9 +19,9 @@ pub enum Transaction {
     Committed(Committed),
     /// Coordinator: aborted.
     Aborted { at: ShardTime },
-    /// A child shard whose mount point was exported. This shard keeps reporting it to scans over
+    /// A child shard whose junction was exported. This shard keeps reporting it to scans over
     /// all shards for [`EXPORT_RETENTION_MS`].
-    MountExported { shard: GroupId, at: ShardTime },
+    JunctionExported { shard: GroupId, at: ShardTime },
 }
 
 /// How long a shard retains what it has exported, in shard time. Longer than any scan over all
@@ -35,7 +35,7 @@ impl Transaction {
             Transaction::Prepared(Prepared { coordinator, .. })
             | Transaction::Frozen(Frozen { coordinator, .. }) => Some(*coordinator),
             Transaction::Committed(committed) => Some(committed.participant),
-            Transaction::Aborted { .. } | Transaction::MountExported { .. } => None,
+            Transaction::Aborted { .. } | Transaction::JunctionExported { .. } => None,
         }
     }
 
@@ -72,7 +72,7 @@ pub struct Frozen {
     pub coordinator: GroupId,
     /// The user who makes the change.
     pub user: Uid,
-    /// Where the shard is mounted after a commit. `None`: it is removed.
+    /// Where the shard is attached after a commit. `None`: it is removed.
     pub to: Option<ParentLink>,
     /// The shard was removed before, so a commit undeletes it.
     pub was_removed: bool,

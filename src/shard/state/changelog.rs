@@ -1,6 +1,6 @@
 //! Pure: writes and trims the changelog, which has one row per revision, for watchers.
 
-pub(crate) mod mount_log;
+pub(crate) mod junction_log;
 
 use crate::schema::command::MaintenanceProgress;
 use crate::schema::history::{ChangeDetails, Guard, Moved};
@@ -119,7 +119,7 @@ pub(crate) fn trim(
         header.changes_trimmed = revision;
         dropped += 1;
     }
-    mount_log::trim(batch)?;
+    junction_log::trim(batch)?;
     Ok(MaintenanceProgress {
         dropped,
         more: batch.header().changes_trimmed < upto,

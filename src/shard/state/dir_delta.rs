@@ -46,7 +46,7 @@ impl DirDelta {
         }
     }
 
-    /// Returns what a file or a mount point adds to its directory, without the hash of its entry.
+    /// Returns what a file or a junction adds to its directory, without the hash of its entry.
     pub fn of_leaf(entry: &Entry) -> DirDelta {
         let mut delta = DirDelta::default();
         delta.stats.entries = 1;
@@ -57,7 +57,7 @@ impl DirDelta {
                     (delta.stats.files, delta.stats.bytes) = (1, file.size);
                 }
             }
-            None => delta.stats.mounts = 1,
+            None => delta.stats.junctions = 1,
         }
         delta
     }

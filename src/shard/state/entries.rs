@@ -138,7 +138,7 @@ pub(crate) fn with_new_ctime(
             let hash = batch.set_dir(*inode, Some(record))?;
             batch.apply_delta(*inode, DirDelta::checksum(hash))?;
         }
-        Entry::Mount { .. } => {}
+        Entry::Junction { .. } => {}
     }
     Ok(entry)
 }
@@ -169,7 +169,7 @@ pub(crate) fn invalidate_listing(batch: &mut WriteBatch<'_>, dir: Inode) -> Resu
 pub(crate) fn subtree(batch: &mut WriteBatch<'_>, entry: &Entry) -> Result<DirDelta> {
     Ok(match entry {
         Entry::Dir { inode, .. } => DirDelta::of_dir(batch.dir(*inode)?),
-        Entry::File { .. } | Entry::Mount { .. } => DirDelta::of_leaf(entry),
+        Entry::File { .. } | Entry::Junction { .. } => DirDelta::of_leaf(entry),
     })
 }
 
@@ -182,7 +182,7 @@ pub(crate) fn note_reach(
 ) -> Result<()> {
     let below = match entry {
         Entry::Dir { inode, .. } => batch.dir(*inode)?.reach,
-        Entry::File { .. } | Entry::Mount { .. } => Reach::default(),
+        Entry::File { .. } | Entry::Junction { .. } => Reach::default(),
     };
     batch.raise_reach(dir, below.behind(name))
 }

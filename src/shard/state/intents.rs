@@ -82,44 +82,44 @@ impl KeyspaceRead for WithoutIntents<'_> {
 /// The transaction id in the freeze intent of a removed shard.
 pub(crate) const REMOVED_TXN: TxnId = TxnId(0);
 
-/// Whether a shard is mounted, according to its freeze intent.
-pub(crate) enum MountState {
-    Mounted,
+/// Whether a shard is attached, according to its freeze intent.
+pub(crate) enum AttachState {
+    Attached,
     /// A path change is in progress.
     Frozen,
-    Unmounted,
+    Detached,
 }
 
-fn decode_mount_state(frozen: Option<Bytes>) -> Result<MountState> {
+fn decode_attach_state(frozen: Option<Bytes>) -> Result<AttachState> {
     Ok(match frozen.map(|txn| decode::<TxnId>(&txn)).transpose()? {
-        None => MountState::Mounted,
-        Some(REMOVED_TXN) => MountState::Unmounted,
-        Some(_) => MountState::Frozen,
+        None => AttachState::Attached,
+        Some(REMOVED_TXN) => AttachState::Detached,
+        Some(_) => AttachState::Frozen,
     })
 }
 
-/// Reads the shard's mount state from its freeze intent.
-pub(crate) fn mount_state(batch: &WriteBatch<'_>) -> Result<MountState> {
+/// Reads the shard's attach state from its freeze intent.
+pub(crate) fn attach_state(batch: &WriteBatch<'_>) -> Result<AttachState> {
     match batch.has_intents() {
-        true => decode_mount_state(batch.get(&keys::freeze_intent())?),
-        false => Ok(MountState::Mounted),
+        true => decode_attach_state(batch.get(&keys::freeze_intent())?),
+        false => Ok(AttachState::Attached),
     }
 }
 
 /// Rejects any operation while the shard is frozen.
 pub(crate) fn ensure_not_frozen(batch: &WriteBatch<'_>) -> StepResult<()> {
-    match mount_state(batch)? {
-        MountState::Frozen => reject(Reason::ShardFrozen),
-        MountState::Mounted | MountState::Unmounted => Ok(()),
+    match attach_state(batch)? {
+        AttachState::Frozen => reject(Reason::ShardFrozen),
+        AttachState::Attached | AttachState::Detached => Ok(()),
     }
 }
 
 /// Rejects any operation while the shard is frozen or removed.
-pub(crate) fn ensure_mounted(batch: &WriteBatch<'_>) -> StepResult<()> {
+pub(crate) fn ensure_attached(batch: &WriteBatch<'_>) -> StepResult<()> {
     ensure_not_frozen(batch)?;
-    match mount_state(batch)? {
-        MountState::Unmounted => reject(Reason::WrongShard),
-        MountState::Mounted | MountState::Frozen => Ok(()),
+    match attach_state(batch)? {
+        AttachState::Detached => reject(Reason::WrongShard),
+        AttachState::Attached | AttachState::Frozen => Ok(()),
     }
 }
 
@@ -128,10 +128,10 @@ pub(crate) fn ensure_mounted(batch: &WriteBatch<'_>) -> StepResult<()> {
 /// # Errors
 /// `busy` while the shard is frozen; `corrupt` for a corrupt record.
 pub(crate) fn has_path(view: &dyn KeyspaceRead) -> Result<bool> {
-    match decode_mount_state(view.get(&keys::freeze_intent())?)? {
-        MountState::Mounted => Ok(true),
-        MountState::Frozen => Err(Reason::ShardFrozen.into()),
-        MountState::Unmounted => Ok(false),
+    match decode_attach_state(view.get(&keys::freeze_intent())?)? {
+        AttachState::Attached => Ok(true),
+        AttachState::Frozen => Err(Reason::ShardFrozen.into()),
+        AttachState::Detached => Ok(false),
     }
 }
 

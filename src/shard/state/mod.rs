@@ -13,7 +13,7 @@
 //! - `leases`: the tables of locks and advisory locks.
 //! - `evicted`: session slots that were dropped early.
 //! - [`intents`], [`transactions`]: the locks and records of cross-shard transactions.
-//! - [`mounts`]: the shard's ancestor path and its child shards.
+//! - [`junctions`]: the shard's ancestor path and its child shards.
 //! - [`subtree`]: iterates over all records of a subtree.
 
 pub(crate) mod attrs;
@@ -26,8 +26,8 @@ pub(crate) mod draft;
 pub(crate) mod entries;
 pub(crate) mod evicted;
 pub mod intents;
+pub mod junctions;
 pub(crate) mod leases;
-pub mod mounts;
 pub(crate) mod pages;
 pub mod permission;
 pub(crate) mod precondition;

@@ -190,7 +190,7 @@ pub(crate) fn walk_to_parent(
         let location = EntryLocation::new(dir, name);
         let inode = match find(batch, location.parent, &location.name)?.map(|found| found.entry) {
             Some(Entry::Dir { inode, .. }) => inode,
-            Some(Entry::Mount { .. }) => return reject(Reason::WrongShard),
+            Some(Entry::Junction { .. }) => return reject(Reason::WrongShard),
             Some(Entry::File { file, .. }) => {
                 let kind = file.kind();
                 return reject(Reason::AncestorNotDir { depth, kind });

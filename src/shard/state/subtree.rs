@@ -1,4 +1,4 @@
-//! Pure: defines which records belong to a subtree, from a directory down to the mount points.
+//! Pure: defines which records belong to a subtree, from a directory down to the junctions.
 //! Several shards of one node may share a keyspace, so no key range holds exactly one shard's
 //! records.
 //!
@@ -159,7 +159,7 @@ impl SubtreeIter {
                     current: Box::new(file),
                 });
             }
-            Entry::Mount { .. } => {}
+            Entry::Junction { .. } => {}
         }
     }
 

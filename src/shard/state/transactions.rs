@@ -126,11 +126,11 @@ pub fn shards_in_transit(view: &dyn KeyspaceRead) -> Result<Vec<GroupId>> {
     let mut shards = Vec::new();
     for (_, row) in transactions(view)? {
         match row {
-            Transaction::MountExported { shard, .. } => shards.push(shard),
+            Transaction::JunctionExported { shard, .. } => shards.push(shard),
             Transaction::Prepared(prepared) => {
                 let halves = prepared.ops.iter().filter_map(|(_, half)| half.as_ref());
                 shards.extend(halves.filter_map(|half| match half.incoming? {
-                    Incoming::Mount { shard, .. } => Some(shard),
+                    Incoming::Junction { shard, .. } => Some(shard),
                     Incoming::Staged(_) => None,
                 }));
             }

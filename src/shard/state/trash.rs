@@ -6,7 +6,7 @@ use crate::schema::records::{Deleted, Entry, decode, encode};
 use crate::state::dir_delta::DirDelta;
 use crate::state::resolve::EntryLocation;
 use crate::state::write_batch::WriteBatch;
-use crate::state::{checksum, entries, mounts};
+use crate::state::{checksum, entries, junctions};
 use bytes::Bytes;
 use dfs_core::error::Result;
 use dfs_core::types::{Inode, Name, Uid};
@@ -31,17 +31,17 @@ pub(crate) fn keep_ms(
     let mut shards = Vec::new();
     match *entry {
         Entry::File { .. } => {}
-        Entry::Mount { shard, .. } => shards.push(shard),
+        Entry::Junction { shard, .. } => shards.push(shard),
         Entry::Dir { inode, .. } => {
             let due = batch.dir(inode)?.subtree_fields().trash_due;
             keep_ms = keep_ms.max(due.since(batch.header().time));
-            if !batch.remount_log.child_trash.0.is_empty() {
-                let children = mounts::children_under(batch, inode)?;
+            if !batch.reattachment_log.child_trash.0.is_empty() {
+                let children = junctions::children_under(batch, inode)?;
                 shards.extend(children.iter().map(|child| child.shard));
             }
         }
     }
-    let known = &batch.remount_log.child_trash.0;
+    let known = &batch.reattachment_log.child_trash.0;
     let in_shards = shards.iter().filter_map(|shard| known.get(shard).copied());
     Ok(in_shards.fold(keep_ms, u64::max))
 }

@@ -308,7 +308,7 @@ fn wrong_stats_and_checksums_are_reported_at_any_depth() {
     let fields: [fn(&mut DirRecord) -> &mut u64; 10] = [
         |dir| &mut dir.stats.entries,
         |dir| &mut dir.stats.bytes,
-        |dir| &mut dir.stats.mounts,
+        |dir| &mut dir.stats.junctions,
         |dir| &mut dir.stats.files,
         |dir| &mut dir.stats.dirs,
         |dir| &mut dir.stats.owner_sum,

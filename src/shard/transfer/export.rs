@@ -49,7 +49,7 @@ pub(crate) struct TreeLimits {
 /// Exports the piece at `cursor` of the tree whose top is `entry`. Also returns the cursor of the
 /// following piece, if there is one.
 ///
-/// Rejects a tree that exceeds the limits, or has uploads or mount points.
+/// Rejects a tree that exceeds the limits, or has uploads or junctions.
 pub(crate) fn piece(
     view: &dyn KeyspaceRead,
     (name, entry): (Name, &Entry),
@@ -58,7 +58,7 @@ pub(crate) fn piece(
 ) -> StepResult<(Piece, Option<Cursor>)> {
     if let Entry::Dir { inode, .. } = entry {
         let stats = read::dir_record(view, *inode)?.stats;
-        if stats.mounts > 0 {
+        if stats.junctions > 0 {
             return reject(Reason::HasChildShards);
         } else if stats.uploads > 0 {
             return reject(Reason::HasUploads);
@@ -198,7 +198,7 @@ impl Exporter<'_> {
             return reject(Reason::TooLargeToMerge { max });
         }
         match entry {
-            Entry::Mount { .. } => return reject(Reason::HasChildShards),
+            Entry::Junction { .. } => return reject(Reason::HasChildShards),
             Entry::Dir { inode, .. } => self.dir(link, *inode)?,
             Entry::File {
                 inode,

@@ -11,7 +11,7 @@ use crate::schema::records::{Deleted, Entry, OldVersion, Page, decode, encode};
 use crate::schema::reject::{StepResult, reject};
 use crate::schema::steps::{Stage, TxnOutput};
 use crate::state::dir_delta::DirDelta;
-use crate::state::intents::ensure_mounted;
+use crate::state::intents::ensure_attached;
 use crate::state::leases::{self, ranges};
 use crate::state::write_batch::WriteBatch;
 use crate::state::{blobs, checksum, entries, pages, resolve, versions};
@@ -27,7 +27,7 @@ const NUMBER_MAX: u64 = u64::MAX / 2;
 
 /// Applies `TxnStep::Stage`.
 pub(crate) fn stage(batch: &mut WriteBatch<'_>, request: &Stage) -> StepResult<TxnOutput> {
-    ensure_mounted(batch)?;
+    ensure_attached(batch)?;
     let staging = match request.staging {
         Some(staging) => staging,
         None => staging::create(batch)?,

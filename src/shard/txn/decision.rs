@@ -7,7 +7,7 @@ use crate::schema::reject::StepResult;
 use crate::schema::steps::{Decision, TxnOutput, TxnStep};
 use crate::schema::txn_record::{EXPORT_RETENTION_MS, Transaction};
 use crate::sessions;
-use crate::state::intents::ensure_mounted;
+use crate::state::intents::ensure_attached;
 use crate::state::transactions::find_transaction;
 use crate::state::write_batch::WriteBatch;
 use crate::transfer::{import, staging};
@@ -37,7 +37,7 @@ fn dispatch(batch: &mut WriteBatch<'_>, step: &TxnStep, wall: Timestamp) -> Step
         TxnStep::Resolve(txn) => return Ok(TxnOutput::Resolved(resolve(batch, *txn)?)),
         TxnStep::Discard(staged) => staging::discard(batch, *staged)?,
         TxnStep::AdoptSlots(slots) => {
-            ensure_mounted(batch)?;
+            ensure_attached(batch)?;
             sessions::merge_session_slots(batch, slots)?;
         }
         TxnStep::Finish { txn, decision } => finish(batch, *txn, *decision, wall)?,
@@ -97,7 +97,7 @@ fn forget(batch: &mut WriteBatch<'_>, txn: TxnId) -> Result<()> {
 pub fn is_expired(row: &Transaction, now: ShardTime) -> bool {
     match row {
         Transaction::Aborted { at } => now.since(*at) > 2 * CHUNK_PIN_MS,
-        Transaction::MountExported { at, .. } => now.since(*at) > EXPORT_RETENTION_MS,
+        Transaction::JunctionExported { at, .. } => now.since(*at) > EXPORT_RETENTION_MS,
         Transaction::Prepared(_) | Transaction::Frozen(_) | Transaction::Committed(_) => false,
     }
 }

@@ -6,32 +6,32 @@
 //!
 //! 1. Requests name paths, and a shard rejects paths outside its own. So the old path stops working
 //!    at the commit on every route, and the new one is not visible earlier.
-//! 2. A shard is frozen for one change at a time, and only if it is mounted where the coordinator
+//! 2. A shard is frozen for one change at a time, and only if it is attached where the coordinator
 //!    expects. While it is frozen, neither its contents nor its link change, so the links of its
 //!    own children, which are frozen next, can be computed from them.
-//! 3. A shard with prepared operations is not frozen, so it cannot end up mounted below itself. A
+//! 3. A shard with prepared operations is not frozen, so it cannot end up attached below itself. A
 //!    shard is not removed while a participant may still ask it for a decision.
 //! 4. A shard in which a lock is held keeps its path.
 //!
 //! # Removed shards
 //! A shard that was removed with an ancestor directory has no path and serves no requests until it
-//! is undeleted. When the deletion is purged, its mount point becomes a row in the table of shards
+//! is undeleted. When the deletion is purged, its junction becomes a row in the table of shards
 //! to destroy. The leader of the shard with that row then has the root group destroy it.
 
 use crate::ops::path_limits::ensure_dir_fits;
-use crate::schema::cross_shard::{Participant, Remount};
-use crate::schema::history::OwnMount;
+use crate::schema::cross_shard::{Participant, Reattachment};
+use crate::schema::history::OwnJunction;
 use crate::schema::keys;
 use crate::schema::records::{Change, DirRecord, ParentLink, encode};
 use crate::schema::reject::{StepResult, reject};
 use crate::schema::steps::{Freeze, Principal, TxnOutput};
 use crate::schema::txn_record::{Frozen, Transaction};
 use crate::state::caller::Caller;
-use crate::state::changelog::{self, mount_log};
+use crate::state::changelog::{self, junction_log};
 use crate::state::dir_delta::DirDelta;
-use crate::state::intents::{MountState, REMOVED_TXN, ensure_no_intent_below, mount_state};
+use crate::state::intents::{AttachState, REMOVED_TXN, attach_state, ensure_no_intent_below};
+use crate::state::junctions::{add_former_child, attached_children, children_under};
 use crate::state::leases::locks;
-use crate::state::mounts::{add_former_child, children_under, mounted_children};
 use crate::state::transactions::commits;
 use crate::state::write_batch::WriteBatch;
 use dfs_core::error::{Reason, Result};
@@ -43,30 +43,30 @@ pub(super) fn freeze(
     request: &Freeze,
     is_merge: bool,
 ) -> StepResult<TxnOutput> {
-    let remount = &request.remount;
-    let link = match mount_state(batch)? {
-        MountState::Frozen => return reject(Reason::ShardFrozen),
-        MountState::Mounted => batch.parent_link()?,
-        MountState::Unmounted => None,
+    let reattachment = &request.reattachment;
+    let link = match attach_state(batch)? {
+        AttachState::Frozen => return reject(Reason::ShardFrozen),
+        AttachState::Attached => batch.parent_link()?,
+        AttachState::Detached => None,
     };
-    if link.as_ref().map(place) != remount.from.as_ref().map(place) {
+    if link.as_ref().map(place) != reattachment.from.as_ref().map(place) {
         return reject(Reason::PreparationOutdated);
     }
     let root = batch.header().root;
-    let paths = [&link, &remount.to].map(|link| link.as_ref().map(ParentLink::prefix));
+    let paths = [&link, &reattachment.to].map(|link| link.as_ref().map(ParentLink::prefix));
     if link.is_some() && paths[0] != paths[1] && !is_merge {
         locks::ensure_none_below(batch, root)?;
     }
     let entries = batch.dir(root)?.stats.entries;
-    if remount.require_empty && entries > 0 {
+    if reattachment.require_empty && entries > 0 {
         return reject(Reason::NotEmpty { entries });
     }
     ensure_no_intent_below(batch, root)?;
-    if remount.to.is_none() && !commits(batch)?.is_empty() {
+    if reattachment.to.is_none() && !commits(batch)?.is_empty() {
         return reject(Reason::TxnInDoubt);
     }
     // A removed shard still has its last link.
-    if let (Some(from), Some(to)) = (batch.parent_link()?, &remount.to) {
+    if let (Some(from), Some(to)) = (batch.parent_link()?, &reattachment.to) {
         ensure_dir_fits(batch, root, &from.prefix(), &to.prefix())?;
     }
     let children = children_under(batch, root)?;
@@ -75,7 +75,7 @@ pub(super) fn freeze(
     let frozen = Transaction::Frozen(Frozen {
         coordinator: request.coordinator,
         user: request.user,
-        to: remount.to.clone(),
+        to: reattachment.to.clone(),
         was_removed: link.is_none(),
     });
     batch.put(keys::transaction(txn), encode(&frozen));
@@ -108,11 +108,11 @@ pub(super) fn finish(
         true => batch.put_intent(keys::freeze_intent(), encode(&REMOVED_TXN)),
         false => batch.delete(keys::freeze_intent()),
     }
-    batch.set_remounted();
+    batch.set_reattached();
     let Some(txn) = commit_id else {
         return Ok(());
     };
-    for child in mounted_children(batch)? {
+    for child in attached_children(batch)? {
         add_former_child(batch, &child)?;
     }
     let root = batch.header().root;
@@ -122,20 +122,20 @@ pub(super) fn finish(
         ..Principal::default()
     };
     let caller = Caller::new(&user, wall).in_txn(txn);
-    changelog::record_root(batch, &caller, record.attrs.id, Change::Remounted)?;
+    changelog::record_root(batch, &caller, record.attrs.id, Change::Reattached)?;
     let from = batch.parent_link()?.filter(|_| !frozen.was_removed);
     if from.as_ref().map(ParentLink::prefix) != frozen.to.as_ref().map(ParentLink::prefix) {
         let from = from.as_ref().map(place);
-        let moved = OwnMount::Moved {
+        let moved = OwnJunction::Moved {
             txn,
             from,
             is_removed,
         };
-        mount_log::record_own(batch, &moved);
+        junction_log::record_own(batch, &moved);
     }
     if let Some(to) = frozen.to {
         let name = to.dirs.last().map(|step| step.name.clone());
-        let remount = Remount {
+        let reattachment = Reattachment {
             shard: batch.header().group,
             from,
             to: Some(to.clone()),
@@ -143,7 +143,7 @@ pub(super) fn finish(
         };
         // As in `entries::keep_renamed`.
         let origin = match record.origin {
-            DirOrigin::Implicit if remount.unlinks_root() => DirOrigin::Plain,
+            DirOrigin::Implicit if reattachment.unlinks_root() => DirOrigin::Plain,
             origin => origin,
         };
         let mut record = DirRecord {
@@ -153,7 +153,7 @@ pub(super) fn finish(
         };
         // As in `entries::with_new_ctime`. The shard cannot tell whether its root was undeleted or
         // an ancestor, and a needless ctime is the harmless error.
-        if batch.header().has_isolation() && (frozen.was_removed || remount.unlinks_root()) {
+        if batch.header().has_isolation() && (frozen.was_removed || reattachment.unlinks_root()) {
             record.attrs.ctime = wall;
         }
         let hash = batch.set_dir(root, Some(record))?;

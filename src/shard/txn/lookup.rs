@@ -1,7 +1,7 @@
 //! Pure: finds the replies to earlier requests, wherever the shards that executed them are by now.
 //!
 //! A lookup starts at the first shard. Each shard returns its own replies, and the shards that are
-//! or were its children on the way to a path. Those are asked next, whether mounted or removed.
+//! or were its children on the way to a path. Those are asked next, whether attached or removed.
 //!
 //! 1. Before a child shard loses its path, its parent records that path as a [`FormerChild`] for
 //!    the session horizon. So the chain of shards that led to a path at any time within the horizon
@@ -16,7 +16,7 @@ use crate::schema::payload::SessionSlots;
 use crate::schema::records::{FormerChild, decode};
 use crate::schema::reject::corrupt_record;
 use crate::state::write_batch::WriteBatch;
-use crate::state::{evicted, mounts};
+use crate::state::{evicted, junctions};
 use bytes::Bytes;
 use dfs_core::error::{Error, Result};
 use dfs_core::limits::{MOVED_BYTES_MAX, MOVED_NAMES_MAX, SESSION_HORIZON_MS};
@@ -63,7 +63,7 @@ pub(super) fn look_up(
         }
         recollections.push(known);
     }
-    let mut children = mounts::mounted_children(batch)?;
+    let mut children = junctions::attached_children(batch)?;
     let table = keys::table(keys::FORMER_CHILDREN);
     for (_, row) in batch.collect(&table, &table, usize::MAX)? {
         let former: FormerChild = decode(&row)?;

@@ -9,7 +9,7 @@
 //!    rejects that because of its locks, `TxnStep::FreezeForMerge`.
 //! 2. `TxnStep::Stage` to the parent, once per piece of the child's tree, and then
 //!    `TxnStep::AdoptSlots` for its session slots.
-//! 3. `Command::Merge`: the staged tree replaces the mount point. This entry is the commit point.
+//! 3. `Command::Merge`: the staged tree replaces the junction. This entry is the commit point.
 //! 4. `TxnStep::Finish` to the child. It no longer has a path and is destroyed like any removed
 //!    shard. Until then it serves the readers that have resolved a file in it.
 //!
@@ -22,8 +22,8 @@
 
 use crate::ops::rename::resolve_source;
 use crate::read;
-use crate::schema::cross_shard::Remount;
-use crate::schema::history::MountChange;
+use crate::schema::cross_shard::Reattachment;
+use crate::schema::history::JunctionChange;
 use crate::schema::keys;
 use crate::schema::payload::{Piece, SessionSlots};
 use crate::schema::records::{Change, Entry, SessionSlotRow, decode, encode};
@@ -31,12 +31,12 @@ use crate::schema::reject::{StepResult, reject};
 use crate::schema::steps::{Merge, Principal};
 use crate::sessions::merge_replies;
 use crate::state::caller::Caller;
-use crate::state::changelog::mount_log;
-use crate::state::intents::ensure_mounted;
+use crate::state::changelog::junction_log;
+use crate::state::intents::ensure_attached;
 use crate::state::leases::ranges;
 use crate::state::resolve::{EntryLocation, StoredEntry};
 use crate::state::write_batch::WriteBatch;
-use crate::state::{changelog, entries, evicted, mounts, transactions};
+use crate::state::{changelog, entries, evicted, junctions, transactions};
 use crate::transfer::export::{self, Cursor, TreeLimits};
 use crate::transfer::staging;
 use dfs_core::error::{Reason, Result};
@@ -44,20 +44,20 @@ use dfs_core::types::{DfsPath, GroupId, TxnId};
 use dfs_proto::{Effect, OpOutput};
 use dfs_store::KeyspaceRead;
 
-/// Returns the remount for which the child shard at `path` must be frozen.
+/// Returns the reattachment for which the child shard at `path` must be frozen.
 ///
 /// # Errors
 /// The reason why the parent's state does not allow the merge; `busy` while the child is not yet
 /// reconciled.
-pub fn plan(view: &dyn KeyspaceRead, path: &DfsPath) -> Result<Remount> {
+pub fn plan(view: &dyn KeyspaceRead, path: &DfsPath) -> Result<Reattachment> {
     let planned = WriteBatch::new(view)?.attempt(|batch| {
-        let (.., shard) = resolve_mount(batch, path)?;
-        if !mounts::is_child_reconciled(view, shard)? {
+        let (.., shard) = resolve_junction(batch, path)?;
+        if !junctions::is_child_reconciled(view, shard)? {
             return reject(Reason::Unreconciled);
         }
-        Ok(Remount {
+        Ok(Reattachment {
             shard,
-            from: mounts::link_of(batch, shard)?,
+            from: junctions::link_of(batch, shard)?,
             to: None,
             require_empty: false,
         })
@@ -65,14 +65,14 @@ pub fn plan(view: &dyn KeyspaceRead, path: &DfsPath) -> Result<Remount> {
     planned.map_err(|rejection| rejection.reason.at(path))
 }
 
-fn resolve_mount(
+fn resolve_junction(
     batch: &mut WriteBatch<'_>,
     path: &DfsPath,
 ) -> StepResult<(EntryLocation, StoredEntry, GroupId)> {
-    ensure_mounted(batch)?;
+    ensure_attached(batch)?;
     let (location, found) = resolve_source(batch, path)?;
     match found.entry {
-        Entry::Mount { shard, .. } => Ok((location, found, shard)),
+        Entry::Junction { shard, .. } => Ok((location, found, shard)),
         Entry::Dir { .. } | Entry::File { .. } => reject(Reason::NotShardRoot),
     }
 }
@@ -140,14 +140,14 @@ pub fn new_slots(view: &dyn KeyspaceRead, child: SessionSlots) -> Result<Session
     Ok(SessionSlots { slots, ..child })
 }
 
-/// Applies `Command::Merge`: the staged tree replaces the mount point.
+/// Applies `Command::Merge`: the staged tree replaces the junction.
 pub(crate) fn merge(batch: &mut WriteBatch<'_>, request: &Merge) -> StepResult<OpOutput> {
-    let (location, found, shard) = resolve_mount(batch, &request.path)?;
+    let (location, found, shard) = resolve_junction(batch, &request.path)?;
     let merged = staging::take(batch, request.staging)?;
     if shard != request.child.shard || merged.id() != found.entry.id() {
         return reject(Reason::PreparationOutdated);
     }
-    mounts::before_change(batch, &found.entry)?;
+    junctions::before_change(batch, &found.entry)?;
     transactions::commit(batch, &[request.child], None)?;
     let user = Principal {
         uid: request.user,
@@ -158,7 +158,7 @@ pub(crate) fn merge(batch: &mut WriteBatch<'_>, request: &Merge) -> StepResult<O
     let change = Change::Merged { shard, last };
     let stamp = changelog::record(batch, &caller, merged.id(), &location, change);
     let path = request.path.as_str();
-    mount_log::record_child(batch, stamp.revision, shard, path, MountChange::Merged)?;
+    junction_log::record_child(batch, stamp.revision, shard, path, JunctionChange::Merged)?;
     entries::set(batch, stamp, &location, Some(&found), Some(&merged))?;
     batch.put(keys::to_destroy(shard), encode(&batch.header().time));
     Ok(merged.output(Effect::Changed))

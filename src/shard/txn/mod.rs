@@ -5,7 +5,7 @@
 //! for the entire request:
 //!
 //! 1. For each rename between shards, it copies the entry to the other shard, where the copy is
-//!    hidden ([`transfer`](crate::transfer)). Of a mount point, nothing need be copied.
+//!    hidden ([`transfer`](crate::transfer)). Of a junction, nothing need be copied.
 //! 2. `TxnStep::Prepare` to each shard that has an operation, or one half of a rename. That
 //!    participant makes a trial run and puts an **intent** on each name (`prepare`).
 //! 3. `TxnStep::Freeze` to each shard whose parent link changes (`freeze`). The trial runs of the
@@ -25,7 +25,7 @@
 //!    they were prepared for, nothing is executed and the leader starts again.
 //! 4. The source of a rename retains the entry for `EXPORT_RETENTION_MS`, and the target has its
 //!    copy before the commit. So a scan that queries the two shards one after the other finds its
-//!    chunk references in at least one. The same holds for a mount point and its shard.
+//!    chunk references in at least one. The same holds for a junction and its shard.
 //!
 //! [`split`] and [`merge`] create and remove shard boundaries, and [`query`] serves the reads of a
 //! coordinator. [`lookup`] finds the replies to earlier requests, wherever their shards are by now.

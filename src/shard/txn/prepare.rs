@@ -30,9 +30,9 @@ use crate::schema::reject::{OpError, StepResult, corrupt_record, reject};
 use crate::schema::steps::{Prepare, TxnOutput};
 use crate::schema::txn_record::{Prepared, Transaction};
 use crate::state::caller::Caller;
-use crate::state::changelog::mount_log;
-use crate::state::intents::{ensure_mounted, ensure_no_intent, ensure_no_intent_below};
-use crate::state::mounts;
+use crate::state::changelog::junction_log;
+use crate::state::intents::{ensure_attached, ensure_no_intent, ensure_no_intent_below};
+use crate::state::junctions;
 use crate::state::write_batch::WriteBatch;
 use crate::state::{entries, resolve};
 use crate::transfer::staging::{self, STAGING_TTL_MS};
@@ -59,7 +59,7 @@ pub(super) fn prepare(
     if request.ops.iter().any(|(op, _)| op.is_on_object()) {
         return reject(Reason::Invalid(Invalid::ObjectInBatch));
     }
-    ensure_mounted(batch)?;
+    ensure_attached(batch)?;
     let txn = TxnId(batch.next_id()?);
     let (ids, next_ids) = (batch.header().ids, batch.header().next_ids);
     let caller = Caller {
@@ -99,7 +99,7 @@ pub(super) fn prepare(
     Ok(TxnOutput::Prepared {
         participant,
         results: trial.results,
-        remounts: trial.remounts,
+        reattachments: trial.reattachments,
     })
 }
 
@@ -128,7 +128,7 @@ fn lock(batch: &mut WriteBatch<'_>, txn: TxnId, prepared: &mut Prepared) -> Step
                 // The checked lock must not pass to another holder before the decision.
                 None if matches!(op, Op::Lease(_)) => prepared.locks_root = true,
                 // Any other root must keep its path, even if the operation only looks at it.
-                None if path.is_root() && trial::remounted_paths(op).is_empty() => {}
+                None if path.is_root() && trial::reattached_paths(op).is_empty() => {}
                 None => prepared.locks_root = true,
             }
         }
@@ -188,7 +188,7 @@ pub(super) fn staged_trees(prepared: &Prepared) -> impl Iterator<Item = Staging>
     let halves = prepared.ops.iter().filter_map(|(_, half)| half.as_ref());
     halves.filter_map(|half| match half.incoming? {
         Incoming::Staged(staged) => Some(staged),
-        Incoming::Mount { .. } => None,
+        Incoming::Junction { .. } => None,
     })
 }
 
@@ -221,7 +221,7 @@ pub(super) fn finish(
 
 fn replay(batch: &mut WriteBatch<'_>, prepared: &Prepared, id: TxnId) -> Result<()> {
     let caller = Caller::new(&prepared.user, prepared.wall).in_txn(id);
-    batch.remount_log = Default::default();
+    batch.reattachment_log = Default::default();
     let before = batch.header().revision;
     for (op, half) in &prepared.ops {
         let result = match half {
@@ -233,6 +233,6 @@ fn replay(batch: &mut WriteBatch<'_>, prepared: &Prepared, id: TxnId) -> Result<
             return Err(corrupt_record(why));
         }
     }
-    let remounts = mounts::remounts(batch)?;
-    mount_log::record_remounts(batch, before, &remounts)
+    let reattachments = junctions::reattachments(batch)?;
+    junction_log::record_reattachments(batch, before, &reattachments)
 }

@@ -4,16 +4,16 @@ use crate::ops::access;
 use crate::ops::move_across::fingerprint;
 use crate::ops::rename::{authorize_source, find_source, resolve_source, validate_target};
 use crate::read::{self, Probe, Probed, Trace, Traced};
-use crate::schema::cross_shard::{Incoming, Remount};
+use crate::schema::cross_shard::{Incoming, Reattachment};
 use crate::schema::payload::{Piece, SessionSlots};
 use crate::schema::records::Entry;
 use crate::schema::reject::{OpError, StepResult, reject};
 use crate::schema::steps::Principal;
 use crate::state::caller::Caller;
 use crate::state::evicted;
-use crate::state::intents::{ensure_mounted, ensure_no_intent_below};
+use crate::state::intents::{ensure_attached, ensure_no_intent_below};
+use crate::state::junctions::is_child_reconciled;
 use crate::state::leases::{locks, ranges};
-use crate::state::mounts::is_child_reconciled;
 use crate::state::write_batch::WriteBatch;
 use crate::transfer::export::{self, Cursor, TreeLimits};
 use crate::txn::lookup::{self, Found, Lookup};
@@ -73,10 +73,10 @@ pub enum Query {
         to: DfsPath,
         replace: Replacement,
     },
-    /// Whether a user may rename or remove the root of a shard that is frozen for this remount.
-    MayRemount {
+    /// Whether a user may rename or remove the root of a shard that is frozen for this reattachment.
+    MayReattach {
         user: Principal,
-        remount: Box<Remount>,
+        reattachment: Box<Reattachment>,
         is_purge: bool,
     },
     /// The origin and the totals of the shard's root, also while it is frozen.
@@ -141,8 +141,8 @@ pub struct Export {
 pub enum Exported {
     /// It is copied. This is one piece, with the cursor of the next one.
     Piece(Piece, Option<Cursor>),
-    /// It is a mount point, so there is nothing to copy.
-    Mount(Incoming),
+    /// It is a junction, so there is nothing to copy.
+    Junction(Incoming),
     /// It is a directory that must become a shard first: it is large, or has uploads, advisory
     /// locks or shards below it.
     OnlyAsShard,
@@ -166,7 +166,7 @@ pub fn respond(
         Query::Accepts { kind, to, replace } => {
             let user = Principal::default();
             let caller = Caller::new(&user, Timestamp::default());
-            ensure_mounted(batch)?;
+            ensure_attached(batch)?;
             validate_target(batch, &caller, kind, &to, replace).map(|_| Response::Accepts)
         }
         Query::AcceptsFrom {
@@ -176,7 +176,7 @@ pub fn respond(
             replace,
         } => {
             let caller = Caller::new(&user, Timestamp::default()).checked();
-            ensure_mounted(batch)?;
+            ensure_attached(batch)?;
             validate_target(batch, &caller, kind, &to, replace).map(|_| Response::Accepts)
         }
         Query::MayMove { user, from } => may_move(batch, &user, &from).map(|()| Response::Accepts),
@@ -188,11 +188,13 @@ pub fn respond(
             paths.retain(|path| may_move(batch, &user, path).is_ok());
             Ok(Response::WriteBarrier { id, paths })
         }
-        Query::MayRemount {
+        Query::MayReattach {
             user,
-            remount,
+            reattachment,
             is_purge,
-        } => access::remount(batch, &user, &remount, is_purge).map(|()| Response::Accepts),
+        } => {
+            access::reattachment(batch, &user, &reattachment, is_purge).map(|()| Response::Accepts)
+        }
         Query::MergeTree {
             txn,
             cursor,
@@ -235,7 +237,7 @@ pub fn respond(
 
 fn may_move(batch: &mut WriteBatch<'_>, user: &Principal, from: &DfsPath) -> StepResult<()> {
     let caller = Caller::new(user, Timestamp::default()).checked();
-    ensure_mounted(batch)?;
+    ensure_attached(batch)?;
     let (location, found) = find_source(batch, &caller, from)?;
     authorize_source(batch, &caller, (&location, &found.entry), true)
 }
@@ -247,7 +249,7 @@ fn export(
     resume: Option<(u64, Cursor)>,
     piece_bytes: usize,
 ) -> StepResult<Export> {
-    ensure_mounted(batch)?;
+    ensure_attached(batch)?;
     let (location, found) = resolve_source(batch, path)?;
     let fingerprint = fingerprint(batch, &location, &found)?;
     let (expected, cursor) = resume.unwrap_or((fingerprint, Cursor::default()));
@@ -255,10 +257,12 @@ fn export(
         return reject(Reason::PreparationOutdated);
     }
     let content = match found.entry {
-        Entry::Mount { shard, .. } if !is_child_reconciled(batch, shard)? => {
+        Entry::Junction { shard, .. } if !is_child_reconciled(batch, shard)? => {
             return reject(Reason::Unreconciled);
         }
-        Entry::Mount { inode, id, shard } => Exported::Mount(Incoming::Mount { inode, id, shard }),
+        Entry::Junction { inode, id, shard } => {
+            Exported::Junction(Incoming::Junction { inode, id, shard })
+        }
         Entry::File { .. } | Entry::Dir { .. } => {
             ensure_no_intent_below(batch, found.entry.inode())?;
             let mut must_stay = false;

@@ -7,7 +7,7 @@
 //! 3. Every lease ends, because its release may be lost and its path may change.
 
 use crate::bootstrap::first_records;
-use crate::schema::history::OwnMount;
+use crate::schema::history::OwnJunction;
 use crate::schema::keys;
 use crate::schema::records::{
     Change, ChildShard, Deleted, DirRecord, Entry, Header, IdRange, ParentLink, decode, encode,
@@ -16,17 +16,17 @@ use crate::schema::reject::{StepResult, reject};
 use crate::schema::steps::{Principal, RecoveryStep};
 use crate::schema::txn_record::{Frozen, Transaction};
 use crate::state::caller::Caller;
-use crate::state::changelog::mount_log;
+use crate::state::changelog::junction_log;
 use crate::state::dir_delta::DirDelta;
 use crate::state::intents::{
-    MountState, REMOVED_TXN, ensure_no_intent, ensure_no_intent_below, ensure_not_frozen,
-    mount_state,
+    AttachState, REMOVED_TXN, attach_state, ensure_no_intent, ensure_no_intent_below,
+    ensure_not_frozen,
 };
 use crate::state::resolve::{self, EntryLocation};
 use crate::state::transactions::find_transaction;
 use crate::state::trash::{self, StoredDeletion};
 use crate::state::write_batch::{ResolvedDir, WriteBatch};
-use crate::state::{changelog, checksum, entries, leases, mounts};
+use crate::state::{changelog, checksum, entries, junctions, leases};
 use crate::transfer::staging::{self, STAGING_TTL_MS};
 use crate::txn::survey::is_export;
 use crate::txn::{freeze, prepare};
@@ -45,21 +45,21 @@ const NAMES_TRIED_MAX: u32 = 1_000;
 const OUTDATED: Reason = Reason::PreparationOutdated;
 
 /// Returns the bootstrap state of a shard of which no replica has survived. It has no ids, so its
-/// first command must be `RecoveryStep::Raise`. A child shard, for which `mount` gives the parent
-/// and the root directory, counts as removed until `RecoveryStep::Relink` mounts it.
+/// first command must be `RecoveryStep::Raise`. A child shard, for which `junction` gives the parent
+/// and the root directory, counts as removed until `RecoveryStep::Relink` attaches it.
 pub fn empty_shard(
     group: GroupId,
-    mount: Option<(GroupId, Inode, FileId)>,
+    junction: Option<(GroupId, Inode, FileId)>,
     wall: Timestamp,
 ) -> Vec<RecordChange> {
-    let (root, id) = mount.map_or((Inode::ROOT, FileId::ROOT), |(_, root, id)| (root, id));
+    let (root, id) = junction.map_or((Inode::ROOT, FileId::ROOT), |(_, root, id)| (root, id));
     let (header, dir) = first_records(group, (root, id), Policy::default(), wall);
     let ids = IdRange { next: 0, end: 0 };
     let mut records = vec![
         (keys::header(), Some(encode(&Header { ids, ..header }))),
         (keys::dir(root), Some(encode(&dir))),
     ];
-    if let Some((parent, ..)) = mount {
+    if let Some((parent, ..)) = junction {
         let dirs = Vec::new();
         let link = ParentLink { parent, dirs };
         records.push((keys::freeze_intent(), Some(encode(&REMOVED_TXN))));
@@ -80,12 +80,12 @@ pub(super) fn apply(
         RecoveryStep::Raise { incarnation, ids } => Ok(raise(batch, caller, *incarnation, *ids)?),
         RecoveryStep::Relink { from, to } => relink(batch, caller, from, to),
         RecoveryStep::Adopt { shard, root, id } => adopt(batch, caller, *shard, (*root, *id)),
-        RecoveryStep::Unmount(shard) => unmount(batch, caller, *shard),
+        RecoveryStep::Detach(shard) => detach(batch, caller, *shard),
         RecoveryStep::SalvageExport(key) => salvage_export(batch, caller, key),
         RecoveryStep::SalvageImports(txn) => salvage_imports(batch, caller, *txn),
     }?;
     if batch.header().revision != before {
-        mount_log::record_own(batch, &OwnMount::Recovered);
+        junction_log::record_own(batch, &OwnJunction::Recovered);
     }
     Ok(())
 }
@@ -150,7 +150,7 @@ fn relink(
 ) -> StepResult<()> {
     ensure_not_frozen(batch)?;
     ensure_no_intent_below(batch, batch.header().root)?;
-    let was_removed = matches!(mount_state(batch)?, MountState::Unmounted);
+    let was_removed = matches!(attach_state(batch)?, AttachState::Detached);
     let link = batch.parent_link()?.ok_or(OUTDATED)?;
     if Some(link).filter(|_| !was_removed) != *from {
         return reject(OUTDATED);
@@ -170,10 +170,10 @@ fn adopt(
     shard: GroupId,
     (inode, id): (Inode, FileId),
 ) -> StepResult<()> {
-    if shard == batch.header().group || mounts::child_row(batch, shard)?.is_some() {
+    if shard == batch.header().group || junctions::child_row(batch, shard)?.is_some() {
         return reject(OUTDATED);
     }
-    let entry = Entry::Mount { inode, id, shard };
+    let entry = Entry::Junction { inode, id, shard };
     let location = place(batch, caller, &format!("shard-{shard}"), &entry)?;
     let child = ChildShard {
         dir: location.parent,
@@ -186,22 +186,23 @@ fn adopt(
     Ok(())
 }
 
-/// Drops a mount point wherever it is: in the tree, in a removed tree, or itself in the trash.
-fn unmount(batch: &mut WriteBatch<'_>, caller: &Caller<'_>, shard: GroupId) -> StepResult<()> {
+/// Drops a junction wherever it is: in the tree, in a removed tree, or itself in the trash.
+fn detach(batch: &mut WriteBatch<'_>, caller: &Caller<'_>, shard: GroupId) -> StepResult<()> {
     ensure_not_frozen(batch)?;
     ensure_no_intent_below(batch, batch.header().root)?;
-    let ChildShard { dir, name, .. } = mounts::child_row(batch, shard)?.ok_or(OUTDATED)?;
+    let ChildShard { dir, name, .. } = junctions::child_row(batch, shard)?.ok_or(OUTDATED)?;
     batch.delete(keys::child_shard(shard));
     batch.delete(keys::to_destroy(shard));
-    let is_mount = |entry: &Entry| matches!(entry, Entry::Mount { shard: it, .. } if *it == shard);
+    let is_junction =
+        |entry: &Entry| matches!(entry, Entry::Junction { shard: it, .. } if *it == shard);
     let prefix = keys::deletions_of(dir, &name);
     for (key, raw) in batch.collect(&prefix, &prefix, usize::MAX)? {
         let row: Deleted = decode(&raw)?;
-        if is_mount(&row.entry) {
+        if is_junction(&row.entry) {
             trash::take(batch, &StoredDeletion { key, raw, row })?;
         }
     }
-    let Some(found) = resolve::find(batch, dir, &name)?.filter(|it| is_mount(&it.entry)) else {
+    let Some(found) = resolve::find(batch, dir, &name)?.filter(|it| is_junction(&it.entry)) else {
         return Ok(());
     };
     if let Some(removed) = removed_ancestor(batch, dir)? {
@@ -287,7 +288,7 @@ fn place(
     reject(Reason::DirExists)
 }
 
-/// Returns the shard's `lost+found`, and creates it if necessary. If a file or a mount point has
+/// Returns the shard's `lost+found`, and creates it if necessary. If a file or a junction has
 /// that name, it is `lost+found.1`, and so on.
 fn lost_and_found(batch: &mut WriteBatch<'_>, caller: &Caller<'_>) -> StepResult<Arc<ResolvedDir>> {
     let root = resolve::live_dir(batch, batch.header().root)?.ok_or(OUTDATED)?;
@@ -296,7 +297,7 @@ fn lost_and_found(batch: &mut WriteBatch<'_>, caller: &Caller<'_>) -> StepResult
         let location = EntryLocation::new(root.clone(), name);
         let inode = match resolve::find(batch, root.inode, &location.name)?.map(|it| it.entry) {
             Some(Entry::Dir { inode, .. }) => inode,
-            Some(Entry::File { .. } | Entry::Mount { .. }) => continue,
+            Some(Entry::File { .. } | Entry::Junction { .. }) => continue,
             None => create_private_dir(batch, caller, &location)?,
         };
         return Ok(location.enter(batch, inode)?);

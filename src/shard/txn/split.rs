@@ -18,21 +18,21 @@
 use crate::ops::rename::resolve_source;
 use crate::read;
 use crate::schema::command::MaintenanceProgress;
-use crate::schema::cross_shard::Remount;
-use crate::schema::history::MountChange;
+use crate::schema::cross_shard::Reattachment;
+use crate::schema::history::JunctionChange;
 use crate::schema::keys;
 use crate::schema::payload::SplitOff;
 use crate::schema::records::{Change, ChildShard, DirRecord, Entry, Header, ParentLink, encode};
 use crate::schema::reject::{StepResult, corrupt_record, reject};
 use crate::schema::steps::{NewShard, Principal, Split};
 use crate::state::caller::Caller;
-use crate::state::changelog::mount_log;
+use crate::state::changelog::junction_log;
 use crate::state::dir_delta::DirDelta;
-use crate::state::intents::{ensure_mounted, ensure_no_intent_below};
+use crate::state::intents::{ensure_attached, ensure_no_intent_below};
 use crate::state::resolve::{self, EntryLocation, StoredEntry};
 use crate::state::subtree::{self, SubtreeIter};
 use crate::state::write_batch::WriteBatch;
-use crate::state::{changelog, entries, leases, mounts, transactions};
+use crate::state::{changelog, entries, junctions, leases, transactions};
 use bytes::Bytes;
 use dfs_core::error::{Reason, Result};
 use dfs_core::types::{DfsPath, GroupId, Inode};
@@ -57,14 +57,14 @@ pub fn ensure_splittable(view: &dyn KeyspaceRead, path: &DfsPath) -> Result<()> 
     valid.map_err(|rejection| rejection.reason.at(path))
 }
 
-/// Returns the remounts of the shards below a directory that is to become the shard `new`.
+/// Returns the reattachments of the shards below a directory that is to become the shard `new`.
 ///
 /// # Errors
 /// As [`ensure_splittable`].
-pub fn plan(view: &dyn KeyspaceRead, path: &DfsPath, new: GroupId) -> Result<Vec<Remount>> {
+pub fn plan(view: &dyn KeyspaceRead, path: &DfsPath, new: GroupId) -> Result<Vec<Reattachment>> {
     let planned = WriteBatch::new(view)?.attempt(|batch| {
         let (_, found) = validate(batch, path)?;
-        Ok(remounts(batch, found.entry.inode(), new)?)
+        Ok(reattachments(batch, found.entry.inode(), new)?)
     })?;
     planned.map_err(|rejection| rejection.reason.at(path))
 }
@@ -74,19 +74,19 @@ fn validate(
     batch: &mut WriteBatch<'_>,
     path: &DfsPath,
 ) -> StepResult<(EntryLocation, StoredEntry)> {
-    ensure_mounted(batch)?;
+    ensure_attached(batch)?;
     if resolve::is_own_root(batch, path)? {
         return reject(Reason::AlreadyShardRoot);
     }
     let (location, found) = resolve_source(batch, path)?;
     let inode = match &found.entry {
         Entry::Dir { inode, .. } => *inode,
-        Entry::Mount { .. } => return reject(Reason::AlreadyShardRoot),
+        Entry::Junction { .. } => return reject(Reason::AlreadyShardRoot),
         Entry::File { file, .. } => return reject(Reason::NotDir { kind: file.kind() }),
     };
     // Intents stay in this shard, so none may be below the directory.
     ensure_no_intent_below(batch, inode)?;
-    let children = mounts::child_rows_below(batch, inode)?;
+    let children = junctions::child_rows_below(batch, inode)?;
     match children.iter().all(|(_, child)| child.reconciled) {
         true => Ok((location, found)),
         false => reject(Reason::Unreconciled),
@@ -94,42 +94,46 @@ fn validate(
 }
 
 /// The shards below the directory keep their paths, but get `new` as their parent.
-fn remounts(batch: &mut WriteBatch<'_>, dir: Inode, new: GroupId) -> Result<Vec<Remount>> {
-    let children = mounts::children_under(batch, dir)?.into_iter();
-    let remounts = children.map(|child| {
-        let from = mounts::link_of(batch, child.shard)?;
+fn reattachments(
+    batch: &mut WriteBatch<'_>,
+    dir: Inode,
+    new: GroupId,
+) -> Result<Vec<Reattachment>> {
+    let children = junctions::children_under(batch, dir)?.into_iter();
+    let reattachments = children.map(|child| {
+        let from = junctions::link_of(batch, child.shard)?;
         let to = from.clone().map(|link| ParentLink {
             parent: new,
             ..link
         });
-        Ok(Remount {
+        Ok(Reattachment {
             shard: child.shard,
             from,
             to,
             require_empty: false,
         })
     });
-    remounts.collect()
+    reattachments.collect()
 }
 
 /// Applies `Command::Split`.
 pub(crate) fn split(batch: &mut WriteBatch<'_>, request: &Split) -> StepResult<OpOutput> {
     let shard = request.new.group;
     // The command is a duplicate.
-    if let Some(child) = mounts::child_row(batch, shard)?
+    if let Some(child) = junctions::child_row(batch, shard)?
         && let Some(found) = resolve::find(batch, child.dir, &child.name)?
     {
         return Ok(found.entry.output(Effect::Unchanged));
     }
     let (location, found) = validate(batch, &request.path)?;
     let (inode, id) = (found.entry.inode(), found.entry.id());
-    let handed_over = remounts(batch, inode, shard)?;
-    if Remount::digest(&handed_over) != request.remounts {
+    let handed_over = reattachments(batch, inode, shard)?;
+    if Reattachment::digest(&handed_over) != request.reattachments {
         return reject(Reason::PreparationOutdated);
     }
     transactions::commit(batch, &request.frozen, None)?;
     let mut records = Vec::new();
-    for (child, row) in mounts::child_rows_below(batch, inode)? {
+    for (child, row) in junctions::child_rows_below(batch, inode)? {
         batch.delete(keys::child_shard(child));
         records.push((keys::child_shard(child), Some(encode(&row))));
     }
@@ -142,23 +146,23 @@ pub(crate) fn split(batch: &mut WriteBatch<'_>, request: &Split) -> StepResult<O
     let stamp = changelog::record(batch, &caller, id, &location, Change::Split(shard));
     batch.put(keys::split(stamp.revision), encode(&shard));
     let (revision, path) = (stamp.revision, request.path.as_str());
-    mount_log::record_child(batch, revision, shard, path, MountChange::Mounted)?;
-    for remount in &handed_over {
-        let path = remount
+    junction_log::record_child(batch, revision, shard, path, JunctionChange::Attached)?;
+    for reattachment in &handed_over {
+        let path = reattachment
             .from
             .as_ref()
             .map_or(String::new(), ParentLink::prefix);
-        mount_log::record_child(
+        junction_log::record_child(
             batch,
             revision,
-            remount.shard,
+            reattachment.shard,
             &path,
-            MountChange::HandedOver,
+            JunctionChange::HandedOver,
         )?;
     }
     records.extend(leases::split_off(batch, inode, shard)?);
-    let mount = Entry::Mount { inode, id, shard };
-    entries::set(batch, stamp, &location, Some(&found), Some(&mount))?;
+    let junction = Entry::Junction { inode, id, shard };
+    entries::set(batch, stamp, &location, Some(&found), Some(&junction))?;
     make_root(batch, location, inode, shard)?;
     records.extend(initial_records(batch, inode, &request.new)?);
     batch.split_off(SplitOff {
@@ -167,7 +171,7 @@ pub(crate) fn split(batch: &mut WriteBatch<'_>, request: &Split) -> StepResult<O
         voters: request.new.voters.clone(),
         records,
     });
-    Ok(mount.output(Effect::Changed))
+    Ok(junction.output(Effect::Changed))
 }
 
 /// Makes a directory that no longer counts in its parent the root of a child shard.
@@ -213,7 +217,7 @@ fn initial_records(
         content_checksum: 0,
         ..parent
     };
-    let link = mounts::link_of(batch, new.group)?;
+    let link = junctions::link_of(batch, new.group)?;
     let link = link.ok_or_else(|| corrupt_record("a new shard has no path"))?;
     let mut records = vec![
         (keys::header(), Some(encode(&header))),
@@ -248,7 +252,7 @@ pub(crate) fn reconcile_child(
     deletions: u64,
 ) -> Result<MaintenanceProgress> {
     let key = keys::child_shard(shard);
-    let row = mounts::child_row(batch, shard)?;
+    let row = junctions::child_row(batch, shard)?;
     if let Some(row) = row.filter(|row| !row.reconciled) {
         let reconciled = ChildShard {
             reconciled: true,
@@ -289,7 +293,7 @@ fn add_to_counters(batch: &mut WriteBatch<'_>, content_checksum: u64, deletions:
 /// # Errors
 /// `busy` while a child shard is not reconciled; `corrupt` for a corrupt record.
 pub fn inherited_counters(view: &dyn KeyspaceRead) -> Result<(u64, u64)> {
-    if !mounts::all_children_reconciled(view)? {
+    if !junctions::all_children_reconciled(view)? {
         return Err(Reason::Unreconciled.into());
     }
     let header = read::header(view)?;

@@ -1,5 +1,5 @@
 //! Pure: reads what a recovery from a lost quorum must know about a shard. Shards that have lost
-//! entries may disagree with others about mount points and about entries that moved between them.
+//! entries may disagree with others about junctions and about entries that moved between them.
 
 use crate::read;
 use crate::schema::keys;
@@ -7,7 +7,7 @@ use crate::schema::records::{Change, ChangeRow, Deleted, Entry, Header, ParentLi
 use crate::schema::txn_record::EXPORT_RETENTION_MS;
 use crate::state::transactions::transactions;
 use crate::state::write_batch::WriteBatch;
-use crate::state::{mounts, resolve};
+use crate::state::{junctions, resolve};
 use bytes::Bytes;
 use dfs_core::error::Result;
 use dfs_core::types::{ClusterIncarnation, FileId, GroupId, Inode, Revision, TxnId};
@@ -43,9 +43,9 @@ pub struct ShardSurvey {
     pub id: FileId,
     /// The end of its highest range of ids.
     pub ids_end: u64,
-    /// Where it believes to be mounted. `None`: it is the shard of `/`, or is removed.
+    /// Where it believes to be attached. `None`: it is the shard of `/`, or is removed.
     pub link: Option<ParentLink>,
-    pub mounts: Vec<MountSurvey>,
+    pub junctions: Vec<JunctionSurvey>,
     /// The other shard of each transaction that is not finished.
     pub in_doubt: Vec<GroupId>,
     /// The recent moves to another shard, each with the key of the entry's hidden row.
@@ -56,13 +56,13 @@ pub struct ShardSurvey {
 
 /// A child shard, as its parent knows it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct MountSurvey {
+pub struct JunctionSurvey {
     pub shard: GroupId,
     /// The child's root directory.
     pub root: Inode,
-    /// Its identity. `None`: the mount point is gone, and the child waits to be destroyed.
+    /// Its identity. `None`: the junction is gone, and the child waits to be destroyed.
     pub id: Option<FileId>,
-    /// The link that the child must have. `None`: the mount point is in the trash, or gone.
+    /// The link that the child must have. `None`: the junction is in the trash, or gone.
     pub link: Option<ParentLink>,
 }
 
@@ -80,34 +80,34 @@ pub fn survey(view: &dyn KeyspaceRead, moved: &BTreeSet<MoveId>) -> Result<Shard
         id: read::dir_record(view, header.root)?.attrs.id,
         ids_end: header.next_ids.unwrap_or(header.ids).end,
         link: read::parent_link(view)?.filter(|_| !is_removed),
-        mounts: child_mounts(view)?,
+        junctions: child_junctions(view)?,
         in_doubt: unfinished.filter_map(|(_, row)| row.peer_shard()).collect(),
         exports: exports(view, &header)?,
         imports: imports(view, &header, moved)?,
     })
 }
 
-fn child_mounts(view: &dyn KeyspaceRead) -> Result<Vec<MountSurvey>> {
+fn child_junctions(view: &dyn KeyspaceRead) -> Result<Vec<JunctionSurvey>> {
     let (mut batch, mut found) = (WriteBatch::new(view)?, Vec::new());
     for shard in read::child_shards(view)? {
-        let Some(child) = mounts::child_row(&batch, shard)? else {
+        let Some(child) = junctions::child_row(&batch, shard)? else {
             continue;
         };
-        let is_mount =
-            |entry: &Entry| matches!(entry, Entry::Mount { shard: it, .. } if *it == shard);
+        let is_junction =
+            |entry: &Entry| matches!(entry, Entry::Junction { shard: it, .. } if *it == shard);
         let named = resolve::find(&batch, child.dir, &child.name)?.map(|found| found.entry);
-        let mut entry = named.filter(is_mount);
+        let mut entry = named.filter(is_junction);
         if entry.is_none() {
             let prefix = keys::deletions_of(child.dir, &child.name);
             for (_, row) in batch.collect(&prefix, &prefix, usize::MAX)? {
-                entry = entry.or(Some(decode::<Deleted>(&row)?.entry).filter(is_mount));
+                entry = entry.or(Some(decode::<Deleted>(&row)?.entry).filter(is_junction));
             }
         }
-        found.push(MountSurvey {
+        found.push(JunctionSurvey {
             shard,
             root: child.root,
             id: entry.as_ref().map(Entry::id),
-            link: mounts::link_of(&mut batch, shard)?,
+            link: junctions::link_of(&mut batch, shard)?,
         });
     }
     Ok(found)

@@ -1,18 +1,18 @@
 //! Pure: runs operations and rolls them back, to learn their results and which child shards they
-//! remount.
+//! reattach.
 
 use crate::ops::leases::tokens_of;
 use crate::ops::move_across;
 use crate::read::{self, LookupResult};
 use crate::schema::command::Request;
-use crate::schema::cross_shard::{Remount, Role};
+use crate::schema::cross_shard::{Reattachment, Role};
 use crate::schema::keys;
 use crate::schema::records::IdRange;
 use crate::schema::reject::aborts_request;
 use crate::state::caller::Caller;
-use crate::state::mounts;
+use crate::state::junctions;
 use crate::state::write_batch::WriteBatch;
-use crate::state::write_batch::remount_log::RemountLog;
+use crate::state::write_batch::reattachment_log::ReattachmentLog;
 use dfs_core::error::{Code, Reason, Result};
 use dfs_core::types::{DfsPath, GroupId, Replacement, ShardTime, Timestamp};
 use dfs_proto::{LockToken, MultipartStep, ObjectStep, Op, OpResult, Rejection, is_rejected};
@@ -27,8 +27,8 @@ const LOOKUP_NAMES_MAX: usize = 1 << 16;
 pub struct Trial {
     /// The results, up to a rejection that fails all operations.
     pub results: Vec<OpResult>,
-    /// The remounts of the operations that have succeeded.
-    pub remounts: Vec<Remount>,
+    /// The reattachments of the operations that have succeeded.
+    pub reattachments: Vec<Reattachment>,
     /// The last result is such a rejection.
     pub is_aborted: bool,
 }
@@ -39,7 +39,7 @@ impl Trial {
     pub(super) fn over_budget(count: usize) -> Trial {
         Trial {
             results: vec![Err(Reason::OverBudget.into()); count],
-            remounts: Vec::new(),
+            reattachments: Vec::new(),
             is_aborted: true,
         }
     }
@@ -58,7 +58,7 @@ pub(super) fn run(
 ) -> Result<(Trial, UnusedIds)> {
     let mut trial = Trial::default();
     let mut left = (batch.header().ids, batch.header().next_ids);
-    batch.remount_log = RemountLog::new(not_empty.clone());
+    batch.reattachment_log = ReattachmentLog::new(not_empty.clone());
     batch.attempt_all(|batch| {
         while trial.results.len() < count && !trial.is_aborted {
             let result = batch.within_budget(|batch| run_op(batch, trial.results.len()))?;
@@ -69,7 +69,7 @@ pub(super) fn run(
                 return Ok(None);
             }
         }
-        trial.remounts = mounts::remounts(batch)?;
+        trial.reattachments = junctions::reattachments(batch)?;
         left = (batch.header().ids, batch.header().next_ids);
         Ok(None::<()>)
     })?;
@@ -77,12 +77,12 @@ pub(super) fn run(
 }
 
 /// Tries a request on its coordinator's state. Returns an empty trial, at little cost, if the
-/// request cannot remount a child shard.
+/// request cannot reattach a child shard.
 ///
 /// # Errors
 /// `corrupt` for a corrupt record.
 pub fn of_request(view: &dyn KeyspaceRead, request: &Request) -> Result<Trial> {
-    if !may_remount(view, request)? {
+    if !may_reattach(view, request)? {
         return Ok(Trial::default());
     }
     let mut batch = WriteBatch::new(view)?;
@@ -142,14 +142,14 @@ fn caller_of<'a>(request: &'a Request, tokens: &'a [LockToken]) -> Caller<'a> {
 }
 
 /// Returns the paths at which an operation may change the links of the shards at or below them.
-pub fn remounted_paths(op: &Op) -> Vec<&DfsPath> {
+pub fn reattached_paths(op: &Op) -> Vec<&DfsPath> {
     match op {
         Op::Rename { from, to, .. } => vec![from, to],
         Op::Remove { path, .. }
         | Op::Undelete { path }
         | Op::SetAttrs { path, .. }
         | Op::SetPolicy { path, .. } => vec![path],
-        Op::Posix { op, .. } => remounted_paths(op),
+        Op::Posix { op, .. } => reattached_paths(op),
         Op::Object(_) | Op::Multipart(_) => Vec::from_iter(cleared_path(op)),
         Op::Mkdir { .. }
         | Op::Write(_)
@@ -189,8 +189,8 @@ pub fn cleared_path(op: &Op) -> Option<&DfsPath> {
 }
 
 /// The present state suffices for this: shards get below a path only through an operation that
-/// remounts them, and the first such operation finds them where they are now.
-fn may_remount(view: &dyn KeyspaceRead, request: &Request) -> Result<bool> {
+/// reattaches them, and the first such operation finds them where they are now.
+fn may_reattach(view: &dyn KeyspaceRead, request: &Request) -> Result<bool> {
     let mut roles = request.cross_shard.roles.values();
     if roles.any(|role| matches!(role, Role::Move(half) if half.incoming.is_some())) {
         return Ok(true);
@@ -201,15 +201,15 @@ fn may_remount(view: &dyn KeyspaceRead, request: &Request) -> Result<bool> {
         has_children = true;
         Ok(false)
     })?;
-    let has_mounts = |path: &DfsPath| match read::lookup(view, path) {
-        Ok(LookupResult::Mount { .. }) => true,
-        Ok(LookupResult::Dir { record, .. }) => record.stats.mounts > 0,
+    let has_junctions = |path: &DfsPath| match read::lookup(view, path) {
+        Ok(LookupResult::Junction { .. }) => true,
+        Ok(LookupResult::Dir { record, .. }) => record.stats.junctions > 0,
         Ok(LookupResult::File { .. }) | Err(_) => false,
     };
-    let may_remount = |op: &Op| {
-        matches!(op, Op::Undelete { .. }) || remounted_paths(op).into_iter().any(has_mounts)
+    let may_reattach = |op: &Op| {
+        matches!(op, Op::Undelete { .. }) || reattached_paths(op).into_iter().any(has_junctions)
     };
     let ops = &request.mutation.ops;
-    let depths = ops.iter().flat_map(remounted_paths).map(DfsPath::depth);
-    Ok(has_children && (depths.sum::<usize>() > LOOKUP_NAMES_MAX || ops.iter().any(may_remount)))
+    let depths = ops.iter().flat_map(reattached_paths).map(DfsPath::depth);
+    Ok(has_children && (depths.sum::<usize>() > LOOKUP_NAMES_MAX || ops.iter().any(may_reattach)))
 }

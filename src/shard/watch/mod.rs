@@ -1,4 +1,4 @@
-//! Pure: what a shard tells a watcher. Any replica can compute it from the changelog and the mount
+//! Pure: what a shard tells a watcher. Any replica can compute it from the changelog and the junction
 //! log, and keeps nothing about the watcher. `docs/design/metadata/watch.md` describes the protocol.
 //!
 //! - `position`: where the shard and its children were at a revision.

@@ -2,11 +2,11 @@
 
 use crate::read;
 use crate::schema::command::Principal;
-use crate::schema::history::MountChange;
+use crate::schema::history::JunctionChange;
 use crate::schema::keys;
 use crate::schema::records::{Change, ChangeRow};
 use crate::schema::reject::corrupt_record;
-use crate::state::changelog::mount_log;
+use crate::state::changelog::junction_log;
 use crate::watch::item::Watcher;
 use crate::watch::position::{Found, NextMove, authorize, children_at, ended, prefix_at};
 use dfs_core::error::{Error, Reason, Result, WatchEnd};
@@ -136,13 +136,13 @@ fn moves(
     (after, upto): (Revision, Revision),
 ) -> Result<Moves> {
     let mut moves = Moves::new();
-    mount_log::visit_children(view, after, |revision, shard, row| {
+    junction_log::visit_children(view, after, |revision, shard, row| {
         if revision <= upto && scope.relation(&[prefix, &row.path].concat()) == Relation::Inside {
             let (leaves, joins) = moves.entry(revision).or_default();
             match row.change {
-                MountChange::Unmounted => leaves.push(shard),
-                MountChange::Mounted => joins.push(shard),
-                MountChange::HandedOver | MountChange::Merged => {}
+                JunctionChange::Detached => leaves.push(shard),
+                JunctionChange::Attached => joins.push(shard),
+                JunctionChange::HandedOver | JunctionChange::Merged => {}
             }
         }
         revision <= upto
@@ -160,7 +160,7 @@ fn departure(
 ) -> Result<Boundary> {
     if scope.relation(prefix).is_on_the_way() {
         return Ok(match next.parent.filter(|_| next.is_removed) {
-            Some(parent) => Boundary::Unmounted {
+            Some(parent) => Boundary::Detached {
                 parent,
                 root: row.id,
             },
@@ -170,5 +170,5 @@ fn departure(
     let all = children_at(view, scope, prefix, next.revision)?.into_iter();
     let inside = all.filter(|(_, relation)| *relation == Relation::Inside);
     let children = inside.map(|(shard, _)| shard).collect();
-    Ok(Boundary::Remounted { children })
+    Ok(Boundary::Reattached { children })
 }

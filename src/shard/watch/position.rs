@@ -2,14 +2,14 @@
 
 use crate::read::{self, dir_record};
 use crate::schema::command::Principal;
-use crate::schema::history::{MountChange, OwnMount};
+use crate::schema::history::{JunctionChange, OwnJunction};
 use crate::schema::keys;
 use crate::schema::records::{Entry, Header, decode};
 use crate::schema::txn_record::Transaction;
-use crate::state::changelog::mount_log;
+use crate::state::changelog::junction_log;
 use crate::state::permission::{Permissions, READ};
 use crate::state::write_batch::WriteBatch;
-use crate::state::{mounts, transactions};
+use crate::state::{junctions, transactions};
 use dfs_core::error::{Error, Reason, Result, WatchEnd};
 use dfs_core::types::{FileId, GroupId, Name, Revision, TxnId};
 use dfs_proto::watch::{Point, Position, Relation, Role, WatchScope};
@@ -19,9 +19,9 @@ use std::collections::{BTreeMap, BTreeSet};
 /// What the present tree of a shard has at a watched path.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Found {
-    /// A file, or a directory without a mount point below it.
+    /// A file, or a directory without a junction below it.
     Plain,
-    WithMounts,
+    WithJunctions,
     Missing,
     /// Another shard owns the path.
     Elsewhere,
@@ -44,7 +44,9 @@ pub fn position(
     let revision = match point {
         Point::Now => header.revision,
         Point::Revision(revision) => revision,
-        Point::Remount(txn) => find_remount(view, txn)?.ok_or(ended(WatchEnd::Trimmed))?,
+        Point::Reattachment(txn) => {
+            find_reattachment(view, txn)?.ok_or(ended(WatchEnd::Trimmed))?
+        }
         Point::Merge { child, root } => match find_merge(view, child)? {
             Some(revision) => revision,
             None if dirs.contains(&root) => return Err(ended(WatchEnd::Trimmed)),
@@ -53,7 +55,7 @@ pub fn position(
     };
     let (prefix, next_move) = prefix_at(view, &header, revision)?;
     let mut is_current = next_move.is_none();
-    mount_log::visit_children(view, revision, |_, _, _| {
+    junction_log::visit_children(view, revision, |_, _, _| {
         is_current = false;
         false
     })?;
@@ -133,16 +135,16 @@ pub(super) fn authorize(
         enter(Permissions::from(&record.attrs), depth)?;
         visit(record.attrs.id);
         let Some(name) = names.get(depth) else {
-            return Ok(match record.stats.mounts {
+            return Ok(match record.stats.junctions {
                 0 => Found::Plain,
-                _ => Found::WithMounts,
+                _ => Found::WithJunctions,
             });
         };
         depth += 1;
         let entry = view.get(&keys::entry(dir, name))?;
         match entry.map(|entry| decode(&entry)).transpose()? {
             Some(Entry::Dir { inode, .. }) => dir = inode,
-            Some(Entry::Mount { .. }) => return Ok(Found::Elsewhere),
+            Some(Entry::Junction { .. }) => return Ok(Found::Elsewhere),
             Some(Entry::File { .. }) if depth == names.len() => return Ok(Found::Plain),
             Some(Entry::File { .. }) | None => return Ok(Found::Missing),
         }
@@ -172,15 +174,15 @@ pub(super) fn prefix_at(
         return Err(ended(WatchEnd::Trimmed));
     }
     let mut next = None;
-    mount_log::visit_own(view, at, |revision, row| {
+    junction_log::visit_own(view, at, |revision, row| {
         next = Some((revision, row));
         false
     })?;
     match next {
-        Some((_, OwnMount::Recovered)) => Err(ended(WatchEnd::Recovered)),
+        Some((_, OwnJunction::Recovered)) => Err(ended(WatchEnd::Recovered)),
         Some((
             revision,
-            OwnMount::Moved {
+            OwnJunction::Moved {
                 from, is_removed, ..
             },
         )) => {
@@ -200,8 +202,8 @@ pub(super) fn prefix_at(
     }
 }
 
-/// Returns the child shards that were mounted right after a revision, when the shard's own path was
-/// `prefix`: the present ones, with the later rows of the mount log undone.
+/// Returns the child shards that were attached right after a revision, when the shard's own path was
+/// `prefix`: the present ones, with the later rows of the junction log undone.
 pub(super) fn children_at(
     view: &dyn KeyspaceRead,
     scope: &WatchScope,
@@ -209,14 +211,14 @@ pub(super) fn children_at(
     at: Revision,
 ) -> Result<Vec<(GroupId, Relation)>> {
     let mut paths: BTreeMap<GroupId, Option<String>> = BTreeMap::new();
-    mount_log::visit_children(view, at, |_, shard, row| {
-        let before = (row.change != MountChange::Mounted).then_some(row.path);
+    junction_log::visit_children(view, at, |_, shard, row| {
+        let before = (row.change != JunctionChange::Attached).then_some(row.path);
         paths.entry(shard).or_insert(before);
         true
     })?;
     let mut batch = WriteBatch::new(view)?;
     let root = batch.header().root;
-    for child in mounts::children_under(&mut batch, root)? {
+    for child in junctions::children_under(&mut batch, root)? {
         let names = child.steps.iter().flat_map(|it| ["/", it.name.as_str()]);
         paths.entry(child.shard).or_insert(Some(names.collect()));
     }
@@ -226,10 +228,10 @@ pub(super) fn children_at(
     Ok(paths.into_iter().filter_map(relate).collect())
 }
 
-fn find_remount(view: &dyn KeyspaceRead, wanted: TxnId) -> Result<Option<Revision>> {
+fn find_reattachment(view: &dyn KeyspaceRead, wanted: TxnId) -> Result<Option<Revision>> {
     let mut found = None;
-    mount_log::visit_own(view, Revision(0), |revision, row| {
-        found = matches!(row, OwnMount::Moved { txn, .. } if txn == wanted).then_some(revision);
+    junction_log::visit_own(view, Revision(0), |revision, row| {
+        found = matches!(row, OwnJunction::Moved { txn, .. } if txn == wanted).then_some(revision);
         found.is_none()
     })?;
     Ok(found)
@@ -237,8 +239,8 @@ fn find_remount(view: &dyn KeyspaceRead, wanted: TxnId) -> Result<Option<Revisio
 
 fn find_merge(view: &dyn KeyspaceRead, child: GroupId) -> Result<Option<Revision>> {
     let mut found = None;
-    mount_log::visit_children(view, Revision(0), |revision, shard, row| {
-        found = (shard == child && row.change == MountChange::Merged).then_some(revision);
+    junction_log::visit_children(view, Revision(0), |revision, shard, row| {
+        found = (shard == child && row.change == JunctionChange::Merged).then_some(revision);
         found.is_none()
     })?;
     Ok(found)

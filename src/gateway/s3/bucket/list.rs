@@ -79,7 +79,7 @@ async fn list(
         for (name, entry) in page.entries {
             let entry = match entry {
                 _ if !is_wanted(name.as_str()) => None,
-                // A mount point: its attributes are in the child shard.
+                // A junction: its attributes are in the child shard.
                 EntryInfo::Bare { .. } => {
                     unless_missing(cx.client.stat(&directory.join(&name)?, LEVEL).await)?
                 }

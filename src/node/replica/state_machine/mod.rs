@@ -330,7 +330,7 @@ impl GroupStateMachine {
         if applied.has_split {
             self.context.replica_added.notify_one();
         }
-        if applied.remounted {
+        if applied.reattached {
             self.refresh_prefix();
         } else if let Some(prefix) = self.prefix() {
             self.watchers.notify(&prefix, &applied.rows);

@@ -153,8 +153,8 @@ impl Watchers {
         let Some((first, last)) = revisions().min().zip(revisions().max()) else {
             return;
         };
-        // Not the revision before the row itself: the mount log has the effects of a request at its
-        // first row.
+        // Not the revision before the row itself: the junction log has the effects of a request at
+        // its first row.
         let unaffected = Revision(first.0.saturating_sub(1));
         let mut state = self.state.lock();
         state.revision = last;

@@ -48,7 +48,7 @@ fn a_file_is_stored_renamed_across_shards_and_found_again() {
         }
         user.change(rename("/a/f", "/b/g").posix(right)).await;
 
-        // The shard is remounted, and must be found not empty.
+        // The shard is reattached, and must be found not empty.
         let plain = PosixOptions::default();
         user.change(rename("/b", "/c").posix(plain)).await;
         let rmdir = user.try_change(remove("/c", Removal::EmptyDir).posix(plain));

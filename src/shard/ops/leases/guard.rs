@@ -12,9 +12,9 @@ use crate::schema::leases::Lease;
 use crate::schema::records::Entry;
 use crate::schema::reject::{OpError, StepResult, reject};
 use crate::state::caller::Caller;
-use crate::state::intents::ensure_mounted;
+use crate::state::intents::ensure_attached;
+use crate::state::junctions;
 use crate::state::leases::{locks, ranges};
-use crate::state::mounts;
 use crate::state::resolve::{self, EntryLocation};
 use crate::state::write_batch::WriteBatch;
 use dfs_core::error::{Code, Invalid, Reason, Result};
@@ -50,7 +50,7 @@ pub(crate) fn guarded(
 ) -> Result<OpResult> {
     let root = batch.header().root;
     if caller.tokens.is_empty()
-        && batch.remount_log.not_empty.is_empty()
+        && batch.reattachment_log.not_empty.is_empty()
         && batch.dir(root)?.stats.leases == 0
     {
         return run(batch);
@@ -61,9 +61,9 @@ pub(crate) fn guarded(
         // The operation finds out by itself what else is wrong with its path.
         Ok(()) | Err(OpError::Rejected(_)) => return run(batch),
     };
-    let remount_log = batch.remount_log.clone();
+    let reattachment_log = batch.reattachment_log.clone();
     let unlocked = batch.keep_if(run, |_| false)?;
-    batch.remount_log = remount_log;
+    batch.reattachment_log = reattachment_log;
     let own = unlocked.err().filter(|why| precedes_locks(why.reason));
     Ok(Err(own.unwrap_or(locked)))
 }
@@ -88,7 +88,7 @@ fn check(
     op: &Op,
     half: Option<&Move>,
 ) -> StepResult<()> {
-    ensure_mounted(batch)?;
+    ensure_attached(batch)?;
     match op {
         Op::Mkdir {
             path,
@@ -282,17 +282,17 @@ fn check_unlink(batch: &mut WriteBatch<'_>, caller: &Caller<'_>, path: &DfsPath)
     let children = match entry_at(batch, &location)? {
         Some(Entry::Dir { inode, .. }) => {
             locks::ensure_none_below(batch, inode)?;
-            if batch.remount_log.not_empty.is_empty() {
+            if batch.reattachment_log.not_empty.is_empty() {
                 return Ok(());
             }
-            let children = mounts::children_under(batch, inode)?.into_iter();
+            let children = junctions::children_under(batch, inode)?.into_iter();
             children.map(|child| child.shard).collect()
         }
-        Some(Entry::Mount { shard, .. }) => vec![shard],
+        Some(Entry::Junction { shard, .. }) => vec![shard],
         Some(Entry::File { .. }) | None => Vec::new(),
     };
     // A child shard checks its own locks when it is frozen. The leader passes its rejection on.
-    let found = &batch.remount_log.not_empty;
+    let found = &batch.reattachment_log.not_empty;
     match children
         .iter()
         .any(|shard| found.get(shard) == Some(&CrossShard::HAS_LOCKS))

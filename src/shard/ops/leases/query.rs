@@ -9,7 +9,7 @@ use crate::schema::records::decode;
 use crate::schema::reject::StepResult;
 use crate::schema::steps::Principal;
 use crate::state::caller::Caller;
-use crate::state::intents::{ensure_mounted, has_path};
+use crate::state::intents::{ensure_attached, has_path};
 use crate::state::leases::ranges;
 use crate::state::permission::{READ, SEARCH};
 use crate::state::resolve::{self, EntryLocation};
@@ -145,7 +145,7 @@ fn read_at<T>(
     batch.advance_time(now);
     let caller = Caller::new(user, Timestamp::default()).checked();
     let found = batch.attempt(|batch| {
-        ensure_mounted(batch)?;
+        ensure_attached(batch)?;
         read(batch, &caller)
     })?;
     found.map_err(|why| why.reason.at(path))
@@ -163,7 +163,7 @@ pub fn locate_file(
     id: LeaseId,
     now: ShardTime,
 ) -> Result<Option<FileLocation>> {
-    let (is_mounted, mut batch) = (has_path(view)?, WriteBatch::new(view)?);
+    let (is_attached, mut batch) = (has_path(view)?, WriteBatch::new(view)?);
     let (prefix, mut forward) = (keys::range_locks_of(file), None);
     // A file that has left and come back has several records. Later ones have higher inodes.
     for (key, row) in batch.collect(&prefix, &prefix, usize::MAX)? {
@@ -174,7 +174,7 @@ pub fn locate_file(
         }
         match place {
             Place::Here { dir, name } => {
-                if is_mounted && let Some(path) = path_of(&mut batch, &key, dir, name)? {
+                if is_attached && let Some(path) = path_of(&mut batch, &key, dir, name)? {
                     return Ok(Some(FileLocation::Here(path)));
                 }
             }

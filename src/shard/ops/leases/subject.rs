@@ -41,7 +41,7 @@ impl Subject {
         let location = access::locate(batch, caller, path)?.ok_or(Reason::WrongShard)?;
         match entry_at(batch, &location)?.ok_or(Reason::NoSuchEntry)? {
             Entry::Dir { inode, .. } => Ok(Subject::Entries(inode)),
-            Entry::Mount { .. } => reject(Reason::WrongShard),
+            Entry::Junction { .. } => reject(Reason::WrongShard),
             Entry::File { file, .. } => reject(Reason::NotDir { kind: file.kind() }),
         }
     }

@@ -11,7 +11,7 @@ use crate::state::dir_delta::DirDelta;
 use crate::state::permission::READ;
 use crate::state::resolve::{self, EntryLocation, StoredEntry};
 use crate::state::write_batch::WriteBatch;
-use crate::state::{changelog, checksum, entries, mounts, precondition, trash, versions};
+use crate::state::{changelog, checksum, entries, junctions, precondition, trash, versions};
 use dfs_core::error::Reason;
 use dfs_core::types::{
     DfsPath, ETag, Extensions, FileInfo, Kind, Precondition, SET_ID_BITS, Xattrs,
@@ -190,13 +190,13 @@ fn delete_bucket(
     let own = match &found.entry {
         Entry::File { file, .. } => return reject(Reason::NotDir { kind: file.kind() }),
         Entry::Dir { inode, .. } => batch.dir(*inode)?.stats.visible_entries(),
-        Entry::Mount { .. } => 0,
+        Entry::Junction { .. } => 0,
     };
     let entries = own.saturating_add(paths::known_entries_in_shards(batch, &found.entry)?);
     if entries > 0 {
         return reject(Reason::NotEmpty { entries });
     }
-    mounts::before_change(batch, &found.entry)?;
+    junctions::before_change(batch, &found.entry)?;
     let trash_ms = trash::keep_ms(batch, &location, &found.entry)?;
     remove::discard(batch, caller, &location, found, trash_ms)
 }

@@ -37,7 +37,7 @@ pub(super) fn put(
             let location = paths::locate_creating(batch, caller, &op.path, op.bucket_depth)?;
             match resolve::find(batch, location.parent, &location.name)?.map(|found| found.entry) {
                 Some(Entry::Dir { inode, .. }) => (Some(location), inode),
-                Some(Entry::Mount { .. }) => return reject(Reason::WrongShard),
+                Some(Entry::Junction { .. }) => return reject(Reason::WrongShard),
                 Some(file) => return reject(Reason::NotDir { kind: file.kind() }),
                 None => {
                     check(wanted, false)?;
@@ -52,7 +52,7 @@ pub(super) fn put(
     };
     let dir = batch.dir(inode)?;
     access::require(caller, &dir.attrs, WRITE)?;
-    let is_empty = dir.stats.visible_entries() == 0 && dir.stats.mounts == 0;
+    let is_empty = dir.stats.visible_entries() == 0 && dir.stats.junctions == 0;
     let exists = dir.origin == DirOrigin::Marker || dir.origin == DirOrigin::Plain && is_empty;
     check(wanted, exists)?;
     set_key(batch, caller, location, inode, Some(metadata))
@@ -74,7 +74,7 @@ pub(super) fn delete(
             };
             match resolve::find(batch, location.parent, &location.name)?.map(|found| found.entry) {
                 Some(Entry::Dir { inode, .. }) => (Some(location), inode),
-                Some(Entry::Mount { .. }) => return reject(Reason::WrongShard),
+                Some(Entry::Junction { .. }) => return reject(Reason::WrongShard),
                 Some(Entry::File { .. }) | None => return Ok(OpOutput::UNCHANGED),
             }
         }

@@ -11,7 +11,7 @@ use crate::schema::reject::{OpError, StepResult, reject};
 use crate::state::caller::Caller;
 use crate::state::resolve::{self, EntryLocation};
 use crate::state::write_batch::WriteBatch;
-use crate::state::{mounts, trash};
+use crate::state::{junctions, trash};
 use dfs_core::error::{Invalid, Reason};
 use dfs_core::types::{DfsPath, DirOrigin};
 use dfs_proto::AttrChanges;
@@ -109,7 +109,7 @@ pub(crate) fn clear_hidden(
         return reject(Reason::IsDir);
     }
     access::unlink(batch, caller, location, &found.entry)?;
-    mounts::before_change(batch, &found.entry)?;
+    junctions::before_change(batch, &found.entry)?;
     let trash_ms = trash::keep_ms(batch, location, &found.entry)?;
     remove::discard(batch, caller, location, found, trash_ms).map(drop)
 }
@@ -123,13 +123,13 @@ pub(super) fn known_entries_in_shards(
 ) -> StepResult<u64> {
     let shards = match *entry {
         Entry::Dir { inode, .. } => {
-            let children = mounts::children_under(batch, inode)?.into_iter();
+            let children = junctions::children_under(batch, inode)?.into_iter();
             children.map(|child| child.shard).collect()
         }
-        Entry::Mount { shard, .. } => vec![shard],
+        Entry::Junction { shard, .. } => vec![shard],
         Entry::File { .. } => Vec::new(),
     };
-    let found = &batch.remount_log.not_empty;
+    let found = &batch.reattachment_log.not_empty;
     let entries = shards.iter().filter_map(|shard| found.get(shard).copied());
     Ok(entries.max().unwrap_or(0))
 }

@@ -9,7 +9,7 @@ use crate::schema::records::Change;
 use crate::schema::reject::{OpError, StepResult};
 use crate::schema::steps::Principal;
 use crate::state::caller::Caller;
-use crate::state::intents::{ensure_mounted, ensure_no_intent_below};
+use crate::state::intents::{ensure_attached, ensure_no_intent_below};
 use crate::state::leases::locks;
 use crate::state::resolve::{self, EntryLocation};
 use crate::state::write_batch::WriteBatch;
@@ -34,7 +34,7 @@ pub(crate) fn prune_dirs(
             break;
         }
         if let Some(inode) = keys::number_at(key, 1).map(Inode)
-            && passes(ensure_mounted(batch))?
+            && passes(ensure_attached(batch))?
             && resolve::is_own(batch, inode)?
         {
             progress.dropped += prune_upward(batch, wall, inode)?;

@@ -43,7 +43,7 @@ impl DirRecord {
     }
 
     fn is_empty(&self) -> bool {
-        (self.stats.visible_entries(), self.stats.mounts) == (0, 0)
+        (self.stats.visible_entries(), self.stats.junctions) == (0, 0)
     }
 }
 
@@ -70,7 +70,7 @@ impl UserView<'_> {
         let base = if is_below_top { root } else { top };
         let (inode, record, user) = match self.walk(&base, |_| {}) {
             Ok((LookupResult::Dir { inode, record }, user)) => (inode, record, user),
-            Ok((LookupResult::Mount { .. }, _)) => return Err(Reason::WrongShard.at(&start)),
+            Ok((LookupResult::Junction { .. }, _)) => return Err(Reason::WrongShard.at(&start)),
             Err(error) if !is_absent(&error) => return Err(error),
             _ => return self.empty_page(&request.bucket),
         };
@@ -107,7 +107,7 @@ impl UserView<'_> {
             Ok(LookupResult::File { file, .. }) => {
                 Err(Reason::NotDir { kind: file.kind() }.at(bucket))
             }
-            // A shard that is mounted below the bucket proves that it exists.
+            // A shard that is attached below the bucket proves that it exists.
             Err(error) if !error.is(Reason::WrongShard) => Err(error),
             _ => Ok(ScanPage::default()),
         }
@@ -229,9 +229,9 @@ impl Walk<'_> {
         }
         // Each response must advance the position, whatever it costs to reach it.
         let is_progress = self.key.as_bytes() > &self.request.from[..];
-        let is_mount = matches!(entry, Entry::Mount { .. });
+        let is_junction = matches!(entry, Entry::Junction { .. });
         if !self.key.starts_with(&self.request.prefix)
-            || is_progress && (is_mount || self.records_left == 0)
+            || is_progress && (is_junction || self.records_left == 0)
         {
             (self.position, self.is_stopped) = (self.key.clone().into(), true);
             return Ok(None);
@@ -253,7 +253,7 @@ impl Walk<'_> {
                 self.records_left = self.records_left.saturating_sub(1);
                 self.visit_dir(inode, dir_record(self.view, inode)?)
             }
-            Entry::Mount { .. } => Err(Reason::WrongShard.at(self.path())),
+            Entry::Junction { .. } => Err(Reason::WrongShard.at(self.path())),
         }
     }
 

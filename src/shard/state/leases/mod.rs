@@ -66,7 +66,7 @@ pub(crate) fn purge(batch: &mut WriteBatch<'_>, entry: &Entry, stats_until: Inod
         Entry::File { .. } if ranges::find(batch, entry)?.is_some() => {
             set(batch, ranges::key_of(entry), None, None)?;
         }
-        Entry::Dir { .. } | Entry::File { .. } | Entry::Mount { .. } => {}
+        Entry::Dir { .. } | Entry::File { .. } | Entry::Junction { .. } => {}
     }
     Ok(())
 }

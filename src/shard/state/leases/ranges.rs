@@ -97,7 +97,7 @@ pub(crate) fn hash_below(batch: &mut WriteBatch<'_>, entry: &Entry) -> Result<u6
             Some(rows) => rows,
             None => table::rows_below(batch, keys::RANGE_LOCKS, inode)?,
         },
-        Entry::File { .. } | Entry::Mount { .. } => {
+        Entry::File { .. } | Entry::Junction { .. } => {
             let key = key_of(entry);
             Vec::from_iter(batch.get(&key)?.map(|row| (key, row)))
         }

@@ -19,7 +19,7 @@ mod ids;
 mod intent_cache;
 pub(crate) mod meter;
 mod paths;
-pub(crate) mod remount_log;
+pub(crate) mod reattachment_log;
 pub(crate) mod work_limits;
 
 pub(crate) use cached::ResolvedDir;
@@ -28,7 +28,7 @@ use crate::schema::keys;
 use crate::schema::payload::SplitOff;
 use crate::schema::records::{Header, decode, encode};
 use crate::schema::reject::{OpError, StepResult, corrupt_record};
-use crate::state::write_batch::remount_log::RemountLog;
+use crate::state::write_batch::reattachment_log::ReattachmentLog;
 use bytes::Bytes;
 use cached::{DirCache, DirUndo};
 use dfs_core::error::Result;
@@ -67,9 +67,9 @@ pub struct WriteBatch<'v> {
     /// Names that the current request has read to check path limits.
     names_measured: usize,
     /// The shard's path has changed.
-    remounted: bool,
+    reattached: bool,
     /// The child shards that the current request has affected.
-    pub(crate) remount_log: RemountLog,
+    pub(crate) reattachment_log: ReattachmentLog,
     /// Shards that were split off.
     split_off: Vec<SplitOff>,
     /// Total bytes ever staged.
@@ -110,8 +110,8 @@ impl<'v> WriteBatch<'v> {
             paths: HashMap::new(),
             undo: Vec::new(),
             attempts: 0,
-            remounted: false,
-            remount_log: RemountLog::default(),
+            reattached: false,
+            reattachment_log: ReattachmentLog::default(),
             split_off: Vec::new(),
             bytes: 0,
         })

@@ -8,22 +8,22 @@ use dfs_core::error::Result;
 use std::sync::Arc;
 
 impl WriteBatch<'_> {
-    /// Returns where the shard is mounted; `None` for the shard of `/`.
+    /// Returns where the shard is attached; `None` for the shard of `/`.
     pub(crate) fn parent_link(&self) -> Result<Option<ParentLink>> {
         let bytes = self.get(&keys::parent_link())?;
         bytes.map(|bytes| decode(&bytes)).transpose()
     }
 
     /// Records that the shard's path has changed or that it was removed.
-    pub(crate) fn set_remounted(&mut self) {
+    pub(crate) fn set_reattached(&mut self) {
         self.prefix = None;
-        self.remounted = true;
+        self.reattached = true;
         self.clear_path_cache();
     }
 
     /// Returns whether a command of the batch has changed the shard's path.
-    pub fn is_remounted(&self) -> bool {
-        self.remounted
+    pub fn is_reattached(&self) -> bool {
+        self.reattached
     }
 
     /// Returns the path of the shard's root; empty for `/`.

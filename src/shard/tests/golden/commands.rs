@@ -4,7 +4,9 @@ use super::records::{IDS, dir, former_child, link, page, slot_row};
 use super::values::{PAGE, extensions, file, name, time};
 use super::{golden, golden_by_version, golden_grown, golden_variants, leases};
 use crate::schema::command::{Command, MaintenanceTask, Principal, Proposal, Request};
-use crate::schema::cross_shard::{CrossShard, Incoming, Move, Participant, Remount, Role, Staging};
+use crate::schema::cross_shard::{
+    CrossShard, Incoming, Move, Participant, Reattachment, Role, Staging,
+};
 use crate::schema::payload::{
     Deletion, ExportedDir, ExportedRanges, ExportedVersion, Link, Piece, Record, SessionSlots,
 };
@@ -50,8 +52,8 @@ fn half() -> Move {
     }
 }
 
-fn remount() -> Remount {
-    Remount {
+fn reattachment() -> Reattachment {
+    Reattachment {
         shard: GroupId(2),
         from: Some(link()),
         to: None,
@@ -76,7 +78,7 @@ fn request() -> Request {
         cross_shard: CrossShard {
             roles: [(7, Role::Move(half()))].into(),
             participants: vec![PARTICIPANT],
-            remounts: 8,
+            reattachments: 8,
             not_empty: [(GroupId(9), 10)].into(),
         },
     }
@@ -104,7 +106,7 @@ fn command_encoding_is_stable() {
         path: path("/a"),
         new,
         frozen: vec![PARTICIPANT],
-        remounts: 7,
+        reattachments: 7,
     };
     let merge = Merge {
         time,
@@ -200,7 +202,7 @@ fn step_encoding_is_stable() {
     let freeze = Freeze {
         coordinator: GroupId(3),
         user: Uid(4),
-        remount: remount(),
+        reattachment: reattachment(),
     };
     let steps = vec![
         TxnStep::Stage(Box::new(stage)),
@@ -214,7 +216,7 @@ fn step_encoding_is_stable() {
         },
         TxnStep::Resolve(TxnId(3)),
         TxnStep::Forget(TxnId(4)),
-        TxnStep::Recover(Box::new(RecoveryStep::Unmount(GroupId(5)))),
+        TxnStep::Recover(Box::new(RecoveryStep::Detach(GroupId(5)))),
         TxnStep::PrepareWithTokens(Box::new(prepare), vec![leases::token()]),
         TxnStep::FreezeForMerge(Box::new(freeze)),
     ];
@@ -224,15 +226,15 @@ fn step_encoding_is_stable() {
             ids: Some(IdRange { next: 2, end: 3 }),
         },
         RecoveryStep::Relink {
-            from: remount().from,
-            to: remount().to,
+            from: reattachment().from,
+            to: reattachment().to,
         },
         RecoveryStep::Adopt {
             shard: GroupId(2),
             root: Inode(3),
             id: FileId(4),
         },
-        RecoveryStep::Unmount(GroupId(5)),
+        RecoveryStep::Detach(GroupId(5)),
         RecoveryStep::SalvageExport("key".into()),
         RecoveryStep::SalvageImports(TxnId(6)),
     ];
@@ -243,13 +245,13 @@ fn step_encoding_is_stable() {
         "roles",
         vec![Role::Remote(Err(Reason::IsDir.into())), Role::Move(half())],
     );
-    let mount = Incoming::Mount {
+    let junction = Incoming::Junction {
         inode: Inode(2),
         id: FileId(3),
         shard: GroupId(4),
     };
-    golden_variants("incoming", vec![Incoming::Staged(Staging(1)), mount]);
-    golden("remount-digest", &Remount::digest(&[remount()]));
+    golden_variants("incoming", vec![Incoming::Staged(Staging(1)), junction]);
+    golden("remount-digest", &Reattachment::digest(&[reattachment()]));
 }
 
 #[test]
@@ -326,7 +328,7 @@ fn transaction_encoding_is_stable() {
         Transaction::Frozen(frozen),
         Transaction::Committed(committed),
         Transaction::Aborted { at },
-        Transaction::MountExported { shard, at },
+        Transaction::JunctionExported { shard, at },
     ];
     golden_variants("transactions", records);
 }

@@ -2,7 +2,7 @@
 
 use super::{golden, golden_variants};
 use crate::schema::history::{
-    ChangeDetails, ChildMount, Guard, MountChange, Moved, OtherEnd, OwnMount,
+    ChangeDetails, ChildJunction, Guard, JunctionChange, Moved, OtherEnd, OwnJunction,
 };
 use crate::schema::keys;
 use dfs_core::types::{Gid, GroupId, Kind, Revision, TxnId, Uid};
@@ -28,20 +28,23 @@ fn change_details_encoding_is_stable() {
 }
 
 #[test]
-fn mount_log_encoding_is_stable() {
-    use MountChange::{HandedOver, Merged, Mounted, Unmounted};
-    let moved = OwnMount::Moved {
+fn junction_log_encoding_is_stable() {
+    use JunctionChange::{Attached, Detached, HandedOver, Merged};
+    let moved = OwnJunction::Moved {
         txn: TxnId(3),
         from: Some((GroupId(2), "/a".into())),
         is_removed: false,
     };
-    golden_variants("own-mounts", vec![moved, OwnMount::Recovered]);
+    golden_variants("own-mounts", vec![moved, OwnJunction::Recovered]);
     golden_variants(
         "mount-changes",
-        vec![Mounted, Unmounted, HandedOver, Merged],
+        vec![Attached, Detached, HandedOver, Merged],
     );
     let (path, change) = ("/b".into(), Merged);
-    golden("child-mount", &ChildMount { path, change });
-    let child = keys::child_mount(Revision(2), GroupId(3), true);
-    golden("mount-log-keys", &vec![keys::own_mount(Revision(1)), child]);
+    golden("child-mount", &ChildJunction { path, change });
+    let child = keys::child_junction(Revision(2), GroupId(3), true);
+    golden(
+        "mount-log-keys",
+        &vec![keys::own_junction(Revision(1)), child],
+    );
 }

@@ -38,7 +38,7 @@ pub fn dir() -> DirRecord {
         stats: RecursiveStats {
             entries: 5,
             bytes: 6,
-            mounts: 7,
+            junctions: 7,
             files: 8,
             dirs: 9,
             owner_sum: 10,
@@ -130,7 +130,7 @@ fn namespace_encoding_is_stable() {
             old_versions: 3,
             file: file(),
         },
-        Entry::Mount {
+        Entry::Junction {
             inode,
             id,
             shard: GroupId(3),
@@ -231,7 +231,7 @@ fn change_row_encoding_is_stable() {
             shard: GroupId(5),
             last: Revision(6),
         },
-        Change::Remounted,
+        Change::Reattached,
         Change::Recovered { after: Revision(7) },
         Change::MovedOut { to: "/to".into() },
     ];

@@ -2,7 +2,7 @@
 //! Where a node would retry or merge shards, this gives up with a rejection.
 
 use crate::schema::command::{Command, Request};
-use crate::schema::cross_shard::{CrossShard, Incoming, Move, Participant, Remount, Role};
+use crate::schema::cross_shard::{CrossShard, Incoming, Move, Participant, Reattachment, Role};
 use crate::schema::payload::Piece;
 use crate::schema::records::{IdRange, ParentLink};
 use crate::schema::steps::{Decision, Freeze, Merge, NewShard, Prepare, Split, TxnOutput, TxnStep};
@@ -141,22 +141,24 @@ impl ShardSet {
         let own = parts.remove(&pending.coordinator).into_iter().flatten();
         let own = own.filter_map(|(at, half)| Some((at as u32, Role::Move(half?))));
         pending.request.cross_shard.roles = own.collect();
-        let mut remounts = Vec::new();
+        let mut reattachments = Vec::new();
         for (shard, part) in parts {
-            remounts.extend(self.prepare_part(pending, shard, part)?);
+            reattachments.extend(self.prepare_part(pending, shard, part)?);
         }
         let trial = trial::of_request(&self.state(pending.coordinator), &pending.request).unwrap();
         let (ops, prepared) = (
             &pending.request.mutation.ops,
             &mut pending.request.cross_shard,
         );
-        prepared.remounts = Remount::digest(&trial.remounts);
-        let mut combined: BTreeMap<GroupId, Remount> = BTreeMap::new();
-        for remount in remounts.into_iter().chain(trial.remounts) {
-            let known = combined.entry(remount.shard).or_insert(remount.clone());
-            known.from = known.from.take().or(remount.from);
-            known.to = known.to.take().or(remount.to);
-            known.require_empty |= remount.require_empty;
+        prepared.reattachments = Reattachment::digest(&trial.reattachments);
+        let mut combined: BTreeMap<GroupId, Reattachment> = BTreeMap::new();
+        for reattachment in reattachments.into_iter().chain(trial.reattachments) {
+            let known = combined
+                .entry(reattachment.shard)
+                .or_insert(reattachment.clone());
+            known.from = known.from.take().or(reattachment.from);
+            known.to = known.to.take().or(reattachment.to);
+            known.require_empty |= reattachment.require_empty;
         }
         for root in combined.values().filter_map(|it| it.from.as_ref()) {
             let root = path(&root.prefix());
@@ -169,25 +171,29 @@ impl ShardSet {
             }
         }
         if trial.is_aborted {
-            prepared.remounts = Remount::NOT_FROZEN;
-            combined.retain(|_, remount| remount.require_empty);
+            prepared.reattachments = Reattachment::NOT_FROZEN;
+            combined.retain(|_, reattachment| reattachment.require_empty);
         }
-        for remount in combined.into_values() {
-            let shard = remount.shard;
-            let frozen = self.freeze(pending.coordinator, remount, &mut prepared.participants);
+        for reattachment in combined.into_values() {
+            let shard = reattachment.shard;
+            let frozen = self.freeze(
+                pending.coordinator,
+                reattachment,
+                &mut prepared.participants,
+            );
             let found = match frozen.as_ref().map_err(|why| why.reason) {
                 Err(Reason::NotEmpty { entries }) => Some(entries),
                 Err(Reason::LockedBelow) => Some(CrossShard::HAS_LOCKS),
                 _ => None,
             };
             prepared.not_empty.extend(found.map(|it| (shard, it)));
-            for remount in frozen?.into_iter().filter(Remount::unlinks_root) {
+            for reattachment in frozen?.into_iter().filter(Reattachment::unlinks_root) {
                 let is_purge = (ops.iter()).any(|op| matches!(op, Op::Remove { purge: true, .. }));
-                let (shard, user) = (remount.shard, self.client.user.clone());
-                let remount = Box::new(remount);
-                let query = Query::MayRemount {
+                let (shard, user) = (reattachment.shard, self.client.user.clone());
+                let reattachment = Box::new(reattachment);
+                let query = Query::MayReattach {
                     user,
-                    remount,
+                    reattachment,
                     is_purge,
                 };
                 self.query(shard, query)?;
@@ -272,7 +278,7 @@ impl ShardSet {
                 _ => return Ok(None),
             };
             match export.content {
-                Exported::Mount(incoming) => return Ok(Some((export.fingerprint, incoming))),
+                Exported::Junction(incoming) => return Ok(Some((export.fingerprint, incoming))),
                 Exported::OnlyAsShard => drop(self.split(at.as_str())?),
                 Exported::Piece(piece, next) => {
                     self.stage(to, &mut ids, piece)?;
@@ -291,7 +297,7 @@ impl ShardSet {
         pending: &mut Pending,
         shard: GroupId,
         part: Vec<(usize, Option<Move>)>,
-    ) -> Outcome<Vec<Remount>> {
+    ) -> Outcome<Vec<Reattachment>> {
         let Request {
             mutation,
             user,
@@ -314,7 +320,7 @@ impl ShardSet {
         let TxnOutput::Prepared {
             participant,
             results,
-            remounts,
+            reattachments,
         } = self.step(shard, step.clone())?
         else {
             panic!("not prepared");
@@ -337,44 +343,44 @@ impl ShardSet {
                 Role::Remote(known) => *known = known.and(result),
             }
         }
-        Ok(remounts)
+        Ok(reattachments)
     }
 
-    /// Freezes a shard and its descendants, and adds them to `frozen`. Returns their remounts.
+    /// Freezes a shard and its descendants, and adds them to `frozen`. Returns their reattachments.
     fn freeze(
         &mut self,
         coordinator: GroupId,
-        remount: Remount,
+        reattachment: Reattachment,
         frozen: &mut Vec<Participant>,
-    ) -> Outcome<Vec<Remount>> {
+    ) -> Outcome<Vec<Reattachment>> {
         let user = self.client.user.uid;
         let step = TxnStep::Freeze(Box::new(Freeze {
             coordinator,
             user,
-            remount: remount.clone(),
+            reattachment: reattachment.clone(),
         }));
         let TxnOutput::Frozen {
             participant,
             children,
-        } = self.step(remount.shard, step)?
+        } = self.step(reattachment.shard, step)?
         else {
             panic!("not frozen");
         };
         frozen.push(participant);
-        let mut all = vec![remount.clone()];
+        let mut all = vec![reattachment.clone()];
         for child in children {
             let below = |link: &ParentLink| ParentLink {
-                parent: remount.shard,
+                parent: reattachment.shard,
                 dirs: [&link.dirs[..], &child.steps].concat(),
             };
             let (from, to) = (
-                remount.from.as_ref().map(below),
-                remount.to.as_ref().map(below),
+                reattachment.from.as_ref().map(below),
+                reattachment.to.as_ref().map(below),
             );
             let (shard, require_empty) = (child.shard, false);
             all.extend(self.freeze(
                 coordinator,
-                Remount {
+                Reattachment {
                     shard,
                     from,
                     to,
@@ -397,7 +403,7 @@ impl ShardSet {
     pub fn split_with(&mut self, at: &str, edit: impl FnOnce(&mut Split)) -> Outcome<GroupId> {
         let parent = self.owner(&path(at).parent().unwrap());
         let group = self.ids().last().unwrap().next();
-        let remounts = split::plan(&self.state(parent), &path(at), group).unwrap_or_default();
+        let reattachments = split::plan(&self.state(parent), &path(at), group).unwrap_or_default();
         let (next, end) = (group.0 << 41, (group.0 << 41) + (1 << 24));
         let mut command = Split {
             time: self.now(),
@@ -410,11 +416,11 @@ impl ShardSet {
                 ids: IdRange { next, end },
             },
             frozen: Vec::new(),
-            remounts: Remount::digest(&remounts),
+            reattachments: Reattachment::digest(&reattachments),
         };
-        let mut remounts = remounts.into_iter();
-        let all_frozen =
-            remounts.try_for_each(|one| self.freeze(parent, one, &mut command.frozen).map(drop));
+        let mut reattachments = reattachments.into_iter();
+        let all_frozen = reattachments
+            .try_for_each(|one| self.freeze(parent, one, &mut command.frozen).map(drop));
         let frozen = command.frozen.clone();
         edit(&mut command);
         let result =
@@ -434,15 +440,18 @@ impl ShardSet {
         before_commit: impl FnOnce(&mut ShardSet) -> Outcome<()>,
     ) -> Outcome<()> {
         let parent = self.owner(&path(at).parent().unwrap());
-        let remount = merge::plan(&self.state(parent), &path(at));
-        let (remount, mut frozen) = (remount.map_err(|why| why.reason.unwrap())?, Vec::new());
-        let mut is_frozen = self.freeze(parent, remount.clone(), &mut frozen).map(drop);
+        let reattachment = merge::plan(&self.state(parent), &path(at));
+        let (reattachment, mut frozen) =
+            (reattachment.map_err(|why| why.reason.unwrap())?, Vec::new());
+        let mut is_frozen = self
+            .freeze(parent, reattachment.clone(), &mut frozen)
+            .map(drop);
         if is_frozen == Err(Reason::LockedBelow.into()) && frozen.is_empty() {
-            let (shard, user) = (remount.shard, self.client.user.uid);
+            let (shard, user) = (reattachment.shard, self.client.user.uid);
             let step = TxnStep::FreezeForMerge(Box::new(Freeze {
                 coordinator: parent,
                 user,
-                remount,
+                reattachment,
             }));
             is_frozen = self.step(shard, step).map(|output| match output {
                 TxnOutput::Frozen { participant, .. } => frozen.push(participant),

@@ -146,7 +146,7 @@ fn a_recovery_ends_all_leases_and_starts_above_the_fences_of_other_shards() {
     let (incarnation, ids) = (ClusterIncarnation(1), None);
     for step in [
         RecoveryStep::Raise { incarnation, ids },
-        RecoveryStep::Unmount(lost),
+        RecoveryStep::Detach(lost),
     ] {
         set.step(FIRST, TxnStep::Recover(Box::new(step))).unwrap();
     }

@@ -83,7 +83,7 @@ fn merge_fails_if_its_copy_has_expired() {
 fn shard_with_an_upload_or_a_child_is_not_merged() {
     let mut set = ShardSet::with(&[], &["/a", "/a/b"]);
     assert_eq!(set.merge("/a"), Err(Reason::HasChildShards.into()));
-    // A mount point that has just left does not count.
+    // A junction that has just left does not count.
     set.op(rename("/a/b", "/b", Replacement::Never));
     let upload = set.start_upload("/a/u");
     assert_eq!(set.merge("/a"), Err(Reason::HasUploads.into()));

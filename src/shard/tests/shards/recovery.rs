@@ -89,16 +89,16 @@ fn a_recovered_shard_issues_nothing_that_its_lost_entries_have_issued() {
 }
 
 #[test]
-fn an_empty_shard_keeps_the_identity_of_its_mount_point() {
+fn an_empty_shard_keeps_the_identity_of_its_junction() {
     let set = ShardSet::with(&[], &["/a"]);
-    let mount = set.survey(FIRST).mounts.remove(0);
+    let junction = set.survey(FIRST).junctions.remove(0);
     let mut shard = TestShard::new(policy());
     shard.keyspace.0.clear();
     let root = Some((FIRST, Inode(77), FileId(78)));
-    (shard.keyspace).write(empty_shard(mount.shard, root, shard.wall()));
+    (shard.keyspace).write(empty_shard(junction.shard, root, shard.wall()));
     run(&mut shard, RAISE);
     assert_eq!(read::is_removed(&shard.keyspace), Ok(true));
-    let (from, to) = (None, mount.link);
+    let (from, to) = (None, junction.link);
     run(&mut shard, RecoveryStep::Relink { from, to });
     shard.user = admin();
     run_new(&mut shard, put("/a/f", "new", Absent)).unwrap();
@@ -106,7 +106,7 @@ fn an_empty_shard_keeps_the_identity_of_its_mount_point() {
 }
 
 #[test]
-fn a_shard_gets_from_any_mount_point_to_lost_and_found() {
+fn a_shard_gets_from_any_junction_to_lost_and_found() {
     for removed in [None, Some("/a/b/c"), Some("/a")] {
         let mut set = ShardSet::with(&["/a/b/c/kept"], &["/a/b/c"]);
         let shard = set.at("/a/b/c");
@@ -114,16 +114,16 @@ fn a_shard_gets_from_any_mount_point_to_lost_and_found() {
         if let Some(at) = removed {
             set.op(remove(at, Removal::Tree));
         }
-        let (mount, child) = (set.survey(FIRST).mounts.remove(0), set.survey(shard));
-        assert_eq!(mount.id, Some(child.id));
-        assert_eq!(mount.link.is_none(), removed.is_some());
+        let (junction, child) = (set.survey(FIRST).junctions.remove(0), set.survey(shard));
+        assert_eq!(junction.id, Some(child.id));
+        assert_eq!(junction.link.is_none(), removed.is_some());
         let (root, id, from) = (child.root, child.id, child.link);
         let (incarnation, ids) = (ClusterIncarnation(1), None);
         set.recover(FIRST, RecoveryStep::Raise { incarnation, ids });
-        set.recover(FIRST, RecoveryStep::Unmount(shard));
-        assert_eq!(set.survey(FIRST).mounts, []);
+        set.recover(FIRST, RecoveryStep::Detach(shard));
+        assert_eq!(set.survey(FIRST).junctions, []);
         set.recover(FIRST, RecoveryStep::Adopt { shard, root, id });
-        let to = set.survey(FIRST).mounts.remove(0).link;
+        let to = set.survey(FIRST).junctions.remove(0).link;
         set.recover(shard, RecoveryStep::Relink { from, to });
         set.run_maintenance(true);
         assert!(set.has(shard, &format!("/lost+found.1/shard-{shard}/kept")));

@@ -254,10 +254,10 @@ fn matching_replaces_only_the_named_version() {
     set.check();
 }
 
-/// Each of a file, a directory, a mount point and a directory with shards, with each other.
+/// Each of a file, a directory, a junction and a directory with shards, with each other.
 #[test]
 fn exchange_swaps_any_two_entries() {
-    let kinds = ["file", "dir", "mount", "above"];
+    let kinds = ["file", "dir", "junction", "above"];
     for (there, one, other) in ["/x", "/y", "/x/z"].iter().flat_map(|at| {
         let pairs = kinds
             .iter()
@@ -275,7 +275,7 @@ fn exchange_swaps_any_two_entries() {
             set.op(mkdir_all(path(&file).parent().unwrap().as_str()));
             set.op(put(&file, at, Absent));
             match kind {
-                "mount" => _ = set.split(at).unwrap(),
+                "junction" => _ = set.split(at).unwrap(),
                 "above" => _ = set.split(&format!("{at}/s")).unwrap(),
                 _ => {}
             }

@@ -93,7 +93,7 @@ fn running_read_finds_the_new_shard_and_its_pin_there() {
     set.check();
 }
 
-/// Covers both a mounted child shard and a removed one.
+/// Covers both an attached child shard and a removed one.
 #[test]
 fn directory_that_contains_a_shard_can_be_split_off() {
     for removed in [false, true] {
@@ -104,7 +104,8 @@ fn directory_that_contains_a_shard_can_be_split_off() {
         if removed {
             set.op(remove("/a/b", Removal::Tree));
         } else {
-            let unfrozen = set.split_with("/a", |it| (it.frozen, it.remounts) = (Vec::new(), 0));
+            let unfrozen =
+                set.split_with("/a", |it| (it.frozen, it.reattachments) = (Vec::new(), 0));
             assert_eq!(unfrozen, Err(Reason::PreparationOutdated.into()));
         }
         let outer = set.split("/a").unwrap();

@@ -311,9 +311,8 @@ fn a_cursor_that_would_leave_a_gap_is_refused() {
     );
     assert_eq!(rejection(&set, "/x", newest), None);
 
-    let unmount = RecoveryStep::Unmount(set.at("/w/s"));
-    set.step(FIRST, TxnStep::Recover(Box::new(unmount)))
-        .unwrap();
+    let detach = RecoveryStep::Detach(set.at("/w/s"));
+    set.step(FIRST, TxnStep::Recover(Box::new(detach))).unwrap();
     assert_eq!(rejection(&set, "/x", newest), because(WatchEnd::Recovered));
 }
 

@@ -1,19 +1,19 @@
 //! Pure: plans the repair of the shard tree, after shards have forgotten their halves of splits,
-//! merges and renames. Mount points stay the authority on where a shard is.
+//! merges and renames. Junctions stay the authority on where a shard is.
 //!
-//! In the end every shard has exactly one mount point, is reachable from the shard of `/`, and has
-//! the link that its mount point says. No shard is removed for that unless its parent has removed
-//! it, and one without a mount point goes to `/lost+found`.
+//! In the end every shard has exactly one junction, is reachable from the shard of `/`, and has
+//! the link that its junction says. No shard is removed for that unless its parent has removed
+//! it, and one without a junction goes to `/lost+found`.
 
 use dfs_core::types::GroupId;
 use dfs_shard::schema::steps::RecoveryStep;
-use dfs_shard::txn::survey::{MountSurvey, ShardSurvey};
+use dfs_shard::txn::survey::{JunctionSurvey, ShardSurvey};
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 type Shards<'s> = BTreeMap<GroupId, &'s ShardSurvey>;
-/// The parents of each shard, with the mount point in each.
-type Parents<'s> = BTreeMap<GroupId, Vec<(GroupId, &'s MountSurvey)>>;
+/// The parents of each shard, with the junction in each.
+type Parents<'s> = BTreeMap<GroupId, Vec<(GroupId, &'s JunctionSurvey)>>;
 type Repairs = Vec<(GroupId, RecoveryStep)>;
 
 /// Returns the next repairs, each with its shard. Further ones may follow from them. `shards` are
@@ -21,14 +21,14 @@ type Repairs = Vec<(GroupId, RecoveryStep)>;
 pub(super) fn repairs(shards: &Shards<'_>) -> Repairs {
     let mut parents = Parents::new();
     for (parent, shard) in shards {
-        for mount in &shard.mounts {
-            let known = parents.entry(mount.shard).or_default();
-            known.push((*parent, mount));
+        for junction in &shard.junctions {
+            let known = parents.entry(junction.shard).or_default();
+            known.push((*parent, junction));
         }
     }
     let (mut repairs, reached) = repair_links(shards, &parents);
     if repairs.is_empty() {
-        repairs = drop_extra_mounts(shards, &parents, &reached);
+        repairs = drop_extra_junctions(shards, &parents, &reached);
     }
     if repairs.is_empty() {
         repairs = adopt_unreachable(shards, &parents, &reached);
@@ -36,7 +36,7 @@ pub(super) fn repairs(shards: &Shards<'_>) -> Repairs {
     repairs
 }
 
-fn is_mounted(shards: &Shards<'_>, group: GroupId) -> bool {
+fn is_attached(shards: &Shards<'_>, group: GroupId) -> bool {
     group == GroupId::FIRST || shards[&group].link.is_some()
 }
 
@@ -49,49 +49,52 @@ fn repair_links(shards: &Shards<'_>, parents: &Parents<'_>) -> (Repairs, BTreeSe
         let Some(shard) = shards.get(&parent).filter(|_| reached.insert(parent)) else {
             continue;
         };
-        for mount in &shard.mounts {
-            let unmount = (parent, RecoveryStep::Unmount(mount.shard));
-            let Some(child) = shards.get(&mount.shard) else {
+        for junction in &shard.junctions {
+            let detach = (parent, RecoveryStep::Detach(junction.shard));
+            let Some(child) = shards.get(&junction.shard) else {
                 // The child is destroyed, and the parent has forgotten why.
-                repairs.extend(mount.id.map(|_| unmount));
+                repairs.extend(junction.id.map(|_| detach));
                 continue;
             };
-            if parents[&mount.shard].len() > 1 {
+            if parents[&junction.shard].len() > 1 {
                 continue;
             }
-            let to = mount.link.clone().filter(|_| is_mounted(shards, parent));
-            let is_in_trash = mount.link.is_none() && mount.id.is_some();
+            let to = junction
+                .link
+                .clone()
+                .filter(|_| is_attached(shards, parent));
+            let is_in_trash = junction.link.is_none() && junction.id.is_some();
             if child.link == to {
-                pending.push(mount.shard);
-            } else if is_in_trash && is_mounted(shards, parent) {
+                pending.push(junction.shard);
+            } else if is_in_trash && is_attached(shards, parent) {
                 // The parent may have forgotten an undelete, and would purge a shard that is in use.
-                repairs.push(unmount);
+                repairs.push(detach);
             } else {
                 let from = child.link.clone();
-                repairs.push((mount.shard, RecoveryStep::Relink { from, to }));
+                repairs.push((junction.shard, RecoveryStep::Relink { from, to }));
             }
         }
     }
     (repairs, reached)
 }
 
-/// Leaves each shard one mount point: one that has a path if possible, and then the one it knows.
-fn drop_extra_mounts(
+/// Leaves each shard one junction: one that has a path if possible, and then the one it knows.
+fn drop_extra_junctions(
     shards: &Shards<'_>,
     parents: &Parents<'_>,
     reached: &BTreeSet<GroupId>,
 ) -> Repairs {
     let mut repairs = Vec::new();
     for (group, child) in shards {
-        let mut mounts = parents.get(group).cloned().unwrap_or_default();
-        mounts.sort_by_key(|(parent, mount)| {
-            let is_usable = is_mounted(shards, *parent) && mount.link.is_some();
+        let mut junctions = parents.get(group).cloned().unwrap_or_default();
+        junctions.sort_by_key(|(parent, junction)| {
+            let is_usable = is_attached(shards, *parent) && junction.link.is_some();
             let is_known = child.link.as_ref().is_some_and(|it| it.parent == *parent);
             let has_path = is_usable && reached.contains(parent);
-            Reverse((has_path, is_usable, is_known, mount.id.is_some()))
+            Reverse((has_path, is_usable, is_known, junction.id.is_some()))
         });
-        let extra = mounts.into_iter().skip(1);
-        repairs.extend(extra.map(|(parent, _)| (parent, RecoveryStep::Unmount(*group))));
+        let extra = junctions.into_iter().skip(1);
+        repairs.extend(extra.map(|(parent, _)| (parent, RecoveryStep::Detach(*group))));
     }
     repairs
 }
@@ -109,9 +112,9 @@ fn adopt_unreachable(
             repairs.push((GroupId::FIRST, RecoveryStep::Adopt { shard, root, id }));
         }
     }
-    // All that are left have a parent, so they are mounted in each other.
+    // All that are left have a parent, so they are attached to each other.
     if let Some((shard, _)) = unreachable.next().filter(|_| repairs.is_empty()) {
-        repairs.push((parents[shard][0].0, RecoveryStep::Unmount(*shard)));
+        repairs.push((parents[shard][0].0, RecoveryStep::Detach(*shard)));
     }
     repairs
 }

@@ -1,14 +1,14 @@
-//! Pure: the child shards that are mounted in this one, and how a request changes their links.
+//! Pure: the child shards that are attached to this one, and how a request changes their links.
 //!
 //! A child stores its [`ParentLink`]: the names, owners, modes and policies of all its ancestors.
 //! An operation that may change any of these calls `before_change` first, and need know nothing
-//! else about shards. At the end of the request, `remounts` compares each link with what it was
+//! else about shards. At the end of the request, `reattachments` compares each link with what it was
 //! at the start. The request commits only if exactly those shards are frozen for exactly that
 //! change.
 
-use crate::schema::cross_shard::Remount;
+use crate::schema::cross_shard::Reattachment;
 use crate::schema::keys;
-use crate::schema::payload::ChildMount;
+use crate::schema::payload::ChildJunction;
 use crate::schema::records::{
     ChildShard, Entry, FormerChild, ParentLink, PathStep, decode, encode,
 };
@@ -28,14 +28,14 @@ pub(crate) fn before_change(batch: &mut WriteBatch<'_>, entry: &Entry) -> StepRe
     match *entry {
         Entry::File { .. } => Ok(()),
         Entry::Dir { inode, .. } => before_dir_change(batch, inode),
-        Entry::Mount { shard, .. } => Ok(note_link(batch, shard)?),
+        Entry::Junction { shard, .. } => Ok(note_link(batch, shard)?),
     }
 }
 
 /// Like `before_change` for a directory, also if only its inherited attributes change.
 pub(crate) fn before_dir_change(batch: &mut WriteBatch<'_>, dir: Inode) -> StepResult<()> {
     ensure_no_intent_below(batch, dir)?;
-    if batch.dir(dir)?.stats.mounts == 0 {
+    if batch.dir(dir)?.stats.junctions == 0 {
         return Ok(());
     }
     batch.exempt(|batch| {
@@ -46,13 +46,13 @@ pub(crate) fn before_dir_change(batch: &mut WriteBatch<'_>, dir: Inode) -> StepR
     })
 }
 
-/// Announces that a mount point is removed as an empty directory. The child verifies that when it
+/// Announces that a junction is removed as an empty directory. The child verifies that when it
 /// is frozen; if it has refused, the operation is rejected here.
 pub(crate) fn require_empty(batch: &mut WriteBatch<'_>, shard: GroupId) -> StepResult<()> {
-    if let Some(&entries) = batch.remount_log.not_empty.get(&shard) {
+    if let Some(&entries) = batch.reattachment_log.not_empty.get(&shard) {
         return reject(Reason::NotEmpty { entries });
     }
-    batch.remount_log.assumed_empty.insert(shard);
+    batch.reattachment_log.assumed_empty.insert(shard);
     Ok(())
 }
 
@@ -67,11 +67,11 @@ fn note_link(batch: &mut WriteBatch<'_>, shard: GroupId) -> Result<()> {
         };
         add_former_child(batch, &former)?;
     }
-    batch.remount_log.before.entry(shard).or_insert(link);
+    batch.reattachment_log.before.entry(shard).or_insert(link);
     Ok(())
 }
 
-/// Records where a child shard was mounted, so that [`lookup`](crate::txn::lookup) still finds its
+/// Records where a child shard was attached, so that [`lookup`](crate::txn::lookup) still finds its
 /// replies. Drops more expired rows than it adds.
 pub(crate) fn add_former_child(batch: &mut WriteBatch<'_>, former: &FormerChild) -> Result<()> {
     let (table, now) = (keys::table(keys::FORMER_CHILDREN), batch.header().time);
@@ -89,8 +89,8 @@ pub(crate) fn add_former_child(batch: &mut WriteBatch<'_>, former: &FormerChild)
     Ok(())
 }
 
-/// Returns the mounted child shards with their present paths.
-pub(crate) fn mounted_children(batch: &mut WriteBatch<'_>) -> Result<Vec<FormerChild>> {
+/// Returns the attached child shards with their present paths.
+pub(crate) fn attached_children(batch: &mut WriteBatch<'_>) -> Result<Vec<FormerChild>> {
     let (mut children, until) = (Vec::new(), batch.header().time);
     for (shard, _) in child_rows(batch)? {
         children.extend(link_of(batch, shard)?.map(|link| FormerChild {
@@ -104,14 +104,14 @@ pub(crate) fn mounted_children(batch: &mut WriteBatch<'_>) -> Result<Vec<FormerC
 
 /// Returns the changes that the current request has made to the links of child shards, in the order
 /// of their ids.
-pub(crate) fn remounts(batch: &mut WriteBatch<'_>) -> Result<Vec<Remount>> {
+pub(crate) fn reattachments(batch: &mut WriteBatch<'_>) -> Result<Vec<Reattachment>> {
     let mut changed = Vec::new();
-    for (shard, from) in batch.remount_log.before.clone() {
+    for (shard, from) in batch.reattachment_log.before.clone() {
         let to = link_of(batch, shard)?;
         // A shard that was removed and undeleted again must still have been empty.
-        let require_empty = batch.remount_log.assumed_empty.contains(&shard);
+        let require_empty = batch.reattachment_log.assumed_empty.contains(&shard);
         if from != to || require_empty {
-            changed.push(Remount {
+            changed.push(Reattachment {
                 shard,
                 require_empty,
                 from,
@@ -122,7 +122,7 @@ pub(crate) fn remounts(batch: &mut WriteBatch<'_>) -> Result<Vec<Remount>> {
     Ok(changed)
 }
 
-/// Returns the link that a child shard must have; `None` if it is not mounted in this shard, or is
+/// Returns the link that a child shard must have; `None` if it is not attached to this shard, or is
 /// in a removed subtree.
 pub(crate) fn link_of(batch: &mut WriteBatch<'_>, shard: GroupId) -> Result<Option<ParentLink>> {
     let Some(child) = child_row(batch, shard)? else {
@@ -137,24 +137,24 @@ pub(crate) fn link_of(batch: &mut WriteBatch<'_>, shard: GroupId) -> Result<Opti
     Ok(Some(ParentLink { parent, dirs }))
 }
 
-/// Returns the shards mounted in or below a directory, excluding those in removed subtrees of it.
-pub(crate) fn children_under(batch: &mut WriteBatch<'_>, dir: Inode) -> Result<Vec<ChildMount>> {
-    let mounts = batch.dir(dir)?.stats.mounts;
+/// Returns the shards attached in or below a directory, excluding those in removed subtrees of it.
+pub(crate) fn children_under(batch: &mut WriteBatch<'_>, dir: Inode) -> Result<Vec<ChildJunction>> {
+    let junctions = batch.dir(dir)?.stats.junctions;
     let mut found = Vec::new();
-    if mounts == 0 {
+    if junctions == 0 {
         return Ok(found);
     }
     batch.exempt(|batch| -> Result<()> {
         for (shard, child) in child_rows(batch)? {
             let steps = steps_to_child(batch, dir, shard, &child)?;
-            found.extend(steps.map(|steps| ChildMount { shard, steps }));
+            found.extend(steps.map(|steps| ChildJunction { shard, steps }));
         }
         Ok(())
     })?;
-    match found.len() as u64 == mounts {
+    match found.len() as u64 == junctions {
         true => Ok(found),
         false => Err(corrupt_record(format!(
-            "directory {dir} counts {mounts} shards below it, not {}",
+            "directory {dir} counts {junctions} shards below it, not {}",
             found.len()
         ))),
     }
@@ -177,7 +177,7 @@ fn steps_to_child(
     let mut steps = Vec::new();
     while steps.len() < WALK_MAX {
         match resolve::find(batch, dir, &name)?.map(|found| found.entry) {
-            Some(Entry::Mount { shard: found, .. }) if steps.is_empty() && found == shard => {}
+            Some(Entry::Junction { shard: found, .. }) if steps.is_empty() && found == shard => {}
             Some(Entry::Dir { inode: found, .. }) if !steps.is_empty() && found == inode => {}
             _ => return Ok(None),
         }
@@ -200,7 +200,7 @@ fn steps_to_child(
     Err(unreachable_dir(child.dir))
 }
 
-/// Returns the shards whose mount points are in or below a directory, including those in removed
+/// Returns the shards whose junctions are in or below a directory, including those in removed
 /// subtrees that can still be undeleted.
 pub(crate) fn child_rows_below(
     batch: &mut WriteBatch<'_>,
@@ -244,7 +244,7 @@ fn child_rows(batch: &WriteBatch<'_>) -> Result<Vec<(GroupId, ChildShard)>> {
     rows.map(row).collect()
 }
 
-/// Updates a child shard's row after its mount point has moved within this shard.
+/// Updates a child shard's row after its junction has moved within this shard.
 pub(crate) fn update_child_row(
     batch: &mut WriteBatch<'_>,
     shard: GroupId,

@@ -1,8 +1,8 @@
-//! Pure: the mount log. It records by revision how the paths of a shard and of its children have
+//! Pure: the junction log. It records by revision how the paths of a shard and of its children have
 //! changed, so that a watcher can tell where they were. It is trimmed with the changelog.
 
-use crate::schema::cross_shard::Remount;
-use crate::schema::history::{ChildMount, MountChange, OwnMount};
+use crate::schema::cross_shard::Reattachment;
+use crate::schema::history::{ChildJunction, JunctionChange, OwnJunction};
 use crate::schema::keys;
 use crate::schema::records::{ParentLink, decode, encode};
 use crate::schema::reject::corrupt_record;
@@ -12,44 +12,45 @@ use dfs_core::types::{GroupId, Revision};
 use dfs_store::KeyspaceRead;
 
 /// Records, at the newest revision, what has happened to the shard itself.
-pub(crate) fn record_own(batch: &mut WriteBatch<'_>, row: &OwnMount) {
-    batch.put(keys::own_mount(batch.header().revision), encode(row));
+pub(crate) fn record_own(batch: &mut WriteBatch<'_>, row: &OwnJunction) {
+    batch.put(keys::own_junction(batch.header().revision), encode(row));
 }
 
-/// Records what a revision has done to the mount point at an absolute path.
+/// Records what a revision has done to the junction at an absolute path.
 pub(crate) fn record_child(
     batch: &mut WriteBatch<'_>,
     revision: Revision,
     shard: GroupId,
     path: &str,
-    change: MountChange,
+    change: JunctionChange,
 ) -> Result<()> {
     let path = path.strip_prefix(&*batch.prefix()?).map(str::to_owned);
-    let path = path.ok_or_else(|| corrupt_record("a mount point is outside its shard"))?;
-    let key = keys::child_mount(revision, shard, change == MountChange::Mounted);
-    batch.put(key, encode(&ChildMount { path, change }));
+    let path = path.ok_or_else(|| corrupt_record("a junction is outside its shard"))?;
+    let key = keys::child_junction(revision, shard, change == JunctionChange::Attached);
+    batch.put(key, encode(&ChildJunction { path, change }));
     Ok(())
 }
 
 /// Records the net effect of a request, whose rows are those after `before`. A child loses its path
 /// at the first row and gets the new one at the last, so it has none that it never served.
-pub(crate) fn record_remounts(
+pub(crate) fn record_reattachments(
     batch: &mut WriteBatch<'_>,
     before: Revision,
-    remounts: &[Remount],
+    reattachments: &[Reattachment],
 ) -> Result<()> {
     let last = batch.header().revision;
-    for remount in remounts {
-        let [from, to] = [&remount.from, &remount.to].map(|it| it.as_ref().map(ParentLink::prefix));
+    for reattachment in reattachments {
+        let [from, to] =
+            [&reattachment.from, &reattachment.to].map(|it| it.as_ref().map(ParentLink::prefix));
         if from == to {
             continue;
         }
-        let shard = remount.shard;
+        let shard = reattachment.shard;
         if let Some(from) = from {
-            record_child(batch, before.next(), shard, &from, MountChange::Unmounted)?;
+            record_child(batch, before.next(), shard, &from, JunctionChange::Detached)?;
         }
         if let Some(to) = to {
-            record_child(batch, last, shard, &to, MountChange::Mounted)?;
+            record_child(batch, last, shard, &to, JunctionChange::Attached)?;
         }
     }
     Ok(())
@@ -58,7 +59,7 @@ pub(crate) fn record_remounts(
 /// Drops the rows of the revisions that the changelog no longer has.
 pub(super) fn trim(batch: &mut WriteBatch<'_>) -> Result<()> {
     let trimmed = batch.header().changes_trimmed;
-    for part in [keys::OWN_MOUNTS, keys::CHILD_MOUNTS] {
+    for part in [keys::OWN_JUNCTIONS, keys::CHILD_JUNCTIONS] {
         while let Some((key, _)) = batch.collect(&part, &part, 1)?.pop()
             && revision_of(&key)? <= trimmed
         {
@@ -72,11 +73,11 @@ pub(super) fn trim(batch: &mut WriteBatch<'_>) -> Result<()> {
 pub(crate) fn visit_own(
     view: &dyn KeyspaceRead,
     after: Revision,
-    mut visit: impl FnMut(Revision, OwnMount) -> bool,
+    mut visit: impl FnMut(Revision, OwnJunction) -> bool,
 ) -> Result<()> {
     let (from, to) = (
-        keys::own_mount(after.next()),
-        keys::after(&keys::OWN_MOUNTS),
+        keys::own_junction(after.next()),
+        keys::after(&keys::OWN_JUNCTIONS),
     );
     view.scan(&from, to.as_deref(), &mut |key, row| {
         Ok(visit(revision_of(key)?, decode(row)?))
@@ -87,10 +88,10 @@ pub(crate) fn visit_own(
 pub(crate) fn visit_children(
     view: &dyn KeyspaceRead,
     after: Revision,
-    mut visit: impl FnMut(Revision, GroupId, ChildMount) -> bool,
+    mut visit: impl FnMut(Revision, GroupId, ChildJunction) -> bool,
 ) -> Result<()> {
-    let from = keys::child_mount(after.next(), GroupId(0), false);
-    let to = keys::after(&keys::CHILD_MOUNTS);
+    let from = keys::child_junction(after.next(), GroupId(0), false);
+    let to = keys::after(&keys::CHILD_JUNCTIONS);
     view.scan(&from, to.as_deref(), &mut |key, row| {
         let shard = GroupId(number_at(key, 10)?);
         Ok(visit(revision_of(key)?, shard, decode(row)?))
@@ -102,5 +103,5 @@ fn revision_of(key: &[u8]) -> Result<Revision> {
 }
 
 fn number_at(key: &[u8], at: usize) -> Result<u64> {
-    keys::number_at(key, at).ok_or_else(|| corrupt_record("a key of the mount log is too short"))
+    keys::number_at(key, at).ok_or_else(|| corrupt_record("a key of the junction log is too short"))
 }

@@ -28,10 +28,10 @@ fn shard_path_follows_a_renamed_ancestor() {
     set.complete(&pending)[0].unwrap();
     assert_eq!(stat(&set, inner, "/c/a/b/x"), Err(Code::Redirect));
     assert_eq!(stat(&set, inner, "/e/a/b/x"), Ok(()));
-    let (renamed, remounted) = (set.last_change(FIRST), set.last_change(inner));
+    let (renamed, reattached) = (set.last_change(FIRST), set.last_change(inner));
     assert_eq!(
-        (remounted.change, remounted.txn),
-        (Change::Remounted, renamed.txn)
+        (reattached.change, reattached.txn),
+        (Change::Reattached, renamed.txn)
     );
     // A rename that the participants' queries have aborted is not executed.
     let pending = set.prepare(vec![rename("/e", "/f", Never)], false).unwrap();
@@ -92,7 +92,7 @@ fn change_that_no_link_shows_freezes_nothing() {
 }
 
 #[test]
-fn shard_moves_with_its_mount_point() {
+fn shard_moves_with_its_junction() {
     let mut set = ShardSet::with(&["/a/d"], &["/x"]);
     let (child, target) = (set.split_with("/a", |_| {}).unwrap(), set.at("/x"));
     assert_eq!(
@@ -108,7 +108,7 @@ fn shard_moves_with_its_mount_point() {
     // The source may have stopped reporting the child when the target learns of the commit.
     assert_eq!(in_transit(&set), [vec![], vec![child]]);
     let mut unfrozen = pending.request.clone();
-    unfrozen.cross_shard.remounts = 0;
+    unfrozen.cross_shard.reattachments = 0;
     assert_eq!(
         set.send(FIRST, &unfrozen),
         [Err(Reason::PreparationOutdated.into())]

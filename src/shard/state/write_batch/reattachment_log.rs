@@ -1,4 +1,4 @@
-//! Pure: what one request has done to the child shards, as noted by `state::mounts`.
+//! Pure: what one request has done to the child shards, as noted by `state::junctions`.
 
 use crate::schema::cross_shard::ChildTrash;
 use crate::schema::records::ParentLink;
@@ -9,10 +9,10 @@ use std::collections::{BTreeMap, BTreeSet};
 /// The child shards whose parent links the current request may have changed. A rejected operation
 /// need not be undone here: the links that it noted turn out to be unchanged.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct RemountLog {
+pub(crate) struct ReattachmentLog {
     /// The shard's revision at the start of the request.
     pub(crate) revision: Revision,
-    /// Each shard's link at the start of the request; `None`: it was not mounted here.
+    /// Each shard's link at the start of the request; `None`: it was not attached here.
     pub(crate) before: BTreeMap<GroupId, Option<ParentLink>>,
     /// The shards that were removed on the assumption that they are empty.
     pub(crate) assumed_empty: BTreeSet<GroupId>,
@@ -22,12 +22,12 @@ pub(crate) struct RemountLog {
     pub(crate) child_trash: ChildTrash,
 }
 
-impl RemountLog {
+impl ReattachmentLog {
     /// Returns the log for the start of a request.
-    pub fn new(not_empty: BTreeMap<GroupId, u64>) -> RemountLog {
-        RemountLog {
+    pub fn new(not_empty: BTreeMap<GroupId, u64>) -> ReattachmentLog {
+        ReattachmentLog {
             not_empty,
-            ..RemountLog::default()
+            ..ReattachmentLog::default()
         }
     }
 }
