@@ -102,6 +102,27 @@ async fn an_object_of_any_size_is_stored_with_its_hash_and_attributes() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn memory_a_pipe_and_a_body_give_the_same_chunks_and_hash() {
+    // Chunks of this size end within the leaves of the file's hash tree.
+    let cluster = TestCluster::with_chunk_bytes(1, 100_000);
+    let client = cluster.client(None).await;
+    let options = PutOptions::default();
+    for size in [400_000, 450_001] {
+        let data = bytes(size, size);
+        let [first, second, third] = [1, 2, 3].map(|number| format!("/d/{size}-{number}"));
+        let stored = put(&client, &data, &first, &options).await.unwrap();
+        assert_eq!(stored.hash, Some(ChunkHash::of(&data)));
+        let mut pipe = &data[..];
+        let piped = client.put_reader(&mut pipe, path(&second), &options, &crate::NoProgress);
+        let streamed = client.put_stream(body(&data), None, path(&third), &options);
+        for report in [piped.await.unwrap(), streamed.await.unwrap()] {
+            assert_eq!(report.hash, stored.hash);
+            assert_eq!((report.sent_bytes, report.reused_bytes), (0, size));
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_body_is_verified_before_the_commit() {
     let (cluster, client) = with_budget(16 * MIB, 0).await;
     for size in [10, MIB, 4 * MIB, 5 * MIB] {
