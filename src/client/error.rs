@@ -20,8 +20,8 @@ pub(crate) fn user_error(error: Error) -> Error {
     }
 }
 
-/// Returns the error for a response of the wrong type; `what` describes the expected one.
-pub(crate) fn unexpected_response(what: &str) -> Error {
+/// Returns the error for a response that does not fit its request; `what` describes the expected one.
+pub(crate) fn invalid_response(what: &str) -> Error {
     Error::failed(format!(
         "unexpected response from the node (expected {what})"
     ))
@@ -31,7 +31,7 @@ pub(crate) fn unexpected_response(what: &str) -> Error {
 /// Checks that a response has one result for each of the `count` items of its request.
 pub(crate) fn exactly<T>(count: usize, results: Vec<T>) -> Result<Vec<T>> {
     if results.len() != count {
-        return Err(unexpected_response("one result per item"));
+        return Err(invalid_response("one result per item"));
     }
     Ok(results)
 }

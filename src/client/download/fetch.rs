@@ -7,17 +7,17 @@ use crate::conn::connection::NodeConnection;
 use crate::conn::retry::{Backoff, Retry};
 use crate::download::piece::ChunkSource;
 use crate::download::sink::{MemorySink, Sink};
-use crate::error::{is_transient, unexpected_response, user_error};
+use crate::error::{exactly, invalid_response, is_transient, user_error};
 use crate::rpc::busy::BusyWait;
 use crate::rpc::call::Destination;
 use crate::transfer::pacer::Pacer;
 use crate::version::OpenVersion;
 use bytes::Bytes;
-use dfs_core::codec;
 use dfs_core::error::{Code, Error, Reason, Result, nodes_are_down};
 use dfs_core::limits::GROUP_BYTES;
 use dfs_core::types::{ChunkHash, ChunkRange, NodeId};
-use dfs_proto::{ClientRequest, ClientResponse, LocatedExtent};
+use dfs_proto::call::{ClientCall, client as call};
+use dfs_proto::{ClientRequest, LocatedExtent};
 use futures::FutureExt;
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -192,7 +192,7 @@ impl<S: Sink> ChunkFetch<'_, S> {
                 .extent
             {
                 LocatedExtent::Chunk { proof, .. } => self.source.proof = proof,
-                _ => return Err(unexpected_response("the same extents as before")),
+                _ => return Err(invalid_response("the same extents as before")),
             }
         }
         Ok(())
@@ -359,11 +359,10 @@ impl<S: Sink> ChunkFetch<'_, S> {
         stream.send_frame(frame.bytes()).await?;
         let reply = stream.recv_response().await?;
         conn.record_response();
-        let outboard = match codec::decode(&reply)? {
-            ClientResponse::Chunk { len, outboard } if len == part.len => outboard,
-            ClientResponse::Failed(error) => return Err(error),
-            _ => return Err(unexpected_response("a chunk")),
-        };
+        let (len, outboard) = call::GetChunk::decode_response(&reply)?;
+        if len != part.len {
+            return Err(invalid_response("a chunk of the requested length"));
+        }
         let (mut got, mut packets) = (0, Vec::new());
         while got < wanted {
             let most = usize::try_from(wanted - got).unwrap_or(RECV_BYTES);
@@ -399,17 +398,12 @@ async fn readers_of(client: &Client, hash: ChunkHash) -> Result<Vec<NodeId>> {
     if let Some(only) = client.core.pool.only_node() {
         return Ok(vec![only]);
     }
-    let request = ClientRequest::ReadCandidates { hashes: vec![hash] };
-    match client.call(Destination::Any, &request).await {
-        Ok(ClientResponse::Owners { mut owners, nodes }) if owners.len() == 1 => {
-            client.core.pool.learn_nodes(&nodes);
-            let mut readers = owners.remove(0);
-            readers.truncate(READERS_MAX);
-            Ok(readers)
-        }
-        Err(error) => Err(error),
-        Ok(_) => Err(unexpected_response("the locations of a chunk")),
-    }
+    let request = call::ReadCandidates { hashes: vec![hash] };
+    let (candidates, nodes) = client.call(Destination::Any, request).await?;
+    client.core.pool.learn_nodes(&nodes);
+    let mut readers = exactly(1, candidates)?.remove(0);
+    readers.truncate(READERS_MAX);
+    Ok(readers)
 }
 
 /// Returns true if the node's copy is corrupt or missing; another node may have an intact one. A

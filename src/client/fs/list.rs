@@ -1,7 +1,7 @@
 //! Lists directories of any size, page by page.
 
 use crate::client::Client;
-use crate::error::unexpected_response;
+use crate::error::invalid_response;
 use crate::options::ListOptions;
 use crate::report::{Listing, Page};
 use dfs_core::error::Result;
@@ -101,7 +101,7 @@ impl Pages {
                 page
             }
             None => (client.list_page(path, after, limit, None, options).await?)
-                .ok_or_else(|| unexpected_response("a listing").at(path))?,
+                .ok_or_else(|| invalid_response("a listing").at(path))?,
         };
         self.advance(&page)?;
         Ok(Some(page))
@@ -114,7 +114,7 @@ impl Pages {
         let last = page.entries.last().map(|(name, _)| name.clone());
         if page.more && (last.is_none() || last <= self.after) {
             // The cursor did not advance, so the listing would never end.
-            return Err(unexpected_response("names after the cursor").at(&self.path));
+            return Err(invalid_response("names after the cursor").at(&self.path));
         }
         self.after = last.or(self.after.take());
         if !page.more {

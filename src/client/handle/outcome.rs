@@ -1,6 +1,6 @@
 //! Brings a handle up to date with the outcome of its commit.
 
-use crate::error::{lacks_permission, unexpected_response};
+use crate::error::{invalid_response, lacks_permission};
 use crate::handle::content::Content;
 use crate::handle::file::FileHandle;
 use crate::handle::in_flight::{Kind, Sent};
@@ -47,7 +47,7 @@ impl FileHandle {
         let reported = match effect {
             Effect::Attrs(attrs) => Some(attrs),
             _ if self.options.posix => {
-                return Err(unexpected_response("attributes").unknown_outcome());
+                return Err(invalid_response("attributes").unknown_outcome());
             }
             _ => None,
         };

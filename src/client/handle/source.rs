@@ -1,7 +1,7 @@
 //! Where the bytes of a piece come from, and how they are stored there.
 
 use crate::download::reader::Reader;
-use crate::error::unexpected_response;
+use crate::error::invalid_response;
 use crate::handle::buffer::Buffer;
 use crate::handle::pieces::Piece;
 use crate::handle::version::Version;
@@ -175,5 +175,5 @@ pub(super) async fn proofs(chunks: &[(ChunkRange, Holder)]) -> Result<Vec<Proof>
         }
     }
     let proofs: Option<Vec<Proof>> = proofs.into_iter().collect();
-    proofs.ok_or_else(|| unexpected_response("the same extents as before"))
+    proofs.ok_or_else(|| invalid_response("the same extents as before"))
 }

@@ -1,7 +1,7 @@
 //! Locks on names and on the entries of directories.
 
 use crate::client::Client;
-use crate::error::unexpected_response;
+use crate::error::invalid_response;
 use crate::lock::lease::{Lease, Renewer};
 use crate::lock::send::{Grant, millis};
 use crate::rpc::call::Destination;
@@ -99,7 +99,7 @@ impl Client {
             }
         };
         let grant = self.in_turn(op, || self.send_lease_op(op()), give_up);
-        let grant = grant.await?.ok_or_else(|| unexpected_response("a lease"))?;
+        let grant = grant.await?.ok_or_else(|| invalid_response("a lease"))?;
         self.guard(grant, ttl).await
     }
 
@@ -111,7 +111,7 @@ impl Client {
     pub async fn renew_lock(&self, token: &LockToken, ttl: Duration) -> Result<LockGuard> {
         let (token, ttl_ms) = (token.clone(), millis(ttl));
         let grant = self.send_lease_op(LeaseOp::Renew { token, ttl_ms }).await?;
-        let grant = grant.ok_or_else(|| unexpected_response("a lease"))?;
+        let grant = grant.ok_or_else(|| invalid_response("a lease"))?;
         self.guard(grant, ttl).await
     }
 
@@ -188,7 +188,7 @@ impl Client {
                 let found = self.call(to, call::Locks { paths, level }).await;
                 let found = found.map_err(|error| error.at(path))?;
                 if !(1..=left.len()).contains(&found.len()) {
-                    return Err(unexpected_response("locks"));
+                    return Err(invalid_response("locks"));
                 }
                 for (index, lock) in left.drain(..found.len()).zip(found) {
                     all[index] = lock;

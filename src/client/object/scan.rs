@@ -1,7 +1,7 @@
 //! Lists the keys of a bucket in S3's order, across shards.
 
 use crate::client::Client;
-use crate::error::unexpected_response;
+use crate::error::invalid_response;
 use dfs_core::error::Result;
 use dfs_core::types::{Attrs, DfsPath, ReadLevel};
 use dfs_proto::call::client as call;
@@ -55,7 +55,7 @@ impl Client {
             items.extend(page.items);
             match page.next {
                 Some(next) if next > request.from => request.from = next,
-                Some(_) => return Err(unexpected_response("a later position").at(bucket)),
+                Some(_) => return Err(invalid_response("a later position").at(bucket)),
                 None => break,
             }
         }

@@ -1,6 +1,6 @@
 //! Pure: a change as its sender describes it, and the response to it.
 
-use crate::error::unexpected_response;
+use crate::error::invalid_response;
 use crate::options::OpIds;
 use crate::state::opid::OpId;
 use dfs_core::codec;
@@ -138,7 +138,7 @@ impl ChangeResponse {
     /// Returns the id and the output of a change with a single operation.
     pub(crate) fn into_single(self) -> Result<(OpId, OpOutput)> {
         let first = self.ids.into_iter().zip(self.results).next();
-        let (id, result) = first.ok_or_else(|| unexpected_response("one result"))?;
+        let (id, result) = first.ok_or_else(|| invalid_response("one result"))?;
         Ok((id, result?))
     }
 

@@ -24,7 +24,7 @@
 
 use crate::client::Client;
 use crate::conn::retry::{Backoff, Retry};
-use crate::error::{unexpected_response, user_error};
+use crate::error::{invalid_response, user_error};
 use crate::options::OpIds;
 use crate::rpc::change::{Change, ChangeResponse, is_redirect};
 use crate::state::opid::OpId;
@@ -134,7 +134,7 @@ impl<'a> FanOut<'a> {
                 ids,
                 tickets: self.tickets,
             }),
-            _ => Err(unexpected_response("one result per operation")),
+            _ => Err(invalid_response("one result per operation")),
         }
     }
 }

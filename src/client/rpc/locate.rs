@@ -2,12 +2,12 @@
 //! `state::locations` caches their results.
 
 use crate::client::Client;
-use crate::error::unexpected_response;
+use crate::error::exactly;
 use crate::rpc::call::Destination;
 use crate::state::locations::Owners;
 use dfs_core::error::Result;
 use dfs_core::types::{ChunkHash, GroupId};
-use dfs_proto::{ClientRequest, ClientResponse};
+use dfs_proto::call::client as call;
 use std::sync::Arc;
 
 impl Client {
@@ -30,15 +30,11 @@ impl Client {
     }
 
     async fn look_up_owners(self, hashes: Vec<ChunkHash>) -> Result<Vec<Result<Owners>>> {
-        let request = ClientRequest::Owners {
+        let request = call::Owners {
             hashes: hashes.clone(),
         };
-        let (owners, nodes) = match self.call(Destination::Any, &request).await? {
-            ClientResponse::Owners { owners, nodes } if owners.len() == hashes.len() => {
-                (owners, nodes)
-            }
-            _ => return Err(unexpected_response("the owners of chunks")),
-        };
+        let (owners, nodes) = self.call(Destination::Any, request).await?;
+        let owners = exactly(hashes.len(), owners)?;
         self.core.pool.learn_nodes(&nodes);
         let now = self.core.env.clock.now();
         let record = |(hash, owners)| Ok(self.core.owners.record(hash, owners, now));

@@ -4,7 +4,7 @@
 
 use crate::client::Client;
 use crate::conn::retry::{Backoff, Retry};
-use crate::error::{is_transient, unexpected_response};
+use crate::error::{invalid_response, is_transient};
 use crate::in_flight::PendingChange;
 use crate::rpc::busy::BusyWait;
 use crate::rpc::call::{Destination, with_previous_error};
@@ -215,7 +215,7 @@ impl Client {
                 }
                 Err(error) => with_previous_error(last_error.as_deref(), error),
                 Ok(_) => {
-                    let cause = unexpected_response("one result per operation");
+                    let cause = invalid_response("one result per operation");
                     return Err(unknown_outcome_error(request.id, cause));
                 }
             };

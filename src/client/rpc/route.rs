@@ -1,8 +1,7 @@
-//! Finds the shard of a path in the cached routes, and addresses requests to shards.
+//! Finds the shard of a path in the cached routes.
 
 use crate::client::Client;
 use dfs_core::types::{DfsPath, GroupId};
-use dfs_proto::ClientRequest;
 
 impl Client {
     pub(crate) fn shard_of(&self, path: &DfsPath) -> GroupId {
@@ -20,16 +19,5 @@ impl Client {
         if let Err(error) = self.core.pool.refresh(shard, self.core.timeout).await {
             tracing::debug!(%shard, %error, "cannot refresh the routes of a shard");
         }
-    }
-}
-
-/// Addresses a request that has no path to a specific shard.
-pub(crate) fn for_shard(shard: GroupId, request: ClientRequest) -> ClientRequest {
-    match shard {
-        GroupId::FIRST => request,
-        _ => ClientRequest::ForShard {
-            shard,
-            request: dfs_core::codec::encode(&request).into(),
-        },
     }
 }

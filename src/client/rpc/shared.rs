@@ -2,7 +2,7 @@
 //! gets one object per call, and a request of its own for each would cost more than the work itself.
 
 use crate::client::Client;
-use crate::error::{exactly, unexpected_response, user_error};
+use crate::error::{exactly, invalid_response, user_error};
 use crate::rpc::call::Destination;
 use crate::rpc::change::{Change, is_redirect};
 use crate::state::batcher::Batcher;
@@ -200,7 +200,7 @@ impl Client {
         };
         let mut results = self.call(to, request).await.map_err(|e| e.at(first))?;
         if !(1..=files.len()).contains(&results.len()) {
-            return Err(unexpected_response("the content of files").at(first));
+            return Err(invalid_response("the content of files").at(first));
         }
         // The routes were stale. The next request starts with that file, and is redirected.
         let is_elsewhere = |result: &Result<_>| matches!(result, Err(e) if e.code.is_retryable());

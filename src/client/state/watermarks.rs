@@ -2,7 +2,7 @@
 //! index that the client has seen for the shard, and a response from a replica that lags behind it
 //! is rejected.
 
-use crate::error::unexpected_response;
+use crate::error::invalid_response;
 use dfs_core::codec;
 use dfs_core::error::{Code, Error, Result};
 use dfs_core::types::{ClusterIncarnation, GroupId, LogIndex, ReadLevel, ShardIndex};
@@ -62,7 +62,7 @@ impl ReadWatermarks {
         let (at, response) = match response {
             ClientResponse::AsOf { at, response } => (at, response),
             ClientResponse::Failed(_) => return Ok(response),
-            _ => return Err(unexpected_response("the log index of the read")),
+            _ => return Err(invalid_response("the log index of the read")),
         };
         if at.shard != since.shard || at.index < since.index {
             let why = format!(

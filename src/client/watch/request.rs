@@ -3,7 +3,7 @@
 
 use crate::client::{Client, RequestFrame};
 use crate::conn::retry::{Backoff, Retry};
-use crate::error::{is_transient, unexpected_response, user_error};
+use crate::error::{invalid_response, is_transient, user_error};
 use dfs_core::error::{Error, Result};
 use dfs_core::types::{GroupId, NodeId};
 use dfs_proto::ClientRequest;
@@ -32,7 +32,7 @@ impl Client {
         };
         match self.ask_shard(request, None).await? {
             (Answer::Position(position), _) => Ok(position),
-            _ => Err(unexpected_response("the position of a shard")),
+            _ => Err(invalid_response("the position of a shard")),
         }
     }
 
@@ -79,7 +79,7 @@ impl Client {
                     }
                     Error::unavailable(format!("no replica of shard {shard} can serve the watch"))
                 }
-                (Ok(_), None) => return Err(unexpected_response("changes")),
+                (Ok(_), None) => return Err(invalid_response("changes")),
                 (Err(error), _) if is_transient(&error) => error,
                 (Err(error), _) => return Err(error),
             };

@@ -164,15 +164,3 @@ impl<C: ClientCall> ClientCall for ForShard<C> {
         C::response(response)
     }
 }
-
-impl ClientCall for &ClientRequest {
-    type Response = ClientResponse;
-
-    fn into_request(self) -> ClientRequest {
-        self.clone()
-    }
-
-    fn response(response: ClientResponse) -> Result<ClientResponse> {
-        Ok(response)
-    }
-}

@@ -8,7 +8,7 @@
 //! so a commit at another path is announced by a marker.
 
 use crate::conn::retry::{Backoff, Retry};
-use crate::error::{is_transient, unexpected_response, user_error};
+use crate::error::{invalid_response, is_transient, user_error};
 use crate::rpc::call::Destination;
 use crate::rpc::change::Change;
 use crate::state::batcher::Batcher;
@@ -65,7 +65,7 @@ impl Uploader {
         let id = UploadId(self.client.core.env.rng.bytes16());
         let mut sent = self.client.send(&Change::new(vec![op(id)])).await?;
         let ticket = sent.tickets.pop();
-        let unexpected = || unexpected_response("a reservation");
+        let unexpected = || invalid_response("a reservation");
         let Effect::Reserved {
             dir,
             origin,
@@ -132,7 +132,7 @@ impl Upload {
                 }
                 outputs => {
                     let last = sent.ids.last().copied().zip(outputs?.pop());
-                    return last.ok_or_else(|| unexpected_response("one result per operation"));
+                    return last.ok_or_else(|| invalid_response("one result per operation"));
                 }
             }
         }

@@ -1,6 +1,6 @@
 //! A write whose content is ready, and its commit.
 
-use crate::error::unexpected_response;
+use crate::error::invalid_response;
 use crate::rpc::change::Change;
 use crate::state::opid::{OpId, display_id};
 use crate::transfer::report::PutReport;
@@ -147,7 +147,7 @@ impl Writer<'_> {
             new_version,
         } = done.effect
         else {
-            return Err(unexpected_response("the result of a write"));
+            return Err(invalid_response("the result of a write"));
         };
         Ok(PutReport {
             path: target.path.clone(),
