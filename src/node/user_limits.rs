@@ -16,7 +16,7 @@
 pub(crate) mod rates;
 
 use crate::caller::Caller;
-use crate::replica::handle::Group;
+use crate::replica::group::Group;
 use crate::user_limits::rates::{Bill, Cost, Rates};
 use dfs_core::error::{Code, Error, Reason, Result, WatchEnd};
 use dfs_core::limits::{

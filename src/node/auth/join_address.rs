@@ -5,7 +5,7 @@
 //! join shows which network the cluster uses.
 
 use crate::auth::component::Auth;
-use crate::replica::handle::RootGroup;
+use crate::replica::group::RootGroup;
 use dfs_core::error::{Error, Result};
 use dfs_net::Endpoint;
 use dfs_proto::NodeInfo;

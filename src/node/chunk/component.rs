@@ -4,7 +4,7 @@ use crate::chunk::pins::Pins;
 use crate::chunk::repair_queue::RepairQueue;
 use crate::cluster::component::Cluster;
 use crate::local::Local;
-use crate::replica::handle::Group;
+use crate::replica::group::Group;
 use crate::storage::Storage;
 use crate::user_limits::WritePermits;
 use dfs_core::error::{Code, Error, Result};

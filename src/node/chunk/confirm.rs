@@ -10,7 +10,7 @@ use crate::chunk::add_copies::COPY_WAIT;
 use crate::chunk::component::Chunks;
 use crate::chunk::quorum::Quorum;
 use crate::peers::ensure_result_count;
-use crate::replica::handle::Group;
+use crate::replica::group::Group;
 use dfs_core::error::{Code, Error, Reason, Result};
 use dfs_core::limits::HAVE_HASHES_MAX;
 use dfs_core::types::{Ack, ChunkHash, NodeId, ShardTime};

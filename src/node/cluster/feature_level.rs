@@ -2,7 +2,7 @@
 //! the refusal of nodes that are too old.
 
 use crate::cluster::component::Cluster;
-use crate::replica::handle::Group;
+use crate::replica::group::Group;
 use dfs_core::codec;
 use dfs_core::error::{Code, Error, Result};
 use dfs_core::types::{FeatureLevel, ReadLevel};

@@ -6,7 +6,7 @@
 //! fault, because clients cannot get to it either.
 
 use crate::cluster::component::{Cluster, HEARTBEAT_TIMEOUT};
-use crate::replica::handle::RootGroup;
+use crate::replica::group::RootGroup;
 use crate::worker::{Errors, Worker};
 use dfs_core::error::{Code, Error, Result};
 use dfs_core::types::NodeId;

@@ -4,7 +4,7 @@
 use crate::cluster::component::Cluster;
 use crate::cluster::liveness::Liveness;
 use crate::cluster::locations::fresh_until;
-use crate::replica::handle::RootGroup;
+use crate::replica::group::RootGroup;
 use dfs_core::error::{Code, Error, Reason, Result};
 use dfs_core::types::{GroupId, NodeId};
 use dfs_proto::{

@@ -6,7 +6,7 @@
 //! even differ, because the shard recognises a retry by the client's digest.
 
 use crate::meta::component::Meta;
-use crate::replica::handle::Group;
+use crate::replica::group::Group;
 use bytes::Bytes;
 use dfs_core::error::{Code, Error, Reason, Result};
 use dfs_core::limits::EMBEDDED_BYTES_MAX;

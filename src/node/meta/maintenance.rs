@@ -9,7 +9,7 @@
 
 use crate::meta::component::Meta;
 use crate::meta::sweep::{Expiring, ROWS_PER_VIEW, Sweep, propose_until_done, read_stale};
-use crate::replica::handle::Group;
+use crate::replica::group::Group;
 use crate::storage::has_rows;
 use crate::worker::throttle::ScanThrottle;
 use crate::worker::{Errors, Worker};

@@ -3,7 +3,7 @@
 
 use crate::caller::Caller;
 use crate::meta::component::Meta;
-use crate::replica::handle::Group;
+use crate::replica::group::Group;
 use dfs_core::error::{Code, Error, Reason, Result};
 use dfs_core::limits::READ_NAMES_MAX;
 use dfs_core::types::{DfsPath, DirTag, Name, ReadLevel};

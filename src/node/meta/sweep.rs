@@ -2,7 +2,7 @@
 //! by maintenance and by `dfs gc`. It reads without a barrier, which is safe because the state
 //! machine checks each row again.
 
-use crate::replica::handle::Group;
+use crate::replica::group::Group;
 use crate::worker::throttle::ScanThrottle;
 use bytes::Bytes;
 use dfs_core::error::Result;

@@ -4,7 +4,7 @@
 use crate::caller::Caller;
 use crate::meta::component::Meta;
 use crate::meta::locate::addresses_of;
-use crate::replica::handle::Group;
+use crate::replica::group::Group;
 use dfs_core::error::{Code, Error, Reason, Result, WatchEnd};
 use dfs_core::types::{DfsPath, GroupId, Name, NodeId, ReadLevel, Revision, TxnId};
 use dfs_proto::ClientResponse;

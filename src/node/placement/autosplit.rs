@@ -6,7 +6,7 @@
 
 use crate::caller::ADMIN_UID;
 use crate::placement::component::{Placement, SplitThresholds};
-use crate::replica::handle::Group;
+use crate::replica::group::Group;
 use crate::worker::{Errors, Worker};
 use dfs_core::error::{Code, Result};
 use dfs_core::types::{DfsPath, GroupId, Revision};

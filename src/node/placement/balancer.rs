@@ -4,7 +4,7 @@
 use crate::cluster::liveness::is_full;
 use crate::placement::balance_plan::{BalancePlanner, Move, MoveConstraints, MoveKind};
 use crate::placement::component::Placement;
-use crate::replica::handle::RootGroup;
+use crate::replica::group::RootGroup;
 use crate::worker::{Errors, Worker};
 use dfs_core::error::{Code, Error, Result};
 use dfs_core::types::NodeId;

@@ -7,7 +7,7 @@
 use crate::placement::component::Placement;
 use crate::placement::leadership::LEADER_TRANSFER_TIMEOUT;
 use crate::placement::member_plan::MemberState;
-use crate::replica::snapshot_transfer::fits;
+use crate::replica::network::snapshot_transfer::fits;
 use crate::replica::state_machine::BuildOutcome;
 use crate::worker::{Errors, Worker};
 use dfs_core::error::{Code, Error, Result};

@@ -4,7 +4,7 @@
 use crate::cluster::domains::{member, ring_members};
 use crate::cluster::liveness::{ONLINE_WITHIN, rejects_chunks};
 use crate::placement::component::Placement;
-use crate::replica::handle::RootGroup;
+use crate::replica::group::RootGroup;
 use crate::worker::{Errors, Worker};
 use dfs_core::error::{Code, Result};
 use dfs_core::limits::COPIES;

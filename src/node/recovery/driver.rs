@@ -6,7 +6,7 @@ use crate::recovery::messages::{Action, NodeSurvey, Questions, Request};
 use crate::recovery::plan::{NewVoter, Source, Step, next_step};
 use crate::recovery::survey::Survey;
 use crate::recovery::warnings;
-use crate::replica::recovery::{ForceVoter, SET_ASIDE_DIR};
+use crate::replica::lifecycle::recovery::{ForceVoter, SET_ASIDE_DIR};
 use dfs_core::codec;
 use dfs_core::error::{Code, Error, Result};
 use dfs_core::types::{ClusterIncarnation, GroupId, NodeId, ReplicaId, ShardTime};

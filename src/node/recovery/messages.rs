@@ -1,7 +1,7 @@
 //! Pure: what the node that drives a recovery and the survivors send each other, inside
 //! `PeerRequest::Recovery`. Each request is safe to repeat.
 
-use crate::replica::recovery::ForceVoter;
+use crate::replica::lifecycle::recovery::ForceVoter;
 use dfs_core::types::{ClusterIncarnation, GroupId, NodeId, ReplicaId};
 use dfs_proto::ClusterView;
 use dfs_shard::schema::steps::RecoveryStep;

@@ -19,7 +19,7 @@
 
 use crate::repair::component::Repair;
 use crate::replica::manager::RunningReplica;
-use crate::replica::suspects::RECHECK_AFTER;
+use crate::replica::state_machine::suspects::RECHECK_AFTER;
 use crate::worker::{Errors, Worker};
 use bytes::Bytes;
 use dfs_core::codec;

@@ -2,7 +2,7 @@
 //! references.
 
 use crate::repair::component::Repair;
-use crate::replica::handle::Group;
+use crate::replica::group::Group;
 use dfs_core::error::{Code, Error, Result};
 use dfs_core::types::{ChunkHash, Epoch, GroupId, NodeId, ReadLevel};
 use dfs_proto::call::ReferencePage;

@@ -2,10 +2,10 @@
 
 use crate::local::Local;
 use crate::peers::Peers;
-use crate::replica::handle::{Group, GroupContext, RootGroup};
+use crate::replica::group::{Group, GroupContext, RootGroup};
 use crate::replica::metrics::ReplicaMetrics;
 use crate::replica::state_machine::GroupStateMachine;
-use crate::replica::suspects::SuspectGroups;
+use crate::replica::state_machine::suspects::SuspectGroups;
 use crate::storage::Storage;
 use dfs_core::error::{Code, Error, Result};
 use dfs_core::types::{DfsPath, GroupId, ReplicaId};

@@ -3,7 +3,7 @@
 use crate::auth::access_keys::invalid_key;
 use crate::caller::Caller;
 use crate::node::Node;
-use crate::replica::handle::RootGroup;
+use crate::replica::group::RootGroup;
 use dfs_core::error::{Error, Result};
 use dfs_core::limits::REQUEST_TIMEOUT;
 use dfs_core::types::{Gid, GroupId, Subject};

@@ -9,7 +9,7 @@ use crate::meta::sweep::purge_deletions;
 use crate::meta::write::ensure_leader;
 use crate::node::Node;
 use crate::placement::decommission::{Decommission, weight_changed_message};
-use crate::replica::handle::RootGroup;
+use crate::replica::group::RootGroup;
 use dfs_core::error::{Error, Result};
 use dfs_core::limits::COPIES;
 use dfs_core::types::{DfsPath, Extent, GroupId, NodeId, ReadLevel};

@@ -6,7 +6,7 @@ use crate::auth::audit::request::Audited;
 use crate::caller::{Caller, Cancellation, local_failure_as_unavailable};
 use crate::node::Node;
 use crate::peers::reply_frame;
-use crate::replica::handle::Group;
+use crate::replica::group::Group;
 use crate::rpc::cancel;
 use crate::status::metrics::Sample;
 use crate::user_limits::rates::Bill;

@@ -3,7 +3,7 @@
 //!
 //! The root leader monitors the cluster. While the root group is unavailable, every node does.
 
-use crate::replica::handle::RootGroup;
+use crate::replica::group::RootGroup;
 use crate::status::component::Status;
 use crate::status::events::changes::{Facts, compare, is_without_root};
 use crate::status::events::damper::Damper;

@@ -1,6 +1,6 @@
 //! Work that outlasts its leader's term.
 
-use crate::replica::clock::Leadership;
+use crate::replica::group::clock::Leadership;
 use crate::tests::support::ops::mutation;
 use crate::tests::{TestProcess, ann, run};
 use dfs_core::error::Code;

@@ -31,7 +31,7 @@ use crate::boot::config::NodeConfig;
 use crate::caller::Caller;
 use crate::node::Node;
 use crate::placement::component::SplitThresholds;
-use crate::replica::handle::{Group, RootGroup};
+use crate::replica::group::{Group, RootGroup};
 use crate::work_limits::WorkLimits;
 use bytes::Bytes;
 use dfs_core::error::{Error, Result};

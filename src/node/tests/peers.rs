@@ -3,7 +3,7 @@
 
 use crate::peers::Peers;
 use crate::peers::wall_clock::WallClock;
-use crate::replica::transport::Transport;
+use crate::replica::network::transport::Transport;
 use crate::tests::CLUSTER;
 use dfs_core::codec;
 use dfs_core::error::{Code, Result};

@@ -1,6 +1,6 @@
 //! Creating, replacing and removing replicas at the request of other nodes.
 
-use crate::replica::new_shard::SplitReplicaWorker;
+use crate::replica::lifecycle::new_shard::SplitReplicaWorker;
 use crate::tests::{TestProcess, run};
 use crate::worker::Runner;
 use dfs_core::error::{Code, Result};

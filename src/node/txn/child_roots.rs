@@ -4,7 +4,7 @@
 //! The shards that a request renames or removes are frozen anyway, and are then asked. So are those
 //! that an operation on an object removes because they seem to hold no keys.
 
-use crate::replica::handle::Group;
+use crate::replica::group::Group;
 use crate::txn::coordinator::Coordinator;
 use crate::txn::finish::{PreparedTxns, join_bounded};
 use crate::txn::plan::{Denials, Obstacle};

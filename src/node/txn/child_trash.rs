@@ -1,7 +1,7 @@
 //! Asks the shards that a request removes how long their trash must be kept. They are destroyed when
 //! their junctions are purged, so those must stay as long.
 
-use crate::replica::handle::Group;
+use crate::replica::group::Group;
 use crate::txn::coordinator::Coordinator;
 use crate::txn::finish::{PreparedTxns, join_bounded};
 use crate::txn::plan::Obstacle;

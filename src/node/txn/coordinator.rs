@@ -2,7 +2,7 @@
 
 use crate::chunk::component::Chunks;
 use crate::cluster::component::Cluster;
-use crate::replica::handle::Group;
+use crate::replica::group::Group;
 use crate::replica::manager::Replicas;
 use crate::txn::barrier_table::BarrierTable;
 use crate::work_limits::WorkLimits;

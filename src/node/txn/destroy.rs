@@ -12,7 +12,7 @@
 //! 4. The first shard adopts its session slots beforehand, so that a repeated request still finds
 //!    its reply. A shard that has evicted slots is kept until their marks expire.
 
-use crate::replica::handle::Group;
+use crate::replica::group::Group;
 use crate::txn::coordinator::Coordinator;
 use dfs_core::error::Result;
 use dfs_core::limits::{RELEASE_DELAY_MIN_MS, RELEASE_DELAY_MS};

@@ -3,7 +3,7 @@
 //! Only the coordinator's transaction records say what was committed. The results of a request do
 //! not: a cached reply shows the success of an earlier attempt, which had other transactions.
 
-use crate::replica::handle::Group;
+use crate::replica::group::Group;
 use crate::txn::coordinator::{ActiveTxnGuard, Coordinator, FORGET_INTERVAL, forget_txn};
 use dfs_core::error::{Error, Result};
 use dfs_core::types::{GroupId, ReadLevel, ShardTime, TxnId};

@@ -1,6 +1,6 @@
 //! Freezes the shards whose parent links a change affects, with all their descendants.
 
-use crate::replica::handle::Group;
+use crate::replica::group::Group;
 use crate::txn::coordinator::Coordinator;
 use crate::txn::finish::{PreparedTxns, Waiting, join_bounded};
 use crate::txn::plan::Obstacle;

@@ -1,7 +1,7 @@
 //! Merges a child shard into its parent. The parent's leader coordinates: it freezes the child,
 //! stages a copy of its records, and commits with one log entry.
 
-use crate::replica::handle::Group;
+use crate::replica::group::Group;
 use crate::txn::coordinator::Coordinator;
 use crate::txn::finish::{PreparedTxns, StagedTree};
 use crate::txn::step::{STEP_TIMEOUT, must_retry, unexpected_response};

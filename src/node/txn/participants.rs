@@ -1,8 +1,8 @@
 //! Has other shards prepare their operations of a request, and does so for another coordinator.
 
 use crate::chunk::confirm::referenced_chunks;
-use crate::replica::handle::Group;
-use crate::replica::proposer::{TxnStepResult, weight_of};
+use crate::replica::group::Group;
+use crate::replica::group::proposer::{TxnStepResult, weight_of};
 use crate::txn::coordinator::Coordinator;
 use crate::txn::finish::PreparedTxns;
 use crate::txn::plan::Denials;

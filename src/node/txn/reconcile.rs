@@ -4,7 +4,7 @@
 //! shard's location and the counters are reconciled.
 
 use crate::cluster::liveness::REMOVED_PREFIX;
-use crate::replica::handle::Group;
+use crate::replica::group::Group;
 use crate::txn::coordinator::Coordinator;
 use crate::worker::{Errors, Worker};
 use dfs_core::error::{Code, Error, Result};

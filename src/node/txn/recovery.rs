@@ -1,7 +1,7 @@
 //! Background task that resolves in-doubt cross-shard transactions after their coordinator crashed
 //! or lost leadership. It runs on the leader of every shard that took part.
 
-use crate::replica::handle::Group;
+use crate::replica::group::Group;
 use crate::txn::coordinator::{Coordinator, forget_txn};
 use crate::txn::step::unexpected_response;
 use crate::worker::{Errors, Worker};

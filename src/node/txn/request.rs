@@ -1,7 +1,7 @@
 //! Prepares the other shards that a client's request involves, on the leader of the shard that has
 //! received it.
 
-use crate::replica::handle::Group;
+use crate::replica::group::Group;
 use crate::txn::coordinator::Coordinator;
 use crate::txn::finish::PreparedTxns;
 use crate::txn::plan::{Denials, Obstacle, Plan, combine};

@@ -6,9 +6,9 @@
 //! counters afterwards.
 
 use crate::caller::ADMIN_UID;
-use crate::replica::apply::BOOTSTRAP_POSITION;
-use crate::replica::clock::Leadership;
-use crate::replica::handle::Group;
+use crate::replica::group::Group;
+use crate::replica::group::clock::Leadership;
+use crate::replica::state_machine::apply::BOOTSTRAP_POSITION;
 use crate::txn::coordinator::Coordinator;
 use crate::txn::finish::PreparedTxns;
 use crate::txn::plan::Obstacle;

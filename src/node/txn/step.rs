@@ -1,8 +1,8 @@
 //! Sends the steps and queries of cross-shard transactions to a shard's leader, and serves them
 //! there.
 
-use crate::replica::handle::Group;
-use crate::replica::proposer::{TxnStepResult, weight_of};
+use crate::replica::group::Group;
+use crate::replica::group::proposer::{TxnStepResult, weight_of};
 use crate::txn::coordinator::Coordinator;
 use dfs_core::codec;
 use dfs_core::error::{Code, Error, Reason, Result};

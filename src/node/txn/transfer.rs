@@ -3,7 +3,7 @@
 //! A file of any size and a small directory are copied piece by piece. Any other directory is split
 //! off first, so that only its junction moves.
 
-use crate::replica::handle::Group;
+use crate::replica::group::Group;
 use crate::txn::coordinator::Coordinator;
 use crate::txn::finish::{PreparedTxns, StagedTree};
 use crate::txn::plan::{CrossRename, Plan};

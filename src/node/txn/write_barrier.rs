@@ -1,7 +1,7 @@
 //! Delays the writers of the entries that a request renames to other shards, once a copy has become
 //! outdated. Otherwise one busy file would outdate every copy.
 
-use crate::replica::handle::Group;
+use crate::replica::group::Group;
 use crate::txn::coordinator::Coordinator;
 use crate::txn::plan::Plan;
 use dfs_core::error::Result;

@@ -3,7 +3,7 @@
 use crate::caller::Caller;
 use crate::meta::component::Meta;
 use crate::meta::read::paths_in_one_read;
-use crate::replica::handle::Group;
+use crate::replica::group::Group;
 use dfs_core::error::{Code, Result};
 use dfs_core::types::{DfsPath, FileId, GroupId, LeaseId, ReadLevel, ShardTime};
 use dfs_proto::{ClientResponse, FileLocation, LeaseInfo, LeaseOp, LockInfo, LockScope};

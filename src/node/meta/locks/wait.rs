@@ -5,7 +5,7 @@ use crate::caller::Caller;
 use crate::meta::component::Meta;
 use crate::meta::lock_waiters::queue::Contender;
 use crate::meta::locks::query::blocker;
-use crate::replica::handle::Group;
+use crate::replica::group::Group;
 use crate::worker::{Errors, Worker};
 use dfs_core::error::{Code, Error, Reason, Result};
 use dfs_core::types::ReadLevel;

@@ -1,8 +1,8 @@
 //! What the state machines of one node share.
 
 use crate::replica::metrics::ReplicaMetrics;
-use crate::replica::spool::SPOOL_DIR;
-use crate::replica::suspects::SuspectGroups;
+use crate::replica::state_machine::spool::SPOOL_DIR;
+use crate::replica::state_machine::suspects::SuspectGroups;
 use dfs_core::types::NodeId;
 use dfs_env::Env;
 use dfs_store::meta::MetaStore;

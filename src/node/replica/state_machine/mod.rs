@@ -1,16 +1,24 @@
 //! The state machine of one local replica: connects `shard` or `root` to the store. `raft` calls it
 //! with committed entries, and it publishes their effects atomically with the applied position. It
 //! also builds and installs Raft snapshots.
+//!
+//! - `context`: what the state machines of a node share.
+//! - `apply`: applies one batch of entries; `watchers`: wakes the watches that it concerns.
+//! - `snapshot`, `spool`: Raft snapshots and their files.
+//! - `suspects`: the groups in whose records a read found corruption.
 
+pub(crate) mod apply;
 mod context;
 mod convert;
 pub(super) mod snapshot;
+pub(crate) mod spool;
+pub(crate) mod suspects;
 mod watchers;
 
 pub use context::MachineContext;
 
-use crate::replica::apply::apply_entries;
 use crate::replica::metrics::ReplicaMetrics;
+use crate::replica::state_machine::apply::apply_entries;
 use crate::replica::state_machine::convert::{applied_mark, staged_keyspace};
 use dfs_core::error::{Code, Error, Result};
 use dfs_core::types::{GroupId, Inode, LogIndex, ReplicaId, ShardIndex, ShardTime};

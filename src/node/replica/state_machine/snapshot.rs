@@ -3,8 +3,8 @@
 //! Disk-pressure handling uses the outcome of a build to transfer leadership if there was no space,
 //! and to place a replica elsewhere if the snapshot is too large for its node.
 
-use crate::replica::spool::SpoolFile;
 use crate::replica::state_machine::convert::{applied_mark, staged_keyspace};
+use crate::replica::state_machine::spool::SpoolFile;
 use crate::replica::state_machine::{BuildOutcome, GroupStateMachine, tree_root};
 use dfs_core::error::{Code, Error, Result};
 use dfs_raft::{AppliedMark, BuiltRaftSnapshot, ReceivedRaftSnapshot, StagedRaftSnapshot};
@@ -141,7 +141,7 @@ pub(crate) fn shard_tree() -> SubtreeIterator {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use dfs_core::types::WallTime;
+    use dfs_core::types::{GroupId, WallTime};
     use dfs_shard::testing::MemKeyspace;
     use dfs_shard::txn::recovery::empty_shard;
 

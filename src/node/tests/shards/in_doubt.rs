@@ -1,6 +1,6 @@
 //! Reads of names that are locked by an in-doubt cross-shard transaction.
 
-use crate::replica::handle::Group;
+use crate::replica::group::Group;
 use crate::tests::{TestProcess, ann, run};
 use dfs_core::error::Code;
 use dfs_core::types::{GroupId, ReadLevel, TxnId};

@@ -2,7 +2,7 @@
 //! split off: every acknowledged write must survive in some shard, and all shards must keep
 //! working.
 
-use crate::replica::new_shard::SplitReplicaWorker;
+use crate::replica::lifecycle::new_shard::SplitReplicaWorker;
 use crate::tests::support::ops::{mutation, rename};
 use crate::tests::support::script_client::{put_chunk, send_to};
 use crate::tests::{CHUNK_BYTES, LEADER_TIMEOUT, TestProcess, ann, run, sample, while_powered};

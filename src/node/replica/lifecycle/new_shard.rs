@@ -53,7 +53,7 @@ impl Replicas {
     /// Normally, applying the split in the parent shard creates the replica. That never happens if
     /// this node installed a Raft snapshot of the parent from after the split. So after a wait this
     /// creates an uninitialized replica for the others to fill; without it they may lack a quorum.
-    pub(super) fn on_message_for_missing_replica(
+    pub(crate) fn on_message_for_missing_replica(
         self: &Arc<Self>,
         group: GroupId,
         replica: ReplicaId,

@@ -5,9 +5,15 @@
 //! 2. A replica is durable in the store before it receives its first message, and its tombstone is
 //!    durable before its state is dropped.
 //! 3. A new replica's id is higher than every id that the node ever had for that group.
+//!
+//! `new_shard` starts the replicas that a split creates. `recovery` sets replicas aside and forces a
+//! sole voter, after a lost quorum.
 
-use crate::replica::clock::Leadership;
-use crate::replica::handle::{Group, RootGroup};
+pub(crate) mod new_shard;
+pub(crate) mod recovery;
+
+use crate::replica::group::clock::Leadership;
+use crate::replica::group::{Group, RootGroup};
 use crate::replica::manager::{InactiveReplica, Replicas, RunningReplica};
 use crate::replica::state_machine::tree_root;
 use dfs_core::error::{Code, Error, Result};

@@ -2,7 +2,7 @@
 //! connection; the receiver spools it again and passes it to `raft` for installation.
 use crate::peers::Peers;
 use crate::replica::manager::Replicas;
-use crate::replica::spool::SpoolFile;
+use crate::replica::state_machine::spool::SpoolFile;
 use bytes::Bytes;
 use dfs_core::codec;
 use dfs_core::error::{Code, Error, Result};

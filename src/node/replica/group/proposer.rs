@@ -2,8 +2,8 @@
 //! next log entry. Stamps each entry with the shard time and the wall clock.
 
 use crate::caller::{Cancellation, cancelled};
-use crate::replica::clock::{GroupClock, Leadership};
-use crate::replica::pipeline::{InFlight, NodeInFlight};
+use crate::replica::group::clock::{GroupClock, Leadership};
+use crate::replica::group::pipeline::{InFlight, NodeInFlight};
 use crate::replica::state_machine::GroupStateMachine;
 use dfs_core::codec;
 use dfs_core::error::{Code, Error, Result};
@@ -297,7 +297,10 @@ async fn batch_loop(
             }
         }
         let queued = queued_bytes.fetch_sub(batch.queued_bytes, Ordering::Relaxed);
-        assert!(queued >= batch.queued_bytes, "system invariant 8");
+        assert!(
+            queued >= batch.queued_bytes,
+            "system invariant 8: the queue has lost count of its bytes"
+        );
         if batch.waiters.is_empty() {
             continue;
         }
@@ -414,7 +417,7 @@ fn complete_waiters(reply: Result<dfs_raft::Reply>, time: ShardTime, waiting: Wa
             assert_eq!(
                 applied.requests.len(),
                 waiting.requests.len(),
-                "system invariant 7: each request has one result"
+                "system invariant 7: a request lacks its result"
             );
             let outcomes = applied.requests.into_iter();
             send_results(waiting.requests, outcomes.map(|outcomes| (outcomes, time)));

@@ -7,8 +7,8 @@
 //!    before that leaves it set aside.
 //! 3. Any other replica that is set aside is saved as a Raft snapshot before it is removed.
 
-use crate::replica::apply::BOOTSTRAP_POSITION;
 use crate::replica::manager::Replicas;
+use crate::replica::state_machine::apply::BOOTSTRAP_POSITION;
 use crate::replica::state_machine::snapshot::shard_tree;
 use bytes::Bytes;
 use dfs_core::error::{Code, Error, Result};
@@ -167,7 +167,7 @@ impl Replicas {
     ///
     /// # Errors
     /// `no_space` and I/O errors. Corrupt records are no error: the file ends before them.
-    pub(super) async fn save_if_set_aside(&self, group: GroupId) -> Result<()> {
+    pub(crate) async fn save_if_set_aside(&self, group: GroupId) -> Result<()> {
         let Some((record, view)) = self.store().replica_view(group)? else {
             return Ok(());
         };

@@ -160,7 +160,7 @@ impl Replicas {
         Ok(())
     }
 
-    pub(super) async fn flush_metadata(&self) -> Result<()> {
+    pub(crate) async fn flush_metadata(&self) -> Result<()> {
         let started = self.env.clock.now();
         let flushed = self
             .store()

@@ -1,13 +1,23 @@
 //! Handle to one running group: its Raft replica, its state machine, and the two queues in front of
 //! them. Proposals are batched into few log entries, and reads are batched behind few read
 //! barriers.
+//!
+//! - `proposer`, `pipeline`: batch the proposals, and limit the entries in flight.
+//! - `reader`: batches the reads.
+//! - `clock`, `load`: the group's time and its request rate, on the leader.
+
+pub(crate) mod clock;
+mod load;
+pub(crate) mod pipeline;
+pub(crate) mod proposer;
+mod reader;
 
 use crate::peers::Peers;
-use crate::replica::clock::{GroupClock, Leadership};
-use crate::replica::load::ShardLoad;
-use crate::replica::pipeline::NodeInFlight;
-use crate::replica::proposer::Proposer;
-use crate::replica::reader::{ReadFn, ReadResult, Reader};
+use crate::replica::group::clock::{GroupClock, Leadership};
+use crate::replica::group::load::ShardLoad;
+use crate::replica::group::pipeline::NodeInFlight;
+use crate::replica::group::proposer::Proposer;
+use crate::replica::group::reader::{ReadFn, ReadResult, Reader};
 use crate::replica::state_machine::{GroupStateMachine, MachineContext};
 use dfs_core::error::{Code, Error, Result};
 use dfs_core::types::{GroupId, LogIndex, ReadLevel, ReplicaId, ShardTime};

@@ -3,7 +3,7 @@
 //! and are sent together.
 
 use crate::peers::{Peers, ensure_result_count};
-use crate::replica::snapshot_transfer;
+use crate::replica::network::snapshot_transfer;
 use bytes::Bytes;
 use dfs_core::codec::segments::Segments;
 use dfs_core::error::{Error, Result};
