@@ -156,5 +156,5 @@ async fn peers_likely_have_copies(env: &Env, dir: &Path) -> Result<bool> {
     let view = view::load(env, dir).await?;
     let nodes = view.iter().flat_map(|view| &view.nodes);
     let members = nodes.filter(|node| node.state == NodeState::Member);
-    Ok(members.count() >= crate::cluster::tolerance::THREE_VOTERS)
+    Ok(members.count() >= crate::cluster::topology::tolerance::THREE_VOTERS)
 }

@@ -11,7 +11,7 @@
 //! Rules 2 and 3 are waived if every node that could satisfy them is gone. Otherwise a cluster of
 //! two zones would stop with the smaller one. A node that is merely full or slow is not gone.
 
-use crate::cluster::domains::Level;
+use crate::cluster::topology::domains::Level;
 use crate::cluster::view::ClusterState;
 use dfs_core::limits::COPIES;
 use dfs_core::types::{Ack, ChunkHash, NodeId};
@@ -139,7 +139,7 @@ impl<'v> Quorum<'v> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cluster::domains::test_nodes;
+    use crate::cluster::topology::domains::test_nodes;
     use crate::cluster::view::test_state;
 
     fn quorums(view: &ClusterState, ack: Ack) -> impl Iterator<Item = Quorum<'_>> {

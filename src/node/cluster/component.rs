@@ -1,9 +1,9 @@
 //! The `Cluster` component, and the questions that it answers from the current cluster view.
 
 use crate::cluster::liveness::Liveness;
-use crate::cluster::locations::LocationLog;
-use crate::cluster::reports::Reports;
 use crate::cluster::tickets::{Signer, Tickets};
+use crate::cluster::view::locations::LocationLog;
+use crate::cluster::view::reports::Reports;
 use crate::cluster::view::{ClusterState, SavedTimes, ViewCache, ticket_keys};
 use crate::local::Local;
 use crate::peers::Peers;

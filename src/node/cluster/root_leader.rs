@@ -3,7 +3,7 @@
 
 use crate::cluster::component::Cluster;
 use crate::cluster::liveness::Liveness;
-use crate::cluster::locations::fresh_until;
+use crate::cluster::view::locations::fresh_until;
 use crate::replica::group::RootGroup;
 use dfs_core::error::{Code, Error, Reason, Result};
 use dfs_core::types::{GroupId, NodeId};

@@ -15,7 +15,7 @@
 //!    failed to take a replica is excluded for a while, because each attempt may cost a Raft
 //!    snapshot.
 
-use crate::cluster::domains::Domains;
+use crate::cluster::topology::domains::Domains;
 use dfs_core::types::{GroupId, NodeId};
 use dfs_proto::{GroupLocation, NodeInfo, NodeState};
 use std::cmp::Reverse;
@@ -145,14 +145,17 @@ impl BalancePlanner<'_> {
         let leaders_moving = !moves.is_empty();
         moves.extend(self.plan_replica_moves(&stable, leaders_moving, &mut constraints));
         for step in &moves {
-            debug_assert!(step.group != GroupId::ROOT, "rule 1: {step}");
+            debug_assert!(
+                step.group != GroupId::ROOT,
+                "rule 1: the root group moves: {step}"
+            );
             debug_assert!(
                 !self.constraints.groups.contains(&step.group),
-                "rule 2: {step}"
+                "rule 2: the group moves twice: {step}"
             );
             debug_assert!(
                 self.constraints.can_be_target(step.kind, step.to),
-                "rules 2 and 6: {step}"
+                "rules 2 and 6: the target is unavailable: {step}"
             );
         }
         moves
@@ -431,9 +434,17 @@ mod tests {
                 let ends = |one: &Move| [(one.kind, one.from), (one.kind, one.to)];
                 let nodes: Vec<_> = moves.iter().flat_map(ends).collect();
                 let groups: BTreeSet<_> = moves.iter().map(|one| one.group).collect();
-                assert_eq!(groups.len(), moves.len(), "rule 2: {moves:?}");
+                assert_eq!(
+                    groups.len(),
+                    moves.len(),
+                    "rule 2: the group moves twice: {moves:?}"
+                );
                 let distinct: BTreeSet<_> = nodes.iter().collect();
-                assert_eq!(nodes.len(), distinct.len(), "rule 2: {moves:?}");
+                assert_eq!(
+                    nodes.len(),
+                    distinct.len(),
+                    "rule 2: the group moves twice: {moves:?}"
+                );
                 let replicas = moves.iter().filter(|one| one.kind == MoveKind::Replica);
                 made += replicas.count();
                 moves.into_iter().for_each(|one| self.apply(one));

@@ -2,9 +2,9 @@
 //! zero. Each command first checks that the remaining nodes suffice.
 
 use crate::cluster::liveness::group_name;
-use crate::cluster::locations::all_locations_known;
-use crate::cluster::tolerance::FIVE_VOTERS;
+use crate::cluster::topology::tolerance::FIVE_VOTERS;
 use crate::cluster::view::ClusterState;
+use crate::cluster::view::locations::all_locations_known;
 use crate::placement::component::Placement;
 use dfs_core::error::{Code, Error, Result};
 use dfs_core::limits::COPIES;

@@ -1,8 +1,8 @@
 //! The root leader's background task: opens a ring epoch when the nodes change, closes old epochs
 //! once backfill is complete, and rotates the ticket keys.
 
-use crate::cluster::domains::{member, ring_members};
 use crate::cluster::liveness::{ONLINE_WITHIN, rejects_chunks};
+use crate::cluster::topology::domains::{member, ring_members};
 use crate::placement::component::Placement;
 use crate::replica::group::RootGroup;
 use crate::worker::{Errors, Worker};

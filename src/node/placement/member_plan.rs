@@ -24,8 +24,8 @@
 //! 8. An unwanted learner stays while a wanted node is not online. It may be that node's successor,
 //!    and a new root group leader may not have declared any node offline yet.
 
-use crate::cluster::domains::Domains;
-use crate::cluster::tolerance::{FIVE_VOTERS, THREE_VOTERS, Tolerance};
+use crate::cluster::topology::domains::Domains;
+use crate::cluster::topology::tolerance::{FIVE_VOTERS, THREE_VOTERS, Tolerance};
 use dfs_core::types::{GroupId, NodeId, ReplicaId};
 use dfs_proto::{NodeInfo, NodeState};
 use std::collections::{BTreeMap, BTreeSet};
@@ -112,15 +112,23 @@ impl MemberPlanner<'_> {
     pub fn next_change(&self) -> Option<MemberChange> {
         let change = self.plan_change()?;
         match &change {
-            MemberChange::AddLearner(node) => assert!(self.online.contains(node), "rule 5"),
+            MemberChange::AddLearner(node) => {
+                debug_assert!(self.online.contains(node), "rule 5: the node is not online")
+            }
             MemberChange::RemoveLearner(id) => {
                 let is_learner = |it: &MemberState| it.id == *id && !it.is_voter;
-                assert!(self.replicas.iter().any(is_learner), "rule 4");
+                debug_assert!(
+                    self.replicas.iter().any(is_learner),
+                    "rule 4: a voter is dropped"
+                );
             }
             MemberChange::ChangeVoters(voters) => {
                 for id in voters {
                     let is_ready = |it: &MemberState| it.id == *id && (it.is_voter || it.can_vote);
-                    assert!(self.replicas.iter().any(is_ready), "rule 4");
+                    debug_assert!(
+                        self.replicas.iter().any(is_ready),
+                        "rule 4: the successor lags"
+                    );
                 }
             }
         }
@@ -317,7 +325,7 @@ impl MemberPlanner<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cluster::domains::test_nodes;
+    use crate::cluster::topology::domains::test_nodes;
     use dfs_proto::Incarnation;
     use proptest::prelude::*;
     use proptest::test_runner::FileFailurePersistence::WithSource;

@@ -4,7 +4,7 @@
 //! A request lives only in the memory of the group's leader, where the membership planner reads it,
 //! and expires unless it is renewed. Replicas that have moved stay where they are.
 
-use crate::cluster::tolerance::THREE_VOTERS;
+use crate::cluster::topology::tolerance::THREE_VOTERS;
 use crate::placement::component::Placement;
 use dfs_core::error::{Code, Error, Result};
 use dfs_core::types::{GroupId, NodeId};

@@ -2,7 +2,7 @@
 //! every shard, and repeats that while chunks are lost, because files get renamed, replaced and
 //! removed. A cluster without lost chunks does none of this.
 
-use crate::cluster::locations::all_locations_known;
+use crate::cluster::view::locations::all_locations_known;
 use crate::status::chunk_files::files_of;
 use crate::status::component::Status;
 use crate::worker::{Errors, Worker};

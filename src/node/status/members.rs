@@ -1,6 +1,6 @@
 //! Lists the nodes of the cluster with their state, for operators and for decommissioning.
 
-use crate::cluster::locations::all_locations_known;
+use crate::cluster::view::locations::all_locations_known;
 use crate::status::component::Status;
 use dfs_core::error::Result;
 use dfs_core::types::NodeId;

@@ -5,8 +5,8 @@
 //! node pings every node whose heartbeat is overdue, and asks those without one for their state.
 //! That changes only what operators see: placement and repair follow the root leader alone.
 
+use crate::cluster::faults::quorum::count_voters;
 use crate::cluster::liveness::{ONLINE_WITHIN, unknown_location};
-use crate::cluster::quorum::count_voters;
 use crate::cluster::root_leader::LastHeartbeat;
 use crate::status::component::Status;
 use dfs_core::error::{Error, Result};

@@ -4,12 +4,12 @@
 //! The number is a lower bound. Nodes report how many copies they lack but not which, so all
 //! missing copies are assumed to be of the same chunk.
 
-use crate::cluster::domains::{Level, host_of};
 use crate::cluster::liveness::{ONLINE_WITHIN, group_name};
-use crate::cluster::locations::all_locations_known;
 use crate::cluster::root_leader::LastHeartbeat;
-use crate::cluster::tolerance::{Limit, THREE_VOTERS, max_failures};
+use crate::cluster::topology::domains::{Level, host_of};
+use crate::cluster::topology::tolerance::{Limit, THREE_VOTERS, max_failures};
 use crate::cluster::view::ClusterState;
+use crate::cluster::view::locations::all_locations_known;
 use dfs_core::limits::COPIES;
 use dfs_core::types::NodeId;
 use dfs_proto::{GroupLocation, NodeHeartbeat, NodeInfo, NodeState};
@@ -194,7 +194,7 @@ fn format_nodes(nodes: &[NodeId]) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cluster::domains::test_nodes;
+    use crate::cluster::topology::domains::test_nodes;
     use crate::cluster::view::test_state;
     use dfs_core::types::{GroupId, LogIndex, ReplicaId};
     use dfs_proto::RepairInfo;

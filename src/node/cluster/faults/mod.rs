@@ -1,9 +1,15 @@
-//! The faults of a node that runs but does not fully work. docs/design/cluster/faults.md has the rules.
+//! Finds the nodes and groups that do not fully work. docs/design/cluster/faults.md has the rules.
 //!
 //! - `report`: this node's faults, those of other nodes, and readiness.
 //! - `links`: finds the nodes that this one cannot reach, and why.
+//! - `reachability`: checks that the nodes can be reached at their addresses.
+//! - `probe`: asks the other nodes directly while the root group is unreachable.
+//! - `quorum`: tells which groups have no majority.
 //!
 //! `placement::faults` finds the other faults, and moves leaderships away.
 
 pub(crate) mod links;
+pub(crate) mod probe;
+pub(crate) mod quorum;
+pub(crate) mod reachability;
 pub(crate) mod report;

@@ -2,8 +2,8 @@
 //! ring and the membership planner that would do the work. Chunks are assumed to be spread evenly
 //! over the ring.
 
-use crate::cluster::domains::{member, ring_members};
-use crate::cluster::tolerance::Tolerance;
+use crate::cluster::topology::domains::{member, ring_members};
+use crate::cluster::topology::tolerance::Tolerance;
 use crate::placement::impact::survey::{Change, Survey};
 use crate::placement::member_plan::{MemberPlanner, MemberState, tie_breaker};
 use dfs_core::error::Result;

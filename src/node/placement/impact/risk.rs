@@ -11,9 +11,9 @@
 //!    another node could provide.
 //! 4. Enough nodes take new chunks, in two failure domains if the ring has two.
 
-use crate::cluster::domains::Level;
 use crate::cluster::liveness::{group_name, is_full, rejects_chunks};
-use crate::cluster::locations::all_locations_known;
+use crate::cluster::topology::domains::Level;
+use crate::cluster::view::locations::all_locations_known;
 use crate::placement::impact::survey::{Survey, is_behind};
 use dfs_core::limits::COPIES;
 use dfs_core::types::{NodeId, ReplicaId};

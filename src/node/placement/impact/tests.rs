@@ -1,6 +1,6 @@
 //! Tests the impact calculation on described clusters.
 
-use crate::cluster::domains::test_nodes;
+use crate::cluster::topology::domains::test_nodes;
 use crate::cluster::view::test_state;
 use crate::placement::impact::survey::{Change, Survey};
 use crate::placement::impact::{moves, risk};

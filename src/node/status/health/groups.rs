@@ -1,7 +1,7 @@
 //! Pure: the state of each Raft group, and the health checks about groups.
 
+use crate::cluster::faults::quorum::count_voters;
 use crate::cluster::liveness::group_name;
-use crate::cluster::quorum::count_voters;
 use crate::status::health::checks::{Facts, critical, warning};
 use dfs_core::error::nodes_are_down;
 use dfs_core::types::NodeId;

@@ -1,7 +1,7 @@
 //! Tests of the health checks, on a made-up cluster.
 
-use crate::cluster::domains::test_nodes;
 use crate::cluster::liveness::unknown_location;
+use crate::cluster::topology::domains::test_nodes;
 use crate::cluster::view::test_state;
 use crate::status::health::checks::Facts;
 use crate::status::health::evaluate::evaluate;

@@ -2,7 +2,7 @@
 
 use crate::cluster::component::Cluster;
 use crate::cluster::feature_level::ensure_nodes_supported;
-use crate::cluster::hedge::{HEDGE_AFTER, first_response};
+use crate::cluster::routing::hedge::{HEDGE_AFTER, first_response};
 use dfs_core::codec;
 use dfs_core::error::{Code, Error, Result};
 use dfs_core::limits::REQUEST_TIMEOUT;

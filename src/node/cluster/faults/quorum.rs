@@ -31,7 +31,7 @@ impl Cluster {
     ///
     /// # Errors
     /// The call's; `Reason::NoQuorum`, with `may_have_happened` set if the call had started.
-    pub(super) async fn while_quorum<T>(
+    pub(crate) async fn while_quorum<T>(
         &self,
         group: GroupId,
         call: impl Future<Output = Result<T>>,

@@ -98,7 +98,7 @@ impl Cluster {
     }
 
     /// Returns whether a node responds to a request that needs no disk.
-    pub(super) async fn ping(&self, node: NodeId) -> bool {
+    pub(crate) async fn ping(&self, node: NodeId) -> bool {
         let nothing = call::Raft {
             messages: Vec::new(),
         };

@@ -1,5 +1,10 @@
 //! Maps paths to shards, from the local replicas and the cluster view, and lists a shard's
 //! children.
+//!
+//! `leader` sends requests to a group's leader, using `hedge` for the root group.
+
+mod hedge;
+mod leader;
 
 use crate::cluster::component::Cluster;
 use crate::cluster::liveness::prefix_of;

@@ -1,11 +1,19 @@
 //! This node's cached knowledge of the cluster: the root group's newest cluster view, which nodes
 //! are online or offline, and the group locations. Read throughout the node; updated from heartbeat
 //! responses and from the root group's records.
+//!
+//! - `acting_set`: maps chunks to nodes.
+//! - `locations`: distributes the locations of groups as deltas.
+//! - `reports`: the locations that nodes report while the root group is unreachable.
 
-use crate::cluster::domains::{Domains, member};
-use crate::cluster::locations::LocationCache;
+mod acting_set;
+pub(crate) mod locations;
+pub(crate) mod reports;
+
 use crate::cluster::tickets::Tickets;
-use crate::cluster::tolerance::Tolerance;
+use crate::cluster::topology::domains::{Domains, member};
+use crate::cluster::topology::tolerance::Tolerance;
+use crate::cluster::view::locations::LocationCache;
 use bytes::Bytes;
 use dfs_core::codec;
 use dfs_core::config::cluster::{Setting, Values};
@@ -451,7 +459,7 @@ fn decode_with_checksum(bytes: &[u8]) -> Option<(ClusterView, SavedTimes)> {
 #[cfg(test)]
 pub(crate) fn test_state(nodes: Vec<NodeInfo>, offline: &[u64]) -> Arc<ClusterState> {
     let mut view = initial(ClusterId([3; 16]), Bytes::new(), &[]);
-    view.epochs[0].members = crate::cluster::domains::ring_members(nodes.iter());
+    view.epochs[0].members = crate::cluster::topology::domains::ring_members(nodes.iter());
     let ids = nodes.iter().map(|info| info.node);
     let (offline, online) = ids.partition(|node| offline.contains(&node.0));
     view.nodes = nodes;

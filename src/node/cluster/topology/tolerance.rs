@@ -14,7 +14,7 @@
 //! 5. The setting `max_failures` limits f. The cluster's value applies. Without one, the highest
 //!    value of any member does, so it takes effect only once all members agree.
 
-use crate::cluster::domains::{Domains, Level};
+use crate::cluster::topology::domains::{Domains, Level};
 use dfs_core::limits::FAILURES_MAX;
 use dfs_core::types::NodeId;
 use dfs_proto::{MaxFailures, NodeInfo, NodeState};
@@ -127,7 +127,7 @@ pub fn max_failures(nodes: &[NodeInfo]) -> impl Iterator<Item = u32> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cluster::domains::test_nodes;
+    use crate::cluster::topology::domains::test_nodes;
 
     /// Returns the voters and the copies.
     fn targets(nodes: &[NodeInfo]) -> (usize, usize) {

@@ -3,9 +3,9 @@
 //! no probes.
 
 use crate::cluster::component::{Cluster, HEARTBEAT_TIMEOUT};
+use crate::cluster::faults::quorum::count_voters;
 use crate::cluster::liveness::{REMOVED_PREFIX, has_hung_disk, unknown_location};
-use crate::cluster::quorum::count_voters;
-use crate::cluster::reports::Reports;
+use crate::cluster::view::reports::Reports;
 use crate::worker::{Errors, Worker};
 use dfs_core::error::{Error, Result};
 use dfs_core::types::{GroupId, LogIndex, NodeId};

@@ -18,7 +18,7 @@ pub(crate) struct Reports {
 
 impl Reports {
     /// Merges a node's report. The highest term wins, then the leader, then the longest log.
-    pub(super) fn record(&mut self, node: NodeId, groups: &[GroupLocation]) {
+    pub(crate) fn record(&mut self, node: NodeId, groups: &[GroupLocation]) {
         let rank = |by, it: &GroupLocation| (it.term, it.leader == Some(by), it.applied);
         self.nodes.insert(node);
         for new in groups {
@@ -31,15 +31,15 @@ impl Reports {
         }
     }
 
-    pub(super) fn has_reported(&self, node: NodeId) -> bool {
+    pub(crate) fn has_reported(&self, node: NodeId) -> bool {
         self.nodes.contains(&node)
     }
 
-    pub(super) fn get(&self, group: GroupId) -> Option<Arc<GroupLocation>> {
+    pub(crate) fn get(&self, group: GroupId) -> Option<Arc<GroupLocation>> {
         self.groups.get(&group).map(|(_, it)| it.clone())
     }
 
-    pub(super) fn groups(&self) -> impl Iterator<Item = GroupId> {
+    pub(crate) fn groups(&self) -> impl Iterator<Item = GroupId> {
         self.groups.keys().copied()
     }
 }
