@@ -18,6 +18,10 @@ demo *args:
 release:
     scripts/release.sh
 
+# Render the documents into target/book
+book:
+    bash -c '. scripts/setup.sh; need_mdbook; mdbook build docs'
+
 # Format the Rust and Python code
 fmt:
     cargo fmt --all

@@ -30,6 +30,13 @@ check_sources() {
     else
         skip "the lints of shell scripts: shellcheck is missing"
     fi
+    # Compiling mdbook would take minutes, and tests/tidy checks the links without it.
+    if command -v mdbook micromamba >/dev/null; then
+        need_mdbook
+        step mdbook build docs
+    else
+        skip "rendering the book: mdbook is missing"
+    fi
     step tests/faults/planted.sh --apply
     step benches/run.py --check
 }
