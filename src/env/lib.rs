@@ -4,7 +4,8 @@
 //! - `clock`, `rng`, `spawn`, [`disk`], `engine`: one trait each. `environment` bundles the first
 //!   four.
 //! - [`real`]: the production implementations, including LMDB.
-//! - [`sim`]: the deterministic implementations, including a disk that can lose power.
+//! - `sim`: the deterministic implementations, including a disk that can lose power. Needs the
+//!   feature `testing`.
 //! - [`kv`]: the KV engine's trait and both implementations under one path.
 //! - [`metrics`]: instruments for Prometheus.
 //! - `wait`: [`wait_until`], which waits for a condition without polling.
@@ -23,6 +24,7 @@ pub mod kv;
 pub mod metrics;
 pub mod real;
 mod rng;
+#[cfg(any(test, feature = "testing"))]
 pub mod sim;
 mod spawn;
 mod wait;

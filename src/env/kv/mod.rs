@@ -6,4 +6,5 @@ mod conformance;
 
 pub use crate::engine::{KEY_BYTES_MAX, KvEngine, KvOp, KvRead, Visit};
 pub use crate::real::lmdb::{LmdbEngine, META_MAP_BYTES};
+#[cfg(any(test, feature = "testing"))]
 pub use crate::sim::engine::ModelEngine;

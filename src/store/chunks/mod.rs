@@ -109,10 +109,12 @@ mod tests;
 mod writer;
 
 pub use check::ChunkCheckReport;
+#[cfg(any(test, feature = "testing"))]
+pub use disks::SimDisks;
 pub use disks::reserved_bytes;
 pub use disks::{
     ChunkDisks, DISK_OPERATIONS_MAX, DiskAccess, DiskLock, DiskMonitor, DiskOwner, DiskPlan,
-    DiskReport, DiskWriter, MonitoredDisk, SimDisks, Stall,
+    DiskReport, DiskWriter, MonitoredDisk, Stall,
 };
 pub use hash::next_hash;
 pub use options::ChunkOptions;

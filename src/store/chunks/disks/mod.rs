@@ -38,6 +38,7 @@ mod hung;
 mod lookup;
 mod plan;
 mod set;
+#[cfg(any(test, feature = "testing"))]
 mod simulated;
 mod stall;
 #[cfg(test)]
@@ -51,6 +52,7 @@ pub use files::DiskOwner;
 pub use hung::MonitoredDisk;
 pub use plan::DiskPlan;
 pub use set::{ChunkDisks, DiskReport};
+#[cfg(any(test, feature = "testing"))]
 pub use simulated::SimDisks;
 pub use stall::{DiskMonitor, Stall};
 pub use write::DiskWriter;
