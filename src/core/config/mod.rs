@@ -13,13 +13,15 @@
 //!
 //! [`units`] parses sizes and durations, `gateway` the gateways' values and `values` the others;
 //! `memory` divides a node's memory; `dirs` finds the XDG directories; [`cluster`] has the settings
-//! that `dfs config` changes for all nodes. docs/reference/settings.md describes every setting.
+//! that `dfs config` changes for all nodes. `settings` is what a node starts with.
+//! docs/reference/settings.md describes every setting.
 
 pub mod cluster;
 mod dirs;
 mod gateway;
 mod log;
 mod memory;
+mod settings;
 pub mod units;
 mod values;
 
@@ -27,6 +29,7 @@ pub use dirs::{config_dir, state_dir};
 pub use gateway::{GatewayConfig, gateway_address};
 pub use log::{LogFormat, log_format};
 pub use memory::{Memory, memory};
+pub use settings::ServerSettings;
 pub use values::{address, addresses, advertise, capacity, failure_domain, listen, node_name};
 
 use crate::error::{Error, Result};
@@ -120,67 +123,6 @@ pub struct ServerConfig {
     pub token: Option<String>,
     /// Start even if the last log batch is corrupt. Set by flag only, because it applies to a
     /// single start.
-    pub accept_lost_tail: bool,
-}
-
-/// The settings that a node starts with, with all defaults filled in.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct ServerSettings {
-    /// The node's data directory.
-    pub data: PathBuf,
-    /// The directories that hold chunks. If empty, those of the previous start are used; on a first
-    /// start, the data directory.
-    pub chunks: Vec<PathBuf>,
-    pub listen: SocketAddr,
-    /// The `HOST:PORT` at which others reach this node. `None` uses the listen address or, if that
-    /// is a wildcard, the local address of the route to the other nodes.
-    pub advertise: Option<String>,
-    /// The node's name. `None` keeps that of the previous start, or else uses `default_name`.
-    pub name: Option<String>,
-    /// The host name, which the caller fills in.
-    pub default_name: Option<String>,
-    /// Empty if not set.
-    pub zone: String,
-    /// Empty if not set.
-    pub rack: String,
-    /// Bytes of chunk storage that the node offers, never zero; `None` uses the size of its file
-    /// system. Applies only when the node joins the cluster; afterwards `dfs node weight` changes
-    /// its weight.
-    pub capacity: Option<u64>,
-    /// What the node divides among its buffers and caches.
-    pub memory: Memory,
-    /// The policy that `/` gets if this start creates a cluster. Otherwise it has no effect.
-    pub policy: Policy,
-    /// Memtable size in bytes that triggers a flush.
-    pub flush_bytes: u64,
-    /// Age of the oldest unflushed change that triggers a flush.
-    pub flush_after: Duration,
-    /// A node that is unresponsive for this long is offline, and its chunks are copied elsewhere.
-    pub offline_after: Duration,
-    /// Whether a leader with a valid lease serves reads without contacting a quorum. Disable it if
-    /// the machine's clock can be paused externally, as some hypervisors do.
-    pub lease_reads: bool,
-    /// The most node failures that the cluster is to tolerate, 1 or 2. The highest value of all
-    /// nodes applies.
-    pub max_failures: u32,
-    /// A shard that this node leads is split automatically at this many entries. 0 disables this.
-    pub split_entries: u64,
-    /// A shard that this node leads is split automatically when it sustains this many operations
-    /// per second. 0 disables this.
-    pub split_rate: u64,
-    /// A shard that this node leads is merged into its parent when it has at most this many entries
-    /// and has been idle for an hour. 0 disables this.
-    pub merge_entries: u64,
-    /// Shards that the renames of one ordinary user may create.
-    pub user_shards: u64,
-    /// Pause after each step of a background scan, in percent of the step's time. 0: none.
-    pub scan_pause: u64,
-    /// Nodes (`HOST:PORT`) of the cluster to join. If empty, a new cluster is created.
-    pub join: Vec<String>,
-    /// The join token; required to join.
-    pub token: Option<String>,
-    /// Start even if the last log batch is corrupt, discarding any acknowledged changes that it
-    /// held. Applies to a single start.
     pub accept_lost_tail: bool,
 }
 
