@@ -102,6 +102,8 @@ pub struct ServerConfig {
     pub offline_after: Option<Duration>,
     /// `lease_reads`: whether a leader with a valid lease serves reads without contacting a quorum.
     pub lease_reads: Option<bool>,
+    /// `lmdb_parser`: whether the node parses LMDB's pages to validate and to release them.
+    pub lmdb_parser: Option<bool>,
     /// `max_failures`: the most node failures that the cluster is to tolerate.
     pub max_failures: Option<u32>,
     /// `split_entries`: entry count at which a shard is split automatically.
@@ -134,7 +136,7 @@ type Key = (
 );
 
 /// All settings. Names are unique across both tables, so environment variables need no table name.
-const KEYS: [Key; 36] = [
+const KEYS: &[Key] = &[
     ("client", "cluster", |c, text| {
         c.client.cluster = addresses(text)?;
         Ok(())
@@ -228,6 +230,9 @@ const KEYS: [Key; 36] = [
     }),
     ("server", "lease_reads", |c, text| {
         set(&mut c.server.lease_reads, yes_or_no(text))
+    }),
+    ("server", "lmdb_parser", |c, text| {
+        set(&mut c.server.lmdb_parser, yes_or_no(text))
     }),
     ("server", "split_entries", |c, text| {
         set(&mut c.server.split_entries, count(text))
@@ -355,7 +360,7 @@ impl Config {
     }
 
     fn read_env(&mut self, env: &dyn Fn(&str) -> Option<String>) -> Result<()> {
-        for (_, name, apply) in &KEYS {
+        for (_, name, apply) in KEYS {
             let variable = format!("DFS_{}", name.to_ascii_uppercase());
             if let Some(text) = non_empty_var(env, &variable) {
                 apply(self, &text).map_err(|e| with_origin(e, "the environment", &variable))?;
@@ -395,6 +400,7 @@ impl ServerConfig {
             flush_after: self.flush_after.unwrap_or(l::FLUSH_AFTER),
             offline_after: self.offline_after.unwrap_or(l::OFFLINE_AFTER),
             lease_reads: self.lease_reads.unwrap_or(true),
+            lmdb_parser: self.lmdb_parser.unwrap_or(true),
             max_failures: self.max_failures.unwrap_or(l::FAILURES_MAX),
             split_entries: self
                 .split_entries

@@ -43,6 +43,9 @@ pub struct ServerSettings {
     /// Whether a leader with a valid lease serves reads without contacting a quorum. Disable it if
     /// the machine's clock can be paused externally, as some hypervisors do.
     pub lease_reads: bool,
+    /// Whether the node parses LMDB's pages, to validate them after a memory fault and to return
+    /// free ones to the file system.
+    pub lmdb_parser: bool,
     /// The most node failures that the cluster is to tolerate, 1 or 2. The highest value of all
     /// nodes applies.
     pub max_failures: u32,

@@ -35,7 +35,10 @@ pub(super) async fn check(
     let named: Result<Vec<PathBuf>> = settings.chunks.iter().map(|dir| resolved(dir)).collect();
     let named = named?;
     ensure_no_aliases(&data, &named)?;
-    let access = Arc::new(RealDisks { env: env.clone() });
+    let access = Arc::new(RealDisks {
+        env: env.clone(),
+        lmdb_parser: settings.lmdb_parser,
+    });
     DiskPlan::new(env, access, &data, &named, node.map(owner)).await
 }
 
@@ -99,12 +102,12 @@ fn resolve(path: &Path, links_left: u32) -> PathBuf {
 
 /// Opens the KV engine of a pack index. A corrupt one is deleted: it is only a cache, and the chunk
 /// store rebuilds it.
-pub(super) fn open_index(path: &Path) -> Result<LmdbEngine> {
-    match LmdbEngine::open(path, INDEX_MAP_BYTES) {
+pub(super) fn open_index(path: &Path, parse_pages: bool) -> Result<LmdbEngine> {
+    match LmdbEngine::open_with(path, INDEX_MAP_BYTES, parse_pages) {
         Err(error) if error.code == Code::Corrupt => {
             tracing::error!(%error, "rebuilding the pack index from packs and chunk files");
             remove_index(path)?;
-            LmdbEngine::open(path, INDEX_MAP_BYTES)
+            LmdbEngine::open_with(path, INDEX_MAP_BYTES, parse_pages)
         }
         opened => opened,
     }
@@ -119,6 +122,8 @@ fn remove_index(path: &Path) -> Result<()> {
 
 struct RealDisks {
     env: Env,
+    /// See [`ServerSettings::lmdb_parser`].
+    lmdb_parser: bool,
 }
 
 impl DiskAccess for RealDisks {
@@ -148,7 +153,7 @@ impl DiskAccess for RealDisks {
     }
 
     fn open_index(&self, path: &Path) -> Result<Arc<dyn KvEngine>> {
-        Ok(Arc::new(open_index(path)?))
+        Ok(Arc::new(open_index(path, self.lmdb_parser)?))
     }
 
     fn remove_index(&self, path: &Path) -> Result<()> {

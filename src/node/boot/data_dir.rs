@@ -165,11 +165,15 @@ async fn open_once(
         None => (None, None),
     };
     let engines = KvEngines {
-        meta: Arc::new(LmdbEngine::open(
+        meta: Arc::new(LmdbEngine::open_with(
             &dir.join(lost_db::META_DIR),
             META_MAP_BYTES,
+            settings.lmdb_parser,
         )?),
-        index: Arc::new(chunk_disks::open_index(&dir.join("index"))?),
+        index: Arc::new(chunk_disks::open_index(
+            &dir.join("index"),
+            settings.lmdb_parser,
+        )?),
     };
     let founder = files.as_ref().zip(created.as_ref());
     let first = founder.map(|(files, created)| FirstNodeParams {
@@ -449,11 +453,11 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("index");
         let put = KvOp::Put(Bytes::from("key"), Bytes::from("value"));
-        open_index(&path).unwrap().commit(vec![put]).unwrap();
+        open_index(&path, true).unwrap().commit(vec![put]).unwrap();
         let found = |engine: LmdbEngine| engine.begin_read().unwrap().get(b"key").unwrap();
-        assert!(found(open_index(&path).unwrap()).is_some());
+        assert!(found(open_index(&path, true).unwrap()).is_some());
         std::fs::write(path.join("data.mdb"), vec![7; 64 << 10]).unwrap();
-        assert!(found(open_index(&path).unwrap()).is_none());
+        assert!(found(open_index(&path, true).unwrap()).is_none());
     }
 
     /// Runs a first start up to presenting the token, and returns the hash of its key.

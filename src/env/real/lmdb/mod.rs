@@ -65,7 +65,9 @@ pub struct LmdbEngine {
     /// Set once a commit has failed (invariant 2).
     failed: AtomicBool,
     readers: Readers,
-    _fault_watch: fault::FaultWatch,
+    /// Whether `pages` may parse the file.
+    parses_pages: bool,
+    _fault_watch: Option<fault::FaultWatch>,
 }
 
 impl LmdbEngine {
@@ -76,10 +78,19 @@ impl LmdbEngine {
     /// `corrupt` if the database is corrupt or not an LMDB file; otherwise the error that prevented
     /// the open. All errors name the path.
     pub fn open(path: &Path, map_bytes: usize) -> Result<LmdbEngine> {
+        Self::open_with(path, map_bytes, true)
+    }
+
+    /// Like [`LmdbEngine::open`]. Unless `parse_pages` is set, the engine handles no memory fault,
+    /// validates no page and releases no free space.
+    pub fn open_with(path: &Path, map_bytes: usize, parse_pages: bool) -> Result<LmdbEngine> {
         create_dir_durably(path)
             .map_err(|error| Error::io("create the directory", path, &error))?;
         ensure_not_marked_corrupt(path)?;
-        validate_after_fault(path)?;
+        let parse_pages = parse_pages && can_parse_pages(path);
+        if parse_pages {
+            validate_after_fault(path)?;
+        }
         resync_meta_pages(&path.join(DATA_FILE)).map_err(|error| resync_error(path, &error))?;
         let link = lock_file::LockFileLink::create(path)
             .map_err(|error| Error::io("replace the lock file", path, &error))?;
@@ -103,13 +114,16 @@ impl LmdbEngine {
         };
         let (env, db) = open().map_err(|error| open_error(path, &error))?;
         sync_dir(path).map_err(|error| Error::io("sync the directory", path, &error))?;
+        // Check again, because the open may have created the file.
+        let parses_pages = parse_pages && can_parse_pages(path);
         Ok(LmdbEngine {
             env,
             db,
             path: path.to_owned(),
             failed: AtomicBool::new(false),
             readers: Readers::default(),
-            _fault_watch: fault::watch(&path.join(FAULT_MARKER)),
+            parses_pages,
+            _fault_watch: parses_pages.then(|| fault::watch(&path.join(FAULT_MARKER))),
         })
     }
 
@@ -214,6 +228,9 @@ impl KvEngine for LmdbEngine {
 
     fn release_free_space(&self) -> Result<()> {
         self.check_alive()?;
+        if !self.parses_pages {
+            return Ok(());
+        }
         let data = self.path.join(DATA_FILE);
         release::release(&self.env, &self.readers, &data)
             .map_err(|error| Error::io("release the free pages", &data, &error))
@@ -354,6 +371,18 @@ fn write_corruption_marker(path: &Path, why: &str) {
              database is corrupt"
         );
     }
+}
+
+/// Returns false, with a warning, if the database has a format that `pages` does not know.
+fn can_parse_pages(path: &Path) -> bool {
+    let is_unknown = pages::has_unknown_format(&path.join(DATA_FILE));
+    if is_unknown {
+        tracing::warn!(
+            path = %path.display(),
+            "the database has an unknown page format; its pages are neither validated nor released"
+        );
+    }
+    !is_unknown
 }
 
 /// Validates all pages before LMDB uses them, if a memory fault killed the previous process.
@@ -585,6 +614,41 @@ mod tests {
         // Without the marker, the next process would not notice until its first commit.
         let opened = LmdbEngine::open(dir.path(), 64 << 20);
         assert_eq!(opened.err().map(|error| error.code), Some(Code::Corrupt));
+    }
+
+    #[test]
+    fn another_format_version_is_not_taken_for_corruption() {
+        let dir = tempfile::tempdir().unwrap();
+        let engine = LmdbEngine::open(dir.path(), 1 << 20).unwrap();
+        assert!(engine.parses_pages, "LMDB has changed its format");
+        let page_bytes = u64::from(engine.env.stat().page_size);
+        drop(engine);
+        let data = dir.path().join(DATA_FILE);
+        let file = OpenOptions::new().write(true).open(data).unwrap();
+        for meta_page in [0, page_bytes] {
+            file.write_all_at(&[2], meta_page + 20).unwrap();
+        }
+        File::create(dir.path().join(FAULT_MARKER)).unwrap();
+        let error = LmdbEngine::open(dir.path(), 1 << 20).err().unwrap();
+        assert_eq!(error.code, Code::Failed, "{error}");
+        assert!(!dir.path().join(CORRUPTION_MARKER).exists());
+    }
+
+    #[test]
+    fn without_the_parser_no_page_is_validated_or_released() {
+        let dir = tempfile::tempdir().unwrap();
+        let engine = LmdbEngine::open(dir.path(), 64 << 20).unwrap();
+        let put = KvOp::Put("key".into(), vec![7; 100_000].into());
+        engine.commit(vec![put]).unwrap();
+        engine.commit(vec![KvOp::Delete("key".into())]).unwrap();
+        drop(engine);
+        File::create(dir.path().join(FAULT_MARKER)).unwrap();
+        let engine = LmdbEngine::open_with(dir.path(), 64 << 20, false).unwrap();
+        assert!(dir.path().join(FAULT_MARKER).exists());
+        let read = || std::fs::read(dir.path().join(DATA_FILE)).unwrap();
+        let before = read();
+        engine.release_free_space().unwrap();
+        assert!(read() == before);
     }
 
     #[test]

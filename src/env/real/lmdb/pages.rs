@@ -34,6 +34,8 @@ pub(super) const READ_RETRIES: u32 = 4;
 const READ_PAUSE: Duration = Duration::from_millis(250);
 
 const MAGIC: u32 = 0xbeef_c0de;
+/// `MDB_DATA_VERSION` of the format that this file parses.
+const FORMAT_VERSION: u32 = 1;
 const HEADER_BYTES: usize = 16;
 const NODE_BYTES: usize = 8;
 const BRANCH: u16 = 1;
@@ -44,6 +46,18 @@ const BIG_DATA: u16 = 1;
 /// Root page number of an empty tree.
 const NO_PAGE: u64 = u64::MAX;
 const PAGE_BYTES_MAX: usize = 1 << 16;
+
+/// Returns true if the file starts with anything but a meta page of the known format. A read error
+/// says nothing about the format, and is left to the validation.
+pub(super) fn has_unknown_format(path: &Path) -> bool {
+    let mut head = [0; HEADER_BYTES + 8];
+    let read = File::open(path).and_then(|file| file.read_exact_at(&mut head, 0));
+    read.is_ok() && !is_known_format(&head)
+}
+
+fn is_known_format(meta_page: &[u8]) -> bool {
+    u32_at(meta_page, 16) == Some(MAGIC) && u32_at(meta_page, 20) == Some(FORMAT_VERSION)
+}
 
 /// Returns a description of the first corrupt page, or `None` if all pages are safe to follow.
 ///
@@ -198,7 +212,7 @@ impl Meta {
         };
         let page_bytes = u32_at(head, 40)? as usize;
         let is_size = page_bytes.is_power_of_two() && (256..=PAGE_BYTES_MAX).contains(&page_bytes);
-        (u32_at(head, 16)? == MAGIC && is_size).then_some(())?;
+        (is_known_format(head) && is_size).then_some(())?;
         Some(Meta {
             page_bytes,
             trees: [tree(40, true)?, tree(88, false)?],

@@ -121,6 +121,8 @@ fn punch_batch(file: &File, free: &pages::PageSet, mut from: u64) -> io::Result<
 mod tests {
     use crate::engine::{KvEngine, KvOp, KvRead};
     use crate::real::lmdb::{LmdbEngine, pages};
+    use crate::rng::Rng as _;
+    use crate::sim::SeededRng;
     use bytes::Bytes;
     use proptest::prelude::*;
     use std::collections::BTreeMap;
@@ -192,6 +194,47 @@ mod tests {
         let released = engine.release_free_space();
         assert!(contents(&*engine.begin_read().unwrap()) == before);
         released.unwrap_err();
+    }
+
+    /// Holes are not synced, so a power loss may keep any of them. It may also keep any data page of
+    /// the next commit, which fills holes, without that commit's meta page.
+    #[test]
+    fn a_power_loss_during_a_release_loses_no_record() {
+        let dir = tempfile::tempdir().unwrap();
+        let data = dir.path().join("data.mdb");
+        let engine = LmdbEngine::open(dir.path(), MAP_BYTES).unwrap();
+        let page_bytes = engine.env.stat().page_size as usize;
+        let puts = |step, fill: u8| -> Vec<KvOp> {
+            let put = |number| KvOp::Put(key(number), vec![fill; 90 * number as usize].into());
+            (0..100_u32).step_by(step).map(put).collect()
+        };
+        for step in 1..=4 {
+            engine.commit(puts(step, step as u8)).unwrap();
+        }
+        let committed = contents(&*engine.begin_read().unwrap());
+        let before = std::fs::read(&data).unwrap();
+        engine.release_free_space().unwrap();
+        let released = std::fs::read(&data).unwrap();
+        assert!(released != before, "no hole was punched");
+        engine.commit(puts(1, 9)).unwrap();
+        let rewritten = contents(&*engine.begin_read().unwrap());
+        let versions = [before, released, std::fs::read(&data).unwrap()];
+        drop(engine);
+        for seed in 0..12 {
+            let rng = SeededRng::new(seed);
+            let mut image = versions[0].clone();
+            for (number, page) in image.chunks_mut(page_bytes).enumerate().skip(2) {
+                let version = &versions[(rng.u64() % 3) as usize];
+                page.copy_from_slice(&version[number * page_bytes..][..page_bytes]);
+            }
+            std::fs::write(&data, image).unwrap();
+            assert_eq!(pages::find_corruption(&data).unwrap(), None, "seed {seed}");
+            let engine = LmdbEngine::open(dir.path(), MAP_BYTES).unwrap();
+            engine.release_free_space().unwrap();
+            assert!(contents(&*engine.begin_read().unwrap()) == committed);
+            engine.commit(puts(1, 9)).unwrap();
+            assert!(contents(&*engine.begin_read().unwrap()) == rewritten);
+        }
     }
 
     #[test]
