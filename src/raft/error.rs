@@ -17,7 +17,7 @@ pub(crate) fn not_leader(forward: &ForwardToLeader<Types>) -> Error {
         }
         (_, Some(replica), Some(host)) => Error::new(
             Code::Redirect,
-            format!("not the leader (replica {replica} on node {} is)", host.0.0),
+            format!("not the leader (replica {replica} on node {} is)", host.0),
         ),
         (_, Some(replica), None) => Error::new(
             Code::Redirect,

@@ -1,4 +1,6 @@
 //! Consensus: a wrapper around openraft. No openraft type is visible outside this crate.
+//! Entry points that reach openraft are plain functions that return boxed futures. The body of an
+//! `async fn` is compiled in the crate that awaits it, and openraft's generic code with it.
 //!
 //! Called by `node`, which provides the log and implements [`StateMachine`] (on `shard` and
 //! `store`) and [`PeerTransport`] (on `net`). One [`RaftGroup`] is one replica.
@@ -46,11 +48,11 @@
 //! elections.
 //!
 //! # Leases
-//! If a majority acknowledged messages that the leader sent less than `barrier::lease` ago, the
+//! If a majority acknowledged messages that the leader sent less than `barrier::LEASE` ago, the
 //! leader serves reads without a quorum round. No other leader can have been elected in that time,
 //! so no newer write can have been acknowledged. This holds because:
 //! * The lease counts from when the messages were sent, and a follower grants no vote, not even to
-//!   itself, for `VOTE_HOLD` after receiving one. Both are constants, whatever the timers and the
+//!   itself, for `VOTE_HOLD` after receiving one. Both are constants, whatever the
 //!   distance, and the lease is shorter by more than the allowed clock drift (rates from 0.8 to 1.2
 //!   of real time).
 //! * A restarted replica grants no vote for the same time, whatever its previous incarnation
@@ -128,14 +130,15 @@ mod storage;
 mod traits;
 mod types;
 
-#[doc(hidden)]
+#[cfg(feature = "testing")]
 pub use format::message::fuzz_message;
 pub use format::stored::{self_vote, term_of_vote};
 pub use group::replica::RaftGroup;
 pub use membership::{bootstrap_members, members_in_log, members_of};
-pub use options::{GroupOptions, Timers};
+pub use options::{COALESCED_HEARTBEAT_INTERVAL, ELECTION_TIMEOUT_MIN, GroupOptions};
 pub use recovery::{SoleVoter, force_sole_voter, intact_end, voter_sets};
-pub use status::{Eligibility, GroupStatus, Members, Progress};
+pub use status::{Eligibility, GroupStatus, Members};
+pub use storage::log::LogStore;
 pub use traits::{
     AppliedMark, BuiltRaftSnapshot, Committed, CommittedPayload, PeerTransport,
     ReceivedRaftSnapshot, Reply, Route, SendMode, StagedRaftSnapshot, StateMachine,

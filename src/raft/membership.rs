@@ -4,11 +4,12 @@
 use crate::format::stored;
 use crate::status::Members;
 use crate::storage::log::READ_BYTES_MAX;
-use crate::types::{Host, Membership, StoredMembership, position};
+use crate::types::{Membership, StoredMembership, position};
 use bytes::Bytes;
 use dfs_core::error::Result;
 use dfs_core::types::{GroupId, LogIndex, NodeId, ReplicaId};
 use dfs_store::wal::{LogPosition, Wal};
+use futures::future::BoxFuture;
 use openraft::EntryPayload;
 use std::collections::BTreeMap;
 
@@ -32,8 +33,8 @@ const NO_POSITION: LogPosition = LogPosition {
 /// # Panics
 /// If `voters` is empty, since such a group could never make progress.
 pub fn bootstrap_members(voters: &[(ReplicaId, NodeId)]) -> Bytes {
-    let nodes: BTreeMap<u64, Host> = (voters.iter())
-        .map(|(replica, node)| (replica.0, Host(*node)))
+    let nodes: BTreeMap<u64, NodeId> = (voters.iter())
+        .map(|(replica, node)| (replica.0, *node))
         .collect();
     let config = nodes.keys().copied().collect();
     let membership = Membership::new(vec![config], nodes).expect("a group has a voter");
@@ -50,9 +51,11 @@ pub fn members_of(encoded: &[u8]) -> Result<Members> {
 
 /// Returns the memberships in the log from index `from` on, skipping unreadable entries. Used at
 /// startup, which must know the possible peers before the group runs.
-pub async fn members_in_log(wal: &Wal, group: GroupId, from: LogIndex) -> Vec<Members> {
-    let found = memberships_in_log(wal, group, from).await;
-    found.iter().map(members).collect()
+pub fn members_in_log(wal: &Wal, group: GroupId, from: LogIndex) -> BoxFuture<'_, Vec<Members>> {
+    Box::pin(async move {
+        let found = memberships_in_log(wal, group, from).await;
+        found.iter().map(members).collect()
+    })
 }
 
 /// Like [`members_in_log`], as openraft has them.
@@ -87,7 +90,7 @@ pub(crate) async fn memberships_in_log(
 /// Converts openraft's membership.
 pub(crate) fn members(stored: &StoredMembership) -> Members {
     let membership = stored.membership();
-    let host = |id: u64| membership.get_node(&id).map(|h| (ReplicaId(id), h.0));
+    let host = |id: u64| membership.get_node(&id).map(|h| (ReplicaId(id), *h));
     Members {
         voters: membership.voter_ids().filter_map(host).collect(),
         learners: membership.learner_ids().filter_map(host).collect(),
@@ -119,7 +122,7 @@ mod tests {
 
     fn stored(sets: &[&[u64]]) -> StoredMembership {
         let all = sets.iter().copied().flatten();
-        let nodes: BTreeMap<u64, Host> = all.map(|id| (*id, Host(NodeId(*id)))).collect();
+        let nodes: BTreeMap<u64, NodeId> = all.map(|id| (*id, NodeId(*id))).collect();
         let sets = sets.iter().map(|set| set.iter().copied().collect());
         StoredMembership::new(None, Membership::new(sets.collect(), nodes).unwrap())
     }

@@ -1,4 +1,4 @@
-//! The options of a group, and the openraft configuration that follows from them: timers, batch and
+//! The timers and options of a group, and the configuration of openraft: its timeouts, batch and
 //! queue sizes, and the automatic behaviour that is disabled. Used by `RaftGroup::start`.
 
 use dfs_core::error::{Error, Result};
@@ -27,19 +27,33 @@ const HEARTBEAT_WAIT_MAX_MS: u64 = 5_000;
 /// may take several syncs on a slow disk.
 const VOTE_WAIT_MAX_MS: u64 = 20_000;
 
+/// Heartbeat interval; an idle group sends only every second heartbeat. This and the following
+/// timers suit up to about 200 groups per node. Timeouts grow with the measured round-trip time.
+pub(crate) const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(75);
+/// Interval of coalesced heartbeats: twice the heartbeat interval of an idle group.
+pub const COALESCED_HEARTBEAT_INTERVAL: Duration = HEARTBEAT_INTERVAL.saturating_mul(4);
+/// Lower bound of the randomized election timeout, after which a replica that knows no leader
+/// campaigns.
+pub const ELECTION_TIMEOUT_MIN: Duration = Duration::from_millis(250);
+/// Upper bound of the election timeout. A leader accepts writes for this long after a quorum's
+/// acknowledgement.
+pub(crate) const ELECTION_TIMEOUT_MAX: Duration = Duration::from_millis(400);
+
 /// The options of a replica.
 #[derive(Clone, Copy, Debug)]
 pub struct GroupOptions {
-    /// The heartbeat and election timers.
-    pub timers: Timers,
+    /// Whether a leader with a recent quorum acknowledgement serves reads without a quorum round
+    /// (see "Leases" in the crate documentation). Default true.
+    pub lease_reads: bool,
     /// Number of committed but unapplied entries beyond which a replica rejects appends. If
     /// elected, it could serve no request until it had applied them all, and none of its log could
     /// be purged. Default 20,000.
     pub unapplied_entries_max: u64,
 }
 
+#[cfg(any(test, feature = "testing"))]
 impl GroupOptions {
-    /// Returns the default timers with limits that a short test or simulation can reach.
+    /// Returns limits that a short test or simulation can reach.
     pub fn small() -> GroupOptions {
         GroupOptions {
             unapplied_entries_max: 1_000,
@@ -50,64 +64,15 @@ impl GroupOptions {
 
 impl Default for GroupOptions {
     fn default() -> GroupOptions {
-        Timers::default().into()
-    }
-}
-
-impl From<Timers> for GroupOptions {
-    /// Returns these timers with the default limits.
-    fn from(timers: Timers) -> GroupOptions {
         GroupOptions {
-            timers,
+            lease_reads: true,
             unapplied_entries_max: 20_000,
         }
     }
 }
 
-/// The timers of a group within a rack; timeouts grow with the measured round-trip time. The
-/// defaults suit up to about 200 groups per node.
-#[derive(Clone, Copy, Debug)]
-pub struct Timers {
-    /// Heartbeat interval; an idle group sends only every second heartbeat. Default 75 ms.
-    pub heartbeat: Duration,
-    /// Lower bound of the randomized election timeout, after which a replica that knows no leader
-    /// campaigns. Default 250 ms.
-    pub election_min: Duration,
-    /// Upper bound of the election timeout. A leader accepts writes for this long after a quorum's
-    /// acknowledgement. Default 400 ms.
-    pub election_max: Duration,
-    /// Whether a leader with a recent quorum acknowledgement serves reads without a quorum round
-    /// (see "Leases" in the crate documentation). Default true.
-    pub lease_reads: bool,
-}
-
-impl Timers {
-    /// Returns the interval of coalesced heartbeats: twice the heartbeat interval of an idle group.
-    pub fn coalesced_heartbeat_interval(&self) -> Duration {
-        4 * self.heartbeat
-    }
-}
-
-impl Default for Timers {
-    fn default() -> Self {
-        Timers {
-            heartbeat: Duration::from_millis(75),
-            election_min: Duration::from_millis(250),
-            election_max: Duration::from_millis(400),
-            lease_reads: true,
-        }
-    }
-}
-
 /// Returns the openraft configuration. The crate documentation gives the reasons.
-pub(crate) fn config(group: GroupId, timers: Timers) -> Result<Config> {
-    if timers.heartbeat >= timers.election_min || timers.election_min >= timers.election_max {
-        return Err(Error::usage(format!(
-            "unusable timers: heartbeat {:.1?}, election timeout {:.1?} to {:.1?} (each must be \
-             longer than the one before)",
-            timers.heartbeat, timers.election_min, timers.election_max
-        )));
-    }
+pub(crate) fn config(group: GroupId) -> Result<Config> {
     let config = Config {
         cluster_name: format!("group {group}"),
         heartbeat_interval: HEARTBEAT_WAIT_MAX_MS,

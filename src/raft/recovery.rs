@@ -4,12 +4,13 @@
 use crate::format::stored::{self, self_vote};
 use crate::membership::memberships_in_log;
 use crate::traits::AppliedMark;
-use crate::types::{Command, Entry, Host, Membership, log_id};
+use crate::types::{Command, Entry, Membership, log_id};
 use bytes::Bytes;
 use dfs_core::codec;
 use dfs_core::error::{Error, Result};
 use dfs_core::types::{GroupId, LogIndex, NodeId, ReplicaId};
 use dfs_store::wal::{CorruptEntry, LogPosition, Wal};
+use futures::future::BoxFuture;
 use openraft::EntryPayload;
 use std::collections::{BTreeMap, BTreeSet};
 use tokio::sync::oneshot;
@@ -31,22 +32,24 @@ pub struct SoleVoter {
 ///
 /// # Errors
 /// `corrupt` if the stored membership is malformed.
-pub async fn voter_sets(
-    wal: &Wal,
+pub fn voter_sets<'a>(
+    wal: &'a Wal,
     group: GroupId,
-    applied: &AppliedMark,
-) -> Result<Vec<Vec<(ReplicaId, NodeId)>>> {
-    let mut logged = memberships_in_log(wal, group, applied.position.index.next()).await;
-    let latest = match logged.pop() {
-        Some(latest) => latest,
-        None => stored::decode_members(&applied.members)?,
-    };
-    let membership = latest.membership();
-    let host = |id: &u64| membership.get_node(id).map(|on| (ReplicaId(*id), on.0));
-    let sets = membership.get_joint_config().iter();
-    Ok(sets
-        .map(|set| set.iter().filter_map(host).collect())
-        .collect())
+    applied: &'a AppliedMark,
+) -> BoxFuture<'a, Result<Vec<Vec<(ReplicaId, NodeId)>>>> {
+    Box::pin(async move {
+        let mut logged = memberships_in_log(wal, group, applied.position.index.next()).await;
+        let latest = match logged.pop() {
+            Some(latest) => latest,
+            None => stored::decode_members(&applied.members)?,
+        };
+        let membership = latest.membership();
+        let host = |id: &u64| membership.get_node(id).map(|on| (ReplicaId(*id), *on));
+        let sets = membership.get_joint_config().iter();
+        Ok(sets
+            .map(|set| set.iter().filter_map(host).collect())
+            .collect())
+    })
 }
 
 /// Returns the last position that a replica can reach from its applied state: the end of its log,
@@ -81,47 +84,49 @@ pub fn intact_end(
 ///
 /// # Errors
 /// The errors of the log.
-pub async fn force_sole_voter(
+pub fn force_sole_voter(
     wal: &Wal,
     group: GroupId,
     applied: LogPosition,
     voter: SoleVoter,
-) -> Result<()> {
-    let end = intact_end(wal, group, applied, &wal.corrupt_entries());
-    match wal.state(group).purged {
-        None => {}
-        Some(purged) if purged.index > applied.index => wal.remove_group(group).await?,
-        Some(_) if end == applied => wal.truncate_after(group, None).await?,
-        Some(_) => wal.truncate_after(group, Some(end)).await?,
-    }
-    // Also drops the corrupt entries that the state covers.
-    wal.purge(group, applied).await?;
-    wal.clear_torn_tail(group).await?;
-    wal.save_committed(group, codec::encode(&applied).into());
-    let vote = self_vote(voter.term, voter.replica);
-    wal.save_vote(group, vote).await?;
+) -> BoxFuture<'_, Result<()>> {
+    Box::pin(async move {
+        let end = intact_end(wal, group, applied, &wal.corrupt_entries());
+        match wal.state(group).purged {
+            None => {}
+            Some(purged) if purged.index > applied.index => wal.remove_group(group).await?,
+            Some(_) if end == applied => wal.truncate_after(group, None).await?,
+            Some(_) => wal.truncate_after(group, Some(end)).await?,
+        }
+        // Also drops the corrupt entries that the state covers.
+        wal.purge(group, applied).await?;
+        wal.clear_torn_tail(group).await?;
+        wal.save_committed(group, codec::encode(&applied).into());
+        let vote = self_vote(voter.term, voter.replica);
+        wal.save_vote(group, vote).await?;
 
-    let id = voter.replica.0;
-    let nodes = BTreeMap::from([(id, Host(voter.node))]);
-    let alone = Membership::new(vec![BTreeSet::from([id])], nodes).expect("it has a voter");
-    let payloads = [
-        EntryPayload::Membership(alone),
-        EntryPayload::Normal(Command::from(voter.command)),
-    ];
-    let entries = payloads.into_iter().zip(1..).map(|(payload, nth)| {
-        let log_id = log_id(LogPosition {
-            term: voter.term,
-            leader: id,
-            index: LogIndex(end.index.0 + nth),
+        let id = voter.replica.0;
+        let nodes = BTreeMap::from([(id, voter.node)]);
+        let alone = Membership::new(vec![BTreeSet::from([id])], nodes).expect("it has a voter");
+        let payloads = [
+            EntryPayload::Membership(alone),
+            EntryPayload::Normal(Command::from(voter.command)),
+        ];
+        let entries = payloads.into_iter().zip(1..).map(|(payload, nth)| {
+            let log_id = log_id(LogPosition {
+                term: voter.term,
+                leader: id,
+                index: LogIndex(end.index.0 + nth),
+            });
+            stored::entry_to_log(Entry { log_id, payload })
         });
-        stored::entry_to_log(Entry { log_id, payload })
-    });
-    let (send, durable) = oneshot::channel();
-    // The result is awaited below.
-    let done = Box::new(move |done: std::io::Result<()>| drop(send.send(done)));
-    wal.append(group, entries.collect(), done)?;
-    match durable.await {
-        Ok(Ok(())) => Ok(()),
-        Ok(Err(_)) | Err(_) => Err(Error::unavailable("the write-ahead log has stopped")),
-    }
+        let (send, durable) = oneshot::channel();
+        // The result is awaited below.
+        let done = Box::new(move |done: std::io::Result<()>| drop(send.send(done)));
+        wal.append(group, entries.collect(), done)?;
+        match durable.await {
+            Ok(Ok(())) => Ok(()),
+            Ok(Err(_)) | Err(_) => Err(Error::unavailable("the write-ahead log has stopped")),
+        }
+    })
 }

@@ -1,6 +1,6 @@
-//! What a replica reports about its group: status, membership and progress.
+//! What a replica reports about its group: status and membership.
 
-use dfs_core::types::{GroupId, LogIndex, NodeId, ReplicaId};
+use dfs_core::types::{GroupId, NodeId, ReplicaId};
 use dfs_store::wal::LogPosition;
 
 /// The status of a group as one replica sees it.
@@ -36,14 +36,6 @@ pub struct Members {
     pub joint: bool,
     /// Position of the membership entry; index 0 if none is known.
     pub at: LogPosition,
-}
-
-/// A member's replication progress as its leader knows it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Progress {
-    /// The member has synced the leader's log up to this index. `None` if it is empty or has not
-    /// responded to this leader yet.
-    pub matched: Option<LogIndex>,
 }
 
 /// Whether a replica may lead, given the state of its node.

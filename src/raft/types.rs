@@ -20,7 +20,7 @@ openraft::declare_raft_types!(
         D = Command,
         R = ApplyResponse,
         NodeId = u64,
-        Node = Host,
+        Node = NodeId,
         AsyncRuntime = Runtime,
 );
 
@@ -28,12 +28,8 @@ pub(crate) type Entry = alias::EntryOf<Types>;
 pub(crate) type LogId = alias::LogIdOf<Types>;
 pub(crate) type LeaderId = alias::LeaderIdOf<Types>;
 pub(crate) type Vote = alias::VoteOf<Types>;
-pub(crate) type Membership = openraft::Membership<u64, Host>;
+pub(crate) type Membership = openraft::Membership<u64, NodeId>;
 pub(crate) type StoredMembership = alias::StoredMembershipOf<Types>;
-
-/// The node that hosts a replica.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Host(pub(crate) NodeId);
 
 /// A state machine command, opaque to this crate. It is kept as the payload of its log entry, so
 /// that the log, replication and the state machine share one buffer.

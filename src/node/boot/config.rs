@@ -7,7 +7,7 @@ use crate::work_limits::WorkLimits;
 use dfs_core::types::{ClusterId, NodeId};
 use dfs_env::Env;
 use dfs_proto::NodeAddress;
-use dfs_raft::{GroupOptions, Timers};
+use dfs_raft::GroupOptions;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -36,7 +36,7 @@ pub(crate) struct NodeConfig {
     /// Whether local leaders serve reads under a lease. Overrides the value in `raft`.
     pub lease_reads: bool,
     pub limits: WorkLimits,
-    /// The timers and limits of the Raft replicas. Operators cannot change them.
+    /// The limits of the Raft replicas. Operators cannot change them.
     pub raft: GroupOptions,
     /// Thresholds for automatically splitting the shards that this node leads.
     pub split_thresholds: SplitThresholds,
@@ -67,10 +67,7 @@ impl NodeConfig {
     /// Returns the options with which local replicas start.
     pub fn group_options(&self) -> GroupOptions {
         GroupOptions {
-            timers: Timers {
-                lease_reads: self.lease_reads,
-                ..self.raft.timers
-            },
+            lease_reads: self.lease_reads,
             ..self.raft
         }
     }

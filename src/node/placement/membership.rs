@@ -228,7 +228,7 @@ impl Placement {
         let learners = members.learners.iter().map(|member| (member, false));
         let replica = |((id, node), is_voter): (&(ReplicaId, NodeId), bool)| {
             let progress = progress.get(id);
-            let matched = progress.and_then(|progress| progress.matched);
+            let matched = progress.copied();
             let matched = matched.map_or(0, |index| index.0);
             // A Raft snapshot advances the learner's index only once it is complete.
             let stuck = !is_voter

@@ -160,7 +160,7 @@ impl Status {
             let status = raft.status();
             for (replica, node) in status.voters {
                 if node != self.local.id && view.online.contains(&node) {
-                    let matched = progress.get(&replica).and_then(|it| it.matched);
+                    let matched = progress.get(&replica).copied();
                     followers.push(Follower {
                         group,
                         node,

@@ -359,6 +359,7 @@ impl From<TransferResponse> for TransferLeaderResponse<Types> {
 ///
 /// # Panics
 /// If a decoded message does not round-trip.
+#[cfg(feature = "testing")]
 pub fn fuzz_message(bytes: &[u8]) {
     if let Ok(envelope) = codec::decode::<Envelope>(bytes) {
         let again: Envelope =

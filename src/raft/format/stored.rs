@@ -10,7 +10,7 @@
 //! Used by the log, state machine and message adapters, and by `node` for a replica that may
 //! have lost its vote. The golden tests below pin the formats.
 
-use crate::types::{self, Command, Entry, Host, Membership, StoredMembership, Vote};
+use crate::types::{self, Command, Entry, Membership, StoredMembership, Vote};
 use bytes::Bytes;
 use dfs_core::codec;
 use dfs_core::error::{Error, Result};
@@ -108,7 +108,7 @@ impl From<&Membership> for MembersRecord {
             configs: (membership.get_joint_config().iter())
                 .map(|config| config.iter().copied().collect())
                 .collect(),
-            nodes: (membership.nodes().map(|(id, host)| (*id, host.0))).collect(),
+            nodes: (membership.nodes().map(|(id, host)| (*id, *host))).collect(),
         }
     }
 }
@@ -120,9 +120,7 @@ impl TryFrom<MembersRecord> for Membership {
         let configs = (members.configs.into_iter())
             .map(|config| config.into_iter().collect::<BTreeSet<u64>>())
             .collect();
-        let nodes: BTreeMap<u64, Host> = (members.nodes.into_iter())
-            .map(|(id, node)| (id, Host(node)))
-            .collect();
+        let nodes: BTreeMap<u64, NodeId> = members.nodes.into_iter().collect();
         Membership::new(configs, nodes)
             .map_err(|e| Error::corrupt(format!("the stored membership is invalid ({e})")))
     }
@@ -222,7 +220,7 @@ mod tests {
     }
 
     fn three() -> Membership {
-        let nodes: BTreeMap<u64, Host> = (1..=3).map(|id| (id, Host(NodeId(10 + id)))).collect();
+        let nodes: BTreeMap<u64, NodeId> = (1..=3).map(|id| (id, NodeId(10 + id))).collect();
         Membership::new(vec![[1, 2].into(), [1, 3].into()], nodes).unwrap()
     }
 

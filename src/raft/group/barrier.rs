@@ -6,9 +6,9 @@
 //! explains why leases are safe.
 
 use crate::error;
+use crate::group::election_state::VOTE_HOLD;
 use crate::network::client::NetworkFactory;
-use crate::network::read_index::ReadIndexPending;
-use crate::options::Timers;
+use crate::options::ELECTION_TIMEOUT_MAX;
 use crate::storage::state_machine::StateMachineAdapter;
 use crate::types::{Types, position};
 use dfs_core::error::{Code, Error, Result};
@@ -42,18 +42,14 @@ type Reader = oneshot::Sender<Result<LogPosition>>;
 type ReadIndexResult =
     std::result::Result<Linearizer<Types>, RaftError<Types, LinearizableReadError<Types>>>;
 
-/// Returns how long after a quorum acknowledgement the leader may serve reads without another
-/// round; zero if leases are disabled.
+/// How long after a quorum acknowledgement the leader may serve reads without another round.
 ///
-/// The lease is 20 ms, well below `VOTE_HOLD`. That is enough for many readers to share one round,
-/// and a newly partitioned minority rejects reads almost immediately. It does not grow with the
-/// round-trip time, because a restarted voter could not know how long a lease it had granted.
-pub(crate) fn lease(timers: Timers) -> Duration {
-    match timers.lease_reads {
-        true => Duration::from_millis(20),
-        false => Duration::ZERO,
-    }
-}
+/// That is enough for many readers to share one round, and a newly partitioned minority rejects reads
+/// almost immediately. It does not grow with the round-trip time, because a restarted voter could not
+/// know how long a lease it had granted.
+pub(crate) const LEASE: Duration = Duration::from_millis(20);
+// A lease on a clock at 0.8 of real time ends before a vote hold on a clock at 1.2.
+const _: () = assert!(LEASE.as_millis() * 12 < VOTE_HOLD.as_millis() * 8);
 
 /// The queue of waiting readers. Dropping it ends the task that serves them.
 pub(crate) struct Barrier {
@@ -65,19 +61,16 @@ impl Barrier {
     pub(crate) fn new(
         raft: Raft<Types, StateMachineAdapter>,
         network: NetworkFactory,
-        read_pending: ReadIndexPending,
         clock: Arc<dyn Clock>,
-        timers: Timers,
+        lease_reads: bool,
     ) -> (Barrier, impl Future<Output = ()> + Send + 'static) {
         let (queue, readers) = mpsc::channel(READERS_MAX);
         let suspended = clock.suspended();
         let worker = BarrierWorker {
             raft,
             network,
-            read_pending,
             clock,
-            lease: lease(timers),
-            round_timeout: timers.election_max,
+            lease_reads,
             suspended,
         };
         (Barrier { queue }, worker.serve(readers))
@@ -101,12 +94,9 @@ impl Barrier {
 struct BarrierWorker {
     raft: Raft<Types, StateMachineAdapter>,
     network: NetworkFactory,
-    read_pending: ReadIndexPending,
     clock: Arc<dyn Clock>,
-    /// Zero if every batch does a ReadIndex round.
-    lease: Duration,
-    /// Time limit for a ReadIndex round within a rack.
-    round_timeout: Duration,
+    /// False if every batch does a ReadIndex round.
+    lease_reads: bool,
     /// The machine's total suspended time at the last successful ReadIndex round.
     suspended: Duration,
 }
@@ -156,11 +146,10 @@ impl BarrierWorker {
 
     /// Returns the read index if a majority acknowledged this leader within the lease.
     async fn lease_read_index(&self) -> Option<Linearizer<Types>> {
-        if self.lease.is_zero() {
+        if !self.lease_reads {
             return None;
         }
-        let option =
-            LinearizerOption::new(Some(self.lease), false).with_wait_timeout(Duration::ZERO);
+        let option = LinearizerOption::new(Some(LEASE), false).with_wait_timeout(Duration::ZERO);
         let index = self.raft.get_read_linearizer(option).await.ok()?;
         // Check for a suspend after checking the lease: an earlier suspend is detected, and a later
         // one is harmless. openraft's clock stops during a suspend, but those of other nodes keep
@@ -184,13 +173,13 @@ impl BarrierWorker {
         let round_trip = self.network.farthest_voter(&members);
         let delay = self.network.quorum_delay(&members);
         let round = LinearizerOption::new(Some(Duration::ZERO), true)
-            .with_wait_timeout(limits::with_round_trips(self.round_timeout, delay));
-        self.read_pending.set(true);
+            .with_wait_timeout(limits::with_round_trips(ELECTION_TIMEOUT_MAX, delay));
+        self.network.read_pending.set(true);
         if round_trip > FAR_BEYOND {
-            self.read_pending.interrupt_heartbeats();
+            self.network.read_pending.interrupt_heartbeats();
         }
         let index = self.raft.get_read_linearizer(round).await;
-        self.read_pending.set(false);
+        self.network.read_pending.set(false);
         if index.is_ok() {
             self.suspended = suspended;
         }

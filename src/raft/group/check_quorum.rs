@@ -14,7 +14,6 @@ use crate::group::replica::RaftGroup;
 use dfs_core::limits::with_round_trips;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
-use openraft::async_runtime::WatchReceiver;
 use std::collections::BTreeSet;
 use std::time::Duration;
 use tokio::time::Instant;
@@ -31,8 +30,7 @@ impl RaftGroup {
     /// woken. If this is cancelled, the caller must stop withholding appends.
     pub(super) async fn check_quorum(&self, active_since: Instant) {
         let pause = {
-            let metrics = self.raft.metrics();
-            let current = metrics.borrow_watched();
+            let current = self.metrics();
             let age = quorum_ack_age(&current).unwrap_or(Duration::MAX);
             let age = age.min(active_since.elapsed());
             if age < UNCONFIRMED_AFTER || age < self.quorum_timeout(UNCONFIRMED_AFTER, &current) {
@@ -51,11 +49,12 @@ impl RaftGroup {
     /// Probes the nodes of the voters, not their replicas: a replica with a slow disk acknowledges
     /// nothing for seconds, and another leader would have to wait for it too.
     async fn reaches_quorum(&self) -> bool {
-        let members = (self.raft.metrics().borrow_watched().membership_config).clone();
+        let members = self.membership();
         let mut probes = FuturesUnordered::new();
         for (voter, node) in self.network.other_voters(&members) {
             let wait = with_round_trips(SILENT_AFTER, self.network.delay(node));
-            probes.push(async move { (voter, self.network.is_silent(node, wait).await) });
+            let transport = &self.network.transport;
+            probes.push(async move { (voter, transport.is_silent(node, wait).await) });
         }
         let mut reached = BTreeSet::from([self.replica.0]);
         while !is_quorum(&members, &reached) {

@@ -20,14 +20,14 @@
 use crate::error;
 use crate::group::election_state::Contact;
 use crate::group::replica::RaftGroup;
-use crate::types::{self, Host, LogId, StoredMembership, Types, Vote};
+use crate::options::{ELECTION_TIMEOUT_MAX, ELECTION_TIMEOUT_MIN};
+use crate::types::{self, LogId, StoredMembership, Types, Vote};
 use dfs_core::error::{Error, Result};
 use dfs_core::limits::with_round_trips;
-use dfs_core::types::ReplicaId;
+use dfs_core::types::{NodeId, ReplicaId};
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use openraft::ServerState;
-use openraft::async_runtime::WatchReceiver;
 use openraft::raft::{VoteRequest, VoteResponse};
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -108,19 +108,15 @@ impl RaftGroup {
     async fn watch_overdue_leader(&self, last: Contact) {
         let is_overdue =
             || self.election.lock().contact() == Some(last) && !self.quiescence.is_quiesced();
-        let host = {
-            let metrics = self.raft.metrics();
-            let members = &metrics.borrow_watched().membership_config;
-            members.get_node(&last.leader.0).copied()
-        };
+        let host = self.membership().get_node(&last.leader.0).copied();
         // Each side measures the rate of its own direction only.
-        let allowance = host.map(|host| self.network.queue_allowance(host.0));
+        let allowance = host.map(|host| self.network.transport.queue_allowance(host));
         let delay = last.round_trip.max(allowance.unwrap_or_default());
         let silent = async {
             let wait = with_round_trips(SILENT_AFTER, delay);
             // An empty replica does not know its leader's node.
             while !match host {
-                Some(Host(node)) => self.network.is_silent(node, wait).await,
+                Some(node) => self.network.transport.is_silent(node, wait).await,
                 None => false,
             } {
                 sleep(WAIT_STEP).await;
@@ -165,9 +161,8 @@ impl RaftGroup {
         let term = core.vote.leader_id.term.saturating_add(1);
         let request = VoteRequest::new(types::vote(term, self.replica.0, false), core.last);
         let mut requests = FuturesUnordered::new();
-        for id in core.members.voter_ids().filter(|id| *id != self.replica.0) {
-            let host = core.members.get_node(&id);
-            requests.extend(host.map(|host| self.request_pre_vote(id, *host, &request)));
+        for (id, host) in self.network.other_voters(&core.members) {
+            requests.push(self.request_pre_vote(id, host, &request));
         }
         let mut granted = BTreeSet::from([self.replica.0]);
         while !is_quorum(&core.members, &granted) {
@@ -183,7 +178,7 @@ impl RaftGroup {
     async fn request_pre_vote(
         &self,
         voter: u64,
-        host: Host,
+        host: NodeId,
         request: &VoteRequest<Types>,
     ) -> Option<u64> {
         let client = self.network.immediate_client(ReplicaId(voter), host);
@@ -298,7 +293,7 @@ impl RaftGroup {
 
     /// Gives a candidate an election timeout in which to win and to announce it.
     fn support_candidate(&self, candidate: ReplicaId, round_trip: Duration) {
-        let until = Instant::now() + with_round_trips(self.timers.election_min, round_trip);
+        let until = Instant::now() + with_round_trips(ELECTION_TIMEOUT_MIN, round_trip);
         self.election.lock().support(candidate, until);
         self.postpone_campaign(round_trip);
     }
@@ -311,9 +306,9 @@ impl RaftGroup {
 
     /// Returns a random election timeout.
     fn election_timeout(&self) -> Duration {
-        let range = self.timers.election_max - self.timers.election_min;
+        let range = ELECTION_TIMEOUT_MAX - ELECTION_TIMEOUT_MIN;
         let range = u64::try_from(range.as_nanos()).unwrap_or(u64::MAX);
-        self.timers.election_min + Duration::from_nanos(self.rng.u64() % range.max(1))
+        ELECTION_TIMEOUT_MIN + Duration::from_nanos(self.rng.u64() % range.max(1))
     }
 
     /// Asks the core, not its metrics: a core that is syncing a vote must not campaign or support

@@ -6,7 +6,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 /// A replica votes for no candidate, itself included, for this long after a message from a leader
-/// and after a restart. Read leases rest on it (`barrier::lease`), so it depends on no option and
+/// and after a restart. Read leases rest on it (`barrier::LEASE`), so it depends on no option and
 /// no measurement.
 pub(crate) const VOTE_HOLD: Duration = Duration::from_millis(50);
 

@@ -7,11 +7,12 @@
 use crate::error;
 use crate::format::message::{Request, Response};
 use crate::group::replica::RaftGroup;
-use crate::types::{Host, log_id, vote};
+use crate::types::{log_id, vote};
 use dfs_core::error::{Code, Error, Result};
 use dfs_core::limits::with_round_trips;
-use dfs_core::types::ReplicaId;
+use dfs_core::types::{NodeId, ReplicaId};
 use dfs_store::wal::LogPosition;
+use futures::future::BoxFuture;
 use openraft::async_runtime::WatchReceiver;
 use openraft::raft::AppendEntriesRequest;
 use std::time::Duration;
@@ -34,8 +35,8 @@ impl RaftGroup {
         if self.is_fresh_within(staleness) {
             return Ok(());
         }
-        // Boxed, so that the many readers that only wait do not reserve its memory.
-        let request = async { Box::pin(self.reach_read_index()).await };
+        // Created lazily, so that the many readers that only wait allocate nothing.
+        let request = async { self.reach_read_index().await };
         self.read_index_requests.join(&*self.clock, request).await
     }
 
@@ -51,30 +52,31 @@ impl RaftGroup {
         self.barrier.wait().await
     }
 
-    async fn reach_read_index(&self) -> Result<()> {
-        let (leader, host) = self
-            .known_leader()
-            .ok_or_else(|| declined("no leader is known"))?;
-        if leader == self.replica {
-            return self.read_barrier().await;
-        }
-        let client = self.network.immediate_client(leader, host);
-        let index = match client.call(Request::ReadIndex, STEP_TIMEOUT).await {
-            Ok(Response::ReadIndex(index)) => index,
-            Ok(other) => return Err(declined(format!("the leader sent a {}", other.kind()))),
-            Err(error) => {
-                tracing::debug!(group = %self.group, %error, "the leader gave no read index");
-                return Err(declined("the leader gave no read index"));
+    fn reach_read_index(&self) -> BoxFuture<'_, Result<()>> {
+        Box::pin(async move {
+            let (leader, host) = self
+                .known_leader()
+                .ok_or_else(|| declined("no leader is known"))?;
+            if leader == self.replica {
+                return self.read_barrier().await;
             }
-        };
-        let limit = with_round_trips(STEP_TIMEOUT, self.network.delay(host.0));
-        let applied = timeout(limit, self.apply_up_to(index)).await;
-        applied.map_err(|_| declined("it is behind the leader"))?
+            let client = self.network.immediate_client(leader, host);
+            let index = match client.call(Request::ReadIndex, STEP_TIMEOUT).await {
+                Ok(Response::ReadIndex(index)) => index,
+                Ok(other) => return Err(declined(format!("the leader sent a {}", other.kind()))),
+                Err(error) => {
+                    tracing::debug!(group = %self.group, %error, "the leader gave no read index");
+                    return Err(declined("the leader gave no read index"));
+                }
+            };
+            let limit = with_round_trips(STEP_TIMEOUT, self.network.delay(host));
+            let applied = timeout(limit, self.apply_up_to(index)).await;
+            applied.map_err(|_| declined("it is behind the leader"))?
+        })
     }
 
-    fn known_leader(&self) -> Option<(ReplicaId, Host)> {
-        let metrics = self.raft.metrics();
-        let metrics = metrics.borrow_watched();
+    fn known_leader(&self) -> Option<(ReplicaId, NodeId)> {
+        let metrics = self.metrics();
         let leader = metrics.current_leader?;
         let host = metrics.membership_config.get_node(&leader)?;
         Some((ReplicaId(leader), *host))
@@ -105,7 +107,7 @@ impl RaftGroup {
     /// openraft commits only as far as the log is known to match that leader's.
     async fn learn_commit(&self, committed: LogPosition) -> Result<()> {
         let vote = vote(committed.term, committed.leader, true);
-        if self.raft.metrics().borrow_watched().vote != vote {
+        if self.metrics().vote != vote {
             return Ok(());
         }
         let heartbeat = AppendEntriesRequest {

@@ -3,6 +3,7 @@
 
 use crate::group::quiesce_state::Quiescence;
 use crate::group::replica::RaftGroup;
+use crate::options::HEARTBEAT_INTERVAL;
 use dfs_env::until_next_tick;
 use openraft::ServerState;
 use openraft::async_runtime::WatchReceiver;
@@ -91,7 +92,7 @@ impl Heartbeats {
     /// Waits for the next tick and sends a heartbeat if one is due. An idle group sends on every
     /// other tick, which halves the work of an idle node.
     async fn tick(&mut self, replica: &RaftGroup) {
-        let (wait, number) = self.next_tick(replica.timers.heartbeat);
+        let (wait, number) = self.next_tick(HEARTBEAT_INTERVAL);
         let was_quiesced = std::mem::take(&mut self.was_quiesced);
         if was_quiesced {
             self.active_since = Instant::now();
@@ -137,8 +138,8 @@ impl RaftGroup {
     /// as activity, and so may send them more often.
     pub(super) fn heartbeat_interval(&self) -> Duration {
         match self.idle_ms() > IDLE_MS {
-            true => 2 * self.timers.heartbeat,
-            false => self.timers.heartbeat,
+            true => 2 * HEARTBEAT_INTERVAL,
+            false => HEARTBEAT_INTERVAL,
         }
     }
 

@@ -4,11 +4,12 @@ use crate::error;
 use crate::format::message::{Request, Response};
 use crate::group::election::is_quorum;
 use crate::group::replica::RaftGroup;
-use crate::types::{Host, Types, Vote};
+use crate::options::ELECTION_TIMEOUT_MAX;
+use crate::types::{Types, Vote};
 use dfs_core::error::{Code, Error, Result};
 use dfs_core::limits;
 use dfs_core::types::{NodeId, ReplicaId};
-use futures::future::join_all;
+use futures::future::{BoxFuture, join_all};
 use openraft::async_runtime::WatchReceiver;
 use openraft::metrics::{RaftServerMetrics, SerdeInstant};
 use openraft::{Instant as _, RaftMetrics, ServerState};
@@ -52,8 +53,7 @@ impl RaftGroup {
     /// Returns whether this replica is the leader but has had no recent quorum acknowledgement.
     /// Entries that it wrote in the meantime may still be committed, by it or by the next leader.
     fn is_quorum_ack_stale(&self) -> bool {
-        let metrics = self.raft.metrics();
-        let current = metrics.borrow_watched();
+        let current = self.metrics();
         let age = quorum_ack_age(&current);
         current.state == ServerState::Leader
             && age.is_some_and(|age| age >= self.quorum_timeout(QUORUM_LOST_AFTER, &current))
@@ -62,11 +62,11 @@ impl RaftGroup {
     /// Returns whether a quorum has acknowledged this leader recently enough for it to accept writes
     /// and to reject votes.
     pub(super) fn has_recent_quorum_ack(&self) -> bool {
-        self.is_quorum_ack_recent(&self.raft.metrics().borrow_watched())
+        self.is_quorum_ack_recent(&self.metrics())
     }
 
     pub(super) fn is_quorum_ack_recent(&self, metrics: &RaftMetrics<Types>) -> bool {
-        let limit = self.timers.election_max;
+        let limit = ELECTION_TIMEOUT_MAX;
         // The first comparison spares nearly all proposals the round-trip times.
         quorum_ack_age(metrics)
             .is_some_and(|age| age < limit || age < self.quorum_timeout(limit, metrics))
@@ -82,11 +82,8 @@ impl RaftGroup {
     /// vote. A follower does not acknowledge heartbeats until its received entries are synced,
     /// which can take seconds on a slow disk; the probe needs no disk.
     async fn probe_quorum(&self) -> bool {
-        let (vote, members) = {
-            let metrics = self.raft.metrics();
-            let current = metrics.borrow_watched();
-            (current.vote, current.membership_config.clone())
-        };
+        let vote = self.metrics().vote;
+        let members = self.membership();
         let voters = self.members().voters.into_iter();
         let probes = voters.map(|(replica, node)| self.probe_voter(vote, replica, node));
         let reachable: BTreeSet<u64> = join_all(probes).await.into_iter().flatten().collect();
@@ -96,7 +93,7 @@ impl RaftGroup {
     /// Returns the voter's id if it responds and knows no vote higher than `vote`.
     async fn probe_voter(&self, vote: Vote, replica: ReplicaId, node: NodeId) -> Option<u64> {
         if replica != self.replica {
-            let client = self.network.heartbeat_client(replica, Host(node));
+            let client = self.network.heartbeat_client(replica, node);
             let probe = client.call(Request::SnapshotOffer((&vote).into()), PROBE_TIMEOUT);
             match probe.await {
                 Ok(Response::SnapshotOffer(theirs)) if Vote::from(theirs.vote) <= vote => {}
@@ -108,43 +105,45 @@ impl RaftGroup {
 
     /// Returns whether this replica believes that it leads and a quorum has confirmed it.
     pub fn is_leader(&self) -> bool {
-        !self.is_suspended() && is_confirmed_leader(&self.raft.metrics().borrow_watched())
+        !self.is_suspended() && is_confirmed_leader(&self.metrics())
     }
 
     /// Waits until this replica is the leader and accepts proposals, or the deadline passes.
     ///
     /// # Errors
     /// `redirect` if another replica leads at the deadline, otherwise `unavailable`.
-    pub async fn wait_leader(&self, deadline: Duration) -> Result<()> {
-        // The server metrics rarely change, while the full metrics change on every iteration of the
-        // core. Watching the former until elected avoids wakeups during a long wait.
-        let mut server = self.raft.server_metrics();
-        let mut metrics = self.raft.metrics();
-        let wait = async {
-            loop {
-                if is_confirmed_leader(&metrics.borrow_and_update()) {
-                    return Ok(());
+    pub fn wait_leader(&self, deadline: Duration) -> BoxFuture<'_, Result<()>> {
+        Box::pin(async move {
+            // The server metrics rarely change, while the full metrics change on every iteration of the
+            // core. Watching the former until elected avoids wakeups during a long wait.
+            let mut server = self.raft.server_metrics();
+            let mut metrics = self.raft.metrics();
+            let wait = async {
+                loop {
+                    if is_confirmed_leader(&metrics.borrow_and_update()) {
+                        return Ok(());
+                    }
+                    let elected = server.borrow_and_update().state == ServerState::Leader;
+                    let changed = match elected {
+                        true => metrics.changed().await,
+                        false => server.changed().await,
+                    };
+                    changed.map_err(|_| error::stopped())?;
                 }
-                let elected = server.borrow_and_update().state == ServerState::Leader;
-                let changed = match elected {
-                    true => metrics.changed().await,
-                    false => server.changed().await,
-                };
-                changed.map_err(|_| error::stopped())?;
+            };
+            if let Ok(result) = timeout(deadline, wait).await {
+                return result;
             }
-        };
-        if let Ok(result) = timeout(deadline, wait).await {
-            return result;
-        }
-        Err(match self.status().leader {
-            Some(leader) if leader != self.replica => Error::new(
-                Code::Redirect,
-                format!("not the leader (replica {leader} is)"),
-            ),
-            _ => Error::unavailable(format!(
-                "group {} has no leader after {deadline:.1?}",
-                self.group
-            )),
+            Err(match self.status().leader {
+                Some(leader) if leader != self.replica => Error::new(
+                    Code::Redirect,
+                    format!("not the leader (replica {leader} is)"),
+                ),
+                _ => Error::unavailable(format!(
+                    "group {} has no leader after {deadline:.1?}",
+                    self.group
+                )),
+            })
         })
     }
 
@@ -153,12 +152,11 @@ impl RaftGroup {
     /// it is quiesced too.
     pub fn responsive_replicas(&self) -> BTreeSet<ReplicaId> {
         let quiesced = self.quiescence.is_quiesced();
-        let metrics = self.raft.metrics();
-        let current = metrics.borrow_watched();
+        let current = self.metrics();
         let mut responsive = BTreeSet::from([self.replica]);
         for (id, acked) in current.heartbeat.iter().flatten() {
             let host = current.membership_config.get_node(id);
-            let round_trip = host.map_or(Duration::ZERO, |host| self.network.delay(host.0));
+            let round_trip = host.map_or(Duration::ZERO, |host| self.network.delay(*host));
             let within = limits::with_round_trips(RESPONSIVE_WITHIN, round_trip);
             if quiesced || acked.is_some_and(|at| at.elapsed() < within) {
                 responsive.insert(ReplicaId(*id));
@@ -169,16 +167,18 @@ impl RaftGroup {
 
     /// Returns this replica's current term. A term has at most one leader.
     pub fn term(&self) -> u64 {
-        self.raft.metrics().borrow_watched().current_term
+        self.metrics().current_term
     }
 
     /// Waits until this replica is not the leader in `term`.
-    pub async fn wait_leadership_lost(&self, term: u64) {
-        let mut server = self.raft.server_metrics();
-        let leads = |server: &RaftServerMetrics<Types>| {
-            server.state == ServerState::Leader && server.vote.leader_id.term == term
-        };
-        while leads(&server.borrow_and_update()) && server.changed().await.is_ok() {}
+    pub fn wait_leadership_lost(&self, term: u64) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            let mut server = self.raft.server_metrics();
+            let leads = |server: &RaftServerMetrics<Types>| {
+                server.state == ServerState::Leader && server.vote.leader_id.term == term
+            };
+            while leads(&server.borrow_and_update()) && server.changed().await.is_ok() {}
+        })
     }
 
     /// Starts a leadership transfer to a voter and returns without waiting for it. Ignored if this
@@ -186,7 +186,7 @@ impl RaftGroup {
     ///
     /// # Errors
     /// `not_found` if there is no such voter, `unavailable` if the replica has stopped.
-    pub async fn transfer_leader(&self, to: ReplicaId) -> Result<()> {
+    pub(crate) async fn transfer_leader(&self, to: ReplicaId) -> Result<()> {
         if !(self.status().voters.iter()).any(|(replica, _)| *replica == to) {
             return Err(Error::not_found(format!(
                 "replica {to} is not a voter of group {}",
@@ -212,39 +212,50 @@ impl RaftGroup {
     ///
     /// # Errors
     /// As `step_down`. If no voter is eligible, nothing changes.
-    pub async fn step_down_to(
+    pub fn step_down_to(
         &self,
         is_eligible: impl Fn(ReplicaId) -> bool,
         deadline: Duration,
-    ) -> Result<()> {
-        let mut metrics = self.raft.metrics();
-        let target = {
-            let current = metrics.borrow_watched();
-            if current.state != ServerState::Leader {
-                return Ok(());
-            }
-            transfer_target(&current, is_eligible)
-        };
-        let Some(target) = target else {
-            return Err(Error::unavailable(format!(
-                "group {} has no other voter that could lead",
-                self.group
-            )));
-        };
-        self.transfer_leader(target).await?;
-        let other =
-            |m: &RaftMetrics<Types>| m.current_leader.is_some_and(|id| id != self.replica.0);
-        let wait = async {
-            while !other(&metrics.borrow_and_update()) {
-                metrics.changed().await.map_err(|_| error::stopped())?;
-            }
-            Ok(())
-        };
-        timeout(deadline, wait).await.unwrap_or_else(|_| {
-            Err(Error::unavailable(format!(
-                "replica {target} of group {} did not become the leader within {deadline:.1?}",
-                self.group
-            )))
+    ) -> BoxFuture<'_, Result<()>> {
+        let voters = self.members().voters.into_iter().map(|(id, _)| id);
+        self.step_down_among(voters.filter(|id| is_eligible(*id)).collect(), deadline)
+    }
+
+    fn step_down_among(
+        &self,
+        eligible: Vec<ReplicaId>,
+        deadline: Duration,
+    ) -> BoxFuture<'_, Result<()>> {
+        Box::pin(async move {
+            let mut metrics = self.raft.metrics();
+            let target = {
+                let current = metrics.borrow_watched();
+                if current.state != ServerState::Leader {
+                    return Ok(());
+                }
+                transfer_target(&current, &eligible)
+            };
+            let Some(target) = target else {
+                return Err(Error::unavailable(format!(
+                    "group {} has no other voter that could lead",
+                    self.group
+                )));
+            };
+            self.transfer_leader(target).await?;
+            let other =
+                |m: &RaftMetrics<Types>| m.current_leader.is_some_and(|id| id != self.replica.0);
+            let wait = async {
+                while !other(&metrics.borrow_and_update()) {
+                    metrics.changed().await.map_err(|_| error::stopped())?;
+                }
+                Ok(())
+            };
+            timeout(deadline, wait).await.unwrap_or_else(|_| {
+                Err(Error::unavailable(format!(
+                    "replica {target} of group {} did not become the leader within {deadline:.1?}",
+                    self.group
+                )))
+            })
         })
     }
 }
@@ -265,10 +276,7 @@ fn is_confirmed_leader(metrics: &RaftMetrics<Types>) -> bool {
 
 /// Returns the eligible other voter with the highest match index. Ties go to the most recent
 /// acknowledgement.
-fn transfer_target(
-    metrics: &RaftMetrics<Types>,
-    is_eligible: impl Fn(ReplicaId) -> bool,
-) -> Option<ReplicaId> {
+fn transfer_target(metrics: &RaftMetrics<Types>, eligible: &[ReplicaId]) -> Option<ReplicaId> {
     let matched = |id: &u64| {
         let of = metrics.replication.as_ref().and_then(|all| all.get(id));
         of.copied().flatten()
@@ -278,7 +286,7 @@ fn transfer_target(
         of.copied().flatten().map(|at| *at)
     };
     (metrics.membership_config.voter_ids())
-        .filter(|id| *id != metrics.id && is_eligible(ReplicaId(*id)))
+        .filter(|id| *id != metrics.id && eligible.contains(&ReplicaId(*id)))
         .max_by_key(|id| (matched(id), last_ack(id)))
         .map(ReplicaId)
 }

@@ -9,13 +9,13 @@ use crate::error;
 use crate::group::propose::WriteResult;
 use crate::group::replica::RaftGroup;
 use crate::membership::members;
-use crate::status::{Members, Progress};
-use crate::types::{Host, StoredMembership, position};
+use crate::status::Members;
+use crate::types::StoredMembership;
 use dfs_core::error::{Code, Error, Result};
 use dfs_core::limits;
-use dfs_core::types::{NodeId, ReplicaId};
+use dfs_core::types::{LogIndex, NodeId, ReplicaId};
+use futures::future::BoxFuture;
 use openraft::ChangeMembers;
-use openraft::async_runtime::WatchReceiver;
 use std::collections::{BTreeMap, BTreeSet};
 use tokio::sync::RwLockReadGuard;
 use tokio::time::timeout;
@@ -28,22 +28,16 @@ const PROMOTE_LAG_MAX: u64 = 4_096;
 impl RaftGroup {
     /// Returns the membership as this replica knows it.
     pub fn members(&self) -> Members {
-        members(&self.raft.metrics().borrow_watched().membership_config)
+        members(&self.metrics().membership_config)
     }
 
-    /// Returns the replication progress of each member including the leader, or `None` if this
-    /// replica does not lead.
-    pub fn progress(&self) -> Option<BTreeMap<ReplicaId, Progress>> {
-        let metrics = self.raft.metrics();
-        let metrics = metrics.borrow_watched();
-        let matched = metrics.replication.as_ref()?;
-        let progress = |(id, matched): (&u64, &Option<_>)| {
-            let progress = Progress {
-                matched: matched.as_ref().map(|m| position(m).index),
-            };
-            (ReplicaId(*id), progress)
-        };
-        Some(matched.iter().map(progress).collect())
+    /// Returns the match index of each member including the leader, or `None` if this replica does not
+    /// lead. Omits members that are empty or have not responded to this leader yet.
+    pub fn progress(&self) -> Option<BTreeMap<ReplicaId, LogIndex>> {
+        let metrics = self.metrics();
+        let all = metrics.replication.as_ref()?.iter();
+        let matched = all.filter_map(|(id, at)| at.map(|at| (ReplicaId(*id), LogIndex(at.index))));
+        Some(matched.collect())
     }
 
     /// Adds a learner and waits until the change is applied here. [`progress`](Self::progress)
@@ -52,21 +46,24 @@ impl RaftGroup {
     /// # Errors
     /// `conflict` if the replica is a member on another node, `busy` while another change is in
     /// progress; otherwise as [`propose`](Self::propose).
-    pub async fn add_learner(&self, replica: ReplicaId, node: NodeId) -> Result<()> {
-        let current = self.members();
-        let known = (current.voters.iter().chain(&current.learners)).find(|(id, _)| *id == replica);
-        match known {
-            Some((_, host_node)) if *host_node == node => return Ok(()),
-            Some((_, host_node)) => {
-                return Err(Error::new(
-                    Code::Conflict,
-                    format!("replica {replica} is already a member, on node {host_node}"),
-                ));
+    pub fn add_learner(&self, replica: ReplicaId, node: NodeId) -> BoxFuture<'_, Result<()>> {
+        Box::pin(async move {
+            let current = self.members();
+            let known =
+                (current.voters.iter().chain(&current.learners)).find(|(id, _)| *id == replica);
+            match known {
+                Some((_, host_node)) if *host_node == node => return Ok(()),
+                Some((_, host_node)) => {
+                    return Err(Error::new(
+                        Code::Conflict,
+                        format!("replica {replica} is already a member, on node {host_node}"),
+                    ));
+                }
+                None => {}
             }
-            None => {}
-        }
-        let add = || self.raft.add_learner(replica.0, Host(node), false);
-        self.change(add).await
+            let add = || self.raft.add_learner(replica.0, node, false);
+            self.change(add).await
+        })
     }
 
     /// Removes a learner without notifying it.
@@ -74,26 +71,23 @@ impl RaftGroup {
     /// # Errors
     /// `not_found` if there is no such learner, `conflict` if the replica is a voter, `busy` while
     /// another change is in progress; otherwise as [`propose`](Self::propose).
-    pub async fn remove_learner(&self, replica: ReplicaId) -> Result<()> {
-        let current = self.members();
-        if current.voters.iter().any(|(id, _)| *id == replica) {
-            return Err(Error::new(
-                Code::Conflict,
-                format!("replica {replica} is a voter of group {}", self.group),
-            ));
-        }
-        if !current.learners.iter().any(|(id, _)| *id == replica) {
-            return Err(Error::not_found(format!(
-                "group {} has no learner {replica}",
-                self.group
-            )));
-        }
-        let removed = BTreeSet::from([replica.0]);
-        let remove = || {
-            let change = ChangeMembers::RemoveNodes(removed.clone());
-            self.raft.change_membership(change, false)
-        };
-        self.change(remove).await
+    pub fn remove_learner(&self, replica: ReplicaId) -> BoxFuture<'_, Result<()>> {
+        Box::pin(async move {
+            let current = self.members();
+            if current.voters.iter().any(|(id, _)| *id == replica) {
+                return Err(Error::new(
+                    Code::Conflict,
+                    format!("replica {replica} is a voter of group {}", self.group),
+                ));
+            }
+            self.ensure_learner(&current, replica)?;
+            let removed = BTreeSet::from([replica.0]);
+            let remove = || {
+                let change = ChangeMembers::RemoveNodes(removed.clone());
+                self.raft.change_membership(change, false)
+            };
+            self.change(remove).await
+        })
     }
 
     /// Makes exactly these replicas the voters and waits until the change is applied here.
@@ -107,21 +101,26 @@ impl RaftGroup {
     /// `usage` for an empty set, `not_found` if a replica is not a member, `conflict` if one lags
     /// too far, `busy` while another change is in progress; otherwise as
     /// [`propose`](Self::propose).
-    pub async fn change_voters(&self, voters: &BTreeSet<ReplicaId>) -> Result<()> {
-        if voters.is_empty() {
-            return Err(Error::usage("a group needs a voter"));
-        }
-        let current = self.members();
-        let old: BTreeSet<ReplicaId> = current.voters.iter().map(|(id, _)| *id).collect();
-        for new in voters.difference(&old) {
-            self.ensure_promotable(&current, *new)?;
-        }
-        if old == *voters && !current.joint && self.is_committed(&current) {
-            return Ok(());
-        }
-        let goal: BTreeSet<u64> = voters.iter().map(|id| id.0).collect();
-        let replace = || self.raft.change_membership(goal.clone(), false);
-        self.change(replace).await
+    pub fn change_voters<'a>(
+        &'a self,
+        voters: &'a BTreeSet<ReplicaId>,
+    ) -> BoxFuture<'a, Result<()>> {
+        Box::pin(async move {
+            if voters.is_empty() {
+                return Err(Error::usage("a group needs a voter"));
+            }
+            let current = self.members();
+            let old: BTreeSet<ReplicaId> = current.voters.iter().map(|(id, _)| *id).collect();
+            for new in voters.difference(&old) {
+                self.ensure_promotable(&current, *new)?;
+            }
+            if old == *voters && !current.joint && self.is_committed(&current) {
+                return Ok(());
+            }
+            let goal: BTreeSet<u64> = voters.iter().map(|id| id.0).collect();
+            let replace = || self.raft.change_membership(goal.clone(), false);
+            self.change(replace).await
+        })
     }
 
     /// Blocks membership changes by this leader until the guard is dropped. Use it for a log entry
@@ -144,16 +143,14 @@ impl RaftGroup {
     }
 
     fn is_committed(&self, current: &Members) -> bool {
-        let metrics = self.raft.metrics();
-        let committed = metrics.borrow_watched().committed_membership_config.clone();
+        let committed = self.metrics().committed_membership_config.clone();
         members(&committed).at == current.at
     }
 
     /// Returns whether a replica is in the latest membership in the log, committed or not, or in
     /// the latest committed one.
     pub fn is_member(&self, replica: ReplicaId) -> bool {
-        let metrics = self.raft.metrics();
-        let metrics = metrics.borrow_watched();
+        let metrics = self.metrics();
         let known = |members: &StoredMembership| members.get_node(&replica.0).is_some();
         known(&metrics.membership_config) || known(&metrics.committed_membership_config)
     }
@@ -161,23 +158,25 @@ impl RaftGroup {
     /// Returns whether this replica was removed. A removed leader keeps leading briefly to inform
     /// the others, and openraft would accept membership changes from it that it cannot handle.
     fn is_removed(&self) -> bool {
-        let known = self.raft.metrics();
-        let knows_any = known.borrow_watched().membership_config.log_id().is_some();
+        let knows_any = self.membership().log_id().is_some();
         knows_any && !self.is_member(self.replica)
     }
 
-    fn ensure_promotable(&self, current: &Members, new: ReplicaId) -> Result<()> {
-        if !current.learners.iter().any(|(id, _)| *id == new) {
-            return Err(Error::not_found(format!(
-                "group {} has no learner {new}",
-                self.group
-            )));
+    fn ensure_learner(&self, current: &Members, replica: ReplicaId) -> Result<()> {
+        if current.learners.iter().any(|(id, _)| *id == replica) {
+            return Ok(());
         }
+        let why = format!("group {} has no learner {replica}", self.group);
+        Err(Error::not_found(why))
+    }
+
+    fn ensure_promotable(&self, current: &Members, new: ReplicaId) -> Result<()> {
+        self.ensure_learner(current, new)?;
         // If this replica is not the leader, the change itself reports that.
         let Some(progress) = self.progress() else {
             return Ok(());
         };
-        let matched = progress.get(&new).and_then(|p| p.matched);
+        let matched = progress.get(&new);
         let lag = self
             .status()
             .last
@@ -223,6 +222,6 @@ impl RaftGroup {
     /// Returns the members that this replica, as leader, found to have lost acknowledged entries.
     /// They cannot be relied on and must be replaced under new ids.
     pub fn reverted_replicas(&self) -> BTreeSet<ReplicaId> {
-        self.progress_tracker.reverted()
+        self.network.progress_tracker.reverted()
     }
 }

@@ -3,12 +3,13 @@
 
 use crate::error;
 use crate::group::replica::RaftGroup;
+use crate::options::ELECTION_TIMEOUT_MAX;
 use crate::traits::Reply;
 use crate::types::{Command, LeaderId, Types};
 use bytes::Bytes;
 use dfs_core::error::{Code, Error, Result};
 use dfs_core::limits;
-use futures::future::{Either, select};
+use futures::future::{BoxFuture, Either, select};
 use openraft::ServerState;
 use openraft::async_runtime::WatchReceiver;
 use openraft::errors::{ClientWriteError, Fatal, ForwardReason, ForwardToLeader, RaftError};
@@ -43,31 +44,33 @@ impl RaftGroup {
         self.propose_if(Some(term), command).await
     }
 
-    async fn propose_if(&self, term: Option<u64>, command: Command) -> Result<Reply> {
-        self.ensure_not_suspended()?;
-        self.record_activity();
-        if command.len > limits::ENTRY_BYTES_MAX {
-            return Err(Error::failed(format!(
-                "a command of {} bytes does not fit into a log entry of {}",
-                command.len,
-                limits::ENTRY_BYTES_MAX
-            )));
-        }
-        let _waiting = self.proposals.try_acquire().map_err(|_| {
-            Error::new(
-                Code::Busy,
-                format!("group {} has too many proposals in its queue", self.group),
-            )
-        })?;
-        let written = pin!(self.write(term, command));
-        let abandoned = pin!(self.wait_timeout_or_quorum_loss());
-        match select(written, abandoned).await {
-            Either::Left((result, _)) => result,
-            Either::Right((waited, _)) => Err(Error::unavailable(format!(
-                "no quorum (the entry was not applied within {waited:.1?})"
-            ))
-            .unknown_outcome()),
-        }
+    fn propose_if(&self, term: Option<u64>, command: Command) -> BoxFuture<'_, Result<Reply>> {
+        Box::pin(async move {
+            self.ensure_not_suspended()?;
+            self.record_activity();
+            if command.len > limits::ENTRY_BYTES_MAX {
+                return Err(Error::failed(format!(
+                    "a command of {} bytes does not fit into a log entry of {}",
+                    command.len,
+                    limits::ENTRY_BYTES_MAX
+                )));
+            }
+            let _waiting = self.proposals.try_acquire().map_err(|_| {
+                Error::new(
+                    Code::Busy,
+                    format!("group {} has too many proposals in its queue", self.group),
+                )
+            })?;
+            let written = pin!(self.write(term, command));
+            let abandoned = pin!(self.wait_timeout_or_quorum_loss());
+            match select(written, abandoned).await {
+                Either::Left((result, _)) => result,
+                Either::Right((waited, _)) => Err(Error::unavailable(format!(
+                    "no quorum (the entry was not applied within {waited:.1?})"
+                ))
+                .unknown_outcome()),
+            }
+        })
     }
 
     async fn write(&self, term: Option<u64>, command: Command) -> Result<Reply> {
@@ -123,7 +126,7 @@ impl RaftGroup {
                     return Ok(());
                 }
                 *deadline.get_or_insert_with(|| {
-                    Instant::now() + self.quorum_timeout(self.timers.election_max, &current)
+                    Instant::now() + self.quorum_timeout(ELECTION_TIMEOUT_MAX, &current)
                 })
             };
             match timeout_at(until, metrics.changed()).await {

@@ -4,7 +4,7 @@
 //! 1. A leader that has been idle for a while, and whose members all have the complete log, quiesces
 //!    and asks them to do the same. It wakes again unless all do.
 //! 2. Its node then sends one coalesced heartbeat for all its quiesced leaders at each
-//!    `Timers::coalesced_heartbeat_interval`. A follower that receives it considers its leader
+//!    `COALESCED_HEARTBEAT_INTERVAL`. A follower that receives it considers its leader
 //!    alive. A follower that misses two wakes up, and its election timer takes over.
 //! 3. Any request from a user or another replica wakes a replica. A woken leader sends a heartbeat
 //!    immediately, which wakes the others.
@@ -15,12 +15,11 @@
 use crate::format::message::{QuiesceRequest, Request, Response};
 use crate::group::quiesce_state::State;
 use crate::group::replica::RaftGroup;
-use crate::types::Host;
+use crate::options::{COALESCED_HEARTBEAT_INTERVAL, ELECTION_TIMEOUT_MAX, HEARTBEAT_INTERVAL};
 use dfs_core::limits::with_round_trips;
 use dfs_core::types::{NodeId, ReplicaId};
 use futures::future::join_all;
 use openraft::ServerState;
-use openraft::async_runtime::WatchReceiver;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::time::Instant;
@@ -35,14 +34,13 @@ impl RaftGroup {
     }
 
     /// Wakes the replica if it is quiesced. A leader then sends a heartbeat immediately.
-    pub(crate) fn wake(&self) {
+    pub fn wake(&self) {
         if !self.quiescence.is_quiesced() {
             return;
         }
         if self.quiescence.leave() == State::QuiescedLeader {
             // Its last quorum acknowledgement is old, which is no reason to support a candidate.
-            let limit = self.timers.election_max;
-            let limit = self.quorum_timeout(limit, &self.raft.metrics().borrow_watched());
+            let limit = self.quorum_timeout(ELECTION_TIMEOUT_MAX, &self.metrics());
             let until = Instant::now() + limit;
             self.election.lock().support(self.replica, until);
         }
@@ -64,8 +62,7 @@ impl RaftGroup {
             return None;
         }
         let members = self.members();
-        let metrics = self.raft.metrics();
-        let current = metrics.borrow_watched();
+        let current = self.metrics();
         let last = current.last_log_index?;
         let applied = current.last_applied.as_ref()?.index;
         let leads = current.state == ServerState::Leader && current.last_quorum_acked.is_some();
@@ -110,8 +107,8 @@ impl RaftGroup {
             return true;
         }
         let calls = others.iter().map(async |(replica, node)| {
-            let client = self.network.heartbeat_client(*replica, Host(*node));
-            let response = client.call(Request::Quiesce(request), self.timers.heartbeat);
+            let client = self.network.heartbeat_client(*replica, *node);
+            let response = client.call(Request::Quiesce(request), HEARTBEAT_INTERVAL);
             if !matches!(response.await, Ok(Response::Quiesce(true))) {
                 self.wake();
             }
@@ -137,8 +134,7 @@ impl RaftGroup {
         round_trip: Duration,
     ) -> bool {
         let leader = {
-            let metrics = self.raft.metrics();
-            let current = metrics.borrow_watched();
+            let current = self.metrics();
             let follows =
                 current.current_leader == Some(from.0) && current.current_term == request.term;
             let applied = current.last_applied.as_ref().map(|id| id.index);
@@ -155,7 +151,7 @@ impl RaftGroup {
         self.quiescence.enter(State::QuiescedFollower {
             leader: *node,
             last_heartbeat: now,
-            timeout: with_round_trips(2 * self.timers.coalesced_heartbeat_interval(), round_trip),
+            timeout: with_round_trips(2 * COALESCED_HEARTBEAT_INTERVAL, round_trip),
             settled_at: with_round_trips(now, round_trip),
         });
         true
@@ -190,12 +186,6 @@ impl RaftGroup {
             }
             _ => false,
         }
-    }
-
-    /// Wakes a leader whose followers are not quiesced or may not be receiving its coalesced
-    /// heartbeats.
-    pub fn unquiesce(&self) {
-        self.wake();
     }
 
     /// Wakes the replica if the coalesced heartbeats for its leader have timed out.

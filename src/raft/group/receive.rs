@@ -6,7 +6,7 @@ use crate::group::replica::RaftGroup;
 use bytes::Bytes;
 use dfs_core::error::{Error, Result};
 use dfs_core::{codec, limits};
-use openraft::async_runtime::WatchReceiver;
+use futures::future::BoxFuture;
 use std::time::Duration;
 
 /// Limit on the bytes of committed but unapplied entries; `GroupOptions` limits their number.
@@ -20,63 +20,62 @@ impl RaftGroup {
     /// # Errors
     /// `corrupt` for a malformed message, `not_found` if it is addressed to another replica,
     /// `unavailable` if this replica has stopped or is temporarily rejecting entries or votes.
-    pub async fn receive(&self, message: Bytes) -> Result<Bytes> {
-        let envelope: Envelope = codec::decode(&message)?;
-        self.ensure_addressed_here(&envelope)?;
-        self.ensure_not_suspended()?;
-        let from = envelope.from;
-        let round_trip =
-            Duration::from_millis(envelope.round_trip_ms.into()).min(limits::ROUND_TRIP_MAX);
-        let response = match envelope.request {
-            Request::Append(append) => {
-                if append.vote() >= self.raft.metrics().borrow_watched().vote {
-                    self.record_leader_contact(from, round_trip);
+    pub fn receive(&self, message: Bytes) -> BoxFuture<'_, Result<Bytes>> {
+        Box::pin(async move {
+            let envelope: Envelope = codec::decode(&message)?;
+            self.ensure_addressed_here(&envelope)?;
+            self.ensure_not_suspended()?;
+            let from = envelope.from;
+            let round_trip =
+                Duration::from_millis(envelope.round_trip_ms.into()).min(limits::ROUND_TRIP_MAX);
+            let response = match envelope.request {
+                Request::Append(append) => {
+                    if append.vote() >= self.metrics().vote {
+                        self.record_leader_contact(from, round_trip);
+                    }
+                    if append.is_empty() {
+                        self.wake_for_heartbeat();
+                    } else {
+                        self.record_activity();
+                        self.ensure_apply_backlog_ok()?;
+                    }
+                    self.hold_votes().await;
+                    let response = self.raft.append_entries(append.try_into()?).await;
+                    let response = response.map_err(|e| error::fatal(&e.unwrap_fatal()))?;
+                    Response::Append(response.into())
                 }
-                if append.is_empty() {
-                    self.wake_for_heartbeat();
-                } else {
+                Request::Quiesce(quiesce) => {
+                    Response::Quiesce(self.handle_quiesce(from, quiesce, round_trip))
+                }
+                Request::Vote(request) => {
+                    self.wake();
+                    let response = self.handle_vote(from, request.into(), round_trip);
+                    Response::Vote(response.await?.into())
+                }
+                Request::PreVote(request) => {
+                    self.wake();
+                    let response = self.handle_pre_vote(from, request.into(), round_trip);
+                    Response::Vote(response.await?.into())
+                }
+                Request::Transfer(transfer) => {
                     self.record_activity();
-                    self.ensure_apply_backlog_ok()?;
+                    let response = self.raft.handle_transfer_leader(transfer.into()).await;
+                    Response::Transfer(response.map_err(|e| error::fatal(&e))?.into())
                 }
-                self.hold_votes().await;
-                let response = self.raft.append_entries(append.try_into()?).await;
-                Response::Append(
-                    response
-                        .map_err(|e| error::fatal(&e.unwrap_fatal()))?
-                        .into(),
-                )
-            }
-            Request::Quiesce(quiesce) => {
-                Response::Quiesce(self.handle_quiesce(from, quiesce, round_trip))
-            }
-            Request::Vote(request) => {
-                self.wake();
-                let response = self.handle_vote(from, request.into(), round_trip);
-                Response::Vote(response.await?.into())
-            }
-            Request::PreVote(request) => {
-                self.wake();
-                let response = self.handle_pre_vote(from, request.into(), round_trip);
-                Response::Vote(response.await?.into())
-            }
-            Request::Transfer(transfer) => {
-                self.record_activity();
-                let response = self.raft.handle_transfer_leader(transfer.into()).await;
-                Response::Transfer(response.map_err(|e| error::fatal(&e))?.into())
-            }
-            Request::SnapshotOffer(_) => {
-                // openraft counts a completed snapshot as an acknowledgement.
-                self.hold_votes().await;
-                Response::SnapshotOffer(self.handle_offer())
-            }
-            Request::ReadIndex => Response::ReadIndex(self.handle_read_index().await?),
-            Request::Snapshot(_) => {
-                return Err(Error::corrupt(
-                    "received a Raft snapshot header without its file",
-                ));
-            }
-        };
-        Ok(codec::encode(&response).into())
+                Request::SnapshotOffer(_) => {
+                    // openraft counts a completed snapshot as an acknowledgement.
+                    self.hold_votes().await;
+                    Response::SnapshotOffer(self.handle_offer())
+                }
+                Request::ReadIndex => Response::ReadIndex(self.handle_read_index().await?),
+                Request::Snapshot(_) => {
+                    return Err(Error::corrupt(
+                        "received a Raft snapshot header without its file",
+                    ));
+                }
+            };
+            Ok(codec::encode(&response).into())
+        })
     }
 
     /// Applies backpressure if too many committed entries are unapplied. Uncommitted entries do not
@@ -87,18 +86,16 @@ impl RaftGroup {
     /// `unavailable` while the backlog is too large. The leader resends its entries, and its
     /// heartbeats keep advancing the commit index in the meantime.
     fn ensure_apply_backlog_ok(&self) -> Result<()> {
-        let (committed, applied) = {
-            let metrics = self.raft.metrics();
-            let metrics = metrics.borrow_watched();
-            let applied = metrics.last_applied.as_ref().map_or(0, |id| id.index);
-            let committed = metrics.local_committed.as_ref();
-            (committed.map_or(0, |id| id.index), applied)
-        };
+        let committed = self.metrics().local_committed.map_or(0, |id| id.index);
+        let applied = self.applied();
         let entries = committed.saturating_sub(applied);
         if entries <= FEW_ENTRIES || self.state.is_blocked_by_corruption() {
             return Ok(());
         }
-        let bytes = || (self.bytes_after)(applied).saturating_sub((self.bytes_after)(committed));
+        let bytes = || {
+            self.bytes_after(applied)
+                .saturating_sub(self.bytes_after(committed))
+        };
         if entries <= self.unapplied_entries_max && bytes() <= UNAPPLIED_BYTES_MAX {
             return Ok(());
         }

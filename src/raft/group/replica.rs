@@ -7,21 +7,22 @@ use crate::group::election_state::ElectionState;
 use crate::group::follower_read_state::ReadIndexRequests;
 use crate::group::quiesce_state::Quiescence;
 use crate::network::client::NetworkFactory;
-use crate::network::progress::ProgressTracker;
-use crate::options::Timers;
 use crate::status::{Eligibility, GroupStatus};
-use crate::storage::log::Installing;
+use crate::storage::log::{Installing, LogStore};
 use crate::storage::state_machine::StateMachineAdapter;
 use crate::traits::StateMachine;
-use crate::types::Types;
+use crate::types::{StoredMembership, Types};
 use crate::{error, membership};
 use dfs_core::error::{Code, Error, Result};
-use dfs_core::types::{GroupId, ReplicaId};
+use dfs_core::types::{GroupId, LogIndex, ReplicaId};
 use dfs_env::{Clock, Rng, Spawn};
 use futures::FutureExt;
-use openraft::Raft;
+use futures::future::BoxFuture;
 use openraft::async_runtime::WatchReceiver;
+use openraft::type_config::alias::WatchReceiverOf;
+use openraft::{Raft, RaftMetrics};
 use parking_lot::Mutex;
+use std::ops::Deref;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -32,6 +33,8 @@ pub struct RaftGroup {
     pub(super) group: GroupId,
     pub(super) replica: ReplicaId,
     pub(crate) raft: Raft<Types, StateMachineAdapter>,
+    pub(super) metrics: WatchReceiverOf<Types, RaftMetrics<Types>>,
+    pub(super) log: Arc<dyn LogStore>,
     pub(super) state: Arc<dyn StateMachine>,
     pub(super) spawn: Arc<dyn Spawn>,
     pub(super) clock: Arc<dyn Clock>,
@@ -42,12 +45,8 @@ pub struct RaftGroup {
     pub(super) snapshot_lock: tokio::sync::Mutex<()>,
     /// Tells the log that a snapshot is being installed.
     pub(super) installing: Installing,
-    /// The snapshots that this replica sends, and what it has learned about their receivers.
-    pub(crate) progress_tracker: Arc<ProgressTracker>,
     /// Tracks lagging followers while this replica leads.
     pub(super) lag_tracker: Mutex<LagTracker>,
-    /// Returns the size of the log entries after an index.
-    pub(super) bytes_after: Box<dyn Fn(u64) -> u64 + Send + Sync>,
     /// Each unapplied proposal holds one permit.
     pub(super) proposals: Semaphore,
     /// See [`GroupOptions::unapplied_entries_max`](crate::GroupOptions::unapplied_entries_max).
@@ -59,8 +58,7 @@ pub struct RaftGroup {
     pub(super) last_leader_contact: Mutex<Duration>,
     /// Monotonic time of the last proposal, read or append, in milliseconds.
     pub(super) last_active_ms: AtomicU64,
-    pub(super) timers: Timers,
-    pub(super) network: NetworkFactory,
+    pub(crate) network: NetworkFactory,
     pub(super) rng: Arc<dyn Rng>,
     pub(super) quiescence: Arc<Quiescence>,
     pub(super) election: Mutex<ElectionState>,
@@ -125,10 +123,25 @@ impl RaftGroup {
         millis(self.clock.now()).saturating_sub(last_active_ms)
     }
 
+    /// Returns the state that openraft last published. The guard blocks its core, so drop it before
+    /// any wait and before the next call.
+    pub(super) fn metrics(&self) -> impl Deref<Target = RaftMetrics<Types>> {
+        self.metrics.borrow_watched()
+    }
+
+    /// Returns the latest membership in the log, committed or not.
+    pub(super) fn membership(&self) -> Arc<StoredMembership> {
+        self.metrics().membership_config.clone()
+    }
+
+    /// Returns the size in bytes of the log entries after an index.
+    pub(super) fn bytes_after(&self, index: u64) -> u64 {
+        self.log.bytes_after(self.group, LogIndex(index))
+    }
+
     /// Returns this replica's current knowledge of its group.
     pub fn status(&self) -> GroupStatus {
-        let metrics = self.raft.metrics();
-        let metrics = metrics.borrow_watched();
+        let metrics = self.metrics();
         let known = membership::members(&metrics.membership_config);
         GroupStatus {
             group: self.group,
@@ -151,9 +164,7 @@ impl RaftGroup {
 
     /// Returns the index of the last applied entry.
     pub fn applied(&self) -> u64 {
-        let metrics = self.raft.metrics();
-        let metrics = metrics.borrow_watched();
-        metrics.last_applied.as_ref().map_or(0, |id| id.index)
+        self.metrics().last_applied.map_or(0, |id| id.index)
     }
 
     /// Returns the time since the last contact with a leader, or since the start if there was none.
@@ -180,22 +191,27 @@ impl RaftGroup {
 
     /// Waits until this replica stops, because its log or state machine failed or it was shut down.
     /// Returns the cause.
-    pub async fn wait_stopped(&self) -> Error {
-        // Watch the server metrics, which rarely change and close when the core exits. The full
-        // metrics change on every iteration of the core and would wake this task as often.
-        let mut server = self.raft.server_metrics();
-        while server.changed().await.is_ok() {}
-        match &self.raft.metrics().borrow_watched().running_state {
-            Err(fatal) => error::fatal(fatal),
-            Ok(()) => error::stopped(),
-        }
+    pub fn wait_stopped(&self) -> BoxFuture<'_, Error> {
+        Box::pin(async move {
+            // Watch the server metrics, which rarely change and close when the core exits. The full
+            // metrics change on every iteration of the core and would wake this task as often.
+            let mut server = self.raft.server_metrics();
+            while server.changed().await.is_ok() {}
+            match &self.metrics().running_state {
+                Err(fatal) => error::fatal(fatal),
+                Ok(()) => error::stopped(),
+            }
+        })
     }
 
     /// Stops the replica's tasks and waits for them to exit. Writes that they already submitted may
     /// still reach the log.
-    pub async fn shutdown(&self) -> Result<()> {
-        (self.raft.shutdown().await)
-            .map_err(|e| Error::failed(format!("group {} did not stop cleanly ({e})", self.group)))
+    pub fn shutdown(&self) -> BoxFuture<'_, Result<()>> {
+        Box::pin(async move {
+            (self.raft.shutdown().await).map_err(|e| {
+                Error::failed(format!("group {} did not stop cleanly ({e})", self.group))
+            })
+        })
     }
 }
 

@@ -19,7 +19,7 @@ use bytes::Bytes;
 use dfs_core::codec;
 use dfs_core::error::{Code, Error, Result};
 use dfs_core::types::ReplicaId;
-use openraft::async_runtime::WatchReceiver;
+use futures::future::BoxFuture;
 use openraft::storage::Snapshot;
 use std::sync::Arc;
 use std::time::Duration;
@@ -34,27 +34,29 @@ impl RaftGroup {
     /// `corrupt` if the header is malformed or does not match the snapshot, `not_found` if it is
     /// addressed to another replica, `busy` while another snapshot is being received, `unavailable`
     /// if this replica has stopped. The replica's state is then unchanged.
-    pub async fn receive_raft_snapshot(
+    pub fn receive_raft_snapshot(
         self: &Arc<Self>,
         header: Bytes,
         file: ReceivedRaftSnapshot,
-    ) -> Result<Bytes> {
-        let envelope: Envelope = codec::decode(&header)?;
-        self.ensure_addressed_here(&envelope)?;
-        let Request::Snapshot(header) = envelope.request else {
-            return Err(Error::corrupt(
-                "the message sent with a Raft snapshot file is not a snapshot header",
-            ));
-        };
-        let (done, receiver) = oneshot::channel();
-        let group = self.clone();
-        let task = async move {
-            // The caller may be gone; the result stands regardless.
-            let _ = done.send(group.stage_and_install(header, file).await);
-        };
-        self.spawn.spawn("raft-snapshot", Box::pin(task));
-        let response = receiver.await.map_err(|_| error::stopped())??;
-        Ok(codec::encode(&Response::Snapshot(response)).into())
+    ) -> BoxFuture<'_, Result<Bytes>> {
+        Box::pin(async move {
+            let envelope: Envelope = codec::decode(&header)?;
+            self.ensure_addressed_here(&envelope)?;
+            let Request::Snapshot(header) = envelope.request else {
+                return Err(Error::corrupt(
+                    "the message sent with a Raft snapshot file is not a snapshot header",
+                ));
+            };
+            let (done, receiver) = oneshot::channel();
+            let group = self.clone();
+            let task = async move {
+                // The caller may be gone; the result stands regardless.
+                let _ = done.send(group.stage_and_install(header, file).await);
+            };
+            self.spawn.spawn("raft-snapshot", Box::pin(task));
+            let response = receiver.await.map_err(|_| error::stopped())??;
+            Ok(codec::encode(&Response::Snapshot(response)).into())
+        })
     }
 
     async fn stage_and_install(
@@ -72,7 +74,7 @@ impl RaftGroup {
             )
         })?;
         let vote = Vote::from(header.vote);
-        let local_vote = self.raft.metrics().borrow_watched().vote;
+        let local_vote = self.metrics().vote;
         if local_vote > vote {
             return Ok((&local_vote).into());
         }
@@ -145,7 +147,7 @@ impl RaftGroup {
     /// is busy. Leaders also send offers as a liveness probe, so this must not change state or wait
     /// for the disk.
     pub(crate) fn handle_offer(&self) -> OfferResponse {
-        let vote = self.raft.metrics().borrow_watched().vote;
+        let vote = self.metrics().vote;
         OfferResponse {
             vote: (&vote).into(),
             flushed: self.state.flushed().position,
@@ -156,29 +158,29 @@ impl RaftGroup {
     /// Sets whether the disk is low on free space. If it is, no more log is retained for a snapshot
     /// receiver than for any other follower.
     pub fn set_low_space(&self, low: bool) {
-        self.progress_tracker.set_low_space(low);
+        self.network.progress_tracker.set_low_space(low);
     }
 
     /// Returns the value last passed to [`set_low_space`](Self::set_low_space).
     #[cfg(any(test, feature = "testing"))]
     pub fn has_low_space(&self) -> bool {
-        self.progress_tracker.has_low_space()
+        self.network.progress_tracker.has_low_space()
     }
 
     /// Returns whether a snapshot for the replica failed and is being retried.
     pub fn is_retrying_raft_snapshot(&self, to: ReplicaId) -> bool {
-        self.progress_tracker.is_retrying_snapshot(to)
+        self.network.progress_tracker.is_retrying_snapshot(to)
     }
 
     /// Returns the time until the next snapshot reaches a replica that had no free space for the
     /// last one.
     pub fn raft_snapshot_retry_delay(&self) -> Duration {
-        self.progress_tracker.snapshot_retry_delay()
+        self.network.progress_tracker.snapshot_retry_delay()
     }
 
     /// Returns whether this leader is sending a snapshot to the replica and has not failed too
     /// often.
     pub fn is_sending_raft_snapshot(&self, to: ReplicaId) -> bool {
-        self.progress_tracker.is_sending_snapshot(to)
+        self.network.progress_tracker.is_sending_snapshot(to)
     }
 }

@@ -6,18 +6,17 @@ use crate::group::election_state::ElectionState;
 use crate::group::heartbeat::{Heartbeats, run_timers};
 use crate::group::replica::{RaftGroup, millis};
 use crate::network::client::NetworkFactory;
-use crate::network::progress::ProgressTracker;
-use crate::network::read_index::ReadIndexPending;
 use crate::options::{GroupOptions, config};
 use crate::storage::log::{self, GroupLog, Installing, LogStore};
 use crate::storage::state_machine::StateMachineAdapter;
 use crate::traits::{PeerTransport, StateMachine};
 use crate::types::Runtime;
 use dfs_core::error::{Error, Result};
-use dfs_core::types::{GroupId, LogIndex, ReplicaId};
+use dfs_core::types::{GroupId, ReplicaId};
 use dfs_core::{codec, limits};
 use dfs_env::Env;
 use dfs_store::wal::{LogPosition, Wal};
+use futures::future::BoxFuture;
 use openraft::Raft;
 use parking_lot::Mutex;
 use std::sync::Arc;
@@ -35,103 +34,78 @@ impl RaftGroup {
     /// tasks run on the tokio runtime that polls this future.
     ///
     /// # Errors
-    /// `corrupt` or `failed` if the log and the state are inconsistent, or the timers are.
-    pub async fn start(
+    /// `corrupt` or `failed` if the log and the state are inconsistent.
+    pub fn start(
         env: Env,
         group: GroupId,
         replica: ReplicaId,
-        wal: Arc<Wal>,
-        state: Arc<dyn StateMachine>,
-        transport: Arc<dyn PeerTransport>,
-        options: impl Into<GroupOptions>,
-    ) -> Result<Arc<RaftGroup>> {
-        Self::start_on(env, group, replica, wal, state, transport, options.into()).await
-    }
-
-    /// Like [`start`](Self::start), for any log implementation.
-    pub(crate) async fn start_on<L: LogStore>(
-        env: Env,
-        group: GroupId,
-        replica: ReplicaId,
-        log: Arc<L>,
+        log: Arc<dyn LogStore>,
         state: Arc<dyn StateMachine>,
         transport: Arc<dyn PeerTransport>,
         options: GroupOptions,
-    ) -> Result<Arc<RaftGroup>> {
-        let GroupOptions {
-            timers,
-            unapplied_entries_max,
-        } = options;
-        let config = config(group, timers)?;
-        let started_at = env.clock.now();
-        // A replica without a log cannot have granted a lease.
-        let has_history = log.state(group).purged.is_some() || log.state(group).vote.is_some();
-        log::align_with_state(&*log, group, state.applied().position).await?;
-        let (read_pending, progress_tracker) = (
-            ReadIndexPending::default(),
-            Arc::<ProgressTracker>::default(),
-        );
-        let installing = Installing::default();
-        let network = NetworkFactory::new(
-            (group, replica),
-            transport,
-            state.clone(),
-            read_pending.clone(),
-            progress_tracker.clone(),
-        );
-        let started = Raft::new(
-            replica.0,
-            Arc::new(config),
-            network.clone(),
-            GroupLog::new(log.clone(), group, installing.clone()),
-            StateMachineAdapter::new(state.clone()),
-        );
-        // openraft's tasks get their randomness from this seed, and have none outside its scope.
-        let raft = Runtime::scope(env.rng.u64(), started)
-            .await
-            .map_err(|e| Error::failed(format!("cannot start group {group} ({e})")))?;
-        let (barrier, serve) = Barrier::new(
-            raft.clone(),
-            network.clone(),
-            read_pending,
-            env.clock.clone(),
-            timers,
-        );
-        env.spawn.spawn("raft-read-barrier", Box::pin(serve));
-        let started = Arc::new(RaftGroup {
-            group,
-            replica,
-            raft,
-            state,
-            spawn: env.spawn,
-            clock: env.clock,
-            membership_lock: tokio::sync::RwLock::default(),
-            snapshot_lock: tokio::sync::Mutex::default(),
-            installing,
-            progress_tracker,
-            last_leader_contact: Mutex::new(started_at),
-            eligibility: tokio::sync::watch::Sender::default(),
-            lag_tracker: Mutex::default(),
-            bytes_after: Box::new(move |index| log.bytes_after(group, LogIndex(index))),
-            proposals: Semaphore::new(limits::PROPOSALS_QUEUED_MAX),
-            unapplied_entries_max,
-            barrier,
-            read_index_requests: Default::default(),
-            timers,
-            network,
-            rng: env.rng,
-            quiescence: Arc::default(),
-            last_active_ms: AtomicU64::new(millis(started_at)),
-            election: Mutex::new(ElectionState::new(Instant::now(), has_history)),
-            election_changed: Notify::new(),
-            vote_lock: tokio::sync::RwLock::default(),
-        });
-        started.start_election_timer().await;
-        let heartbeats = Heartbeats::new(started.clock.now());
-        let quiescence = started.quiescence.clone();
-        let timers = run_timers(Arc::downgrade(&started), quiescence, heartbeats);
-        started.spawn.spawn("raft-timers", Box::pin(timers));
-        Ok(started)
+    ) -> BoxFuture<'static, Result<Arc<RaftGroup>>> {
+        Box::pin(async move {
+            let config = config(group)?;
+            let started_at = env.clock.now();
+            // A replica without a log cannot have granted a lease.
+            let has_history = log.state(group).purged.is_some() || log.state(group).vote.is_some();
+            log::align_with_state(&*log, group, state.applied().position).await?;
+            let installing = Installing::default();
+            let network = NetworkFactory::new(group, replica, transport, state.clone());
+            let started = Raft::new(
+                replica.0,
+                Arc::new(config),
+                network.clone(),
+                GroupLog::new(log.clone(), group, installing.clone()),
+                StateMachineAdapter {
+                    state: state.clone(),
+                },
+            );
+            // openraft's tasks get their randomness from this seed, and have none outside its scope.
+            let raft = Runtime::scope(env.rng.u64(), started)
+                .await
+                .map_err(|e| Error::failed(format!("cannot start group {group} ({e})")))?;
+            let (barrier, serve) = Barrier::new(
+                raft.clone(),
+                network.clone(),
+                env.clock.clone(),
+                options.lease_reads,
+            );
+            env.spawn.spawn("raft-read-barrier", Box::pin(serve));
+            let started = Arc::new(RaftGroup {
+                group,
+                replica,
+                metrics: raft.metrics(),
+                raft,
+                state,
+                spawn: env.spawn,
+                clock: env.clock,
+                membership_lock: tokio::sync::RwLock::default(),
+                snapshot_lock: tokio::sync::Mutex::default(),
+                installing,
+                last_leader_contact: Mutex::new(started_at),
+                eligibility: tokio::sync::watch::Sender::default(),
+                lag_tracker: Mutex::default(),
+                log,
+                proposals: Semaphore::new(limits::PROPOSALS_QUEUED_MAX),
+                unapplied_entries_max: options.unapplied_entries_max,
+                barrier,
+                read_index_requests: Default::default(),
+                network,
+                rng: env.rng,
+                quiescence: Arc::default(),
+                last_active_ms: AtomicU64::new(millis(started_at)),
+                election: Mutex::new(ElectionState::new(Instant::now(), has_history)),
+                election_changed: Notify::new(),
+                vote_lock: tokio::sync::RwLock::default(),
+            });
+            started.start_election_timer().await;
+            let heartbeats = Heartbeats::new(started.clock.now());
+            let quiescence = started.quiescence.clone();
+            let timers = run_timers(Arc::downgrade(&started), quiescence, heartbeats);
+            started.spawn.spawn("raft-timers", Box::pin(timers));
+            Ok(started)
+        })
     }
 
     /// Resets the stored commit position to `applied`, so that the next [`start`](Self::start)

@@ -9,7 +9,7 @@ use crate::network::read_index::ReadIndexPending;
 use crate::network::votes::PendingVotes;
 use crate::storage::state_machine::SnapshotHandle;
 use crate::traits::{PeerTransport, Route, SendMode, StateMachine};
-use crate::types::{Host, LogId, StoredMembership, Types, Vote, display_log_id};
+use crate::types::{LogId, StoredMembership, Types, Vote, display_log_id};
 use dfs_core::codec;
 use dfs_core::error::Result;
 use dfs_core::limits::with_round_trips;
@@ -49,53 +49,48 @@ pub(super) type SnapshotResult<T> = Result<T, StreamingError<Types>>;
 pub(crate) struct NetworkFactory {
     group: GroupId,
     from: ReplicaId,
-    pub(super) transport: Arc<dyn PeerTransport>,
+    pub(crate) transport: Arc<dyn PeerTransport>,
     /// The source of snapshots.
     pub(super) state: Arc<dyn StateMachine>,
-    read_pending: ReadIndexPending,
-    pub(super) progress_tracker: Arc<ProgressTracker>,
+    pub(crate) read_pending: ReadIndexPending,
+    /// The snapshots that this replica sends, and what it has learned about their receivers.
+    pub(crate) progress_tracker: Arc<ProgressTracker>,
     votes: Arc<PendingVotes>,
     withholds_appends: Arc<AtomicBool>,
 }
 
 impl NetworkFactory {
     pub(crate) fn new(
-        (group, from): (GroupId, ReplicaId),
+        group: GroupId,
+        from: ReplicaId,
         transport: Arc<dyn PeerTransport>,
         state: Arc<dyn StateMachine>,
-        read_pending: ReadIndexPending,
-        progress_tracker: Arc<ProgressTracker>,
     ) -> Self {
         NetworkFactory {
             group,
             from,
             transport,
             state,
-            read_pending,
-            progress_tracker,
+            read_pending: ReadIndexPending::default(),
+            progress_tracker: Arc::default(),
             votes: Arc::default(),
             withholds_appends: Arc::default(),
         }
     }
 
     /// Returns a client for one message that may be batched with those of other groups.
-    pub(crate) fn heartbeat_client(&self, to: ReplicaId, host: Host) -> ReplicaClient {
+    pub(crate) fn heartbeat_client(&self, to: ReplicaId, host: NodeId) -> ReplicaClient {
         self.client(to.0, &host, ClientKind::Heartbeats)
     }
 
     /// Returns a client for pre-votes and ReadIndex requests.
-    pub(crate) fn immediate_client(&self, to: ReplicaId, host: Host) -> ReplicaClient {
+    pub(crate) fn immediate_client(&self, to: ReplicaId, host: NodeId) -> ReplicaClient {
         self.client(to.0, &host, ClientKind::Entries)
-    }
-
-    /// See [`PeerTransport::queue_allowance`].
-    pub(crate) fn queue_allowance(&self, node: NodeId) -> Duration {
-        self.transport.queue_allowance(node)
     }
 
     /// Returns the round-trip time that timeouts assume for a node.
     pub(crate) fn delay(&self, node: NodeId) -> Duration {
-        (self.transport.round_trip(node)).max(self.queue_allowance(node))
+        (self.transport.round_trip(node)).max(self.transport.queue_allowance(node))
     }
 
     /// Returns the longest [`delay`](Self::delay) of another voter. Any voter may be needed for a
@@ -118,7 +113,7 @@ impl NetworkFactory {
         members: &StoredMembership,
     ) -> impl Iterator<Item = (u64, NodeId)> {
         let others = members.voter_ids().filter(|id| *id != self.from.0);
-        others.filter_map(|id| Some((id, members.get_node(&id)?.0)))
+        others.filter_map(|id| Some((id, *members.get_node(&id)?)))
     }
 
     /// Sets whether heartbeats and entries fail without being sent. `check_quorum` has the reason.
@@ -126,16 +121,11 @@ impl NetworkFactory {
         self.withholds_appends.store(withhold, Ordering::Relaxed);
     }
 
-    /// See [`PeerTransport::is_silent`].
-    pub(crate) async fn is_silent(&self, node: NodeId, wait: Duration) -> bool {
-        self.transport.is_silent(node, wait).await
-    }
-
-    fn client(&self, to: u64, host: &Host, kind: ClientKind) -> ReplicaClient {
+    fn client(&self, to: u64, host: &NodeId, kind: ClientKind) -> ReplicaClient {
         ReplicaClient {
             factory: self.clone(),
             route: Route {
-                node: host.0,
+                node: *host,
                 group: self.group,
                 from: self.from,
                 to: ReplicaId(to),
@@ -151,15 +141,15 @@ impl NetworkFactory {
 impl RaftNetworkFactory<Types> for NetworkFactory {
     type Network = ReplicaClient;
 
-    async fn new_client(&mut self, to: u64, host: &Host) -> ReplicaClient {
+    async fn new_client(&mut self, to: u64, host: &NodeId) -> ReplicaClient {
         self.client(to, host, ClientKind::Entries)
     }
 
-    async fn new_heartbeat_client(&mut self, to: u64, host: &Host) -> ReplicaClient {
+    async fn new_heartbeat_client(&mut self, to: u64, host: &NodeId) -> ReplicaClient {
         self.client(to, host, ClientKind::Heartbeats)
     }
 
-    async fn new_snapshot_client(&mut self, to: u64, host: &Host) -> ReplicaClient {
+    async fn new_snapshot_client(&mut self, to: u64, host: &NodeId) -> ReplicaClient {
         // Any snapshot built later includes at least this index.
         let from = self.state.flushed().position.index.0;
         let kind = ClientKind::Snapshot {
@@ -462,11 +452,10 @@ mod tests {
 
     fn factory() -> NetworkFactory {
         NetworkFactory::new(
-            (GROUP, ReplicaId(1)),
+            GROUP,
+            ReplicaId(1),
             ModelTransport::new(1, &Arc::default()),
             Journal::bootstrapped(&[(ReplicaId(1), node(1))]),
-            ReadIndexPending::default(),
-            Arc::default(),
         )
     }
 
@@ -482,7 +471,7 @@ mod tests {
                     not_before: None,
                     transfer,
                 };
-                let client = factory.client(2, &Host(node(2)), kind);
+                let client = factory.client(2, &node(2), kind);
                 client.retry_delay().as_millis() as u64
             })
             .collect();
@@ -532,14 +521,9 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn snapshot_is_rarely_rebuilt_for_a_receiver_without_free_space() {
         let state = Journal::bootstrapped(&[(ReplicaId(1), node(1))]);
-        let mut factory = NetworkFactory::new(
-            (GROUP, ReplicaId(1)),
-            Arc::new(FullDiskPeer),
-            state.clone(),
-            ReadIndexPending::default(),
-            Arc::default(),
-        );
-        let mut client = factory.new_snapshot_client(2, &Host(node(2))).await;
+        let mut factory =
+            NetworkFactory::new(GROUP, ReplicaId(1), Arc::new(FullDiskPeer), state.clone());
+        let mut client = factory.new_snapshot_client(2, &node(2)).await;
         let end = Instant::now() + Duration::from_secs(3_600);
         while Instant::now() < end {
             let sent = client.transfer_snapshot(vote(0, 0, true), at(1)).await;
@@ -562,7 +546,14 @@ mod tests {
         let group = cluster.group(1);
         let added = group.add_learner(ReplicaId(2), node(2)).await;
         added.unwrap();
-        let size = || group.progress_tracker.all().get(&2).map(|sent| sent.bytes);
+        let size = || {
+            group
+                .network
+                .progress_tracker
+                .all()
+                .get(&2)
+                .map(|sent| sent.bytes)
+        };
         eventually("a snapshot of one command", || size() == Some(1)).await;
     }
 
@@ -589,7 +580,14 @@ mod tests {
         let state = &cluster.replicas[&1].state;
         state.flush();
         let flushed = state.flushed().position.index.0;
-        let from = || group.progress_tracker.all().get(&2).map(|sent| sent.from);
+        let from = || {
+            group
+                .network
+                .progress_tracker
+                .all()
+                .get(&2)
+                .map(|sent| sent.from)
+        };
         eventually("an attempt from the flushed index", || {
             from() == Some(flushed)
         })
@@ -599,7 +597,7 @@ mod tests {
     #[test]
     fn response_that_reverts_acknowledged_entries_is_rejected() {
         let factory = factory();
-        let mut client = factory.client(2, &Host(node(2)), ClientKind::Entries);
+        let mut client = factory.client(2, &node(2), ClientKind::Entries);
         let mut reply = |previous, last, response| {
             let durable = client.known_durable(previous);
             client.check_for_reversion(durable, previous, last, &response)
@@ -622,7 +620,7 @@ mod tests {
     #[test]
     fn heartbeat_also_detects_log_reversion() {
         let factory = factory();
-        let mut client = factory.client(2, &Host(node(2)), ClientKind::Heartbeats);
+        let mut client = factory.client(2, &node(2), ClientKind::Heartbeats);
         let durable = client.known_durable(at(4));
         assert!(
             client

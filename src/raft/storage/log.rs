@@ -12,13 +12,13 @@ use dfs_core::codec;
 use dfs_core::error::Result;
 use dfs_core::types::{GroupId, LogIndex};
 use dfs_store::wal::{GroupState, LogEntry, LogPosition, Synced, Wal};
+use futures::future::BoxFuture;
 use futures::{Stream, stream};
 use openraft::OptionalSend;
 use openraft::storage::{IOFlushed, LogState, RaftLogReader, RaftLogStorage};
 use parking_lot::Mutex;
 use std::collections::VecDeque;
 use std::fmt::Debug;
-use std::future::Future;
 use std::io;
 use std::ops::{Bound, RangeBounds};
 use std::sync::Arc;
@@ -28,18 +28,19 @@ use std::sync::Arc;
 pub(crate) const READ_BYTES_MAX: usize = 1 << 20;
 
 /// The log interface that `raft` needs. The methods have the same meaning as those of [`Wal`].
-pub(crate) trait LogStore: Send + Sync + 'static {
+/// Tests substitute a log whose syncs they control.
+pub trait LogStore: Send + Sync + 'static {
     fn state(&self, group: GroupId) -> GroupState;
-    fn ready(&self) -> impl Future<Output = ()> + Send;
+    fn ready(&self) -> BoxFuture<'_, ()>;
     fn append(&self, group: GroupId, entries: Vec<LogEntry>, done: Synced) -> Result<()>;
-    fn save_vote(&self, group: GroupId, vote: Bytes) -> impl Future<Output = Result<()>> + Send;
+    fn save_vote(&self, group: GroupId, vote: Bytes) -> BoxFuture<'_, Result<()>>;
     fn save_committed(&self, group: GroupId, committed: Bytes);
     fn truncate_after(
         &self,
         group: GroupId,
         last: Option<LogPosition>,
-    ) -> impl Future<Output = Result<()>> + Send;
-    fn purge(&self, group: GroupId, upto: LogPosition) -> impl Future<Output = Result<()>> + Send;
+    ) -> BoxFuture<'_, Result<()>>;
+    fn purge(&self, group: GroupId, upto: LogPosition) -> BoxFuture<'_, Result<()>>;
     fn bytes_after(&self, group: GroupId, index: LogIndex) -> u64;
     fn read(
         &self,
@@ -47,50 +48,54 @@ pub(crate) trait LogStore: Send + Sync + 'static {
         from: LogIndex,
         to: LogIndex,
         bytes_max: usize,
-    ) -> impl Future<Output = Result<Vec<LogEntry>>> + Send;
+    ) -> BoxFuture<'_, Result<Vec<LogEntry>>>;
 }
 
 impl LogStore for Wal {
     fn state(&self, group: GroupId) -> GroupState {
         Wal::state(self, group)
     }
-    async fn ready(&self) {
-        Wal::ready(self).await
+    fn ready(&self) -> BoxFuture<'_, ()> {
+        Box::pin(Wal::ready(self))
     }
     fn append(&self, group: GroupId, entries: Vec<LogEntry>, done: Synced) -> Result<()> {
         Wal::append(self, group, entries, done)
     }
-    async fn save_vote(&self, group: GroupId, vote: Bytes) -> Result<()> {
-        Wal::save_vote(self, group, vote).await
+    fn save_vote(&self, group: GroupId, vote: Bytes) -> BoxFuture<'_, Result<()>> {
+        Box::pin(Wal::save_vote(self, group, vote))
     }
     fn save_committed(&self, group: GroupId, committed: Bytes) {
         Wal::save_committed(self, group, committed)
     }
-    async fn truncate_after(&self, group: GroupId, last: Option<LogPosition>) -> Result<()> {
-        Wal::truncate_after(self, group, last).await
+    fn truncate_after(
+        &self,
+        group: GroupId,
+        last: Option<LogPosition>,
+    ) -> BoxFuture<'_, Result<()>> {
+        Box::pin(Wal::truncate_after(self, group, last))
     }
-    async fn purge(&self, group: GroupId, upto: LogPosition) -> Result<()> {
-        Wal::purge(self, group, upto).await
+    fn purge(&self, group: GroupId, upto: LogPosition) -> BoxFuture<'_, Result<()>> {
+        Box::pin(Wal::purge(self, group, upto))
     }
     fn bytes_after(&self, group: GroupId, index: LogIndex) -> u64 {
         Wal::bytes_after(self, group, index)
     }
-    async fn read(
+    fn read(
         &self,
         group: GroupId,
         from: LogIndex,
         to: LogIndex,
         bytes_max: usize,
-    ) -> Result<Vec<LogEntry>> {
-        Wal::read(self, group, from, to, bytes_max).await
+    ) -> BoxFuture<'_, Result<Vec<LogEntry>>> {
+        Box::pin(Wal::read(self, group, from, to, bytes_max))
     }
 }
 
 /// Purges the log up to the applied position if a snapshot moved the state past it. This repairs a
 /// power loss between installing the snapshot and purging. The removed entries are obsolete or were
 /// never committed.
-pub(crate) async fn align_with_state<L: LogStore>(
-    log: &L,
+pub(crate) async fn align_with_state(
+    log: &dyn LogStore,
     group: GroupId,
     applied: LogPosition,
 ) -> Result<()> {
@@ -126,7 +131,8 @@ pub(crate) struct Installing(Arc<Mutex<Option<LogIndex>>>);
 impl Installing {
     /// Marks a snapshot at index `at` as being installed until the guard is dropped.
     pub(crate) fn begin(&self, at: LogIndex) -> InstallingGuard {
-        *self.0.lock() = Some(at);
+        let other = self.0.lock().replace(at);
+        assert!(other.is_none(), "a replica receives one snapshot at a time");
         InstallingGuard(self.clone())
     }
 
@@ -144,28 +150,18 @@ impl Drop for InstallingGuard {
     }
 }
 
-/// One group's part of a node's log.
-pub(crate) struct GroupLog<L> {
-    store: Arc<L>,
+/// One group's part of a node's log. Clones only read.
+#[derive(Clone)]
+pub(crate) struct GroupLog {
+    store: Arc<dyn LogStore>,
     group: GroupId,
     installing: Installing,
     /// The argument of a truncation that is deferred until a snapshot is installed.
     deferred_truncation: Option<Option<LogPosition>>,
 }
 
-impl<L> Clone for GroupLog<L> {
-    fn clone(&self) -> Self {
-        GroupLog {
-            store: self.store.clone(),
-            group: self.group,
-            installing: self.installing.clone(),
-            deferred_truncation: None,
-        }
-    }
-}
-
-impl<L: LogStore> GroupLog<L> {
-    pub(crate) fn new(store: Arc<L>, group: GroupId, installing: Installing) -> Self {
+impl GroupLog {
+    pub(crate) fn new(store: Arc<dyn LogStore>, group: GroupId, installing: Installing) -> Self {
         GroupLog {
             store,
             group,
@@ -220,7 +216,7 @@ fn bounds(range: &impl RangeBounds<u64>) -> (u64, u64) {
     (start, end)
 }
 
-impl<L: LogStore> RaftLogReader<Types> for GroupLog<L> {
+impl RaftLogReader<Types> for GroupLog {
     /// Returns the entries in the range that the log still has. openraft uses this only for short
     /// ranges.
     async fn try_get_log_entries<RB: RangeBounds<u64> + Clone + Debug + OptionalSend>(
@@ -276,7 +272,7 @@ fn index_after(position: Option<LogPosition>) -> u64 {
     position.map_or(0, |p| p.index.0.saturating_add(1))
 }
 
-impl<L: LogStore> RaftLogStorage<Types> for GroupLog<L> {
+impl RaftLogStorage<Types> for GroupLog {
     type LogReader = Self;
 
     async fn get_log_state(&mut self) -> io::Result<LogState<Types>> {

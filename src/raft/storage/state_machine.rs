@@ -31,14 +31,10 @@ const BATCH_BYTES_MAX: usize = 8 << 20;
 /// The adapter; clones share the state machine.
 #[derive(Clone)]
 pub(crate) struct StateMachineAdapter {
-    state: Arc<dyn StateMachine>,
+    pub(crate) state: Arc<dyn StateMachine>,
 }
 
 impl StateMachineAdapter {
-    pub(crate) fn new(state: Arc<dyn StateMachine>) -> Self {
-        StateMachineAdapter { state }
-    }
-
     fn flushed_snapshot(&self) -> io::Result<SnapshotOf<Types, SnapshotHandle>> {
         let meta = snapshot_meta(&self.state.flushed()).map_err(io::Error::other)?;
         Ok(Snapshot {
@@ -48,12 +44,12 @@ impl StateMachineAdapter {
     }
 
     async fn apply_batch(&self, batch: ApplyBatch) -> io::Result<()> {
-        let ApplyBatch {
-            entries,
-            responders,
-            ..
-        } = batch;
-        let replies = self.state.apply(entries).await.map_err(io::Error::other)?;
+        let responders = batch.responders;
+        let replies = self
+            .state
+            .apply(batch.entries)
+            .await
+            .map_err(io::Error::other)?;
         if replies.len() != responders.len() {
             return Err(io::Error::other(format!(
                 "the state machine returned {} replies for {} entries",
@@ -148,11 +144,6 @@ impl RaftStateMachine<Types> for StateMachineAdapter {
             self.apply_batch(batch).await?;
         }
         Ok(())
-    }
-
-    /// Always returns a builder: openraft needs only the last flush, and there always is one.
-    async fn try_create_snapshot_builder(&mut self, _force: bool) -> Option<StateMachineAdapter> {
-        Some(self.clone())
     }
 
     async fn get_snapshot_builder(&mut self) -> StateMachineAdapter {

@@ -1,9 +1,8 @@
 //! Tests of lease reads, and of the cases in which a lease must not be used.
 
 use crate::format::message::{Envelope, Request};
-use crate::group::barrier::{self, lease};
+use crate::group::barrier::LEASE;
 use crate::group::election_state::VOTE_HOLD;
-use crate::options::Timers;
 use crate::storage::log::LogStore;
 use crate::tests::model::{Cluster, GROUP, eventually};
 use crate::types::{log_id, vote};
@@ -39,7 +38,7 @@ async fn leader_with_a_valid_lease_reads_without_messages() {
         read(&cluster, leader).await.unwrap();
     }
     assert_eq!(cluster.network.calls.load(Relaxed), before);
-    sleep(lease(Timers::default())).await;
+    sleep(LEASE).await;
     let rejected = read(&cluster, leader).await.unwrap_err();
     assert_eq!(rejected.code, Code::Unavailable, "{rejected}");
     assert!(rejected.message.contains("no quorum"), "{rejected}");
@@ -105,7 +104,7 @@ async fn restarted(seed: u64) {
     cluster.network.isolate(candidate);
     sleep(Duration::from_millis(1_000 + seed * 7)).await;
     // Let the lease expire, so that the next read renews it.
-    sleep(lease(Timers::default())).await;
+    sleep(LEASE).await;
     read(&cluster, leader).await.unwrap();
     cluster.stop(follower).await;
     cluster.network.reconnect_all();
@@ -179,27 +178,11 @@ async fn follower_at_any_distance_withholds_its_vote_while_a_lease_may_be_valid(
             };
             group.receive(codec::encode(&envelope).into())
         };
-        sleep(lease(Timers::default())).await;
+        sleep(LEASE).await;
         request().await.unwrap_err();
         assert_eq!(group.term(), term);
         sleep(VOTE_HOLD).await;
         request().await.unwrap();
         eventually("the vote is granted", || group.term() == term + 1).await;
-    }
-}
-
-#[test]
-fn lease_expires_before_any_election_despite_clock_drift() {
-    let (slow, fast) = (0.8, 1.2);
-    for scale in [1, 100] {
-        let default = Timers::default();
-        let timers = Timers {
-            heartbeat: scale * default.heartbeat,
-            election_min: scale * default.election_min,
-            election_max: scale * default.election_max,
-            ..default
-        };
-        let ends = barrier::lease(timers).as_secs_f64() / slow;
-        assert!(ends < VOTE_HOLD.as_secs_f64() / fast);
     }
 }

@@ -224,10 +224,10 @@ async fn invalid_membership_changes_return_the_right_error_codes() {
         code(group.change_voters(&ids(&[1, 2, 4])).await),
         Code::Conflict
     );
-    assert_eq!(group.progress().unwrap()[&ReplicaId(4)].matched, None);
+    assert_eq!(group.progress().unwrap().get(&ReplicaId(4)), None);
     cluster.add_empty(4).await;
     cluster.add_learner_and_catch_up(4).await;
-    assert!(group.progress().unwrap()[&ReplicaId(4)].matched.is_some());
+    assert!(group.progress().unwrap().contains_key(&ReplicaId(4)));
     assert_eq!(group.status().learners, [(ReplicaId(4), node(4))]);
 
     // Only one change may run at a time.

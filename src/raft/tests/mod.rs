@@ -13,12 +13,11 @@ pub(crate) mod snapshot;
 
 use crate::group::barrier;
 use crate::group::replica::RaftGroup;
-use crate::options::Timers;
 use bytes::Bytes;
 use dfs_core::error::Code;
 use dfs_core::types::{LogIndex, ReplicaId};
 use futures::future::join_all;
-use model::{Cluster, GROUP, ModelTransport, eventually, node};
+use model::{Cluster, GROUP, eventually, node};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -264,7 +263,7 @@ async fn reads_and_writes_fail_fast_without_a_quorum() {
     (1..=3)
         .filter(|id| *id != leader)
         .for_each(|id| cluster.network.isolate(id));
-    sleep(barrier::lease(Timers::default())).await;
+    sleep(barrier::LEASE).await;
     let started = Instant::now();
     let rejected = cluster.group(leader).read_barrier().await.unwrap_err();
     assert_eq!(rejected.code, Code::Unavailable, "{rejected}");
@@ -458,27 +457,6 @@ async fn misaddressed_and_malformed_messages_are_rejected() {
         .receive(Bytes::from_static(b"\x01nonsense"))
         .await;
     assert_eq!(rejected.unwrap_err().code, Code::Corrupt);
-}
-
-#[tokio::test(start_paused = true)]
-async fn inconsistent_timers_are_rejected() {
-    let cluster = Cluster::start(1, 16).await;
-    let replica = &cluster.replicas[&1];
-    let timers = Timers {
-        election_min: Duration::from_millis(400),
-        election_max: Duration::from_millis(250),
-        ..Timers::default()
-    };
-    let started = RaftGroup::start_on(
-        cluster.env.clone(),
-        GROUP,
-        ReplicaId(1),
-        replica.log.clone(),
-        replica.state.clone(),
-        ModelTransport::new(1, &cluster.network),
-        timers.into(),
-    );
-    assert_eq!(started.await.map(|_| ()).unwrap_err().code, Code::Usage);
 }
 
 /// Returns the leader, term and elapsed time of each round of a run.

@@ -119,7 +119,9 @@ impl LogStore for ModelLog {
         self.inner.lock().state.clone()
     }
 
-    async fn ready(&self) {}
+    fn ready(&self) -> BoxFuture<'_, ()> {
+        Box::pin(async {})
+    }
 
     #[allow(clippy::disallowed_methods)] // A disk completes its writes even after the replica has stopped.
     fn append(&self, _group: GroupId, entries: Vec<LogEntry>, done: Synced) -> Result<()> {
@@ -158,41 +160,51 @@ impl LogStore for ModelLog {
         Ok(())
     }
 
-    async fn save_vote(&self, _group: GroupId, vote: Bytes) -> Result<()> {
-        let sync = self.inner.lock().sync_latency;
-        if !sync.is_zero() {
-            tokio::time::sleep(sync).await;
-        }
-        self.inner.lock().state.vote = Some(vote);
-        Ok(())
+    fn save_vote(&self, _group: GroupId, vote: Bytes) -> BoxFuture<'_, Result<()>> {
+        Box::pin(async move {
+            let sync = self.inner.lock().sync_latency;
+            if !sync.is_zero() {
+                tokio::time::sleep(sync).await;
+            }
+            self.inner.lock().state.vote = Some(vote);
+            Ok(())
+        })
     }
 
     fn save_committed(&self, _group: GroupId, committed: Bytes) {
         self.inner.lock().state.committed = Some(committed);
     }
 
-    async fn truncate_after(&self, _group: GroupId, last: Option<LogPosition>) -> Result<()> {
-        let mut inner = self.inner.lock();
-        let keep = last.map_or(0, |p| p.index.0);
-        inner.entries.retain(|index, _| *index <= keep);
-        inner.state.last = last;
-        inner.synced = inner.synced.min(keep);
-        Ok(())
+    fn truncate_after(
+        &self,
+        _group: GroupId,
+        last: Option<LogPosition>,
+    ) -> BoxFuture<'_, Result<()>> {
+        Box::pin(async move {
+            let mut inner = self.inner.lock();
+            let keep = last.map_or(0, |p| p.index.0);
+            inner.entries.retain(|index, _| *index <= keep);
+            inner.state.last = last;
+            inner.synced = inner.synced.min(keep);
+            Ok(())
+        })
     }
 
-    async fn purge(&self, _group: GroupId, upto: LogPosition) -> Result<()> {
-        let mut inner = self.inner.lock();
-        let index = |p: Option<LogPosition>| p.map_or(0, |p| p.index.0);
-        if upto.index.0 <= index(inner.state.purged) {
-            return Ok(());
-        }
-        inner.entries.retain(|index, _| *index > upto.index.0);
-        inner.state.purged = Some(upto);
-        if index(inner.state.last) < upto.index.0 {
-            inner.state.last = Some(upto);
-        }
-        inner.synced = inner.synced.max(upto.index.0);
-        Ok(())
+    fn purge(&self, _group: GroupId, upto: LogPosition) -> BoxFuture<'_, Result<()>> {
+        Box::pin(async move {
+            let mut inner = self.inner.lock();
+            let index = |p: Option<LogPosition>| p.map_or(0, |p| p.index.0);
+            if upto.index.0 <= index(inner.state.purged) {
+                return Ok(());
+            }
+            inner.entries.retain(|index, _| *index > upto.index.0);
+            inner.state.purged = Some(upto);
+            if index(inner.state.last) < upto.index.0 {
+                inner.state.last = Some(upto);
+            }
+            inner.synced = inner.synced.max(upto.index.0);
+            Ok(())
+        })
     }
 
     fn bytes_after(&self, _group: GroupId, index: LogIndex) -> u64 {
@@ -201,25 +213,27 @@ impl LogStore for ModelLog {
         after.map(|(_, e)| e.payload.len() as u64).sum()
     }
 
-    async fn read(
+    fn read(
         &self,
         _group: GroupId,
         from: LogIndex,
         to: LogIndex,
         bytes_max: usize,
-    ) -> Result<Vec<LogEntry>> {
-        let inner = self.inner.lock();
-        let (mut out, mut bytes) = (Vec::new(), 0);
-        for index in from.0..to.0 {
-            let entry = inner.entries.get(&index);
-            let entry = entry.ok_or_else(|| Error::corrupt(format!("no entry {index}")))?;
-            bytes += entry.payload.len();
-            if !out.is_empty() && bytes > bytes_max {
-                break;
+    ) -> BoxFuture<'_, Result<Vec<LogEntry>>> {
+        Box::pin(async move {
+            let inner = self.inner.lock();
+            let (mut out, mut bytes) = (Vec::new(), 0);
+            for index in from.0..to.0 {
+                let entry = inner.entries.get(&index);
+                let entry = entry.ok_or_else(|| Error::corrupt(format!("no entry {index}")))?;
+                bytes += entry.payload.len();
+                if !out.is_empty() && bytes > bytes_max {
+                    break;
+                }
+                out.push(entry.clone());
             }
-            out.push(entry.clone());
-        }
-        Ok(out)
+            Ok(out)
+        })
     }
 }
 
@@ -694,7 +708,7 @@ impl Cluster {
             let status = group.status();
             let matched = group
                 .progress()
-                .and_then(|p| p.get(&ReplicaId(id))?.matched);
+                .and_then(|p| p.get(&ReplicaId(id)).copied());
             if matched.is_some_and(|m| m.0 + 64 >= status.last) {
                 return Ok(());
             }
@@ -732,7 +746,7 @@ impl Cluster {
             self.clock.clone(),
             Duration::from_millis(id * 29),
         ));
-        let group = RaftGroup::start_on(
+        let group = RaftGroup::start(
             env,
             GROUP,
             ReplicaId(id),

@@ -27,7 +27,7 @@ pub(super) async fn run_coalesced_heartbeats(
             }
             for other in running().filter(|other| *other != id && !unreachable.contains(other)) {
                 if !cluster.group(other).handle_coalesced_heartbeat(node(id)) {
-                    cluster.group(id).unquiesce();
+                    cluster.group(id).wake();
                 }
             }
         }

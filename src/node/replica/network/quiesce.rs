@@ -7,7 +7,7 @@ use dfs_core::error::Result;
 use dfs_core::limits::RAFT_MESSAGES_MAX;
 use dfs_core::types::{GroupId, NodeId};
 use dfs_proto::{PeerResponse, call};
-use dfs_raft::Timers;
+use dfs_raft::{COALESCED_HEARTBEAT_INTERVAL, ELECTION_TIMEOUT_MIN};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -18,7 +18,7 @@ impl Worker for CoalescedHeartbeatWorker {
     const NAME: &'static str = "coalesced heartbeat";
 
     async fn wait(&mut self) {
-        let interval = Timers::default().coalesced_heartbeat_interval();
+        let interval = COALESCED_HEARTBEAT_INTERVAL;
         self.0.env.wait_for_tick(interval).await;
     }
 
@@ -56,10 +56,7 @@ impl Replicas {
         let request = call::CoalescedHeartbeat {
             groups: groups.clone(),
         };
-        let response = self
-            .peers
-            .call(to, request, Timers::default().election_min)
-            .await;
+        let response = self.peers.call(to, request, ELECTION_TIMEOUT_MIN).await;
         let quiesced = match response {
             Ok(quiesced) if quiesced.len() == groups.len() => quiesced,
             // A follower that misses the heartbeat wakes up.
@@ -67,7 +64,7 @@ impl Replicas {
         };
         for (group, quiesced) in groups.into_iter().zip(quiesced) {
             if !quiesced && let Some(raft) = self.raft(group) {
-                raft.unquiesce();
+                raft.wake();
             }
         }
     }

@@ -72,7 +72,7 @@ fn register_groups(registry: &mut Registry, replicas: &Replicas) {
         entries += raft.log_entries();
         let progress = raft.progress().unwrap_or_default();
         for (replica, node) in status.voters.iter().chain(&status.learners) {
-            let matched = progress.get(replica).and_then(|it| it.matched);
+            let matched = progress.get(replica).copied();
             if let Some(matched) = matched.filter(|_| *replica != status.replica) {
                 let lag = lags.entry(*node).or_default();
                 *lag = status.last.saturating_sub(matched.0).max(*lag);
