@@ -98,7 +98,8 @@ impl Client {
     /// `unavailable`, listing each address and why it failed; `denied` if at least half of the
     /// addresses rejected the identity; `usage` if the endpoint list is empty or malformed.
     pub async fn connect(env: Env, options: ConnectOptions) -> Result<Client> {
-        Self::connect_over(env, options, Box::new(OsSockets)).await
+        let sockets = Box::new(OsSockets(options.congestion));
+        Self::connect_over(env, options, sockets).await
     }
 
     /// Like [`Client::connect`], with the sockets that `sockets` binds. For the simulation.

@@ -2,6 +2,7 @@
 
 use crate::in_flight::InFlightChanges;
 use crate::transfer::memory::MemoryPool;
+use dfs_core::config::Congestion;
 use dfs_core::limits::{PAGE_ENTRIES_MAX, REQUEST_TIMEOUT};
 use dfs_core::types::{ClusterId, DfsPath, FileVersion, Name, ReadLevel};
 use dfs_net::ClientTls;
@@ -33,6 +34,8 @@ pub struct ConnectOptions {
     /// Retry until the timeout while a group has no quorum or all owners of a chunk are down,
     /// instead of failing within seconds. Default: false.
     pub wait_for_quorum: bool,
+    /// The congestion control for what the client sends.
+    pub congestion: Congestion,
     /// Directory for cached node addresses (the CLI uses `~/.local/state/dfs`). `None`: no caching.
     pub state_dir: Option<PathBuf>,
     /// Tracks the client's in-flight changes. Keep a clone to learn which change has an unknown
@@ -116,6 +119,7 @@ impl ConnectOptions {
             tls,
             timeout: REQUEST_TIMEOUT,
             wait_for_quorum: false,
+            congestion: Congestion::default(),
             state_dir: None,
             in_flight: InFlightChanges::default(),
             first_reads: Vec::new(),

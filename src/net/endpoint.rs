@@ -17,6 +17,7 @@ use crate::socket::{self, ListenSocket};
 use crate::stall::StallDetector;
 use crate::stream::Stream;
 use crate::tls::config::{ClientTls, SERVER_NAME, ServerTls};
+use dfs_core::config::Congestion;
 use dfs_core::error::{Error, Result};
 use dfs_env::{Env, Rng};
 use quinn::crypto::{CryptoError, HmacKey};
@@ -37,6 +38,7 @@ pub struct Endpoint {
     local: SocketAddr,
     socket_buffer_bytes: Option<u64>,
     stall_timeout: Duration,
+    congestion: Congestion,
     line: Line,
     listener: Option<Listener>,
 }
@@ -156,6 +158,7 @@ impl Endpoint {
             local,
             socket_buffer_bytes: None,
             stall_timeout: options.stall_timeout,
+            congestion: options.congestion,
             line,
             listener,
         })
@@ -274,7 +277,11 @@ impl Endpoint {
             Role::Client
         };
         let mut config = quinn::ClientConfig::new(Arc::new(tls.quic(alpn, &self.env.clock)?));
-        config.transport_config(Arc::new(transport(role, Some(self.line()))));
+        config.transport_config(Arc::new(transport(
+            role,
+            self.congestion,
+            Some(self.line()),
+        )));
         let rng = self.env.rng.clone();
         config.initial_dst_cid_provider(Arc::new(move || ConnectionId::new(&rng.bytes16())));
         Ok(config)
@@ -297,7 +304,7 @@ impl Endpoint {
 impl Listener {
     fn new(env: &Env, parts: ServerParts, options: EndpointOptions) -> Result<Listener> {
         let mut config = quinn::ServerConfig::with_crypto(Arc::new(parts.tls.quic(&env.clock)?));
-        config.transport_config(Arc::new(transport(Role::Server, None)));
+        config.transport_config(Arc::new(transport(Role::Server, options.congestion, None)));
         config.max_incoming(INCOMING_MAX);
         let server = Server::new(env.clone(), parts.service, parts.admission, options);
         Ok(Listener {

@@ -2,9 +2,10 @@
 //! and the simulation lower them in order to reach them. The fixed parameters are in `settings`.
 
 use crate::settings::RATE_BYTES_MIN;
+use dfs_core::config::Congestion;
 use std::time::Duration;
 
-/// The limits of an endpoint. Only `stall_timeout` affects an endpoint that does not serve.
+/// The limits of an endpoint. Only `stall_timeout` and `congestion` affect one that does not serve.
 #[derive(Clone, Copy, Debug)]
 pub struct EndpointOptions {
     /// Connections of all users. An idle one costs a few tens of KiB. Default 10,000.
@@ -26,6 +27,8 @@ pub struct EndpointOptions {
     /// Time limit from the opening of a stream to its first bytes, and between bytes of a frame or
     /// body. A slower peer is either gone or trying to hold memory. Default 30 s.
     pub stall_timeout: Duration,
+    /// The congestion control of all connections.
+    pub congestion: Congestion,
 }
 
 impl EndpointOptions {
@@ -38,6 +41,7 @@ impl EndpointOptions {
             evict_idle_after: Duration::from_secs(2),
             frames_kib_max: 128 * 1_024,
             stall_timeout: Duration::from_secs(3),
+            congestion: Congestion::LossTolerant,
         }
     }
 
@@ -77,6 +81,7 @@ impl Default for EndpointOptions {
             evict_idle_after: Duration::from_secs(10),
             frames_kib_max: 512 * 1_024,
             stall_timeout: Duration::from_secs(30),
+            congestion: Congestion::LossTolerant,
         }
     }
 }

@@ -6,6 +6,7 @@
 
 use crate::congestion;
 use crate::line::{BACKLOG_BYTES_MAX, Line};
+use dfs_core::config::Congestion;
 use dfs_core::limits::MIB;
 use quinn::{IdleTimeout, MtuDiscoveryConfig, TransportConfig, VarInt};
 use std::sync::Arc;
@@ -107,7 +108,7 @@ impl Role {
 
 /// Returns the QUIC transport configuration for a role. Its connections add their progress to
 /// `line`.
-pub(crate) fn transport(role: Role, line: Option<Line>) -> TransportConfig {
+pub(crate) fn transport(role: Role, congestion: Congestion, line: Option<Line>) -> TransportConfig {
     let mut mtu = MtuDiscoveryConfig::default();
     mtu.upper_bound(DATAGRAM_BYTES_MAX);
     let (window, streams) = match role {
@@ -119,7 +120,7 @@ pub(crate) fn transport(role: Role, line: Option<Line>) -> TransportConfig {
     let mut config = TransportConfig::default();
     // Segmentation offload stays on, which is quinn's default.
     config
-        .congestion_controller_factory(Arc::new(congestion::Factory(line)))
+        .congestion_controller_factory(Arc::new(congestion::Factory { congestion, line }))
         .time_threshold(LOST_AFTER_ROUND_TRIPS)
         .packet_threshold(u32::MAX)
         .mtu_discovery_config(Some(mtu))

@@ -2,9 +2,10 @@
 //! client's tests use an in-memory cluster. No other part of the client depends on QUIC.
 
 use bytes::Bytes;
+use dfs_core::config::Congestion;
 use dfs_core::error::Result;
 use dfs_env::Env;
-use dfs_net::{ALPN_CLIENT, ClientTls, Connection, Endpoint, Stream};
+use dfs_net::{ALPN_CLIENT, ClientTls, Connection, Endpoint, EndpointOptions, Stream};
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use parking_lot::RwLock;
@@ -73,11 +74,15 @@ pub trait Bind: Send + Sync {
 }
 
 /// Sockets of the operating system.
-pub(crate) struct OsSockets;
+pub(crate) struct OsSockets(pub(crate) Congestion);
 
 impl Bind for OsSockets {
     fn bind<'a>(&'a self, env: &'a Env, listen: SocketAddr) -> BoxFuture<'a, Result<Endpoint>> {
-        Endpoint::bind(env, listen, None).boxed()
+        let options = EndpointOptions {
+            congestion: self.0,
+            ..EndpointOptions::default()
+        };
+        Endpoint::bind_with_options(env, listen, None, options).boxed()
     }
 }
 

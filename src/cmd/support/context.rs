@@ -181,6 +181,7 @@ impl Context {
         let tls = ClientTls::new(&identity.credentials)?;
         let mut options = ConnectOptions::new(endpoints, tls);
         options.timeout = self.timeout();
+        options.congestion = self.config.client.congestion.unwrap_or_default();
         options.state_dir = state_dir(&env_var);
         // Named nodes replace the cached ones too. Falling back to those would run the command on
         // the identity's cluster when the user has named another.

@@ -30,7 +30,9 @@ pub use gateway::{GatewayConfig, gateway_address};
 pub use log::{LogFormat, log_format};
 pub use memory::{Memory, memory};
 pub use settings::ServerSettings;
-pub use values::{address, addresses, advertise, capacity, failure_domain, listen, node_name};
+pub use values::{
+    Congestion, address, addresses, advertise, capacity, failure_domain, listen, node_name,
+};
 
 use crate::error::{Error, Result};
 use crate::limits as l;
@@ -69,6 +71,8 @@ pub struct ClientConfig {
     pub timeout: Option<Duration>,
     /// `window`: bytes in flight per transfer; `None` uses `limits::WINDOW_BYTES_DEFAULT`.
     pub window: Option<u64>,
+    /// `congestion`: the congestion control for what the client sends.
+    pub congestion: Option<Congestion>,
 }
 
 /// The `[server]` table. `None` means not set.
@@ -102,6 +106,8 @@ pub struct ServerConfig {
     pub offline_after: Option<Duration>,
     /// `lease_reads`: whether a leader with a valid lease serves reads without contacting a quorum.
     pub lease_reads: Option<bool>,
+    /// `congestion`: the congestion control for what the node sends.
+    pub congestion: Option<Congestion>,
     /// `lmdb_parser`: whether the node parses LMDB's pages to validate and to release them.
     pub lmdb_parser: Option<bool>,
     /// `max_failures`: the most node failures that the cluster is to tolerate.
@@ -135,7 +141,8 @@ type Key = (
     fn(&mut Config, &str) -> Result<()>,
 );
 
-/// All settings. Names are unique across both tables, so environment variables need no table name.
+/// All settings. An environment variable has no table name, and sets its key in every table that
+/// has it.
 const KEYS: &[Key] = &[
     ("client", "cluster", |c, text| {
         c.client.cluster = addresses(text)?;
@@ -230,6 +237,12 @@ const KEYS: &[Key] = &[
     }),
     ("server", "lease_reads", |c, text| {
         set(&mut c.server.lease_reads, yes_or_no(text))
+    }),
+    ("server", "congestion", |c, text| {
+        set(&mut c.server.congestion, values::congestion(text))
+    }),
+    ("client", "congestion", |c, text| {
+        set(&mut c.client.congestion, values::congestion(text))
     }),
     ("server", "lmdb_parser", |c, text| {
         set(&mut c.server.lmdb_parser, yes_or_no(text))
@@ -400,6 +413,7 @@ impl ServerConfig {
             flush_after: self.flush_after.unwrap_or(l::FLUSH_AFTER),
             offline_after: self.offline_after.unwrap_or(l::OFFLINE_AFTER),
             lease_reads: self.lease_reads.unwrap_or(true),
+            congestion: self.congestion.unwrap_or_default(),
             lmdb_parser: self.lmdb_parser.unwrap_or(true),
             max_failures: self.max_failures.unwrap_or(l::FAILURES_MAX),
             split_entries: self

@@ -1,6 +1,7 @@
 //! The settings of a node after defaults are applied. Built by `ServerConfig::settings`.
 
 use crate::config::memory::Memory;
+use crate::config::values::Congestion;
 use crate::types::Policy;
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -46,6 +47,8 @@ pub struct ServerSettings {
     /// Whether the node parses LMDB's pages, to validate them after a memory fault and to return
     /// free ones to the file system.
     pub lmdb_parser: bool,
+    /// The congestion control for what the node sends.
+    pub congestion: Congestion,
     /// The most node failures that the cluster is to tolerate, 1 or 2. The highest value of all
     /// nodes applies.
     pub max_failures: u32,

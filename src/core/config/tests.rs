@@ -205,11 +205,11 @@ fn malformed_addresses_are_rejected() {
 }
 
 #[test]
-fn key_names_are_unique_so_the_environment_needs_no_table() {
+fn key_names_are_unique_unless_one_variable_is_to_set_both_tables() {
     let mut names: Vec<_> = KEYS.iter().map(|(_, name, _)| *name).collect();
     names.sort_unstable();
     names.dedup();
-    assert_eq!(names.len(), KEYS.len());
+    assert_eq!(names.len() + 1, KEYS.len(), "only `congestion` is in both");
 }
 
 #[test]

@@ -187,6 +187,26 @@ pub fn millis(duration: Duration) -> u64 {
     u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }
 
+/// The congestion control of a sender. The two ends of a connection need not agree.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Congestion {
+    /// Cubic that ignores random loss, starts with a larger window and limits its queue.
+    #[default]
+    LossTolerant,
+    /// Plain Cubic (RFC 8312).
+    Cubic,
+}
+
+/// Parses the name of a [`Congestion`] control.
+pub fn congestion(text: &str) -> Result<Congestion> {
+    match text {
+        "loss-tolerant" => Ok(Congestion::LossTolerant),
+        "cubic" => Ok(Congestion::Cubic),
+        _ => Err(Error::usage(format!("unknown congestion control `{text}`"))
+            .hint("use loss-tolerant or cubic")),
+    }
+}
+
 /// Parses `yes` or `no`.
 pub fn yes_or_no(text: &str) -> Result<bool> {
     match text {

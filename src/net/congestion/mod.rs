@@ -7,11 +7,14 @@
 //! trip shows no queue. A bottleneck with a very short queue never shows one, so like BBRv2 it also
 //! limits the share of packets that may be lost. quinn's own BBR is experimental, and draws random
 //! numbers that a simulation cannot control.
+//!
+//! With [`Congestion::Cubic`] the controller only records progress, and quinn's Cubic decides alone.
 
 mod queue_limit;
 
 use crate::congestion::queue_limit::{Ack, QueueLimit};
 use crate::line::Line;
+use dfs_core::config::Congestion;
 use quinn::congestion::{Controller, ControllerFactory, ControllerMetrics, CubicConfig};
 use quinn_proto::RttEstimator;
 use std::any::Any;
@@ -65,15 +68,23 @@ pub(crate) fn round_trip(connection: &quinn::Connection) -> Duration {
         .map_or(smoothed, |it| it.signals.without_pauses(smoothed))
 }
 
-/// Builds the controllers. They add their progress to the line, if there is one.
-pub(crate) struct Factory(pub(crate) Option<Line>);
+/// Builds the controllers.
+pub(crate) struct Factory {
+    pub(crate) congestion: Congestion,
+    /// Receives the progress of the controllers.
+    pub(crate) line: Option<Line>,
+}
 
 impl ControllerFactory for Factory {
     fn build(self: Arc<Self>, now: Instant, mtu: u16) -> Box<dyn Controller> {
         let mut cubic = CubicConfig::default();
-        cubic.initial_window(INITIAL_WINDOW_BYTES);
+        let is_plain = self.congestion == Congestion::Cubic;
+        if !is_plain {
+            cubic.initial_window(INITIAL_WINDOW_BYTES);
+        }
         Box::new(LossTolerantCubic {
             cubic: Arc::new(cubic).build(now, mtu),
+            is_plain,
             signals: Signals::new(),
             limit: QueueLimit::new(now),
             mtu,
@@ -81,7 +92,7 @@ impl ControllerFactory for Factory {
             ack_bytes: 0,
             delivered: Progress::default(),
             unmetered_bytes: 0,
-            line: self.0.clone(),
+            line: self.line.clone(),
         })
     }
 }
@@ -141,6 +152,8 @@ impl Signals {
 
 struct LossTolerantCubic {
     cubic: Box<dyn Controller>,
+    /// Every loss counts as congestion, and `limit` gets no samples and so stays unlimited.
+    is_plain: bool,
     signals: Signals,
     limit: QueueLimit,
     mtu: u16,
@@ -189,7 +202,9 @@ impl Controller for LossTolerantCubic {
                 smoothed: self.signals.smoothed,
                 is_app_limited: app_limited,
             };
-            self.limit.record_ack(now, &ack);
+            if !self.is_plain {
+                self.limit.record_ack(now, &ack);
+            }
         }
         let bytes = std::mem::take(&mut self.unmetered_bytes);
         if bytes > 0 {
@@ -208,7 +223,7 @@ impl Controller for LossTolerantCubic {
     fn on_congestion_event(&mut self, now: Instant, sent: Instant, persistent: bool, lost: u64) {
         let is_congested = self.signals.record_loss(lost.div_ceil(self.mtu.into()));
         // Without lost bytes, a router has signalled congestion explicitly (ECN).
-        if is_congested || persistent || lost == 0 {
+        if self.is_plain || is_congested || persistent || lost == 0 {
             self.cubic.on_congestion_event(now, sent, persistent, lost);
         }
     }
@@ -268,6 +283,20 @@ mod tests {
         assert!(!sees_congestion(&mut signals, 260, 50), "jitter");
         assert!(sees_congestion(&mut signals, 320, 1_000), "a queue");
         assert!(sees_congestion(&mut signals, 200, 12), "a short queue");
+    }
+
+    #[test]
+    fn only_plain_cubic_shrinks_its_window_after_one_loss() {
+        for congestion in [Congestion::LossTolerant, Congestion::Cubic] {
+            let now = tokio::time::Instant::now().into_std();
+            let line = None;
+            let mut controller = Arc::new(Factory { congestion, line }).build(now, 1_200);
+            let before = controller.window();
+            let later = now + Duration::from_secs(1);
+            controller.on_congestion_event(later, later, false, 1_200);
+            let has_shrunk = controller.window() < before;
+            assert_eq!(has_shrunk, congestion == Congestion::Cubic);
+        }
     }
 
     #[test]

@@ -233,6 +233,7 @@ async fn start(
 
 fn limits(settings: &ServerSettings) -> dfs_net::EndpointOptions {
     dfs_net::EndpointOptions {
+        congestion: settings.congestion,
         frames_kib_max: usize::try_from(settings.memory.frame_bytes() >> 10).unwrap_or(usize::MAX),
         ..Default::default()
     }
