@@ -1,9 +1,8 @@
 //! Large chunks, stored one per file: opening with a verified outboard, verified range reads,
 //! installing a finished temporary file, and removal. Used by `ChunkStore` and `ChunkWriter`.
 //!
-//! `outboard` verifies parts of a chunk against its hash, and `dirsync` batches directory syncs.
+//! `outboard` verifies parts of a chunk against its hash.
 
-mod dirsync;
 pub(super) mod outboard;
 
 use crate::chunks::corruption::{Corruption, ReadFailure, open_error};
@@ -19,7 +18,6 @@ use dfs_core::error::{Error, Result};
 use dfs_core::limits::GROUP_BYTES;
 use dfs_core::types::ChunkHash;
 use dfs_env::{DiskFile, Env, OpenMode};
-use dirsync::DirSync;
 use outboard::{Outboard, OutboardBuilder, VALUE_BYTES, value_count};
 use parking_lot::Mutex;
 use std::collections::{HashMap, VecDeque};
@@ -57,7 +55,6 @@ pub(super) struct LargeFiles {
     slice_bytes: u64,
     open_max: usize,
     open: Mutex<OpenFileCache>,
-    dirs: DirSync,
     /// One lock per prefix directory, held while a file is added to it or removed. The flag is true
     /// once the directory is known to exist.
     prefixes: Vec<tokio::sync::Mutex<bool>>,
@@ -79,7 +76,6 @@ impl LargeFiles {
             slice_bytes: options.slice_bytes,
             open_max: options.open_chunks_max,
             open: Mutex::new(OpenFileCache::default()),
-            dirs: DirSync::new(env.disk.clone()),
             prefixes: (0..256).map(|_| tokio::sync::Mutex::new(false)).collect(),
             next_temporary: AtomicU64::new(0),
             writers: Arc::new(Semaphore::new(options.large_writers_max)),
@@ -386,7 +382,7 @@ impl LargeFiles {
             return Err(self.guard.failed_write("rename chunk", &path, &e));
         }
         self.evict(hash);
-        self.sync_dir(dir).await?;
+        self.sync_dir(&dir).await?;
         index.apply(Update {
             chunks: vec![(hash, before, Some(Location::File { len }))],
             packs: Vec::new(),
@@ -424,7 +420,7 @@ impl LargeFiles {
             _ => {}
         }
         self.evict(hash);
-        self.sync_dir(self.prefix_dir(hash.0[0])).await?;
+        self.sync_dir(&self.prefix_dir(hash.0[0])).await?;
         if before.is_some() {
             index.apply(Update {
                 chunks: vec![(hash, before, None)],
@@ -438,9 +434,10 @@ impl LargeFiles {
         Ok(())
     }
 
-    async fn sync_dir(&self, dir: PathBuf) -> Result<()> {
-        let synced = self.dirs.sync(dir.clone()).await;
-        synced.map_err(|e| self.guard.failed_write("sync directory", &dir, &e))
+    /// Makes the entries of a directory durable.
+    pub async fn sync_dir(&self, dir: &Path) -> Result<()> {
+        let synced = self.env.disk.sync_dir(dir).await;
+        synced.map_err(|e| self.guard.failed_write("sync directory", dir, &e))
     }
 }
 

@@ -27,7 +27,7 @@ pub(super) async fn prepare(core: &Core) -> Result<()> {
     }
     // An earlier process may have created entries without syncing them.
     for dir in [large, packs] {
-        sync_dir(core, dir).await?;
+        core.large.sync_dir(dir).await?;
     }
     for name in names(core, &temporary).await? {
         let path = temporary.join(&name);
@@ -73,7 +73,7 @@ pub(super) async fn reconcile_files(core: &Core, out: &mut Recovered) -> Result<
         }
         if !unknown.is_empty() {
             // Make the entries durable before the chunks are reported as present.
-            sync_dir(core, &dir).await?;
+            core.large.sync_dir(&dir).await?;
         }
         for hash in unknown {
             index_file(core, hash, out).await?;
@@ -90,11 +90,6 @@ pub(super) async fn reconcile_files(core: &Core, out: &mut Recovered) -> Result<
         flush_index_if_needed(core).await?;
     }
     Ok(())
-}
-
-async fn sync_dir(core: &Core, dir: &Path) -> Result<()> {
-    let synced = core.env.disk.sync_dir(dir).await;
-    synced.map_err(|e| core.guard.failed_write("sync directory", dir, &e))
 }
 
 /// Returns the file names in a directory; none if it does not exist.
