@@ -237,8 +237,8 @@ async fn exercise_chunk_store(env: Env, handles: &SimHandles) {
                 "the bytes do not match the chunk's hash"
             );
         }
+        let _ = store.verify(hash).await;
     }
-    let _ = store.check_from(ChunkHash([0; 32]), u64::MAX).await;
     let more = Bytes::from_static(b"one more");
     let mut writer = store
         .begin(ChunkHash::of(&more), 8)

@@ -1,30 +1,11 @@
-//! Verifies stored chunks, one at a time (scrub) or in bulk (`fsck`). Called by `ChunkStore`; never
-//! modifies a chunk.
+//! Checks the stored copy of one chunk, in full or quickly. Never modifies a chunk.
 
 use crate::chunks::core::{ChunkHandle, Core};
-use crate::chunks::corruption::{Corruption, PROBLEMS_MAX};
-use crate::chunks::hash::next_hash;
+use crate::chunks::corruption::{Corruption, ReadFailure};
 use crate::chunks::index::rows::Location;
 use dfs_core::error::{Code, Result};
 use dfs_core::types::ChunkHash;
 use std::sync::Arc;
-
-/// Chunks listed per index page.
-const PAGE: usize = 1_024;
-
-/// The result of verifying a range of chunks.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct ChunkCheckReport {
-    /// Chunks checked.
-    pub chunks: u64,
-    /// Total size of the checked chunks.
-    pub bytes: u64,
-    /// Corrupt or missing copies, each with file and offset. At most 10,000, followed by one line
-    /// that counts the rest.
-    pub problems: Vec<String>,
-    /// The first chunk that was not checked; `None` if the check reached the end.
-    pub next: Option<ChunkHash>,
-}
 
 /// Verifies the data and outboard of one chunk as they are on disk now. Returns its length.
 pub(super) async fn verify(core: &Arc<Core>, hash: ChunkHash) -> Result<u64> {
@@ -34,11 +15,8 @@ pub(super) async fn verify(core: &Arc<Core>, hash: ChunkHash) -> Result<u64> {
         if let Ok(chunk) = core.large.open_uncached(hash, len).await
             && chunk.outboard_corrupt
         {
-            let corruption = Corruption {
-                path: chunk.path,
-                offset: len,
-                reason: "its outboard is corrupt, but its data is intact".to_string(),
-            };
+            let reason = "its outboard is corrupt, but its data is intact";
+            let corruption = Corruption::new(&chunk.path, len, reason);
             return Err(core.report_corruption(hash, corruption));
         }
     }
@@ -73,72 +51,24 @@ pub(super) async fn confirm(
     {
         return Ok(Some(location.len()));
     }
-    let intact = match location {
-        Location::Pack { .. } => match core.open_chunk(hash).await {
-            Ok(_) => true,
-            Err(error) if matches!(error.code, Code::Corrupt | Code::NotFound) => false,
-            Err(error) => return Err(error),
-        },
-        Location::File { len } => match core.large.check_footer(hash, len).await? {
-            Some(true) => true,
-            Some(false) => {
-                if core.index.get(hash).await? == Some(location) {
-                    let reason = "the file was truncated or overwritten".to_owned();
-                    core.report_corruption(
-                        hash,
-                        Corruption {
-                            reason,
-                            ..core.missing_file(hash, location)
-                        },
-                    );
-                }
-                false
-            }
-            None => {
-                core.large.wait_for_directory(hash).await;
-                if core.index.get(hash).await? == Some(location) {
-                    core.report_corruption(hash, core.missing_file(hash, location));
-                }
-                false
-            }
-        },
+    let Location::File { len } = location else {
+        return match core.open_chunk(hash).await {
+            Err(error) if matches!(error.code, Code::Corrupt | Code::NotFound) => Ok(None),
+            opened => opened.map(|_| Some(location.len())),
+        };
     };
-    Ok(intact.then_some(location.len()))
-}
-
-/// Verifies chunks in hash order, starting at `from`, until `bytes_max` bytes have been read.
-pub(super) async fn verify_from(
-    core: &Arc<Core>,
-    from: ChunkHash,
-    bytes_max: u64,
-) -> Result<ChunkCheckReport> {
-    let mut report = ChunkCheckReport::default();
-    let mut omitted = 0u64;
-    let mut from = Some(from);
-    'pages: while let Some(start) = from {
-        let page = core.index.list(start, None, PAGE).await?;
-        let last = page.last().filter(|_| page.len() >= PAGE);
-        from = last.and_then(|(hash, _)| next_hash(*hash));
-        for (hash, location) in page {
-            if report.bytes >= bytes_max {
-                report.next = Some(hash);
-                break 'pages;
-            }
-            match verify(core, hash).await {
-                // Removed since it was listed.
-                Err(error) if error.code == Code::NotFound => continue,
-                Err(error) if report.problems.len() < PROBLEMS_MAX => {
-                    report.problems.push(error.to_string());
-                }
-                Err(_) => omitted += 1,
-                Ok(_) => {}
-            }
-            report.chunks += 1;
-            report.bytes = report.bytes.saturating_add(location.len());
+    let corruption = match core.large.check_footer(hash, len).await {
+        Ok(()) => return Ok(Some(len)),
+        Err(ReadFailure::Other(error)) => return Err(error),
+        Err(ReadFailure::Corrupt(corruption)) => corruption,
+        Err(ReadFailure::Missing) => {
+            core.large.wait_for_directory(hash).await;
+            core.missing_file(hash, location)
         }
+    };
+    // The chunk may have been removed since the lookup.
+    if core.index.get(hash).await? == Some(location) {
+        core.report_corruption(hash, corruption);
     }
-    if omitted > 0 {
-        report.problems.push(format!("and {omitted} more"));
-    }
-    Ok(report)
+    Ok(None)
 }

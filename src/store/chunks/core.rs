@@ -9,16 +9,18 @@ use crate::chunks::index::rows::{Location, RecordAddress};
 use crate::chunks::large::LargeFiles;
 use crate::chunks::layout;
 use crate::chunks::options::ChunkOptions;
-use crate::chunks::pack::files::Packs;
+use crate::chunks::pack::files::{ActivePack, Packs};
+use crate::chunks::pack::ops::{Op, Put};
 use crate::chunks::quarantine::Quarantine;
 use bytes::Bytes;
 use dfs_core::error::{Error, Result};
 use dfs_core::types::ChunkHash;
 use dfs_env::Env;
+use parking_lot::Mutex;
+use std::collections::HashMap;
 use std::ops::Range;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
-use tokio::sync::{Notify, Semaphore};
+use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 
 /// Maximum number of times that a read follows a record which compaction moves concurrently.
 const MOVES_FOLLOWED_MAX: usize = 8;
@@ -33,8 +35,15 @@ pub(super) struct Core {
     pub quarantine: Quarantine,
     /// Notified when a pack may have become eligible for compaction.
     pub compaction: Notify,
-    /// Number of the pack that receives appends; 0 if there is none.
-    pub active_pack: AtomicU64,
+    /// The pack that receives appends. After recovery it changes only under `appending`.
+    pub active_pack: Mutex<Option<ActivePack>>,
+    /// The queue of the appender.
+    pub ops: mpsc::Sender<Op>,
+    /// Held during each write to a pack, until the index shows it.
+    pub appending: tokio::sync::Mutex<()>,
+    /// Held during a compaction. The packs that could not be emptied, with their number of dead records
+    /// at the time; a pack is retried only after more of its records die.
+    pub stuck_packs: tokio::sync::Mutex<HashMap<u64, u32>>,
     /// Memory budget for small chunks, one permit per byte.
     pub queued_bytes: Arc<Semaphore>,
 }
@@ -55,13 +64,41 @@ impl ChunkHandle {
 }
 
 impl Core {
+    /// Queues a put for the appender, or with `None` a removal. Returns the channel of its reply.
+    pub async fn enqueue(
+        &self,
+        hash: ChunkHash,
+        put: Option<Put>,
+    ) -> oneshot::Receiver<Result<bool>> {
+        let (reply, response) = oneshot::channel();
+        // If the appender has stopped, the reply channel closes.
+        let _ = self.ops.send(Op { hash, put, reply }).await;
+        response
+    }
+
+    /// Like [`Core::enqueue`], but waits for the reply: whether anything had to be written.
+    pub async fn submit(&self, hash: ChunkHash, put: Option<Put>) -> Result<bool> {
+        let response = self.enqueue(hash, put).await;
+        response.await.map_err(|_| stopped())?
+    }
+
+    pub fn is_active(&self, pack: u64) -> bool {
+        matches!(&*self.active_pack.lock(), Some(active) if active.pack == pack)
+    }
+
+    /// Ends the appends to the active pack, so that it can be compacted. The caller holds `appending`.
+    pub fn close_active_pack(&self) {
+        *self.active_pack.lock() = None;
+        self.compaction.notify_one();
+    }
+
     /// Returns true if at least half of the pack is dead and it is not the active pack.
     pub fn is_compactable(&self, pack: u64) -> bool {
         let Some(row) = self.index.row(pack) else {
             return false;
         };
         let used = row.end.saturating_sub(layout::data_start(row.slots));
-        pack != self.active_pack.load(Ordering::Acquire)
+        !self.is_active(pack)
             && row.records > 0
             && (row.dead_bytes.saturating_mul(2) >= used || row.dead_records >= row.records)
     }
@@ -124,6 +161,8 @@ impl Core {
         handle: &ChunkHandle,
         range: Range<u64>,
     ) -> Result<Bytes> {
+        // Invariant 2: the hash does not cover what follows the data in its file.
+        assert!(range.end <= handle.len());
         match handle {
             ChunkHandle::Small(bytes) => Ok(bytes.slice(range.start as usize..range.end as usize)),
             ChunkHandle::Large(_) if range.is_empty() => Ok(Bytes::new()),
@@ -141,12 +180,7 @@ impl Core {
             Location::Pack { address, .. } => (self.packs.path(address.pack), address.offset),
             Location::File { .. } => (self.large.path(hash), 0),
         };
-        let reason = "the file is missing".to_string();
-        Corruption {
-            path,
-            offset,
-            reason,
-        }
+        Corruption::new(&path, offset, "the file is missing")
     }
 
     /// Reads and verifies one record of a pack.
@@ -157,14 +191,11 @@ impl Core {
         hash: ChunkHash,
     ) -> Result<Bytes, ReadFailure> {
         let bytes = self.packs.read_raw(address, len, hash).await?;
-        if hash_of(&self.env, vec![bytes.clone()]).await == hash {
+        if hash_of(&self.env, bytes.clone()).await == hash {
             return Ok(bytes);
         }
-        Err(ReadFailure::Corrupt(Corruption {
-            path: self.packs.path(address.pack),
-            offset: address.offset,
-            reason: "the data does not match its hash".to_string(),
-        }))
+        let path = self.packs.path(address.pack);
+        Err(Corruption::new(&path, address.offset, "the data does not match its hash").into())
     }
 
     /// Quarantines the copy, logs the corruption once and returns the error for it.
@@ -177,4 +208,14 @@ impl Core {
         }
         error
     }
+}
+
+/// Waits for permits of one of the store's budgets.
+pub(super) async fn acquire(budget: &Arc<Semaphore>, permits: u32) -> OwnedSemaphorePermit {
+    let permit = budget.clone().acquire_many_owned(permits).await;
+    permit.expect("the semaphores of a chunk store are never closed")
+}
+
+pub(crate) fn stopped() -> Error {
+    Error::unavailable("the chunk store has stopped").hint("restart the node")
 }

@@ -5,10 +5,6 @@ use dfs_core::error::{Code, Error};
 use dfs_core::types::ChunkHash;
 use std::path::{Path, PathBuf};
 
-/// Maximum number of problems kept for the operator. A disk with more needs replacing, not a longer
-/// list.
-pub(super) const PROBLEMS_MAX: usize = 10_000;
-
 /// A position on disk that does not hold the expected bytes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Corruption {
@@ -34,19 +30,15 @@ pub(super) fn open_error(verb: &'static str, path: &Path, e: &std::io::Error) ->
     .hint(hint)
 }
 
-impl std::fmt::Display for Corruption {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(
-            f,
-            "{} at byte {}: {}",
-            self.path.display(),
-            self.offset,
-            self.reason
-        )
-    }
-}
-
 impl Corruption {
+    pub fn new(path: &Path, offset: u64, reason: impl Into<String>) -> Corruption {
+        Corruption {
+            path: path.to_owned(),
+            offset,
+            reason: reason.into(),
+        }
+    }
+
     pub fn into_error(self, hash: ChunkHash) -> Error {
         Error::corrupt(format!(
             "chunk {hash} is corrupt at byte {} ({})",
@@ -63,4 +55,10 @@ pub(super) enum ReadFailure {
     Missing,
     Corrupt(Corruption),
     Other(Error),
+}
+
+impl From<Corruption> for ReadFailure {
+    fn from(corruption: Corruption) -> ReadFailure {
+        ReadFailure::Corrupt(corruption)
+    }
 }

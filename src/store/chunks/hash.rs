@@ -4,6 +4,16 @@ use bytes::Bytes;
 use dfs_core::types::ChunkHash;
 use dfs_env::Env;
 
+/// The smallest hash, at which a listing of all chunks starts.
+pub(super) const FIRST_HASH: ChunkHash = ChunkHash([0; 32]);
+
+/// Returns where the page after this one starts, or `None` if it has fewer than `limit` chunks and so
+/// is the last.
+pub(super) fn next_page<T>(page: &[(ChunkHash, T)], limit: usize) -> Option<ChunkHash> {
+    let (last, _) = page.last().filter(|_| page.len() >= limit)?;
+    next_hash(*last)
+}
+
 /// Returns the next hash in order, or `None` after the largest.
 pub fn next_hash(hash: ChunkHash) -> Option<ChunkHash> {
     let mut next = hash.0;
@@ -19,21 +29,22 @@ pub fn next_hash(hash: ChunkHash) -> Option<ChunkHash> {
 
 /// Inputs of this size or more are hashed on the blocking pool. Smaller ones take at most 100 µs,
 /// and a round trip to the pool costs tens of µs.
-pub(super) const HASH_INLINE_BYTES_MAX: usize = 256 << 10;
+const HASH_INLINE_BYTES_MAX: usize = 256 << 10;
 
-/// Computes the BLAKE3 hash of all parts, on the blocking pool if they are large.
-pub(super) async fn hash_of(env: &Env, parts: Vec<Bytes>) -> ChunkHash {
-    let bytes: usize = parts.iter().map(Bytes::len).sum();
-    let work = move || {
-        let mut hasher = blake3::Hasher::new();
-        for part in &parts {
-            hasher.update(part);
-        }
-        ChunkHash(*hasher.finalize().as_bytes())
-    };
+/// Runs `work`, which hashes `bytes` bytes, on the blocking pool if they are many.
+pub(super) async fn run_hashing<T: Send + 'static>(
+    env: &Env,
+    bytes: usize,
+    work: impl FnOnce() -> T + Send + 'static,
+) -> T {
     if bytes < HASH_INLINE_BYTES_MAX {
         work()
     } else {
         env.run_blocking(work).await
     }
+}
+
+/// Computes the hash of a chunk.
+pub(super) async fn hash_of(env: &Env, data: Bytes) -> ChunkHash {
+    run_hashing(env, data.len(), move || ChunkHash::of(&data)).await
 }

@@ -108,13 +108,12 @@ mod store;
 mod tests;
 mod writer;
 
-pub use check::ChunkCheckReport;
 #[cfg(any(test, feature = "testing"))]
 pub use disks::SimDisks;
 pub use disks::reserved_bytes;
 pub use disks::{
-    ChunkDisks, DISK_OPERATIONS_MAX, DiskAccess, DiskLock, DiskMonitor, DiskOwner, DiskPlan,
-    DiskReport, DiskWriter, MonitoredDisk, Stall,
+    ChunkCheckReport, ChunkDisks, DISK_OPERATIONS_MAX, DiskAccess, DiskLock, DiskMonitor,
+    DiskOwner, DiskPlan, DiskReport, DiskWriter, MonitoredDisk, Stall,
 };
 pub use hash::next_hash;
 pub use options::ChunkOptions;

@@ -1,9 +1,8 @@
 //! Chunk store options. `node` uses the defaults; tests use small values.
 
 use crate::OnFatal;
-use dfs_core::error::{Error, Result};
 use dfs_core::limits::{
-    CHUNK_BYTES_MAX, CHUNK_WRITERS_MAX, CHUNKS_QUEUED_BYTES_MAX, GROUP_BYTES, KIB, MIB,
+    CHUNK_BYTES_MAX, CHUNK_WRITERS_MAX, CHUNKS_QUEUED_BYTES_MAX, GROUP_BYTES, MIB,
     PACK_CHUNK_BYTES_MAX,
 };
 use std::sync::Arc;
@@ -37,8 +36,6 @@ pub struct ChunkOptions {
     pub open_chunks_max: usize,
     /// Maximum number of packs kept open.
     pub open_packs_max: usize,
-    /// Maximum number of records in one group commit.
-    pub batch_records_max: usize,
     /// Number of unflushed index changes (about 100 bytes each) that forces a flush.
     pub index_changes_max: usize,
     /// Maximum time before index changes are flushed.
@@ -63,7 +60,6 @@ impl Default for ChunkOptions {
             large_writers_max: CHUNK_WRITERS_MAX,
             open_chunks_max: 256,
             open_packs_max: 256,
-            batch_records_max: 1_024,
             index_changes_max: 16_384,
             index_flush_after: Duration::from_secs(1),
             compact_in_background: true,
@@ -73,31 +69,11 @@ impl Default for ChunkOptions {
 }
 
 impl ChunkOptions {
-    /// Validates the options.
-    ///
-    /// # Errors
-    /// `usage` if they are inconsistent.
-    pub(super) fn check(&self) -> Result<()> {
-        let group = u64::from(self.group_bytes);
-        let valid = self.group_bytes.is_power_of_two()
-            && (KIB..=GROUP_BYTES).contains(&group)
-            && self.slice_bytes >= group
-            && self.slice_bytes.is_multiple_of(group)
-            && self.pack_chunk_bytes_max <= self.chunk_bytes_max
-            && self.pack_chunk_bytes_max <= self.queued_bytes_max
-            && self.queued_bytes_max <= u64::from(u32::MAX)
-            && self.chunk_bytes_max <= u64::from(u32::MAX)
-            && self.pack_bytes_max <= 1 << 36
-            && (1..=1 << 20).contains(&self.pack_records_max)
-            && self.large_writers_max > 0
-            && self.open_chunks_max > 0
-            && self.open_packs_max > 0
-            && self.batch_records_max > 0
-            && self.index_changes_max > 0;
-        if valid {
-            Ok(())
-        } else {
-            Err(Error::usage("the chunk store's options are inconsistent"))
-        }
+    /// Checks what the formats and the memory budget rely on. No setting changes these options.
+    pub(super) fn assert_consistent(&self) {
+        assert!(u64::from(self.group_bytes) <= GROUP_BYTES);
+        assert!(self.slice_bytes.is_multiple_of(self.group_bytes.into()));
+        assert!(self.pack_chunk_bytes_max <= self.queued_bytes_max);
+        assert!(self.chunk_bytes_max <= u64::from(u32::MAX));
     }
 }

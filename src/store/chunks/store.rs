@@ -1,22 +1,20 @@
 //! `ChunkStore`: opens the store, starts its background tasks, and provides its public API.
 
 use crate::chunks::background::appender::Appender;
-use crate::chunks::background::compaction::{Compactor, StuckPacks, compact_packs, stopped};
-use crate::chunks::background::index_flush::flush_index;
-use crate::chunks::background::ops::{Op, QUEUE_MAX};
-use crate::chunks::background::quarantine_file;
-use crate::chunks::check::{self, ChunkCheckReport};
-use crate::chunks::core::{ChunkHandle, Core};
+use crate::chunks::background::{compaction, save};
+use crate::chunks::check;
+use crate::chunks::core::{ChunkHandle, Core, stopped};
 use crate::chunks::fail_stop::FailStop;
 use crate::chunks::index::Index;
 use crate::chunks::index::rows::Location;
 use crate::chunks::large::LargeFiles;
 use crate::chunks::options::ChunkOptions;
 use crate::chunks::pack::files::Packs;
+use crate::chunks::pack::ops::QUEUE_MAX;
 use crate::chunks::quarantine::Quarantine;
 use crate::chunks::reader::ChunkReader;
 use crate::chunks::recovery;
-use crate::chunks::recovery::findings::{Findings, Recovered};
+use crate::chunks::recovery::findings::Recovered;
 use bytes::Bytes;
 use dfs_core::error::{Error, Invalid, Reason, Result};
 use dfs_core::outboard;
@@ -25,39 +23,36 @@ use dfs_env::{Env, KvEngine};
 use std::collections::BTreeSet;
 use std::path::Path;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 use tokio::sync::{Notify, Semaphore, mpsc, oneshot, watch};
 
 /// All chunks of one disk. See the module documentation for the invariants.
 pub struct ChunkStore {
     pub(super) core: Arc<Core>,
-    ops: mpsc::Sender<Op>,
-    /// Serializes compactions, and holds the packs that could not be emptied.
-    compacting: Arc<tokio::sync::Mutex<StuckPacks>>,
-    findings: Findings,
+    pub(super) recovered: Recovered,
     /// Stops the background tasks when the store is dropped.
     _stop: watch::Sender<()>,
 }
 
 impl ChunkStore {
-    /// Opens the store in `dir` (`dir/chunks`, `dir/packs`) with the default options, creating it
-    /// if needed. `index` is a KV engine that only the pack index writes to. It may be empty or
-    /// stale, and is rebuilt if it is corrupt.
-    ///
-    /// # Errors
-    /// I/O errors, with the path; `corrupt` if the index engine cannot even be emptied.
+    /// Like [`ChunkStore::open_with`], with the default options.
+    #[cfg(any(test, feature = "testing"))]
     pub async fn open(env: Env, dir: &Path, index: Arc<dyn KvEngine>) -> Result<Arc<ChunkStore>> {
         Self::open_with(env, dir, index, ChunkOptions::default()).await
     }
 
-    /// Like [`ChunkStore::open`], with the given options.
+    /// Opens the store in `dir` (`dir/chunks`, `dir/packs`), creating it if needed. `index` is a KV
+    /// engine that only the pack index writes to. It may be empty or stale, and is rebuilt if it is
+    /// corrupt.
+    ///
+    /// # Errors
+    /// I/O errors, with the path; `corrupt` if the index engine cannot even be emptied.
     pub async fn open_with(
         env: Env,
         dir: &Path,
         index: Arc<dyn KvEngine>,
         options: ChunkOptions,
     ) -> Result<Arc<ChunkStore>> {
-        options.check()?;
+        options.assert_consistent();
         let guard = Arc::new(FailStop::new(options.on_fatal.clone()));
         let index = Index::open(env.clone(), index, guard.clone()).await?;
         let disk = env.disk.clone();
@@ -68,6 +63,7 @@ impl ChunkStore {
             options.open_packs_max,
         );
         let large = LargeFiles::new(env.clone(), guard.clone(), dir.join("chunks"), &options);
+        let (ops, queue) = mpsc::channel(QUEUE_MAX);
         let core = Arc::new(Core {
             queued_bytes: Arc::new(Semaphore::new(options.queued_bytes_max as usize)),
             env,
@@ -78,39 +74,35 @@ impl ChunkStore {
             large,
             quarantine: Quarantine::default(),
             compaction: Notify::new(),
-            active_pack: AtomicU64::new(0),
+            active_pack: Default::default(),
+            ops,
+            appending: Default::default(),
+            stuck_packs: Default::default(),
         });
         let recovered = recovery::recover(&core).await?;
-        quarantine_file::restore(&core, dir).await;
-        Ok(Self::start(core, recovered, dir))
-    }
-
-    fn start(core: Arc<Core>, recovered: Recovered, dir: &Path) -> Arc<ChunkStore> {
-        let (ops, queue) = mpsc::channel(QUEUE_MAX);
+        save::restore_quarantine(&core, dir).await;
         let (stop, stopped) = watch::channel(());
-        let active_pack = recovered.active.as_ref().map_or(0, |active| active.pack);
-        core.active_pack.store(active_pack, Ordering::Release);
-        let appender = Appender::new(core.clone(), queue, recovered.active, recovered.next_pack);
-        let spawn = core.env.spawn.clone();
-        spawn.spawn("chunk-appender", Box::pin(appender.run()));
-        let flusher = flush_index(core.clone(), stopped.clone());
+        let spawn = &core.env.spawn;
+        let appender = Appender {
+            core: core.clone(),
+            next_pack: recovered.next_pack,
+        };
+        let appender = appender.run(queue, stopped.clone());
+        spawn.spawn("chunk-appender", Box::pin(appender));
+        let flusher = save::flush_index(core.clone(), stopped.clone());
         spawn.spawn("chunk-index", Box::pin(flusher));
-        let saver = quarantine_file::run_saver(core.clone(), dir.to_owned(), stopped.clone());
+        let saver = save::save_quarantine(core.clone(), dir.to_owned(), stopped.clone());
         spawn.spawn("chunk-quarantine", Box::pin(saver));
-        let compacting = Arc::new(tokio::sync::Mutex::new(StuckPacks::new()));
         if core.options.compact_in_background {
-            let ops = ops.downgrade();
-            let task = compact_packs(core.clone(), ops, compacting.clone(), stopped);
-            spawn.spawn("chunk-compaction", Box::pin(task));
+            let compactor = compaction::run(core.clone(), stopped);
+            spawn.spawn("chunk-compaction", Box::pin(compactor));
             core.compaction.notify_one();
         }
-        Arc::new(ChunkStore {
+        Ok(Arc::new(ChunkStore {
             core,
-            ops,
-            compacting,
-            findings: recovered.findings,
+            recovered,
             _stop: stop,
-        })
+        }))
     }
 
     /// Returns the length of a stored chunk in bytes, or `None` if it is absent or known to be
@@ -198,14 +190,19 @@ impl ChunkStore {
     /// `not_found`, `corrupt` with file and offset.
     pub async fn open_read(&self, hash: ChunkHash) -> Result<ChunkReader> {
         let handle = self.core.open_chunk(hash).await?;
-        Ok(ChunkReader::new(self.core.clone(), hash, handle))
+        Ok(ChunkReader {
+            core: self.core.clone(),
+            hash,
+            handle,
+            offset: 0,
+        })
     }
 
     /// Removes a chunk if it is stored. Durable on return; works on a full disk.
     pub async fn remove(self: &Arc<Self>, hash: ChunkHash) -> Result<()> {
         self.core.guard.check()?;
         if let Some(Location::Pack { .. }) = self.core.index.get(hash).await? {
-            return self.submit(|reply| Op::Remove { hash, reply }).await;
+            return self.core.submit(hash, None).await.map(drop);
         }
         let core = self.core.clone();
         let task = async move { core.large.remove(&core.index, &core.quarantine, hash).await };
@@ -218,19 +215,6 @@ impl ChunkStore {
     /// `not_found`; `corrupt` with file and offset, even if only the outboard is corrupt.
     pub async fn verify(&self, hash: ChunkHash) -> Result<u64> {
         check::verify(&self.core, hash).await
-    }
-
-    /// Verifies chunks in hash order, starting at `from`, until `bytes_max` bytes have been read
-    /// (at least one chunk). Read-only. Corruption is listed in the report, not returned as an
-    /// error.
-    pub async fn check_from(&self, from: ChunkHash, bytes_max: u64) -> Result<ChunkCheckReport> {
-        check::verify_from(&self.core, from, bytes_max).await
-    }
-
-    /// Verifies everything.
-    #[cfg(test)]
-    pub async fn check(&self) -> Result<ChunkCheckReport> {
-        self.check_from(ChunkHash([0; 32]), u64::MAX).await
     }
 
     /// Lists the chunks with `from <= hash < to` (`to` `None`: to the end) in order, with their
@@ -267,14 +251,9 @@ impl ChunkStore {
         self.core.index.unreadable()
     }
 
-    /// Returns the corruption and crash leftovers found at open, each with file and offset.
-    pub fn problems_at_open(&self) -> &[String] {
-        &self.findings.problems
-    }
-
-    /// Like [`ChunkStore::problems_at_open`], without the normal leftovers of a crash.
+    /// Returns the corruption found at open, each with file and offset.
     pub fn corruption_at_open(&self) -> &[String] {
-        &self.findings.corruption
+        &self.recovered.corruption
     }
 
     /// Compacts every pack that is at least half dead and returns the number removed. Also runs in
@@ -283,34 +262,19 @@ impl ChunkStore {
     /// # Errors
     /// `no_space` when live records cannot be copied.
     pub async fn compact(&self) -> Result<u64> {
-        let mut stuck = self.compacting.lock().await;
-        let compactor = Compactor::new(self.core.clone(), self.ops.clone());
-        compactor.run(&mut stuck).await
+        compaction::compact_all(&self.core).await
     }
 
     /// Closes the active pack, so that it can be compacted. The next small chunk starts a new pack.
     pub async fn roll(&self) -> Result<()> {
-        self.submit(|reply| Op::Roll { reply }).await
-    }
-
-    /// Returns the engine of the index, for managing its disk space.
-    pub fn index_engine(&self) -> Arc<dyn KvEngine> {
-        self.core.index.engine()
+        let _appending = self.core.appending.lock().await;
+        self.core.close_active_pack();
+        self.core.guard.check()
     }
 
     /// Flushes the index, so that the next open has little to scan. Not needed for durability.
     pub async fn flush_index(&self) -> Result<()> {
         self.core.index.flush().await
-    }
-
-    /// Submits an operation to the appender and waits for its result.
-    pub(super) async fn submit<T>(
-        &self,
-        op: impl FnOnce(oneshot::Sender<Result<T>>) -> Op,
-    ) -> Result<T> {
-        let (reply, response) = oneshot::channel();
-        self.ops.send(op(reply)).await.map_err(|_| stopped())?;
-        response.await.map_err(|_| stopped())?
     }
 
     /// Runs a change in a separate task, so that cancelling the caller cannot leave it incomplete.

@@ -1,12 +1,13 @@
 //! The write path of one chunk. A small chunk is buffered in memory and passed to the appender. A
 //! large one is hashed while it is written to a temporary file.
 
-use crate::chunks::background::ops::{Op, Put};
+use crate::chunks::core::acquire;
 use crate::chunks::hash::hash_of;
 use crate::chunks::index::rows::Location;
 use crate::chunks::large::outboard::OutboardBuilder;
 use crate::chunks::large::update_builder;
 use crate::chunks::layout::Footer;
+use crate::chunks::pack::ops::Put;
 use crate::chunks::store::ChunkStore;
 use bytes::{Bytes, BytesMut};
 use dfs_core::error::{Error, Result};
@@ -48,9 +49,13 @@ struct TemporaryFile {
     written: u64,
 }
 
-impl ChunkWriter {
-    pub(super) async fn begin(store: Arc<ChunkStore>, hash: ChunkHash, len: u64) -> Result<Self> {
-        let core = &store.core;
+impl ChunkStore {
+    /// Starts writing a chunk of `len` bytes. Waits while too many bytes are in flight.
+    ///
+    /// # Errors
+    /// `usage` if the chunk is too large; `no_space`.
+    pub async fn begin(self: &Arc<Self>, hash: ChunkHash, len: u64) -> Result<ChunkWriter> {
+        let core = &self.core;
         core.guard.check()?;
         let limit = core.options.chunk_bytes_max;
         if len > limit {
@@ -58,22 +63,14 @@ impl ChunkWriter {
                 "a chunk of {len} bytes is too large (at most {limit})"
             )));
         }
-        let closed = "the semaphores of a chunk store are never closed";
         let (permit, file) = if len < core.options.pack_chunk_bytes_max {
             let bytes = u32::try_from(len).expect("checked by the options");
-            let permit = core.queued_bytes.clone().acquire_many_owned(bytes).await;
-            (permit.expect(closed), None)
+            (acquire(&core.queued_bytes, bytes).await, None)
         } else {
             core.large
                 .ensure_path_usable(&core.quarantine, hash)
                 .await?;
-            let permit = core
-                .large
-                .writers
-                .clone()
-                .acquire_owned()
-                .await
-                .expect(closed);
+            let permit = acquire(&core.large.writers, 1).await;
             let path = core.large.temporary_path();
             let opened = core.env.disk.open(&path, OpenMode::CreateNew).await;
             let file = opened.map_err(|e| Error::io("create chunk file", &path, &e))?;
@@ -87,7 +84,7 @@ impl ChunkWriter {
             (permit, Some(temporary))
         };
         Ok(ChunkWriter {
-            store,
+            store: self.clone(),
             hash,
             len,
             received: 0,
@@ -97,7 +94,9 @@ impl ChunkWriter {
             file,
         })
     }
+}
 
+impl ChunkWriter {
     /// Appends the next bytes. A complete small chunk or a full slice is used without copying.
     /// Smaller parts are coalesced, because hashing and writing a few KiB at a time is slow.
     ///
@@ -176,25 +175,19 @@ impl ChunkWriter {
             true => std::mem::take(&mut self.single_part),
             false => std::mem::take(&mut self.buffer).freeze(),
         };
-        let data = vec![data];
         let core = &self.store.core;
         self.ensure_hash_matches(hash_of(&core.env, data.clone()).await)?;
-        let (hash, len, mut permit) = (self.hash, self.len as u32, self.permit.take());
+        let hash = self.hash;
         for _ in 0..APPEND_ATTEMPTS_MAX {
-            let put = |reply| {
-                Op::Put(Put {
-                    hash,
-                    data: data.clone(),
-                    len,
-                    moved_from: None,
-                    _permit: permit.take(),
-                    reply,
-                })
+            let put = Put {
+                data: data.clone(),
+                moved_from: None,
+                _permit: self.permit.take(),
             };
-            let already_stored = self.store.submit(put).await?;
+            let was_appended = core.submit(hash, Some(put)).await?;
             // An existing copy counts only after it is verified on disk. A corrupt one is
             // quarantined by that check, and the next append replaces it.
-            if !already_stored || self.store.confirm(hash).await?.is_some() {
+            if was_appended || self.store.confirm(hash).await?.is_some() {
                 return Ok(());
             }
         }
@@ -234,10 +227,9 @@ impl ChunkWriter {
         let builder = temporary.builder.take();
         let builder = builder.ok_or_else(|| Error::failed("the chunk's writer has failed"))?;
         let parts = vec![slice.clone()];
-        let write = temporary
-            .file
-            .write_behind(temporary.written, parts.clone());
-        let (builder, written) = tokio::join!(update_builder(&core.env, builder, parts), write);
+        let write = temporary.file.write_behind(temporary.written, parts);
+        let hashing = update_builder(&core.env, builder, slice.clone());
+        let (builder, written) = tokio::join!(hashing, write);
         written.map_err(|e| core.guard.failed_write("write chunk", &temporary.path, &e))?;
         temporary.builder = Some(builder);
         temporary.written += slice.len() as u64;
@@ -252,13 +244,13 @@ impl ChunkWriter {
         };
         let builder = temporary.builder.take();
         let builder = builder.ok_or_else(|| Error::failed("the chunk's writer has failed"))?;
-        let (file, end, path) = (
-            temporary.file.clone(),
-            temporary.written,
-            temporary.path.clone(),
-        );
+        let file = temporary.file.clone();
+        let path = temporary.path.clone();
+        let end = temporary.written;
         let (found, outboard) = builder.finish();
         self.ensure_hash_matches(found)?;
+        // Invariant 1: the file has every byte that was hashed.
+        assert_eq!(end, outboard.len());
         let footer = Footer {
             len: self.len,
             group_bytes: core.options.group_bytes,
@@ -271,48 +263,30 @@ impl ChunkWriter {
         let synced = file.write_sync(end, trailer).await;
         synced.map_err(|e| core.guard.failed_write("sync chunk", &path, &e))?;
         file.drop_cache(0, end);
-        if self.is_packed().await? {
-            return Ok(());
+        let hash = self.hash;
+        // A pack has this chunk only if the size limit for packing has changed. Keep an intact record.
+        if let Some(Location::Pack { .. }) = core.index.get(hash).await? {
+            if self.store.confirm(hash).await?.is_some() {
+                return Ok(());
+            }
+            core.submit(hash, None).await?;
         }
         // Run in a separate task, so that a cancelled caller cannot leave a renamed file that is
         // missing from the index.
-        let (hash, len, store) = (self.hash, self.len, self.store.clone());
+        self.file = None;
+        let permit = self.permit.take();
         let task = async move {
-            let core = &store.core;
             let installed = core
                 .large
-                .install(&core.index, &core.quarantine, &path, hash, len)
+                .install(&core.index, &core.quarantine, &path, hash, footer.len)
                 .await;
             if installed.is_err() {
                 let _ = core.env.disk.remove(&path).await;
             }
+            drop(permit);
             installed
         };
-        self.file = None;
-        let permit = self.permit.take();
-        let task = async move {
-            let result = task.await;
-            drop(permit);
-            result
-        };
         self.store.run_uncancellable("chunk-install", task).await
-    }
-
-    /// Returns true if a pack has an intact record of this chunk, which happens only if the size
-    /// threshold for packing has changed. Removes a corrupt record.
-    async fn is_packed(&self) -> Result<bool> {
-        let core = &self.store.core;
-        let Some(Location::Pack { .. }) = core.index.get(self.hash).await? else {
-            return Ok(false);
-        };
-        if self.store.confirm(self.hash).await?.is_some() {
-            return Ok(true);
-        }
-        let hash = self.hash;
-        self.store
-            .submit(|reply| Op::Remove { hash, reply })
-            .await?;
-        Ok(false)
     }
 }
 
@@ -320,27 +294,14 @@ impl Drop for ChunkWriter {
     fn drop(&mut self) {
         // A temporary file that a crash leaves is removed at the next open.
         if let Some(temporary) = self.file.take() {
-            let disk = self.store.core.env.disk.clone();
+            let env = &self.store.core.env;
+            let disk = env.disk.clone();
             let permit = self.permit.take();
             let cleanup = async move {
                 let _ = disk.remove(&temporary.path).await;
                 drop(permit);
             };
-            self.store
-                .core
-                .env
-                .spawn
-                .spawn("chunk-abandon", Box::pin(cleanup));
+            env.spawn.spawn("chunk-abandon", Box::pin(cleanup));
         }
-    }
-}
-
-impl ChunkStore {
-    /// Starts writing a chunk of `len` bytes. Waits while too many bytes are in flight.
-    ///
-    /// # Errors
-    /// `usage` if the chunk is too large; `no_space`.
-    pub async fn begin(self: &Arc<Self>, hash: ChunkHash, len: u64) -> Result<ChunkWriter> {
-        ChunkWriter::begin(self.clone(), hash, len).await
     }
 }

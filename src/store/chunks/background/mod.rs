@@ -1,11 +1,9 @@
 //! The chunk store's background tasks. `ChunkStore` starts them, and they stop when it is dropped.
 //!
-//! - `appender`: the only writer of packs; `ops` are its requests.
+//! - `appender`: appends records and tombstones to packs.
 //! - `compaction`: rewrites packs that are half dead.
-//! - `index_flush`, `quarantine_file`: save the index and the quarantine after they change.
+//! - `save`: saves the index and the quarantine after they change.
 
 pub(super) mod appender;
 pub(super) mod compaction;
-pub(super) mod index_flush;
-pub(super) mod ops;
-pub(super) mod quarantine_file;
+pub(super) mod save;

@@ -5,7 +5,7 @@
 use crate::chunks::disks::disk::Setup;
 use crate::chunks::disks::files::{DiskList, LIST};
 use crate::chunks::disks::set::{ChunkDisks, Working};
-use crate::chunks::hash::next_hash;
+use crate::chunks::hash::{FIRST_HASH, next_page};
 use dfs_core::error::{Code, Result};
 use dfs_core::types::ChunkHash;
 use futures::future::join_all;
@@ -19,8 +19,6 @@ const PAGE_CHUNKS: usize = 1_024;
 const CONCURRENCY: usize = 8;
 /// Bytes copied at once.
 const STEP_BYTES: usize = 1 << 20;
-
-const FIRST_HASH: ChunkHash = ChunkHash([0; 32]);
 
 impl ChunkDisks {
     /// Makes one pass over all chunks if any may be misplaced, at half speed, and takes the drained
@@ -76,9 +74,7 @@ impl ChunkDisks {
         let (mut is_misplaced, mut end) = (BTreeMap::new(), None);
         for (disk, store) in self.working() {
             let page = store.list(from, end, PAGE_CHUNKS).await?;
-            if let Some((last, _)) = page.last().filter(|_| page.len() >= PAGE_CHUNKS) {
-                end = next_hash(*last);
-            }
+            end = next_page(&page, PAGE_CHUNKS).or(end);
             for (hash, _) in page {
                 let entry = is_misplaced.entry(hash).and_modify(|is| *is = true);
                 entry.or_insert(disk.is_draining);
@@ -100,6 +96,8 @@ impl ChunkDisks {
         let Some((disk, store)) = kept else {
             return Ok(());
         };
+        // Invariant 3: the copy that is kept must not be drained later.
+        assert!(!disk.is_draining);
         // Otherwise a write could be acknowledged on a disk just before its copy is removed there.
         let target = self.direct_writes(hash, || Some(disk.clone()));
         let is_target = (target.as_ref()).is_some_and(|target| Arc::ptr_eq(&target.disk, &disk));

@@ -2,9 +2,8 @@
 //! errors of the `ChunkStore` methods with the same names. The result from a disk that has failed
 //! meanwhile is discarded (invariant 1).
 
-use crate::chunks::check::ChunkCheckReport;
 use crate::chunks::disks::set::ChunkDisks;
-use crate::chunks::hash::next_hash;
+use crate::chunks::hash::next_page;
 use crate::chunks::reader::ChunkReader;
 use crate::chunks::store::ChunkStore;
 use bytes::Bytes;
@@ -13,8 +12,21 @@ use dfs_core::types::{ChunkHash, ChunkRange};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// Most chunks that one call of `check_from` verifies on several disks.
+/// Most chunks that one call of `check_from` verifies.
 const CHECKED_CHUNKS_MAX: usize = 4_096;
+
+/// The result of verifying a range of chunks.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct ChunkCheckReport {
+    /// Chunks checked.
+    pub chunks: u64,
+    /// Total size of the checked chunks.
+    pub bytes: u64,
+    /// Corrupt or missing copies, each with file and offset.
+    pub problems: Vec<String>,
+    /// The first chunk that was not checked; `None` if the check reached the end.
+    pub next: Option<ChunkHash>,
+}
 
 impl ChunkDisks {
     /// Returns the first disk's result that is not `None`. Otherwise returns the first error.
@@ -161,15 +173,12 @@ impl ChunkDisks {
         Ok(merged.into_iter().take(limit.max(1)).collect())
     }
 
-    /// See [`ChunkStore::check_from`]. It may stop before `bytes_max`.
+    /// Verifies one page of chunks in hash order, starting at `from`, or fewer once `bytes_max` bytes have
+    /// been read. Corruption is listed in the report, not returned as an error.
     pub async fn check_from(&self, from: ChunkHash, bytes_max: u64) -> Result<ChunkCheckReport> {
-        if !self.has_chunk_dirs() {
-            return self.data_store().check_from(from, bytes_max).await;
-        }
         let page = self.list(from, None, CHECKED_CHUNKS_MAX).await?;
-        let last = page.last().filter(|_| page.len() >= CHECKED_CHUNKS_MAX);
         let mut report = ChunkCheckReport {
-            next: last.and_then(|(hash, _)| next_hash(*hash)),
+            next: next_page(&page, CHECKED_CHUNKS_MAX),
             ..ChunkCheckReport::default()
         };
         for (hash, len) in page {

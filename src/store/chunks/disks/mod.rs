@@ -50,6 +50,7 @@ pub use access::{DISK_OPERATIONS_MAX, DiskAccess, DiskLock};
 pub use disk::reserved_bytes;
 pub use files::DiskOwner;
 pub use hung::MonitoredDisk;
+pub use lookup::ChunkCheckReport;
 pub use plan::DiskPlan;
 pub use set::{ChunkDisks, DiskReport};
 #[cfg(any(test, feature = "testing"))]

@@ -64,11 +64,12 @@ pub struct ChunkDisks {
 
 impl ChunkDisks {
     /// Returns a set whose only disk is the data directory `data`, with its open store.
+    #[cfg(any(test, feature = "testing"))]
     pub fn new(data: &Path, store: Arc<ChunkStore>) -> Arc<ChunkDisks> {
         ChunkDisks::with_monitor(data, store, Arc::default())
     }
 
-    /// Like [`ChunkDisks::new`], with the monitor that watches the data directory's disk.
+    /// Returns a set whose only disk is the data directory, with its store and its monitor.
     pub fn with_monitor(
         data: &Path,
         store: Arc<ChunkStore>,
@@ -149,6 +150,8 @@ impl ChunkDisks {
     /// Returns the disks that have not failed, draining ones first.
     pub(super) fn working(&self) -> Vec<Working> {
         let members = self.members.read();
+        // Invariant 4.
+        debug_assert!(members.disks.is_sorted_by_key(|disk| !disk.is_draining));
         let with_store = |disk: &Arc<ChunkDisk>| Some((disk.clone(), disk.store()?));
         members.disks.iter().filter_map(with_store).collect()
     }
@@ -178,7 +181,7 @@ impl ChunkDisks {
         let stores = self.working().into_iter().map(|(_, store)| store);
         let others = stores.filter(|store| !Arc::ptr_eq(store, &self.data_store));
         let all = others.chain([self.data_store.clone()]);
-        all.map(|store| store.index_engine()).collect()
+        all.map(|store| store.core.index.engine()).collect()
     }
 
     /// Returns the number of failed disks.
@@ -222,6 +225,7 @@ impl ChunkDisks {
     }
 
     /// Describes the failed and the draining disks, each with what to do.
+    #[cfg(test)]
     pub fn warnings(&self) -> Vec<String> {
         let reports = self.reports().into_iter();
         reports.filter_map(|report| report.warning).collect()

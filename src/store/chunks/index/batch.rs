@@ -39,12 +39,26 @@ impl<'a> IndexBatch<'a> {
         }
     }
 
+    /// Counts a record that extends its pack.
+    pub fn add_record(&mut self, address: RecordAddress, len: u32) {
+        if let Some(row) = self.row(address.pack) {
+            row.records += 1;
+            row.end = address.offset + layout::record_bytes(len);
+        }
+    }
+
+    /// Changes the location of a chunk, and counts the record that it leaves as dead.
     pub fn set_location(
         &mut self,
         hash: ChunkHash,
         before: Option<Location>,
         after: Option<Location>,
     ) {
+        if let Some(Location::Pack { address, len }) = before
+            && before != after
+        {
+            self.mark_dead(address, len);
+        }
         self.update.chunks.push((hash, before, after));
     }
 

@@ -15,7 +15,7 @@ pub(super) mod batch;
 mod engine;
 pub(super) mod rows;
 use crate::chunks::fail_stop::FailStop;
-use crate::chunks::index::engine::{IndexPage, chunk_key, clear, get_row, list_merged, load, ops};
+use crate::chunks::index::engine::{chunk_key, clear, get_row, list_merged, load, ops};
 use crate::chunks::index::rows::{ChunkTotals, Delta, Location, PackRow, Update};
 use dfs_core::error::{Code, Error, Result};
 use dfs_core::types::ChunkHash;
@@ -131,7 +131,7 @@ impl Index {
     }
 
     /// Returns the number of unflushed changes.
-    pub fn pending(&self) -> usize {
+    fn pending(&self) -> usize {
         let memory = self.memory.lock();
         memory.active.len() + memory.frozen.as_ref().map_or(0, |f| f.len())
     }
@@ -170,8 +170,22 @@ impl Index {
         Ok(found)
     }
 
+    /// Replaces the row of a pack; `None` removes it.
+    pub fn set_pack(&self, pack: u64, row: Option<PackRow>) {
+        let mut update = Update::default();
+        update.packs.push((pack, row));
+        self.apply(update);
+    }
+
+    /// Records that the file of a chunk was durably added or removed.
+    pub fn set_file(&self, hash: ChunkHash, before: Option<Location>, after: Option<Location>) {
+        let mut update = Update::default();
+        update.chunks.push((hash, before, after));
+        self.apply(update);
+    }
+
     /// Makes durable changes visible.
-    pub fn apply(&self, update: Update) {
+    fn apply(&self, update: Update) {
         let mut memory = self.memory.lock();
         for (hash, before, after) in update.chunks {
             let counted = memory.unreadable.remove(&hash);
@@ -209,11 +223,9 @@ impl Index {
             let Some(delta) = self.memory.lock().freeze() else {
                 return Ok(());
             };
-            let (engine, frozen) = (self.engine.clone(), delta.clone());
-            let done = self
-                .env
-                .run_blocking(move || engine.commit(ops(&frozen)))
-                .await;
+            let engine = self.engine.clone();
+            let commit = move || engine.commit(ops(&delta));
+            let done = self.env.run_blocking(commit).await;
             if let Err(error) = done {
                 return Err(match error.code {
                     Code::NoSpace => error,
@@ -223,6 +235,24 @@ impl Index {
             self.memory.lock().frozen = None;
         }
         Ok(())
+    }
+
+    /// Flushes if at least `limit` changes are in memory. A full disk is an error only from `hard_limit`
+    /// changes on.
+    pub async fn flush_over(&self, limit: usize, hard_limit: usize) -> Result<()> {
+        let pending = self.pending();
+        if pending < limit {
+            return Ok(());
+        }
+        match self.flush().await {
+            Err(error) if error.code == Code::NoSpace && pending < hard_limit => Ok(()),
+            flushed => flushed,
+        }
+    }
+
+    /// Flushes, unless the disk is full. Recovery tolerates a stale index.
+    pub async fn flush_if_space(&self) -> Result<()> {
+        self.flush_over(0, usize::MAX).await
     }
 
     /// Lists at most `limit` chunks with `from <= hash < to` in order (`to` `None`: to the end).
@@ -242,13 +272,9 @@ impl Index {
             Err(error) => error.code == Code::Corrupt,
         };
         self.memory.lock().corrupt |= corrupt;
-        let IndexPage {
-            chunks,
-            corrupt_rows,
-            ..
-        } = listed?;
-        self.record_unreadable(&corrupt_rows);
-        Ok(chunks)
+        let page = listed?;
+        self.record_unreadable(&page.corrupt_rows);
+        Ok(page.chunks)
     }
 }
 

@@ -1,6 +1,6 @@
 //! Pure: the rows of the chunk index, and sets of changes to them.
 
-use crate::chunks::layout;
+use crate::chunks::layout::{self, RecordHeader};
 use dfs_core::types::ChunkHash;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -26,6 +26,22 @@ impl Location {
         match self {
             Location::Pack { len, .. } => u64::from(*len),
             Location::File { len } => *len,
+        }
+    }
+}
+
+impl RecordHeader {
+    pub fn address(&self) -> RecordAddress {
+        RecordAddress {
+            pack: self.pack,
+            offset: self.offset,
+        }
+    }
+
+    pub fn location(&self) -> Location {
+        Location::Pack {
+            address: self.address(),
+            len: self.len,
         }
     }
 }

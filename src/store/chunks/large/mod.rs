@@ -7,9 +7,9 @@ pub(super) mod outboard;
 
 use crate::chunks::corruption::{Corruption, ReadFailure, open_error};
 use crate::chunks::fail_stop::FailStop;
-use crate::chunks::hash::HASH_INLINE_BYTES_MAX;
+use crate::chunks::hash::run_hashing;
 use crate::chunks::index::Index;
-use crate::chunks::index::rows::{Location, Update};
+use crate::chunks::index::rows::Location;
 use crate::chunks::layout::{Footer, HEADER_BYTES};
 use crate::chunks::quarantine::Quarantine;
 use crate::retry::is_corruption;
@@ -20,7 +20,7 @@ use dfs_core::types::ChunkHash;
 use dfs_env::{DiskFile, Env, OpenMode};
 use outboard::{Outboard, OutboardBuilder, VALUE_BYTES, value_count};
 use parking_lot::Mutex;
-use std::collections::{HashMap, VecDeque};
+use std::collections::VecDeque;
 use std::io;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
@@ -40,13 +40,6 @@ pub(super) struct LargeChunk {
     read_bytes: AtomicU64,
 }
 
-/// Cache of open chunk files, with FIFO eviction.
-#[derive(Default)]
-struct OpenFileCache {
-    by_hash: HashMap<ChunkHash, Arc<LargeChunk>>,
-    order: VecDeque<ChunkHash>,
-}
-
 pub(super) struct LargeFiles {
     env: Env,
     guard: Arc<FailStop>,
@@ -54,7 +47,8 @@ pub(super) struct LargeFiles {
     group_bytes: u64,
     slice_bytes: u64,
     open_max: usize,
-    open: Mutex<OpenFileCache>,
+    /// Cache of at most `open_max` open chunk files, the oldest first. It is short enough to search.
+    open: Mutex<VecDeque<(ChunkHash, Arc<LargeChunk>)>>,
     /// One lock per prefix directory, held while a file is added to it or removed. The flag is true
     /// once the directory is known to exist.
     prefixes: Vec<tokio::sync::Mutex<bool>>,
@@ -75,7 +69,7 @@ impl LargeFiles {
             group_bytes: u64::from(options.group_bytes),
             slice_bytes: options.slice_bytes,
             open_max: options.open_chunks_max,
-            open: Mutex::new(OpenFileCache::default()),
+            open: Mutex::default(),
             prefixes: (0..256).map(|_| tokio::sync::Mutex::new(false)).collect(),
             next_temporary: AtomicU64::new(0),
             writers: Arc::new(Semaphore::new(options.large_writers_max)),
@@ -135,18 +129,15 @@ impl LargeFiles {
 
     /// Returns the chunk's open file, from the cache if possible.
     pub async fn open(&self, hash: ChunkHash, len: u64) -> Result<Arc<LargeChunk>, ReadFailure> {
-        if let Some(chunk) = self.open.lock().by_hash.get(&hash) {
+        if let Some((_, chunk)) = self.open.lock().iter().rfind(|(open, _)| *open == hash) {
             return Ok(chunk.clone());
         }
         let chunk = Arc::new(self.open_uncached(hash, len).await?);
         let mut open = self.open.lock();
-        if open.by_hash.insert(hash, chunk.clone()).is_none() {
-            open.order.push_back(hash);
-        }
-        if open.order.len() > self.open_max
-            && let Some(oldest) = open.order.pop_front()
-        {
-            open.by_hash.remove(&oldest);
+        open.retain(|(other, _)| *other != hash);
+        open.push_back((hash, chunk.clone()));
+        if open.len() > self.open_max {
+            open.pop_front();
         }
         Ok(chunk)
     }
@@ -159,10 +150,7 @@ impl LargeFiles {
 
     /// Evicts the chunk from the cache, so that the next read reopens its file.
     pub fn evict(&self, hash: ChunkHash) {
-        let mut open = self.open.lock();
-        if open.by_hash.remove(&hash).is_some() {
-            open.order.retain(|other| *other != hash);
-        }
+        self.open.lock().retain(|(other, _)| *other != hash);
     }
 
     /// Opens a chunk file and verifies its outboard. Recomputes the outboard from the data if the
@@ -173,20 +161,7 @@ impl LargeFiles {
         len: u64,
     ) -> Result<LargeChunk, ReadFailure> {
         let path = self.path(hash);
-        let file = match self.env.disk.open(&path, OpenMode::Read).await {
-            Ok(file) => file,
-            Err(e) if e.kind() == io::ErrorKind::NotFound => return Err(ReadFailure::Missing),
-            Err(e) if is_corruption(&e) => {
-                let reason = format!("it cannot be opened ({e})");
-                let offset = 0;
-                return Err(ReadFailure::Corrupt(Corruption {
-                    path,
-                    offset,
-                    reason,
-                }));
-            }
-            Err(e) => return Err(ReadFailure::Other(open_error("open chunk", &path, &e))),
-        };
+        let file = self.open_file(&path).await?;
         let stored = match self.footer(file.as_ref()).await {
             Some(footer) if footer.hash == hash && footer.len == len => {
                 self.stored_outboard(file.as_ref(), &footer).await
@@ -210,20 +185,25 @@ impl LargeFiles {
         })
     }
 
-    /// Returns true if a chunk's file has the expected length and footer, or `None` if there is no
-    /// file. Does not read the data.
-    pub async fn check_footer(&self, hash: ChunkHash, len: u64) -> Result<Option<bool>> {
+    /// Checks that a chunk's file has the expected length and footer. Does not read the data.
+    pub async fn check_footer(&self, hash: ChunkHash, len: u64) -> Result<(), ReadFailure> {
         let path = self.path(hash);
-        let file = match self.env.disk.open(&path, OpenMode::Read).await {
-            Ok(file) => file,
-            Err(e) if e.kind() == io::ErrorKind::NotFound => return Ok(None),
-            Err(e) if is_corruption(&e) => return Ok(Some(false)),
-            Err(e) => return Err(open_error("open chunk", &path, &e)),
-        };
-        let footer = self.footer(file.as_ref()).await;
-        Ok(Some(footer.is_some_and(|footer| {
-            footer.hash == hash && footer.len == len
-        })))
+        let file = self.open_file(&path).await?;
+        match self.footer(file.as_ref()).await {
+            Some(footer) if footer.hash == hash && footer.len == len => Ok(()),
+            _ => Err(Corruption::new(&path, 0, "the file was truncated or overwritten").into()),
+        }
+    }
+
+    async fn open_file(&self, path: &Path) -> Result<Arc<dyn DiskFile>, ReadFailure> {
+        match self.env.disk.open(path, OpenMode::Read).await {
+            Ok(file) => Ok(file),
+            Err(e) if e.kind() == io::ErrorKind::NotFound => Err(ReadFailure::Missing),
+            Err(e) if is_corruption(&e) => {
+                Err(Corruption::new(path, 0, format!("it cannot be opened ({e})")).into())
+            }
+            Err(e) => Err(ReadFailure::Other(open_error("open chunk", path, &e))),
+        }
     }
 
     /// Reads the footer of a chunk file. Returns `None` if it is unreadable or inconsistent with
@@ -267,31 +247,18 @@ impl LargeFiles {
         hash: ChunkHash,
         len: u64,
     ) -> Result<Outboard, ReadFailure> {
-        let corrupt_at = |offset: u64, reason: String| {
-            let path = path.to_path_buf();
-            ReadFailure::Corrupt(Corruption {
-                path,
-                offset,
-                reason,
-            })
-        };
         let mut builder = OutboardBuilder::new(self.group_bytes);
         let mut at = 0;
         while at < len {
             let bytes = (len - at).min(self.slice_bytes) as usize;
-            let read = file.read_at(at, bytes).await;
-            let slice = read.map_err(|e| corrupt_at(at, format!("read error: {e}")))?;
-            if slice.len() < bytes {
-                let reason = "the file is truncated".to_string();
-                return Err(corrupt_at(at + slice.len() as u64, reason));
-            }
-            builder = update_builder(&self.env, builder, vec![slice]).await;
+            let slice = read_exact(file, path, at, bytes).await?;
+            builder = update_builder(&self.env, builder, slice).await;
             at += bytes as u64;
         }
         let (found, outboard) = builder.finish();
         if found != hash {
-            let reason = "neither its data nor its outboard match its hash".to_string();
-            return Err(corrupt_at(0, reason));
+            let reason = "neither its data nor its outboard match its hash";
+            return Err(Corruption::new(path, 0, reason).into());
         }
         Ok(outboard)
     }
@@ -304,29 +271,18 @@ impl LargeFiles {
     ) -> Result<Bytes, Corruption> {
         let aligned = chunk.outboard.align_to_groups(range.clone());
         let bytes = (aligned.end - aligned.start) as usize;
-        let corrupt_at = |offset: u64, reason: String| Corruption {
-            path: chunk.path.clone(),
-            offset,
-            reason,
-        };
-        let read = chunk.file.read_at(aligned.start, bytes).await;
-        let read = read.map_err(|e| corrupt_at(aligned.start, format!("read error: {e}")))?;
+        let read = read_exact(&*chunk.file, &chunk.path, aligned.start, bytes).await?;
         let before = chunk.read_bytes.fetch_add(bytes as u64, Ordering::Relaxed);
         if before < chunk.outboard.len() {
             chunk.file.drop_cache(aligned.start, aligned.end);
         }
-        if read.len() != bytes {
-            let end = aligned.start + read.len() as u64;
-            return Err(corrupt_at(end, "the file is truncated".to_string()));
+        let shared = chunk.clone();
+        let slice = read.clone();
+        let check = move || shared.outboard.check(aligned.start, &slice);
+        if let Err(at) = run_hashing(&self.env, bytes, check).await {
+            let reason = "the data does not match its hash";
+            return Err(Corruption::new(&chunk.path, at, reason));
         }
-        let checked = if bytes < HASH_INLINE_BYTES_MAX {
-            chunk.outboard.check(aligned.start, &read)
-        } else {
-            let (chunk, slice) = (chunk.clone(), read.clone());
-            let work = move || chunk.outboard.check(aligned.start, &slice);
-            self.env.run_blocking(work).await
-        };
-        checked.map_err(|at| corrupt_at(at, "the data does not match its hash".to_string()))?;
         let from = (range.start - aligned.start) as usize;
         Ok(read.slice(from..from + (range.end - range.start) as usize))
     }
@@ -383,10 +339,7 @@ impl LargeFiles {
         }
         self.evict(hash);
         self.sync_dir(&dir).await?;
-        index.apply(Update {
-            chunks: vec![(hash, before, Some(Location::File { len }))],
-            packs: Vec::new(),
-        });
+        index.set_file(hash, before, Some(Location::File { len }));
         quarantine.remove(&hash);
         Ok(())
     }
@@ -422,10 +375,7 @@ impl LargeFiles {
         self.evict(hash);
         self.sync_dir(&self.prefix_dir(hash.0[0])).await?;
         if before.is_some() {
-            index.apply(Update {
-                chunks: vec![(hash, before, None)],
-                packs: Vec::new(),
-            });
+            index.set_file(hash, before, None);
         }
         match corrupt_inode {
             true => quarantine.add(hash),
@@ -447,20 +397,32 @@ fn corrupt_inode_error(path: &Path) -> Error {
         .hint("run fsck on the file system")
 }
 
-/// Feeds parts to an outboard builder, on the blocking pool if they are large.
+/// Reads `len` bytes of a chunk file. A failed or short read is corruption.
+async fn read_exact(
+    file: &dyn DiskFile,
+    path: &Path,
+    at: u64,
+    len: usize,
+) -> Result<Bytes, Corruption> {
+    let read = file.read_at(at, len).await;
+    let read = read.map_err(|e| Corruption::new(path, at, format!("read error: {e}")))?;
+    if read.len() != len {
+        let end = at + read.len() as u64;
+        return Err(Corruption::new(path, end, "the file is truncated"));
+    }
+    Ok(read)
+}
+
+/// Feeds a slice to an outboard builder, on the blocking pool if it is large.
 pub(super) async fn update_builder(
     env: &Env,
     mut builder: OutboardBuilder,
-    parts: Vec<Bytes>,
+    slice: Bytes,
 ) -> OutboardBuilder {
-    let bytes: usize = parts.iter().map(Bytes::len).sum();
+    let bytes = slice.len();
     let work = move || {
-        parts.iter().for_each(|part| builder.update(part));
+        builder.update(&slice);
         builder
     };
-    if bytes < HASH_INLINE_BYTES_MAX {
-        work()
-    } else {
-        env.run_blocking(work).await
-    }
+    run_hashing(env, bytes, work).await
 }

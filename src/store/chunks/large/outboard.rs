@@ -47,10 +47,7 @@ impl Outboard {
         if u64::try_from(stored.len()).ok()? != count.checked_mul(VALUE_BYTES as u64)? {
             return None;
         }
-        let values: Vec<ChainingValue> = stored
-            .chunks_exact(VALUE_BYTES)
-            .map(|value| value.try_into().expect("chunks_exact gives 32 bytes"))
-            .collect();
+        let values: Vec<ChainingValue> = stored.as_chunks().0.to_vec();
         if !values.is_empty() && root(&values) != hash {
             return None;
         }
@@ -120,7 +117,6 @@ pub struct OutboardBuilder {
     group_bytes: u64,
     /// The group being filled.
     hasher: Hasher,
-    filled: u64,
     len: u64,
     values: Vec<ChainingValue>,
 }
@@ -132,7 +128,6 @@ impl OutboardBuilder {
         OutboardBuilder {
             group_bytes,
             hasher: Hasher::new(),
-            filled: 0,
             len: 0,
             values: Vec::new(),
         }
@@ -140,13 +135,12 @@ impl OutboardBuilder {
 
     pub fn update(&mut self, mut bytes: &[u8]) {
         while !bytes.is_empty() {
-            if self.filled == self.group_bytes {
+            if self.hasher.count() == self.group_bytes {
                 self.next_group();
             }
-            let remaining = (self.group_bytes - self.filled) as usize;
+            let remaining = (self.group_bytes - self.hasher.count()) as usize;
             let (now, later) = bytes.split_at(remaining.min(bytes.len()));
             self.hasher.update(now);
-            self.filled += now.len() as u64;
             self.len += now.len() as u64;
             bytes = later;
         }
@@ -156,7 +150,6 @@ impl OutboardBuilder {
         self.values.push(self.hasher.finalize_non_root());
         self.hasher = Hasher::new();
         self.hasher.set_input_offset(self.len);
-        self.filled = 0;
     }
 
     /// Returns the hash and the outboard of all bytes received.

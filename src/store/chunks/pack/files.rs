@@ -1,5 +1,5 @@
 //! Pack files: opening, creating and reading records. Knows record addresses, but not which records
-//! are live. Used by the appender (the only writer), reads, recovery and compaction.
+//! are live. Used by the appender, reads, recovery and compaction.
 
 use crate::chunks::corruption::{Corruption, ReadFailure, open_error};
 use crate::chunks::fail_stop::FailStop;
@@ -15,6 +15,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+
+/// The pack that receives appends.
+#[derive(Clone)]
+pub(crate) struct ActivePack {
+    pub pack: u64,
+    pub file: Arc<dyn DiskFile>,
+}
 
 pub(crate) struct Packs {
     disk: Arc<dyn Disk>,
@@ -104,6 +111,12 @@ impl Packs {
         Ok(file)
     }
 
+    /// Like [`Packs::file`], with an error that names the pack.
+    pub async fn open(&self, pack: u64) -> Result<Arc<dyn DiskFile>> {
+        let file = self.file(pack).await;
+        file.map_err(|e| Error::io("open pack", self.path(pack), &e))
+    }
+
     /// Marks a pack as unopenable, unless a concurrent caller has just opened it.
     fn mark_unopenable(
         &self,
@@ -183,13 +196,8 @@ impl Packs {
         hash: ChunkHash,
     ) -> Result<Bytes, ReadFailure> {
         let path = self.path(address.pack);
-        let corrupt = |reason: &str| {
-            ReadFailure::Corrupt(Corruption {
-                path: path.clone(),
-                offset: address.offset,
-                reason: reason.to_string(),
-            })
-        };
+        let corrupt =
+            |reason: &str| ReadFailure::from(Corruption::new(&path, address.offset, reason));
         let file = match self.file(address.pack).await {
             Ok(file) => file,
             Err(e) if e.kind() == ErrorKind::NotFound => return Err(ReadFailure::Missing),
@@ -214,9 +222,7 @@ impl Packs {
 
     /// Returns the header of the record at an address, or `None` if there is no valid one.
     pub async fn header(&self, address: RecordAddress) -> Result<Option<RecordHeader>> {
-        let path = self.path(address.pack);
-        let file = self.file(address.pack).await;
-        let file = file.map_err(|e| Error::io("open pack", &path, &e))?;
+        let file = self.open(address.pack).await?;
         // Treat an unreadable header as corrupt: it cannot identify its record.
         let read = file.read_at(address.offset, layout::HEADER_BYTES as usize);
         let bytes = read.await.unwrap_or_default();

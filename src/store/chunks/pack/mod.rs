@@ -1,5 +1,7 @@
 //! Packs: append-only files that hold the small chunks. `files` opens, creates and reads them, and
-//! `scan` iterates over the records of one. Records are appended by `background::appender`.
+//! `scan` iterates over the records of one. Records are appended by `background::appender`,
+//! and `ops` are its requests.
 
 pub(super) mod files;
+pub(super) mod ops;
 pub(super) mod scan;

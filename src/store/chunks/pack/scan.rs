@@ -79,24 +79,19 @@ impl Scan {
             return None;
         }
         let start = self.offset;
-        let (from, reason, unreadable) = match self.probe(start, self.verify).await {
+        let (end, reason, unreadable) = match self.probe(start, self.verify).await {
             Probe::Valid(header) => {
                 self.offset = start + record_bytes(header.len);
                 return Some(Step::Record(header));
             }
             Probe::BadData(header) => {
-                self.offset = start + record_bytes(header.len);
                 let reason = format!("the data of chunk {} does not match its hash", header.hash);
-                return Some(Step::Corrupt {
-                    range: start..self.offset,
-                    reason,
-                    unreadable: false,
-                });
+                (start + record_bytes(header.len), reason, false)
             }
-            Probe::NoRecord => (start + ALIGN, "no valid record".to_string(), false),
-            Probe::Unreadable(reason) => (start + ALIGN, reason, true),
+            Probe::NoRecord => (self.search(start).await, "no valid record".into(), false),
+            Probe::Unreadable(reason) => (self.search(start).await, reason, true),
         };
-        self.offset = self.search(from).await;
+        self.offset = end;
         Some(Step::Corrupt {
             range: start..self.offset,
             reason,
@@ -104,9 +99,9 @@ impl Scan {
         })
     }
 
-    /// Returns the offset of the first valid record at or after `from`, or the end.
+    /// Returns the offset of the first valid record after `from`, or the end.
     async fn search(&mut self, from: u64) -> u64 {
-        let mut at = from;
+        let mut at = from + ALIGN;
         // Below this offset, read page by page, so that a bad sector loses only its own page.
         let mut by_page = 0;
         while at < self.end {
@@ -154,7 +149,7 @@ impl Scan {
         match self.read(at + HEADER_BYTES, header.len as usize).await {
             Err(error) => Probe::Unreadable(format!("read error: {error}")),
             Ok(data) => {
-                if self.matches(&header, data).await {
+                if hash_of(&self.env, data).await == header.hash {
                     Probe::Valid(header)
                 } else {
                     Probe::BadData(header)
@@ -170,9 +165,5 @@ impl Scan {
         };
         self.readable = read.is_ok();
         read
-    }
-
-    async fn matches(&self, header: &RecordHeader, data: Bytes) -> bool {
-        data.len() == header.len as usize && hash_of(&self.env, vec![data]).await == header.hash
     }
 }

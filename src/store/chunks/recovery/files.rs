@@ -4,8 +4,8 @@
 
 use crate::chunks::core::Core;
 use crate::chunks::corruption::open_error;
-use crate::chunks::hash::next_hash;
-use crate::chunks::index::rows::{Location, Update};
+use crate::chunks::hash::{FIRST_HASH, next_page};
+use crate::chunks::index::rows::Location;
 use crate::chunks::recovery::findings::Recovered;
 use crate::chunks::recovery::index::{PAGE, flush_index_if_needed};
 use crate::retry::{is_corruption, open_with_retries};
@@ -48,7 +48,10 @@ pub(super) async fn prepare(core: &Core) -> Result<()> {
 /// Indexes unknown chunk files, and drops the index rows of missing ones.
 pub(super) async fn reconcile_files(core: &Core, out: &mut Recovered) -> Result<()> {
     let dirs: BTreeSet<PathBuf> = names(core, core.large.dir()).await?.into_iter().collect();
-    let mut rows = IndexCursor::new();
+    let mut rows = IndexCursor {
+        page: VecDeque::new(),
+        next: Some(FIRST_HASH),
+    };
     for prefix in 0..=u8::MAX {
         let dir = core.large.prefix_dir(prefix);
         let mut known = rows.files_of(core, prefix).await?;
@@ -80,13 +83,9 @@ pub(super) async fn reconcile_files(core: &Core, out: &mut Recovered) -> Result<
         }
         // These were removed just before the process exited, or lost; only their references can
         // tell which.
-        core.index.apply(Update {
-            chunks: known
-                .into_iter()
-                .map(|(hash, location)| (hash, Some(location), None))
-                .collect(),
-            packs: Vec::new(),
-        });
+        for (hash, location) in known {
+            core.index.set_file(hash, Some(location), None);
+        }
         flush_index_if_needed(core).await?;
     }
     Ok(())
@@ -112,13 +111,6 @@ struct IndexCursor {
 }
 
 impl IndexCursor {
-    fn new() -> Self {
-        IndexCursor {
-            page: VecDeque::new(),
-            next: Some(ChunkHash([0; 32])),
-        }
-    }
-
     /// Returns the indexed chunk files with a prefix. Prefixes must be requested in ascending
     /// order.
     async fn files_of(&mut self, core: &Core, prefix: u8) -> Result<BTreeMap<ChunkHash, Location>> {
@@ -136,16 +128,16 @@ impl IndexCursor {
             let Some(from) = self.next else {
                 return Ok(files);
             };
-            self.page = core.index.list(from, None, PAGE).await?.into();
-            let last = self.page.back().filter(|_| self.page.len() >= PAGE);
-            self.next = last.and_then(|(hash, _)| next_hash(*hash));
+            let page = core.index.list(from, None, PAGE).await?;
+            self.next = next_page(&page, PAGE);
+            self.page = page.into();
         }
     }
 }
 
 async fn index_file(core: &Core, hash: ChunkHash, out: &mut Recovered) -> Result<()> {
     let path = core.large.path(hash);
-    let failed_files = out.findings.corruption.len();
+    let failed_files = out.corruption.len();
     let opened = open_with_retries(&*core.env.disk, &path, OpenMode::Read, failed_files).await;
     let file = match opened {
         Ok(file) => file,
@@ -181,9 +173,7 @@ async fn index_file(core: &Core, hash: ChunkHash, out: &mut Recovered) -> Result
         out.report_corruption(format!("{path}: a second copy of a packed chunk; ignored"));
         return Ok(());
     }
-    core.index.apply(Update {
-        chunks: vec![(hash, None, Some(Location::File { len }))],
-        packs: Vec::new(),
-    });
+    core.index
+        .set_file(hash, None, Some(Location::File { len }));
     Ok(())
 }

@@ -1,45 +1,34 @@
-//! What recovery hands to the store: the pack to append to, and the problems that it found.
+//! What recovery hands to the store: the next pack number, and the problems that it found.
 
-use crate::chunks::background::appender::ActivePack;
-use crate::chunks::corruption::PROBLEMS_MAX;
+/// Maximum number of problems kept for the operator. A disk with more needs replacing, not a longer
+/// list.
+const PROBLEMS_MAX: usize = 10_000;
 
 /// The result of recovery.
 #[derive(Default)]
 pub(crate) struct Recovered {
-    /// The newest pack, if it can take more appends.
-    pub active: Option<ActivePack>,
+    /// Larger than the number of any pack on disk.
     pub next_pack: u64,
-    pub findings: Findings,
-}
-
-/// The problems that recovery found. Each list is bounded.
-#[derive(Default)]
-pub(crate) struct Findings {
-    /// Corruption and crash leftovers, each with file and offset.
-    pub problems: Vec<String>,
-    /// Corruption only.
+    /// The corruption found, each with file and offset.
     pub corruption: Vec<String>,
+    /// The crash leftovers found.
+    #[cfg(test)]
+    pub leftovers: Vec<String>,
 }
 
 impl Recovered {
     /// Records corruption.
     pub fn report_corruption(&mut self, problem: String) {
         tracing::error!(%problem, "found corruption while opening the chunk store");
-        if self.findings.corruption.len() < PROBLEMS_MAX {
-            self.findings.corruption.push(problem.clone());
+        if self.corruption.len() < PROBLEMS_MAX {
+            self.corruption.push(problem);
         }
-        self.add_problem(problem);
     }
 
-    /// Records a crash leftover: data that was never acknowledged, unless the disk lost it later.
+    /// Logs a crash leftover: data that was never acknowledged, unless the disk lost it later.
     pub fn report_crash_leftover(&mut self, problem: String) {
         tracing::warn!(%problem, "found a crash leftover while opening the chunk store");
-        self.add_problem(problem);
-    }
-
-    fn add_problem(&mut self, problem: String) {
-        if self.findings.problems.len() < PROBLEMS_MAX {
-            self.findings.problems.push(problem);
-        }
+        #[cfg(test)]
+        self.leftovers.push(problem);
     }
 }

@@ -10,7 +10,7 @@ mod index;
 mod packs;
 
 use crate::chunks::core::Core;
-use dfs_core::error::{Code, Result};
+use dfs_core::error::Result;
 use findings::Recovered;
 
 /// Recovers the store and flushes the index.
@@ -21,18 +21,18 @@ pub(super) async fn recover(core: &Core) -> Result<Recovered> {
     if core.index.is_corrupt() {
         found = update_index(core).await?;
     }
-    match core.index.flush().await {
-        // Without space, the changes stay in memory; reads and removals still work.
-        Err(error) if error.code != Code::NoSpace => Err(error),
-        _ => Ok(found),
-    }
+    core.index.flush_if_space().await?;
+    Ok(found)
 }
 
 /// Brings the index up to date, from scratch if it is known to be corrupt. Reads all of its rows.
 async fn update_index(core: &Core) -> Result<Recovered> {
     let mut found = Recovered::default();
+    *core.active_pack.lock() = None;
     if core.index.is_corrupt() {
-        index::reset_index(core, &mut found).await?;
+        core.index.reset().await?;
+        let problem = "the pack index was corrupt; rebuilding it from packs and chunk files";
+        found.report_corruption(problem.into());
     }
     packs::recover_packs(core, &mut found).await?;
     files::reconcile_files(core, &mut found).await?;

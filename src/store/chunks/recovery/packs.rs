@@ -4,14 +4,14 @@
 //! Records are replayed in address order, and the last record of a chunk wins. A record with a
 //! tombstone is treated as a put followed by a removal.
 
-use crate::chunks::background::appender::ActivePack;
 use crate::chunks::core::Core;
-use crate::chunks::corruption::{Corruption, open_error};
+use crate::chunks::corruption::open_error;
 use crate::chunks::index::batch::IndexBatch;
-use crate::chunks::index::rows::{Location, PackRow, RecordAddress, Update};
+use crate::chunks::index::rows::{Location, PackRow, RecordAddress};
 use crate::chunks::layout::{
     self, HEADER_BYTES, PackHeader, RecordHeader, TOMBSTONE_BYTES, Tombstone,
 };
+use crate::chunks::pack::files::ActivePack;
 use crate::chunks::pack::scan::{Scan, Step};
 use crate::chunks::recovery::findings::Recovered;
 use crate::chunks::recovery::index::{drop_from_index, flush_index_if_needed};
@@ -77,14 +77,10 @@ pub(super) async fn recover_packs(core: &Core, out: &mut Recovered) -> Result<()
         }
         // An unopenable pack keeps an empty row, so that all its records are verified if it
         // returns.
-        let left = |(pack, row): (u64, PackRow)| {
-            let on_disk = packs.contains(&pack);
-            (pack, on_disk.then(|| PackRow::empty(row.slots)))
-        };
-        core.index.apply(Update {
-            chunks: Vec::new(),
-            packs: lost.into_iter().map(left).collect(),
-        });
+        for (pack, row) in lost {
+            let empty = packs.contains(&pack).then(|| PackRow::empty(row.slots));
+            core.index.set_pack(pack, empty);
+        }
     }
     Ok(())
 }
@@ -97,10 +93,7 @@ async fn recover_pack(core: &Core, pack: u64, newest: bool, out: &mut Recovered)
     read_tombstones(core, &mut recovery, out).await?;
     apply_tombstones(core, &recovery).await?;
     if recovery.retired {
-        core.index.apply(Update {
-            chunks: Vec::new(),
-            packs: vec![(pack, None)],
-        });
+        core.index.set_pack(pack, None);
         return core.packs.remove(pack).await;
     }
     if recovery.indexed && recovery.file_len < recovery.row.end {
@@ -113,10 +106,7 @@ async fn recover_pack(core: &Core, pack: u64, newest: bool, out: &mut Recovered)
             "{}: removed; its creation was interrupted and it has no records",
             core.packs.path(pack).display()
         ));
-        core.index.apply(Update {
-            chunks: Vec::new(),
-            packs: vec![(pack, None)],
-        });
+        core.index.set_pack(pack, None);
         return core.packs.remove(pack).await;
     }
     if newest && row.records > 0 && !recovery.header_intact && !recovery.indexed {
@@ -130,13 +120,10 @@ async fn recover_pack(core: &Core, pack: u64, newest: bool, out: &mut Recovered)
     if newest && recovery.file_len > good_end && !tail_unreadable {
         truncate_tail(core, &recovery, good_end, out).await?;
     }
-    core.index.apply(Update {
-        chunks: Vec::new(),
-        packs: vec![(pack, Some(row))],
-    });
+    core.index.set_pack(pack, Some(row));
     let usable = newest && recovery.header_intact && !tail_unreadable;
     if usable && row.end.is_multiple_of(layout::ALIGN) && row.end < core.options.pack_bytes_max {
-        out.active = Some(ActivePack {
+        *core.active_pack.lock() = Some(ActivePack {
             pack,
             file: recovery.file,
         });
@@ -156,8 +143,7 @@ async fn open_pack(
     out: &mut Recovered,
 ) -> Result<PackRecovery> {
     let path = core.packs.path(pack);
-    let file = core.packs.file(pack).await;
-    let file = file.map_err(|e| Error::io("open pack", &path, &e))?;
+    let file = core.packs.open(pack).await?;
     let file_len = file.len().await;
     let file_len = file_len.map_err(|e| Error::io("read size of pack", &path, &e))?;
     let head = read_with_retries(file.as_ref(), 0, HEADER_BYTES as usize).await;
@@ -181,10 +167,7 @@ async fn open_pack(
     let start = layout::data_start(slots);
     // The row must exist before an index batch can update its counters.
     let row = known.unwrap_or_else(|| PackRow::empty(slots));
-    core.index.apply(Update {
-        chunks: Vec::new(),
-        packs: vec![(pack, Some(row))],
-    });
+    core.index.set_pack(pack, Some(row));
     Ok(PackRecovery {
         pack,
         file,
@@ -270,13 +253,9 @@ async fn apply_tombstones(core: &Core, recovery: &PackRecovery) -> Result<()> {
         let Some(header) = core.packs.header(address).await? else {
             continue;
         };
-        let location = Location::Pack {
-            address,
-            len: header.len,
-        };
+        let location = header.location();
         if core.index.get(header.hash).await? == Some(location) {
             index_batch.set_location(header.hash, Some(location), None);
-            index_batch.mark_dead(address, header.len);
         }
     }
     index_batch.apply();
@@ -312,14 +291,8 @@ async fn scan_records(
             } => {
                 unreadable_found |= unreadable;
                 let path = core.packs.path(pack);
-                let offset = range.start;
                 let reason = format!("{reason}; {} bytes skipped", range.end - range.start);
-                let problem = Corruption {
-                    path,
-                    offset,
-                    reason,
-                }
-                .to_string();
+                let problem = format!("{} at byte {}: {reason}", path.display(), range.start);
                 // A torn write looks like this: several records, any of which may be intact. They
                 // were not acknowledged. If they were, the disk has lost them, and the affected
                 // files are found through their chunk references.
@@ -348,40 +321,23 @@ async fn index_records(
         hashes.into_iter().zip(located).collect();
     let mut index_batch = IndexBatch::new(&core.index);
     for header in headers {
-        let address = RecordAddress {
-            pack: recovery.pack,
-            offset: header.offset,
-        };
-        if let Some(row) = index_batch.row(recovery.pack) {
-            row.records += 1;
-            row.end = header.offset + layout::record_bytes(header.len);
-        }
+        let address = header.address();
+        index_batch.add_record(address, header.len);
         let before = locations.get(&header.hash).copied().flatten();
         let newer = match before {
             None => true,
             Some(Location::Pack { address: older, .. }) => older <= address,
             Some(Location::File { .. }) => false,
         };
-        let tombstoned = recovery.tombstoned.contains(&header.offset);
-        if tombstoned || !newer {
-            index_batch.mark_dead(address, header.len);
-        }
         if !newer {
+            index_batch.mark_dead(address, header.len);
             continue;
         }
-        if let Some(Location::Pack {
-            address: older,
-            len,
-        }) = before
-            && older != address
-        {
-            index_batch.mark_dead(older, len);
-        }
-        let after = (!tombstoned).then_some(Location::Pack {
-            address,
-            len: header.len,
-        });
+        let mut after = Some(header.location());
         index_batch.set_location(header.hash, before, after);
+        if recovery.tombstoned.contains(&header.offset) {
+            index_batch.set_location(header.hash, after.take(), None);
+        }
         locations.insert(header.hash, after);
     }
     index_batch.apply();
@@ -431,9 +387,6 @@ async fn recover_truncated_pack(
     ));
     let mut row = core.index.row(pack).unwrap_or_default();
     row.end = end;
-    core.index.apply(Update {
-        chunks: Vec::new(),
-        packs: vec![(pack, Some(row))],
-    });
+    core.index.set_pack(pack, Some(row));
     Ok(())
 }

@@ -626,3 +626,13 @@ async fn removing_the_chunks_of_the_active_pack_frees_its_space() {
     assert!(kept == sample(0, 512 << 10));
     fixture.assert_healthy();
 }
+
+/// A drained disk gets no further chunk that would start a new pack.
+#[tokio::test(start_paused = true)]
+async fn a_closed_pack_is_compacted_without_a_successor() {
+    let fixture = Fixture::new(1).await;
+    let hash = fixture.put(&sample(1, 500)).await.unwrap();
+    fixture.store.remove(hash).await.unwrap();
+    fixture.store.roll().await.unwrap();
+    assert_eq!(fixture.store.compact().await.unwrap(), 1);
+}

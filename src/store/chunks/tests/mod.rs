@@ -8,6 +8,7 @@ mod golden;
 mod model;
 mod real;
 
+use crate::chunks::disks::{ChunkCheckReport, ChunkDisks};
 use crate::chunks::index::rows::{ChunkTotals, Location, PackRow};
 use crate::chunks::options::ChunkOptions;
 use crate::chunks::store::ChunkStore;
@@ -37,6 +38,21 @@ pub(super) fn small_options() -> ChunkOptions {
         index_changes_max: 16,
         compact_in_background: false,
         ..ChunkOptions::default()
+    }
+}
+
+impl ChunkStore {
+    /// Verifies all chunks.
+    async fn check(self: &Arc<Self>) -> Result<ChunkCheckReport> {
+        let disks = ChunkDisks::new(Path::new(DIR), self.clone());
+        let report = disks.check_from(ChunkHash([0; 32]), u64::MAX).await?;
+        assert_eq!(report.next, None);
+        Ok(report)
+    }
+
+    /// Returns the corruption and the crash leftovers found at open.
+    fn problems_at_open(&self) -> Vec<String> {
+        [self.corruption_at_open(), &self.recovered.leftovers[..]].concat()
     }
 }
 

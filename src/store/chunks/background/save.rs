@@ -1,5 +1,7 @@
-//! Persists the quarantine across restarts. A corrupt copy must not count as intact after a
-//! restart, or another node might delete its own copy in reliance on it.
+//! The tasks that save the index and the quarantine after they change.
+//!
+//! A corrupt copy must not count as intact after a restart, or another node might delete its own copy
+//! in reliance on it.
 //!
 //! `DIR/damaged-chunks` is a state file whose body is the 32-byte hashes. If it is lost, the scrub
 //! finds the corrupt copies again.
@@ -11,7 +13,7 @@ use dfs_core::types::ChunkHash;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::watch;
+use tokio::sync::{Notify, watch};
 
 const FILE: StateFile<Vec<ChunkHash>> = StateFile {
     name: "damaged-chunks",
@@ -31,7 +33,7 @@ const RETRY_DELAY: Duration = Duration::from_secs(10);
 ///
 /// It may include a chunk that was repaired just before the previous process exited. That copy is
 /// intact, and is rewritten once more from its own data.
-pub(crate) async fn restore(core: &Core, dir: &Path) {
+pub(crate) async fn restore_quarantine(core: &Core, dir: &Path) {
     let hashes = match FILE.read_if_intact(&*core.env.disk, dir).await {
         Ok(hashes) => hashes.unwrap_or_default(),
         Err(error) => {
@@ -48,19 +50,9 @@ pub(crate) async fn restore(core: &Core, dir: &Path) {
 }
 
 /// Saves the quarantine after each change, until the store is dropped.
-pub(crate) async fn run_saver(core: Arc<Core>, dir: PathBuf, mut stop: watch::Receiver<()>) {
+pub(crate) async fn save_quarantine(core: Arc<Core>, dir: PathBuf, mut stop: watch::Receiver<()>) {
     let mut pause = SAVE_DELAY;
-    loop {
-        tokio::select! {
-            biased;
-            _ = stop.changed() => return,
-            () = core.quarantine.changed.notified() => {}
-        }
-        tokio::select! {
-            biased;
-            _ = stop.changed() => return,
-            () = tokio::time::sleep(pause) => {}
-        }
+    while debounce(&core.quarantine.changed, pause, &mut stop).await {
         let hashes = core.quarantine.all();
         pause = SAVE_DELAY;
         if let Err(error) = FILE.write(&*core.env.disk, &dir, &hashes).await {
@@ -68,6 +60,32 @@ pub(crate) async fn run_saver(core: Arc<Core>, dir: PathBuf, mut stop: watch::Re
             core.quarantine.changed.notify_one();
             pause = RETRY_DELAY;
         }
+    }
+}
+
+/// Flushes the index a fixed delay after its first change, until the store is dropped.
+pub(crate) async fn flush_index(core: Arc<Core>, mut stop: watch::Receiver<()>) {
+    while debounce(&core.index.dirty, core.options.index_flush_after, &mut stop).await {
+        if let Err(error) = core.index.flush().await {
+            if core.guard.check().is_err() {
+                return;
+            }
+            tracing::warn!(%error, "cannot flush the pack index; will retry");
+            core.index.dirty.notify_one();
+        }
+    }
+}
+
+/// Waits for a change, and then for `delay`. Returns false as soon as the store is dropped.
+async fn debounce(changed: &Notify, delay: Duration, stop: &mut watch::Receiver<()>) -> bool {
+    let due = async {
+        changed.notified().await;
+        tokio::time::sleep(delay).await;
+    };
+    tokio::select! {
+        biased;
+        _ = stop.changed() => false,
+        () = due => true,
     }
 }
 

@@ -1,0 +1,37 @@
+//! The requests that the appender accepts.
+
+use crate::chunks::index::rows::RecordAddress;
+use bytes::Bytes;
+use dfs_core::error::Result;
+use dfs_core::types::ChunkHash;
+use tokio::sync::{OwnedSemaphorePermit, oneshot};
+
+/// Maximum number of requests queued for the appender. `queued_bytes_max` bounds their bytes.
+pub(crate) const QUEUE_MAX: usize = 4_096;
+
+/// Receives whether a record or a tombstone was needed.
+pub(crate) type Reply = oneshot::Sender<Result<bool>>;
+
+/// Appends or removes the record of one chunk.
+pub(crate) struct Op {
+    pub hash: ChunkHash,
+    /// `None` removes the chunk.
+    pub put: Option<Put>,
+    pub reply: Reply,
+}
+
+/// Verified bytes to append.
+pub(crate) struct Put {
+    pub data: Bytes,
+    /// Set for a compaction copy, which is appended only if the chunk is still at this address.
+    pub moved_from: Option<RecordAddress>,
+    /// Memory budget, released once the bytes are on disk.
+    pub _permit: Option<OwnedSemaphorePermit>,
+}
+
+impl Put {
+    /// Returns the length of the chunk in bytes.
+    pub fn len(&self) -> u32 {
+        u32::try_from(self.data.len()).expect("the options limit the size of a chunk")
+    }
+}
