@@ -4,6 +4,7 @@ use crate::chunks::core::{ChunkHandle, Core};
 use bytes::Bytes;
 use dfs_core::error::Result;
 use dfs_core::types::ChunkHash;
+use futures::future::BoxFuture;
 use std::sync::Arc;
 
 /// Returns a chunk's bytes in order, verifying every piece.
@@ -25,19 +26,21 @@ impl ChunkReader {
     ///
     /// # Errors
     /// `corrupt` with file and offset. The pieces returned earlier are valid.
-    pub async fn next(&mut self, max: usize) -> Result<Option<Bytes>> {
-        let len = self.handle.len();
-        if self.offset >= len {
-            return Ok(None);
-        }
-        let boundary = (self.offset + 1).next_multiple_of(self.core.options.slice_bytes);
-        let wanted = self.offset.saturating_add(max.max(1) as u64);
-        let end = wanted.min(boundary).min(len);
-        let piece = self
-            .core
-            .read_range(self.hash, &self.handle, self.offset..end)
-            .await?;
-        self.offset = end;
-        Ok(Some(piece))
+    pub fn next(&mut self, max: usize) -> BoxFuture<'_, Result<Option<Bytes>>> {
+        Box::pin(async move {
+            let len = self.handle.len();
+            if self.offset >= len {
+                return Ok(None);
+            }
+            let boundary = (self.offset + 1).next_multiple_of(self.core.options.slice_bytes);
+            let wanted = self.offset.saturating_add(max.max(1) as u64);
+            let end = wanted.min(boundary).min(len);
+            let piece = self
+                .core
+                .read_range(self.hash, &self.handle, self.offset..end)
+                .await?;
+            self.offset = end;
+            Ok(Some(piece))
+        })
     }
 }

@@ -20,6 +20,7 @@ use dfs_core::error::{Error, Invalid, Reason, Result};
 use dfs_core::outboard;
 use dfs_core::types::{ChunkHash, ChunkRange};
 use dfs_env::{Env, KvEngine};
+use futures::future::BoxFuture;
 use std::collections::BTreeSet;
 use std::path::Path;
 use std::sync::Arc;
@@ -46,63 +47,65 @@ impl ChunkStore {
     ///
     /// # Errors
     /// I/O errors, with the path; `corrupt` if the index engine cannot even be emptied.
-    pub async fn open_with(
+    pub fn open_with(
         env: Env,
         dir: &Path,
         index: Arc<dyn KvEngine>,
         options: ChunkOptions,
-    ) -> Result<Arc<ChunkStore>> {
-        options.assert_consistent();
-        let guard = Arc::new(FailStop::new(options.on_fatal.clone()));
-        let index = Index::open(env.clone(), index, guard.clone()).await?;
-        let disk = env.disk.clone();
-        let packs = Packs::new(
-            disk,
-            dir.join("packs"),
-            guard.clone(),
-            options.open_packs_max,
-        );
-        let large = LargeFiles::new(env.clone(), guard.clone(), dir.join("chunks"), &options);
-        let (ops, queue) = mpsc::channel(QUEUE_MAX);
-        let core = Arc::new(Core {
-            queued_bytes: Arc::new(Semaphore::new(options.queued_bytes_max as usize)),
-            env,
-            options,
-            guard,
-            index,
-            packs,
-            large,
-            quarantine: Quarantine::default(),
-            compaction: Notify::new(),
-            active_pack: Default::default(),
-            ops,
-            appending: Default::default(),
-            stuck_packs: Default::default(),
-        });
-        let recovered = recovery::recover(&core).await?;
-        save::restore_quarantine(&core, dir).await;
-        let (stop, stopped) = watch::channel(());
-        let spawn = &core.env.spawn;
-        let appender = Appender {
-            core: core.clone(),
-            next_pack: recovered.next_pack,
-        };
-        let appender = appender.run(queue, stopped.clone());
-        spawn.spawn("chunk-appender", Box::pin(appender));
-        let flusher = save::flush_index(core.clone(), stopped.clone());
-        spawn.spawn("chunk-index", Box::pin(flusher));
-        let saver = save::save_quarantine(core.clone(), dir.to_owned(), stopped.clone());
-        spawn.spawn("chunk-quarantine", Box::pin(saver));
-        if core.options.compact_in_background {
-            let compactor = compaction::run(core.clone(), stopped);
-            spawn.spawn("chunk-compaction", Box::pin(compactor));
-            core.compaction.notify_one();
-        }
-        Ok(Arc::new(ChunkStore {
-            core,
-            recovered,
-            _stop: stop,
-        }))
+    ) -> BoxFuture<'_, Result<Arc<ChunkStore>>> {
+        Box::pin(async move {
+            options.assert_consistent();
+            let guard = Arc::new(FailStop::new(options.on_fatal.clone()));
+            let index = Index::open(env.clone(), index, guard.clone()).await?;
+            let disk = env.disk.clone();
+            let packs = Packs::new(
+                disk,
+                dir.join("packs"),
+                guard.clone(),
+                options.open_packs_max,
+            );
+            let large = LargeFiles::new(env.clone(), guard.clone(), dir.join("chunks"), &options);
+            let (ops, queue) = mpsc::channel(QUEUE_MAX);
+            let core = Arc::new(Core {
+                queued_bytes: Arc::new(Semaphore::new(options.queued_bytes_max as usize)),
+                env,
+                options,
+                guard,
+                index,
+                packs,
+                large,
+                quarantine: Quarantine::default(),
+                compaction: Notify::new(),
+                active_pack: Default::default(),
+                ops,
+                appending: Default::default(),
+                stuck_packs: Default::default(),
+            });
+            let recovered = recovery::recover(&core).await?;
+            save::restore_quarantine(&core, dir).await;
+            let (stop, stopped) = watch::channel(());
+            let spawn = &core.env.spawn;
+            let appender = Appender {
+                core: core.clone(),
+                next_pack: recovered.next_pack,
+            };
+            let appender = appender.run(queue, stopped.clone());
+            spawn.spawn("chunk-appender", Box::pin(appender));
+            let flusher = save::flush_index(core.clone(), stopped.clone());
+            spawn.spawn("chunk-index", Box::pin(flusher));
+            let saver = save::save_quarantine(core.clone(), dir.to_owned(), stopped.clone());
+            spawn.spawn("chunk-quarantine", Box::pin(saver));
+            if core.options.compact_in_background {
+                let compactor = compaction::run(core.clone(), stopped);
+                spawn.spawn("chunk-compaction", Box::pin(compactor));
+                core.compaction.notify_one();
+            }
+            Ok(Arc::new(ChunkStore {
+                core,
+                recovered,
+                _stop: stop,
+            }))
+        })
     }
 
     /// Returns the length of a stored chunk in bytes, or `None` if it is absent or known to be

@@ -8,7 +8,7 @@ use crate::chunks::disks::set::{ChunkDisks, Working};
 use crate::chunks::hash::{FIRST_HASH, next_page};
 use dfs_core::error::{Code, Result};
 use dfs_core::types::ChunkHash;
-use futures::future::join_all;
+use futures::future::{BoxFuture, join_all};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -26,19 +26,21 @@ impl ChunkDisks {
     ///
     /// # Errors
     /// The first error of a chunk; `no_space` ends the pass.
-    pub async fn consolidate(&self) -> Result<()> {
-        let Some(setup) = self.setup.get() else {
-            return Ok(());
-        };
-        if !self.needs_consolidation.swap(false, Ordering::AcqRel) {
-            return Ok(());
-        }
-        let passed = self.consolidate_all(setup).await;
-        let result = passed.and(self.detach_drained(setup).await);
-        if result.is_err() || self.working().iter().any(|(disk, _)| disk.is_draining) {
-            self.needs_consolidation.store(true, Ordering::Release);
-        }
-        result
+    pub fn consolidate(&self) -> BoxFuture<'_, Result<()>> {
+        Box::pin(async move {
+            let Some(setup) = self.setup.get() else {
+                return Ok(());
+            };
+            if !self.needs_consolidation.swap(false, Ordering::AcqRel) {
+                return Ok(());
+            }
+            let passed = self.consolidate_all(setup).await;
+            let result = passed.and(self.detach_drained(setup).await);
+            if result.is_err() || self.working().iter().any(|(disk, _)| disk.is_draining) {
+                self.needs_consolidation.store(true, Ordering::Release);
+            }
+            result
+        })
     }
 
     async fn consolidate_all(&self, setup: &Setup) -> Result<()> {

@@ -9,6 +9,7 @@ use crate::chunks::store::ChunkStore;
 use bytes::Bytes;
 use dfs_core::error::{Code, Error, Result};
 use dfs_core::types::{ChunkHash, ChunkRange};
+use futures::future::BoxFuture;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -30,51 +31,70 @@ pub struct ChunkCheckReport {
 
 impl ChunkDisks {
     /// Returns the first disk's result that is not `None`. Otherwise returns the first error.
-    async fn find<T, F>(&self, ask: impl Fn(Arc<ChunkStore>) -> F) -> Result<Option<T>>
+    fn find<T, F>(
+        &self,
+        ask: impl Fn(Arc<ChunkStore>) -> F + Send + Sync + 'static,
+    ) -> BoxFuture<'_, Result<Option<T>>>
     where
-        F: Future<Output = Result<Option<T>>>,
+        T: Send + 'static,
+        F: Future<Output = Result<Option<T>>> + Send + 'static,
     {
-        let mut first_error = None;
-        for (disk, store) in self.working() {
-            match ask(store).await {
-                _ if disk.health.has_failed() => {}
-                Ok(Some(found)) => return Ok(Some(found)),
-                Ok(None) => {}
-                Err(error) => first_error = first_error.or(Some(error)),
+        Box::pin(async move {
+            let mut first_error = None;
+            for (disk, store) in self.working() {
+                match ask(store).await {
+                    _ if disk.health.has_failed() => {}
+                    Ok(Some(found)) => return Ok(Some(found)),
+                    Ok(None) => {}
+                    Err(error) => first_error = first_error.or(Some(error)),
+                }
             }
-        }
-        first_error.map_or(Ok(None), Err)
+            first_error.map_or(Ok(None), Err)
+        })
     }
 
     /// Like `find`, for operations that report an absent chunk as `not_found`.
-    async fn read_any<T, F>(&self, hash: ChunkHash, ask: impl Fn(Arc<ChunkStore>) -> F) -> Result<T>
+    fn read_any<T, F>(
+        &self,
+        hash: ChunkHash,
+        ask: impl Fn(Arc<ChunkStore>) -> F + Send + Sync + 'static,
+    ) -> BoxFuture<'_, Result<T>>
     where
-        F: Future<Output = Result<T>>,
+        T: Send + 'static,
+        F: Future<Output = Result<T>> + Send + 'static,
     {
-        let found = self.find(move |store| {
-            let read = ask(store);
-            async move {
-                match read.await {
-                    Err(error) if error.code == Code::NotFound => Ok(None),
-                    read => read.map(Some),
+        Box::pin(async move {
+            let found = self.find(move |store| {
+                let read = ask(store);
+                async move {
+                    match read.await {
+                        Err(error) if error.code == Code::NotFound => Ok(None),
+                        read => read.map(Some),
+                    }
                 }
-            }
-        });
-        let absent = || Error::not_found(format!("chunk {hash} is not on this node"));
-        found.await?.ok_or_else(absent)
+            });
+            let absent = || Error::not_found(format!("chunk {hash} is not on this node"));
+            found.await?.ok_or_else(absent)
+        })
     }
 
     /// Returns the results of all disks, or the first error once all have been asked.
-    async fn on_each<T, F>(&self, ask: impl Fn(Arc<ChunkStore>) -> F) -> Result<Vec<T>>
+    fn on_each<T, F>(
+        &self,
+        ask: impl Fn(Arc<ChunkStore>) -> F + Send + Sync + 'static,
+    ) -> BoxFuture<'_, Result<Vec<T>>>
     where
-        F: Future<Output = Result<T>>,
+        T: Send + 'static,
+        F: Future<Output = Result<T>> + Send + 'static,
     {
-        let mut results = Vec::new();
-        for (disk, store) in self.working() {
-            results.push((ask(store).await, disk));
-        }
-        results.retain(|(_, disk)| !disk.health.has_failed());
-        results.into_iter().map(|(result, _)| result).collect()
+        Box::pin(async move {
+            let mut results = Vec::new();
+            for (disk, store) in self.working() {
+                results.push((ask(store).await, disk));
+            }
+            results.retain(|(_, disk)| !disk.health.has_failed());
+            results.into_iter().map(|(result, _)| result).collect()
+        })
     }
 
     fn sum(&self, count: impl Fn(&ChunkStore) -> u64) -> u64 {
@@ -82,95 +102,102 @@ impl ChunkDisks {
     }
 
     /// See [`ChunkStore::have`].
-    pub async fn have(&self, hash: ChunkHash) -> Result<Option<u64>> {
-        let ask = move |store: Arc<ChunkStore>| async move { store.have(hash).await };
-        self.find(ask).await
+    pub fn have(&self, hash: ChunkHash) -> BoxFuture<'_, Result<Option<u64>>> {
+        self.find(move |store| async move { store.have(hash).await })
     }
 
     /// See [`ChunkStore::confirm`].
-    pub async fn confirm(&self, hash: ChunkHash) -> Result<Option<u64>> {
-        let ask = move |store: Arc<ChunkStore>| async move { store.confirm(hash).await };
-        self.find(ask).await
+    pub fn confirm(&self, hash: ChunkHash) -> BoxFuture<'_, Result<Option<u64>>> {
+        self.find(move |store| async move { store.confirm(hash).await })
     }
 
     /// See [`ChunkStore::confirm_present`].
-    pub async fn confirm_present(&self, hash: ChunkHash) -> Result<Option<u64>> {
-        let ask = move |store: Arc<ChunkStore>| async move { store.confirm_present(hash).await };
-        self.find(ask).await
+    pub fn confirm_present(&self, hash: ChunkHash) -> BoxFuture<'_, Result<Option<u64>>> {
+        self.find(move |store| async move { store.confirm_present(hash).await })
     }
 
     /// See [`ChunkStore::have_many`].
-    pub async fn have_many(&self, hashes: Vec<ChunkHash>) -> Result<Vec<Option<u64>>> {
-        let mut all = vec![None; hashes.len()];
-        let ask = move |store: Arc<ChunkStore>| {
-            let hashes = hashes.clone();
-            async move { store.have_many(hashes).await }
-        };
-        for lengths in self.on_each(ask).await? {
-            for (known, len) in all.iter_mut().zip(lengths) {
-                *known = known.or(len);
+    pub fn have_many(&self, hashes: Vec<ChunkHash>) -> BoxFuture<'_, Result<Vec<Option<u64>>>> {
+        Box::pin(async move {
+            let mut all = vec![None; hashes.len()];
+            let ask = move |store: Arc<ChunkStore>| {
+                let hashes = hashes.clone();
+                async move { store.have_many(hashes).await }
+            };
+            for lengths in self.on_each(ask).await? {
+                for (known, len) in all.iter_mut().zip(lengths) {
+                    *known = known.or(len);
+                }
             }
-        }
-        Ok(all)
+            Ok(all)
+        })
     }
 
     /// See [`ChunkStore::read`].
-    pub async fn read(&self, hash: ChunkHash, offset: u64, len: u64) -> Result<Bytes> {
-        let ask = move |store: Arc<ChunkStore>| async move { store.read(hash, offset, len).await };
-        self.read_any(hash, ask).await
+    pub fn read(&self, hash: ChunkHash, offset: u64, len: u64) -> BoxFuture<'_, Result<Bytes>> {
+        self.read_any(hash, move |store| async move {
+            store.read(hash, offset, len).await
+        })
     }
 
     /// See [`ChunkStore::outboard`].
-    pub async fn outboard(&self, range: ChunkRange) -> Result<Bytes> {
-        let ask = move |store: Arc<ChunkStore>| async move { store.outboard(range).await };
-        self.read_any(range.chunk.hash, ask).await
+    pub fn outboard(&self, range: ChunkRange) -> BoxFuture<'_, Result<Bytes>> {
+        self.read_any(range.chunk.hash, move |store| async move {
+            store.outboard(range).await
+        })
     }
 
     /// See [`ChunkStore::open_read`].
-    pub async fn open_read(&self, hash: ChunkHash) -> Result<ChunkReader> {
-        let ask = move |store: Arc<ChunkStore>| async move { store.open_read(hash).await };
-        self.read_any(hash, ask).await
+    pub fn open_read(&self, hash: ChunkHash) -> BoxFuture<'_, Result<ChunkReader>> {
+        self.read_any(
+            hash,
+            move |store| async move { store.open_read(hash).await },
+        )
     }
 
     /// See [`ChunkStore::verify`].
-    pub async fn verify(&self, hash: ChunkHash) -> Result<u64> {
-        let ask = move |store: Arc<ChunkStore>| async move { store.verify(hash).await };
-        self.read_any(hash, ask).await
+    pub fn verify(&self, hash: ChunkHash) -> BoxFuture<'_, Result<u64>> {
+        self.read_any(hash, move |store| async move { store.verify(hash).await })
     }
 
     /// See [`ChunkStore::repair_locally`].
-    pub async fn repair_locally(&self, hash: ChunkHash) -> Result<bool> {
-        let ask = move |store: Arc<ChunkStore>| async move {
-            match store.repair_locally(hash).await {
-                Ok(repaired) => Ok(repaired.then_some(())),
-                Err(error) => Err(error),
+    pub fn repair_locally(&self, hash: ChunkHash) -> BoxFuture<'_, Result<bool>> {
+        Box::pin(async move {
+            let ask = move |store: Arc<ChunkStore>| async move {
+                let repaired = store.repair_locally(hash).await;
+                repaired.map(|repaired| repaired.then_some(()))
+            };
+            match self.find(ask).await {
+                // Another disk may have space for a fetched copy.
+                Err(error) if error.code == Code::NoSpace && self.has_chunk_dirs() => Ok(false),
+                repaired => Ok(repaired?.is_some()),
             }
-        };
-        match self.find(ask).await {
-            // Another disk may have space for a fetched copy.
-            Err(error) if error.code == Code::NoSpace && self.has_chunk_dirs() => Ok(false),
-            repaired => Ok(repaired?.is_some()),
-        }
+        })
     }
 
     /// Removes a chunk from all working disks. A copy on a failed disk reappears if that disk
     /// returns; it is unreferenced or in excess then, and is removed again.
-    pub async fn remove(&self, hash: ChunkHash) -> Result<()> {
-        let ask = move |store: Arc<ChunkStore>| async move { store.remove(hash).await };
-        self.on_each(ask).await.map(drop)
+    pub fn remove(&self, hash: ChunkHash) -> BoxFuture<'_, Result<()>> {
+        Box::pin(async move {
+            let ask = move |store: Arc<ChunkStore>| async move { store.remove(hash).await };
+            self.on_each(ask).await.map(drop)
+        })
     }
 
     /// See [`ChunkStore::list`]. A chunk that is on several disks is listed once.
-    pub async fn list(
+    pub fn list(
         &self,
         from: ChunkHash,
         to: Option<ChunkHash>,
         limit: usize,
-    ) -> Result<Vec<(ChunkHash, u64)>> {
-        let ask = move |store: Arc<ChunkStore>| async move { store.list(from, to, limit).await };
-        let pages = self.on_each(ask).await?;
-        let merged: BTreeMap<ChunkHash, u64> = pages.into_iter().flatten().collect();
-        Ok(merged.into_iter().take(limit.max(1)).collect())
+    ) -> BoxFuture<'_, Result<Vec<(ChunkHash, u64)>>> {
+        Box::pin(async move {
+            let ask =
+                move |store: Arc<ChunkStore>| async move { store.list(from, to, limit).await };
+            let pages = self.on_each(ask).await?;
+            let merged: BTreeMap<ChunkHash, u64> = pages.into_iter().flatten().collect();
+            Ok(merged.into_iter().take(limit.max(1)).collect())
+        })
     }
 
     /// Verifies one page of chunks in hash order, starting at `from`, or fewer once `bytes_max` bytes have
@@ -199,9 +226,11 @@ impl ChunkDisks {
     }
 
     /// See [`ChunkStore::flush_index`].
-    pub async fn flush_index(&self) -> Result<()> {
-        let ask = |store: Arc<ChunkStore>| async move { store.flush_index().await };
-        self.on_each(ask).await.map(drop)
+    pub fn flush_index(&self) -> BoxFuture<'_, Result<()>> {
+        Box::pin(async move {
+            let ask = |store: Arc<ChunkStore>| async move { store.flush_index().await };
+            self.on_each(ask).await.map(drop)
+        })
     }
 
     /// Returns the number of copies on the working disks, and their bytes.

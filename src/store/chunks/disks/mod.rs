@@ -1,5 +1,6 @@
 //! The chunk disks of one node: one chunk store on each, behind the interface of a single store.
-//! Called by `node`.
+//! Called by `node`. The entry points return boxed futures, so that the store is compiled here and not
+//! again in each caller.
 //!
 //! # Files
 //! Each line uses only the lines below it.

@@ -10,7 +10,7 @@ use crate::chunks::store::ChunkStore;
 use dfs_core::error::{Code, Error, Result};
 use dfs_core::types::ChunkHash;
 use dfs_env::{Disk, Space};
-use futures::future::join_all;
+use futures::future::{BoxFuture, join_all};
 use parking_lot::{Mutex, RwLock};
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -93,38 +93,40 @@ impl ChunkDisks {
     ///
     /// # Errors
     /// The list of disks cannot be saved.
-    pub async fn attach(&self, plan: DiskPlan, owner: DiskOwner) -> Result<()> {
-        let core = &self.data_store.core;
-        let setup = Setup {
-            env: core.env.clone(),
-            data: self.data.clone(),
-            access: plan.access,
-            owner,
-            options: divide_open_files(&core.options, plan.disks.len()),
-        };
-        let opening = plan.disks.into_iter().map(|disk| open(&setup, disk));
-        let mut disks = join_all(opening).await;
-        // After the markers: a listed directory without one would count as a missing disk.
-        if plan.list != plan.before {
-            LIST.write(&*core.env.disk, &self.data, &plan.list).await?;
-        }
-        remove_unused_indexes(&setup, &disks).await;
-        if disks.is_empty() {
-            return Ok(());
-        }
-        if plan.list.uses_data_dir || self.data_store.totals().0 > 0 {
-            let (store, is_draining) = (self.data_store.clone(), !plan.list.uses_data_dir);
-            let mut own = ChunkDisk::in_data_dir(&self.data, store, is_draining);
-            own.file_system = setup.access.file_system(&self.data);
-            disks.push(Arc::new(own));
-        }
-        disks.sort_by_key(|disk| !disk.is_draining);
-        self.members.write().disks = disks;
-        // Set only here, and this is called once.
-        let _ = self.setup.set(setup);
-        self.needs_consolidation.store(true, Ordering::Release);
-        self.check().await;
-        Ok(())
+    pub fn attach(&self, plan: DiskPlan, owner: DiskOwner) -> BoxFuture<'_, Result<()>> {
+        Box::pin(async move {
+            let core = &self.data_store.core;
+            let setup = Setup {
+                env: core.env.clone(),
+                data: self.data.clone(),
+                access: plan.access,
+                owner,
+                options: divide_open_files(&core.options, plan.disks.len()),
+            };
+            let opening = plan.disks.into_iter().map(|disk| open(&setup, disk));
+            let mut disks = join_all(opening).await;
+            // After the markers: a listed directory without one would count as a missing disk.
+            if plan.list != plan.before {
+                LIST.write(&*core.env.disk, &self.data, &plan.list).await?;
+            }
+            remove_unused_indexes(&setup, &disks).await;
+            if disks.is_empty() {
+                return Ok(());
+            }
+            if plan.list.uses_data_dir || self.data_store.totals().0 > 0 {
+                let (store, is_draining) = (self.data_store.clone(), !plan.list.uses_data_dir);
+                let mut own = ChunkDisk::in_data_dir(&self.data, store, is_draining);
+                own.file_system = setup.access.file_system(&self.data);
+                disks.push(Arc::new(own));
+            }
+            disks.sort_by_key(|disk| !disk.is_draining);
+            self.members.write().disks = disks;
+            // Set only here, and this is called once.
+            let _ = self.setup.set(setup);
+            self.needs_consolidation.store(true, Ordering::Release);
+            self.check().await;
+            Ok(())
+        })
     }
 
     /// Returns whether the node has chunk directories other than its data directory. Only then do
@@ -265,21 +267,24 @@ impl ChunkDisks {
 
     /// Measures and checks every disk, closes those that have failed, and opens their replacements.
     /// Call it about once a second.
-    pub async fn check(&self) {
-        let Some(setup) = self.setup.get() else {
-            return;
-        };
-        let syncs = (self.checks.fetch_add(1, Ordering::Relaxed)).is_multiple_of(CHECKS_PER_SYNC);
-        let checks = self.disks().into_iter().map(|disk| async move {
-            disk.check(syncs).await;
-            if !disk.health.has_failed() {
+    pub fn check(&self) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            let Some(setup) = self.setup.get() else {
                 return;
-            }
-            disk.close();
-            let result = self.replace_if_declared(setup, &disk).await;
-            *disk.replacement_error.lock() = result.err().map(|error| describe(&error));
-        });
-        join_all(checks).await;
+            };
+            let syncs =
+                (self.checks.fetch_add(1, Ordering::Relaxed)).is_multiple_of(CHECKS_PER_SYNC);
+            let checks = self.disks().into_iter().map(|disk| async move {
+                disk.check(syncs).await;
+                if !disk.health.has_failed() {
+                    return;
+                }
+                disk.close();
+                let result = self.replace_if_declared(setup, &disk).await;
+                *disk.replacement_error.lock() = result.err().map(|error| describe(&error));
+            });
+            join_all(checks).await;
+        })
     }
 
     /// Replaces a failed disk if the operator has put the file `replace` in its directory.

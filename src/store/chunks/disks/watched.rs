@@ -61,18 +61,24 @@ impl Health {
     }
 
     /// Starts an operation and waits for it, unless the disk has failed or fails meanwhile.
-    pub async fn run<T, F>(&self, class: OpClass, start: impl FnOnce() -> F) -> io::Result<T>
+    pub fn run<'a, T: Send + 'a, F>(
+        &'a self,
+        class: OpClass,
+        start: impl FnOnce() -> F + Send + 'a,
+    ) -> BoxFuture<'a, io::Result<T>>
     where
-        F: Future<Output = io::Result<T>>,
+        F: Future<Output = io::Result<T>> + Send + 'a,
     {
-        let operation = self.monitor.start(class);
-        let result = if self.can_fail {
-            self.run_until_failed(start).await
-        } else {
-            start().await
-        };
-        operation.complete();
-        result
+        Box::pin(async move {
+            let operation = self.monitor.start(class);
+            let result = if self.can_fail {
+                self.run_until_failed(start).await
+            } else {
+                start().await
+            };
+            operation.complete();
+            result
+        })
     }
 
     async fn run_until_failed<T, F>(&self, start: impl FnOnce() -> F) -> io::Result<T>
@@ -171,52 +177,38 @@ impl Disk for WatchedDisk {
     }
 
     fn rename<'a>(&'a self, from: &'a Path, to: &'a Path) -> BoxFuture<'a, io::Result<()>> {
-        Box::pin(
-            self.health
-                .run(OpClass::Write, move || self.inner.rename(from, to)),
-        )
+        self.health
+            .run(OpClass::Write, move || self.inner.rename(from, to))
     }
 
     fn remove<'a>(&'a self, path: &'a Path) -> BoxFuture<'a, io::Result<()>> {
-        Box::pin(
-            self.health
-                .run(OpClass::Write, move || self.inner.remove(path)),
-        )
+        self.health
+            .run(OpClass::Write, move || self.inner.remove(path))
     }
 
     fn create_dir<'a>(&'a self, path: &'a Path) -> BoxFuture<'a, io::Result<()>> {
-        Box::pin(
-            self.health
-                .run(OpClass::Write, move || self.inner.create_dir(path)),
-        )
+        self.health
+            .run(OpClass::Write, move || self.inner.create_dir(path))
     }
 
     fn list<'a>(&'a self, path: &'a Path) -> BoxFuture<'a, io::Result<Vec<PathBuf>>> {
-        Box::pin(
-            self.health
-                .run(OpClass::Read, move || self.inner.list(path)),
-        )
+        self.health
+            .run(OpClass::Read, move || self.inner.list(path))
     }
 
     fn sync_dir<'a>(&'a self, path: &'a Path) -> BoxFuture<'a, io::Result<()>> {
-        Box::pin(
-            self.health
-                .run(OpClass::Sync, move || self.inner.sync_dir(path)),
-        )
+        self.health
+            .run(OpClass::Sync, move || self.inner.sync_dir(path))
     }
 
     fn space<'a>(&'a self, path: &'a Path) -> BoxFuture<'a, io::Result<Space>> {
-        Box::pin(
-            self.health
-                .run(OpClass::Read, move || self.inner.space(path)),
-        )
+        self.health
+            .run(OpClass::Read, move || self.inner.space(path))
     }
 
     fn exists<'a>(&'a self, path: &'a Path) -> BoxFuture<'a, io::Result<bool>> {
-        Box::pin(
-            self.health
-                .run(OpClass::Read, move || self.inner.exists(path)),
-        )
+        self.health
+            .run(OpClass::Read, move || self.inner.exists(path))
     }
 }
 
@@ -227,27 +219,23 @@ struct WatchedFile {
 
 impl DiskFile for WatchedFile {
     fn read_at(&self, offset: u64, len: usize) -> BoxFuture<'_, io::Result<Bytes>> {
-        Box::pin(
-            self.health
-                .run(OpClass::Read, move || self.inner.read_at(offset, len)),
-        )
+        self.health
+            .run(OpClass::Read, move || self.inner.read_at(offset, len))
     }
 
     fn write_at(&self, offset: u64, parts: Vec<Bytes>) -> BoxFuture<'_, io::Result<()>> {
-        Box::pin(
-            self.health
-                .run(OpClass::Write, move || self.inner.write_at(offset, parts)),
-        )
+        self.health
+            .run(OpClass::Write, move || self.inner.write_at(offset, parts))
     }
 
     fn write_behind(&self, offset: u64, parts: Vec<Bytes>) -> BoxFuture<'_, io::Result<()>> {
         let start = move || self.inner.write_behind(offset, parts);
-        Box::pin(self.health.run(OpClass::Write, start))
+        self.health.run(OpClass::Write, start)
     }
 
     fn write_sync(&self, offset: u64, parts: Vec<Bytes>) -> BoxFuture<'_, io::Result<()>> {
         let start = move || self.inner.write_sync(offset, parts);
-        Box::pin(self.health.run(OpClass::Sync, start))
+        self.health.run(OpClass::Sync, start)
     }
 
     fn drop_cache(&self, from: u64, to: u64) {
@@ -257,31 +245,25 @@ impl DiskFile for WatchedFile {
     }
 
     fn sync(&self) -> BoxFuture<'_, io::Result<()>> {
-        Box::pin(self.health.run(OpClass::Sync, move || self.inner.sync()))
+        self.health.run(OpClass::Sync, move || self.inner.sync())
     }
 
     fn len(&self) -> BoxFuture<'_, io::Result<u64>> {
-        Box::pin(self.health.run(OpClass::Read, move || self.inner.len()))
+        self.health.run(OpClass::Read, move || self.inner.len())
     }
 
     fn set_len(&self, len: u64) -> BoxFuture<'_, io::Result<()>> {
-        Box::pin(
-            self.health
-                .run(OpClass::Write, move || self.inner.set_len(len)),
-        )
+        self.health
+            .run(OpClass::Write, move || self.inner.set_len(len))
     }
 
     fn zero(&self, offset: u64, len: u64) -> BoxFuture<'_, io::Result<()>> {
-        Box::pin(
-            self.health
-                .run(OpClass::Write, move || self.inner.zero(offset, len)),
-        )
+        self.health
+            .run(OpClass::Write, move || self.inner.zero(offset, len))
     }
 
     fn allocate(&self, end: u64, len: u64) -> BoxFuture<'_, io::Result<()>> {
-        Box::pin(
-            self.health
-                .run(OpClass::Write, move || self.inner.allocate(end, len)),
-        )
+        self.health
+            .run(OpClass::Write, move || self.inner.allocate(end, len))
     }
 }

@@ -11,6 +11,7 @@ use crate::chunks::writer::ChunkWriter;
 use bytes::Bytes;
 use dfs_core::error::{Code, Error, Result};
 use dfs_core::types::ChunkHash;
+use futures::future::BoxFuture;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -61,13 +62,15 @@ impl DiskWriter {
     ///
     /// # Errors
     /// Also `unavailable` if the disk has failed or hangs; another attempt goes to another disk.
-    pub async fn finish(self) -> Result<()> {
-        let finishing = pin!(self.writer.finish());
-        let finished = unless_hung(&self.data_monitor, self.target.as_ref(), finishing).await;
-        if let Some(flag) = &self.needs_consolidation {
-            flag.store(true, Ordering::Release);
-        }
-        unless_failed(self.target.as_ref(), finished)
+    pub fn finish(self) -> BoxFuture<'static, Result<()>> {
+        Box::pin(async move {
+            let finishing = pin!(self.writer.finish());
+            let finished = unless_hung(&self.data_monitor, self.target.as_ref(), finishing).await;
+            if let Some(flag) = &self.needs_consolidation {
+                flag.store(true, Ordering::Release);
+            }
+            unless_failed(self.target.as_ref(), finished)
+        })
     }
 }
 
@@ -108,51 +111,55 @@ impl ChunkDisks {
     /// # Errors
     /// `usage` if the chunk is too large; `no_space` if all disks are full or have failed;
     /// `unavailable` if the disk hangs.
-    pub async fn begin(&self, hash: ChunkHash, len: u64) -> Result<DiskWriter> {
-        self.ensure_responsive()?;
-        let data_monitor = self.data_monitor.clone();
-        let Some(setup) = self.setup.get() else {
-            let opening = pin!(self.data_store().begin(hash, len));
-            return Ok(DiskWriter {
-                writer: data_monitor.unless_hung(opening).await?,
-                data_monitor,
-                target: None,
-                needs_consolidation: None,
-            });
-        };
-        let holders = self.holders(hash).await?;
-        // Each further attempt follows the failure of a disk, or finds one full.
-        for _ in 0..self.disks().len() {
-            let Some(target) = self.direct_writes(hash, || self.choose(hash, len, &holders)) else {
-                break;
+    pub fn begin(&self, hash: ChunkHash, len: u64) -> BoxFuture<'_, Result<DiskWriter>> {
+        Box::pin(async move {
+            self.ensure_responsive()?;
+            let data_monitor = self.data_monitor.clone();
+            let Some(setup) = self.setup.get() else {
+                let opening = pin!(self.data_store().begin(hash, len));
+                return Ok(DiskWriter {
+                    writer: data_monitor.unless_hung(opening).await?,
+                    data_monitor,
+                    target: None,
+                    needs_consolidation: None,
+                });
             };
-            let Some(store) = target.disk.store() else {
-                continue;
-            };
-            let opening = pin!(store.begin(hash, len));
-            let opened = unless_hung(&data_monitor, Some(&target), opening).await;
-            match opened {
-                Ok(writer) => {
-                    target.disk.charge(len);
-                    let is_other = |(disk, _): &Working| !Arc::ptr_eq(disk, &target.disk);
-                    let duplicates = holders.iter().any(is_other);
-                    return Ok(DiskWriter {
-                        writer,
-                        data_monitor,
-                        target: Some(target),
-                        needs_consolidation: duplicates.then(|| self.needs_consolidation.clone()),
-                    });
+            let holders = self.holders(hash).await?;
+            // Each further attempt follows the failure of a disk, or finds one full.
+            for _ in 0..self.disks().len() {
+                let Some(target) = self.direct_writes(hash, || self.choose(hash, len, &holders))
+                else {
+                    break;
+                };
+                let Some(store) = target.disk.store() else {
+                    continue;
+                };
+                let opening = pin!(store.begin(hash, len));
+                let opened = unless_hung(&data_monitor, Some(&target), opening).await;
+                match opened {
+                    Ok(writer) => {
+                        target.disk.charge(len);
+                        let is_other = |(disk, _): &Working| !Arc::ptr_eq(disk, &target.disk);
+                        let duplicates = holders.iter().any(is_other);
+                        return Ok(DiskWriter {
+                            writer,
+                            data_monitor,
+                            target: Some(target),
+                            needs_consolidation: duplicates
+                                .then(|| self.needs_consolidation.clone()),
+                        });
+                    }
+                    Err(_) if target.disk.health.has_failed() => {}
+                    // For example, the file system has run out of inodes.
+                    Err(error) if error.code == Code::NoSpace => {
+                        tracing::debug!(error = %describe(&error), "trying another disk");
+                        target.disk.charge(u64::MAX);
+                    }
+                    Err(error) => return Err(error),
                 }
-                Err(_) if target.disk.health.has_failed() => {}
-                // For example, the file system has run out of inodes.
-                Err(error) if error.code == Code::NoSpace => {
-                    tracing::debug!(error = %describe(&error), "trying another disk");
-                    target.disk.charge(u64::MAX);
-                }
-                Err(error) => return Err(error),
             }
-        }
-        Err(self.no_space(setup))
+            Err(self.no_space(setup))
+        })
     }
 
     /// Returns the working disks that have a copy of the chunk, intact or not.
