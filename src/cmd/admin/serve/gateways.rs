@@ -1,7 +1,7 @@
 //! Runs the S3 gateway and the HTTP API inside `dfs serve`.
 
 use dfs_client::{CallerInfo, Client, ClientTls, ConnectOptions, MemoryPool};
-use dfs_core::config::{GatewayConfig, Memory};
+use dfs_core::config::{Congestion, GatewayConfig, Memory, ServerConfig};
 use dfs_core::error::{Error, Result};
 use dfs_core::types::{DfsPath, SecretKey};
 use dfs_env::Env;
@@ -30,11 +30,13 @@ pub(super) struct Gateways {
     tls: Option<Arc<Tls>>,
     config: GatewayConfig,
     memory: Memory,
+    congestion: Congestion,
 }
 
 impl Gateways {
     /// Loads the certificate and binds the ports, so that a mistake shows before the node starts.
-    pub(super) fn bind(config: GatewayConfig, memory: Memory) -> Result<Gateways> {
+    pub(super) fn bind(server: &ServerConfig) -> Result<Gateways> {
+        let config = server.gateway.clone();
         let tls = match (&config.tls_cert, &config.tls_key) {
             (Some(_), Some(_)) if config.http.or(config.s3).is_none() => {
                 let error = Error::usage("a TLS certificate was given without a gateway to use it");
@@ -64,7 +66,8 @@ impl Gateways {
             s3: config.s3.map(|at| bind("--s3", at)).transpose()?,
             tls,
             config,
-            memory,
+            memory: server.memory.unwrap_or_default(),
+            congestion: server.congestion.unwrap_or_default(),
         })
     }
 
@@ -88,6 +91,7 @@ impl Gateways {
         let memory = MemoryPool::new(transfer_bytes, transfer_bytes);
         let mut options = ConnectOptions::new(local_addresses(node.listen()), tls);
         options.memory = memory.clone();
+        options.congestion = self.congestion;
         let client = tokio::select! {
             connected = Client::connect(env.clone(), options) => connected?,
             () = &mut stop => return Ok(()),

@@ -140,7 +140,7 @@ pub async fn run(args: Args, cx: &Context) -> Outcome {
         ..apply_flags(args, cx.config.server.clone())
     };
     let has_default_dir = config.data.is_none();
-    let gateways = Gateways::bind(config.gateway.clone(), config.memory.unwrap_or_default())?;
+    let gateways = Gateways::bind(&config)?;
     let mut settings = config.settings(&env_var)?;
     settings.default_name = node_name(&rustix::system::uname().nodename().to_string_lossy()).ok();
     if has_default_dir {
