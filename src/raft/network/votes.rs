@@ -65,7 +65,7 @@ impl PendingVotes {
         let mut all = self.0.lock();
         let Some(pending) = all
             .get_mut(&voter)
-            .filter(|pending| pending.term + 1 == next)
+            .filter(|pending| pending.term.saturating_add(1) == next)
         else {
             return false;
         };
