@@ -84,6 +84,7 @@ fn sources(view: &ReadView, tree: SubtreeIterator) -> Vec<Source> {
 ///
 /// # Errors
 /// As `build_shared`.
+#[cfg(any(test, feature = "testing"))]
 pub async fn build(
     env: &Env,
     view: ReadView,
