@@ -108,8 +108,9 @@ passes_without_defect() { run none "$1" && grep -Eq '^(test result: ok. )?1 pass
 search() {
     for detector in $(seq 100); do
         if ! run "$1" "$detector" && passes_without_defect "$detector"; then
-            ! run "$1" "$detector"
-            return
+            # Again, so that the log is that of the failure.
+            run "$1" "$detector" || return 0
+            return 1
         fi
     done
     return 1

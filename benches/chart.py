@@ -1,15 +1,11 @@
-#!/usr/bin/env python3
-"""Draws the results of `scripts/rack_figures.sh --json RESULTS` as an SVG bar chart.
-
-Usage: scripts/rack/chart.py RESULTS >docs/images/rack.svg
+"""Draws the result of the scenario `rack` as an SVG bar chart.
 
 Each put and get has a panel with its own scale, and so has the memory. The chart brings its own
 background, which follows the reader's colour scheme, so it is legible on any page.
 """
 
-import json
-import sys
 import textwrap
+from statistics import median
 from xml.sax.saxutils import escape
 
 # In pixels.
@@ -41,28 +37,24 @@ def text(x, y, content, style="", anchor="start"):
     return f"<text {attributes}>{escape(content)}</text>"
 
 
-def name_of(system):
-    if system["system"] == "baseline":
-        return f"dfs {system['version']}"
-    return system["title"]
-
-
 def colour_of(system):
-    return {"dfs": "dfs", "baseline": "other-dfs", "dfs-s3": "other-dfs"}.get(system["system"], "peer")
+    if system == "dfs":
+        return "dfs"
+    return "other-dfs" if system.startswith("dfs") else "peer"
 
 
 def seconds(value):
     return f"{value:.2f} s" if value < 10 else f"{value:.1f} s"
 
 
-def panels_of(systems):
+def panels_of(figures):
     """Yields the title of each panel, the value of each system, and how to print a value."""
-    for work in systems[0]["works"]:
-        if work.startswith(("put ", "get ")):
-            values = [system["works"][work]["wall_seconds"] for system in systems]
-            yield work[0].upper() + work[1:], values, seconds
-    memory = [system["memory_mib"] for system in systems]
-    yield "Memory of all servers afterwards", memory, "{:,} MiB".format
+    rows = {}
+    for figure in figures:
+        if figure["row"].startswith(("put ", "get ", "memory ")) and figure["column"] != "processor time":
+            rows.setdefault(figure["row"], []).append(median(figure["runs"]))
+    for row, values in rows.items():
+        yield row[0].upper() + row[1:], values, "{:,.0f} MiB".format if row.startswith("memory") else seconds
 
 
 def draw_panel(x, y, systems, panel):
@@ -72,7 +64,7 @@ def draw_panel(x, y, systems, panel):
     for row, (system, value) in enumerate(zip(systems, values)):
         left, top = x + NAME_WIDTH, y + PANEL_TITLE_HEIGHT + row * BAR_PITCH
         length, base = max(value * scale, 1), top + BAR_HEIGHT - 2
-        yield text(left - 8, base, name_of(system), anchor="end")
+        yield text(left - 8, base, system, anchor="end")
         yield (
             f'<rect x="{left}" y="{top}" width="{length:.1f}" height="{BAR_HEIGHT}" rx="2" '
             f'class="{colour_of(system)}"/>'
@@ -80,21 +72,26 @@ def draw_panel(x, y, systems, panel):
         yield text(left + length + 6, base, printed(value), "strong" if value == min(values) else "")
 
 
-def caption_of(results):
-    systems, rounds = results["systems"], results["rounds"]
-    versions = ", ".join(f"{system['title']} {system['version']}" for system in systems)
+def versions(result):
+    return ", ".join(f"{title} {version}" for title, version in result["peers"].items() if version)
+
+
+def caption_of(result):
+    rounds = result["parameters"]["rounds"]
     runs = "One run" if rounds == 1 else f"Medians of {rounds} runs"
     return (
-        f"Three hosts and a client in network namespaces on a bridge with MTU {results['mtu']}. They "
-        f"share one machine with {results['cores']} cores and one disk. Each system stores data on all "
-        f"three hosts and is told to sync. dfs uses its own client, and S3 systems use rclone with 32 "
-        f"transfers. {runs}; memory is anonymous resident memory. {versions}."
+        f"Three hosts and a client in network namespaces on a bridge with MTU {result['parameters']['mtu']}. "
+        f"They share one machine with {result['machine']['cores']} cores and one disk. Each system stores "
+        "data on all three hosts and is told to sync. dfs uses its own client, and S3 systems use rclone "
+        f"with 32 transfers. {runs}; memory is anonymous resident memory. "
+        f"dfs {result['binaries']['dfs']['version']}, {versions(result) or 'alone'}."
     )
 
 
-def draw(results):
-    systems, caption = results["systems"], caption_of(results)
-    panels = list(panels_of(systems))
+def draw(result):
+    systems = ["dfs", *result["peers"]]
+    caption = caption_of(result)
+    panels = list(panels_of(result["figures"]))
     title = "Storing and fetching files on three hosts"
     parts = [
         text(MARGIN, 42, title, "title"),
@@ -122,10 +119,3 @@ def draw(results):
             "</svg>\n",
         ]
     )
-
-
-if __name__ == "__main__":
-    if len(sys.argv) != 2 or sys.argv[1].startswith("-"):
-        sys.exit(__doc__)
-    with open(sys.argv[1], encoding="utf-8") as file:
-        sys.stdout.buffer.write(draw(json.load(file)).encode())

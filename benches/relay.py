@@ -1,4 +1,4 @@
-"""A UDP relay on loopback that adds a round-trip time, for scripts/distance_figures.sh.
+"""A UDP relay on loopback that adds a round-trip time. It works on kernels without netem.
 
 Usage: relay.py MILLISECONDS
 

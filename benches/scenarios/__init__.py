@@ -1,0 +1,29 @@
+"""The scenarios, in the order of docs/benchmarks.md.
+
+A scenario's docstring is the title and the text of its section. `PARTS` lists functions that take a
+`Bench`; each is called for every round and binary. If `PEERS` lists other systems, the parts run on
+those too.
+"""
+
+import importlib
+
+_NAMES = [
+    "rack",
+    "mount_programs",
+    "mount",
+    "cluster",
+    "shards",
+    "sharing",
+    "failover",
+    "distance",
+    "slow_links",
+    "trees",
+    "growth",
+    "buckets",
+    "upload_memory",
+    "overload",
+    "costly_requests",
+    "monitoring",
+    "one_node",
+]
+SCENARIOS = {name: importlib.import_module(f".{name}", __name__) for name in _NAMES}
